@@ -15,24 +15,23 @@ mod settings;
 mod survey;
 mod topics;
 
-use crate::command::{
-    Command, MessageCommand, NetworkCommand, Refusal, RefusalKind, Reply, SettingsCommand,
-    conflict, invalid, missing,
-};
-use crate::context::Context;
 use crate::definitions;
-use crate::error::{Error, ErrorKind};
-use crate::mail::{
-    AGENT_COMMANDS, AdminMail, Body, ClusterMail, CommandStep, PeersMail, Principal, REGISTRY,
-    Receipt, ReportAs,
-};
-use crate::queues::QueueSet;
-use crate::topology::Topology;
-use crate::transactions::Transactions;
 use branches::Question;
 use declare::AwaitingQueue;
 use forced::Forced;
 use messages::Insertion;
+use packhorse_engine::command::{
+    Command, MessageCommand, NetworkCommand, Refusal, RefusalKind, Reply, SettingsCommand,
+    conflict, invalid, missing,
+};
+use packhorse_engine::context::Context;
+use packhorse_engine::mail::{
+    AGENT_COMMANDS, AdminMail, Body, ClusterMail, CommandStep, PeersMail, Principal, REGISTRY,
+    Receipt, ReportAs,
+};
+use packhorse_engine::queues::QueueSet;
+use packhorse_engine::topology::Topology;
+use packhorse_engine::transactions::Transactions;
 use packhorse_model::{Address, QueueId, ShardId, SortedMap};
 use packhorse_txn::Act;
 use scan::Reading;
@@ -310,7 +309,7 @@ impl Executor<'_> {
             }
             Command::Publish { to, message } => self.continue_on(
                 REGISTRY,
-                crate::mail::AgentMail::Publish(id, user, to, message).into(),
+                packhorse_engine::mail::AgentMail::Publish(id, user, to, message).into(),
             ),
             Command::QueuesPaused(queues) => Ok(Some(self.list_paused(queues))),
             Command::DeadLetterQueues => Ok(Some(self.list_dead_letter_queues(&user))),
@@ -405,24 +404,6 @@ impl Executor<'_> {
     fn continue_when_durable(&mut self, next: Body) -> Step {
         self.cx.send_when_durable(self.cx.shard(), next);
         Ok(None)
-    }
-}
-
-impl From<Error> for Refusal {
-    fn from(error: Error) -> Refusal {
-        let (kind, code) = match error.kind {
-            ErrorKind::Limit => (RefusalKind::Conflict, "queue-limit"),
-            ErrorKind::Full => (RefusalKind::Conflict, "queue-full"),
-            ErrorKind::Deleted => (RefusalKind::NotFound, "queue-not-found"),
-            ErrorKind::Unauthorized => (RefusalKind::Forbidden, "forbidden"),
-            ErrorKind::DiskFull => (RefusalKind::Unavailable, "disk-full"),
-            _ => (RefusalKind::Invalid, "invalid-name"),
-        };
-        Refusal {
-            kind,
-            code,
-            detail: error.text,
-        }
     }
 }
 

@@ -7,15 +7,16 @@ mod circuits;
 mod membership;
 mod replication;
 
-use crate::command::{Alarm, CatalogReport, NetworkReply, Reply};
-use crate::context::Context;
 use crate::definitions::list_conflicts;
-use crate::mail::{
-    Body, ClusterMail, Kind, PeersMail, REGISTRY, Service, ServiceEvent, SessionRef,
-};
 use calls::Calls;
 use circuits::{Circuits, Hop};
 use membership::Membership;
+use packhorse_catalog::Kind;
+use packhorse_engine::command::{Alarm, CatalogReport, NetworkReply, Reply};
+use packhorse_engine::context::Context;
+use packhorse_engine::mail::{
+    Body, ClusterMail, PeersMail, REGISTRY, Service, ServiceEvent, SessionRef,
+};
 use packhorse_lane::wire::{ClusterFrame, Control, Definition, Frame};
 use packhorse_model::{BrokerId, SortedMap, SortedSet};
 use packhorse_store::Meta;
@@ -127,13 +128,12 @@ impl Cluster {
             ClusterMail::Report(id) => {
                 let ((definitions, digest), (sent_total, received_total)) =
                     (cx.catalog.digest(), self.replication.totals());
-                let report = CatalogReport {
-                    definitions,
-                    digest,
-                    sent_total,
-                    received_total,
-                    conflicts: list_conflicts(cx),
-                };
+                let mut report = CatalogReport::default();
+                report.definitions = definitions;
+                report.digest = digest;
+                report.sent_total = sent_total;
+                report.received_total = received_total;
+                report.conflicts = list_conflicts(cx);
                 cx.outbox
                     .reply(id, Reply::Network(NetworkReply::Catalog(Box::new(report))));
             }
@@ -212,7 +212,7 @@ impl Cluster {
                 // A definition of a later version is only stored and passed on.
                 if let Some(kind) = Kind::from_number(kind) {
                     cx.outbox
-                        .post(kind.service().event(ServiceEvent::Defined(kind, name)));
+                        .post(Service::of(kind).event(ServiceEvent::Defined(kind, name)));
                 }
             }
         }

@@ -9,20 +9,20 @@ mod steps;
 
 pub(crate) use conflicts::{alarm, list_conflicts, resolve};
 
-use crate::catalog::{Change, change_of, time_ms};
-use crate::context::Context;
-use crate::links::Links;
-use crate::mail::{
-    Body, DefinitionsMail, Kind, LanesMail, Members, QueueDefinition, REGISTRY, Service,
-    ServiceEvent, SubscriptionKey, UseCheck,
+use packhorse_catalog::{Change, Kind, change_of, time_ms};
+use packhorse_engine::context::Context;
+use packhorse_engine::mail::{
+    Body, DefinitionsMail, LanesMail, Members, QueueDefinition, REGISTRY, Service, ServiceEvent,
+    SubscriptionKey, UseCheck,
 };
-use crate::queues::QueueSet;
-use crate::topology::{Record, Topology};
+use packhorse_engine::queues::QueueSet;
+use packhorse_engine::topology::{Record, Topology};
 use packhorse_lane::wire::{Definition, Wire};
 use packhorse_model::{
     Address, BrokerId, QueueId, QueueKind, QueueName, Reason, ShardId, SortedMap,
 };
 use packhorse_queue::DiscardReason;
+use packhorse_session::links::Links;
 
 /// How long a deleted queue that is in use here stays deleted elsewhere, so that it can be deleted node by node. Also
 /// how long an idle one waits for another node to object to its automatic deletion.
@@ -208,7 +208,7 @@ impl Reconciler<'_> {
                 .and_then(|address| self.topology.id_of(address)),
         };
         if kind == Kind::Queue && (id.is_none() || wanted.is_some()) {
-            self.cx.catalog.drop_routes(&mut self.cx.storage, name);
+            self.cx.catalog.drop_routes(self.cx.storage.batch(), name);
         }
         let Some(id) = id else {
             let created = wanted.and_then(|record| match kind {
@@ -391,7 +391,7 @@ impl Reconciler<'_> {
             let wall_ms = self.cx.wall_ms();
             self.cx
                 .catalog
-                .restore_routes(&mut self.cx.storage, wall_ms, queue.name.as_str());
+                .restore_routes(self.cx.storage.batch(), wall_ms, queue.name.as_str());
         }
     }
 

@@ -15,80 +15,60 @@
 //! each path.
 
 mod admin;
-mod catalog;
 mod cluster;
-mod command;
-mod config;
-mod context;
 mod definitions;
-mod delivery_marker;
-mod error;
 mod frontend;
-mod greeting;
-mod idle;
-mod io;
-mod lanes;
-mod links;
-mod mail;
 mod node;
-mod options;
-mod outbox;
-mod peers;
-mod per_slot;
-mod publish;
-mod queues;
-mod session;
 mod shard;
-mod storage;
-mod topology;
-mod transactions;
 
-use packhorse_content as content;
-
-pub use command::{
+pub use node::Node;
+pub use packhorse_access::Verdict;
+pub use packhorse_engine::command::{
     Alarm, By, Command, Counters, ListPage, QUEUES_IN_DOUBT, QueueInDoubt, QueuePatch, QueueReport,
     Refusal, RefusalKind, Reply, ShardReport, TxAct, TxContents, TxFigures, TxLost, TxMessage,
     TxPage, TxPart, TxReport,
 };
-pub use command::{
+pub use packhorse_engine::command::{
     Argument, Arguments, BindingDefinition, ExchangeDefinition, ForwardingRule, QueueDeclaration,
     RoutingCommand, RoutingReply, VirtualHost,
 };
-pub use command::{
+pub use packhorse_engine::command::{
     Blocked, ClientCommand, ClientFilter, ClientId, ClientKind, ClientReport, ConnectionReport,
     LinkReport,
 };
-pub use command::{
+pub use packhorse_engine::command::{
     BridgeReport, ClusterReport, LaneFilter, LaneReport, LinkState, NetworkCommand, NetworkReply,
     PeerReport, Stall, Traffic,
 };
-pub use command::{CatalogConflict, CatalogReport};
-pub use command::{
+pub use packhorse_engine::command::{CatalogConflict, CatalogReport};
+pub use packhorse_engine::command::{
     Cause, Diagnosis, Holder, MessageCommand, MessageReply, MessageReport, NewMessage, Rates,
     Removal, Scan, Slice,
 };
-pub use command::{MAX_MANAGEMENT_BYTES, ManagementCommand, ManagementReply, NoResponse};
-pub use command::{QueueFigures, QueueFilter, QueueOrder, Survey, SurveyQuery, SurveyedQueue};
-pub use command::{SettingsCommand, SettingsReport};
-pub use command::{Span, SpanEvent, Spans, TraceParent};
-pub use command::{StoredUsers, UserCommand};
-pub use command::{
+pub use packhorse_engine::command::{
+    MAX_MANAGEMENT_BYTES, ManagementCommand, ManagementReply, NoResponse,
+};
+pub use packhorse_engine::command::{
+    QueueFigures, QueueFilter, QueueOrder, Survey, SurveyQuery, SurveyedQueue,
+};
+pub use packhorse_engine::command::{SettingsCommand, SettingsReport};
+pub use packhorse_engine::command::{Span, SpanEvent, Spans, TraceParent};
+pub use packhorse_engine::command::{StoredUsers, UserCommand};
+pub use packhorse_engine::command::{
     SubscriptionDefinition, SubscriptionReport, TopicCommand, TopicReply, TopicReport, TopicTotals,
 };
-pub use config::{Config, ConfigError, RABBITMQ_VERSION, TransactionConfig};
-pub use delivery_marker::DeliveryMarker;
-pub use greeting::{GREETING_BYTES, Greeting};
-pub use io::{
+pub use packhorse_engine::config::{Config, ConfigError, RABBITMQ_VERSION, TransactionConfig};
+pub use packhorse_engine::delivery_marker::DeliveryMarker;
+pub use packhorse_engine::greeting::{GREETING_BYTES, Greeting};
+pub use packhorse_engine::io::{
     BranchScan, Effect, Endpoint, Forward, ForwardedRequest, Input, Level, LoginCheck, Lost, Mail,
     Protocol, Security, TxnOwner,
 };
-pub use node::Node;
-pub use options::Options;
-pub use options::{
+pub use packhorse_engine::options::Options;
+pub use packhorse_engine::options::{
     Bridge, BridgeDirection, BridgeMode, BridgeProtocol, Cluster, DialTls, FailoverServer,
     HostPort, LaneOptions, NetworkOptions, RestoreOptions, Secret, Window,
 };
-pub use packhorse_access::Verdict;
 pub use packhorse_model::{OnFull, QueueLimits};
 pub use packhorse_queue::entry::State as MessageState;
 pub use packhorse_queue::{

@@ -3,10 +3,10 @@
 //! The order of events depends only on the inputs, so simulations and tests can run the production
 //! code deterministically. In production, each shard has a thread and the shell moves the mail.
 
-use crate::config::Config;
-use crate::io::{Effect, Input, Mail};
-use crate::options::Options;
 use crate::shard::Shard;
+use packhorse_engine::config::Config;
+use packhorse_engine::io::{Effect, Input, Mail};
+use packhorse_engine::options::Options;
 use packhorse_model::{Now, Seed, ShardId};
 use packhorse_store::Store;
 use std::collections::VecDeque;

@@ -2,10 +2,10 @@
 //! evades them.
 
 use super::Executor;
-use crate::command::{Command, MessageCommand, Refusal};
-use crate::error::{Error, ErrorKind};
-use crate::mail::{Closure, Principal};
 use packhorse_access::{Right, Role};
+use packhorse_engine::command::{Command, MessageCommand, Refusal};
+use packhorse_engine::error::{Error, ErrorKind};
+use packhorse_engine::mail::{Closure, Principal};
 use packhorse_model::{QueueName, Temporary};
 
 impl Executor<'_> {

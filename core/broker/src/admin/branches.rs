@@ -1,10 +1,10 @@
 //! Commands about transactions: lists, contents, and heuristic decisions on in-doubt branches.
 
 use super::{Executor, Step, missing, queue_missing};
-use crate::command::{
+use packhorse_engine::command::{
     By, Refusal, RefusalKind, Reply, TxAct, TxContents, TxLost, TxMessage, TxPage, TxPart, TxReport,
 };
-use crate::transactions::OPERATORS;
+use packhorse_engine::transactions::OPERATORS;
 use packhorse_model::{QueueId, TxnId, Xid};
 use packhorse_queue::PartItem;
 use packhorse_txn::state::State;

@@ -2,11 +2,11 @@
 
 use super::settings::invalid;
 use super::{Executor, Step, conflict};
-use crate::command::{Command, QueuePatch};
-use crate::error::Error;
-use crate::mail::{Body, CommandStep, Principal, QueueDefinition, ReportAs};
-use crate::storage::Due;
-use crate::topology::Waiter;
+use packhorse_engine::command::{Command, QueuePatch};
+use packhorse_engine::error::Error;
+use packhorse_engine::mail::{Body, CommandStep, Principal, QueueDefinition, ReportAs};
+use packhorse_engine::storage::Due;
+use packhorse_engine::topology::Waiter;
 use packhorse_model::{OnFull, PolicyPatch, PolicySetting, QueueName};
 
 /// A command that continues when a queue has been created.

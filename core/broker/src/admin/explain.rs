@@ -2,10 +2,10 @@
 
 use super::scan::Purpose;
 use super::{Executor, Step, missing};
-use crate::command::{Cause, ClientId, Diagnosis, MessageReport, Refusal, Scan, Slice};
-use crate::content::FIELDS_BYTES;
-use crate::lanes::outgoing_lane_id;
+use packhorse_content::FIELDS_BYTES;
+use packhorse_engine::command::{Cause, ClientId, Diagnosis, MessageReport, Refusal, Scan, Slice};
 use packhorse_model::{OnFull, Reason, Sequence, TxnId};
+use packhorse_network::lanes::outgoing_lane_id;
 use packhorse_queue::entry::State;
 use packhorse_queue::{ConsumerId, EntryView, Gate, Queue};
 
@@ -28,13 +28,11 @@ impl Executor<'_> {
         // on that.
         let is_known = sequence.is_none() && cause_for_all(self.local_queue(name)?).is_some();
         let content_bytes = if is_known { 0 } else { FIELDS_BYTES.into() };
-        let scan = Scan {
-            from,
-            below,
-            states: State::ALL.into(),
-            content_bytes,
-            ..Scan::default()
-        };
+        let mut scan = Scan::default();
+        scan.from = from;
+        scan.below = below;
+        scan.states = State::ALL.into();
+        scan.content_bytes = content_bytes;
         let purpose = if sequence.is_some() {
             Purpose::ExplainMessage
         } else {
@@ -61,13 +59,13 @@ impl Executor<'_> {
             .and_then(|message| self.cause_of(queue, message))
             .ok_or_else(gone)?;
 
-        Ok(Diagnosis {
-            queue: slice.queue,
+        Ok(Diagnosis::new(
+            slice.queue,
             message,
             is_dead_letter,
-            causes: vec![cause],
-            rates: self.queues.rates(queue, self.cx.now.mono_us),
-        })
+            vec![cause],
+            self.queues.rates(queue, self.cx.now.mono_us),
+        ))
     }
 
     pub(super) fn diagnose_queue(&self, queue: &Queue, slice: Slice) -> Diagnosis {
@@ -114,13 +112,14 @@ impl Executor<'_> {
             });
         }
 
-        Diagnosis {
-            is_dead_letter: has_dead_letter(&slice),
-            queue: slice.queue,
-            message: None,
+        let is_dead_letter = has_dead_letter(&slice);
+        Diagnosis::new(
+            slice.queue,
+            None,
+            is_dead_letter,
             causes,
-            rates: self.queues.rates(queue, self.cx.now.mono_us),
-        }
+            self.queues.rates(queue, self.cx.now.mono_us),
+        )
     }
 
     /// Returns `None` if the message has left the queue since it was read.
@@ -168,7 +167,8 @@ impl Executor<'_> {
             && Gate::blocks(queue, entry.sequence)
         {
             return Some(Cause::Home(
-                gate.home.map(|home| crate::lanes::node_name(self.cx, home)),
+                gate.home
+                    .map(|home| packhorse_network::lanes::node_name(self.cx, home)),
             ));
         }
         if queue.consumer_ids().next().is_none() {

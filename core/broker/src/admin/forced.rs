@@ -4,8 +4,8 @@
 //! in other queues.
 
 use super::{Executor, Step, conflict};
-use crate::command::{By, Command};
-use crate::mail::CommandStep;
+use packhorse_engine::command::{By, Command};
+use packhorse_engine::mail::CommandStep;
 use packhorse_model::{QueueId, TxnId, Xid};
 use packhorse_txn::state::State;
 use packhorse_txn::{Act, Code};

@@ -1,11 +1,11 @@
 //! Passes management requests between the API layers of two nodes. It runs on the registry.
 
-use crate::command::{
+use bytes::Bytes;
+use packhorse_engine::command::{
     MAX_MANAGEMENT_BYTES, ManagementCommand, ManagementReply, NetworkReply, NoResponse, Reply,
 };
-use crate::context::Context;
-use crate::mail::{CallError, Caller, MAX_CALL_BYTES, Service, ServiceEvent, hex};
-use bytes::Bytes;
+use packhorse_engine::context::Context;
+use packhorse_engine::mail::{CallError, Caller, MAX_CALL_BYTES, Service, ServiceEvent, hex};
 use packhorse_model::{BrokerId, SortedMap};
 use std::collections::VecDeque;
 
@@ -23,6 +23,7 @@ pub(crate) struct Management {
 }
 
 impl Management {
+    #[deny(clippy::wildcard_enum_match_arm)]
     pub(super) fn run(&mut self, cx: &mut Context, id: u64, command: ManagementCommand) {
         match command {
             ManagementCommand::Nodes => {
@@ -71,6 +72,7 @@ impl Management {
                 }
                 reply(cx, id, ManagementReply::Sent);
             }
+            _ => unreachable!("every ManagementCommand has an arm"),
         }
     }
 

@@ -2,17 +2,19 @@
 
 use super::scan::Purpose;
 use super::{Executor, Step, conflict, invalid, queue_missing, same_queue};
-use crate::command::{Command, MessageCommand, MessageReply, NewMessage, Refusal, Removal, Reply};
-use crate::content::schedule::Schedule;
-use crate::error::Error;
-use crate::links::LARGE_FROM_BYTES;
-use crate::mail::{CommandStep, Payload, Principal};
-use crate::queues::Move;
-use crate::storage::Client;
-use crate::topology::check_not_service;
 use packhorse_access::{Right, Role};
+use packhorse_content::schedule::Schedule;
+use packhorse_engine::command::{
+    Command, MessageCommand, MessageReply, NewMessage, Refusal, Removal, Reply,
+};
+use packhorse_engine::error::Error;
+use packhorse_engine::mail::{CommandStep, Payload, Principal};
+use packhorse_engine::queues::Move;
+use packhorse_engine::storage::Client;
+use packhorse_engine::topology::check_not_service;
 use packhorse_model::{LargeId, QueueId, Sequence};
 use packhorse_queue::MoveKind;
+use packhorse_session::links::LARGE_FROM_BYTES;
 use std::collections::VecDeque;
 
 /// Messages that are being inserted. The command waits while the file of a large one is written.
@@ -24,6 +26,7 @@ pub(super) struct Insertion {
 }
 
 impl Executor<'_> {
+    #[deny(clippy::wildcard_enum_match_arm)]
     pub(super) fn on_message_command(
         &mut self,
         id: u64,
@@ -105,9 +108,11 @@ impl Executor<'_> {
                 ));
                 self.finish(id, 0, None)
             }
+            _ => unreachable!("every MessageCommand has an arm"),
         }
     }
 
+    #[deny(clippy::wildcard_enum_match_arm)]
     pub(super) fn authorize_messages(
         &self,
         user: &Principal,
@@ -159,6 +164,8 @@ impl Executor<'_> {
                     .iter()
                     .try_for_each(|message| self.authorize_content(user, message))
             }
+            MessageCommand::Remove { .. } => unreachable!("every Removal has an arm"),
+            _ => unreachable!("every MessageCommand has an arm"),
         }
     }
 
@@ -185,6 +192,7 @@ impl Executor<'_> {
         self.find(target).is_err().then_some(target)
     }
 
+    #[deny(clippy::wildcard_enum_match_arm)]
     fn remove(
         &mut self,
         id: u64,
@@ -214,6 +222,7 @@ impl Executor<'_> {
                 },
                 edited,
             ),
+            _ => unreachable!("every Removal has an arm"),
         };
 
         let mut progress = Move::new(self.find(&to)?);

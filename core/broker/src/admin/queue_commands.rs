@@ -2,13 +2,13 @@
 
 use super::declare::AwaitingQueue;
 use super::{Executor, Step, conflict, not_found, queue_missing, same_queue};
-use crate::catalog::time_ms;
-use crate::command::{By, Command, Refusal, Reply};
-use crate::context::Context;
-use crate::error::{Error, ErrorKind};
-use crate::mail::{AGENT_COMMANDS, Body, CommandStep, Kind, Principal, REGISTRY, Receipt};
-use crate::storage::Due;
-use crate::topology::Waiter;
+use packhorse_catalog::{Kind, time_ms};
+use packhorse_engine::command::{By, Command, Refusal, Reply};
+use packhorse_engine::context::Context;
+use packhorse_engine::error::{Error, ErrorKind};
+use packhorse_engine::mail::{AGENT_COMMANDS, Body, CommandStep, Principal, REGISTRY, Receipt};
+use packhorse_engine::storage::Due;
+use packhorse_engine::topology::Waiter;
 use packhorse_model::{Address, QueueId, QueueKind, QueueName};
 use packhorse_queue::{DiscardReason, PartItem, Queue};
 

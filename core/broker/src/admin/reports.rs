@@ -1,12 +1,12 @@
 //! Statistics and alarms of queues and transactions.
 
 use super::{Executor, Step, conflict, queue_missing};
-use crate::command::{
+use packhorse_access::Right;
+use packhorse_engine::command::{
     Alarm, Counters, ListPage, QueueInDoubt, QueueReport, Reply, ShardReport, TxFigures,
 };
-use crate::mail::{CommandStep, Principal, REGISTRY, ReportAs};
-use crate::queues::QueueSet;
-use packhorse_access::Right;
+use packhorse_engine::mail::{CommandStep, Principal, REGISTRY, ReportAs};
+use packhorse_engine::queues::QueueSet;
 use packhorse_model::{QueueId, QueueKind, Reason};
 use packhorse_queue::{Queue, Stats};
 

@@ -1,20 +1,19 @@
 //! Commands about forwarding rules, virtual hosts and exchanges, on the registry.
 
-mod shapes;
-
 use super::{Executor, Step, conflict, invalid, missing};
-use crate::command::{
+use packhorse_access::Role;
+use packhorse_amqp091::Table;
+use packhorse_catalog::Kind;
+use packhorse_engine::command::{
     BindingDefinition, ExchangeDefinition, ForwardingRule, QueueDeclaration, Refusal, RefusalKind,
     Reply, RoutingCommand, RoutingReply, TopicReply, VirtualHost,
 };
-use crate::context::Context;
-use crate::error::{Error, ErrorKind};
-use crate::mail::{
-    AgentMail, CommandStep, ExchangeChange, HostLimits, Kind, Principal, QueueAction,
+use packhorse_engine::context::Context;
+use packhorse_engine::error::{Error, ErrorKind};
+use packhorse_engine::mail::{
+    AgentMail, CommandStep, ExchangeChange, HostLimits, Principal, QueueAction,
 };
-use crate::topology::{ExchangeEditor, Rule, Search, Topology};
-use packhorse_access::Role;
-use packhorse_amqp091::Table;
+use packhorse_engine::topology::{ExchangeEditor, Rule, Search, Topology, shapes};
 use packhorse_model::{QueueName, SortedSet, host_prefix, sort_by, split_host};
 use std::sync::Arc;
 

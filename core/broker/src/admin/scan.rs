@@ -2,11 +2,11 @@
 //! cache.
 
 use super::{Executor, Step, not_found};
-use crate::command::{
+use bytes::Bytes;
+use packhorse_engine::command::{
     Command, Holder, MessageCommand, MessageReply, MessageReport, Refusal, Reply, Scan, Slice,
 };
-use crate::storage::Client;
-use bytes::Bytes;
+use packhorse_engine::storage::Client;
 use packhorse_model::{Content, LargeId, Sequence, SortedMap};
 use packhorse_queue::{EntryView, Queue};
 use packhorse_store::Loaded;
@@ -58,18 +58,16 @@ impl Reading {
     }
 }
 
-impl Scan {
-    fn includes(&self, entry: &EntryView<'_>) -> bool {
-        let letter = entry
-            .overlay
-            .and_then(|overlay| overlay.dead_letter.as_deref());
-        let allows = |wanted: &Option<String>, actual: Option<&str>| {
-            wanted.is_none() || wanted.as_deref() == actual
-        };
-        (self.states.contains(&entry.state) || self.states.is_empty() && entry.state.in_depth())
-            && allows(&self.reason, letter.map(|letter| letter.reason.as_str()))
-            && allows(&self.origin, letter.map(|letter| letter.address.as_str()))
-    }
+fn includes(scan: &Scan, entry: &EntryView<'_>) -> bool {
+    let letter = entry
+        .overlay
+        .and_then(|overlay| overlay.dead_letter.as_deref());
+    let allows = |wanted: &Option<String>, actual: Option<&str>| {
+        wanted.is_none() || wanted.as_deref() == actual
+    };
+    (scan.states.contains(&entry.state) || scan.states.is_empty() && entry.state.in_depth())
+        && allows(&scan.reason, letter.map(|letter| letter.reason.as_str()))
+        && allows(&scan.origin, letter.map(|letter| letter.address.as_str()))
 }
 
 impl Executor<'_> {
@@ -111,15 +109,10 @@ impl Executor<'_> {
 
         self.cx.storage.seal_volatile();
         let queue = self.local_queue(name)?;
-        let mut slice = Slice {
-            queue: self.queue_report(queue),
-            messages: Vec::new(),
-            scanned: 0,
-            next: queue
-                .first_paged(scan.from)
-                .filter(|paged| *paged < scan.below),
-            end: queue.next_sequence(),
-        };
+        let mut slice = Slice::new(self.queue_report(queue), queue.next_sequence());
+        slice.next = queue
+            .first_paged(scan.from)
+            .filter(|paged| *paged < scan.below);
 
         let mut bodies = SortedMap::default();
         let mut files = Vec::new();
@@ -138,7 +131,7 @@ impl Executor<'_> {
             }
 
             slice.scanned += 1;
-            if !scan.includes(&entry) {
+            if !includes(scan, &entry) {
                 continue;
             }
 
@@ -177,31 +170,31 @@ impl Executor<'_> {
 
     fn message_report(&self, queue: &Queue, entry: &EntryView<'_>) -> MessageReport {
         let now_ms = self.cx.broker_ms();
-        MessageReport {
-            sequence: entry.sequence,
-            state: entry.state,
-            head: entry.head,
-            bytes: entry.content.length(),
-            content: None,
-            deliveries: entry.deliveries,
-            attempts: entry.attempts,
-            overlay: entry.overlay.cloned().unwrap_or_default(),
-            holder: self.holder(entry),
-            due_in_ms: queue
-                .due_ms(entry.head.level(), entry.sequence)
-                .map(|due_ms| due_ms.saturating_sub(now_ms)),
+        let mut report = MessageReport::new(
+            entry.sequence,
+            entry.state,
+            entry.head,
+            entry.overlay.cloned().unwrap_or_default(),
             now_ms,
-        }
+        );
+        report.bytes = entry.content.length();
+        report.deliveries = entry.deliveries;
+        report.attempts = entry.attempts;
+        report.holder = self.holder(entry);
+        report.due_in_ms = queue
+            .due_ms(entry.head.level(), entry.sequence)
+            .map(|due_ms| due_ms.saturating_sub(now_ms));
+        report
     }
 
     pub(super) fn holder(&self, entry: &EntryView<'_>) -> Option<Holder> {
         let (consumer, since_ms) = entry.holder?;
         let held_ms = self.cx.broker_ms().saturating_sub(since_ms);
-        Some(Holder {
-            link: self.queues.link_of(consumer)?.id(),
-            sequence: entry.sequence,
+        Some(Holder::new(
+            self.queues.link_of(consumer)?.id(),
+            entry.sequence,
             held_ms,
-        })
+        ))
     }
 
     /// Asks for the next missing content, or replies if there is none.

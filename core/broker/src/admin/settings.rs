@@ -1,18 +1,20 @@
 //! Showing and changing address rules and the settings of queues.
 
 use super::{Executor, Step, not_found};
-use crate::command::{Refusal, RefusalKind, Reply, SettingsCommand, SettingsReport};
-use crate::error::{Error, ErrorKind};
-use crate::lanes::node_name;
-use crate::mail::{CommandStep, DefinitionsMail, Kind, Principal, REGISTRY, ReportAs};
-use crate::topology::check_new_name;
 use packhorse_access::Right;
+use packhorse_catalog::Kind;
+use packhorse_engine::command::{Refusal, RefusalKind, Reply, SettingsCommand, SettingsReport};
+use packhorse_engine::error::{Error, ErrorKind};
+use packhorse_engine::mail::{CommandStep, DefinitionsMail, Principal, REGISTRY, ReportAs};
+use packhorse_engine::topology::check_new_name;
 use packhorse_lane::wire::Wire;
 use packhorse_model::{
     Address, PolicyPatch, QueueKind, QueueLimits, QueueName, Reason, SettingKind,
 };
+use packhorse_network::lanes::node_name;
 
 impl Executor<'_> {
+    #[deny(clippy::wildcard_enum_match_arm)]
     pub(super) fn authorize_settings(
         &self,
         user: &Principal,
@@ -49,9 +51,11 @@ impl Executor<'_> {
                 ErrorKind::Unauthorized,
                 "this command needs the role admin",
             )),
+            _ => unreachable!("every SettingsCommand has an arm"),
         }
     }
 
+    #[deny(clippy::wildcard_enum_match_arm)]
     pub(super) fn run_settings(
         &mut self,
         id: u64,
@@ -71,6 +75,7 @@ impl Executor<'_> {
             SettingsCommand::Rules | SettingsCommand::SetRules(_) => {
                 Ok(Some(Reply::Rules(self.topology.rules().into())))
             }
+            _ => unreachable!("every SettingsCommand has an arm"),
         }
     }
 
@@ -119,13 +124,13 @@ impl Executor<'_> {
             .cloned()
             .collect();
 
-        Ok(Some(Reply::Settings(Box::new(SettingsReport {
-            name: name.to_string(),
+        Ok(Some(Reply::Settings(Box::new(SettingsReport::new(
+            name.to_string(),
             policy,
             own,
             rules,
             home_node,
-        }))))
+        )))))
     }
 
     pub(super) fn change_limits(&mut self, id: u64, name: &str, limits: QueueLimits) -> Step {

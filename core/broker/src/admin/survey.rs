@@ -2,17 +2,17 @@
 
 use super::Executor;
 use super::reports::{counters, is_listed};
-use crate::command::{Counters, QueueFigures, QueueFilter, Survey, SurveyQuery, SurveyedQueue};
+use packhorse_engine::command::{
+    Counters, QueueFigures, QueueFilter, Survey, SurveyQuery, SurveyedQueue,
+};
 use packhorse_queue::{DiscardReason, Queue};
 
 impl Executor<'_> {
     pub(super) fn survey(&self, query: &SurveyQuery) -> Survey {
         let retired = self.queues.retired();
-        let mut survey = Survey {
-            deleted: counters(&retired.totals),
-            latency: retired.latency,
-            ..Survey::default()
-        };
+        let mut survey = Survey::default();
+        survey.deleted = counters(&retired.totals);
+        survey.latency = retired.latency;
         survey.all.counters = survey.deleted;
 
         let mut ranked = Vec::new();
@@ -43,17 +43,18 @@ impl Executor<'_> {
         survey.all.matching.superseded_total = self.cx.discards().get(DiscardReason::Superseded);
         survey.matching = ranked.len() as u64;
         query.keep_first(&mut ranked, |(rank, queue)| (*rank, queue.name().as_str()));
-        survey
-            .queues
-            .extend(ranked.into_iter().map(|(_, queue)| SurveyedQueue {
-                id: queue.id(),
-                name: queue.name().to_string(),
-                figures: self.figures(queue),
-                latency: queue.latency(),
-            }));
+        survey.queues.extend(ranked.into_iter().map(|(_, queue)| {
+            SurveyedQueue::new(
+                queue.id(),
+                queue.name().to_string(),
+                self.figures(queue),
+                queue.latency(),
+            )
+        }));
         survey
     }
 
+    #[deny(clippy::wildcard_enum_match_arm)]
     fn passes(&self, filter: &QueueFilter, queue: &Queue, figures: &QueueFigures) -> bool {
         match filter {
             QueueFilter::Lasting => !queue.id().is_transient(),
@@ -62,6 +63,7 @@ impl Executor<'_> {
                 text.is_empty() || queue.name().as_str().to_lowercase().contains(text)
             }
             QueueFilter::Stuck => figures.symptom().is_some(),
+            _ => unreachable!("every QueueFilter has an arm"),
         }
     }
 
@@ -69,17 +71,17 @@ impl Executor<'_> {
         let stats = queue.stats();
         let age =
             |since: Option<u64>| since.map_or(0, |since| self.cx.broker_ms().saturating_sub(since));
-        QueueFigures {
-            counters: Counters {
-                blocked_producers: self.queues.count_blocked(queue.id()),
-                ..counters(&stats)
-            },
-            oldest_age_ms: age(stats.oldest_arrived_ms),
-            oldest_unacknowledged_ms: age(queue.oldest_acquired_ms()),
-            matching: queue.matching_stats(),
-            full: queue.full().is_some(),
-            paused: queue.is_paused(),
-            dead_letters: queue.dead_letters(),
-        }
+        let mut figures = QueueFigures::default();
+        figures.counters = Counters {
+            blocked_producers: self.queues.count_blocked(queue.id()),
+            ..counters(&stats)
+        };
+        figures.oldest_age_ms = age(stats.oldest_arrived_ms);
+        figures.oldest_unacknowledged_ms = age(queue.oldest_acquired_ms());
+        figures.matching = queue.matching_stats();
+        figures.full = queue.full().is_some();
+        figures.paused = queue.is_paused();
+        figures.dead_letters = queue.dead_letters();
+        figures
     }
 }

@@ -3,18 +3,18 @@
 
 use super::declare::AwaitingQueue;
 use super::{Executor, Step, conflict, invalid, missing};
-use crate::command::{
+use packhorse_access::Right;
+use packhorse_artemis::Filter;
+use packhorse_engine::command::{
     Command, Refusal, Reply, SubscriptionDefinition, SubscriptionReport, TopicCommand, TopicReply,
     TopicTotals,
 };
-use crate::mail::{
+use packhorse_engine::mail::{
     Binding, ClientKey, CommandStep, Definer, Origin, Principal, REGISTRY, SubscriptionKey,
     TargetMail,
 };
-use crate::storage::Due;
-use crate::topology::{Waiter, check_new_name, check_publishable};
-use packhorse_access::Right;
-use packhorse_artemis::Filter;
+use packhorse_engine::storage::Due;
+use packhorse_engine::topology::{Waiter, check_new_name, check_publishable};
 use packhorse_model::{Address, Pattern, QueueId, QueueName};
 use packhorse_queue::DiscardReason;
 use packhorse_routing::subscribes_to;
@@ -22,6 +22,7 @@ use packhorse_selector::Selector;
 use std::sync::Arc;
 
 impl Executor<'_> {
+    #[deny(clippy::wildcard_enum_match_arm)]
     pub(super) fn run_topic_command(
         &mut self,
         id: u64,
@@ -103,6 +104,7 @@ impl Executor<'_> {
             }
             TopicCommand::Routing(command) => self.run_routing_command(id, user, command),
             TopicCommand::Totals(limit) => reply(TopicReply::Totals(self.topic_totals(limit))),
+            _ => unreachable!("every TopicCommand has an arm"),
         }
     }
 
@@ -341,24 +343,24 @@ impl Executor<'_> {
             .topics()
             .describe(id)
             .expect("a listed subscription has a queue");
-        let definition = SubscriptionDefinition {
-            topic: binding.topic.to_string(),
-            name: binding.key.as_ref().map(|key| key.name.clone()),
-            client_id: binding.key.as_ref().and_then(|key| key.client_id.clone()),
-            shared: binding.shared,
-            selector: binding.selector_text().map(String::from),
-            no_local: binding.no_local.is_some(),
-            is_client_defined: !self.topology.is_configured(self.cx, id, &Principal::System),
-            core_filter: binding.origin.core_filter.clone(),
-        };
-        SubscriptionReport {
-            queue: name.to_string(),
-            definition,
-            durable: binding.is_durable(),
-            consumers: self.queues.topics().consumers(id),
-            messages,
-            bytes,
-        }
+        let mut definition = SubscriptionDefinition::default();
+        definition.topic = binding.topic.to_string();
+        definition.name = binding.key.as_ref().map(|key| key.name.clone());
+        definition.client_id = binding.key.as_ref().and_then(|key| key.client_id.clone());
+        definition.shared = binding.shared;
+        definition.selector = binding.selector_text().map(String::from);
+        definition.no_local = binding.no_local.is_some();
+        definition.is_client_defined =
+            !self.topology.is_configured(self.cx, id, &Principal::System);
+        definition.core_filter = binding.origin.core_filter.clone();
+        let mut report = SubscriptionReport::default();
+        report.queue = name.to_string();
+        report.definition = definition;
+        report.durable = binding.is_durable();
+        report.consumers = self.queues.topics().consumers(id);
+        report.messages = messages;
+        report.bytes = bytes;
+        report
     }
 
     fn backlog(&self, subscription: QueueId) -> u64 {
@@ -380,14 +382,14 @@ impl Executor<'_> {
             .filter(|(_, binding)| binding.is_durable());
         let backlogs = topics.bindings().map(|(queue, _)| self.backlog(queue));
 
-        TopicTotals {
-            temporary_destinations: directory.count_temporary() as u64,
-            first: reports.take(limit).collect(),
-            topics: directory.topics(None).count() as u64,
-            subscriptions: topics.bindings().count() as u64,
-            durable_subscriptions: durable.count() as u64,
-            subscription_messages: backlogs.sum(),
-        }
+        let mut totals = TopicTotals::default();
+        totals.temporary_destinations = directory.count_temporary() as u64;
+        totals.first = reports.take(limit).collect();
+        totals.topics = directory.topics(None).count() as u64;
+        totals.subscriptions = topics.bindings().count() as u64;
+        totals.durable_subscriptions = durable.count() as u64;
+        totals.subscription_messages = backlogs.sum();
+        totals
     }
 
     /// Sends a reply through the shard of a subscription and back, so that its queue has come or

@@ -1,9 +1,11 @@
 //! Requests and responses between the services of two nodes. At most one node relays them.
 
 use super::send;
-use crate::context::Context;
-use crate::mail::{Call, CallError, Caller, Member, Path, Service, ServiceEvent, SessionRef};
 use bytes::Bytes;
+use packhorse_engine::context::Context;
+use packhorse_engine::mail::{
+    Call, CallError, Caller, Member, Path, Service, ServiceEvent, SessionRef,
+};
 use packhorse_lane::wire::{ClusterFrame, Envelope};
 use packhorse_model::{BrokerId, SortedMap, SortedSet};
 

@@ -6,15 +6,15 @@
 
 use super::membership::Membership;
 use super::send;
-use crate::command::Stall;
-use crate::context::Context;
-use crate::lanes::node_name;
-use crate::mail::{
+use bytes::Bytes;
+use packhorse_engine::command::Stall;
+use packhorse_engine::context::Context;
+use packhorse_engine::mail::{
     Body, HEARTBEAT_MS, LanesMail, Opened, Path, PeerEvent, PeersMail, Principal, SessionRef,
 };
-use bytes::Bytes;
 use packhorse_lane::wire::{ClusterFrame, Frame, Segment};
 use packhorse_model::{BrokerId, SortedMap};
+use packhorse_network::lanes::node_name;
 
 /// How long two nodes may take to connect directly, as they do after a start.
 const DELAY_MS: u64 = 250;

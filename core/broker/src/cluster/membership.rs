@@ -2,11 +2,11 @@
 
 use super::circuits::Hop;
 use super::send;
-use crate::catalog::Change;
-use crate::context::Context;
-use crate::mail::{
-    ClusterMail, Kind, KnownNodes, Member, Members, NodeSession, Path, Service, ServiceEvent,
-    SessionRef, hex, parse_hex,
+use packhorse_catalog::{Change, Kind};
+use packhorse_engine::context::Context;
+use packhorse_engine::mail::{
+    ClusterMail, KnownNodes, Member, Members, NodeSession, Path, Service, ServiceEvent, SessionRef,
+    hex, parse_hex,
 };
 use packhorse_lane::wire::{ClusterFrame, Neighbor, Wire};
 use packhorse_model::{BrokerId, SortedMap};

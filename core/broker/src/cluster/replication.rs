@@ -3,9 +3,9 @@
 //! The receiver stores a *cursor*, its position in the sender's catalog, so a reconnect costs only what has changed.
 
 use super::{framed, send};
-use crate::catalog::Page;
-use crate::context::Context;
-use crate::mail::{Body, Due, NodeSession, PeersMail, SessionRef};
+use packhorse_catalog::Page;
+use packhorse_engine::context::Context;
+use packhorse_engine::mail::{Body, Due, NodeSession, PeersMail, SessionRef};
 use packhorse_lane::wire::{ClusterFrame, Definition, Wire};
 use packhorse_model::{BrokerId, SortedMap};
 use packhorse_store::{Meta, MetaKind};
@@ -236,7 +236,7 @@ impl Replication {
             let wall_ms = cx.wall_ms();
             let is_alone = cx.members.others.is_empty();
             cx.catalog.forget_tombstones(
-                &mut cx.storage,
+                cx.storage.batch(),
                 wall_ms,
                 everywhere.unwrap_or(u64::MAX),
                 is_alone,
@@ -279,7 +279,7 @@ impl Replication {
 pub(super) fn merge(cx: &mut Context, from: BrokerId, definitions: Vec<Definition>) {
     let wall_ms = cx.wall_ms();
     cx.catalog
-        .merge_page(&mut cx.storage, wall_ms, from, definitions);
+        .merge_page(cx.storage.batch(), wall_ms, from, definitions);
 }
 
 /// Returns whether the path to a third node leads over this session.

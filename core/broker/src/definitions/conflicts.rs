@@ -1,10 +1,10 @@
 //! Definitions that are older than the catalog and differ between nodes, and the command that chooses among them.
 
-use crate::catalog::Change;
-use crate::command::{Alarm, CatalogConflict, Refusal, missing};
-use crate::context::Context;
-use crate::mail::{Kind, hex, parse_hex};
-use crate::topology::{Record, is_uniform};
+use packhorse_catalog::{Change, Kind};
+use packhorse_engine::command::{Alarm, CatalogConflict, Refusal, missing};
+use packhorse_engine::context::Context;
+use packhorse_engine::mail::{hex, parse_hex};
+use packhorse_engine::topology::{Record, is_uniform};
 use packhorse_lane::wire::{Definition, Wire};
 use packhorse_model::{BrokerId, SortedMap};
 
@@ -29,11 +29,11 @@ fn describe(
         .iter()
         .for_each(|(node, value)| groups.entry(value).or_default().push(node_name(cx, *node)));
     let kind = Kind::from_number(*kind).map_or("unknown", Kind::name);
-    CatalogConflict {
-        kind,
-        name: name.clone(),
-        nodes: groups.into_values().collect(),
-    }
+    let mut conflict = CatalogConflict::default();
+    conflict.kind = kind;
+    conflict.name = name.clone();
+    conflict.nodes = groups.into_values().collect();
+    conflict
 }
 
 pub(crate) fn list_conflicts(cx: &Context) -> Vec<CatalogConflict> {

@@ -1,11 +1,11 @@
 //! The steps that run on other shards than the registry.
 
-use crate::context::Context;
-use crate::links::Links;
-use crate::mail::{DefinitionsMail, REGISTRY, UseCheck};
-use crate::queues::QueueSet;
+use packhorse_engine::context::Context;
+use packhorse_engine::mail::{DefinitionsMail, REGISTRY, UseCheck};
+use packhorse_engine::queues::QueueSet;
 use packhorse_model::{QueueId, QueueKind, ShardId};
 use packhorse_queue::{DiscardReason, Queue};
+use packhorse_session::links::Links;
 
 pub(super) fn check_use(
     cx: &mut Context,

@@ -4,13 +4,12 @@
 
 #[cfg(test)]
 use super::test;
-use super::{
-    Closing, Frontend, Inspect, Report, Unwritten, amqp10, amqp091, artemis, openwire, stomp,
-};
-use crate::command::{ClientFilter, ClientKind, ClientReport};
-use crate::greeting::Greeting;
-use crate::links::{Broker, Event};
-use crate::session::{Notice, Session, Status};
+use packhorse_engine::command::{ClientFilter, ClientKind, ClientReport};
+use packhorse_engine::greeting::Greeting;
+use packhorse_frontends::{amqp10, amqp091, artemis, openwire, stomp};
+use packhorse_session::frontend::{Closing, Frontend, Inspect, Report, Unwritten};
+use packhorse_session::links::{Broker, Event};
+use packhorse_session::session::{Notice, Session, Status};
 
 /// One connection. This is an enum and not a trait object, so that the calls for each message can
 /// be inlined.

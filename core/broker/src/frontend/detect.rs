@@ -4,12 +4,14 @@
 //! first. Core and AMQP 0-9-1 have no listeners of their own. Their front ends replace that one
 //! when the client's first bytes arrive.
 
-use super::{AnyFrontend, Frontend, amqp10, amqp091, artemis, openwire, stomp};
-use crate::greeting::Greeting;
-use crate::io::{Endpoint, Protocol, Security};
-use crate::links::Broker;
-use crate::mail::{DialPlan, LinkRef};
-use crate::session::{Output, Session};
+use super::AnyFrontend;
+use packhorse_engine::greeting::Greeting;
+use packhorse_engine::io::{Endpoint, Protocol, Security};
+use packhorse_engine::mail::{DialPlan, LinkRef};
+use packhorse_frontends::{amqp10, amqp091, artemis, openwire, stomp};
+use packhorse_session::frontend::Frontend;
+use packhorse_session::links::Broker;
+use packhorse_session::session::{Output, Session};
 
 /// A protocol that is served on the listeners of other protocols.
 #[derive(Clone, Copy, Debug)]
@@ -21,6 +23,7 @@ enum Detected {
 impl AnyFrontend {
     /// Serves a new socket. The addresses of its links differ from `origin` only in `link` and
     /// `generation`. No peer may know `secret`.
+    #[deny(clippy::wildcard_enum_match_arm)]
     pub(crate) fn accept(
         broker: &Broker<'_>,
         origin: LinkRef,
@@ -58,6 +61,7 @@ impl AnyFrontend {
                     stomp::Connection::new(broker, session, output, security.websocket);
                 AnyFrontend::Stomp(Box::new(connection))
             }
+            _ => unreachable!("every Protocol has an arm"),
         }
     }
 

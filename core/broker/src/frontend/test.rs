@@ -4,26 +4,26 @@
 //! Commands: `login USER`, `produce ADDRESS`, `consume ADDRESS`, `send TEXT`, `chunk TEXT`,
 //! `finish`, `ack N`, `begin`, `commit` and `rollback`.
 
-use super::{Closing, Frontend, Inspect, Report, Status, Unwritten};
-use crate::command::ClientKind;
-use crate::config::Config;
-use crate::content::stream::{Outline, Target};
-use crate::io::{Endpoint, Security};
-use crate::links::{
-    Asker, Broker, ConsumerSpec, DeliveryId, Event, LinkSpec, Producer, Published, Settlement,
-    TxnRequest, TxnResponse, Window, XaMode,
-};
-use crate::mail::{
+use bytes::Bytes;
+use packhorse_content::stream::{Outline, Target};
+use packhorse_engine::command::ClientKind;
+use packhorse_engine::config::Config;
+use packhorse_engine::io::{Endpoint, Security};
+use packhorse_engine::mail::{
     Answer, CloseReason, LinkRef, Pacing, Payload, Subscription, TxnAnswer, TxnHandle,
 };
-use crate::session::{
-    Body, Credentials, Delivery, Link, LoginStep, Message, Notice, Part, Pump, Session,
-    SessionOptions, Sink, Unsent, Upload,
-};
-use bytes::Bytes;
 use packhorse_model::{ContentFormat, Head, HeadFlags, Outcome};
 use packhorse_queue::DeliveryKey;
 use packhorse_sasl::Mechanism;
+use packhorse_session::frontend::{Closing, Frontend, Inspect, Report, Unwritten};
+use packhorse_session::links::{
+    Asker, Broker, ConsumerSpec, DeliveryId, Event, LinkSpec, Producer, Published, Settlement,
+    TxnRequest, TxnResponse, Window, XaMode,
+};
+use packhorse_session::session::{
+    Body, Credentials, Delivery, Link, LoginStep, Message, Notice, Part, Pump, Session,
+    SessionOptions, Sink, Status, Unsent, Upload,
+};
 
 /// A delivery that the consumer has received.
 #[derive(Clone, Debug)]
@@ -34,7 +34,10 @@ pub(crate) struct Got {
     id: DeliveryId,
 }
 
-impl Sink for Vec<Got> {
+/// Appends each delivery to a list.
+struct Collector<'a>(&'a mut Vec<Got>);
+
+impl Sink for Collector<'_> {
     fn target(&self) -> Target {
         Target::Amqp10
     }
@@ -62,7 +65,7 @@ impl Sink for Vec<Got> {
     ) -> Result<(), Unsent> {
         let text = String::from_utf8_lossy(content).into();
         let message = &delivery.message;
-        self.push(Got {
+        self.0.push(Got {
             text,
             key: message.key,
             deliveries: message.deliveries,
@@ -85,7 +88,8 @@ impl Sink for Vec<Got> {
     }
 
     fn append(&mut self, _: &Broker<'_>, chunk: Bytes, _: bool) -> Result<(), Unsent> {
-        self.last_mut()
+        self.0
+            .last_mut()
             .unwrap()
             .text
             .push_str(&String::from_utf8_lossy(&chunk));
@@ -290,7 +294,12 @@ impl Connection {
                 }
             }
             (answer @ (Answer::Deliver(_) | Answer::LargeLoaded(_)), Some(pump)) => {
-                pump.pump(broker, &mut self.session.txns, Some(answer), &mut self.got);
+                pump.pump(
+                    broker,
+                    &mut self.session.txns,
+                    Some(answer),
+                    &mut Collector(&mut self.got),
+                );
             }
             _ => {}
         }
@@ -337,7 +346,7 @@ impl Frontend for Connection {
                     broker,
                     &mut self.session.txns,
                     None,
-                    &mut self.got,
+                    &mut Collector(&mut self.got),
                 );
             }
             Event::Link(_, answer) => self.on_answer(broker, answer),

@@ -1,10 +1,11 @@
 //! Answers operators' commands about this shard's connections, sessions and links.
 
 use super::connections::Connections;
-use crate::command::{ClientCommand, ClientFilter, ClientKind, ClientReport};
-use crate::links::Broker;
+use packhorse_engine::command::{ClientCommand, ClientFilter, ClientKind, ClientReport};
 use packhorse_model::{ConnectionId, sort_by};
+use packhorse_session::links::Broker;
 
+#[deny(clippy::wildcard_enum_match_arm)]
 pub(super) fn execute(
     connections: &mut Connections,
     broker: &mut Broker<'_>,
@@ -13,10 +14,8 @@ pub(super) fn execute(
     match command {
         ClientCommand::List(kind, filter) => list(connections, broker, kind, &filter),
         ClientCommand::Close(kind, id, reason) => {
-            let filter = ClientFilter {
-                ids: vec![id],
-                ..ClientFilter::default()
-            };
+            let mut filter = ClientFilter::default();
+            filter.ids = vec![id];
             let found = list(connections, broker, kind, &filter);
             if let Some(frontend) = connections.by_id(ConnectionId(id.connection))
                 && !found.is_empty()
@@ -25,6 +24,7 @@ pub(super) fn execute(
             }
             found
         }
+        _ => unreachable!("every ClientCommand has an arm"),
     }
 }
 

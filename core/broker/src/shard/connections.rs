@@ -1,12 +1,15 @@
 //! A shard's connections and their timers. A turn visits only the connections that something
 //! happened to.
 
-use crate::frontend::{AnyFrontend, Report, StoreOutbox};
-use crate::idle::IdleSlots;
-use crate::links::{Agent, Broker, Event};
-use crate::mail::{AGENT, LinkRef, STORE_OUTBOX};
-use crate::session::Status;
+use crate::frontend::AnyFrontend;
+use packhorse_engine::idle::IdleSlots;
+use packhorse_engine::mail::{AGENT, LinkRef, STORE_OUTBOX};
+use packhorse_frontends::StoreOutbox;
 use packhorse_model::{ConnectionId, Map, Seed, ShardId, SortedSet};
+use packhorse_session::frontend::Report;
+use packhorse_session::links::{Broker, Event};
+use packhorse_session::services::Agent;
+use packhorse_session::session::Status;
 use std::hash::BuildHasher;
 
 /// Estimated memory of a connection with a few links.

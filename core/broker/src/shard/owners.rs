@@ -3,26 +3,24 @@
 
 use super::connections::Connections;
 use crate::admin::{Admin, Executor};
-use crate::catalog::Catalog;
 use crate::cluster::Cluster;
-use crate::config::Config;
-use crate::context::{Context, Notices};
 use crate::definitions::{Definitions, Reconciler};
-use crate::frontend::LinkNames;
-use crate::io::Effect;
-use crate::lanes::{Host, Lanes};
-use crate::links::{
-    Broker, Browsing, CALLING_NODES, CURSORS, ClusterXa, Event, Links, OTHER_NODES,
-    TemporaryService,
-};
-use crate::mail::{AGENT, Answer, Body, LinkRef, Service, ServiceEvent};
-use crate::outbox::Outbox;
-use crate::peers::Peers;
-use crate::queues::QueueSet;
-use crate::storage::Storage;
-use crate::topology::Topology;
-use crate::transactions::Transactions;
+use packhorse_catalog::Catalog;
+use packhorse_engine::config::Config;
+use packhorse_engine::context::{Context, Notices};
+use packhorse_engine::io::Effect;
+use packhorse_engine::mail::{AGENT, Answer, Body, LinkRef, Service, ServiceEvent};
+use packhorse_engine::outbox::Outbox;
+use packhorse_engine::queues::QueueSet;
+use packhorse_engine::storage::Storage;
+use packhorse_engine::topology::Topology;
+use packhorse_engine::transactions::Transactions;
+use packhorse_frontends::LinkNames;
 use packhorse_model::{Now, Seed, ShardId};
+use packhorse_network::lanes::{Host, Lanes};
+use packhorse_network::peers::Peers;
+use packhorse_session::cluster::{Browsing, CALLING_NODES, CURSORS, ClusterXa, OTHER_NODES};
+use packhorse_session::links::{Broker, Event, Links, TemporaryService};
 use packhorse_store::Store;
 use std::hash::BuildHasher;
 use std::sync::Arc;

@@ -3,9 +3,9 @@
 use super::Recovery;
 use super::connections::Connections;
 use super::owners::Owners;
-use crate::lanes::Host;
-use crate::mail::{AgentMail, QueueDefinition, REGISTRY};
+use packhorse_engine::mail::{AgentMail, QueueDefinition, REGISTRY};
 use packhorse_model::Pattern;
+use packhorse_network::lanes::Host;
 use packhorse_store::{Meta, MetaKind, Op, Recovered};
 
 impl Recovery {
@@ -115,7 +115,7 @@ fn restore_meta(owners: &mut Owners, meta: &Meta) {
         Some(MetaKind::Catalog) => {
             if let Some((kind, name, value)) = cx.catalog.recover(meta, cx.shard() == REGISTRY) {
                 topology.apply_route(kind, &name, value.as_deref());
-                if kind == crate::mail::Kind::DeclaredQueue {
+                if kind == packhorse_catalog::Kind::DeclaredQueue {
                     topology.on_redeclared(cx, &name);
                 }
             }

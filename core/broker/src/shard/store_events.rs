@@ -2,11 +2,11 @@
 
 use super::connections::Connections;
 use super::owners::Owners;
-use crate::command::Alarm;
-use crate::context::Context;
-use crate::io::Effect;
-use crate::mail::{CommandStep, HomeInput, REGISTRY};
-use crate::storage::Peeker;
+use packhorse_engine::command::Alarm;
+use packhorse_engine::context::Context;
+use packhorse_engine::io::Effect;
+use packhorse_engine::mail::{CommandStep, HomeInput, REGISTRY};
+use packhorse_engine::storage::Peeker;
 use packhorse_store::{Capacity, Event, Store};
 
 const LOW_SPACE: &str = "the disk of the data directory is full: producers are paused and will resume when space is \

@@ -5,10 +5,10 @@
 
 use crate::frontend::AnyFrontend;
 use crate::frontend::test::{self, Got, head};
-use crate::io::Lost;
-use crate::mail::{Completion, LinkRef, Message, Pacing, Payload, Request, TxnAnswer};
 use crate::shard::owners::Owners;
 use crate::{Command, Config, Effect, Input, Level, Mail, QueuePatch, Reply, Shard};
+use packhorse_engine::io::Lost;
+use packhorse_engine::mail::{Completion, LinkRef, Message, Pacing, Payload, Request, TxnAnswer};
 use packhorse_model::{ConnectionId, Now, Outcome, QueueId, Seed, ShardId, TxnId, Xid};
 use packhorse_queue::DeliveryKey;
 use packhorse_store::{Memory, MemoryStore, Store, TxnPart};
@@ -551,7 +551,7 @@ impl Rig {
                 head: head(persistent),
                 payload,
                 identity: None,
-                on_duplicate: crate::mail::OnDuplicate::Skip,
+                on_duplicate: packhorse_engine::mail::OnDuplicate::Skip,
                 completion: Completion::Stage(txn),
                 publisher: Default::default(),
                 pacing: Pacing::Credit,

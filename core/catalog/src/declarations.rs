@@ -1,0 +1,130 @@
+//! The values of the records for the exchanges, bindings and queues of AMQP 0-9-1.
+
+use bytes::Bytes;
+use packhorse_lane::{wire_enum, wire_struct};
+use packhorse_model::BrokerId;
+
+wire_enum! {
+    /// How an exchange chooses among its bindings.
+    #[derive(Copy, Default)]
+    pub enum ExchangeKind {
+        /// The routing key equals the binding key.
+        #[default]
+        0 => Direct,
+        /// Every binding matches.
+        1 => Fanout,
+        /// The binding key is a pattern.
+        2 => Topic,
+        /// The headers match the binding's arguments.
+        3 => Headers,
+    }
+}
+
+impl ExchangeKind {
+    /// Returns the type's name in AMQP 0-9-1.
+    pub fn name(self) -> &'static str {
+        ["direct", "fanout", "topic", "headers"][self as usize]
+    }
+
+    /// Returns the type with this name.
+    pub fn by_name(name: &str) -> Option<ExchangeKind> {
+        use ExchangeKind::{Direct, Fanout, Headers, Topic};
+        [Direct, Fanout, Topic, Headers]
+            .into_iter()
+            .find(|kind| kind.name() == name)
+    }
+}
+
+wire_struct! {
+    /// What a declaration says about an exchange.
+    #[derive(Default)]
+    pub struct Exchange {
+        /// The exchange's type.
+        pub kind: ExchangeKind,
+        /// The exchange honors the header `x-delay`.
+        pub delays: bool,
+        /// Only compared between declarations, because every exchange is stored.
+        pub durable: bool,
+        /// The exchange is deleted with its last binding.
+        pub auto_delete: bool,
+        /// Clients cannot publish to the exchange. Only other exchanges and dead letters reach it.
+        pub internal: bool,
+        /// The exchange for messages that match no binding.
+        pub alternate: Option<String>,
+        /// The user who has declared the exchange.
+        pub creator: Option<String>,
+    }
+}
+
+wire_struct! {
+    /// A route from an exchange to a queue or another exchange.
+    #[derive(Default, PartialOrd, Ord)]
+    pub struct ExchangeBinding {
+        /// The name of the exchange that routes.
+        pub source: String,
+        /// The destination is an exchange.
+        pub to_exchange: bool,
+        /// The name of the queue or exchange that receives.
+        pub destination: String,
+        /// The binding key.
+        pub key: String,
+        /// A field table, sorted by name.
+        pub arguments: Bytes,
+    }
+}
+
+wire_struct! {
+    /// What a declaration says about a queue beyond its settings.
+    #[derive(Default)]
+    pub struct DeclaredQueue {
+        /// The client has declared the queue durable.
+        pub durable: bool,
+        /// The queue is deleted when its last consumer leaves.
+        pub auto_delete: bool,
+        /// For an exclusive queue: the node, its run and the connection.
+        pub owner: Option<(BrokerId, (u64, u64))>,
+        /// The arguments that have an effect, as text. Those without `x-` are from a policy, and
+        /// clients do not repeat them.
+        pub arguments: Vec<(String, String)>,
+        /// See `Principal::for_other_node` in `core/access`.
+        pub creator: Option<String>,
+    }
+}
+
+impl DeclaredQueue {
+    /// Returns an argument, or else what the policy says.
+    pub fn effective(&self, name: &str) -> Option<&str> {
+        self.argument(name)
+            .or_else(|| self.argument(name.strip_prefix("x-")?))
+    }
+
+    /// Returns the value of the argument with exactly this name.
+    pub fn argument(&self, name: &str) -> Option<&str> {
+        self.arguments
+            .iter()
+            .find(|(key, _)| key == name)
+            .map(|(_, value)| value.as_str())
+    }
+
+    /// Returns how long the queue may stay unused before it is deleted.
+    pub fn expires_ms(&self) -> Option<u64> {
+        self.effective("x-expires")?.parse().ok()
+    }
+
+    /// Returns the exchange for dead letters, and the routing key that replaces theirs.
+    pub fn dead_letter_route(&self) -> Option<(&str, Option<&str>)> {
+        Some((
+            self.effective("x-dead-letter-exchange")?,
+            self.effective("x-dead-letter-routing-key"),
+        ))
+    }
+}
+
+impl ExchangeBinding {
+    /// Estimates the binding's memory on one shard, in bytes.
+    pub fn weight(&self) -> usize {
+        let texts =
+            self.source.len() + self.destination.len() + self.key.len() + self.arguments.len();
+        512 + texts + 96 * self.key.split('.').count()
+    }
+}

@@ -1,0 +1,82 @@
+//! The kinds of definitions.
+
+/// The namespace of a definition in the catalog.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub enum Kind {
+    /// A member of the cluster.
+    Node = 1,
+    /// A user's account, or an amendment to it.
+    User = 2,
+    /// The home node of a queue.
+    Home = 3,
+    /// A queue and its settings.
+    Queue = 4,
+    /// A topic and its settings.
+    Topic = 5,
+    /// A durable subscription.
+    Subscription = 6,
+    /// A bridge to another broker.
+    Bridge = 7,
+    /// A forwarding rule.
+    Forward = 8,
+    /// An exchange of AMQP 0-9-1.
+    Exchange = 9,
+    /// A binding from an exchange.
+    Binding = 10,
+    /// A queue's declaration in AMQP 0-9-1.
+    DeclaredQueue = 11,
+    /// A virtual host.
+    VirtualHost = 12,
+}
+
+impl Kind {
+    /// Returns the kind with this stored number, unless this release does not know it.
+    pub fn from_number(number: u8) -> Option<Kind> {
+        let all = [
+            Kind::Node,
+            Kind::User,
+            Kind::Home,
+            Kind::Queue,
+            Kind::Topic,
+            Kind::Subscription,
+            Kind::Bridge,
+            Kind::Forward,
+            Kind::Exchange,
+            Kind::Binding,
+            Kind::DeclaredQueue,
+            Kind::VirtualHost,
+        ];
+        all.into_iter().find(|kind| *kind as u8 == number)
+    }
+
+    /// Returns whether every shard needs the definition to route messages. A single broker keeps
+    /// these in its catalog too.
+    pub fn is_routing(self) -> bool {
+        matches!(
+            self,
+            Kind::Forward
+                | Kind::Exchange
+                | Kind::Binding
+                | Kind::DeclaredQueue
+                | Kind::VirtualHost
+        )
+    }
+
+    /// Returns the kind's name for operators.
+    pub fn name(self) -> &'static str {
+        match self {
+            Kind::Node => "node",
+            Kind::User => "user",
+            Kind::Home => "home",
+            Kind::Queue => "queue",
+            Kind::Topic => "topic",
+            Kind::Subscription => "subscription",
+            Kind::Bridge => "bridge",
+            Kind::Forward => "forwarding rule",
+            Kind::Exchange => "exchange",
+            Kind::Binding => "binding",
+            Kind::DeclaredQueue => "queue declaration",
+            Kind::VirtualHost => "virtual host",
+        }
+    }
+}

@@ -1,0 +1,115 @@
+//! Keeps a token revoked after its tombstone is dropped, even if a restored node brings the token's record back.
+//!
+//! An account's *seal* is a record that lists which of its token records are valid, among those that are no newer than
+//! the seal. Its size depends only on the number of valid tokens.
+
+use crate::{Catalog, Kind, is_tombstone, stable_hash};
+use packhorse_lane::wire::{Definition, Wire};
+use packhorse_model::{SortedMap, SortedSet};
+use packhorse_store::Batch;
+
+/// These follow the prefix of an account's amendments.
+const TOKEN: &str = "token:";
+const SEAL: &str = "tokens";
+
+/// Returns how the names of the records begin that amend a user's account.
+pub fn amendment_prefix(user: &str, account: &[u8]) -> String {
+    format!("{user}:{:016x}:", stable_hash(account))
+}
+
+/// Returns the [`amendment_prefix`] of a record, if that is a token's.
+pub(super) fn account_of_token(kind: u8, name: &str) -> Option<&str> {
+    if kind != Kind::User as u8 {
+        return None;
+    }
+    let (second_colon, _) = name.match_indices(':').nth(1)?;
+    let (prefix, field) = name.split_at(second_colon + 1);
+    field.starts_with(TOKEN).then_some(prefix)
+}
+
+fn fingerprint(token: &Definition) -> u64 {
+    stable_hash(&(token.name.as_str(), token.version).encode())
+}
+
+impl Catalog {
+    /// Returns the seal that covers a record, if that is a token's.
+    pub(super) fn seal_of(&self, kind: u8, name: &str) -> Option<&Definition> {
+        self.get(Kind::User, &[account_of_token(kind, name)?, SEAL].concat())
+    }
+
+    /// Returns whether a record is that of a token whose revocation has left no tombstone.
+    pub fn is_revoked_token(&self, record: &Definition) -> bool {
+        let Some(seal) = self.seal_of(record.kind, &record.name) else {
+            return false;
+        };
+        let valid = self
+            .value_of(seal)
+            .and_then(|value| Vec::<u64>::decode(value).ok())
+            .unwrap_or_default();
+        record.version <= seal.version && !valid.contains(&fingerprint(record))
+    }
+
+    /// Makes the seals cover those of the tombstones that are of tokens.
+    pub(super) fn seal_revoked_tokens(
+        &mut self,
+        batch: &mut Batch,
+        wall_ms: u64,
+        tombstones: &[Definition],
+    ) {
+        let mut latest = SortedMap::<&str, u64>::new();
+        for tombstone in tombstones {
+            if let Some(prefix) = account_of_token(tombstone.kind, &tombstone.name) {
+                let version = latest.entry(prefix).or_default();
+                *version = tombstone.version.max(*version);
+            }
+        }
+
+        for (prefix, version) in latest {
+            self.seal(batch, wall_ms, prefix, version);
+        }
+    }
+
+    /// Seals the accounts that have no seal, because an earlier release may have dropped their tombstones.
+    pub(super) fn seal_accounts(&mut self, batch: &mut Batch, wall_ms: u64, version: u64) {
+        let mut prefixes = SortedSet::new();
+        for record in self
+            .list(Kind::User, "")
+            .filter(|record| !record.name.contains(':'))
+        {
+            let accounts = record
+                .values
+                .iter()
+                .filter_map(|(_, account)| account.as_ref());
+            prefixes.extend(accounts.map(|account| amendment_prefix(&record.name, account)));
+        }
+
+        for prefix in prefixes {
+            if self.get(Kind::User, &[&prefix, SEAL].concat()).is_none() {
+                self.seal(batch, wall_ms, &prefix, version);
+            }
+        }
+    }
+
+    fn seal(&mut self, batch: &mut Batch, wall_ms: u64, prefix: &str, at_least: u64) {
+        let name = [prefix, SEAL].concat();
+        let next = self
+            .get(Kind::User, &name)
+            .map_or(0, |old| old.version.saturating_add(1));
+        let version = next.max(at_least);
+
+        let tokens = [prefix, TOKEN].concat();
+        let covered = self
+            .list(Kind::User, &tokens)
+            .filter(|token| token.version <= version);
+        let valid = covered.filter(|token| !is_tombstone(token) && !self.is_revoked_token(token));
+        let value = Vec::from_iter(valid.map(fingerprint)).encode();
+
+        let seal = Definition {
+            kind: Kind::User as u8,
+            name,
+            version,
+            values: vec![(self.own, Some(value.into()))],
+        };
+        self.merge(batch, wall_ms, seal, None);
+    }
+}

@@ -1,0 +1,391 @@
+//! Commands on the messages of one queue. Each does a bounded amount of work; a long operation is a
+//! series of them.
+
+use super::{ClientId, QueueReport, Refusal};
+use bytes::Bytes;
+use packhorse_content::{NewMessage, StoredMessage};
+use packhorse_model::{Head, Overlay, QueueId, Sequence, TxnId};
+use packhorse_queue::entry::State;
+use packhorse_selector::Selector;
+use std::borrow::Cow;
+
+/// What to do with the messages of a queue.
+#[derive(Clone, Debug, PartialEq, Eq)]
+#[non_exhaustive]
+pub enum MessageCommand {
+    /// Reads the next messages and changes nothing. Answered by [`MessageReply::Slice`].
+    Scan(Scan),
+    /// Finds out what one message, or else the whole queue, waits for. Answered by
+    /// [`MessageReply::Diagnosis`].
+    Explain(Option<Sequence>),
+    /// Takes messages out of the queue, except those that are in use. Answered by
+    /// [`MessageReply::Done`] when durable.
+    Remove {
+        /// The queue that the sequence numbers were read from, since a name can pass to a new
+        /// queue.
+        queue: QueueId,
+        /// The messages.
+        sequences: Vec<Sequence>,
+        /// What becomes of them.
+        removal: Removal,
+    },
+    /// Appends messages without duplicate detection, and creates the queue if an attach would.
+    /// Answered by [`MessageReply::Done`] when durable.
+    Insert(Vec<NewMessage>),
+    /// Pauses (`true`) or resumes delivery. Answered by [`MessageReply::Done`] when durable.
+    Pause(bool),
+    /// Asks how far a purge is. Answered by [`MessageReply::Purging`].
+    PurgeProgress {
+        /// The id of the command that began the purge.
+        command: u64,
+        /// Ends the purge early. Its command is still answered.
+        stop: bool,
+    },
+}
+
+/// What becomes of removed messages. After a crash, a moved or retried message is in exactly one of
+/// the two queues.
+#[derive(Clone, Debug, PartialEq, Eq)]
+#[non_exhaustive]
+pub enum Removal {
+    /// The messages are discarded.
+    Delete,
+    /// The messages go to the end of the named queue, which is created if an attach would create
+    /// it.
+    Move(String),
+    /// The messages go to the end of an existing queue, without their dead-letter record and
+    /// delivery count.
+    Retry {
+        /// The queue.
+        to: String,
+        /// What arrives there in place of each message.
+        edited: Option<Box<NewMessage>>,
+    },
+}
+
+/// The part of a queue to read.
+#[derive(Clone, Debug, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct Scan {
+    /// The lowest sequence number.
+    pub from: Sequence,
+    /// The end of the range, which is not part of it.
+    pub below: Sequence,
+    /// Only messages in one of these states. Empty means all that count toward the depth.
+    pub states: Vec<State>,
+    /// Only dead letters with this reason.
+    pub reason: Option<String>,
+    /// Only dead letters from the queue of this name.
+    pub origin: Option<String>,
+    /// Maximum number of messages. The slice may end earlier.
+    pub limit: usize,
+    /// How much to read of a large message. With 0, no message's content is read.
+    pub content_bytes: u64,
+}
+
+impl Default for Scan {
+    fn default() -> Scan {
+        Scan {
+            from: 0,
+            below: Sequence::MAX,
+            states: Vec::new(),
+            reason: None,
+            origin: None,
+            limit: usize::MAX,
+            content_bytes: 0,
+        }
+    }
+}
+
+/// The reply to a [`MessageCommand`].
+#[derive(Clone, Debug, PartialEq)]
+#[non_exhaustive]
+pub enum MessageReply {
+    /// Messages in sequence order.
+    Slice(Box<Slice>),
+    /// Why messages do not move.
+    Diagnosis(Box<Diagnosis>),
+    /// The messages that a purge has removed so far, or `None` if it is not running.
+    Purging(Option<u64>),
+    /// The change is durable.
+    Done {
+        /// Messages that were removed or inserted.
+        messages: u64,
+        /// Why the destination did not take the rest.
+        stopped: Option<Refusal>,
+    },
+}
+
+/// The result of a [`Scan`].
+#[derive(Clone, Debug, PartialEq)]
+#[non_exhaustive]
+pub struct Slice {
+    /// The queue at the time of the scan.
+    pub queue: QueueReport,
+    /// The matching messages.
+    pub messages: Vec<MessageReport>,
+    /// Messages that were looked at, matching or not.
+    pub scanned: u64,
+    /// Where to continue, unless the range is exhausted.
+    pub next: Option<Sequence>,
+    /// Later arrivals get at least this sequence number.
+    pub end: Sequence,
+}
+
+impl Slice {
+    #[doc(hidden)]
+    pub fn new(queue: QueueReport, end: Sequence) -> Slice {
+        Slice {
+            queue,
+            messages: Vec::new(),
+            scanned: 0,
+            next: None,
+            end,
+        }
+    }
+}
+
+/// One message in a queue.
+#[derive(Clone, Debug, PartialEq)]
+#[non_exhaustive]
+pub struct MessageReport {
+    /// The message's sequence number.
+    pub sequence: Sequence,
+    /// The message's state.
+    pub state: State,
+    /// The message's head.
+    pub head: Head,
+    /// The length of its content.
+    pub bytes: u64,
+    /// The message's content, or the start of it. `None` if that was not asked for or cannot be
+    /// read.
+    pub content: Option<Bytes>,
+    /// Earlier deliveries.
+    pub deliveries: u32,
+    /// Deliveries that count toward the delivery limit.
+    pub attempts: u32,
+    /// The message's dead-letter record, and annotations that consumers added.
+    pub overlay: Overlay,
+    /// The consumer that has not settled it.
+    pub holder: Option<Holder>,
+    /// Milliseconds until a delayed message becomes ready.
+    pub due_in_ms: Option<u64>,
+    /// The broker time of this report, in milliseconds.
+    pub now_ms: u64,
+}
+
+impl MessageReport {
+    #[doc(hidden)]
+    pub fn new(
+        sequence: Sequence,
+        state: State,
+        head: Head,
+        overlay: Overlay,
+        now_ms: u64,
+    ) -> MessageReport {
+        MessageReport {
+            sequence,
+            state,
+            head,
+            bytes: 0,
+            content: None,
+            deliveries: 0,
+            attempts: 0,
+            overlay,
+            holder: None,
+            due_in_ms: None,
+            now_ms,
+        }
+    }
+
+    /// Returns the message for reading its fields and its body.
+    pub fn stored(&self) -> StoredMessage<'_> {
+        let MessageReport {
+            head,
+            bytes,
+            deliveries,
+            ref overlay,
+            now_ms,
+            ..
+        } = *self;
+        StoredMessage {
+            head,
+            content: self.content.clone(),
+            bytes,
+            deliveries,
+            overlay,
+            now_ms,
+        }
+    }
+
+    /// Returns whether all of the content was read.
+    pub fn is_complete(&self) -> bool {
+        self.stored().is_complete()
+    }
+
+    /// Returns whether a consumer with this selector could get the message.
+    pub fn matches(&self, selector: &Selector) -> bool {
+        selector.matches(&self.stored().fields())
+    }
+
+    /// Returns the message id as a JMS client prints it.
+    pub fn jms_id(&self) -> Option<String> {
+        self.stored().jms_id()
+    }
+
+    /// See [`StoredMessage::encoded`].
+    pub fn encoded(&self) -> Option<Vec<u8>> {
+        self.stored().encoded()
+    }
+
+    /// See [`StoredMessage::as_amqp10`].
+    pub fn as_amqp10(&self) -> Cow<'_, MessageReport> {
+        let stored = self.stored();
+        let Cow::Owned(StoredMessage {
+            head,
+            content,
+            bytes,
+            ..
+        }) = stored.as_amqp10()
+        else {
+            return Cow::Borrowed(self);
+        };
+        Cow::Owned(MessageReport {
+            head,
+            content,
+            bytes,
+            ..self.clone()
+        })
+    }
+
+    /// See [`StoredMessage::openwire`].
+    pub fn openwire(&self) -> Option<Vec<u8>> {
+        self.stored().openwire()
+    }
+}
+
+/// A consumer with an unsettled message.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct Holder {
+    /// The consumer's link.
+    pub link: ClientId,
+    /// The message.
+    pub sequence: Sequence,
+    /// Milliseconds since the delivery.
+    pub held_ms: u64,
+}
+
+impl Holder {
+    #[doc(hidden)]
+    pub fn new(link: ClientId, sequence: Sequence, held_ms: u64) -> Holder {
+        Holder {
+            link,
+            sequence,
+            held_ms,
+        }
+    }
+}
+
+/// The reply to [`MessageCommand::Explain`].
+#[derive(Clone, Debug, PartialEq)]
+#[non_exhaustive]
+pub struct Diagnosis {
+    /// The queue.
+    pub queue: QueueReport,
+    /// The message that was asked about.
+    pub message: Option<MessageReport>,
+    /// Whether the oldest ready message, or the one asked about, is a dead letter.
+    pub is_dead_letter: bool,
+    /// A message has one cause. A queue has at least one, and the most specific comes first.
+    pub causes: Vec<Cause>,
+    /// Set while consumers work steadily on a backlog.
+    pub rates: Option<Rates>,
+}
+
+impl Diagnosis {
+    #[doc(hidden)]
+    pub fn new(
+        queue: QueueReport,
+        message: Option<MessageReport>,
+        is_dead_letter: bool,
+        causes: Vec<Cause>,
+        rates: Option<Rates>,
+    ) -> Diagnosis {
+        Diagnosis {
+            queue,
+            message,
+            is_dead_letter,
+            causes,
+            rates,
+        }
+    }
+}
+
+/// The recent rates of a queue, in messages per second.
+#[derive(Clone, Copy, Debug, PartialEq)]
+pub struct Rates {
+    /// Messages that arrived.
+    pub enqueued: f64,
+    /// Messages that consumers acknowledged. Always above zero.
+    pub acknowledged: f64,
+}
+
+/// What a message waits for.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum Cause {
+    /// The queue has no messages.
+    Empty,
+    /// The message waits only for its turn or for a flush.
+    Delivering,
+    /// An operator has paused the queue.
+    Paused,
+    /// The queue has no consumer.
+    NoConsumer,
+    /// No consumer that may get the message has credit.
+    NoCredit {
+        /// One such consumer.
+        link: ClientId,
+        /// The queue's oldest unsettled delivery.
+        oldest: Option<Holder>,
+    },
+    /// The message matches no consumer's selector. Lists some of the selectors.
+    NoMatchingSelector(Vec<String>),
+    /// Every consumer that may get the message has refused it as undeliverable, such as this one.
+    Refused(ClientId),
+    /// The message's group belongs to a consumer that cannot take it.
+    GroupOwner {
+        /// The group's id.
+        group: String,
+        /// The consumer.
+        owner: ClientId,
+    },
+    /// The group with this id belongs to a consumer at another broker.
+    GroupAtPeer(String),
+    /// The queue's home, which has this name, has not released the message to this node's
+    /// consumers. `None`: there is no home yet.
+    Home(Option<String>),
+    /// The queue's exclusive consumer cannot take the message.
+    ExclusiveConsumer(ClientId),
+    /// A consumer has not settled the message.
+    Held(Holder),
+    /// The message becomes ready in this many milliseconds.
+    Scheduled(u64),
+    /// The message is part of an open transaction.
+    InTransaction(TxnId),
+    /// The message is part of a prepared XA branch.
+    InDoubt(TxnId),
+    /// The peer at the other end of the lane with this id has not confirmed the message.
+    Moving(String),
+    /// The dead-letter or expiry queue cannot take the message.
+    TargetFull {
+        /// That queue's name.
+        target: String,
+        /// Messages that wait for it.
+        waiting: u64,
+    },
+    /// The queue has reached a limit, which affects its producers.
+    Full,
+    /// The content of this message cannot be read.
+    Damaged(Sequence),
+}

@@ -1,0 +1,71 @@
+//! Commands about address rules and the settings of single queues.
+
+use packhorse_model::{AddressRule, Policy, PolicyPatch};
+
+/// A command about address rules or the settings of a queue.
+#[derive(Clone, Debug, PartialEq, Eq)]
+#[non_exhaustive]
+pub enum SettingsCommand {
+    /// As [`packhorse_broker::Command::QueuePut`], with any setting.
+    Declare {
+        /// The queue.
+        name: String,
+        /// Its own settings.
+        own: PolicyPatch,
+    },
+    /// Changes a queue's own settings. Answered by [`packhorse_broker::Reply::Changed`] when durable.
+    Update {
+        /// The queue.
+        name: String,
+        /// New values.
+        set: PolicyPatch,
+        /// Settings that follow the address rules and defaults again.
+        unset: Vec<String>,
+    },
+    /// Reports the settings of an address, which need not exist. Answered by
+    /// [`packhorse_broker::Reply::Settings`].
+    Show {
+        /// The address.
+        name: String,
+    },
+    /// Lists the address rules. Answered by [`packhorse_broker::Reply::Rules`].
+    Rules,
+    /// Replaces the address rules until the next start (per shard). Answered by
+    /// [`packhorse_broker::Reply::Rules`].
+    SetRules(Vec<AddressRule>),
+}
+
+/// The settings of an address, and where they come from.
+#[derive(Clone, Debug, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct SettingsReport {
+    /// The name of the queue or topic.
+    pub name: String,
+    /// The settings in force.
+    pub policy: Policy,
+    /// The queue's own settings, if it exists.
+    pub own: Option<PolicyPatch>,
+    /// The matching rules, each overriding those before it.
+    pub rules: Vec<AddressRule>,
+    /// The name of the node that is the queue's home now. Only shard 0 knows it.
+    pub home_node: Option<String>,
+}
+
+impl SettingsReport {
+    #[doc(hidden)]
+    pub fn new(
+        name: String,
+        policy: Policy,
+        own: Option<PolicyPatch>,
+        rules: Vec<AddressRule>,
+        home_node: Option<String>,
+    ) -> SettingsReport {
+        SettingsReport {
+            name,
+            policy,
+            own,
+            rules,
+            home_node,
+        }
+    }
+}

@@ -1,0 +1,290 @@
+//! A ranking of all queues, for metrics and the console. Each shard ranks its own, so the answer
+//! stays small.
+
+use super::Counters;
+use packhorse_model::{QueueId, SortedMap, sort_by};
+use packhorse_queue::{Latency, MatchingStats};
+
+/// Age from which a ready or unacknowledged message counts as waiting, in milliseconds.
+const WAITING_MS: u64 = 10_000;
+
+/// Which queues to report, and in which order.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct SurveyQuery {
+    /// The queues to consider.
+    pub filter: QueueFilter,
+    /// What to sort by. Ties are in name order.
+    pub order: QueueOrder,
+    /// Reverses the order.
+    pub reverse: bool,
+    /// Maximum number of queues in the answer.
+    pub limit: usize,
+    /// Leaves out temporary destinations and their subscriptions.
+    pub hides_temporary: bool,
+    /// With [`QueueFilter::Named`]: visits no other queue, so the sums in the answer are
+    /// incomplete.
+    pub skips_others: bool,
+}
+
+impl SurveyQuery {
+    /// Asks for the first `limit` queues that pass `filter`.
+    pub fn new(filter: QueueFilter, order: QueueOrder, limit: usize) -> SurveyQuery {
+        SurveyQuery {
+            filter,
+            order,
+            reverse: false,
+            limit,
+            hides_temporary: false,
+            skips_others: false,
+        }
+    }
+
+    /// Sorts items by rank and name, and keeps the first `limit`.
+    #[doc(hidden)]
+    pub fn keep_first<T>(&self, items: &mut Vec<T>, key: impl Fn(&T) -> (Rank, &str)) {
+        let compare = |a: &T, b: &T| {
+            let (rank_a, name_a) = key(a);
+            let (rank_b, name_b) = key(b);
+            let order = rank_b.cmp(&rank_a).then_with(|| name_a.cmp(name_b));
+            if self.reverse { order.reverse() } else { order }
+        };
+
+        if items.len() > self.limit {
+            items.select_nth_unstable_by(self.limit, compare);
+            items.truncate(self.limit);
+        }
+        sort_by(items, compare);
+    }
+}
+
+/// A subset of the queues.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+#[non_exhaustive]
+pub enum QueueFilter {
+    /// All but temporary queues, whose names never repeat.
+    #[default]
+    Lasting,
+    /// The queue with this name.
+    Named(String),
+    /// Queues whose lowercase name contains this text.
+    Containing(String),
+    /// Queues that have a [`QueueFigures::symptom`].
+    Stuck,
+}
+
+/// An order of queues. Names ascend and numbers descend.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+#[non_exhaustive]
+pub enum QueueOrder {
+    /// By name.
+    #[default]
+    Name,
+    /// Queues with blocked producers, then the rest, each by name.
+    BlockedFirst,
+    /// Queues with blocked producers, then those with dead letters, then stuck queues by age, then
+    /// the rest by the messages that they have received.
+    Attention,
+    /// By depth.
+    Depth,
+    /// By ready messages.
+    Ready,
+    /// By unacknowledged messages.
+    Unacknowledged,
+    /// By consumers.
+    Consumers,
+    /// By size.
+    Bytes,
+    /// By the age of the oldest message.
+    Age,
+    /// By the messages that they have received.
+    Enqueued,
+}
+
+/// A class, and a value within it. Higher ranks come first.
+pub(crate) type Rank = (u8, u64);
+
+impl QueueOrder {
+    #[doc(hidden)]
+    pub fn rank(self, queue: &QueueFigures) -> Rank {
+        let counters = &queue.counters;
+        match self {
+            QueueOrder::BlockedFirst | QueueOrder::Attention if counters.blocked_producers > 0 => {
+                (3, 0)
+            }
+            QueueOrder::Name | QueueOrder::BlockedFirst => (0, 0),
+            QueueOrder::Attention if queue.dead_letters && counters.depth > 0 => (2, 0),
+            QueueOrder::Attention if queue.symptom().is_some() => (1, queue.oldest_age_ms),
+            QueueOrder::Attention => (0, counters.enqueued_total),
+            QueueOrder::Depth => (0, counters.depth),
+            QueueOrder::Ready => (0, counters.ready),
+            QueueOrder::Unacknowledged => (0, counters.acquired),
+            QueueOrder::Consumers => (0, counters.consumers),
+            QueueOrder::Bytes => (0, counters.bytes),
+            QueueOrder::Age => (0, queue.oldest_age_ms),
+            QueueOrder::Enqueued => (0, counters.enqueued_total),
+        }
+    }
+}
+
+/// The statistics of one queue, or of all: then counters are sums and ages are maxima.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct QueueFigures {
+    /// Counts by state, and totals.
+    pub counters: Counters,
+    /// Age of the oldest message in milliseconds, or 0.
+    pub oldest_age_ms: u64,
+    /// Time since the oldest unacknowledged delivery in milliseconds, or 0.
+    pub oldest_unacknowledged_ms: u64,
+    /// Selectors, groups and last values.
+    pub matching: MatchingStats,
+    /// The queue has reached a limit.
+    pub full: bool,
+    /// An operator has paused deliveries.
+    pub paused: bool,
+    /// The queue receives dead letters, which are not expected to move.
+    pub dead_letters: bool,
+}
+
+impl QueueFigures {
+    /// Names what suggests that the queue is stuck. This reads no message, so it cannot tell the
+    /// cause.
+    pub fn symptom(&self) -> Option<&'static str> {
+        let Counters {
+            damaged,
+            prepared_in,
+            prepared_out,
+            ready,
+            consumers,
+            moving,
+            removing,
+            ..
+        } = self.counters;
+        let should_move = !self.dead_letters;
+        let has_old_backlog = ready + moving + removing > 0 && self.oldest_age_ms >= WAITING_MS;
+
+        if self.counters.blocked_producers > 0 {
+            Some("producers blocked")
+        } else if damaged > 0 {
+            Some("damaged")
+        } else if self.paused {
+            Some("paused")
+        } else if self.full {
+            Some("full")
+        } else if prepared_in + prepared_out > 0 {
+            Some("in doubt")
+        } else if should_move && ready > 0 && consumers + moving == 0 {
+            Some("no consumer")
+        } else if self.oldest_unacknowledged_ms >= WAITING_MS {
+            Some("unacknowledged")
+        } else if should_move && has_old_backlog {
+            Some("backlog")
+        } else {
+            None
+        }
+    }
+
+    #[doc(hidden)]
+    pub fn add(&mut self, other: &QueueFigures) {
+        self.counters.add(&other.counters);
+        self.matching.selector_consumers += other.matching.selector_consumers;
+        self.matching.groups += other.matching.groups;
+        self.matching.examined_total += other.matching.examined_total;
+        self.matching.superseded_total += other.matching.superseded_total;
+        self.oldest_unacknowledged_ms = self
+            .oldest_unacknowledged_ms
+            .max(other.oldest_unacknowledged_ms);
+        if !other.dead_letters {
+            self.oldest_age_ms = self.oldest_age_ms.max(other.oldest_age_ms);
+        }
+    }
+}
+
+/// One queue of a [`Survey`].
+#[derive(Clone, Debug, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct SurveyedQueue {
+    /// The queue's id.
+    pub id: QueueId,
+    /// The queue's name.
+    pub name: String,
+    /// Its statistics.
+    pub figures: QueueFigures,
+    /// Its histograms.
+    pub latency: Latency,
+}
+
+impl SurveyedQueue {
+    #[doc(hidden)]
+    pub fn new(
+        id: QueueId,
+        name: String,
+        figures: QueueFigures,
+        latency: Latency,
+    ) -> SurveyedQueue {
+        SurveyedQueue {
+            id,
+            name,
+            figures,
+            latency,
+        }
+    }
+}
+
+/// The answer to a [`SurveyQuery`].
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct Survey {
+    /// The first queues in the requested order.
+    pub queues: Vec<SurveyedQueue>,
+    /// The number of queues that pass the filter.
+    pub matching: u64,
+    /// Statistics over all queues. Totals include deleted queues, so they never fall.
+    pub all: QueueFigures,
+    /// The part of those totals that deleted queues contribute.
+    pub deleted: Counters,
+    /// Histograms over all queues, including deleted ones.
+    pub latency: Latency,
+    /// Messages in dead-letter queues.
+    pub dead_letters: u64,
+}
+
+impl Survey {
+    /// Adds the statistics of another node's queues to those of the same names. A queue that only
+    /// it has gets the id 0.
+    pub fn add_node(&mut self, mut queues: SortedMap<String, QueueFigures>) {
+        for SurveyedQueue { name, figures, .. } in &mut self.queues {
+            let Some(other) = queues.remove(name) else {
+                continue;
+            };
+            figures.add(&other);
+            figures.oldest_age_ms = figures.oldest_age_ms.max(other.oldest_age_ms);
+            figures.full |= other.full;
+            figures.paused |= other.paused;
+            figures.dead_letters |= other.dead_letters;
+        }
+
+        for (name, figures) in queues {
+            self.queues.push(SurveyedQueue {
+                id: QueueId(0),
+                name,
+                figures,
+                latency: Latency::default(),
+            });
+        }
+    }
+
+    /// Adds another shard's answer to the same query.
+    pub fn merge(&mut self, other: Survey, query: &SurveyQuery) {
+        self.matching += other.matching;
+        self.dead_letters += other.dead_letters;
+        self.deleted.add(&other.deleted);
+        self.all.add(&other.all);
+        self.latency.add(&other.latency);
+        self.queues.extend(other.queues);
+        query.keep_first(&mut self.queues, |queue| {
+            (query.order.rank(&queue.figures), &queue.name)
+        });
+    }
+}

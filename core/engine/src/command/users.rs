@@ -1,0 +1,38 @@
+//! How the shell keeps a node's stored users in step with the cluster's catalog.
+
+use packhorse_access::Users;
+
+/// A step in sharing users; see [`packhorse_broker::NetworkOptions::shares_users`].
+#[derive(Clone, Debug, PartialEq, Eq)]
+#[non_exhaustive]
+pub enum UserCommand {
+    /// Enters the edits of the stored users in the catalog. `None` means that none are stored.
+    /// Answered by [`packhorse_broker::NetworkReply::Users`], or by `Done` if there is nothing to share.
+    Exchange(Option<Box<StoredUsers>>),
+    /// As `Exchange`, while the stored users are unreadable. The result must not be stored.
+    Read,
+    /// Says that the last result is in force. Answered by `Done` when another exchange is due, or
+    /// `Watch` is repeated.
+    Watch,
+    /// Answered by `Done` when the catalog is in force on all reachable nodes.
+    AwaitReplication,
+    /// Answered by `Done`, unless the cluster may have users that this node has not heard of.
+    CheckGuest {
+        /// Whether the guest's change would give lasting access, as a user or a bridge does.
+        grants_access: bool,
+    },
+}
+
+/// Users, as a node stores them.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct StoredUsers {
+    /// The users.
+    pub users: Users,
+    /// Identifies the result of an exchange. It is stored with the users, and edits keep it.
+    pub revision: Option<u64>,
+}
+
+impl StoredUsers {
+    /// The id of an administrator from the settings, who is added only to a cluster that has none.
+    pub const FIRST_ADMIN_ID: u32 = 0xF125_7AD0;
+}

@@ -1,0 +1,139 @@
+//! The services that every call down the module order borrows.
+
+mod advisories;
+mod cluster;
+mod homes;
+mod notices;
+
+pub(crate) use notices::Notice;
+pub use notices::Notices;
+
+use crate::command::Spans;
+use crate::config::Config;
+use crate::delivery_marker::DeliveryMarker;
+use crate::mail::{Acknowledgement, Body, Closure, LanesMail, LinkRef, Members, REGISTRY};
+use crate::options::NetworkOptions;
+use crate::outbox::Outbox;
+use crate::storage::{Due, Storage};
+use packhorse_access::{Access, Principal, Role};
+use packhorse_catalog::Catalog;
+use packhorse_model::{Now, QueueId, QueueKind, QueueName, Seed, ShardId, split_host};
+use std::hash::BuildHasher;
+use std::sync::Arc;
+
+/// The parts of a shard that every call borrows.
+pub struct Context {
+    /// The time of the current turn.
+    pub now: Now,
+    /// The broker's settings.
+    pub config: Arc<Config>,
+    /// The users and their permissions.
+    pub access: Arc<Access>,
+    /// The settings of bridges and the cluster.
+    pub network: Arc<NetworkOptions>,
+    /// The other nodes of the cluster.
+    pub members: Arc<Members>,
+    /// The definitions that the cluster shares.
+    pub catalog: Catalog,
+    /// Why this node refuses clients.
+    pub closure: Option<Closure>,
+    /// Whether this broker has ever had a session with another.
+    pub has_peers: bool,
+    /// The queues whose home is another node.
+    pub remote_homes: homes::RemoteHomes,
+    /// Identifies this run to other brokers. It is the same on all shards.
+    pub incarnation: u64,
+    /// The key of [`Context::random`], and how often that was called.
+    pub entropy: (Seed, u64),
+    /// See [`packhorse_broker::Options::javax_exceptions`].
+    pub javax_exceptions: bool,
+    /// See [`packhorse_broker::Options::populates_user_id`].
+    pub populates_user_id: bool,
+    /// See [`packhorse_broker::Options::stomp_rabbitmq_topics`].
+    pub stomp_rabbitmq_topics: bool,
+    /// Spans that await export. `None` without tracing.
+    pub spans: Option<Spans>,
+    /// See [`packhorse_broker::Options::crashed_queue`].
+    pub crashed_queue: Option<QueueId>,
+    /// Tells the crash handler which queue is delivering.
+    pub delivery_marker: DeliveryMarker,
+    /// The counters of the rate-limited log.
+    pub notices: Notices,
+    /// The advisories that somebody subscribes to.
+    pub advisories: crate::mail::Interest,
+    /// The turn's batch, and what waits for the store.
+    pub storage: Storage,
+    /// The effects, mail and local events that wait to be delivered.
+    pub outbox: Outbox,
+}
+
+impl Context {
+    /// Returns this shard's id.
+    pub fn shard(&self) -> ShardId {
+        self.outbox.shard()
+    }
+
+    /// Returns whether this shard owns `queue`.
+    pub fn owns(&self, queue: QueueId) -> bool {
+        self.outbox.owner(queue) == self.shard()
+    }
+
+    /// Returns broker time in milliseconds, which continues across restarts.
+    pub fn broker_ms(&self) -> u64 {
+        self.storage.broker_ms(self.now)
+    }
+
+    /// Returns a number that cannot be predicted without the node's seed.
+    pub fn random(&mut self) -> u64 {
+        self.entropy.1 += 1;
+        self.entropy
+            .0
+            .hash_one((self.incarnation, self.shard(), self.entropy.1))
+    }
+
+    /// Returns whether `name` is temporary, and `user` needs no permission for it. Such a name cannot be guessed, so
+    /// whoever was told it may reply there.
+    pub fn may_use_temporary(&self, user: &Principal, name: &QueueName) -> bool {
+        name.is_temporary()
+            && self
+                .access
+                .role(user)
+                .is_some_and(|role| role != Role::Viewer)
+    }
+
+    /// Returns whether `user` must not learn if a destination exists: it has no right on the name, and that is in a virtual
+    /// host other than `/`, or the user has no right in `/` either.
+    pub fn hides(&self, user: &Principal, name: &str) -> bool {
+        let is_in_root = split_host(name).0.is_empty();
+        self.access.rights(user, name).is_empty()
+            && (!is_in_root || self.access.authorize_host(user, "").is_err())
+    }
+
+    /// Returns whether other nodes must know of a queue, because it gets the topic messages that are published there.
+    pub fn must_propagate(&self, queue: QueueId) -> bool {
+        self.network.cluster.is_some()
+            && (queue.has_virtual_topic() || queue.kind() == QueueKind::Subscription)
+    }
+
+    /// Like [`Context::when_durable`], but also waits until the connected nodes have stored the subscription.
+    pub fn when_propagated(&mut self, queue: QueueId, link: Option<LinkRef>, due: Due) {
+        self.outbox.send(
+            REGISTRY,
+            Body::Lanes(LanesMail::Propagate(Box::new(Acknowledgement {
+                queue,
+                link,
+                due,
+            }))),
+        );
+    }
+
+    /// Sends mail once everything that this shard has written so far is durable.
+    pub fn send_when_durable(&mut self, to: ShardId, body: Body) {
+        self.when_durable(Due::mail(to, body));
+    }
+
+    /// Shorthand for [`Storage::when_durable`].
+    pub fn when_durable(&mut self, due: Due) {
+        self.storage.when_durable(due, &mut self.outbox);
+    }
+}

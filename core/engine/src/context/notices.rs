@@ -1,0 +1,244 @@
+//! Rate-limited log lines for things that can happen to every message, and the counts of discarded messages.
+//!
+//! The first occurrence per queue is logged at once. Further ones are counted and logged once per interval.
+
+use super::Context;
+use crate::io::Level;
+use crate::mail::AdvisoryKind;
+use crate::outbox::Outbox;
+use packhorse_model::{QueueName, Reason, SortedMap};
+use packhorse_queue::{DiscardReason, Discards, Queue};
+
+const INTERVAL_US: u64 = 10_000_000;
+/// Maximum counters that name a queue. Further queues share one counter per kind of notice.
+const MAX_NAMED: usize = 100;
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub(crate) enum Notice {
+    DeadLettered(Reason),
+    /// An expired message cannot leave its queue.
+    ExpiryBlocked,
+    Duplicate,
+    Rejected,
+    /// A pre-settled message was refused, which its producer cannot be told.
+    Dropped,
+    /// A producer got no credit because the queue is full.
+    Blocked,
+    /// A full queue stored a message from a producer without credit.
+    Overflowed,
+    /// The overflow allowance is used up.
+    Paused,
+    Discarded(DiscardReason),
+}
+
+impl Notice {
+    /// Returns whether it is part of normal operation. Such notices get only half of the named counters, so that they
+    /// cannot hide the others.
+    fn is_routine(self) -> bool {
+        use DiscardReason::{Expired, SubscriberLeft, Superseded, TemporaryEnded, Unrouted};
+        matches!(
+            self,
+            Notice::Discarded(Expired | Superseded | Unrouted | SubscriberLeft | TemporaryEnded)
+        )
+    }
+}
+
+#[derive(Debug)]
+struct Counter {
+    /// Occurrences since the last line.
+    count: u64,
+    detail: String,
+}
+
+/// The counters of the rate-limited log.
+#[derive(Debug, Default)]
+pub struct Notices {
+    counters: SortedMap<(Option<QueueName>, Notice), Counter>,
+    /// When the current interval ends, in monotonic microseconds.
+    interval_end_us: u64,
+    has_unlogged: bool,
+    /// The totals belong to the shard, so they outlive their queues.
+    discards: Discards,
+}
+
+impl Context {
+    pub(crate) fn record_notice(
+        &mut self,
+        queue: Option<&QueueName>,
+        notice: Notice,
+        detail: impl Fn() -> String,
+    ) {
+        self.record_notices(queue, notice, 1, &detail);
+    }
+
+    fn record_notices(
+        &mut self,
+        queue: Option<&QueueName>,
+        notice: Notice,
+        count: u64,
+        detail: &dyn Fn() -> String,
+    ) {
+        self.tick_notices();
+        if self.notices.counters.is_empty() {
+            self.notices.interval_end_us = self.now.mono_us + INTERVAL_US;
+        }
+        let mut key = (queue.cloned(), notice);
+        let max_named = if notice.is_routine() {
+            MAX_NAMED / 2
+        } else {
+            MAX_NAMED
+        };
+        if self.notices.counters.len() >= max_named && !self.notices.counters.contains_key(&key) {
+            key.0 = None;
+        }
+        if let Some(counter) = self.notices.counters.get_mut(&key) {
+            counter.count += count;
+            self.notices.has_unlogged = true;
+        } else {
+            let detail = detail();
+            log(
+                &mut self.outbox,
+                queue,
+                notice,
+                &format!("count: {count}"),
+                &detail,
+            );
+            self.notices
+                .counters
+                .insert(key, Counter { count: 0, detail });
+        }
+    }
+
+    /// Returns this shard's totals since the start of the process.
+    pub fn discards(&self) -> &Discards {
+        &self.notices.discards
+    }
+
+    pub(crate) fn record_discards(
+        &mut self,
+        queue: &Queue,
+        reason: DiscardReason,
+        count: u64,
+        why: &str,
+    ) {
+        if count > 0 {
+            if reason == DiscardReason::Expired && self.advisories.includes(AdvisoryKind::Expired) {
+                self.advise_discarded(queue, count);
+            }
+            self.notices.discards.add(reason, count);
+            self.record_notices(
+                Some(queue.name()),
+                Notice::Discarded(reason),
+                count,
+                &|| explain(reason, why),
+            );
+        }
+    }
+
+    /// Counts a message that has no queue to go to. `name` is that of an exchange, or of the queue that it has left.
+    #[cold]
+    pub fn record_unrouted(&mut self, name: &str, why: &str) {
+        self.notices.discards.add(DiscardReason::Unrouted, 1);
+        let detail = || format!("reason unrouted: {why} \"{}\"", name.escape_debug());
+        self.record_notices(None, Notice::Discarded(DiscardReason::Unrouted), 1, &detail);
+    }
+
+    /// Reports what a queue has discarded since its last dispatch.
+    #[cold]
+    pub(crate) fn report_discards(&mut self, queue: &mut Queue) {
+        for (reason, count) in queue.take_discards().iter() {
+            self.record_discards(queue, reason, count, reason.description());
+        }
+    }
+
+    /// Reports the messages of a queue that is being deleted.
+    pub(crate) fn report_deletion(&mut self, queue: &mut Queue, reason: DiscardReason, why: &str) {
+        self.report_discards(queue);
+        let stats = queue.stats();
+        let count = stats.depth + stats.staged - queue.rolling_back();
+        if queue.id().is_transient() {
+            self.record_discards(queue, reason, count, why);
+        } else if count > 0 {
+            // This happens once per stored queue, so the rate limit must not hide its name.
+            self.notices.discards.add(reason, count);
+            log(
+                &mut self.outbox,
+                Some(queue.name()),
+                Notice::Discarded(reason),
+                &format!("count: {count}"),
+                &explain(reason, why),
+            );
+        }
+    }
+
+    /// Returns when unlogged notices are due, in monotonic microseconds.
+    pub fn notices_deadline(&self) -> Option<u64> {
+        self.notices
+            .has_unlogged
+            .then_some(self.notices.interval_end_us)
+    }
+
+    pub(crate) fn tick_notices(&mut self) {
+        if self.now.mono_us >= self.notices.interval_end_us {
+            self.flush_notices();
+        }
+    }
+
+    /// Logs the pending counts, forgets idle counters and begins a new interval.
+    pub fn flush_notices(&mut self) {
+        self.notices.counters.retain(|_, counter| counter.count > 0);
+        for ((queue, notice), counter) in self.notices.counters.iter_mut() {
+            let count = format!("count: {} more", std::mem::take(&mut counter.count));
+            log(
+                &mut self.outbox,
+                queue.as_ref(),
+                *notice,
+                &count,
+                &counter.detail,
+            );
+        }
+        self.notices.interval_end_us = self.now.mono_us + INTERVAL_US;
+        self.notices.has_unlogged = false;
+    }
+}
+
+fn explain(reason: DiscardReason, why: &str) -> String {
+    format!("reason {}: {why}", reason.as_str())
+}
+
+fn log(outbox: &mut Outbox, queue: Option<&QueueName>, notice: Notice, count: &str, detail: &str) {
+    let (level, what) = match notice {
+        Notice::DeadLettered(Reason::Expired) => {
+            (Level::Info, "a message was moved to the expiry queue")
+        }
+        Notice::ExpiryBlocked => (Level::Warn, "an expired message could not be moved"),
+        Notice::DeadLettered(_) => (Level::Warn, "a message was dead-lettered"),
+        Notice::Duplicate => (Level::Info, "a duplicate message was dropped"),
+        Notice::Rejected => (Level::Warn, "a message was rejected"),
+        Notice::Dropped => (Level::Warn, "a settled message was dropped"),
+        Notice::Discarded(DiscardReason::TemporaryEnded) => {
+            (Level::Info, "undelivered messages were dropped")
+        }
+        Notice::Discarded(_) => (
+            if notice.is_routine() {
+                Level::Info
+            } else {
+                Level::Warn
+            },
+            "messages were discarded",
+        ),
+        Notice::Overflowed => (Level::Warn, "a message was stored above the limits"),
+        Notice::Paused => (Level::Warn, "a connection was paused"),
+        Notice::Blocked => (Level::Warn, "a producer was blocked"),
+    };
+    let is_topic = matches!(
+        notice,
+        Notice::Discarded(DiscardReason::Unrouted | DiscardReason::RemoteUnsubscribed)
+    );
+    let kind = if is_topic { "topic" } else { "queue" };
+    let place = queue.map_or_else(
+        || format!("other {kind}s"),
+        |name| format!("{kind} \"{name}\""),
+    );
+    outbox.log(level, None, format!("{place}: {what} ({count}): {detail}"));
+}

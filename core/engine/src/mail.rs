@@ -1,0 +1,424 @@
+//! Messages between the owners of broker state, as plain data.
+//!
+//! The same message serves as mail to another shard and as an event for a higher module of the same
+//! shard.
+
+#![expect(
+    missing_docs,
+    reason = "a comment on a plain field or variant would repeat its name"
+)]
+
+mod agent;
+mod client_id;
+mod closure;
+mod cluster;
+mod declarations;
+mod definitions;
+mod link;
+mod network;
+mod queue;
+mod targets;
+mod topics;
+mod xa;
+
+pub use agent::{
+    AGENT, AGENT_COMMANDS, Advice, Advisory, AdvisoryKind, AgentMail, ConsumerKey, Interest,
+    Inventory, LetterProbe, Query, Row, ServiceRequest, Watcher,
+};
+pub use client_id::{ClientIdClaim, ClientIdEvent, ClientIdMail, Exclusivity};
+pub use closure::Closure;
+pub use cluster::{
+    Call, CallError, Caller, ClusterMail, KnownNodes, MAX_CALL_BYTES, Member, Members, NodeSession,
+    Path, Service, ServiceEvent, hex, parse_hex,
+};
+pub use declarations::{
+    Census, ConsumerRole, Declaration, ExchangeChange, HostLimits, QueueAction, Requester,
+};
+pub use definitions::{DefinitionsMail, UseCheck};
+pub use link::{
+    Answer, DecidedBy, Deliver, LetterIds, LinkName, LinkRef, LinkRole, OpenStep, Overdraft, Pause,
+    ProducerSignal, TxnAnswer, TxnHandle,
+};
+pub use network::{
+    AbandonCause, Abandonment, Acknowledgement, BridgeRemoval, Defined, DialPlan, HEARTBEAT_MS,
+    Label, LanesMail, LargeEvent, Opened, PeerEvent, PeersMail, PlainStatus, Routing, Session,
+    SessionRef, Subject, Survey, cluster_terms,
+};
+pub use packhorse_access::Principal;
+pub(crate) use queue::RelocatedEntry;
+pub use queue::{
+    Claim, CloseReason, Completion, Message, Numbering, OnDuplicate, Pacing, Payload, Receipt,
+    Request, Subscription,
+};
+pub use targets::TargetMail;
+pub(crate) use targets::{Fill, Position, Report, Round, RoundCopy, RoundMessage};
+pub use topics::{
+    Binding, ClientKey, Definer, Join, MAX_MEMBERS, Origin, SubscriptionKey, TopicsMail,
+};
+pub use xa::{XaMail, XaMode, XaQuery, XaRequest};
+
+use crate::command::{Command, Reply};
+use crate::error::Error;
+use bytes::Bytes;
+use packhorse_access::{Access, Verdict};
+use packhorse_catalog::Kind;
+use packhorse_model::{
+    Address, ClientSession, ConnectionId, EntryKey, LargeId, PolicyPatch, QueueId, QueueKind,
+    QueueName, QueueSettings, ShardId, SortedMap, TxnId,
+};
+use packhorse_store::{Loaded, TxnPart};
+use packhorse_txn::{Audit, Code, Control, ReplyTo, SessionInput};
+use std::sync::Arc;
+
+/// The shard that creates queues and is the home of XA branches and client sessions.
+pub const REGISTRY: ShardId = ShardId(0);
+
+/// The connection that the producers of the store's outbox belong to.
+pub const STORE_OUTBOX: ConnectionId = ConnectionId(u64::MAX - 2);
+
+/// An input for the home of a transaction.
+pub type HomeInput = packhorse_txn::Input<TxnPart>;
+
+/// A message that is held back until a batch is durable.
+#[derive(Debug)]
+pub enum Due {
+    /// Confirms a range of a producer's tags.
+    Confirm {
+        link: LinkRef,
+        first: u64,
+        last: u64,
+    },
+    Settled(Receipt),
+    Mail(ShardId, Box<Body>),
+}
+
+impl Due {
+    /// Returns a reply that consists of mail to a shard.
+    pub fn mail(to: ShardId, body: Body) -> Due {
+        Due::Mail(to, Box::new(body))
+    }
+}
+
+/// A message, by the owner that handles it.
+#[derive(Debug)]
+pub enum Body {
+    Agent(Box<AgentMail>),
+    /// From the shell: the users have changed.
+    Access(Arc<Access>),
+    /// To every shard: the node closes to clients, or opens again.
+    Closure(Option<Closure>),
+    Topology(TopologyMail),
+    Queues(QueuesMail),
+    Transactions(TransactionsMail),
+    Lanes(LanesMail),
+    Peers(PeersMail),
+    Cluster(Box<ClusterMail>),
+    Definitions(Box<DefinitionsMail>),
+    Service(Service, Box<ServiceEvent>),
+    Links(LinksMail),
+    Admin(AdminMail),
+    Frontend(FrontendMail),
+}
+
+/// What every shard knows about a queue.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct QueueDefinition {
+    pub id: QueueId,
+    pub name: QueueName,
+    pub settings: Arc<QueueSettings>,
+}
+
+impl QueueDefinition {
+    /// Returns the name that permissions and address settings apply to. For a subscription, that is
+    /// its topic.
+    pub fn address(&self) -> &str {
+        let name = self.name.as_str();
+        match name.rsplit_once("::") {
+            Some((topic, _)) if self.id.kind() == QueueKind::Subscription => topic,
+            _ => name,
+        }
+    }
+}
+
+/// Mail for a shard's topology.
+#[derive(Debug)]
+pub enum TopologyMail {
+    /// From the registry: a definition of a [routing](Kind::is_routing) kind has changed.
+    Route {
+        kind: Kind,
+        name: String,
+        value: Option<Bytes>,
+    },
+    /// To the registry: shard `from` needs this queue.
+    Create {
+        address: Address,
+        from: ShardId,
+        user: Option<Arc<str>>,
+    },
+    /// From the registry: a user is creating this queue.
+    Creator { id: QueueId, user: Arc<str> },
+    /// From the registry: the queue cannot be created for this user.
+    Refused {
+        address: Address,
+        user: Option<Arc<str>>,
+        error: Error,
+    },
+    /// From the queue's shard: the queue is ready for use.
+    Created(QueueDefinition),
+    /// From the registry: the definition of a durable subscription, or its end.
+    Subscription(QueueId, Option<Arc<Binding>>),
+    /// The deletion is durable.
+    Deleted(QueueId),
+    /// An operator has declared or updated the queue.
+    OwnSettings {
+        id: QueueId,
+        own: PolicyPatch,
+        choosers: Choosers,
+    },
+    /// From the queue's shard: its record has new settings.
+    Changed {
+        id: QueueId,
+        settings: QueueSettings,
+    },
+}
+
+/// Mail for a shard's queues.
+#[derive(Debug)]
+pub enum QueuesMail {
+    Topics(TopicsMail),
+    Target(TargetMail),
+    Request {
+        queue: QueueId,
+        request: Request,
+    },
+    /// The record of a new queue is durable, and the receiver owns the queue.
+    Create(QueueDefinition),
+    /// Answered by [`OpenStep::TemporaryCreated`] or [`Answer::Ended`].
+    CreateTemporary(NewTemporary),
+    DeleteTemporary(QueueName, Option<LinkRef>),
+    /// The queue has become, or has stopped being, another queue's dead-letter queue.
+    DeadLetterRole {
+        queue: QueueId,
+        is_dead_letter_queue: bool,
+    },
+    /// Other settings are in force for the queue.
+    PolicyChanged(QueueId),
+    /// [`LinksMail::Probe`] has found nothing.
+    NoProducers(QueueId),
+    /// A connection has closed that published without credit to a queue with limits.
+    ConnectionClosed(packhorse_model::ConnectionId),
+    /// The start of a large message, or `None` if its file is unreadable.
+    PrefixRead(EntryKey, Option<bytes::Bytes>),
+    /// This entry is ready to relocate, and its target must be looked up.
+    Route(EntryKey),
+    /// To the target of a relocation: reserve a position.
+    Reserve {
+        from: EntryKey,
+        to: QueueId,
+        entry: RelocatedEntry,
+    },
+    /// To the source: the target has reserved this position.
+    Reserved {
+        from: EntryKey,
+        to: EntryKey,
+        level: u8,
+    },
+    /// To the source: the target is full or missing.
+    NotReserved(EntryKey),
+}
+
+/// A temporary destination that is to be created.
+#[derive(Debug)]
+pub struct NewTemporary {
+    pub name: QueueName,
+    /// The name that the client chose.
+    pub alias: Option<Arc<str>>,
+    pub creator: LinkRef,
+    pub user: Option<Arc<str>>,
+}
+
+/// Mail for a shard's transactions.
+#[derive(Debug)]
+pub enum TransactionsMail {
+    /// A reply that is to wait for the home nodes of these queues, the last one first.
+    AfterHomeNodes(Box<(Vec<QueueId>, TxnAnswer)>),
+    Home(HomeInput),
+    /// To the registry's table of client sessions.
+    Session(SessionInput),
+    /// To the registry: one shard has carried out [`LinksMail::CloseOthers`].
+    OthersClosed {
+        but: ReplyTo,
+    },
+    /// To the registry: send [`TxnAnswer::Decided`] when the branch has an outcome.
+    Watch {
+        txn: TxnId,
+        control: Control,
+        handle: TxnHandle,
+    },
+}
+
+/// Mail for a shard's link layer.
+#[derive(Debug)]
+pub enum LinksMail {
+    /// A connection of another shard has received a dead letter.
+    LetterReceived(LetterIds),
+    Declared(LinkRef, Box<Result<crate::mail::Census, Error>>),
+    /// The agent has handled a producer's request, unless there is an error.
+    Served(LinkRef, Option<Box<Error>>),
+    Advice(ConnectionId, Box<Advice>),
+    Answer {
+        to: LinkRef,
+        answer: Answer,
+    },
+    Transaction(TxnAnswer),
+    Login {
+        connection: ConnectionId,
+        verdict: Verdict,
+    },
+    /// To the registry: a request of another node, which came as command `id`.
+    Forwarded {
+        id: u64,
+        request: String,
+    },
+    /// To the registry: an XA request that must be checked against the owners of branches.
+    Restricted {
+        user: Principal,
+        input: Box<HomeInput>,
+    },
+    Opening {
+        link: LinkRef,
+        step: OpenStep,
+    },
+    /// The result of an operation on a producer's file.
+    LargeFile {
+        link: LinkRef,
+        signal: ProducerSignal,
+    },
+    Peer {
+        connection: ConnectionId,
+        event: PeerEvent,
+    },
+    /// To the registry: a connection claims or releases this client id.
+    ClientIds(Arc<str>, ClientIdMail),
+    /// To the registry: an XA request that may concern another node.
+    Xa(Box<XaMail>),
+    /// On the registry: this node has said that it is stopping, so it has closed its clients'
+    /// connections.
+    NodeStopped(packhorse_model::BrokerId),
+    ClientId {
+        connection: ConnectionId,
+        event: ClientIdEvent,
+    },
+    /// The destination of a relayed message has been created, unless there is an error.
+    DestinationCreated(LinkRef, Option<Box<Error>>),
+    /// Stop reading this link's connection.
+    Pause(LinkRef, Pause),
+    Resume(LinkRef, Pause),
+    /// To another shard: answer with [`LinksMail::Resume`], which shows that all earlier mail was
+    /// handled.
+    CatchUp(LinkRef),
+    QueueCreated(QueueId),
+    /// To all shards: a temporary destination exists, with the name that its client chose.
+    TemporaryCreated(QueueId, Option<Arc<str>>),
+    /// To all shards: answer when everything so far is durable.
+    Barrier(Receipt),
+    /// To the registry: an XA request whose meaning depends on the state of the branch.
+    ImplicitXa {
+        user: Principal,
+        input: Box<HomeInput>,
+        replays: bool,
+    },
+    QueueDeleted(QueueId, QueueName),
+    QueueChanged(QueueId),
+    /// To each shard in turn: look for a producer of this unused queue.
+    Probe(QueueId),
+    /// A client session asks for the outcome of a commit, so its other connections must close.
+    CloseOthers {
+        session: ClientSession,
+        but: ReplyTo,
+    },
+}
+
+/// Mail for the part of a shard that runs operators' commands.
+#[derive(Debug)]
+pub enum AdminMail {
+    /// Advances the operator's command with this id.
+    Step(u64, CommandStep),
+    /// A queue of this shard is gone, which ends its purges and moves.
+    /// Each purge that this interrupts is listed with the number of messages that it had removed.
+    QueueDeleted(QueueId, Vec<(u64, u64)>),
+    /// The home has answered an operator's decision.
+    Decided { question: u32, code: Code },
+    /// To the queue's shard: a client deletes a queue or topic.
+    DeleteUnused { queue: QueueId, receipt: Receipt },
+    /// An operator's decision is durable and must be logged.
+    Audit(Box<Audit>),
+}
+
+/// The next step of an operator's command.
+#[derive(Debug)]
+pub enum CommandStep {
+    Run(Command),
+    /// A reply that waited for durability.
+    Reply(Reply),
+    /// To the queue's shard: reply with a report on the queue.
+    Report(QueueId, ReportAs),
+    /// The queue that the command waits for exists, or cannot be created.
+    QueueCreated(Result<QueueDefinition, Error>),
+    /// The purge has ended, and has removed this many messages.
+    Purged(u64),
+    Moved,
+    /// Bodies that the command asked the store for.
+    Peeked(Box<Loaded>),
+    /// A part of a large message, or `None` if its file is unreadable.
+    Chunk(Option<Bytes>),
+    FileSynced(LargeId),
+    /// To the registry: these prepared transactions have work in the queue that the command names.
+    InDoubt(QueueId, Vec<TxnId>, Command),
+}
+
+impl CommandStep {
+    /// Addresses the step to command `id`.
+    pub fn of(self, id: u64) -> Body {
+        Body::Admin(AdminMail::Step(id, self))
+    }
+}
+
+/// The reply that a queue report is wrapped in.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum ReportAs {
+    Queue,
+    Created { new: bool },
+    Changed,
+}
+
+/// The protocol that keeps link names unique. A `peer` is a network address.
+#[derive(Debug)]
+pub enum FrontendMail {
+    /// A link of this shard wants the name. Answered by [`OpenStep::Resolve`].
+    Claim {
+        name: Arc<LinkName>,
+        link: LinkRef,
+        peer: Arc<str>,
+    },
+    /// A link of this shard has ended and returned its deliveries.
+    Release(LinkRef),
+    /// A link of another shard wants the name. Answered by [`FrontendMail::Vacated`].
+    Steal {
+        name: Arc<LinkName>,
+        by: LinkRef,
+        peer: Arc<str>,
+    },
+    /// Shard `from` has no older link of the name that `by` wants.
+    Vacated { by: LinkRef, from: ShardId },
+    /// To the registry, which counts takeovers.
+    Takeover {
+        name: Arc<LinkName>,
+        old_peer: Arc<str>,
+        new_peer: Arc<str>,
+    },
+}
+
+/// Who chose a queue's dead-letter or expiry queue, by setting. The name is empty for the broker
+/// itself. Without an entry, it was the creator of the queue.
+pub(crate) type Choosers = SortedMap<&'static str, Arc<str>>;

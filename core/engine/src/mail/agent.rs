@@ -1,0 +1,274 @@
+//! Messages for the agent, which runs schedules, answers requests and distributes advisories on the
+//! registry.
+
+use super::{Body, Caller, Census, Declaration, LinkRef, Principal};
+use crate::command::Reply;
+use bytes::Bytes;
+use packhorse_lane::{wire_enum, wire_struct};
+use packhorse_model::{
+    Address, ConnectionId, Head, Pattern, QueueId, QueueName, Sequence, ShardId, SortedMap,
+};
+use packhorse_queue::ConsumerId;
+use std::sync::Arc;
+
+/// The connection that the agent's links belong to.
+pub const AGENT: ConnectionId = ConnectionId(u64::MAX - 3);
+/// The ids of the commands that the agent runs itself.
+pub const AGENT_COMMANDS: std::ops::Range<u64> = 0xa << 60..0xb << 60;
+
+/// Mail for the agent, the broker's own client.
+#[derive(Debug)]
+pub enum AgentMail {
+    /// A system queue may exist.
+    Start,
+    /// The shard has read its store.
+    Recovered,
+    Subscribed(LinkRef, QueueId, ConsumerId),
+    Declare(LinkRef, Principal, Declaration),
+    /// An operator's command with this id.
+    Manage(u64, Principal, QueueName, super::QueueAction),
+    /// An operator's command with this id, and the address of its message.
+    Publish(u64, Principal, String, Box<packhorse_content::NewMessage>),
+    /// The virtual host with this prefix was deleted.
+    HostDeleted(String),
+    /// The catalog has a new [`packhorse_catalog::DeclaredQueue`] of this name, or has lost it.
+    Redeclared(QueueName),
+    /// To the queue's shard, which completes the census and responds.
+    Count(Caller, QueueId, Census),
+    /// A queue's last consumer on this node has left, and was one of AMQP 0-9-1.
+    Unused(QueueId),
+    /// A `basic.get` or a cancelled consumer has used a quorum queue until now.
+    Used(QueueId),
+    /// For a task of the declarations: visits a connection's shard, then `next`, and returns to the
+    /// registry.
+    Trail {
+        task: u64,
+        next: Option<ShardId>,
+    },
+    LetterProbe(LetterProbe),
+    /// A producer waits for `LinksMail::Served`.
+    Request(LinkRef, ServiceRequest),
+    /// Collects data for a request from each shard in turn, and then returns to the registry.
+    Inventory(Inventory),
+    CommandReply(u64, Reply),
+    /// A connection's consumers want these advisory topics. The third field has those of a new
+    /// consumer.
+    Watch(LinkRef, Watcher, Option<(ConsumerKey, Vec<Pattern>)>),
+    /// To every shard: what to report from now on.
+    Interest(Interest),
+    /// What a shard reports in the given period of interest. With `true`, all of its connections
+    /// and links.
+    Events(u64, Vec<Advisory>, bool),
+    /// An advisory whose message is not in memory, and the queue and sequence number under which it
+    /// can be read.
+    Unread(Advisory, QueueId, u64),
+}
+
+/// Follows the dead letters of this node on their way to their exchanges, for the removal of a
+/// route with this id.
+#[derive(Clone, Copy, Debug)]
+pub enum LetterProbe {
+    /// To the shard of the client's connection, which sends the next probe to each shard.
+    Connection(u64),
+    /// To a shard whose queues may have dead letters. The probe arrives after the client's
+    /// rejections.
+    Source(u64),
+    /// To the shard of the queue in which letters wait for their exchanges. It arrives behind a
+    /// shard's letters.
+    Waiting(u64, QueueId),
+    /// To the registry: some letters have not reached the queue in which they wait for their
+    /// exchanges.
+    Early(u64),
+    /// To the registry, with that queue's next sequence number and the lowest one that waits for
+    /// its first attempt.
+    Measured {
+        id: u64,
+        next: Sequence,
+        oldest: Sequence,
+    },
+}
+
+impl From<AgentMail> for Body {
+    fn from(mail: AgentMail) -> Body {
+        Body::Agent(Box::new(mail))
+    }
+}
+
+wire_enum! {
+    /// A request to the scheduler or the statistics service. Times are inclusive ranges of
+    /// milliseconds since 1970.
+    pub enum Query {
+        1 => BrowseJobs { due: (u64, u64) },
+        2 => RemoveJobs { due: (u64, u64), id: Option<String> },
+        3 => Broker,
+        4 => Destinations { pattern: QueueName, is_topic: bool, marks_end: bool },
+        5 => Subscriptions,
+    }
+}
+
+wire_struct! {
+    /// A client's request to one of the agent's services.
+    pub struct ServiceRequest {
+        pub query: Query,
+        /// See [`Principal::for_other_node`].
+        pub user: Option<String>,
+        pub reply_to: String,
+        pub correlation_id: Option<String>,
+    }
+}
+
+/// The text entries of a statistics message, which identify it, and its numbers.
+pub type Row = (Vec<(String, String)>, Vec<u64>);
+
+/// What the shards know for a request.
+#[derive(Debug)]
+pub struct Inventory {
+    pub query: Query,
+    pub user: Principal,
+    /// The visits so far.
+    pub visited: u16,
+    /// The queues and topics that may have scheduled messages.
+    pub scheduled: Vec<(QueueId, Address)>,
+    pub rows: SortedMap<Vec<(String, String)>, Vec<u64>>,
+}
+
+/// The session and the number by which an OpenWire client knows a consumer or a producer.
+pub type ConsumerKey = (u64, u64);
+
+/// A subscriber to advisory topics.
+#[derive(Debug)]
+pub struct Watcher {
+    pub user: Principal,
+    pub topics: Vec<Pattern>,
+}
+
+/// The kinds of advisories that anybody wants.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct Interest {
+    /// One bit for each [`AdvisoryKind`].
+    pub kinds: u8,
+    /// Counts the times that `kinds` has stopped being 0.
+    pub period: u64,
+}
+
+impl Interest {
+    #[inline]
+    pub(crate) fn includes(self, kind: AdvisoryKind) -> bool {
+        self.kinds & kind.bit() != 0
+    }
+}
+
+wire_enum! {
+    /// What an advisory reports.
+    #[derive(Copy, Default, PartialOrd, Ord)]
+    pub enum AdvisoryKind {
+        #[default]
+        0 => Connection,
+        1 => Producer,
+        2 => Consumer,
+        3 => Expired,
+        4 => DeadLetter,
+        5 => NoConsumer,
+    }
+}
+
+impl AdvisoryKind {
+    /// Each kind with the segment that follows `ActiveMQ.Advisory` in its topics.
+    pub(crate) const ALL: [(AdvisoryKind, &str); 6] = [
+        (AdvisoryKind::Connection, "Connection"),
+        (AdvisoryKind::Producer, "Producer"),
+        (AdvisoryKind::Consumer, "Consumer"),
+        (AdvisoryKind::Expired, "Expired"),
+        (AdvisoryKind::DeadLetter, "MessageDLQd"),
+        (AdvisoryKind::NoConsumer, "NoConsumer"),
+    ];
+
+    /// Returns the kind's bit in a set of kinds.
+    #[inline]
+    pub fn bit(self) -> u8 {
+        1 << self as u8
+    }
+
+    /// Returns the kinds that patterns below `ActiveMQ.Advisory` can match.
+    pub fn bits_of(topics: &[Pattern]) -> u8 {
+        let is_named = |word| {
+            topics
+                .iter()
+                .filter_map(|topic| topic.as_str().split('.').nth(2))
+                .any(|segment| [word, "*", "#"].contains(&segment))
+        };
+        AdvisoryKind::ALL
+            .iter()
+            .filter(|(_, word)| is_named(*word))
+            .map(|(kind, _)| kind.bit())
+            .sum()
+    }
+}
+
+wire_struct! {
+    /// Something that has happened to a connection, a link or a message.
+    #[derive(Default)]
+    pub struct Advisory {
+        pub kind: AdvisoryKind,
+        /// The connection and the link, or the queue and the sequence number.
+        pub key: (u64, u64),
+        pub has_ended: bool,
+        pub destination: String,
+        pub is_topic: bool,
+        /// The name that a client has given its temporary destination.
+        pub alias: Option<String>,
+        /// The ids of the connection and the link in the client's protocol.
+        pub connection_id: Option<String>,
+        pub link_id: ConsumerKey,
+        pub client_id: String,
+        pub user: Option<String>,
+        pub peer: String,
+        pub selector: Option<String>,
+        pub subscription: Option<String>,
+        pub message: Option<(Head, Bytes)>,
+    }
+}
+
+impl Advisory {
+    /// Returns the destination as an OpenWire client names it.
+    pub fn shown_destination(&self) -> String {
+        if let Some(alias) = &self.alias {
+            return alias.clone();
+        }
+        match self.destination.strip_suffix('#') {
+            Some(start) => format!("{start}>"),
+            None => self.destination.clone(),
+        }
+    }
+
+    /// Returns the name of the topic that carries this advisory.
+    pub fn topic(&self) -> String {
+        let (_, word) = AdvisoryKind::ALL[self.kind as usize];
+        if self.kind == AdvisoryKind::Connection {
+            return format!("ActiveMQ.Advisory.{word}");
+        }
+
+        let temporary = if self.kind == AdvisoryKind::DeadLetter && self.alias.is_some() {
+            "Temp"
+        } else {
+            ""
+        };
+        format!(
+            "ActiveMQ.Advisory.{word}.{temporary}{}.{}",
+            if self.is_topic { "Topic" } else { "Queue" },
+            self.shown_destination()
+        )
+    }
+}
+
+/// An advisory on its way to a connection.
+#[derive(Debug)]
+pub struct Advice {
+    pub about: Arc<Advisory>,
+    pub topic: String,
+    pub node: packhorse_model::BrokerId,
+    /// The producers or consumers that the destination has now.
+    pub count: u32,
+    /// Set if the advisory is only for this consumer, which has just subscribed.
+    pub only: Option<ConsumerKey>,
+}

@@ -1,0 +1,234 @@
+//! The members of a cluster, and the messages of the services that span its nodes.
+
+use super::{Body, Due, PeerEvent, SessionRef};
+use bytes::Bytes;
+use packhorse_catalog::Kind;
+use packhorse_lane::wire::{ClusterFrame, Definition};
+use packhorse_model::{BrokerId, ShardId, SortedMap};
+use std::sync::Arc;
+
+/// The largest payload of a call or a response.
+pub const MAX_CALL_BYTES: usize = 4 << 20;
+
+/// The other nodes of the cluster, as this node sees them. Every shard has a copy.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct Members {
+    /// Includes the nodes that are down, until they are removed or abandoned.
+    pub others: SortedMap<BrokerId, Member>,
+    /// This node has joined, and has caught up since its start. Before that, `others` and the
+    /// catalog may be incomplete.
+    pub is_complete: bool,
+}
+
+impl Members {
+    /// Returns whether a session leads to a node that has exchanged its catalog with this one.
+    pub fn is_synchronized(&self, node: BrokerId, session: SessionRef) -> bool {
+        let Some(member) = self.others.get(&node) else {
+            return false;
+        };
+        !member.is_synchronizing && member.path.is_some_and(|path| path.session == session)
+    }
+
+    /// Returns the nodes that calls reach through a relay, and to which a circuit is about to open.
+    pub fn awaiting_circuit(&self) -> impl Iterator<Item = BrokerId> {
+        let is_relayed = |member: &Member| member.path.is_some_and(|path| path.relay.is_some());
+        self.others
+            .iter()
+            .filter(move |(_, member)| is_relayed(member))
+            .map(|(node, _)| *node)
+    }
+}
+
+/// Another node of the cluster.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct Member {
+    pub name: String,
+    /// `None` while the node is unreachable. After any change of it, calls may have been lost.
+    pub path: Option<Path>,
+    /// The node runs a version that has neither calls nor a catalog.
+    pub is_legacy: bool,
+    /// The node has connected, and the two nodes do not have each other's definitions in force yet.
+    pub is_synchronizing: bool,
+}
+
+/// The way to a node.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct Path {
+    /// The session to the node itself, which may be a circuit, or to the relay.
+    pub session: SessionRef,
+    /// The node in between, and its connection to the destination.
+    pub relay: Option<(BrokerId, u64)>,
+    /// The destination's current run.
+    pub incarnation: u64,
+}
+
+/// A part of the broker that calls its counterpart on other nodes, or follows the catalog.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub enum Service {
+    Definitions = 1,
+    Users = 2,
+    Lifecycle = 3,
+    Transactions = 4,
+    ClientIds = 5,
+    Homes = 6,
+    Browsing = 7,
+    Temporary = 8,
+    Management = 9,
+    Requests = 10,
+    Advisories = 11,
+    Declarations = 12,
+}
+
+impl Service {
+    /// Every service, in the order of their numbers.
+    pub const ALL: [Service; 12] = [
+        Service::Definitions,
+        Service::Users,
+        Service::Lifecycle,
+        Service::Transactions,
+        Service::ClientIds,
+        Service::Homes,
+        Service::Browsing,
+        Service::Temporary,
+        Service::Management,
+        Service::Requests,
+        Service::Advisories,
+        Service::Declarations,
+    ];
+
+    /// Returns the service that puts definitions of this kind in force.
+    pub fn of(kind: Kind) -> Service {
+        match kind {
+            Kind::Node | Kind::Bridge => Service::Lifecycle,
+            Kind::User => Service::Users,
+            Kind::Home => Service::Homes,
+            Kind::Queue | Kind::Topic | Kind::Subscription => Service::Definitions,
+            Kind::Forward
+            | Kind::Exchange
+            | Kind::Binding
+            | Kind::DeclaredQueue
+            | Kind::VirtualHost => Service::Definitions,
+        }
+    }
+
+    /// Wraps an event as mail for this service.
+    pub fn event(self, event: ServiceEvent) -> Body {
+        Body::Service(self, Box::new(event))
+    }
+}
+
+/// What the cluster tells a service.
+#[derive(Debug)]
+pub enum ServiceEvent {
+    /// On the registry, once per run, when the node is in a cluster: the time to import what the
+    /// catalog lacks.
+    Started,
+    /// On the registry: another node has changed this definition. After `Started`, it comes for
+    /// every stored one.
+    Defined(Kind, String),
+    /// On every shard: the members have changed. Carries the previous members.
+    MembersChanged(Arc<Members>),
+    /// On the registry: a node has called the service. Any shard may respond.
+    Request(Caller, Bytes),
+    /// On the calling shard: the result of a call. Each call gets exactly one.
+    Response {
+        token: u64,
+        from: BrokerId,
+        result: Result<Bytes, CallError>,
+    },
+    /// On the shard that set the timer with this token.
+    Timer(u64),
+}
+
+/// Where the response to a request goes.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub struct Caller {
+    pub node: BrokerId,
+    pub incarnation: u64,
+    pub number: u64,
+    /// The session that the request came over. `None` for a call to the own node.
+    pub session: Option<SessionRef>,
+}
+
+/// Why a call to another node has no response.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum CallError {
+    /// The request was not sent.
+    Unreachable,
+    /// The request was not sent, because the node's version takes no calls.
+    Legacy,
+    /// The path broke or the time ran out. The request may have been carried out.
+    Unanswered,
+}
+
+/// A request to a service on another node.
+#[derive(Debug)]
+pub struct Call {
+    pub to: BrokerId,
+    pub service: Service,
+    pub shard: ShardId,
+    pub token: u64,
+    pub timeout_ms: u64,
+    pub payload: Bytes,
+}
+
+/// A connected node.
+#[derive(Clone, Copy, Debug)]
+pub struct NodeSession {
+    pub node: BrokerId,
+    pub incarnation: u64,
+    /// The token from its handshake, which changes when the two nodes start over.
+    pub token: u64,
+    pub is_legacy: bool,
+}
+
+/// What the handshakes have established.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct KnownNodes {
+    pub names: SortedMap<BrokerId, String>,
+    /// A node may be about to connect.
+    pub is_connecting: bool,
+    pub has_joined: bool,
+}
+
+/// For the registry, unless stated otherwise.
+#[derive(Debug)]
+pub enum ClusterMail {
+    Known(KnownNodes),
+    Up(SessionRef, NodeSession),
+    Down(SessionRef),
+    Frame(SessionRef, ClusterFrame),
+    Circuit(SessionRef, PeerEvent),
+    /// Records of a node's catalog, from the shared database.
+    Stored(BrokerId, Vec<Definition>),
+    Call(Call),
+    Respond(Caller, Bytes),
+    /// Sends the message once every reachable node has the present catalog in force.
+    WhenReplicated(Due),
+    /// Answers the command with this id with a report on the catalog.
+    Report(u64),
+    /// Raises or clears the alarm with this code.
+    Alarm(&'static str, Option<String>),
+    /// To every shard: the current members.
+    Members(Arc<Members>),
+    /// To the same shard: sets or cancels a service's timer with this token.
+    Timer(Service, u64, Option<u64>),
+}
+
+impl From<ClusterMail> for Body {
+    fn from(mail: ClusterMail) -> Body {
+        Body::Cluster(Box::new(mail))
+    }
+}
+
+/// Returns a broker id as operators see it, which is also a node's name in the catalog.
+pub fn hex(broker: BrokerId) -> String {
+    format!("{:032x}", u128::from_be_bytes(broker.0))
+}
+
+/// Parses a broker id in hexadecimal, ignoring hyphens.
+pub fn parse_hex(text: &str) -> Option<BrokerId> {
+    u128::from_str_radix(&text.replace('-', ""), 16)
+        .ok()
+        .map(|id| BrokerId(id.to_be_bytes()))
+}

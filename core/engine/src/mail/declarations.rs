@@ -1,0 +1,197 @@
+//! The exchanges, bindings and queues of AMQP 0-9-1, and the requests that change them.
+
+use packhorse_catalog::{DeclaredQueue, Exchange, ExchangeBinding};
+use packhorse_lane::wire_struct;
+use packhorse_model::{PolicyPatch, QueueName};
+
+wire_struct! {
+    /// The limits of a virtual host.
+    #[derive(Copy, Default)]
+    pub struct HostLimits {
+        /// Maximum connections on each node.
+        pub connections: Option<u32>,
+        pub queues: Option<u32>,
+    }
+}
+
+/// A request about an exchange or a binding.
+#[derive(Debug)]
+pub enum ExchangeChange {
+    /// Only checks that the exchange exists.
+    Inspect(String),
+    Declare(String, Exchange),
+    Delete {
+        name: String,
+        if_unused: bool,
+    },
+    Bind(ExchangeBinding),
+    Unbind(ExchangeBinding),
+}
+
+/// A request about a queue of AMQP 0-9-1.
+#[derive(Debug)]
+pub enum QueueAction {
+    Inspect,
+    Declare(DeclaredQueue, PolicyPatch),
+    /// As `Inspect`, for a client that is about to receive.
+    Consume,
+    Purge,
+    Delete {
+        if_unused: bool,
+        if_empty: bool,
+    },
+    /// Deletes the queue if it is exclusive to this connection, or without one, to an earlier run
+    /// of this node.
+    Release(Option<u64>),
+    /// Deletes an auto-delete queue that has no consumers.
+    Collect,
+    /// Deletes a queue that no node has used for its `x-expires`.
+    Expire,
+}
+
+/// A request that `Event::Declared` answers.
+#[derive(Debug)]
+pub enum Declaration {
+    Exchange(ExchangeChange),
+    Queue(QueueName, QueueAction),
+    /// Deletes the exclusive queues of the asking connection. Later requests wait for that, but the
+    /// answer does not.
+    Release,
+    /// Admits the connection to the virtual host with this prefix. It gets `Answer::Ended` if that
+    /// is deleted.
+    Enter(String),
+    /// Removes the connection from the virtual host with this prefix. There is no answer.
+    Leave(String),
+}
+
+/// Who waits for the result of a [`Declaration`].
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Requester {
+    Link(super::LinkRef),
+    Command(u64),
+}
+
+wire_struct! {
+    /// The state of a queue on one node, or on all.
+    #[derive(Copy, Default)]
+    pub struct Census {
+        /// The messages that are ready, or that were purged.
+        pub messages: u64,
+        pub depth: u64,
+        pub consumers: u64,
+        pub has_sole_consumer: bool,
+        /// The queue was used within its `x-expires`.
+        pub is_recent: bool,
+        /// The queue's `x-consumer-timeout`. Only the asking node fills this in.
+        pub timeout_ms: Option<u64>,
+        /// The queue was declared as a classic queue, whose redeliveries have no
+        /// `x-delivery-count`. Only the asking node fills this in.
+        pub is_classic: bool,
+        /// The part of `depth` that consumers hold.
+        pub unacknowledged: u64,
+        /// A prepared transaction has work in the queue, so the queue cannot be deleted.
+        pub is_in_doubt: bool,
+    }
+}
+
+impl Census {
+    /// Decodes a node's response. That of an older release ends before `unacknowledged`, and the
+    /// rest counts as zero.
+    pub fn from_response(payload: &[u8]) -> Option<Census> {
+        use packhorse_lane::wire::Wire;
+
+        let padded = [payload, &(0_u64, false).encode()].concat();
+        Census::get(&mut &padded[..]).ok()
+    }
+
+    /// Adds the counts of another node.
+    pub fn add(&mut self, other: Census) {
+        self.messages += other.messages;
+        self.depth += other.depth;
+        self.unacknowledged += other.unacknowledged;
+        self.consumers += other.consumers;
+        self.has_sole_consumer |= other.has_sole_consumer;
+        self.is_recent |= other.is_recent;
+        self.is_in_doubt |= other.is_in_doubt;
+    }
+}
+
+/// How a consumer of AMQP 0-9-1 counts in a [`Census`].
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum ConsumerRole {
+    Shared,
+    /// The consumer excludes all others.
+    Sole,
+    /// The consumer is not counted. It only serves `basic.get` or holds unacknowledged messages.
+    Passive(packhorse_queue::Passive),
+}
+
+impl ConsumerRole {
+    pub(crate) fn is_passive(self) -> bool {
+        matches!(self, ConsumerRole::Passive(_))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use packhorse_catalog::ExchangeKind;
+    use packhorse_lane::wire::Wire;
+
+    #[test]
+    fn the_census_of_an_older_node_counts_no_message_as_unacknowledged() {
+        let census = Census {
+            depth: 3,
+            unacknowledged: 2,
+            ..Census::default()
+        };
+        let response = census.encode();
+        let older_response = &response[..response.len() - (0_u64, false).encode().len()];
+
+        assert_eq!(Census::from_response(&response), Some(census));
+        assert_eq!(
+            Census::from_response(older_response),
+            Some(Census {
+                unacknowledged: 0,
+                ..census
+            })
+        );
+    }
+
+    #[test]
+    fn the_first_stored_formats_still_open() {
+        let exchange = Exchange {
+            kind: ExchangeKind::Topic,
+            durable: true,
+            alternate: Some("a".into()),
+            ..Exchange::default()
+        };
+        assert_eq!(
+            Exchange::decode(b"\x02\0\x01\0\0\x01\0\0\0\x01a\0"),
+            Ok(exchange)
+        );
+        let binding = ExchangeBinding {
+            source: "e".into(),
+            destination: "q".into(),
+            key: "k".into(),
+            ..Default::default()
+        };
+        assert_eq!(
+            ExchangeBinding::decode(b"\0\0\0\x01e\0\0\0\0\x01q\0\0\0\x01k\0\0\0\0"),
+            Ok(binding)
+        );
+        assert_eq!(
+            HostLimits::decode(b"\0\x01\0\0\0\x07"),
+            Ok(HostLimits {
+                connections: None,
+                queues: Some(7)
+            })
+        );
+        let queue =
+            DeclaredQueue::decode(b"\x01\0\0\0\0\0\x01\0\0\0\x09x-expires\0\0\0\x015\0").unwrap();
+        assert_eq!(
+            (queue.durable, queue.auto_delete, queue.expires_ms()),
+            (true, false, Some(5))
+        );
+    }
+}

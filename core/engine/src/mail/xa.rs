@@ -1,0 +1,51 @@
+//! Requests about transactions that may belong to another node of the cluster.
+
+use super::Principal;
+use packhorse_model::{Token, Xid};
+use packhorse_txn::state::Verb;
+use packhorse_txn::{ReplyTo, Start};
+
+/// How a connection's XA requests are to be read.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub enum XaMode {
+    #[default]
+    Explicit,
+    /// A start may mean a join or a resume.
+    Implicit,
+    /// As `Implicit`, and any request may repeat one of an earlier connection.
+    Replaying,
+}
+
+/// A question about transactions that may be on any node.
+#[derive(Debug)]
+pub enum XaQuery {
+    Branch {
+        xid: Xid,
+        verb: Verb,
+        start: Option<Start>,
+    },
+    Recover {
+        after: Option<Xid>,
+        max: u32,
+    },
+    Status(Token),
+    /// Fails the branch on whichever node has it. The answer comes when that is done.
+    WorkDropped(Xid),
+}
+
+/// An [`XaQuery`], with its user and the address for the answer.
+#[derive(Debug)]
+pub struct XaRequest {
+    pub to: ReplyTo,
+    pub user: Principal,
+    pub mode: XaMode,
+    pub query: XaQuery,
+}
+
+/// Mail for the service that finds XA branches in a cluster.
+#[derive(Debug)]
+pub enum XaMail {
+    Request(XaRequest),
+    /// The link that asked for this start has closed. A branch that began now would outlive it.
+    CancelStart(ReplyTo),
+}

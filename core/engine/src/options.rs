@@ -1,0 +1,82 @@
+//! Settings beside [`packhorse_broker::Config`]. Callers construct `Config` field by field, so new settings go
+//! here.
+
+mod network;
+
+pub use network::{
+    Bridge, BridgeDirection, BridgeMode, BridgeProtocol, Cluster, DialTls, FailoverServer,
+    HostPort, LaneOptions, NetworkOptions, RestoreOptions, Secret,
+};
+
+pub use packhorse_queue::Window;
+
+use crate::config::{ConfigError, check_range};
+use packhorse_model::{AddressRule, QueueId, QueueName};
+
+/// Further settings of a node. Start from `Options::default()` and assign fields.
+#[derive(Clone, Debug, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct Options {
+    /// Maximum number of queues. Existing queues always load, and a dead-letter queue can always be
+    /// created.
+    pub max_queues: u32,
+    /// How much of one queue may stay in memory if the store is paged. `None` derives it from the
+    /// memory budget.
+    pub window: Option<Window>,
+    /// How long a message from a producer without an address waits for a full queue before it is
+    /// rejected.
+    pub block_timeout_ms: u64,
+    /// How much a full queue stores above its limits for producers without credit.
+    pub overflow_bytes: u64,
+    /// Whether OpenWire clients that do not reveal their JMS package get exceptions of `javax.jms`.
+    pub javax_exceptions: bool,
+    /// Whether OpenWire, Core and STOMP messages get their sender's name as the user id.
+    pub populates_user_id: bool,
+    /// Whether STOMP's `/topic/KEY` names a routing key of the exchange `amq.topic`.
+    pub stomp_rabbitmq_topics: bool,
+    /// Records spans for [`packhorse_broker::Command::TakeSpans`].
+    pub tracing: bool,
+    /// Bridges and the cluster.
+    pub network: NetworkOptions,
+    /// The default expiry queue.
+    pub expiry_queue: QueueName,
+    /// Whether queues delete expired messages by default.
+    pub discard_expired: bool,
+    /// Settings by address pattern.
+    pub addresses: Vec<AddressRule>,
+    /// The queue that the previous run was delivering from when it crashed, if that is known.
+    /// Recovery then dead-letters no suspect of any other queue.
+    pub crashed_queue: Option<QueueId>,
+}
+
+impl Default for Options {
+    fn default() -> Options {
+        Options {
+            max_queues: 500_000,
+            window: None,
+            block_timeout_ms: 30_000,
+            overflow_bytes: 256 << 20,
+            javax_exceptions: false,
+            populates_user_id: false,
+            stomp_rabbitmq_topics: false,
+            tracing: false,
+            network: NetworkOptions::default(),
+            expiry_queue: QueueName::new("Expiry").expect("the name is valid"),
+            discard_expired: false,
+            addresses: Vec::new(),
+            crashed_queue: None,
+        }
+    }
+}
+
+impl Options {
+    /// Checks the range of every setting.
+    pub fn check(&self) -> Result<(), ConfigError> {
+        check_range(
+            "limits.max_queues",
+            self.max_queues.into(),
+            1..=u32::MAX.into(),
+        )?;
+        self.network.check()
+    }
+}

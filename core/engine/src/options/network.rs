@@ -1,0 +1,450 @@
+//! Definitions of bridges and of the cluster, as plain data.
+
+use crate::config::{ConfigError, check_range, invalid};
+use packhorse_lane::wire::Patterns;
+use packhorse_model::{Pattern, QueueName, SortedSet};
+use packhorse_store::OtherNode;
+use std::fmt;
+
+/// Maximum number of include or exclude patterns of one bridge.
+const MAX_PATTERNS: u64 = 10_000;
+const DAY_MS: u64 = 86_400_000;
+
+/// How a broker notices a restore, after which it runs no bridges and may stay out of its cluster.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct RestoreOptions {
+    /// The id of the backup that the data directory began as. One that the store has not seen means
+    /// a restore.
+    pub backup: Option<String>,
+    /// Identifies the database that holds the store. A change means a restore.
+    pub database: Option<String>,
+    /// The machine and the addresses of this node. At the site where it last ran, a restored node
+    /// rejoins by itself.
+    pub site: Option<String>,
+    /// The id of the restore after which an operator lets the node rejoin at another site.
+    pub rejoin: String,
+}
+
+/// A password or shared secret. `Debug` hides it.
+#[derive(Clone, Default, PartialEq, Eq)]
+pub struct Secret(String);
+
+impl Secret {
+    /// Wraps a secret.
+    pub fn new(text: impl Into<String>) -> Secret {
+        Secret(text.into())
+    }
+
+    #[doc(hidden)]
+    pub fn expose(&self) -> &str {
+        &self.0
+    }
+}
+
+impl fmt::Debug for Secret {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str("Secret(..)")
+    }
+}
+
+/// A host name or IP address, and a port.
+#[derive(Clone, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
+pub struct HostPort {
+    /// An IPv6 address has no brackets.
+    pub host: String,
+    /// The TCP port.
+    pub port: u16,
+}
+
+impl HostPort {
+    /// Creates an address.
+    pub fn new(host: impl Into<String>, port: u16) -> HostPort {
+        HostPort {
+            host: host.into(),
+            port,
+        }
+    }
+}
+
+impl fmt::Display for HostPort {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let HostPort { host, port } = self;
+        if host.contains(':') {
+            write!(f, "[{host}]:{port}")
+        } else {
+            write!(f, "{host}:{port}")
+        }
+    }
+}
+
+/// TLS settings of an outgoing connection. The files are PEM, and are read again for each attempt.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct DialTls {
+    /// The authorities to trust. `None` means those of the system.
+    pub ca_file: Option<String>,
+    /// The client certificate.
+    pub cert_file: Option<String>,
+    /// The key of the client certificate.
+    pub key_file: Option<String>,
+}
+
+/// When a bridge forwards.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub enum BridgeMode {
+    /// Whenever the destination has capacity.
+    #[default]
+    Static,
+    /// Only as far as consumers at the destination have credit.
+    Dynamic,
+}
+
+/// Which way messages move, seen from the broker that defines the bridge and dials.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub enum BridgeDirection {
+    /// To the peer.
+    #[default]
+    Push,
+    /// From the peer.
+    Pull,
+    /// Both ways.
+    Both,
+}
+
+/// What a bridge speaks to its peer.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub enum BridgeProtocol {
+    /// Lanes if the peer offers them, otherwise plain AMQP 1.0.
+    #[default]
+    Auto,
+    /// Lanes, which deliver exactly once. Other peers are refused.
+    Lanes,
+    /// Plain AMQP 1.0, which delivers at least once.
+    Amqp,
+}
+
+macro_rules! keywords {
+    ($name:ident { $($variant:ident = $word:literal),+ }) => {
+        impl $name {
+            /// All values.
+            pub const ALL: &[$name] = &[$($name::$variant),+];
+
+            /// Returns the keyword for configuration and API.
+            pub fn as_str(self) -> &'static str {
+                match self { $($name::$variant => $word),+ }
+            }
+
+            /// Parses a keyword, ignoring case.
+            pub fn parse(word: &str) -> Option<$name> {
+                $name::ALL.iter().copied().find(|value| value.as_str().eq_ignore_ascii_case(word))
+            }
+        }
+    };
+}
+
+keywords!(BridgeMode { Static = "static", Dynamic = "dynamic" });
+keywords!(BridgeDirection { Push = "push", Pull = "pull", Both = "both" });
+keywords!(BridgeProtocol { Auto = "auto", Lanes = "lanes", Amqp = "amqp" });
+
+/// The definition of a bridge. Start from [`Bridge::new`] and assign fields.
+#[derive(Clone, Debug, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct Bridge {
+    /// The bridge's name, which is unique on this broker.
+    pub name: String,
+    /// The peer's AMQP listener. The host is resolved for each attempt.
+    pub peer: HostPort,
+    /// `None` means plain TCP.
+    pub tls: Option<DialTls>,
+    /// The user to log in as. Without one, the bridge uses its client certificate or is anonymous.
+    pub user: Option<String>,
+    /// The user's password.
+    pub password: Option<Secret>,
+    /// Patterns of the queues to forward.
+    pub include: Vec<String>,
+    /// Patterns of queues to leave out, which take precedence.
+    pub exclude: Vec<String>,
+    /// When to forward.
+    pub mode: BridgeMode,
+    /// Which way to forward.
+    pub direction: BridgeDirection,
+    /// What to speak.
+    pub protocol: BridgeProtocol,
+    /// How many hops from its first broker this bridge may take a message.
+    pub max_hops: u8,
+    /// Maximum unconfirmed messages per queue.
+    pub window: u32,
+    /// On demand only: whether a queue keeps its messages until its own consumers have lagged for
+    /// 100 ms.
+    pub prefer_local: bool,
+    /// Plain AMQP only: what precedes a queue's name in the peer's addresses. `None` chooses by the
+    /// peer's product.
+    pub address_prefix: Option<String>,
+    /// The `hostname` in the `open` frame, by which some brokers select a virtual host. `None`
+    /// means the peer's host.
+    pub hostname: Option<String>,
+    /// A disabled bridge is kept but does not connect.
+    pub enabled: bool,
+}
+
+impl Default for Bridge {
+    fn default() -> Bridge {
+        Bridge::new("", HostPort::default())
+    }
+}
+
+impl Bridge {
+    /// The highest valid [`Bridge::max_hops`].
+    pub const MAX_HOPS: u8 = 16;
+    /// The highest valid [`Bridge::window`].
+    pub const MAX_WINDOW: u32 = 65_536;
+
+    /// Returns a static push bridge that includes no queue yet.
+    pub fn new(name: impl Into<String>, peer: HostPort) -> Bridge {
+        Bridge {
+            name: name.into(),
+            peer,
+            tls: None,
+            user: None,
+            password: None,
+            include: Vec::new(),
+            exclude: Vec::new(),
+            mode: BridgeMode::default(),
+            direction: BridgeDirection::default(),
+            protocol: BridgeProtocol::default(),
+            max_hops: 8,
+            window: 16_384,
+            prefer_local: true,
+            address_prefix: None,
+            hostname: None,
+            enabled: true,
+        }
+    }
+
+    /// Checks every field.
+    pub fn check(&self) -> Result<(), ConfigError> {
+        check_name("bridge.name", &self.name)?;
+        check_address("bridge.peer", &self.peer)?;
+        check_patterns("bridge.include", &self.include, 1)?;
+        check_patterns("bridge.exclude", &self.exclude, 0)?;
+
+        if self.password.is_some() && self.user.is_none() {
+            return Err(invalid(
+                "bridge.user",
+                "\"\"",
+                "must be given together with a password",
+            ));
+        }
+        check_range(
+            "bridge.max_hops",
+            self.max_hops.into(),
+            1..=Bridge::MAX_HOPS.into(),
+        )?;
+        check_range(
+            "bridge.window",
+            self.window.into(),
+            1..=Bridge::MAX_WINDOW.into(),
+        )
+    }
+}
+
+/// This node's membership of a cluster. Start from [`Cluster::new`] and assign fields.
+#[derive(Clone, Debug, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct Cluster {
+    /// The cluster's name, which must be the same on all nodes.
+    pub name: String,
+    /// The shared secret, which must be the same on all nodes. It is never sent.
+    pub secret: Secret,
+    /// Nodes to join through. The list may include this node, which starts the cluster alone only
+    /// if it is the first.
+    pub seeds: Vec<HostPort>,
+    /// Further nodes to dial, which share this node's database. Unlike seeds, they are not needed
+    /// to join.
+    pub discovered: Vec<HostPort>,
+    /// Where other nodes reach this one. With an empty host they use the address that they see.
+    /// With `None` they wait for this node to dial.
+    pub advertise: Option<HostPort>,
+    /// `None` means plain TCP.
+    pub tls: Option<DialTls>,
+    /// Whether this node sends messages to consumers on other nodes.
+    pub redistribute: bool,
+    /// How long a queue keeps its messages after its consumers have left or fallen behind.
+    pub redistribution_delay_ms: u64,
+}
+
+impl Cluster {
+    /// Returns a cluster without seeds.
+    pub fn new(name: impl Into<String>, secret: Secret) -> Cluster {
+        Cluster {
+            name: name.into(),
+            secret,
+            seeds: Vec::new(),
+            discovered: Vec::new(),
+            advertise: None,
+            tls: None,
+            redistribute: true,
+            redistribution_delay_ms: 100,
+        }
+    }
+
+    fn check(&self) -> Result<(), ConfigError> {
+        check_name("cluster.name", &self.name)?;
+        if self.secret.0.is_empty() {
+            return Err(invalid(
+                "cluster.secret",
+                "\"\"",
+                "must be set, to the same value on every node",
+            ));
+        }
+        for seed in &self.seeds {
+            check_address("cluster.join", seed)?;
+        }
+        check_range(
+            "cluster.redistribution_delay_ms",
+            self.redistribution_delay_ms,
+            0..=DAY_MS,
+        )
+    }
+}
+
+/// Settings of all lanes.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct LaneOptions {
+    /// How long a queue must be without active consumers before messages return to a broker that
+    /// they came from.
+    pub return_delay_ms: u64,
+    /// Transfers after which a message moves only to demand that has been stable for a while.
+    pub max_bounces: u8,
+    /// How long messages stay in doubt while their peer is away before they are delivered here,
+    /// possibly a second time. 0 means until an operator abandons the peer.
+    pub reclaim_after_ms: u64,
+}
+
+impl Default for LaneOptions {
+    fn default() -> LaneOptions {
+        LaneOptions {
+            return_delay_ms: 1_000,
+            max_bounces: 8,
+            reclaim_after_ms: 0,
+        }
+    }
+}
+
+/// Everything about other brokers that comes from the configuration.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct NetworkOptions {
+    /// Bridges of the configuration file. They take precedence over stored bridges of the same
+    /// name.
+    pub bridges: Vec<Bridge>,
+    /// The cluster that this node belongs to. Its name there is [`packhorse_broker::Config::broker_name`].
+    pub cluster: Option<Cluster>,
+    /// Settings of all lanes.
+    pub lanes: LaneOptions,
+    /// Where clients can connect when this broker is lost, best first.
+    pub failover_servers: Vec<FailoverServer>,
+    /// Whether a transaction that this node does not know may belong to another node; see
+    /// [`packhorse_broker::Forward`].
+    pub shares_database: bool,
+    /// Whether the shell follows the users in the catalog; see [`packhorse_broker::UserCommand`].
+    pub shares_users: bool,
+    /// The other nodes of that database. Messages are kept for their subscriptions, also if they
+    /// have never connected.
+    pub other_nodes: Vec<OtherNode>,
+    /// What lets the broker notice that its store was restored from a backup.
+    pub restore: RestoreOptions,
+}
+
+/// A listener of another process. A client learns only of those that match its own use of TLS.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct FailoverServer {
+    #[doc(hidden)]
+    pub address: HostPort,
+    #[doc(hidden)]
+    pub tls: bool,
+}
+
+impl FailoverServer {
+    /// Describes an AMQP listener with or without TLS.
+    pub fn new(address: HostPort, tls: bool) -> FailoverServer {
+        FailoverServer { address, tls }
+    }
+}
+
+impl NetworkOptions {
+    /// Checks every setting.
+    pub fn check(&self) -> Result<(), ConfigError> {
+        let mut names = SortedSet::default();
+        for bridge in &self.bridges {
+            bridge.check()?;
+            if !names.insert(&bridge.name) {
+                return Err(invalid(
+                    "bridge.name",
+                    format!("{:?}", bridge.name),
+                    "must be unique",
+                ));
+            }
+        }
+
+        check_range(
+            "lanes.return_delay_ms",
+            self.lanes.return_delay_ms,
+            0..=DAY_MS,
+        )?;
+        check_range("lanes.max_bounces", self.lanes.max_bounces.into(), 1..=200)?;
+        check_range(
+            "lanes.reclaim_after_ms",
+            self.lanes.reclaim_after_ms,
+            0..=365 * DAY_MS,
+        )?;
+        self.cluster.as_ref().map_or(Ok(()), Cluster::check)
+    }
+}
+
+fn check_patterns(
+    setting: &'static str,
+    patterns: &[String],
+    least: u64,
+) -> Result<(), ConfigError> {
+    let count = patterns.len() as u64;
+    if !(least..=MAX_PATTERNS).contains(&count) {
+        let rule =
+            format!("must have {least} to {MAX_PATTERNS} patterns; \"#\" matches every queue");
+        return Err(invalid(setting, format!("{count} patterns"), rule));
+    }
+
+    let wildcards = patterns
+        .iter()
+        .filter(|pattern| pattern.contains(['*', '#']))
+        .count();
+    if wildcards > Patterns::MAX_WILDCARDS {
+        let value = format!("{wildcards} patterns with wildcards");
+        let rule = format!("must have at most {} of them", Patterns::MAX_WILDCARDS);
+        return Err(invalid(setting, value, rule));
+    }
+
+    for pattern in patterns {
+        Pattern::new(pattern).map_err(|why| invalid(setting, format!("{pattern:?}"), why))?;
+    }
+    Ok(())
+}
+
+fn check_name(setting: &'static str, name: &str) -> Result<(), ConfigError> {
+    QueueName::new(name)
+        .map(drop)
+        .map_err(|why| invalid(setting, format!("{name:?}"), why))
+}
+
+fn check_address(setting: &'static str, address: &HostPort) -> Result<(), ConfigError> {
+    if address.port == 0 || QueueName::new(&address.host).is_err() {
+        return Err(invalid(
+            setting,
+            format!("{:?}", address.to_string()),
+            "must have a host and a port of 1 to 65535",
+        ));
+    }
+    Ok(())
+}

@@ -1,0 +1,1118 @@
+//! The queues of one shard: their table, the requests that they serve, and the effects that they
+//! produce.
+//!
+//! What a queue does with its entries is up to `packhorse_queue`. A request for a queue of another
+//! shard is forwarded by mail, so callers need not know where a queue lives.
+
+mod auto_delete;
+mod backpressure;
+mod capacity;
+mod clock;
+mod contents;
+mod deletions;
+mod driver;
+mod duplicates;
+mod limits;
+mod memory;
+mod operator;
+mod overflow;
+mod paging;
+mod publish;
+mod rates;
+mod refusals;
+mod relocation;
+mod retired;
+mod slots;
+mod spans;
+mod staged;
+mod subscribers;
+mod temporary;
+mod topics;
+mod waiting;
+mod watch;
+
+pub use relocation::Move;
+pub use topics::Subscriptions;
+pub use watch::{Demand, POLL_WAIT_MS, capacity_for_peers, needs_home};
+
+use crate::command::{Alarm, Blocked, Command, Rates};
+use crate::context::Context;
+use crate::error::{Error, ErrorKind};
+use crate::io::Level;
+use crate::mail::{
+    AdminMail, Answer, Body, DefinitionsMail, LinkRef, LinksMail, Message, NewTemporary, OpenStep,
+    QueueDefinition, QueuesMail, REGISTRY, Request, TopologyMail,
+};
+use crate::options::Options;
+use crate::topology::{FIRST_RESERVE, Topology};
+use auto_delete::AutoDelete;
+use backpressure::Backpressure;
+use clock::ClockWatch;
+use deletions::PostponedDeletions;
+use driver::{Action, Driver};
+use duplicates::IdBudget;
+use memory::Memory;
+use operator::Operator;
+use packhorse_model::{OnFull, QueueId, QueueKind, Seed, Sequence, TxnId};
+use packhorse_queue::suspects::CRASHES;
+use packhorse_queue::{
+    Backoff, ConsumerId, Contents, DeliveryKey, DiscardReason, Effect, Input, Queue, Turn, Window,
+};
+use packhorse_store::{Loaded, LoadedEntries, Meta, Recovered, Ticket};
+use paging::Paging;
+use publish::Publisher;
+use rates::Meters;
+use retired::Retired;
+use subscribers::Consumers;
+use temporary::ReservedIds;
+use topics::{TopicView, Topics, TopicsMut};
+use watch::Watches;
+
+/// Maximum entries per dispatch call, so that links can send and renew credit between calls.
+const DISPATCH_RUN: u32 = 64;
+
+/// Holds the owners of a shard's queue state, and calls them in order. Its methods are of five
+/// kinds:
+///
+/// 1. **Views** lend one owner the others that it needs: [`QueueSet::publisher`],
+///    [`QueueSet::consumers`], [`QueueSet::topics`], [`QueueSet::topics_mut`],
+///    [`QueueSet::subscriptions`] and [`QueueSet::operator`].
+/// 2. **Queries** such as [`QueueSet::get`] and [`QueueSet::demand`] change nothing.
+/// 3. **The life of a queue** ([`QueueSet::create`], [`QueueSet::recover`], [`QueueSet::delete`])
+///    concerns all owners.
+/// 4. **Inputs** ([`QueueSet::request`], [`QueueSet::on_mail`], the store's events) go to the owner
+///    that they address.
+/// 5. **The turn** calls [`QueueSet::tick`], then [`QueueSet::dispatch`] while
+///    [`QueueSet::has_ready`], and then [`QueueSet::evict_bodies`] and
+///    [`QueueSet::send_to_shards`]. The next turn is due at [`QueueSet::next_deadline`].
+#[derive(Default)]
+pub struct QueueSet {
+    driver: Driver,
+    backpressure: Backpressure,
+    id_budget: IdBudget,
+    topics: Topics,
+    watches: Watches,
+    auto_delete: AutoDelete,
+    deletions: PostponedDeletions,
+    /// The queues that belong to one connection of AMQP 0-9-1 or STOMP.
+    exclusive: packhorse_model::SortedSet<QueueId>,
+    reserved_ids: ReservedIds,
+    /// The open links that failed to create a temporary destination. Closing one must not delete
+    /// another link's destination of the same name.
+    refused_creators: packhorse_model::SortedSet<LinkRef>,
+    memory: Memory,
+    meters: Meters,
+    retired: Retired,
+    clock: ClockWatch,
+}
+
+impl QueueSet {
+    /// Creates a set without queues.
+    pub fn new(seed: Seed) -> QueueSet {
+        let mut queues = QueueSet {
+            driver: Driver::new(seed),
+            ..QueueSet::default()
+        };
+        queues.set_options(&Options::default());
+        queues
+    }
+
+    /// Applies the options for producers whose queue is full.
+    pub fn set_options(&mut self, options: &Options) {
+        self.backpressure
+            .waiting
+            .set_relay_timeout(options.block_timeout_ms);
+        self.backpressure
+            .overflows
+            .set_allowance(options.overflow_bytes);
+    }
+
+    /// Sets the window of entries that a deep queue keeps in memory.
+    pub fn configure_paging(&mut self, cx: &Context, window: Option<Window>) {
+        self.driver.paging = Paging::configure(self.driver.paging.take(), cx, window);
+    }
+
+    /// Borrows what publishing needs.
+    #[inline]
+    pub fn publisher(&mut self) -> Publisher<'_> {
+        let QueueSet {
+            driver,
+            id_budget,
+            backpressure,
+            topics,
+            auto_delete,
+            ..
+        } = self;
+        Publisher {
+            driver,
+            id_budget,
+            backpressure,
+            topics,
+            auto_delete,
+        }
+    }
+
+    /// Borrows what serving consumers needs.
+    #[inline]
+    pub fn consumers<'a>(&'a mut self, cx: &'a mut Context) -> Consumers<'a> {
+        Consumers {
+            cx,
+            driver: &mut self.driver,
+            watches: &mut self.watches,
+            topics: &mut self.topics,
+        }
+    }
+
+    /// Borrows the topics for reading.
+    pub fn topics(&self) -> TopicView<'_> {
+        TopicView {
+            topics: &self.topics,
+            driver: &self.driver,
+        }
+    }
+
+    /// Borrows the topics for changing.
+    pub fn topics_mut(&mut self) -> TopicsMut<'_> {
+        TopicsMut {
+            topics: &mut self.topics,
+            driver: &mut self.driver,
+        }
+    }
+
+    /// Borrows what creating and ending subscriptions needs.
+    pub fn subscriptions<'a>(
+        &'a mut self,
+        cx: &'a mut Context,
+        topology: &'a mut Topology,
+    ) -> Subscriptions<'a> {
+        Subscriptions {
+            queues: self,
+            cx,
+            topology,
+        }
+    }
+
+    /// Borrows what an operator's changes to messages need.
+    pub fn operator<'a>(&'a mut self, cx: &'a mut Context) -> Operator<'a> {
+        Operator {
+            driver: &mut self.driver,
+            cx,
+        }
+    }
+
+    /// Returns a queue of this shard, unless its deletion has begun.
+    pub fn get(&self, id: QueueId) -> Option<&Queue> {
+        self.driver.slots.get(id)
+    }
+
+    /// Returns this shard's queues.
+    pub fn iter(&self) -> impl ExactSizeIterator<Item = &Queue> {
+        self.driver.slots.iter().map(|(_, queue)| queue)
+    }
+
+    /// Returns the link of a consumer.
+    pub fn link_of(&self, consumer: ConsumerId) -> Option<LinkRef> {
+        self.driver.subscribers.link_of(consumer)
+    }
+
+    /// Returns whether only the connection that has declared a queue may take its messages.
+    pub fn is_exclusive(&self, id: QueueId) -> bool {
+        self.exclusive.contains(&id)
+    }
+
+    /// Returns whether any queue of this shard has a consumer.
+    pub fn has_consumers(&self) -> bool {
+        !self.driver.subscribers.is_empty()
+    }
+
+    /// Returns whether an unflushed transaction record may name this queue. A deletion must not
+    /// precede that record.
+    pub fn has_record_in_flight(&self, id: QueueId) -> bool {
+        self.driver.staged.has_record_in_flight(id)
+    }
+
+    /// Returns the statistics of deleted queues.
+    pub fn retired(&self) -> &Retired {
+        &self.retired
+    }
+
+    /// Returns `None` unless consumers are working steadily on a backlog.
+    pub fn rates(&self, queue: &Queue, now_us: u64) -> Option<Rates> {
+        self.meters
+            .rates(self.driver.slots.find(queue.id())?, queue, now_us)
+    }
+
+    /// Estimates the memory that the queues use outside the body cache.
+    pub fn memory_bytes(&self) -> u64 {
+        self.memory
+            .estimate(self.iter().len(), self.id_budget.estimate())
+            + self.backpressure.waiting.bytes()
+    }
+
+    /// Lists the queues and topics of this shard that have blocked producers.
+    pub fn blocked(&self) -> impl Iterator<Item = Blocked> {
+        self.backpressure.blocked(&self.driver.slots)
+    }
+
+    /// Counts the producers that wait for a queue. A topic's producers wait for its fullest
+    /// subscriptions.
+    pub fn count_blocked(&self, id: QueueId) -> u64 {
+        let Some(slot) = self.driver.slots.find(id) else {
+            return 0;
+        };
+        let slots = &self.driver.slots;
+        let mut blocked = self.backpressure.blocked_links(slot).len() as u64;
+        for source in self.topics.sources_feeding(id) {
+            if slots[source].is_filled_by(slots[slot].occupancy()) {
+                blocked += self.backpressure.blocked_links(source).len() as u64;
+            }
+        }
+        blocked + self.topics.count_blocked_elsewhere(id)
+    }
+
+    /// Returns the alarms about queues that overflow.
+    pub fn overflow_alarms(&self) -> impl Iterator<Item = Alarm> {
+        self.backpressure.overflows.alarms(&self.driver.slots)
+    }
+
+    /// Returns what a queue's consumers ask for, if the queue is on this shard.
+    pub fn demand(&self, id: QueueId) -> Option<Demand> {
+        let slot = self.driver.slots.find(id)?;
+        Some(self.watches.demand(slot, &self.driver.slots[slot]))
+    }
+
+    /// Sets whether the lanes follow a queue's changes, and whether drains wait for them.
+    pub fn watch(&mut self, id: QueueId, is_watched: bool, holds_drains: bool) {
+        if let Some(slot) = self.driver.slots.find(id) {
+            self.watches.set(slot, is_watched, holds_drains);
+        }
+    }
+
+    /// Takes the queues that were created, deleted, or dispatched while watched.
+    pub fn take_changed(&mut self) -> std::vec::Drain<'_, QueueId> {
+        self.watches.take_changed()
+    }
+
+    /// Runs `act` on a queue without scheduling a dispatch. Use [`QueueSet::change`] if consumers
+    /// or producers could notice the result.
+    pub fn lend<R>(&mut self, cx: &mut Context, id: QueueId, act: impl Action<R>) -> Option<R> {
+        let slot = self.driver.slots.find(id)?;
+        Some(self.driver.lend(cx, slot, act))
+    }
+
+    /// Runs `act` on a queue, and schedules its dispatch.
+    pub fn change<R>(&mut self, cx: &mut Context, id: QueueId, act: impl Action<R>) -> Option<R> {
+        self.driver.change(cx, id, act)
+    }
+
+    /// As [`QueueSet::lend`], for matching messages with a peer's demand.
+    pub fn lend_with_contents<R>(
+        &mut self,
+        cx: &mut Context,
+        id: QueueId,
+        act: impl FnOnce(&mut Queue, &mut dyn Contents, &mut Turn<'_>, &mut Vec<Effect>) -> R,
+    ) -> Option<R> {
+        let slot = self.driver.slots.find(id)?;
+        Some(self.driver.lend_with_contents(cx, slot, act))
+    }
+
+    /// Keeps entries in memory until [`QueueSet::unpin`]. Returns `false` if some must be paged in
+    /// first. The command that `retry` returns then runs once they are loaded.
+    pub fn pin(
+        &mut self,
+        cx: &mut Context,
+        command: u64,
+        id: QueueId,
+        sequences: impl IntoIterator<Item = Sequence>,
+        retry: impl FnOnce() -> Command,
+    ) -> bool {
+        let (Some(slot), Some(paging)) = (self.driver.slots.find(id), &mut self.driver.paging)
+        else {
+            return true;
+        };
+        paging.pin(cx, command, &mut self.driver.slots[slot], sequences, retry)
+    }
+
+    /// Lets the entries that a command has pinned leave memory.
+    pub fn unpin(&mut self, cx: &mut Context, command: u64) {
+        if let Some(paging) = &mut self.driver.paging
+            && let Some(id) = paging.unpin(command)
+        {
+            self.driver
+                .change(cx, id, |queue, _, _| queue.unpin(command));
+        }
+    }
+
+    /// Adds a new or recovered queue that may use the sequence numbers from `next` to `reserved`.
+    pub fn insert(
+        &mut self,
+        cx: &mut Context,
+        topology: &Topology,
+        queue: QueueDefinition,
+        next: Sequence,
+        reserved: Sequence,
+    ) {
+        let policy = topology.initial_policy(&cx.config, &queue);
+        let QueueDefinition { id, name, settings } = queue;
+        let is_dead_letter_queue =
+            id.kind() == QueueKind::Queue && topology.is_dead_letter_queue(&cx.config, &name);
+        if id.kind() == QueueKind::Queue && topology.exchanges().is_exclusive(name.as_str()) {
+            self.exclusive.insert(id);
+        }
+
+        let mut queue = Queue::new(
+            id,
+            name,
+            (*settings).clone(),
+            next,
+            reserved,
+            is_dead_letter_queue,
+        );
+        queue.set_policy(policy);
+        queue.remember_ids(cx.config.duplicate_ids);
+
+        let slot = self.driver.slots.insert(queue);
+        if id.kind() == QueueKind::Topic {
+            self.topics_mut().add_topic(cx, slot);
+        }
+        if self.driver.slots[slot].policy().auto_delete {
+            self.driver.slots.wake(slot);
+        }
+        self.watches.add_queue(id);
+    }
+
+    /// Adds a new queue of this shard, and tells all shards. Unless it is transient, its record
+    /// must be durable.
+    pub fn create(&mut self, cx: &mut Context, topology: &mut Topology, queue: QueueDefinition) {
+        let reserved = if queue.id.is_transient() {
+            Sequence::MAX
+        } else {
+            FIRST_RESERVE
+        };
+        self.insert(cx, topology, queue.clone(), 1, reserved);
+        topology.announce(cx, &queue);
+    }
+
+    /// Makes room for the queues among recovered items.
+    pub fn reserve_for(&mut self, cx: &Context, items: &[Recovered]) {
+        let own = items
+            .iter()
+            .filter(|item| matches!(item, Recovered::Queue { id, .. } if cx.owns(*id)));
+        self.driver.slots.reserve(own.count());
+    }
+
+    /// Restores recovered content to its queue.
+    pub fn recover(&mut self, cx: &mut Context, recovered: Recovered) {
+        match recovered {
+            Recovered::Entry(mut entry) => {
+                // A crash while another queue was delivering must not mark this entry as poison.
+                if cx.crashed_queue.is_some_and(|id| id != entry.key.queue) {
+                    entry.suspect = entry.suspect.map(|blame| blame.at_most(CRASHES - 1));
+                }
+
+                self.memory
+                    .on_recovered(&mut self.driver.slots, entry.key.queue);
+                self.driver
+                    .apply_to(cx, entry.key.queue, Input::Recovered(entry))
+            }
+
+            Recovered::Page(page) => {
+                self.memory.on_recovered(&mut self.driver.slots, page.queue);
+                let joined = self
+                    .driver
+                    .paging
+                    .as_ref()
+                    .map_or(0, Paging::short_page_entries);
+                self.driver.change(cx, page.queue, |queue, turn, _| {
+                    queue.recover_joined_page(*page, joined, turn)
+                });
+            }
+
+            Recovered::Producer(producer) => {
+                self.driver
+                    .apply_to(cx, producer.queue, Input::RecoveredProducer(producer))
+            }
+
+            Recovered::DuplicateId { queue, id, at_ms } => {
+                self.id_budget.track(queue);
+                self.driver
+                    .apply_to(cx, queue, Input::RecoveredId(id, at_ms));
+            }
+
+            Recovered::BranchOp(op) => self.driver.recover_branch_op(cx, op),
+            Recovered::Origins { queue, run } => {
+                self.lend(cx, queue, |queue, _, _| queue.recover_origins(run));
+            }
+            other => unreachable!("not the content of a queue: {other:?}"),
+        }
+    }
+
+    /// Deletes a queue at once, because nothing may follow its last record. The name is free when
+    /// that is durable. Its messages are discarded for `reason`.
+    pub fn delete(&mut self, cx: &mut Context, id: QueueId, reason: DiscardReason) {
+        self.delete_explained(cx, id, reason, reason.description());
+    }
+
+    /// As [`QueueSet::delete`], with a more specific explanation for the log.
+    fn delete_explained(
+        &mut self,
+        cx: &mut Context,
+        id: QueueId,
+        reason: DiscardReason,
+        why: &str,
+    ) {
+        self.operator(cx).set_paused(id, false);
+        let Some(slot) = self.driver.slots.begin_deletion(id) else {
+            return;
+        };
+
+        cx.report_deletion(&mut self.driver.slots[slot], reason, why);
+        if id.belongs_to_topics() {
+            self.topics_mut().remove_from_topics(cx, slot);
+        }
+
+        self.backpressure.overflows.end(cx, slot, id);
+        self.backpressure.refusals.remove_queue(slot);
+        self.driver.apply(cx, slot, Input::Delete);
+        if let Some(paging) = &mut self.driver.paging {
+            paging.remove_queue(cx, slot, id);
+        }
+
+        let purges = self.driver.slots[slot].purges().collect();
+        cx.outbox
+            .post(Body::Admin(AdminMail::QueueDeleted(id, purges)));
+        self.retired.add(&self.driver.slots[slot]);
+        self.driver.slots.remove(slot);
+
+        // The slot will be reused, so every owner must forget the queue.
+        self.memory.remove_queue(cx, slot);
+        self.meters.remove_queue(slot);
+        self.auto_delete.remove_queue(slot);
+        self.deletions.remove_queue(id);
+        self.exclusive.remove(&id);
+        self.watches.remove_queue(slot, id);
+        self.backpressure.capacity.remove_queue(slot);
+        self.backpressure
+            .waiting
+            .remove_queue(cx, &mut self.driver, slot, id);
+        self.driver.subscribers.remove_queue(cx, slot, id);
+        self.driver.relocations.remove_queue(cx, id);
+        self.driver.staged.remove_queue(cx, id);
+
+        if id.is_transient() {
+            cx.outbox
+                .send_to_all(|| Body::Topology(TopologyMail::Deleted(id)));
+        } else {
+            cx.send_when_durable(cx.shard(), Body::Topology(TopologyMail::Deleted(id)));
+        }
+    }
+
+    /// Handles a probe that has found no producer.
+    fn delete_if_unused(&mut self, cx: &mut Context, id: QueueId) {
+        let Some(queue) = self.get(id) else {
+            return;
+        };
+        if !self.is_idle(id) {
+            return;
+        }
+        if cx.network.cluster.is_some() {
+            return cx.outbox.send(REGISTRY, DefinitionsMail::Idle(id).into());
+        }
+
+        cx.outbox.info(format!(
+            "queue \"{}\" is unused and has auto_delete set",
+            queue.name()
+        ));
+        self.delete(cx, id, DiscardReason::QueueDeleted);
+    }
+
+    /// Returns whether only a producer could keep a queue from its automatic deletion.
+    pub fn is_idle(&self, id: QueueId) -> bool {
+        let Some(slot) = self.driver.slots.find(id) else {
+            return false;
+        };
+        self.auto_delete.is_due(slot, &self.driver.slots[slot])
+            && !self.is_referenced(&self.driver.slots[slot])
+    }
+
+    /// Returns whether a subscription or an unflushed transaction record names a queue or topic.
+    pub fn is_referenced(&self, queue: &Queue) -> bool {
+        let has_subscriptions = queue.id().kind() == QueueKind::Topic
+            && self
+                .topics()
+                .exact_subscriptions(queue.name())
+                .next()
+                .is_some();
+        has_subscriptions || self.has_record_in_flight(queue.id())
+    }
+
+    fn create_temporary(&mut self, cx: &mut Context, topology: &mut Topology, new: NewTemporary) {
+        let NewTemporary {
+            name,
+            alias,
+            creator,
+            user,
+        } = new;
+        if let Some(predecessor) = topology.temporary(&name) {
+            self.complete_temporary_deletion(cx, predecessor);
+        }
+
+        let reserved = match &alias {
+            Some(alias)
+                if topology
+                    .temporary(&name)
+                    .is_some_and(|id| self.get(id).is_some()) =>
+            {
+                Err(Error::new(
+                    ErrorKind::Locked,
+                    format!("the temporary destination {alias:?} exists"),
+                ))
+            }
+            Some(alias) if !cx.access.is_open() => self.reserved_ids.reserve(alias, user.as_ref()),
+            _ => Ok(None),
+        };
+
+        // The client must not give the name away before the reservation is durable, unless the disk
+        // is full.
+        let mut awaits_store = false;
+        if let Ok(Some(reservation)) = &reserved {
+            reservation.store(&mut cx.storage);
+            awaits_store = !cx.storage.pressure().low_space;
+        }
+
+        match reserved.and_then(|_| topology.define_temporary(cx, name, user.as_ref())) {
+            Ok(queue) => {
+                let id = queue.id;
+                self.create(cx, topology, queue);
+                cx.outbox
+                    .send_to_all(|| Body::Links(LinksMail::TemporaryCreated(id, alias.clone())));
+
+                let created = OpenStep::TemporaryCreated.of(creator);
+                if awaits_store {
+                    cx.send_when_durable(creator.shard, created);
+                } else {
+                    cx.outbox.send(creator.shard, created);
+                }
+            }
+            Err(error) => {
+                self.refused_creators.insert(creator);
+                cx.outbox.answer(creator, Answer::Ended(error));
+            }
+        }
+    }
+
+    /// Reserves the connection id of a destination on another node, unless another user has that id
+    /// here.
+    pub fn reserve_alias(
+        &mut self,
+        cx: &mut Context,
+        alias: &str,
+        user: Option<&std::sync::Arc<str>>,
+    ) {
+        if let Ok(Some(reservation)) = self.reserved_ids.reserve(alias, user) {
+            reservation.store(&mut cx.storage);
+        }
+    }
+
+    /// Takes in a stored reservation of a duplicate id.
+    pub fn recover_reserved_id(&mut self, meta: &packhorse_store::Meta) {
+        self.reserved_ids.recover(meta);
+    }
+
+    /// Restores a redelivery delay, if its queue is on this shard.
+    pub fn recover_backoff(&mut self, cx: &mut Context, meta: &Meta) {
+        if let Some(backoff) = Backoff::decode(meta) {
+            self.driver
+                .change(cx, backoff.entry.queue, |queue, turn, _| {
+                    queue.recover_backoff(backoff, turn)
+                });
+        }
+    }
+
+    /// Gives a stored commit time to its queue.
+    pub fn recover_commit_time(&mut self, cx: &mut Context, meta: &Meta) {
+        if let Some(id) = meta.key.first_chunk().copied().map(u64::from_be_bytes) {
+            self.driver.change(cx, QueueId(id), |queue, turn, _| {
+                queue.recover_commit_time(meta, turn)
+            });
+        }
+    }
+
+    /// Begins a purge, which ends with `CommandStep::Purged`.
+    pub fn purge(&mut self, cx: &mut Context, id: QueueId, command: u64) {
+        self.driver
+            .apply_to(cx, id, Input::Purge { token: command });
+    }
+
+    /// Handles mail for the queues.
+    pub fn on_mail(&mut self, cx: &mut Context, topology: &mut Topology, mail: QueuesMail) {
+        match mail {
+            QueuesMail::Request { queue, request } => self.request(cx, queue, request),
+            QueuesMail::Topics(mail) => self.subscriptions(cx, topology).on_topics_mail(mail),
+            QueuesMail::Target(mail) => self.subscriptions(cx, topology).on_target_mail(mail),
+            QueuesMail::Create(queue) => self.create(cx, topology, queue),
+            QueuesMail::CreateTemporary(new) => self.create_temporary(cx, topology, new),
+            QueuesMail::DeleteTemporary(_, Some(creator))
+                if self.refused_creators.remove(&creator) => {}
+            QueuesMail::DeleteTemporary(name, _) => {
+                if let Some(id) = topology.temporary(&name) {
+                    self.delete_temporary(
+                        cx,
+                        id,
+                        "the link that created the temporary destination has closed",
+                    );
+                }
+            }
+            QueuesMail::DeadLetterRole {
+                queue,
+                is_dead_letter_queue,
+            } => {
+                let Some(slot) = self.driver.slots.find(queue) else {
+                    return;
+                };
+                self.driver.slots[slot].set_dead_letters(is_dead_letter_queue);
+                self.driver.slots.wake(slot);
+            }
+            QueuesMail::PolicyChanged(id) => {
+                if let Some(policy) = topology.policy(id) {
+                    self.driver
+                        .change(cx, id, |queue, _, _| queue.set_policy(policy.clone()));
+                }
+            }
+            QueuesMail::NoProducers(id) => self.delete_if_unused(cx, id),
+            QueuesMail::ConnectionClosed(connection) => self
+                .backpressure
+                .overflows
+                .release_connection(cx, &mut self.driver.slots, connection),
+            QueuesMail::PrefixRead(key, start) => {
+                if let Some(is_read) = self.driver.prefixes.on_read(cx, key, start) {
+                    self.driver.change(cx, key.queue, |queue, turn, out| {
+                        queue.on_prefix_loaded(key.sequence, is_read, turn, out)
+                    });
+                }
+            }
+            QueuesMail::Route(from) => self.driver.route_relocation(cx, topology, from),
+            QueuesMail::Reserve { from, to, entry } => {
+                self.driver.reserve_position(cx, from, to, entry)
+            }
+            QueuesMail::Reserved { from, to, level } => {
+                self.driver.write_relocation(cx, from, to, level)
+            }
+            QueuesMail::NotReserved(from) => self.driver.postpone_relocation(cx, from),
+        }
+    }
+
+    /// Serves a request for a queue of any shard.
+    pub fn request(&mut self, cx: &mut Context, id: QueueId, request: Request) {
+        if !cx.owns(id) {
+            return forward(cx, id, request);
+        }
+
+        match request {
+            Request::Publish(message) => self.publish(cx, id, message),
+            Request::OpenProducer { from, numbering } => self
+                .publisher()
+                .open_numbered_producer(cx, id, from, numbering),
+            Request::Capacity(claim) => {
+                self.backpressure
+                    .request_capacity(cx, &mut self.driver.slots, id, claim)
+            }
+            Request::OpenRelay { from } => {
+                if let Some(slot) = self.driver.slots.find(id) {
+                    self.backpressure.waiting.open_relay(slot, from);
+                }
+            }
+            Request::CloseProducer { from } => {
+                self.backpressure
+                    .close_producer(cx, &mut self.driver, id, from)
+            }
+            Request::WithholdCommit(answer) => self.backpressure.overflows.withhold(
+                cx,
+                &mut self.driver.slots,
+                id,
+                overflow::Withheld::Commit(answer),
+            ),
+            Request::AwaitCapacity(to) => self.backpressure.overflows.withhold(
+                cx,
+                &mut self.driver.slots,
+                id,
+                overflow::Withheld::Confirm(to.link, to.tag),
+            ),
+            Request::AwaitCredit(receipt) => {
+                self.backpressure
+                    .await_credit(cx, &mut self.driver.slots, id, receipt)
+            }
+            Request::PauseIfExhausted(link) => {
+                if let Some(slot) = self.driver.slots.find(id) {
+                    let queue = &self.driver.slots[slot];
+                    self.backpressure
+                        .overflows
+                        .pause_if_exhausted(cx, slot, queue, link);
+                }
+            }
+            Request::Subscribe {
+                from,
+                subscription,
+                options,
+            } => self
+                .consumers(cx)
+                .subscribe(id, from, subscription, *options),
+            Request::Credit {
+                consumer,
+                limit,
+                further,
+                drain,
+            } => self
+                .consumers(cx)
+                .set_credit(consumer, limit, further, drain),
+            Request::SetRole(consumer, role) => self.consumers(cx).set_role(consumer, role),
+            Request::Halt {
+                consumer,
+                answer_to,
+            } => self.consumers(cx).halt(consumer, answer_to),
+            Request::Settle {
+                key,
+                outcome,
+                receipt,
+            } => self.consumers(cx).settle(id, key, outcome, receipt),
+            Request::Input(input) => self.driver.apply_to(cx, id, input),
+            Request::Unsubscribe { consumer, reason } => {
+                self.consumers(cx).unsubscribe(consumer, reason)
+            }
+            Request::StageSettle { txn, key, outcome } => {
+                self.driver.stage_settle(cx, id, txn, key, outcome)
+            }
+            Request::StageAccept { txn, keys } => self.driver.stage_accept(cx, id, txn, &keys),
+            Request::Gather {
+                txn,
+                operations,
+                purpose,
+            } => {
+                let Some(slot) = self.driver.slots.find(id) else {
+                    return staged::hand_over_deleted(cx, id, txn);
+                };
+
+                self.backpressure
+                    .waiting
+                    .remember_fillers(slot, &self.driver.slots[slot]);
+                self.driver.gather(cx, slot, txn, operations, purpose);
+            }
+            Request::Apply {
+                txn,
+                operations,
+                resolution,
+            } => {
+                let buffers = self.driver.staged.resolve(cx, id, txn, resolution);
+                self.driver.apply_to(
+                    cx,
+                    id,
+                    Input::Apply {
+                        txn,
+                        operations,
+                        resolution,
+                        buffers: &buffers,
+                    },
+                );
+            }
+            Request::DropRefused { txn, operations } => {
+                self.driver.drop_refused(cx, id, txn, operations)
+            }
+        }
+    }
+
+    /// Publishes a message to a queue of any shard.
+    #[inline]
+    pub fn publish(&mut self, cx: &mut Context, id: QueueId, message: Message<'_>) {
+        self.publisher().publish(cx, id, message);
+    }
+
+    /// Stages the acknowledgement of several deliveries from a queue of any shard.
+    pub fn stage_accept(
+        &mut self,
+        cx: &mut Context,
+        id: QueueId,
+        txn: TxnId,
+        keys: &[DeliveryKey],
+    ) {
+        self.driver.stage_accept(cx, id, txn, keys);
+    }
+
+    /// Dispatches each ready queue once.
+    pub fn dispatch(&mut self, cx: &mut Context, topology: &Topology) {
+        cx.storage.seal_volatile();
+
+        for slot in self.driver.slots.take_ready() {
+            self.dispatch_queue(cx, topology, slot);
+        }
+
+        self.resume_temporary_deletions(cx);
+        if let Some(paging) = &mut self.driver.paging {
+            paging.resize_window(&mut self.driver.slots);
+        }
+    }
+
+    /// Delivers a run of one queue's entries, serves its producers, and schedules its next
+    /// dispatch.
+    #[inline]
+    fn dispatch_queue(&mut self, cx: &mut Context, topology: &Topology, slot: usize) {
+        if cx.network.cluster.is_some() {
+            self.watches.await_home(cx, &mut self.driver.slots[slot]);
+        }
+        let queue = &self.driver.slots[slot];
+        if queue.on_full() == OnFull::DropOldest {
+            self.backpressure
+                .waiting
+                .check_dead_letter_queue(cx, topology, slot, queue);
+        }
+
+        cx.delivery_marker.enter(queue.id());
+        let mut has_more = self.driver.dispatch(cx, slot);
+        cx.delivery_marker.leave();
+
+        let belongs_to_topics = self.driver.slots[slot].id().belongs_to_topics();
+        let retry_us = if belongs_to_topics {
+            self.topics_mut().serve_topics(cx, slot)
+        } else {
+            None
+        };
+
+        // Pass any freed capacity on to the producers.
+        let queue = &self.driver.slots[slot];
+        self.backpressure.overflows.serve(cx, slot, queue);
+        self.backpressure.refusals.on_dispatched(slot, queue);
+        if self.backpressure.wants_capacity(slot) {
+            has_more |= self.publisher().serve_producers(cx, slot);
+        }
+        if belongs_to_topics {
+            // A fan-out may have given bodies to queues that follow in this round.
+            cx.storage.seal_volatile();
+        }
+
+        let queue = &mut self.driver.slots[slot];
+        if let Some(paging) = &mut self.driver.paging {
+            has_more |= paging.page(cx, slot, queue, self.memory.is_crowded(cx));
+        }
+
+        if queue.has_discards() {
+            cx.report_discards(queue);
+        }
+        self.meters.update(slot, queue, cx.now.mono_us);
+        self.memory.update(cx, slot, queue);
+        self.watches.on_dispatched(slot, queue.id());
+
+        let auto_delete_us = self.auto_delete.check(cx, slot, queue);
+        let deadline = queue
+            .next_deadline()
+            .into_iter()
+            .chain(self.backpressure.capacity.next_deadline(slot))
+            .chain(retry_us)
+            .chain(auto_delete_us)
+            .min();
+        self.driver.slots.dispatched(slot, has_more, deadline);
+    }
+
+    /// Returns whether any queue waits to be dispatched.
+    pub fn has_ready(&self) -> bool {
+        self.driver.slots.has_ready()
+    }
+
+    /// Mails the turn's copies of topic messages, and the reports on those received. The batch must
+    /// be submitted next.
+    pub fn send_to_shards(&mut self, cx: &mut Context) {
+        if cx.config.shards > 1 {
+            let QueueSet {
+                topics,
+                driver,
+                backpressure,
+                ..
+            } = self;
+            let count_blocked = |slot| backpressure.blocked_links(slot).len() as u64;
+            TopicsMut { topics, driver }.send_to_shards(cx, count_blocked);
+        }
+    }
+
+    /// Returns whether [`QueueSet::send_to_shards`] has work.
+    pub fn has_unsent(&self) -> bool {
+        self.topics.has_unsent()
+    }
+
+    /// Tells the waiting queues that all tickets through `up_to` are durable.
+    pub fn on_durable(&mut self, cx: &mut Context, up_to: Ticket) {
+        for slot in self.driver.slots.take_awaiting() {
+            if self.driver.slots.is_durable(slot, up_to) {
+                self.driver.apply(cx, slot, Input::Durable { up_to });
+            }
+        }
+    }
+
+    /// Caches bodies that the store has loaded, and tells their queue.
+    pub fn on_loaded(&mut self, cx: &mut Context, loaded: &Loaded) {
+        let buffer = cx.storage.on_loaded(loaded);
+        if let Some(slot) = self.driver.slots.find(loaded.load.queue) {
+            self.memory.claim_loaded(cx, slot, loaded);
+            self.driver
+                .apply(cx, slot, Input::Loaded { buffer, loaded });
+        }
+    }
+
+    /// Continues a move that waited for a body from the store.
+    pub fn on_loaded_for_promotion(&mut self, cx: &mut Context, loaded: &Loaded) {
+        self.driver.on_loaded_for_promotion(cx, loaded);
+    }
+
+    /// Returns whether a dead letter on this shard may still have to request a position in its
+    /// target queue.
+    pub fn has_unoffered_letters(&self) -> bool {
+        self.driver.has_unoffered_letters()
+    }
+
+    /// Gives a loaded page of entries to its queue.
+    pub fn on_entries_loaded(&mut self, cx: &mut Context, loaded: LoadedEntries) {
+        cx.storage.on_entries_loaded();
+
+        let load = loaded.load;
+        let missing = self.driver.change(cx, load.queue, |queue, turn, _| {
+            queue.on_page_loaded(loaded, turn)
+        });
+
+        if let (Some(missing @ 1..), Some(queue)) = (missing, self.driver.slots.get(load.queue)) {
+            let text = format!(
+                "queue \"{}\": the store is damaged: {missing} messages with sequence numbers up to {} are missing",
+                queue.name(),
+                load.last
+            );
+            cx.outbox.log(Level::Error, None, text);
+        }
+    }
+
+    /// Brings the body cache back within its budget.
+    pub fn evict_bodies(&mut self, cx: &mut Context) {
+        cx.storage.release_unclaimed(|level, key, buffer, copy| {
+            self.driver.slots.find(key.queue).is_none_or(|slot| {
+                self.driver.slots[slot].vacate(level, key.sequence, buffer, copy)
+            })
+        });
+
+        cx.storage.evict(|level, key, buffer, batch| {
+            let slot = self.driver.slots.find(key.queue)?;
+            let spilled = self.driver.slots[slot].spill(level, key.sequence, buffer)?;
+
+            self.driver.slots[slot].register(batch);
+            self.driver.relocations.mark_spilled(key);
+            if self.driver.paging.is_some() {
+                self.driver.slots.wake(slot);
+            }
+            Some(spilled)
+        });
+    }
+
+    /// Returns when [`QueueSet::tick`] next has work, in monotonic microseconds.
+    pub fn next_deadline(&self) -> Option<u64> {
+        let timer = self
+            .driver
+            .slots
+            .next_deadline()
+            .map(|at_us| self.clock.limit(at_us));
+        timer.into_iter().chain(self.memory.next_deadline()).min()
+    }
+
+    /// Begins a turn: wakes the queues whose timers have expired, and frees idle memory.
+    pub fn tick(&mut self, cx: &mut Context) {
+        self.topics.begin_turn();
+        self.clock
+            .check(cx, self.driver.slots.next_deadline().is_some());
+
+        self.driver.slots.wake_expired(cx.now.mono_us);
+        cx.tick_notices();
+
+        self.memory
+            .shrink_idle(&mut self.driver.slots, cx.now.mono_us, |slot| {
+                self.backpressure.capacity.shrink(slot);
+                self.backpressure.waiting.shrink(slot);
+                self.meters.shrink(slot);
+                self.watches.shrink(slot);
+            });
+    }
+
+    /// Calls [`Queue::excuse_rollbacks`] on every queue.
+    pub fn excuse_rollbacks(&mut self) {
+        for slot in self.driver.slots.occupied() {
+            self.driver.slots[slot].excuse_rollbacks();
+        }
+    }
+
+    /// Ends the dispatch marks of all queues, as the last step of a graceful shutdown.
+    pub fn clear_marks(&mut self, cx: &mut Context) {
+        for slot in self.driver.slots.occupied() {
+            self.driver
+                .lend(cx, slot, |queue, turn, _| queue.clear_marks(turn));
+        }
+    }
+
+    /// Returns the name and size of each table, for finding leaks.
+    pub fn table_sizes(&self) -> [(&'static str, usize); 4] {
+        [
+            (
+                "subscribers",
+                self.driver.subscribers.len()
+                    + self.topics.transient_len()
+                    + self.refused_creators.len(),
+            ),
+            (
+                "bytes that wait for capacity",
+                self.backpressure.waiting.bytes() as usize,
+            ),
+            ("staged parts", self.driver.staged.len()),
+            (
+                "producers of limited queues",
+                self.backpressure.capacity.count_producers()
+                    + self.backpressure.waiting.count_relays(),
+            ),
+        ]
+    }
+}
+
+/// Mails a request to the shard that owns `queue`.
+fn forward(cx: &mut Context, queue: QueueId, request: Request) {
+    cx.outbox.send(
+        cx.outbox.owner(queue),
+        Body::Queues(QueuesMail::Request { queue, request }),
+    );
+}
+
+/// Deletions that wait for dead letters.
+impl QueueSet {
+    /// Returns whether the deletion of a queue must wait. If so, call it again when
+    /// [`QueueSet::awaits_dead_letters`] has become false.
+    pub fn must_postpone_deletion(&mut self, id: QueueId) -> bool {
+        self.deletions.must_postpone(&self.driver.slots, id)
+    }
+
+    /// Returns whether a postponed deletion still has to wait.
+    pub fn awaits_dead_letters(&self, id: QueueId) -> bool {
+        self.deletions.is_waiting(&self.driver.slots, id)
+    }
+
+    /// Deletes a queue once its dead letters have left, and logs `why` if it has other messages.
+    pub fn delete_temporary(&mut self, cx: &mut Context, id: QueueId, why: &str) {
+        if self.must_postpone_deletion(id) {
+            self.deletions.add_temporary(id, why);
+        } else {
+            self.delete_explained(cx, id, DiscardReason::TemporaryEnded, why);
+        }
+    }
+
+    /// Ends a temporary destination's wait for its dead letters, because its name is needed.
+    fn complete_temporary_deletion(&mut self, cx: &mut Context, id: QueueId) {
+        if let Some(why) = self.deletions.take_temporary(id) {
+            self.delete_explained(cx, id, DiscardReason::TemporaryEnded, &why);
+        }
+    }
+
+    #[inline]
+    fn resume_temporary_deletions(&mut self, cx: &mut Context) {
+        for id in self.deletions.finished_temporaries(&self.driver.slots) {
+            self.complete_temporary_deletion(cx, id);
+        }
+    }
+}

@@ -1,0 +1,180 @@
+//! Runs the queues: gives them inputs, schedules them, and routes their effects.
+
+use super::DISPATCH_RUN;
+use super::contents::{Prefixes, ShardContents};
+use super::paging::Paging;
+use super::relocation::Relocations;
+use super::slots::Slots;
+use super::staged::Staged;
+use super::subscribers::Subscribers;
+use super::topics::Source;
+use crate::context::Context;
+use crate::io::Level;
+use crate::mail::CommandStep;
+use crate::per_slot::PerSlot;
+use packhorse_model::{QueueId, Seed};
+use packhorse_queue::{Answer, Contents, Effect, Input, Queue, Turn};
+
+/// A closure that works on a queue, and may write to the turn's batch and produce effects.
+pub trait Action<R>: FnOnce(&mut Queue, &mut Turn<'_>, &mut Vec<Effect>) -> R {}
+
+impl<R, F: FnOnce(&mut Queue, &mut Turn<'_>, &mut Vec<Effect>) -> R> Action<R> for F {}
+
+/// The queues, together with the tables that their effects address. Any input may have any effect,
+/// so whoever gives inputs borrows all of these. Each table keeps its contents private.
+#[derive(Default)]
+pub(super) struct Driver {
+    pub(super) slots: Slots,
+    pub(super) subscribers: Subscribers,
+    pub(super) relocations: Relocations,
+    pub(super) staged: Staged,
+    /// The queues that fan out. They note the publisher of each part that is handed over.
+    pub(super) sources: PerSlot<Source>,
+    /// Read by the queues that look at the fields of large messages.
+    pub(super) prefixes: Prefixes,
+    /// Set if the store is paged.
+    pub(super) paging: Option<Paging>,
+    /// Reused buffer for the effects of one queue.
+    effects: Vec<Effect>,
+}
+
+impl Driver {
+    pub(super) fn new(seed: Seed) -> Driver {
+        Driver {
+            slots: Slots::new(seed),
+            subscribers: Subscribers::new(seed),
+            ..Driver::default()
+        }
+    }
+
+    /// Gives an input to a queue, unless the queue was deleted.
+    pub(super) fn apply_to(&mut self, cx: &mut Context, id: QueueId, input: Input<'_>) {
+        if let Some(slot) = self.slots.find(id) {
+            self.apply(cx, slot, input);
+        }
+    }
+
+    /// Gives an input to a queue and runs its effects.
+    #[inline]
+    pub(super) fn apply(&mut self, cx: &mut Context, slot: usize, input: Input<'_>) -> Answer {
+        let answer = self.handle(cx, slot, input);
+        if !self.effects.is_empty() {
+            self.run_effects(cx, slot);
+        }
+        answer
+    }
+
+    /// Gives an input to a queue and schedules the queue. The caller must run the effects.
+    pub(super) fn handle(&mut self, cx: &mut Context, slot: usize, input: Input<'_>) -> Answer {
+        let answer =
+            self.slots[slot].handle(input, &mut cx.storage.turn(cx.now), &mut self.effects);
+        self.slots.await_durable(slot);
+        self.slots.wake(slot);
+        answer
+    }
+
+    /// Lets a queue hand out a run of entries. Returns whether it has more.
+    #[inline]
+    pub(super) fn dispatch(&mut self, cx: &mut Context, slot: usize) -> bool {
+        let queue = &mut self.slots[slot];
+        let (mut turn, mut contents) = ShardContents::new(cx, &mut self.prefixes, queue);
+        let has_more =
+            queue.dispatch_with(&mut contents, &mut turn, DISPATCH_RUN, &mut self.effects);
+        self.prefixes.submit_reads(cx);
+        self.run_effects(cx, slot);
+        has_more
+    }
+
+    /// Runs `act` on a queue without scheduling a dispatch. Use [`Driver::change`] if consumers or
+    /// producers could notice the result.
+    pub(super) fn lend<R>(&mut self, cx: &mut Context, slot: usize, act: impl Action<R>) -> R {
+        let result = act(
+            &mut self.slots[slot],
+            &mut cx.storage.turn(cx.now),
+            &mut self.effects,
+        );
+
+        self.slots.await_durable(slot);
+        if !self.effects.is_empty() {
+            self.run_effects(cx, slot);
+        }
+        self.request_page(cx, slot);
+        result
+    }
+
+    /// Runs `act` on a queue, and schedules its dispatch.
+    pub(super) fn change<R>(
+        &mut self,
+        cx: &mut Context,
+        id: QueueId,
+        act: impl Action<R>,
+    ) -> Option<R> {
+        let slot = self.slots.find(id)?;
+        self.slots.wake(slot);
+        Some(self.lend(cx, slot, act))
+    }
+
+    /// As [`Driver::lend`], for something that reads the fields of messages.
+    pub(super) fn lend_with_contents<R>(
+        &mut self,
+        cx: &mut Context,
+        slot: usize,
+        act: impl FnOnce(&mut Queue, &mut dyn Contents, &mut Turn<'_>, &mut Vec<Effect>) -> R,
+    ) -> R {
+        let queue = &mut self.slots[slot];
+        let (mut turn, mut contents) = ShardContents::new(cx, &mut self.prefixes, queue);
+        let result = act(queue, &mut contents, &mut turn, &mut self.effects);
+
+        if queue.take_dispatch_request() {
+            self.slots.wake(slot);
+        }
+        self.slots.await_durable(slot);
+
+        self.run_effects(cx, slot);
+        self.prefixes.submit_reads(cx);
+        self.request_page(cx, slot);
+        result
+    }
+
+    #[inline]
+    fn request_page(&mut self, cx: &mut Context, slot: usize) {
+        if let Some(paging) = &mut self.paging {
+            paging.request_page(cx, &mut self.slots[slot]);
+        }
+    }
+
+    pub(super) fn run_effects(&mut self, cx: &mut Context, slot: usize) {
+        let queue = &self.slots[slot];
+        let mut overlay = None;
+        for effect in self.effects.drain(..) {
+            match effect {
+                Effect::Deliver(deliver) => {
+                    self.subscribers
+                        .deliver(cx, queue, &deliver, overlay.take())
+                }
+                Effect::Overlay(next) => overlay = Some(next),
+                Effect::Load(load) => cx.storage.load(load),
+                Effect::Relocate(relocation) => self.relocations.begin(cx, queue.id(), relocation),
+                Effect::Purged { token, count } => {
+                    self.relocations.settle_removed(cx, queue);
+                    cx.outbox.post(CommandStep::Purged(count).of(token));
+                }
+                Effect::Moved { token, .. } => cx.outbox.post(CommandStep::Moved.of(token)),
+                Effect::Discard(file) => cx.storage.large().abort(file),
+                Effect::Ahead(ops) => self.staged.write_ahead(cx, ops),
+                Effect::Gathered(part) => {
+                    self.staged
+                        .hand_over(cx, queue.id(), *part, self.sources.get_mut(slot))
+                }
+                Effect::Damaged { sequence, .. } => {
+                    let text = format!(
+                        "queue {}: entry {sequence} is damaged: its body failed its checksum or could not be read",
+                        queue.name()
+                    );
+                    cx.outbox.log(Level::Error, None, text);
+                    self.relocations.settle_removed(cx, queue);
+                }
+            }
+        }
+    }
+}

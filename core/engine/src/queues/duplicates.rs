@@ -1,0 +1,273 @@
+//! Duplicate detection by producer number or duplicate id
+//! (`docs/decisions/0013-numbered-producers.md`).
+
+use super::limits::Rejection;
+use super::publish::Publisher;
+use super::slots::Slots;
+use crate::context::{Context, Notice};
+use crate::error::{Error, ErrorKind};
+use crate::mail::{Answer, Completion, LinkRef, Message, Numbering, OnDuplicate, OpenStep};
+use packhorse_model::{DuplicateId, Identity, Planted, QueueId, SortedSet, planted};
+use packhorse_queue::{self as queue, Input, Known};
+use packhorse_txn::Cause;
+use std::collections::BinaryHeap;
+
+/// Bookkeeping for the limit on the duplicate ids that all queues of a shard remember together.
+#[derive(Debug, Default)]
+pub(super) struct IdBudget {
+    /// Ids added since the last count.
+    added: u32,
+    counted: usize,
+    /// Queues that have been given duplicate ids.
+    queues: SortedSet<QueueId>,
+}
+
+impl IdBudget {
+    /// Notes that a queue gets another id.
+    pub(super) fn track(&mut self, queue: QueueId) {
+        self.queues.insert(queue);
+        self.added += 1;
+    }
+
+    /// Returns about how many ids the queues remember.
+    pub(super) fn estimate(&self) -> u64 {
+        self.counted as u64 + u64::from(self.added)
+    }
+
+    /// Counts the ids now and then. While there are too many, the queue with the most forgets its
+    /// older half.
+    fn enforce(&mut self, cx: &Context, slots: &mut Slots, slot: usize) {
+        let limit = cx.config.all_duplicate_ids.max(1);
+        self.track(slots[slot].id());
+        if self.added < limit.div_ceil(16).min(1_024) {
+            return;
+        }
+
+        self.added = 0;
+        let now_ms = cx.broker_ms();
+        let mut counts = BinaryHeap::new();
+        self.queues.retain(|id| {
+            let Some(slot) = slots.find(*id) else {
+                return false;
+            };
+            counts.push((slots[slot].ids_known(now_ms), slot));
+            true
+        });
+
+        let mut total: usize = counts.iter().map(|(count, _)| count).sum();
+        while total > limit as usize
+            && let Some((count, slot)) = counts.pop()
+        {
+            let queue = &mut slots[slot];
+            queue.forget_half_of_ids();
+            let left = queue.ids_known(now_ms);
+            total -= count - left;
+            counts.push((left, slot));
+        }
+        self.counted = total;
+    }
+}
+
+impl Publisher<'_> {
+    pub(super) fn open_numbered_producer(
+        &mut self,
+        cx: &mut Context,
+        id: QueueId,
+        link: LinkRef,
+        numbering: Numbering,
+    ) {
+        let Some(slot) = self.driver.slots.find(id) else {
+            return cx
+                .outbox
+                .answer(link, Answer::Ended(Error::deleted_while_opening()));
+        };
+
+        let Numbering {
+            producer,
+            lowest,
+            next,
+        } = numbering;
+        let input = Input::OpenProducer {
+            producer,
+            lowest,
+            next,
+        };
+        if let queue::Answer::Floor(floor) = self.driver.apply(cx, slot, input) {
+            let step = OpenStep::ProducerRegistered {
+                queue: id,
+                floor: Some(floor),
+            };
+            cx.send_when_durable(link.shard, step.of(link));
+        }
+    }
+
+    /// Returns whether a message from another node is a duplicate of one that the queue has stored.
+    /// A new id is recorded, so the caller must store its message in this turn.
+    pub fn is_repeated(
+        &mut self,
+        cx: &mut Context,
+        queue: QueueId,
+        id: DuplicateId,
+        persistent: bool,
+    ) -> bool {
+        let Some(slot) = self.driver.slots.find(queue) else {
+            return false;
+        };
+
+        let identity = Identity::Id(id);
+        let lookup = Input::Look {
+            identity,
+            txn: None,
+        };
+        match self.driver.apply(cx, slot, lookup) {
+            queue::Answer::Known(Known::Stored) => {
+                cx.record_notice(
+                    Some(self.driver.slots[slot].name()),
+                    Notice::Duplicate,
+                    || "the queue has seen the same duplicate id from another node".into(),
+                );
+                return true;
+            }
+            queue::Answer::Known(Known::New) => {
+                self.id_budget.enforce(cx, &mut self.driver.slots, slot);
+                self.driver.apply(
+                    cx,
+                    slot,
+                    Input::Identify {
+                        identity,
+                        persistent,
+                    },
+                );
+            }
+            // The transaction that claims the id may roll back, and this message is already
+            // confirmed.
+            _ => {}
+        }
+        false
+    }
+
+    /// Makes room for an id that a queue takes over from another node.
+    pub fn admit_id(&mut self, cx: &Context, queue: QueueId) {
+        if let Some(slot) = self.driver.slots.find(queue) {
+            self.id_budget.enforce(cx, &mut self.driver.slots, slot);
+        }
+    }
+
+    /// Returns whether the message passes duplicate detection. If not, it has been answered.
+    #[inline]
+    pub(super) fn is_new(&mut self, cx: &mut Context, slot: usize, message: &Message<'_>) -> bool {
+        message
+            .identity
+            .as_ref()
+            .is_none_or(|identity| self.check_identity(cx, slot, identity, message))
+    }
+
+    fn check_identity(
+        &mut self,
+        cx: &mut Context,
+        slot: usize,
+        identity: &Identity,
+        message: &Message<'_>,
+    ) -> bool {
+        let txn = if let Completion::Stage(txn) = message.completion {
+            Some(txn)
+        } else {
+            None
+        };
+        let lookup = Input::Look {
+            identity: *identity,
+            txn,
+        };
+        let queue::Answer::Known(known) = self.driver.apply(cx, slot, lookup) else {
+            unreachable!("a queue answers a lookup with what it knows")
+        };
+
+        let (kind, cause, problem) = match known {
+            Known::New => {
+                if let Identity::Id(_) = identity {
+                    self.id_budget.enforce(cx, &mut self.driver.slots, slot);
+                }
+                return true;
+            }
+            Known::Stored if txn.is_none() && planted(Planted::StoreAgain) => return true,
+            Known::Stored if message.on_duplicate == OnDuplicate::FailTransaction => (
+                ErrorKind::Duplicate,
+                Cause::DuplicateId,
+                "the queue has seen its id before".to_string(),
+            ),
+            Known::Stored => {
+                self.drop_duplicate(cx, slot, identity, message);
+                return false;
+            }
+            Known::Lost => {
+                let problem = "the queue no longer remembers whether it was stored before; \
+                               check that before sending it under a new number";
+                (
+                    ErrorKind::DuplicateUnknown,
+                    Cause::NumberLost,
+                    problem.to_string(),
+                )
+            }
+            Known::Undecided(txn) => {
+                let problem = format!(
+                    "it is part of the undecided transaction {txn}; send it again when that has ended"
+                );
+                (
+                    ErrorKind::DuplicateUndecided,
+                    Cause::NumberUndecided,
+                    problem,
+                )
+            }
+        };
+
+        let subject = match identity {
+            Identity::Number(numbered) => format!("message {} of this producer", numbered.number),
+            Identity::Id(_) => "the message with this duplicate id".to_string(),
+        };
+        let error = Error::new(kind, format!("{subject} was not stored: {problem}"));
+        let id = self.driver.slots[slot].id();
+        Rejection { error, cause }.send(cx, self.driver, id, message);
+        false
+    }
+
+    /// Completes the publish of a duplicate without storing it. The confirm waits until the
+    /// original is durable.
+    #[cold]
+    fn drop_duplicate(
+        &mut self,
+        cx: &mut Context,
+        slot: usize,
+        identity: &Identity,
+        message: &Message<'_>,
+    ) {
+        cx.storage.discard(&message.payload);
+        cx.record_notice(
+            Some(self.driver.slots[slot].name()),
+            Notice::Duplicate,
+            || match identity {
+                Identity::Number(_) => "the producer sent the same message number before".into(),
+                Identity::Id(_) => "the queue has seen the same duplicate id before".into(),
+            },
+        );
+
+        match message.completion {
+            Completion::Enqueue {
+                from,
+                confirm: Some(tag),
+            } => cx.storage.confirm(from, tag, &mut cx.outbox),
+            Completion::Enqueue { confirm: None, .. } => {}
+            Completion::Stage(txn) => {
+                let bytes = message.payload.length();
+                self.driver.apply(
+                    cx,
+                    slot,
+                    Input::StageDuplicate {
+                        txn,
+                        identity: *identity,
+                        bytes,
+                    },
+                );
+            }
+        }
+    }
+}

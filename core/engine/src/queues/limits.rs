@@ -1,0 +1,157 @@
+//! Limits on publishing: which messages a queue refuses, and how their producers learn of it.
+
+use super::driver::Driver;
+use super::staged::fail_for_deletion;
+use crate::context::{Context, Notice};
+use crate::error::{Error, ErrorKind};
+use crate::mail::{Answer, Completion, HomeInput, Message, Pacing, Payload};
+use packhorse_content::stomp::{Delivery, Outgoing};
+use packhorse_model::{Head, QueueId, QueueKind};
+use packhorse_queue::{Input, Limit, Queue};
+use packhorse_txn::Cause;
+
+/// Why a queue does not take a message.
+pub(super) struct Rejection {
+    /// Sent to the producer, outside a transaction.
+    pub(super) error: Error,
+    /// Sent to the home, inside a transaction.
+    pub(super) cause: Cause,
+}
+
+impl Rejection {
+    pub(super) fn deleted() -> Rejection {
+        Rejection {
+            error: Error::deleted(),
+            cause: Cause::QueueGone,
+        }
+    }
+
+    /// Drops a message for queue `id`, and tells its producer or its transaction's home.
+    #[cold]
+    pub(super) fn send(
+        self,
+        cx: &mut Context,
+        driver: &mut Driver,
+        id: QueueId,
+        message: &Message<'_>,
+    ) {
+        let Rejection { error, cause } = self;
+        cx.storage.discard(&message.payload);
+
+        let name = driver.slots.get(id).map(Queue::name);
+        if let Completion::Enqueue { confirm: None, .. } = message.completion {
+            cx.record_notice(name, Notice::Dropped, || error.text.clone());
+        } else if matches!(
+            error.kind,
+            ErrorKind::Full | ErrorKind::DiskFull | ErrorKind::NotJoined
+        ) {
+            cx.record_notice(name, Notice::Rejected, || error.text.clone());
+        }
+
+        match message.completion {
+            Completion::Enqueue {
+                from,
+                confirm: Some(tag),
+            } => cx.outbox.answer(from, Answer::Rejected { tag, error }),
+            Completion::Enqueue { .. } if message.pacing == Pacing::Credit => {}
+            Completion::Enqueue { from, .. } => cx.outbox.answer(from, Answer::Discarded(error)),
+            Completion::Stage(txn) if cause == Cause::QueueGone => fail_for_deletion(cx, id, txn),
+            Completion::Stage(txn) => {
+                // The failure must reach the home before the part that this operation may complete.
+                cx.outbox.tell_home(HomeInput::Failed { txn, cause });
+                driver.apply_to(cx, id, Input::StageRefused { txn });
+            }
+        }
+    }
+}
+
+/// Checks a message against the limits of its queue, the disk, and the memory for transactions.
+#[inline]
+pub(super) fn check_limits(
+    cx: &Context,
+    queue: &Queue,
+    message: &Message<'_>,
+) -> Result<(), Rejection> {
+    if queue.limited()
+        && let Some(limit) = refusing_limit(queue, message)
+    {
+        return Err(Rejection {
+            error: Error::new(ErrorKind::Full, describe_full(queue, limit)),
+            cause: Cause::Full,
+        });
+    }
+
+    // An unrefusable message was checked by its link, whose shard may have learned of free disk
+    // space before this shard.
+    if !cx.storage.has_space_for(&message.head, &message.payload)
+        && !message.pacing.is_unrefusable()
+    {
+        return Err(Rejection {
+            error: Error::disk_full(),
+            cause: Cause::OperationFailed,
+        });
+    }
+
+    if let Completion::Stage(_) = message.completion
+        && !cx
+            .storage
+            .cache()
+            .may_pin(message.payload.bytes_in_memory())
+    {
+        return Err(Rejection {
+            error: Cause::Memory.into(),
+            cause: Cause::Memory,
+        });
+    }
+    Ok(())
+}
+
+fn refusing_limit(queue: &Queue, message: &Message<'_>) -> Option<Limit> {
+    let length = message.payload.length();
+    let body_length = || length - header_bytes(&message.head, &message.payload);
+    queue.refuses_publish(
+        &message.head,
+        length,
+        body_length,
+        matches!(message.completion, Completion::Stage(_)),
+    )
+}
+
+/// Returns how many bytes a message has besides its body. The headers of a large message are too
+/// small to matter.
+#[cold]
+pub(super) fn header_bytes(head: &Head, payload: &Payload<'_>) -> u64 {
+    let Some(content) = payload.bytes() else {
+        return 0;
+    };
+
+    let delivery = Delivery {
+        head,
+        deliveries: 0,
+        overlay: None,
+    };
+    content
+        .len()
+        .saturating_sub(Outgoing::whole(delivery, content).body.len()) as u64
+}
+
+#[cold]
+pub(super) fn describe_full(queue: &Queue, limit: Limit) -> String {
+    let limits = queue.settings().limits;
+    let maximum = match limit {
+        Limit::Messages => limits.max_messages,
+        Limit::Bytes => limits.max_bytes,
+    };
+    let what = if queue.id().kind() == QueueKind::Topic {
+        "a subscription of topic"
+    } else {
+        "queue"
+    };
+
+    format!(
+        "{what} \"{}\" is full: it takes at most {} {}",
+        queue.name(),
+        maximum.unwrap_or_default(),
+        limit.as_str()
+    )
+}

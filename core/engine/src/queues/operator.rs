@@ -1,0 +1,135 @@
+//! Operators' changes to a queue of this shard: pausing it, and inserting and deleting single
+//! messages. Their moves are in [`super::relocation`].
+
+use super::driver::Driver;
+use super::limits::describe_full;
+use crate::command::NewMessage;
+use crate::context::Context;
+use crate::error::{Error, ErrorKind};
+use crate::mail::Payload;
+use packhorse_lane::wire::Wire;
+use packhorse_model::{EntryKey, Head, Overlay, QueueId, Sequence};
+use packhorse_queue::{Enqueue, Input, Limit};
+use packhorse_store::{Meta, MetaKind};
+
+pub struct Operator<'a> {
+    pub(super) driver: &'a mut Driver,
+    pub(super) cx: &'a mut Context,
+}
+
+impl Operator<'_> {
+    pub fn set_paused(&mut self, id: QueueId, paused: bool) {
+        let Some(queue) = self.driver.slots.get(id) else {
+            return;
+        };
+        if queue.is_paused() == paused {
+            return;
+        }
+
+        self.driver
+            .change(self.cx, id, |queue, _, _| queue.set_paused(paused));
+        if !id.is_transient() {
+            self.cx
+                .storage
+                .set_meta(MetaKind::Paused, id.encode(), paused.then(|| vec![1]));
+        }
+    }
+
+    pub fn recover_paused(&mut self, meta: &Meta) {
+        if let Ok(key) = meta.key[..].try_into()
+            && let Some(slot) = self.driver.slots.find(QueueId(u64::from_be_bytes(key)))
+        {
+            self.driver.slots[slot].set_paused(true);
+        }
+    }
+
+    /// Returns how many of the entries could be deleted.
+    pub fn delete_entries(&mut self, id: QueueId, sequences: &[Sequence]) -> u64 {
+        let Some(slot) = self.driver.slots.find(id) else {
+            return 0;
+        };
+
+        let Operator { driver, cx } = self;
+        let deleted = driver.change(cx, id, |queue, turn, _| {
+            let mut deleted = 0;
+            for &sequence in sequences {
+                if queue.delete_entry(sequence, turn) {
+                    deleted += 1;
+                }
+            }
+            deleted
+        });
+        driver.relocations.settle_removed(cx, &driver.slots[slot]);
+        deleted.unwrap_or(0)
+    }
+
+    /// Enqueues `payload` with the history of `message`. Unlike a producer, an operator does not
+    /// wait for capacity.
+    pub fn insert_message(
+        &mut self,
+        id: QueueId,
+        head: Head,
+        payload: Payload<'_>,
+        message: NewMessage,
+    ) -> Result<(), Error> {
+        let slot = self
+            .slot_with_capacity(id, payload.length())
+            .inspect_err(|_| self.cx.storage.discard(&payload))?;
+
+        let Operator { driver, cx } = self;
+        let mut head = head.for_queue(id);
+        driver.slots[slot].apply_durability(&mut head);
+        driver.slots[slot].apply_default_times(&mut head);
+
+        let (content, stored) = cx.storage.keep(payload, head.persistent());
+        let entered = driver.apply(
+            cx,
+            slot,
+            Input::Enqueue(Enqueue {
+                head,
+                content,
+                stored,
+                overlay: None,
+            }),
+        );
+        let sequence = entered
+            .sequence()
+            .expect("an enqueued entry has a sequence number");
+        if stored.is_none() {
+            cx.storage.register_volatile(
+                content,
+                head.level(),
+                EntryKey {
+                    queue: id,
+                    sequence,
+                },
+            );
+        }
+
+        let overlay = message.dead_letter.map(|letter| {
+            Box::new(Overlay {
+                dead_letter: Some(letter),
+                ..Overlay::default()
+            })
+        });
+        if overlay.is_some() || message.deliveries > 0 {
+            driver.lend(cx, slot, |queue, turn, _| {
+                queue.restore_history(sequence, message.deliveries, overlay, turn)
+            });
+        }
+        Ok(())
+    }
+
+    fn slot_with_capacity(&self, id: QueueId, length: u64) -> Result<usize, Error> {
+        let slot = self.driver.slots.find(id).ok_or_else(Error::deleted)?;
+        let queue = &self.driver.slots[slot];
+        if queue.takes(length) && queue.share(1, length).is_some() {
+            return Ok(slot);
+        }
+
+        Err(Error::new(
+            ErrorKind::Full,
+            describe_full(queue, queue.full().unwrap_or(Limit::Bytes)),
+        ))
+    }
+}

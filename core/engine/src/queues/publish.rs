@@ -1,0 +1,277 @@
+//! The one publish path: route, check duplicates, check limits, keep the body, enqueue or stage,
+//! confirm.
+
+use super::auto_delete::AutoDelete;
+use super::backpressure::Backpressure;
+use super::driver::Driver;
+use super::duplicates::IdBudget;
+use super::limits::{Rejection, check_limits, header_bytes};
+use super::overflow::blocks;
+use super::topics::{Topics, TopicsMut};
+use super::{DISPATCH_RUN, forward};
+use crate::context::Context;
+use crate::mail::{AdvisoryKind, Answer, Completion, Message, Pacing, Request, STORE_OUTBOX};
+use packhorse_model::{EntryKey, OnFull, Planted, QueueId, QueueKind, planted};
+use packhorse_queue::{Enqueue, Input};
+
+/// Takes messages through the owners that may hold them back or refuse them.
+pub struct Publisher<'a> {
+    pub(super) driver: &'a mut Driver,
+    pub(super) id_budget: &'a mut IdBudget,
+    pub(super) backpressure: &'a mut Backpressure,
+    pub(super) topics: &'a mut Topics,
+    pub(super) auto_delete: &'a mut AutoDelete,
+}
+
+impl Publisher<'_> {
+    /// Publishes a message to a queue of any shard.
+    pub(crate) fn publish(&mut self, cx: &mut Context, id: QueueId, mut message: Message<'_>) {
+        message.head = message.head.for_queue(id);
+        if !cx.owns(id) {
+            return forward(cx, id, Request::Publish(message.into_owned()));
+        }
+
+        let Some(slot) = self.driver.slots.find(id) else {
+            return Rejection::deleted().send(cx, self.driver, id, &message);
+        };
+        if self.topics.awaits_routes(id) {
+            return self.defer(cx, slot, message);
+        }
+
+        self.publish_to(cx, slot, message);
+    }
+
+    #[inline(always)]
+    pub(super) fn publish_to(&mut self, cx: &mut Context, slot: usize, mut message: Message<'_>) {
+        self.driver.slots[slot].apply_durability(&mut message.head);
+        if !self.is_new(cx, slot, &message) {
+            return;
+        }
+
+        if message.pacing != Pacing::Credit {
+            return self.admit_without_credit(cx, slot, message);
+        }
+
+        let waiting = &mut self.backpressure.waiting;
+        if waiting
+            .of(slot)
+            .holds_back(&self.driver.slots[slot], &message)
+        {
+            waiting.hold(cx, self.driver, slot, message)
+        } else {
+            self.admit(cx, slot, message)
+        }
+    }
+
+    /// Passes free capacity on after a dispatch, first to waiting messages and then to blocked
+    /// producers. Returns whether the queue needs another dispatch.
+    pub(super) fn serve_producers(&mut self, cx: &mut Context, slot: usize) -> bool {
+        let mut admitted = 0;
+        while admitted < DISPATCH_RUN
+            && let Some(message) = self.backpressure.waiting.pop_admitted(
+                slot,
+                &self.driver.slots[slot],
+                cx.now.mono_us,
+            )
+        {
+            self.publish_waited(cx, slot, message);
+            admitted += 1;
+        }
+
+        let Backpressure {
+            capacity, waiting, ..
+        } = self.backpressure;
+        capacity.serve(cx, self.driver, waiting, slot, admitted > 0)
+    }
+
+    /// Stores the settled messages that wait, before a shutdown. Their producers will not send them
+    /// again.
+    pub fn store_waiting(&mut self, cx: &mut Context) {
+        self.stop_routing(cx);
+        if self.backpressure.waiting.bytes() == 0 {
+            return;
+        }
+
+        for slot in self.driver.slots.occupied() {
+            while let Some(message) = self.backpressure.waiting.pop_settled(slot) {
+                self.publish_waited(cx, slot, message);
+            }
+        }
+    }
+
+    /// Continues with a message that has waited for capacity. A duplicate of it may have been
+    /// stored meanwhile.
+    #[cold]
+    fn publish_waited(&mut self, cx: &mut Context, slot: usize, message: Message<'_>) {
+        if self.is_new(cx, slot, &message) {
+            self.admit(cx, slot, message);
+        }
+    }
+
+    #[inline]
+    fn admit(&mut self, cx: &mut Context, slot: usize, message: Message<'_>) {
+        let queue = &self.driver.slots[slot];
+        let id = queue.id();
+        if queue.limited()
+            && queue.on_full() == OnFull::Block
+            && queue.never_fits(message.payload.length())
+        {
+            return self
+                .backpressure
+                .waiting
+                .reject_at_ceiling(cx, self.driver, slot, &message);
+        }
+        if let Err(rejection) = check_limits(cx, queue, &message) {
+            return rejection.send(cx, self.driver, id, &message);
+        }
+
+        self.accept(cx, slot, message);
+    }
+
+    #[inline(never)]
+    fn admit_without_credit(&mut self, cx: &mut Context, slot: usize, mut message: Message<'_>) {
+        let queue = &self.driver.slots[slot];
+        let id = queue.id();
+        let is_full = blocks(queue);
+        if matches!(message.pacing, Pacing::Refusable | Pacing::Windowed)
+            && queue.on_full() == OnFull::Block
+            && queue.never_fits(message.payload.length())
+        {
+            return self
+                .backpressure
+                .waiting
+                .reject_at_ceiling(cx, self.driver, slot, &message);
+        }
+
+        let mut checked = check_limits(cx, queue, &message);
+        if is_full && checked.is_ok() {
+            checked = self.backpressure.overflows.add_excess(
+                cx,
+                &mut self.driver.slots,
+                slot,
+                &mut message,
+            );
+        }
+
+        match checked {
+            Ok(()) => self.accept(cx, slot, message),
+            Err(rejection) => {
+                self.backpressure
+                    .refusals
+                    .on_rejected(slot, &self.driver.slots[slot], &message);
+                rejection.send(cx, self.driver, id, &message);
+            }
+        }
+    }
+
+    /// Stages a message that has passed all checks, or enqueues and confirms it.
+    #[inline(always)]
+    fn accept(&mut self, cx: &mut Context, slot: usize, mut message: Message<'_>) {
+        if self.driver.slots[slot].limits_bodies() {
+            let headers = header_bytes(&message.head, &message.payload);
+            self.driver.slots[slot].measure_header(headers);
+        }
+
+        let queue = &self.driver.slots[slot];
+        queue.apply_default_times(&mut message.head);
+        super::spans::on_enqueue(cx, queue, &message.head, &message.payload);
+        if cx.advisories.includes(AdvisoryKind::NoConsumer) && queue.id().kind() == QueueKind::Queue
+        {
+            cx.advise_no_consumer(queue, message.head, message.payload.bytes());
+        }
+
+        match message.completion {
+            Completion::Stage(txn) => self.driver.stage(cx, slot, txn, message),
+            Completion::Enqueue { from, confirm } => {
+                let id = queue.id();
+                let must_wait = match id.kind() {
+                    QueueKind::Topic => {
+                        self.auto_delete.mark_used(slot);
+                        let mut topics = TopicsMut {
+                            topics: self.topics,
+                            driver: self.driver,
+                        };
+                        topics.publish_to_topic(cx, slot, message)
+                    }
+                    _ => enqueue(cx, self.driver, slot, message),
+                };
+
+                match confirm {
+                    // A row of the outbox must be deleted in the batch of its message.
+                    Some(tag)
+                        if cx.remote_homes.contains(id) && from.connection != STORE_OUTBOX =>
+                    {
+                        cx.remote_homes.confirm(id, from, tag)
+                    }
+                    Some(tag) if must_wait => cx.storage.confirm(from, tag, &mut cx.outbox),
+                    Some(tag) => cx.outbox.answer(
+                        from,
+                        Answer::Confirmed {
+                            first: tag,
+                            last: tag,
+                        },
+                    ),
+                    None => {}
+                }
+            }
+        }
+    }
+}
+
+/// Keeps the body and adds the entry. Returns whether the confirm must wait for durability.
+#[inline(always)]
+pub(super) fn enqueue(
+    cx: &mut Context,
+    driver: &mut Driver,
+    mut slot: usize,
+    message: Message<'_>,
+) -> bool {
+    let Message {
+        head,
+        payload,
+        identity,
+        ..
+    } = message;
+    let planted_fault = |fault| identity.is_none() && planted(fault);
+    if cx.storage.cache().is_short() && planted_fault(Planted::DropWhenFull) {
+        return false;
+    }
+    if planted_fault(Planted::WrongQueue) {
+        let other = driver
+            .slots
+            .iter()
+            .find(|(index, other)| *index != slot && !other.dead_letters());
+        slot = other.map_or(slot, |(index, _)| index);
+    }
+
+    let persistent = head.persistent();
+    let (content, stored) = cx.storage.keep(payload, persistent);
+    let input = Input::Enqueue(Enqueue {
+        head,
+        content,
+        stored,
+        overlay: None,
+    });
+    let entered = driver.apply(cx, slot, input);
+
+    if stored.is_none() {
+        let sequence = entered
+            .sequence()
+            .expect("an enqueued entry has a sequence number");
+        let key = EntryKey {
+            queue: driver.slots[slot].id(),
+            sequence,
+        };
+        cx.storage.register_volatile(content, head.level(), key);
+    }
+    if let Some(identity) = identity {
+        // The identity shares the message's batch, so a crash keeps both or neither.
+        let input = Input::Identify {
+            identity,
+            persistent,
+        };
+        driver.apply(cx, slot, input);
+    }
+
+    persistent && !planted_fault(Planted::ConfirmEarly)
+}

@@ -1,0 +1,142 @@
+//! Makes a non-persistent entry persistent as it moves. That is needed when it is moved or
+//! dead-lettered to a quorum queue, and when a message that was sent as persistent leaves a
+//! transient queue.
+//!
+//! The store cannot move such an entry, because recovery skips its record. So the target gets a new
+//! record with the content.
+
+use crate::context::Context;
+use crate::topology::Topology;
+use bytes::Bytes;
+use packhorse_content::amqp091::stored_routing_keys;
+use packhorse_content::is_standard;
+use packhorse_model::{
+    Content, EntryKey, Head, HeadFlags, LargeId, QueueId, REROUTING_QUEUE, split_host,
+};
+use packhorse_queue::Relocation;
+use packhorse_store::{Loaded, Op, Stored};
+
+/// How far a relocation has come in getting the content for the new record.
+#[derive(Debug, Default)]
+pub(super) enum Promotion {
+    /// The entry keeps its durability.
+    #[default]
+    None,
+    /// The store is reading a body that was spilled.
+    Loading,
+    /// The entry moves as it is, and its target will find it damaged.
+    Unreadable,
+    Body(Bytes),
+    Large {
+        id: LargeId,
+        length: u64,
+    },
+}
+
+pub(super) fn persistent(head: Head) -> Head {
+    Head {
+        flags: head.flags.with(HeadFlags::PERSISTENT),
+        ..head
+    }
+}
+
+/// Returns whether an entry was sent as persistent, and is non-persistent only because its queue is
+/// transient.
+///
+/// On a full disk the entry moves as it is, because it would be lost if it waited until its queue
+/// ends.
+pub(super) fn was_sent_persistent(cx: &Context, source: QueueId, relocation: &Relocation) -> bool {
+    let has_space = match relocation.content {
+        Content::Body(place) => cx.storage.can_store(place.length.into()),
+        Content::Large { .. } => true,
+    };
+    source.is_transient() && relocation.head.flags.has(HeadFlags::DURABLE_SAID) && has_space
+}
+
+/// Returns whether an entry that moves from the queue `source` to `target` must be persistent
+/// there.
+///
+/// A dead letter for a quorum queue becomes persistent before its exchange routes it, because a
+/// shutdown does not wait for the routing.
+pub(super) fn is_needed(
+    cx: &mut Context,
+    topology: &Topology,
+    source: &str,
+    target: QueueId,
+    relocation: &Relocation,
+) -> bool {
+    let rerouting = topology.directory().by_name(REROUTING_QUEUE);
+    if rerouting.is_none_or(|queue| queue.id != target) {
+        return topology.is_quorum_queue(target);
+    }
+
+    cx.storage.seal_volatile();
+    let cache = cx.storage.cache();
+    topology.may_dead_letter_to_quorum_queue(source, || {
+        let queue = split_host(source).1;
+        match relocation.content {
+            _ if !is_standard(&relocation.head) => Some(vec![queue]),
+            Content::Body(place) => Some(stored_routing_keys(cache.look(place)?, queue)),
+            Content::Large { .. } => None,
+        }
+    })
+}
+
+impl Promotion {
+    pub(super) fn begin(cx: &mut Context, from: EntryKey, relocation: &Relocation) -> Promotion {
+        let place = match relocation.content {
+            Content::Large { id, length } => return Promotion::Large { id, length },
+            Content::Body(place) => place,
+        };
+
+        cx.storage.seal_volatile();
+        if let Some(bytes) = cx.storage.cache().get(place) {
+            return Promotion::Body(bytes);
+        }
+        cx.storage.peek_for_promotion(from, relocation.key.level);
+        Promotion::Loading
+    }
+
+    /// Returns the state after [`Promotion::Loading`], given the store's reply.
+    pub(super) fn from_loaded(loaded: &Loaded) -> Promotion {
+        let body = loaded.bodies.first();
+        let body = body.filter(|body| body.sequence == loaded.load.from);
+
+        match body.and_then(|body| body.range) {
+            Some((offset, length)) => {
+                let start = offset as usize;
+                Promotion::Body(loaded.buffer.slice(start..start + length as usize))
+            }
+            None => Promotion::Unreadable,
+        }
+    }
+
+    pub(super) fn has_content(&self) -> bool {
+        matches!(self, Promotion::Body(_) | Promotion::Large { .. })
+    }
+
+    /// Writes the new record, if there is one. It must precede the removal of the old entry, which
+    /// may delete its file.
+    pub(super) fn write(self, cx: &mut Context, to: EntryKey, relocation: &Relocation) {
+        let batch = cx.storage.batch();
+        let content = match self {
+            Promotion::Body(bytes) => Stored::Body(batch.copy_body(&bytes)),
+            Promotion::Large { id, length } => Stored::Large { id, length },
+            Promotion::None | Promotion::Loading | Promotion::Unreadable => return,
+        };
+
+        batch.push(Op::Enqueue {
+            queue: to.queue,
+            sequence: to.sequence,
+            head: persistent(relocation.head),
+            content,
+            volatile: false,
+        });
+        batch.push(Op::Redeliver {
+            entry: to,
+            deliveries: relocation.deliveries,
+            attempts: 0,
+            overlay: Some(relocation.overlay.clone()),
+        });
+    }
+}

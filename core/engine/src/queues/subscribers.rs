@@ -1,0 +1,439 @@
+//! The consumers of this shard's queues: subscriptions, credit, deliveries and settlements.
+
+use super::driver::Driver;
+use super::topics::{TopicView, Topics};
+use super::watch::{POLL_WAIT_MS, Watches};
+use crate::context::Context;
+use crate::error::Error;
+use crate::mail::{
+    AgentMail, Answer, Census, CloseReason, ConsumerRole, Deliver, LinkRef, OpenStep, REGISTRY,
+    Receipt, Subscription, TopicsMail,
+};
+use crate::storage::Due;
+use packhorse_content as content;
+use packhorse_model::{
+    Content, Map, Outcome, Overlay, QueueId, QueueKind, QueueType, Seed, SortedMap, SortedSet,
+};
+use packhorse_queue::{
+    self as queue, ConsumerId, ConsumerOptions, DeliveryKey, Input, Passive, Past, Queue,
+};
+
+#[derive(Debug)]
+struct Subscriber {
+    link: LinkRef,
+    slot: usize,
+    subscription: Subscription,
+    /// Credit that the link has not passed on to the queue.
+    further: u32,
+    role: Option<ConsumerRole>,
+}
+
+/// A consumer's request to use up its credit or be told that the queue is empty.
+#[derive(Debug)]
+struct Drain {
+    limit: u64,
+    /// When the request arrived, in monotonic milliseconds.
+    since_ms: u64,
+}
+
+#[derive(Debug, Default)]
+pub(super) struct Subscribers {
+    last_id: u64,
+    by_id: Map<ConsumerId, Subscriber>,
+    by_queue: SortedSet<(usize, ConsumerId)>,
+    /// The drains that have not been answered.
+    drains: SortedMap<ConsumerId, Drain>,
+}
+
+impl Subscribers {
+    pub(super) fn new(seed: Seed) -> Subscribers {
+        Subscribers {
+            by_id: seed.map(),
+            ..Subscribers::default()
+        }
+    }
+
+    /// Counts the consumers and drains of clients, to detect leaks. The agent's consumers are left
+    /// out, because they never close.
+    pub(super) fn len(&self) -> usize {
+        let of_agent = self.by_queue.iter().filter(|(_, id)| {
+            self.link_of(*id)
+                .is_some_and(|link| link.connection == crate::mail::AGENT)
+        });
+        self.by_id.len().max(self.by_queue.len()) + self.drains.len() - of_agent.count()
+    }
+
+    fn insert(&mut self, link: LinkRef, slot: usize, subscription: Subscription) -> ConsumerId {
+        self.last_id += 1;
+        let id = ConsumerId(self.last_id);
+        let subscriber = Subscriber {
+            link,
+            slot,
+            subscription,
+            further: 0,
+            role: None,
+        };
+        self.by_id.insert(id, subscriber);
+        self.by_queue.insert((slot, id));
+        id
+    }
+
+    fn remove(&mut self, id: ConsumerId) -> Option<Subscriber> {
+        let subscriber = self.by_id.remove(&id)?;
+        self.by_queue.remove(&(subscriber.slot, id));
+        self.drains.remove(&id);
+        Some(subscriber)
+    }
+
+    pub(super) fn is_empty(&self) -> bool {
+        self.by_id.is_empty()
+    }
+
+    pub(super) fn link_of(&self, consumer: ConsumerId) -> Option<LinkRef> {
+        self.by_id.get(&consumer).map(|subscriber| subscriber.link)
+    }
+
+    pub(super) fn links_of(&self, slot: usize) -> impl Iterator<Item = LinkRef> {
+        self.by_queue
+            .range((slot, ConsumerId(0))..(slot + 1, ConsumerId(0)))
+            .map(|(_, id)| self.by_id[id].link)
+    }
+
+    fn active(&self, slot: usize) -> impl Iterator<Item = &Subscriber> {
+        let all = self
+            .by_queue
+            .range((slot, ConsumerId(0))..(slot + 1, ConsumerId(0)))
+            .map(|(_, id)| &self.by_id[id]);
+        all.filter(|subscriber| {
+            !subscriber.subscription.browses
+                && !subscriber.role.is_some_and(ConsumerRole::is_passive)
+        })
+    }
+
+    /// Ends the links of a deleted queue's consumers.
+    pub(super) fn remove_queue(&mut self, cx: &mut Context, slot: usize, queue: QueueId) {
+        while let Some(&(_, id)) = self
+            .by_queue
+            .range((slot, ConsumerId(0))..(slot + 1, ConsumerId(0)))
+            .next()
+            && let Some(subscriber) = self.remove(id)
+        {
+            cx.outbox
+                .answer(subscriber.link, Answer::Ended(Error::deleted_queue(queue)));
+        }
+    }
+
+    /// Sends a dispatched entry to its link. `overlay` is given if the entry has already left the
+    /// queue.
+    #[inline]
+    pub(super) fn deliver(
+        &self,
+        cx: &mut Context,
+        queue: &Queue,
+        entry: &queue::Deliver,
+        mut overlay: Option<Box<Overlay>>,
+    ) {
+        let Some(&Subscriber { link, .. }) = self.by_id.get(&entry.consumer) else {
+            return;
+        };
+        super::spans::on_deliver(cx, queue, entry);
+
+        let key = entry.key();
+        let content = entry.content();
+        if overlay.is_none() && entry.has_overlay() {
+            overlay = queue
+                .overlay(key.level, key.sequence)
+                .cloned()
+                .map(Box::new);
+        }
+
+        let body = match content {
+            Content::Body(place) if link.shard != cx.shard() => cx.storage.cache().get(place),
+            _ => None,
+        };
+
+        let deliveries = entry.deliveries;
+        let past = if deliveries > 0 {
+            queue.past(key)
+        } else {
+            Past::default()
+        };
+
+        let deliver = Deliver {
+            key,
+            head: entry.head(),
+            content,
+            body,
+            deliveries,
+            past,
+            overlay,
+        };
+        cx.outbox.answer(link, Answer::Deliver(deliver));
+    }
+}
+
+/// Serves the requests of consumers.
+pub struct Consumers<'a> {
+    pub(super) cx: &'a mut Context,
+    pub(super) driver: &'a mut Driver,
+    pub(super) watches: &'a mut Watches,
+    pub(super) topics: &'a mut Topics,
+}
+
+impl Consumers<'_> {
+    fn topics(&self) -> TopicView<'_> {
+        TopicView {
+            topics: self.topics,
+            driver: self.driver,
+        }
+    }
+
+    pub(super) fn subscribe(
+        &mut self,
+        id: QueueId,
+        from: LinkRef,
+        subscription: Subscription,
+        options: ConsumerOptions,
+    ) {
+        let Some(slot) = self.driver.slots.find(id) else {
+            return self
+                .cx
+                .outbox
+                .answer(from, Answer::Ended(Error::deleted_while_opening()));
+        };
+
+        let consumer = self.driver.subscribers.insert(from, slot, subscription);
+        let Subscription {
+            pre_settled,
+            browses,
+            bridges,
+        } = subscription;
+        self.watches.demand_mut(slot).bridges += u64::from(bridges);
+
+        let input = if browses {
+            Input::Browse { consumer }
+        } else {
+            Input::Subscribe {
+                consumer,
+                pre_settled,
+            }
+        };
+        self.driver.apply(self.cx, slot, input);
+        self.driver.slots[slot].set_consumer_options(consumer, options);
+
+        let subscribed = OpenStep::Subscribed {
+            queue: id,
+            consumer,
+        }
+        .of(from);
+        if self.cx.must_propagate(id) && !browses && !self.topics().is_propagated(id) {
+            self.cx
+                .when_propagated(id, Some(from), Due::mail(from.shard, subscribed));
+        } else if id.kind() == QueueKind::Subscription && !id.is_transient() {
+            // The subscription may be new.
+            self.cx.send_when_durable(from.shard, subscribed);
+        } else {
+            self.cx.outbox.send(from.shard, subscribed);
+        }
+    }
+
+    pub(super) fn unsubscribe(&mut self, consumer: ConsumerId, reason: CloseReason) {
+        let Some(subscriber) = self.driver.subscribers.remove(consumer) else {
+            return;
+        };
+
+        let demand = self.watches.demand_mut(subscriber.slot);
+        demand.credit -= u64::from(subscriber.further);
+        demand.bridges -= u64::from(subscriber.subscription.bridges);
+        demand.stopped |= reason == CloseReason::Shutdown;
+
+        let input = match reason {
+            // A failing bridge is not the fault of any message.
+            _ if subscriber.subscription.bridges => Input::Evict { consumer },
+            CloseReason::Stolen | CloseReason::Shutdown => Input::Evict { consumer },
+            _ => Input::Unsubscribe {
+                consumer,
+                lost: reason != CloseReason::Clean,
+            },
+        };
+        self.driver.apply(self.cx, subscriber.slot, input);
+
+        if reason != CloseReason::Shutdown {
+            self.on_role_ended(subscriber.slot, subscriber.role);
+        }
+        let id = self.driver.slots[subscriber.slot].id();
+        if id.kind() == QueueKind::Subscription {
+            self.cx.outbox.send(REGISTRY, TopicsMail::Left(id).into());
+        }
+    }
+
+    pub(super) fn set_role(&mut self, consumer: ConsumerId, role: ConsumerRole) {
+        if let Some(subscriber) = self.driver.subscribers.by_id.get_mut(&consumer) {
+            let slot = subscriber.slot;
+            let former = subscriber.role.replace(role);
+            self.on_role_ended(slot, former);
+
+            if let ConsumerRole::Passive(passive) = role {
+                self.driver.slots[slot].set_passive(consumer, passive);
+                self.driver.slots.wake(slot);
+            }
+        }
+    }
+
+    fn on_role_ended(&mut self, slot: usize, role: Option<ConsumerRole>) {
+        let queue = &self.driver.slots[slot];
+        if role == Some(ConsumerRole::Passive(Passive::Idle))
+            && queue.policy().queue_type == Some(QueueType::Quorum)
+        {
+            self.cx
+                .outbox
+                .send(REGISTRY, AgentMail::Used(queue.id()).into());
+        }
+
+        if role.is_some_and(|role| !role.is_passive())
+            && self.driver.subscribers.active(slot).next().is_none()
+        {
+            self.cx.outbox.send(
+                REGISTRY,
+                AgentMail::Unused(self.driver.slots[slot].id()).into(),
+            );
+        }
+    }
+
+    pub fn census(&self, queue: QueueId) -> Option<Census> {
+        let slot = self.driver.slots.find(queue)?;
+        let queue = &self.driver.slots[slot];
+        let active = || self.driver.subscribers.active(slot);
+        let stats = queue.stats();
+        Some(Census {
+            messages: queue.ready(),
+            depth: stats.depth,
+            unacknowledged: stats.acquired,
+            is_in_doubt: queue.in_doubt(),
+            consumers: active().count() as u64,
+            has_sole_consumer: active()
+                .any(|subscriber| subscriber.role == Some(ConsumerRole::Sole)),
+            ..Census::default()
+        })
+    }
+
+    pub(super) fn set_credit(
+        &mut self,
+        consumer: ConsumerId,
+        limit: u64,
+        further: u32,
+        drain: bool,
+    ) {
+        let Some(subscriber) = self.driver.subscribers.by_id.get_mut(&consumer) else {
+            return;
+        };
+
+        let slot = subscriber.slot;
+        let consumes = !subscriber.subscription.browses;
+        if consumes {
+            let demand = self.watches.demand_mut(slot);
+            demand.credit = demand.credit + u64::from(further) - u64::from(subscriber.further);
+            subscriber.further = further;
+        }
+
+        if drain {
+            let request = Drain {
+                limit,
+                since_ms: self.cx.now.mono_ms(),
+            };
+            self.driver.subscribers.drains.insert(consumer, request);
+            self.topics
+                .on_drain(self.cx, slot, self.driver.slots[slot].id());
+        } else {
+            self.driver.subscribers.drains.remove(&consumer);
+        }
+
+        self.driver
+            .apply(self.cx, slot, Input::Credit { consumer, limit });
+        let queue = &mut self.driver.slots[slot];
+        queue.expect_credit(consumer, further);
+        self.watches
+            .note_credit(slot, self.cx.now.mono_ms(), drain, || {
+                consumes && queue.credit_of(consumer) > 0
+            });
+    }
+
+    #[cold]
+    pub(super) fn halt(&mut self, consumer: ConsumerId, answer_to: LinkRef) {
+        self.set_credit(consumer, 0, 0, false);
+        self.cx.outbox.answer(answer_to, Answer::Halted);
+    }
+
+    /// Answers the drains of consumers that have used their credit or that the queue has nothing
+    /// for.
+    pub fn answer_drains(&mut self) {
+        if self.driver.subscribers.drains.is_empty() {
+            return;
+        }
+
+        let mut drains = std::mem::take(&mut self.driver.subscribers.drains);
+        drains.retain(|&consumer, &mut Drain { limit, since_ms }| {
+            let Subscriber {
+                link,
+                slot,
+                subscription,
+                ..
+            } = self.driver.subscribers.by_id[&consumer];
+            let queue = &self.driver.slots[slot];
+
+            let is_held = (self.watches.holds_drains(slot) || self.topics().awaits_fan_out(slot))
+                && !subscription.browses
+                && self.cx.now.mono_ms() < since_ms + POLL_WAIT_MS;
+            // A matching queue may stay busy with other consumers' messages.
+            let is_busy =
+                self.driver.slots.is_ready(slot) && (subscription.browses || !queue.is_matching());
+            let waits =
+                queue.credit_of(consumer) > 0 && (is_busy || is_held || !queue.quiet_for(consumer));
+
+            if !waits {
+                self.driver
+                    .apply(self.cx, slot, Input::Credit { consumer, limit: 0 });
+                self.cx.outbox.answer(link, Answer::Drained { limit });
+            }
+            waits
+        });
+        self.driver.subscribers.drains = drains;
+    }
+
+    #[inline]
+    pub(super) fn settle(
+        &mut self,
+        id: QueueId,
+        key: DeliveryKey,
+        mut outcome: Outcome,
+        receipt: Option<Receipt>,
+    ) {
+        let mut settled = false;
+        if let Some(slot) = self.driver.slots.find(id) {
+            merge_earlier_annotations(&self.driver.slots[slot], key, &mut outcome);
+            let input = Input::Settle { key, outcome };
+            settled = self.driver.apply(self.cx, slot, input).settled();
+        }
+
+        // A dead letter's settlement is complete only when the entry is in the dead-letter queue.
+        if let Some(receipt) = receipt
+            && !(settled && self.driver.relocations.hold_receipt(id, key, receipt))
+        {
+            self.cx.when_durable(Due::Settled(receipt));
+        }
+    }
+}
+
+/// Adds an entry's earlier annotations to those of `outcome`. A consumer sends only the new ones,
+/// but the queue stores the complete set.
+#[inline]
+pub(super) fn merge_earlier_annotations(queue: &Queue, key: DeliveryKey, outcome: &mut Outcome) {
+    if let Outcome::ReturnSeen { annotations, .. } | Outcome::ReturnModified { annotations, .. } =
+        outcome
+        && !annotations.is_empty()
+        && let Some(overlay) = queue.overlay(key.level, key.sequence)
+        && !overlay.annotations.is_empty()
+    {
+        *annotations = content::merge_annotations(&overlay.annotations, annotations);
+    }
+}

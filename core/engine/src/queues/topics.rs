@@ -1,0 +1,667 @@
+//! Which queues fan out, and to which targets (`docs/decisions/0021-topics.md`). Registry only,
+//! except for `hosted`.
+//!
+//! A *source* is the queue of a topic, or a forwarder whose messages have reached their broker. A
+//! *target* is a subscription or the queue of a virtual topic, on any shard, or a forwarder. The
+//! targets of each source are worked out when sources and subscriptions come and go, so that a
+//! publish looks nothing up.
+
+mod backlog;
+mod cluster;
+mod deferred;
+mod fan_out;
+mod hosted;
+mod ids;
+mod limits;
+mod overlaps;
+mod publishers;
+mod retained;
+mod subscriptions;
+
+pub use subscriptions::Subscriptions;
+
+use super::driver::Driver;
+use crate::command::TopicReport;
+use crate::context::Context;
+use crate::mail::{Binding, Body, ClientKey, LanesMail, REGISTRY, SubscriptionKey, TopicsMail};
+use crate::publish::{RemoteQueue, Rounds};
+use crate::topology::{Topology, virtual_topic_of};
+use cluster::RemoteSubscriptions;
+use deferred::Deferred;
+use hosted::Hosted;
+use limits::LimitedSources;
+use packhorse_lane::wire::Audience;
+use packhorse_model::{
+    Pattern, QueueId, QueueKind, QueueName, Sequence, ShardId, SortedMap, SortedSet,
+};
+use packhorse_queue::DiscardReason;
+use packhorse_routing::{Bindings, Names, subscribes_to};
+use packhorse_selector::Selector;
+use publishers::Publishers;
+use std::ops::Bound;
+use std::sync::Arc;
+
+/// The routing tables from sources to targets. Sources are identified by slot, and targets by id.
+#[derive(Debug, Default)]
+pub(super) struct Topics {
+    sources: Names<usize>,
+    /// Subscriptions, and the queues of virtual topics. The latter get only what is published on
+    /// this broker, and other brokers do not forward to them: lanes move their messages like those
+    /// of any queue.
+    bound: SortedMap<QueueId, BoundQueue>,
+    by_pattern: Bindings<QueueId>,
+    by_name: SortedSet<(QueueName, QueueId)>,
+    /// The queues of virtual topics that are quorum queues.
+    quorum_queues: SortedSet<QueueId>,
+    /// The sources of each target.
+    feeds: SortedMap<QueueId, SortedSet<usize>>,
+    /// The forwarders that stand in for a subscription on another node, each with the digest of
+    /// that subscription. A local queue of the subscription replaces them.
+    stand_ins: SortedMap<QueueId, u64>,
+    /// The slots of all forwarders, by their topics.
+    forwarders: Names<usize>,
+    elsewhere: RemoteSubscriptions,
+    deferred: Deferred,
+    /// Sources that have messages to pass on.
+    backlogged: SortedSet<usize>,
+    /// Targets on other shards whose drains wait for a backlog, and since when, in monotonic
+    /// milliseconds.
+    polls: Vec<(QueueId, u64)>,
+    /// The subscriptions with a request that is passing through other shards, so that it arrives
+    /// after any consumer's close. Each has the later requests, which must not overtake that one.
+    detours: SortedMap<SubscriptionKey, Vec<TopicsMail>>,
+    limited: LimitedSources,
+    retained: retained::Retained,
+    rounds: Rounds,
+    hosted: Hosted,
+    /// Targets that messages have been offered to in this turn.
+    work: usize,
+    /// The number of fan-outs so far.
+    serial: u64,
+}
+
+/// A subscription, or the queue of a virtual topic.
+#[derive(Debug)]
+struct BoundQueue {
+    name: QueueName,
+    binding: Arc<Binding>,
+    place: Place,
+    /// For a member of a composite destination, the patterns of the members before it.
+    preceding: Vec<Pattern>,
+    /// The links that have joined the subscription, and that its shard has not seen leave.
+    consumers: u64,
+    /// The shards of all links that have joined since there was no consumer.
+    consumer_shards: SortedSet<ShardId>,
+    /// The other nodes have learned of the subscription in this run, so a new consumer need not
+    /// wait for them.
+    is_propagated: bool,
+}
+
+#[derive(Clone, Copy, Debug)]
+enum Place {
+    Slot(usize),
+    Remote(RemoteQueue),
+}
+
+#[derive(Debug, Default)]
+pub(super) struct Source {
+    /// The subscriptions that a forwarder serves. `None` for a topic.
+    audience: Option<Audience>,
+    targets: SortedMap<QueueId, Target>,
+    publishers: Publishers,
+    published: u64,
+    unrouted: u64,
+    /// The part of `unrouted` that the next dispatch reports as discarded.
+    unreported: u64,
+}
+
+#[derive(Clone, Debug)]
+struct Target {
+    place: Place,
+    /// The target's pattern has wildcards, so its copies get an annotation with their topic.
+    is_annotated: bool,
+    /// A message must match one of these selectors. If there are none, all messages match.
+    selectors: Vec<Arc<Selector>>,
+    no_local: Option<ClientKey>,
+    /// Entries of the source below this number are older than the subscription.
+    since: Sequence,
+}
+
+/// Returns whether the queue is a subscription or the queue of a virtual topic.
+fn is_bindable(id: QueueId) -> bool {
+    id.kind() == QueueKind::Subscription || id.has_virtual_topic()
+}
+
+fn is_in_audience(binding: &Binding, audience: Audience) -> bool {
+    match audience {
+        Audience::Broker(_) => true,
+        Audience::Node(_) => binding.key.is_none(),
+        Audience::Subscription { key, .. } => binding.digest() == Some(key),
+    }
+}
+
+fn announce(cx: &mut Context, topics: Pattern) {
+    cx.outbox
+        .post(Body::Lanes(LanesMail::TopicsChanged(topics)));
+}
+
+impl Topics {
+    pub(super) fn sources_feeding(&self, target: QueueId) -> impl Iterator<Item = usize> {
+        self.feeds.get(&target).into_iter().flatten().copied()
+    }
+
+    pub(super) fn begin_turn(&mut self) {
+        self.work = 0;
+    }
+
+    /// Returns whether [`TopicsMut::send_to_shards`] has work.
+    pub(super) fn has_unsent(&self) -> bool {
+        self.rounds.has_open_round() || self.hosted.intake.has_report()
+    }
+
+    /// Holds a consumer's drain until the registry has sent what it has accepted for the queue.
+    pub(super) fn on_drain(&mut self, cx: &mut Context, slot: usize, id: QueueId) {
+        if is_bindable(id) && cx.shard() != REGISTRY {
+            self.hosted.intake.poll(cx, slot, id);
+        }
+    }
+
+    /// Counts the table entries that must be gone when all clients have left, to detect leaks.
+    pub(super) fn transient_len(&self) -> usize {
+        let transient = self.bound.range(QueueId::FIRST_TRANSIENT..).count();
+        transient
+            + self.detours.len()
+            + self.polls.len()
+            + self.rounds.len()
+            + self.hosted.transient_len()
+    }
+}
+
+/// Connects sources with targets, and passes messages from the former to the latter.
+pub struct TopicsMut<'a> {
+    pub(super) topics: &'a mut Topics,
+    pub(super) driver: &'a mut Driver,
+}
+
+impl TopicsMut<'_> {
+    fn view(&self) -> TopicView<'_> {
+        TopicView {
+            topics: self.topics,
+            driver: self.driver,
+        }
+    }
+
+    pub(super) fn add_topic(&mut self, cx: &mut Context, slot: usize) {
+        self.open_source(slot, None);
+        announce(cx, Pattern::of_topic(self.driver.slots[slot].name()));
+    }
+
+    /// Reports the messages that a topic or forwarder could give to no subscription.
+    #[cold]
+    fn report_unrouted(&mut self, cx: &mut Context, slot: usize) {
+        let count = self
+            .driver
+            .sources
+            .get_mut(slot)
+            .map_or(0, |source| std::mem::take(&mut source.unreported));
+        let reason = DiscardReason::Unrouted;
+        cx.record_discards(
+            &self.driver.slots[slot],
+            reason,
+            count,
+            reason.description(),
+        );
+    }
+
+    fn open_source(&mut self, slot: usize, audience: Option<Audience>) {
+        let name = self.driver.slots[slot].name().clone();
+        self.driver.slots[slot].set_fans_out(true);
+        let source = Box::new(Source {
+            audience,
+            ..Source::default()
+        });
+        self.driver.sources.insert(slot, source);
+
+        for subscription in self.topics.by_pattern.matching(&name) {
+            self.connect_subscription(slot, subscription, 0);
+        }
+        self.topics.sources.insert(&name, slot);
+        self.driver.slots.wake(slot);
+    }
+
+    fn close_source(&mut self, cx: &mut Context, slot: usize) {
+        self.report_unrouted(cx, slot);
+        let Some(mut source) = self.driver.sources.remove(slot) else {
+            return;
+        };
+
+        let queue = &mut self.driver.slots[slot];
+        queue.set_fans_out(false);
+        source.publishers.retain(cx, queue.id(), |_| false);
+        for target in source.targets.keys() {
+            self.topics.feeds.entry(*target).or_default().remove(&slot);
+        }
+
+        self.topics.sources.remove(queue.name(), slot);
+        self.topics.backlogged.remove(&slot);
+        self.topics.retained.truncate(slot, 0);
+        self.topics.limited.remove(cx, slot, queue.id());
+    }
+
+    /// Makes a queue a target of all matching sources. With `gets_backlog`, also of what they hold
+    /// now.
+    fn bind(
+        &mut self,
+        cx: &mut Context,
+        id: QueueId,
+        name: QueueName,
+        binding: Arc<Binding>,
+        gets_backlog: bool,
+    ) {
+        let pattern = binding.topic.clone();
+        let served = match binding.digest() {
+            Some(key) => self.disconnect_stand_ins(key, &pattern),
+            None => SortedSet::new(),
+        };
+
+        let place = match self.driver.slots.find(id) {
+            Some(slot) => Place::Slot(slot),
+            None => Place::Remote(self.topics.rounds.add_queue(id, cx.outbox.owner(id))),
+        };
+
+        self.topics.by_pattern.insert(&pattern, id);
+        self.topics.by_name.insert((name.clone(), id));
+        let queue = BoundQueue {
+            name,
+            binding,
+            place,
+            preceding: Vec::new(),
+            consumers: 0,
+            consumer_shards: SortedSet::default(),
+            is_propagated: false,
+        };
+        self.topics.bound.insert(id, queue);
+
+        for source in self.topics.sources.matching(&pattern) {
+            let since = if gets_backlog || served.contains(&source) {
+                0
+            } else {
+                self.driver.slots[source].next_sequence()
+            };
+            self.connect_subscription(source, id, since);
+        }
+        announce(cx, pattern);
+    }
+
+    fn bind_virtual(
+        &mut self,
+        cx: &mut Context,
+        topology: &Topology,
+        id: QueueId,
+        name: QueueName,
+    ) {
+        if let Some(topic) = virtual_topic_of(&name) {
+            let binding = Binding {
+                key: None,
+                shared: true,
+                topic,
+                selector: None,
+                no_local: None,
+                origin: Default::default(),
+            };
+            self.bind(cx, id, name, Arc::new(binding), true);
+            self.follow_queue_type(topology, id);
+        }
+    }
+
+    /// Makes the sources of a virtual topic's queue persist all messages for as long as it is a
+    /// quorum queue.
+    pub fn follow_queue_type(&mut self, topology: &Topology, id: QueueId) {
+        let bound = self.topics.bound.get(&id);
+        if bound.is_some_and(|queue| topology.is_declared_as_quorum(&queue.name)) {
+            self.topics.quorum_queues.insert(id);
+        } else if !self.topics.quorum_queues.remove(&id) {
+            return;
+        }
+
+        for source in Vec::from_iter(self.topics.sources_feeding(id)) {
+            self.update_durability(source);
+        }
+    }
+
+    fn update_durability(&mut self, slot: usize) {
+        let is_quorum = |id| self.topics.quorum_queues.contains(id);
+        let source = self.driver.sources.get(slot);
+        let feeds_quorum_queue = source.is_some_and(|source| source.targets.keys().any(is_quorum));
+        self.driver.slots[slot].set_feeds_quorum_queue(feeds_quorum_queue);
+    }
+
+    /// Disconnects the forwarders that stand in for a subscription, and returns their sources. If
+    /// they stayed until the next update of the routes, the subscription would get messages twice.
+    fn disconnect_stand_ins(&mut self, key: u64, pattern: &Pattern) -> SortedSet<usize> {
+        let of_key = self
+            .topics
+            .stand_ins
+            .iter()
+            .filter(|(_, other)| **other == key)
+            .map(|(id, _)| *id);
+        let matches = |id: &QueueId| {
+            self.driver
+                .slots
+                .get(*id)
+                .is_some_and(|forwarder| subscribes_to(pattern, forwarder.name()))
+        };
+        let ids: Vec<_> = of_key.filter(matches).collect();
+        let sources =
+            SortedSet::from_iter(ids.iter().flat_map(|id| self.topics.sources_feeding(*id)));
+        for id in ids {
+            self.disconnect(id);
+        }
+        sources
+    }
+
+    fn unbind(&mut self, cx: &mut Context, id: QueueId) {
+        let sources: Vec<usize> = self.topics.sources_feeding(id).collect();
+        self.disconnect(id);
+        for source in sources {
+            self.forget_ids_if_unsubscribed(cx, source);
+        }
+
+        let Some(BoundQueue {
+            name,
+            binding,
+            place,
+            ..
+        }) = self.topics.bound.remove(&id)
+        else {
+            return;
+        };
+        self.topics.by_pattern.remove(&binding.topic, id);
+        self.topics.by_name.remove(&(name, id));
+        if let Place::Remote(queue) = place {
+            self.topics.rounds.remove_queue(queue);
+        }
+
+        announce(cx, binding.topic.clone());
+        if binding.is_durable()
+            && let Some(digest) = binding.digest()
+        {
+            cx.outbox.post(Body::Lanes(LanesMail::Unsubscribed(digest)));
+        }
+    }
+
+    fn connect_subscription(&mut self, source: usize, id: QueueId, since: Sequence) {
+        let BoundQueue {
+            ref binding,
+            place,
+            ref preceding,
+            ..
+        } = self.topics.bound[&id];
+        if preceding
+            .iter()
+            .any(|pattern| subscribes_to(pattern, self.driver.slots[source].name()))
+        {
+            return;
+        }
+
+        let audience = self
+            .driver
+            .sources
+            .get(source)
+            .and_then(|source| source.audience);
+        if audience
+            .is_none_or(|audience| !id.has_virtual_topic() && is_in_audience(binding, audience))
+        {
+            let selectors = Vec::from_iter(binding.selector.clone());
+            let is_annotated = binding.topic.has_wildcards();
+            let target = Target {
+                place,
+                is_annotated,
+                selectors,
+                no_local: binding.no_local,
+                since,
+            };
+            self.connect(source, id, target);
+        }
+    }
+
+    fn connect(&mut self, source: usize, id: QueueId, target: Target) {
+        self.source_mut(source).targets.insert(id, target);
+        self.topics.feeds.entry(id).or_default().insert(source);
+        if self.topics.quorum_queues.contains(&id) {
+            self.driver.slots[source].set_feeds_quorum_queue(true);
+        }
+    }
+
+    fn disconnect(&mut self, id: QueueId) {
+        self.wake_limited_sources(id);
+        self.topics.stand_ins.remove(&id);
+        let was_quorum_queue = self.topics.quorum_queues.remove(&id);
+        for source in self.topics.feeds.remove(&id).unwrap_or_default() {
+            self.source_mut(source).targets.remove(&id);
+            if was_quorum_queue {
+                self.update_durability(source);
+            }
+        }
+    }
+
+    fn source_mut(&mut self, slot: usize) -> &mut Source {
+        self.driver
+            .sources
+            .get_mut(slot)
+            .expect("the queue fans out")
+    }
+
+    /// Forgets a topic, subscription or forwarder that is being deleted. A topic takes its
+    /// subscriptions with it.
+    pub(super) fn remove_from_topics(&mut self, cx: &mut Context, slot: usize) {
+        let id = self.driver.slots[slot].id();
+        self.topics.hosted.remove_queue(slot, id);
+        if cx.shard() != REGISTRY {
+            return cx.outbox.send(REGISTRY, TopicsMail::Deleted(id).into());
+        }
+
+        self.close_source(cx, slot);
+        self.remove_forgotten_ids(cx, slot);
+        self.unbind(cx, id);
+
+        let queue = &self.driver.slots[slot];
+        if self.topics.forwarders.remove(queue.name(), slot) && self.view().lacks_forwarders() {
+            announce(cx, Pattern::any());
+        }
+
+        if queue.id().kind() == QueueKind::Topic {
+            self.topics.deferred.forget(queue.id());
+            for subscription in self.view().exact_subscriptions(queue.name()) {
+                let end = TopicsMail::End(subscription, DiscardReason::TopicDeleted);
+                cx.outbox.post(end.into());
+            }
+            announce(cx, Pattern::of_topic(queue.name()));
+        }
+    }
+
+    /// Makes a forwarder deliver to the local subscriptions of `audience`. `None` stops its
+    /// deliveries.
+    pub fn deliver_forwarded(
+        &mut self,
+        cx: &mut Context,
+        forwarder: QueueId,
+        audience: Option<Audience>,
+    ) {
+        match (self.driver.slots.find(forwarder), audience) {
+            (Some(slot), None) => self.close_source(cx, slot),
+            (Some(slot), Some(_)) if self.driver.sources.get(slot).is_none() => {
+                self.open_source(slot, audience)
+            }
+            _ => {}
+        }
+    }
+
+    /// Gives a forwarder the messages of `topic` that match one of `selectors`, or all if that is
+    /// empty.
+    pub fn feed_forwarder(
+        &mut self,
+        id: QueueId,
+        topic: Option<QueueId>,
+        selectors: Vec<Arc<Selector>>,
+        cluster_key: Option<u64>,
+    ) {
+        let Some(slot) = self.driver.slots.find(id) else {
+            return;
+        };
+
+        self.disconnect(id);
+        self.topics
+            .forwarders
+            .insert(self.driver.slots[slot].name(), slot);
+
+        if let Some(source) = topic.and_then(|topic| self.driver.slots.find(topic)) {
+            let no_local = cluster_key.and_then(|key| self.topics.elsewhere.no_local(key));
+            let target = Target {
+                place: Place::Slot(slot),
+                is_annotated: false,
+                selectors,
+                no_local,
+                since: 0,
+            };
+            self.connect(source, id, target);
+            if let Some(key) = cluster_key {
+                self.topics.stand_ins.insert(id, key);
+            }
+        }
+    }
+}
+
+/// Answers questions about topics and subscriptions.
+#[derive(Clone, Copy)]
+pub struct TopicView<'a> {
+    pub(super) topics: &'a Topics,
+    pub(super) driver: &'a Driver,
+}
+
+impl<'a> TopicView<'a> {
+    /// Returns whether a queue of this shard has a consumer.
+    pub fn has_subscribers(self, id: QueueId) -> bool {
+        self.driver
+            .slots
+            .find(id)
+            .is_some_and(|slot| self.driver.subscribers.links_of(slot).next().is_some())
+    }
+
+    /// Counts the consumers of a subscription of any shard.
+    pub fn consumers(self, id: QueueId) -> u64 {
+        self.topics
+            .bound
+            .get(&id)
+            .map_or(0, |queue| queue.consumers)
+    }
+
+    /// Returns the name of a subscription's queue, and its messages and bytes.
+    pub fn describe(self, id: QueueId) -> Option<(&'a QueueName, (u64, u64))> {
+        self.topics
+            .bound
+            .get(&id)
+            .map(|queue| (&queue.name, self.occupancy(queue.place)))
+    }
+
+    /// Counts the copies that have left their topic, and may not have reached the shard of their
+    /// queue.
+    pub fn copies_in_transit(self) -> u64 {
+        self.topics.rounds.copies_in_transit()
+    }
+
+    /// Returns a shard that has not yet said how many messages its recovered subscriptions have.
+    pub fn silent_shard(self) -> Option<ShardId> {
+        self.topics.rounds.silent_shard()
+    }
+
+    fn binding(self, id: QueueId) -> Option<&'a Binding> {
+        self.topics.bound.get(&id).map(|queue| &*queue.binding)
+    }
+
+    /// Returns all subscriptions.
+    pub fn bindings(self) -> impl Iterator<Item = (QueueId, &'a Binding)> {
+        self.topics
+            .bound
+            .iter()
+            .filter(|(id, _)| !id.has_virtual_topic())
+            .map(|(id, queue)| (*id, &*queue.binding))
+    }
+
+    /// Returns the subscriptions in the order of their queues' names, starting after the name
+    /// `after`.
+    pub fn subscriptions_by_name(
+        self,
+        after: Option<&'a str>,
+    ) -> impl Iterator<Item = &'a (QueueName, QueueId)> {
+        let start = after
+            .and_then(|name| QueueName::new(name).ok())
+            .map(|name| (name, QueueId(u64::MAX)));
+        let rest = self.topics.by_name.range((
+            start.map_or(Bound::Unbounded, Bound::Excluded),
+            Bound::Unbounded,
+        ));
+        rest.filter(move |(name, id)| !id.has_virtual_topic() && Some(name.as_str()) > after)
+    }
+
+    pub fn virtual_queues(self) -> impl Iterator<Item = &'a QueueName> {
+        self.topics
+            .bound
+            .iter()
+            .filter(|(id, _)| id.has_virtual_topic())
+            .map(|(_, queue)| &queue.name)
+    }
+
+    /// Returns the subscriptions that get the messages of `topic`.
+    pub fn bindings_of(self, topic: &QueueName) -> impl Iterator<Item = &'a Binding> + use<'a> {
+        let ids = self
+            .topics
+            .by_pattern
+            .matching(topic)
+            .into_iter()
+            .filter(|id| !id.has_virtual_topic());
+        ids.filter_map(move |id| self.binding(id))
+    }
+
+    /// Returns the subscriptions that name `topic` without a wildcard.
+    pub fn exact_subscriptions(self, topic: &QueueName) -> impl Iterator<Item = QueueId> + use<'a> {
+        self.topics
+            .by_pattern
+            .exact(topic)
+            .filter(|id| !id.has_virtual_topic())
+    }
+
+    /// Returns the names of the topics, and of the forwarders that fan out, that `pattern` matches.
+    pub fn sources_matching(self, pattern: &'a Pattern) -> impl Iterator<Item = &'a QueueName> {
+        self.topics.sources.names_matching(pattern)
+    }
+
+    pub fn topic_report(self, id: QueueId) -> Option<TopicReport> {
+        let slot = self.driver.slots.find(id)?;
+        let queue = &self.driver.slots[slot];
+        let Source {
+            targets,
+            published,
+            unrouted,
+            ..
+        } = self.driver.sources.get(slot)?;
+
+        let stats = queue.stats();
+        let of_kind = |kind| targets.keys().filter(move |id| id.kind() == kind);
+        let forwarders = self.topics.forwarders.named(queue.name()).iter();
+        let outgoing = forwarders.filter(|slot| self.driver.sources.get(**slot).is_none());
+
+        Some(TopicReport {
+            name: queue.name().to_string(),
+            subscriptions: of_kind(QueueKind::Subscription)
+                .chain(of_kind(QueueKind::Queue))
+                .count() as u64,
+            published_total: *published,
+            unrouted_total: *unrouted,
+            pending: stats.depth + stats.staged,
+            forwarding: outgoing
+                .map(|slot| self.driver.slots[*slot].occupancy().0)
+                .sum(),
+        })
+    }
+}

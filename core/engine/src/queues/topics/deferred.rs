@@ -1,0 +1,154 @@
+//! Messages for topics that cannot be routed, mostly because this node does not know the
+//! subscriptions on other nodes yet.
+//!
+//! For a short time they wait in memory, unconfirmed, and after that they are refused. Those whose
+//! producer would not learn of a refusal are stored in their topic's queue, which passes nothing on
+//! meanwhile.
+
+use super::{TopicView, Topics, TopicsMut};
+use crate::context::Context;
+use crate::error::{Error, ErrorKind};
+use crate::mail::{Completion, LinkRef, Message, Routing};
+use crate::queues::limits::Rejection;
+use crate::queues::publish::Publisher;
+use packhorse_model::{Planted, QueueId, QueueKind, QueueName, SortedSet, planted};
+use packhorse_txn::Cause;
+
+/// Deferred messages may use this fraction of `limits.memory_bytes`.
+const MEMORY_DIVISOR: u64 = 8;
+/// Estimated memory of a deferred message without its body.
+const OVERHEAD_BYTES: u64 = 256;
+
+#[derive(Debug, Default)]
+pub(super) struct Deferred {
+    routing: Routing,
+    messages: Vec<(QueueId, Message<'static>)>,
+    bytes: u64,
+    /// The producers of `messages`, whose later messages must not overtake them.
+    links: SortedSet<LinkRef>,
+    /// Topics that cannot reach a durable subscription at another broker, because a limit is
+    /// reached.
+    without_forwarder: SortedSet<QueueId>,
+}
+
+impl Deferred {
+    pub(super) fn forget(&mut self, topic: QueueId) {
+        self.without_forwarder.remove(&topic);
+    }
+}
+
+impl Topics {
+    /// Returns whether a queue is a topic whose messages cannot be routed yet. A temporary topic
+    /// needs no other node.
+    #[inline]
+    pub(in crate::queues) fn awaits_routes(&self, id: QueueId) -> bool {
+        let Deferred {
+            routing,
+            without_forwarder,
+            ..
+        } = &self.deferred;
+        id.kind() == QueueKind::Topic
+            && (*routing != Routing::Open && !id.is_transient() || without_forwarder.contains(&id))
+    }
+}
+
+impl TopicView<'_> {
+    pub fn awaits_routes(self, id: QueueId) -> bool {
+        self.topics.awaits_routes(id)
+    }
+
+    pub fn lacks_forwarders(self) -> bool {
+        !self.topics.deferred.without_forwarder.is_empty()
+    }
+}
+
+impl TopicsMut<'_> {
+    pub fn set_lacks_forwarder(&mut self, topic: QueueId, lacks: bool) {
+        if lacks {
+            self.topics.deferred.without_forwarder.insert(topic);
+        } else if self.topics.deferred.without_forwarder.remove(&topic)
+            && let Some(slot) = self.driver.slots.find(topic)
+        {
+            self.driver.slots.wake(slot);
+        }
+    }
+}
+
+impl Publisher<'_> {
+    pub fn set_routing(&mut self, cx: &mut Context, routing: Routing) {
+        if self.topics.deferred.routing == routing || planted(Planted::RouteBeforeJoin) {
+            return;
+        }
+
+        let deferred = &mut self.topics.deferred;
+        deferred.routing = routing;
+        deferred.bytes = 0;
+        deferred.links = SortedSet::new();
+        let messages = std::mem::take(&mut deferred.messages);
+
+        for slot in self.topics.sources.values() {
+            self.driver.slots.wake(slot);
+        }
+        for (id, message) in messages {
+            self.publish(cx, id, message);
+        }
+    }
+
+    /// Prepares for a shutdown: refuses the deferred messages, and keeps later ones in their
+    /// topic's queue if they need another shard.
+    pub(in crate::queues) fn stop_routing(&mut self, cx: &mut Context) {
+        self.topics.rounds.stop();
+        self.refuse_deferred(cx);
+    }
+
+    fn refuse_deferred(&mut self, cx: &mut Context) {
+        if !self.topics.deferred.messages.is_empty() {
+            self.set_routing(cx, Routing::Refused);
+        }
+    }
+
+    #[cold]
+    pub(in crate::queues) fn defer(&mut self, cx: &mut Context, slot: usize, message: Message<'_>) {
+        let id = self.driver.slots[slot].id();
+        let deferred = &mut self.topics.deferred;
+        let (link, may_refuse) = match message.completion {
+            Completion::Enqueue { from, confirm } => (
+                Some(from),
+                confirm.is_some() && !message.pacing.is_unrefusable(),
+            ),
+            Completion::Stage(_) => (None, true),
+        };
+
+        let must_follow = link.is_some_and(|link| deferred.links.contains(&link));
+        if deferred.routing == Routing::Deferred && (may_refuse || must_follow) {
+            deferred.links.extend(link);
+            deferred.bytes += message.payload.bytes_in_memory() + OVERHEAD_BYTES;
+            deferred.messages.push((id, message.into_owned()));
+            if deferred.bytes > cx.config.memory_bytes / MEMORY_DIVISOR {
+                self.refuse_deferred(cx);
+            }
+        } else if may_refuse {
+            let error = describe(deferred.routing, self.driver.slots[slot].name());
+            let cause = Cause::OperationFailed;
+            Rejection { error, cause }.send(cx, self.driver, id, &message);
+        } else {
+            self.publish_to(cx, slot, message);
+        }
+    }
+}
+
+fn describe(routing: Routing, topic: &QueueName) -> Error {
+    if routing == Routing::Open {
+        let text = format!(
+            "topic \"{topic}\" cannot be forwarded to another broker, because a limit on forwarders or on the \
+             subscriptions of other nodes is reached; the broker's log names the limit"
+        );
+        return Error::new(ErrorKind::Limit, text);
+    }
+
+    let text = format!(
+        "this node has not joined its cluster, so it does not know the subscriptions of topic \"{topic}\"; try again \
+         later, or use another node"
+    );
+    Error::new(ErrorKind::NotJoined, text)
+}

@@ -1,0 +1,609 @@
+//! The life of a subscription, by the rules of JMS: creation, sharing, replacement and removal.
+//!
+//! The registry decides, and the shard that owns the subscription's queue follows.
+
+use super::TopicView;
+use crate::context::Context;
+use crate::error::{Error, ErrorKind};
+use crate::mail::{
+    Answer, Binding, Body, Join, LinksMail, Origin, Principal, QueueDefinition, REGISTRY,
+    SubscriptionKey, TargetMail, TopicsMail,
+};
+use crate::queues::QueueSet;
+use crate::storage::Due;
+use crate::topology::{Record, Topology};
+use packhorse_access::Right;
+use packhorse_model::{QueueId, QueueKind, ShardId};
+use packhorse_queue::DiscardReason;
+use std::sync::Arc;
+
+/// The longest subscription name or client id.
+const MAX_KEY_BYTES: usize = 1024;
+
+impl TopicView<'_> {
+    /// Looks a subscription up, unless its queue is being deleted.
+    pub fn find_subscription(
+        self,
+        topology: &Topology,
+        key: &SubscriptionKey,
+    ) -> Option<(QueueId, Arc<Binding>)> {
+        let (id, binding) = topology.subscriptions().by_key(key)?;
+        self.binding(id).map(|_| (id, binding.clone()))
+    }
+
+    /// Returns the named subscription that a client's request is about, and the shard of that
+    /// client.
+    fn subject(self, request: &TopicsMail) -> Option<(SubscriptionKey, ShardId)> {
+        let (key, link) = match request {
+            TopicsMail::Join(join) => (join.binding.key.as_ref()?, join.from),
+            TopicsMail::EndUnused(id, _, receipt) => {
+                (self.binding(*id)?.key.as_ref()?, receipt.link)
+            }
+            TopicsMail::Remove(key, _, receipt) => (&**key, receipt.link),
+            _ => return None,
+        };
+        Some((key.clone(), link.shard))
+    }
+}
+
+/// Creates and ends subscriptions. That creates and deletes queues, so it is a client of the whole
+/// set.
+pub struct Subscriptions<'a> {
+    pub(in crate::queues) queues: &'a mut QueueSet,
+    pub(in crate::queues) cx: &'a mut Context,
+    pub(in crate::queues) topology: &'a mut Topology,
+}
+
+impl Subscriptions<'_> {
+    pub(in crate::queues) fn on_topics_mail(&mut self, mail: TopicsMail) {
+        let Some((key, from)) = self.queues.topics().subject(&mail) else {
+            return self.handle(mail);
+        };
+
+        let topics = self.queues.topics_mut().topics;
+        if let Some(later) = topics.detours.get_mut(&key) {
+            return later.push(mail);
+        }
+
+        let Some((id, _)) = self.topology.subscriptions().by_key(&key) else {
+            return self.handle(mail);
+        };
+        if self.cx.owns(id) {
+            return self.handle(mail);
+        }
+        let Some(queue) = topics.bound.get(&id).filter(|queue| queue.consumers > 0) else {
+            return self.handle(mail);
+        };
+
+        // A consumer may have just closed, on this connection or on one whose client id it has
+        // taken over. That close travels from the link's shard through the queue's shard to the
+        // registry. The request takes the same path, so that it arrives after the close.
+        let shares =
+            matches!(&mail, TopicsMail::Join(join) if conflict(&queue.binding, join).is_none());
+        let others = queue
+            .consumer_shards
+            .iter()
+            .copied()
+            .filter(|shard| !shares && *shard != from);
+        let hops_in_reverse = others
+            .chain([from])
+            .flat_map(|shard| [self.cx.outbox.owner(id), shard]);
+
+        let mut next_hop = REGISTRY;
+        let mut body: Body = TopicsMail::Synchronized(Box::new((key.clone(), mail))).into();
+        for hop in hops_in_reverse {
+            body = TargetMail::Forward(next_hop, Box::new(body)).into();
+            next_hop = hop;
+        }
+        self.cx.outbox.send(next_hop, body);
+        topics.detours.insert(key, Vec::new());
+    }
+
+    fn handle(&mut self, mail: TopicsMail) {
+        match mail {
+            TopicsMail::Join(mut join) => match self.subscription_for(&mut join) {
+                Ok(id) => {
+                    if !join.is_lookup {
+                        self.queues
+                            .topics_mut()
+                            .set_preceding(id, std::mem::take(&mut join.preceding));
+                    }
+                    self.count_consumer(id, Some(join.from.shard));
+                    self.tell_owner(id, TargetMail::Subscribe(id, join));
+                }
+                Err(error) => self.cx.outbox.answer(join.from, Answer::Ended(error)),
+            },
+            TopicsMail::Left(id) => {
+                self.count_consumer(id, None);
+                if id.is_transient() && !self.is_in_use(id) {
+                    self.end_subscription(id, DiscardReason::SubscriberLeft);
+                }
+            }
+            TopicsMail::EndUnused(id, user, receipt) => {
+                if !self.is_in_use(id) {
+                    if let Err(error) = self.check_removal(&user, id) {
+                        return self.cx.outbox.answer(receipt.link, receipt.refusal(error));
+                    }
+                    self.end_subscription(id, DiscardReason::Unsubscribed);
+                }
+
+                let answer = LinksMail::Answer {
+                    to: receipt.link,
+                    answer: Answer::Unsubscribed,
+                };
+                self.cx
+                    .when_defined(Due::mail(receipt.link.shard, Body::Links(answer)));
+            }
+            TopicsMail::Remove(key, user, receipt) => {
+                match self.removable_subscription(&user, &key) {
+                    Ok(id) => {
+                        self.end_subscription(id, DiscardReason::Unsubscribed);
+                        self.cx.when_defined(Due::Settled(receipt));
+                    }
+                    Err(error) => self.cx.outbox.answer(receipt.link, receipt.refusal(error)),
+                }
+            }
+            TopicsMail::End(id, reason) => self.delete_subscription(id, reason),
+            TopicsMail::Synchronized(request) => {
+                let (key, request) = *request;
+                let detours = &mut self.queues.topics_mut().topics.detours;
+                let later = detours.remove(&key).unwrap_or_default();
+                self.handle(request);
+                for request in later {
+                    self.on_topics_mail(request);
+                }
+            }
+            TopicsMail::CreateVirtual(queue) => {
+                let id = queue.id;
+                let name = queue.name.clone();
+                self.tell_owner(id, TargetMail::Create(queue));
+                self.queues
+                    .topics_mut()
+                    .bind_virtual(self.cx, self.topology, id, name);
+            }
+            TopicsMail::Deleted(id) => self.queues.topics_mut().unbind(self.cx, id),
+            TopicsMail::Poll(id) => self
+                .queues
+                .topics_mut()
+                .topics
+                .polls
+                .push((id, self.cx.now.mono_ms())),
+            TopicsMail::Report(report) => self.queues.topics_mut().on_report(self.cx, *report),
+        }
+    }
+
+    fn is_in_use(&self, id: QueueId) -> bool {
+        let topics = self.queues.topics();
+        // A subscription that is not shared may still have its own client's lost connection on
+        // another node.
+        let is_shared = topics.binding(id).is_some_and(|binding| binding.shared);
+        topics.consumers(id) > 0 || is_shared && topics.is_active_elsewhere(id)
+    }
+
+    /// Checks the right that a client needs to remove an operator's subscription.
+    fn check_removal(&self, user: &Principal, id: QueueId) -> Result<(), Error> {
+        if let Some(Binding {
+            key: Some(key),
+            topic,
+            ..
+        }) = self.queues.topics().binding(id)
+            && self.topology.is_configured(self.cx, id, user)
+            && let Err(error) = self
+                .cx
+                .access
+                .authorize(user, Right::Delete, topic.as_str())
+        {
+            let error = Error::from(error);
+            return Err(Error::new(
+                error.kind,
+                format!(
+                    "{key} stays, because an operator has defined it: {}",
+                    error.text
+                ),
+            ));
+        }
+        Ok(())
+    }
+
+    fn removable_subscription(
+        &self,
+        user: &Principal,
+        key: &SubscriptionKey,
+    ) -> Result<QueueId, Error> {
+        let topics = self.queues.topics();
+        let missing = || self.cx.not_found(format!("there is no durable {key}"));
+        let (id, binding) = topics
+            .find_subscription(self.topology, key)
+            .ok_or_else(missing)?;
+
+        if self.cx.hides(user, binding.topic.as_str()) {
+            return Err(missing());
+        }
+
+        self.cx
+            .access
+            .authorize(user, Right::Receive, binding.topic.as_str())?;
+        self.check_removal(user, id)?;
+
+        if topics.consumers(id) > 0 || topics.is_active_elsewhere(id) {
+            return Err(Error::new(
+                ErrorKind::Locked,
+                format!("{key} has an active consumer, which must close first"),
+            ));
+        }
+        Ok(id)
+    }
+
+    /// Passes a decision on to the shard of the queue. Another shard learns of a stored one when
+    /// that is durable.
+    fn tell_owner(&mut self, id: QueueId, mail: TargetMail) {
+        if self.cx.owns(id) {
+            self.on_target_mail(mail);
+        } else if id.kind() == QueueKind::Subscription && !id.is_transient() {
+            self.cx
+                .send_when_durable(self.cx.outbox.owner(id), mail.into());
+        } else {
+            self.cx.outbox.send(self.cx.outbox.owner(id), mail.into());
+        }
+    }
+
+    /// Counts a consumer that joins from a shard, or with `None` one that has left.
+    fn count_consumer(&mut self, id: QueueId, from: Option<ShardId>) {
+        let Some(queue) = self.queues.topics_mut().topics.bound.get_mut(&id) else {
+            return;
+        };
+
+        let before = queue.consumers;
+        queue.consumers = if from.is_some() {
+            before + 1
+        } else {
+            before.saturating_sub(1)
+        };
+        if queue.consumers == 0 {
+            queue.consumer_shards.clear();
+        }
+        if let Some(shard) = from {
+            queue.consumer_shards.insert(shard);
+        }
+
+        if before == 0 || queue.consumers == 0 {
+            self.queues.topics().announce_activity(self.cx, id);
+        }
+    }
+
+    /// Deletes the queues of the subscriptions that had ended. The registry binds all others, and
+    /// those of virtual topics.
+    pub fn restore_subscriptions(&mut self) {
+        self.restore_hosted();
+        if self.cx.shard() != REGISTRY {
+            return;
+        }
+
+        let directory = self.topology.directory();
+        let defined = self
+            .topology
+            .subscriptions()
+            .iter()
+            .filter_map(|(id, _)| directory.by_id(id));
+        let of_virtual_topics = directory
+            .queues()
+            .filter(|queue| queue.id.has_virtual_topic());
+        for &QueueDefinition { id, ref name, .. } in defined.chain(of_virtual_topics) {
+            match self.topology.subscriptions().by_id(id) {
+                Some(binding) => {
+                    self.queues
+                        .topics_mut()
+                        .bind(self.cx, id, name.clone(), binding.clone(), true)
+                }
+                None => {
+                    self.queues
+                        .topics_mut()
+                        .bind_virtual(self.cx, self.topology, id, name.clone())
+                }
+            }
+            if !self.cx.owns(id) {
+                self.queues
+                    .topics_mut()
+                    .topics
+                    .rounds
+                    .expect_report(self.cx.outbox.owner(id));
+            }
+        }
+
+        self.queues.topics_mut().restore_overlaps(self.topology);
+    }
+
+    /// Gives a request the filters of the existing subscription, unless it is meant to replace that
+    /// and discard its messages.
+    fn adopt_filters(&mut self, join: &mut Join) -> Result<(), Error> {
+        let Join {
+            user,
+            binding: wanted,
+            ..
+        } = join;
+        let Some(key) = &wanted.key else {
+            return Ok(());
+        };
+        let Some((id, current)) = self.queues.topics().find_subscription(self.topology, key) else {
+            return Ok(());
+        };
+
+        if join.is_lookup {
+            // JMS clients ignore an error in the reply to the close that follows.
+            self.check_removal(user, id)?;
+        }
+
+        // Protocols differ in how they store the same selector.
+        if current.written_selector() == wanted.written_selector() {
+            wanted.selector.clone_from(&current.selector);
+        }
+
+        let must_stay = join.keeps_existing || self.topology.is_configured(self.cx, id, user);
+        if !current.takes_same_messages(wanted) {
+            if !must_stay {
+                return Ok(());
+            }
+            if current.topic != wanted.topic {
+                self.cx
+                    .access
+                    .authorize(user, Right::Receive, current.topic.as_str())?;
+                let text = format!(
+                    "{key} belongs to the topic \"{}\"; remove it, or use another name",
+                    current.topic
+                );
+                return Err(Error::new(ErrorKind::Locked, text));
+            }
+            self.cx.outbox.info(format!(
+                "{key} keeps its filters, although a consumer has asked for others"
+            ));
+        }
+
+        *wanted = Binding {
+            shared: wanted.shared,
+            ..Binding::clone(&current)
+        };
+        Ok(())
+    }
+
+    fn subscription_for(&mut self, join: &mut Join) -> Result<QueueId, Error> {
+        self.adopt_filters(join)?;
+
+        let join @ Join {
+            user,
+            binding: wanted,
+            is_lookup,
+            ..
+        } = &*join;
+
+        let topic = self.topology.directory().topic(wanted.topic.as_str());
+        if !wanted.topic.has_wildcards()
+            && topic.is_none_or(|topic| self.queues.get(topic.id).is_none())
+        {
+            return Err(Error::new(
+                ErrorKind::NotFound,
+                format!("topic \"{}\" was deleted", wanted.topic),
+            ));
+        }
+
+        let Some(key) = &wanted.key else {
+            return self.create_for(join);
+        };
+        let existing = self.queues.topics().find_subscription(self.topology, key);
+        if *is_lookup
+            && existing
+                .as_ref()
+                .is_none_or(|(_, current)| **current != *wanted)
+        {
+            return Err(Error::new(
+                ErrorKind::NotFound,
+                format!("there is no durable {key}"),
+            ));
+        }
+        self.queues.topics().check_other_nodes(self.cx, join)?;
+
+        let Some((id, current)) = existing else {
+            return self.create_for(join);
+        };
+
+        // Knowing the name must not be enough to destroy a subscription to another topic.
+        if current.topic != wanted.topic
+            || !self.cx.may_use_temporary(user, current.topic.as_name())
+        {
+            self.cx
+                .access
+                .authorize(user, Right::Receive, current.topic.as_str())?;
+        }
+
+        if self.queues.topics().consumers(id) > 0
+            && let Some(problem) = conflict(&current, join)
+        {
+            return Err(Error::new(
+                ErrorKind::Locked,
+                format!("{key} has an active consumer, {problem}"),
+            ));
+        }
+
+        if !current.takes_same_messages(wanted) {
+            return self.create_for(join);
+        }
+
+        self.topology
+            .define_subscription(self.cx, id, Some(wanted.clone().into()));
+        self.topology.record_subscription(self.cx, id);
+        Ok(id)
+    }
+
+    fn create_for(&mut self, join: &Join) -> Result<QueueId, Error> {
+        let id = self.create_subscription(&join.user, &join.binding, join.from.shard)?;
+        if join.is_retroactive {
+            self.queues
+                .topics_mut()
+                .set_preceding(id, join.preceding.clone());
+            self.queues.topics_mut().replay(self.cx, id);
+        }
+        Ok(id)
+    }
+
+    /// Creates a subscription, in place of any that has the same key. Unless it is durable, it
+    /// lives on `consumer_shard`.
+    pub fn create_subscription(
+        &mut self,
+        user: &Principal,
+        binding: &Binding,
+        consumer_shard: ShardId,
+    ) -> Result<QueueId, Error> {
+        let id = self.create(user.user(), true, binding, consumer_shard)?;
+        self.topology.record_subscription(self.cx, id);
+        Ok(id)
+    }
+
+    /// Records that an operator has asked for a subscription that exists.
+    pub fn update_origin(&mut self, id: QueueId, origin: &Origin) {
+        let Some(current) = self.topology.subscriptions().by_id(id) else {
+            return;
+        };
+        let binding = Binding {
+            origin: origin.clone(),
+            ..Binding::clone(current)
+        };
+        self.topology
+            .define_subscription(self.cx, id, Some(binding.into()));
+        self.topology.record_subscription(self.cx, id);
+    }
+
+    /// Creates a missing subscription of the catalog. The node that defined it has checked the
+    /// limits.
+    pub fn copy_subscription(&mut self, record: &Record) -> Option<QueueId> {
+        let creator = record.creator.as_deref().map(Arc::from);
+        let binding = record.binding.as_ref()?;
+        let id = self
+            .create(creator.as_ref(), false, binding, REGISTRY)
+            .ok()?;
+        self.queues.topics_mut().derive_overlaps(self.topology, id);
+        Some(id)
+    }
+
+    fn create(
+        &mut self,
+        creator: Option<&Arc<str>>,
+        is_limited: bool,
+        binding: &Binding,
+        consumer_shard: ShardId,
+    ) -> Result<QueueId, Error> {
+        if let Some(key) = &binding.key {
+            check_key(key)?;
+        }
+        if binding.is_durable() && binding.topic.as_name().is_temporary() {
+            return Err(Error::new(
+                ErrorKind::Invalid,
+                "a temporary topic cannot have a durable subscription",
+            ));
+        }
+
+        let replaced = binding
+            .key
+            .as_ref()
+            .and_then(|key| self.topology.subscriptions().by_key(key))
+            .map(|(id, _)| id);
+        let queue = self.topology.new_subscription(
+            self.cx,
+            creator,
+            is_limited,
+            binding,
+            replaced,
+            consumer_shard,
+        )?;
+        if let Some(replaced) = replaced {
+            self.end_subscription(replaced, DiscardReason::SubscriptionReplaced);
+        }
+
+        let id = queue.id;
+        let binding = Arc::new(binding.clone());
+        let owner = self.cx.outbox.owner(id);
+        if self.cx.owns(id) {
+            self.on_target_mail(TargetMail::Create(queue.clone()));
+        } else {
+            self.cx
+                .outbox
+                .send(owner, TargetMail::Create(queue.clone()).into());
+        }
+
+        self.topology
+            .define_subscription(self.cx, id, Some(binding.clone()));
+        if binding.is_durable() {
+            // A queue without a definition is deleted at the next start, so only copies may reach
+            // it before that.
+            self.tell_owner(id, TargetMail::Announce(queue.clone()));
+            if !self.cx.owns(id) {
+                self.queues
+                    .topics_mut()
+                    .topics
+                    .rounds
+                    .write_after(self.cx, owner);
+            }
+        }
+
+        if binding.key.is_some() && !self.cx.owns(id) {
+            let differing = self
+                .queues
+                .topics()
+                .topics
+                .elsewhere
+                .differing(&binding)
+                .collect();
+            self.cx
+                .outbox
+                .send(owner, TargetMail::Pair(id, differing).into());
+        }
+
+        // In a cluster, the subscription may be older on another node, which stops getting this
+        // node's messages now.
+        let gets_backlog = binding.key.is_some() && self.cx.network.cluster.is_some();
+        self.queues
+            .topics_mut()
+            .bind(self.cx, id, queue.name, binding, gets_backlog);
+        Ok(id)
+    }
+
+    /// Ends a subscription for an operator. The command reports only this node's messages, so other
+    /// nodes keep theirs.
+    pub fn delete_subscription(&mut self, id: QueueId, reason: DiscardReason) {
+        self.topology.record_local_unsubscription(self.cx, id);
+        self.end_subscription(id, reason);
+    }
+
+    /// Ends a subscription and its consumers. Its queue stays until transactions that consumed from
+    /// it are decided.
+    pub fn end_subscription(&mut self, id: QueueId, reason: DiscardReason) {
+        self.topology.define_subscription(self.cx, id, None);
+        self.queues.topics_mut().unbind(self.cx, id);
+        self.tell_owner(id, TargetMail::End(id, reason));
+    }
+}
+
+/// Returns why a link cannot join the consumers of a subscription.
+fn conflict(current: &Binding, join: &Join) -> Option<&'static str> {
+    if join.is_lookup {
+        Some("which must close before the subscription can be removed")
+    } else if !(current.shared && join.binding.shared) {
+        Some("and can have several only if all ask to share it")
+    } else if !current.takes_same_messages(&join.binding) {
+        Some("so its topic and filters cannot change")
+    } else {
+        None
+    }
+}
+
+fn check_key(key: &SubscriptionKey) -> Result<(), Error> {
+    let client_id_bytes = key.client_id.as_ref().map_or(0, String::len);
+    let text = match (key.name.len(), client_id_bytes) {
+        (1..=MAX_KEY_BYTES, ..=MAX_KEY_BYTES) => return Ok(()),
+        (1..=MAX_KEY_BYTES, bytes) => {
+            format!("a subscriber's client id must have at most {MAX_KEY_BYTES} bytes, got {bytes}")
+        }
+        (bytes, _) => {
+            format!("a subscription name must have 1 to {MAX_KEY_BYTES} bytes, got {bytes}")
+        }
+    };
+    Err(Error::new(ErrorKind::Invalid, text))
+}

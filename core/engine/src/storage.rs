@@ -1,0 +1,375 @@
+//! A shard's side of the store: the batch of the turn, the waiters for durability, bodies and
+//! back-pressure.
+//!
+//! Writes and reads are collected during the turn and reach the store together in
+//! [`Storage::submit`].
+
+mod bodies;
+mod confirms;
+mod held;
+mod large;
+mod pages;
+mod ring;
+mod spools;
+mod working_set;
+
+pub use crate::mail::Due;
+pub use bodies::Peeker;
+pub use large::Client;
+pub(crate) use ring::Ring;
+pub use spools::SpoolId;
+pub(crate) use working_set::CacheClaim;
+
+use crate::config::Config;
+use crate::mail::{Answer, LinkRef, Payload, Receipt, STORE_OUTBOX};
+use crate::outbox::Outbox;
+use bodies::VolatileBuffer;
+use confirms::Confirms;
+use held::HeldBatches;
+use large::LargeBodies;
+use packhorse_model::{BrokerClock, BrokerId, Head, Now, Planted, ShardId, planted};
+use packhorse_queue::Turn;
+use packhorse_store::{Batch, Capacity, Load, MetaKind, Op, Store, Ticket};
+use pages::PageLoads;
+use std::collections::VecDeque;
+
+/// Unflushed bytes at which producers get no new credit.
+const WITHHOLD_CREDIT_BYTES: u64 = 16 << 20;
+/// Unflushed bytes above which publishing connections are not read, unless the store sets a lower
+/// limit. Reading resumes at half of that.
+const PAUSE_READING_BYTES: u64 = 128 << 20;
+
+/// Estimated size of an operation in a batch, without its body.
+const OP_BYTES: usize = 64;
+
+/// Size of a batch from which work that can wait is left to the next turn.
+const FULL_BATCH_BYTES: u64 = 8 << 20;
+
+impl Due {
+    /// Puts the reply into the outbox.
+    pub fn send(self, outbox: &mut Outbox) {
+        match self {
+            Due::Confirm { link, first, last } => {
+                outbox.answer(link, Answer::Confirmed { first, last })
+            }
+            Due::Settled(Receipt { link, tag }) => outbox.answer(link, Answer::Settled { tag }),
+            Due::Mail(to, body) => outbox.send(to, *body),
+        }
+    }
+}
+
+/// The store's back-pressure on producers.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct Pressure {
+    /// Flushes lag, so producers get no new credit.
+    pub withholds_credit: bool,
+    /// Flushes lag so far that publishing connections are not read.
+    pub pauses_reading: bool,
+    /// Free space is below the watermark, so producers lose their credit and new queues are
+    /// refused.
+    pub low_space: bool,
+}
+
+/// A shard's side of the store: the turn's batch, the body cache and what waits for durability.
+pub struct Storage {
+    broker: BrokerId,
+    run: u64,
+    clock: BrokerClock,
+    batch: Batch,
+    /// The ticket that `batch` will get.
+    ticket: Ticket,
+    held: HeldBatches,
+    waiters: Confirms<Due>,
+    ring: Ring,
+    /// The cache buffer of each piece of `batch`, or 0 if the piece has none.
+    piece_buffers: Vec<u64>,
+    volatile: VolatileBuffer,
+    loads: VecDeque<Load>,
+    loads_in_flight: u64,
+    /// The loads whose results bypass the cache, each with who waits for it.
+    peeks: Vec<(Load, Peeker)>,
+    is_paged: bool,
+    page_loads: PageLoads,
+    large: LargeBodies,
+    pressure: Pressure,
+    /// What the store can still take, not counting `batch`.
+    capacity: Capacity,
+    /// Unflushed bytes of all shards at the last poll.
+    unflushed_bytes: u64,
+}
+
+impl Storage {
+    /// Creates the storage of one shard.
+    pub fn new(config: &Config, shard: ShardId, store: &impl Store) -> Storage {
+        let shards = u64::from(config.shards);
+        Storage {
+            broker: store.broker(),
+            run: store.run(),
+            clock: if planted(Planted::IgnoreStoreClock) {
+                BrokerClock::new(store.started_at_ms(), 0)
+            } else {
+                store.clock()
+            },
+            batch: Batch::default(),
+            ticket: store.next_ticket(),
+            held: HeldBatches::default(),
+            waiters: Confirms::new(),
+            ring: Ring::new(
+                config.memory_bytes / shards,
+                config.transactions.max_memory_bytes / shards,
+            ),
+            piece_buffers: Vec::new(),
+            volatile: VolatileBuffer::default(),
+            loads: VecDeque::new(),
+            loads_in_flight: 0,
+            peeks: Vec::new(),
+            is_paged: store.is_paged(),
+            page_loads: PageLoads::default(),
+            large: LargeBodies::new(store.run(), shard),
+            pressure: Pressure::default(),
+            capacity: store.capacity(),
+            unflushed_bytes: 0,
+        }
+    }
+
+    /// Returns the id under which the store knows this broker.
+    pub fn broker_id(&self) -> BrokerId {
+        self.broker
+    }
+
+    /// Returns the number of this start.
+    pub(crate) fn run(&self) -> u64 {
+        self.run
+    }
+
+    pub(crate) fn broker_ms(&self, now: Now) -> u64 {
+        self.clock.broker_ms(now.mono_us)
+    }
+
+    /// Returns the ticket of this turn's batch.
+    pub fn ticket(&self) -> Ticket {
+        self.ticket
+    }
+
+    /// Returns the ticket that covers everything written so far.
+    pub fn last_written(&self) -> Ticket {
+        Ticket(self.ticket.0 - u64::from(self.batch.is_empty()))
+    }
+
+    /// Returns the latest durable ticket.
+    pub fn durable(&self) -> Ticket {
+        self.waiters.durable()
+    }
+
+    /// Returns the batch of the current turn.
+    pub fn batch(&mut self) -> &mut Batch {
+        &mut self.batch
+    }
+
+    /// Keeps this turn's batch, and all later ones, from the store. Each call needs a matching
+    /// [`Storage::complete_held`].
+    pub(crate) fn hold_batch(&mut self) -> Ticket {
+        assert!(!self.batch.is_empty(), "an empty batch has no ticket");
+        self.held.hold();
+        self.ticket
+    }
+
+    /// Undoes one [`Storage::hold_batch`] of an earlier turn, and lends the batch's operations.
+    pub(crate) fn complete_held(&mut self, ticket: Ticket) -> &mut [Op] {
+        self.held.complete(ticket)
+    }
+
+    pub(crate) fn is_batch_full(&self) -> bool {
+        let bytes = self.batch.content_bytes() + self.batch.ops().len() * OP_BYTES;
+        bytes as u64 > FULL_BATCH_BYTES.min(self.capacity.unflushed_bytes / 2)
+    }
+
+    /// Sets or deletes a keyed value.
+    pub fn set_meta(&mut self, kind: MetaKind, key: Vec<u8>, value: Option<Vec<u8>>) {
+        self.batch
+            .push(Op::meta(kind, key.into(), value.map(Into::into)));
+    }
+
+    /// Returns the cache of message bodies.
+    pub fn cache(&self) -> &Ring {
+        &self.ring
+    }
+
+    /// Tells the cache how much memory the shard uses otherwise.
+    pub fn set_other_memory(&mut self, bytes: u64) {
+        self.ring.reserve(bytes);
+    }
+
+    /// Returns the transfers of large bodies.
+    pub fn large(&mut self) -> &mut LargeBodies {
+        &mut self.large
+    }
+
+    /// Lends the batch to a queue.
+    #[inline]
+    pub(crate) fn turn(&mut self, now: Now) -> Turn<'_> {
+        self.turn_with_cache(now).0
+    }
+
+    /// Lends the batch to a queue that also reads bodies.
+    #[inline]
+    pub(crate) fn turn_with_cache(&mut self, now: Now) -> (Turn<'_>, &Ring) {
+        let turn = Turn {
+            now,
+            broker_ms: self.broker_ms(now),
+            ticket: self.ticket,
+            batch: &mut self.batch,
+            oldest_resident: self.ring.oldest(),
+            short: self.ring.has_pin_pressure(),
+        };
+        (turn, &self.ring)
+    }
+
+    /// Sends `due` when everything that this shard has written so far is durable, after all earlier
+    /// waiters.
+    ///
+    /// An empty batch is no reason to send at once: the write that `due` reports may be in an
+    /// earlier batch.
+    pub(crate) fn when_durable(&mut self, due: Due, outbox: &mut Outbox) {
+        if !self.batch.is_empty() {
+            self.batch.require_flush();
+            self.waiters.wait(self.ticket, due);
+        } else if self.is_all_durable() && self.waiters.len() == 0 {
+            due.send(outbox);
+        } else {
+            self.waiters.wait(Ticket(self.ticket.0 - 1), due);
+        }
+    }
+
+    /// Confirms a publish when it is durable. Consecutive tags of one link share a waiter.
+    #[inline]
+    pub fn confirm(&mut self, link: LinkRef, tag: u64, outbox: &mut Outbox) {
+        if link.connection == STORE_OUTBOX {
+            self.take_outbox_row(tag);
+        }
+
+        match self.waiters.last_mut(self.ticket) {
+            Some(Due::Confirm {
+                link: same, last, ..
+            }) if *same == link && last.checked_add(1) == Some(tag) => *last = tag,
+            _ => self.when_durable(
+                Due::Confirm {
+                    link,
+                    first: tag,
+                    last: tag,
+                },
+                outbox,
+            ),
+        }
+    }
+
+    /// The row's deletion shares the batch of its message, so a crash keeps exactly one of them.
+    #[cold]
+    fn take_outbox_row(&mut self, row: u64) {
+        self.batch.push(Op::outbox_taken(row));
+    }
+
+    /// Records that all tickets through `up_to` are durable.
+    pub fn set_durable(&mut self, up_to: Ticket) {
+        self.waiters.durable_up_to(up_to);
+    }
+
+    /// Sends the messages of all waiters whose ticket is durable.
+    pub fn release_waiters(&mut self, outbox: &mut Outbox) {
+        while let Some(due) = self.waiters.release() {
+            due.send(outbox);
+        }
+    }
+
+    /// Returns whether nothing waits to be submitted or flushed.
+    pub fn is_all_durable(&self) -> bool {
+        self.batch.is_empty() && self.waiters.durable().next() >= self.ticket
+    }
+
+    /// Returns whether a write or a large-body operation waits for the next [`Storage::submit`].
+    pub fn has_unsubmitted(&self) -> bool {
+        !self.batch.is_empty() || self.large.has_unsubmitted() || self.held.has_complete()
+    }
+
+    /// Returns the store's current back-pressure.
+    pub fn pressure(&self) -> Pressure {
+        self.pressure
+    }
+
+    /// Returns whether the disk can take a new message. A large message has its space already.
+    #[inline]
+    pub fn has_space_for(&self, head: &Head, payload: &Payload<'_>) -> bool {
+        self.can_store(payload.bytes_in_memory()) || !head.persistent() || payload.file().is_some()
+    }
+
+    /// Returns whether `bytes` fit on the disk beside the bodies of this turn and of open
+    /// transactions.
+    #[inline]
+    pub fn can_store(&self, bytes: u64) -> bool {
+        self.batch.content_bytes() as u64 + self.ring.pinned() + bytes < self.capacity.body_bytes
+    }
+
+    /// Reads the store's backlog and capacity.
+    pub fn update_pressure(&mut self, store: &impl Store) {
+        self.unflushed_bytes = store.unflushed_bytes() + self.held.bytes();
+        self.capacity = store.capacity();
+        self.capacity.body_bytes = self.capacity.body_bytes.saturating_sub(self.held.bytes());
+
+        let limit = PAUSE_READING_BYTES.min(self.capacity.unflushed_bytes);
+        let pause_above = if self.pressure.pauses_reading {
+            limit / 2
+        } else {
+            limit
+        };
+        self.pressure.pauses_reading = self.unflushed_bytes > pause_above;
+        self.pressure.withholds_credit =
+            self.unflushed_bytes >= WITHHOLD_CREDIT_BYTES.min(limit / 2);
+    }
+
+    /// Records whether the store is short of space.
+    pub fn set_low_space(&mut self, low: bool) {
+        self.pressure.low_space = low;
+    }
+
+    /// Hands the turn's writes and reads to the store.
+    pub fn submit(&mut self, store: &mut impl Store) {
+        if let Some(batch) = self.take_batch() {
+            self.capacity.body_bytes = self
+                .capacity
+                .body_bytes
+                .saturating_sub(batch.content_bytes() as u64);
+            if let Some(batch) = self.held.pass(self.ticket, batch) {
+                assert_eq!(store.submit(batch), self.ticket, "tickets are consecutive");
+            }
+            self.ticket = self.ticket.next();
+        }
+
+        while let Some((ticket, batch)) = self.held.pop_complete() {
+            assert_eq!(store.submit(batch), ticket, "tickets are consecutive");
+        }
+
+        self.large.submit(store);
+        self.page_loads.submit(self.waiters.durable(), store);
+
+        // A load that does not fit waits for the next flush, which frees memory and starts a turn.
+        while !self.loads.is_empty()
+            && self.ring.has_room_for_load(self.loads_in_flight)
+            && let Some(load) = self.loads.pop_front()
+        {
+            self.loads_in_flight += 1;
+            store.load(load);
+        }
+    }
+
+    /// Returns the name and size of each table, for finding leaks.
+    pub fn table_sizes(&self) -> [(&'static str, usize); 3] {
+        [
+            ("durability waiters", self.waiters.len()),
+            (
+                "loads",
+                self.loads.len() + self.peeks.len() + self.page_loads.len(),
+            ),
+            ("large transfers", self.large.transfers()),
+        ]
+    }
+}

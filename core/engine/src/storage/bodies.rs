@@ -1,0 +1,313 @@
+//! Where message bodies are kept: in the batch, in the cache, and in the store when memory is
+//! short.
+
+use super::Storage;
+use super::ring::{Spill, Spilling};
+use crate::mail::Payload;
+use bytes::Bytes;
+use packhorse_model::{Content, EntryKey, Head, QueueId, Resident, Sequence};
+use packhorse_store::{Batch, Body, Load, Loaded, Op, Stored, Ticket};
+
+/// Size from which a body that already has its own buffer is shared instead of copied.
+const SHARE_FROM_BYTES: usize = 64 << 10;
+/// Size of an operator's load. No queue asks for this size, so that their results cannot be
+/// confused.
+const PEEK_BYTES: u32 = 255 << 10;
+/// The bookkeeping of a cache buffer, which outweighs a single small body.
+const BUFFER_BYTES: usize = 128;
+
+/// Who waits for a load that is not cached.
+#[derive(Clone, Copy)]
+pub enum Peeker {
+    /// The operator's command with this id.
+    Command(u64),
+    /// An entry that becomes persistent as it moves to another queue.
+    Promotion,
+}
+
+/// The open cache buffer that non-persistent bodies are copied into.
+#[derive(Default)]
+pub(super) struct VolatileBuffer {
+    /// The buffer's number in the cache, or 0 if none is open.
+    number: u64,
+    bytes: Vec<u8>,
+    /// Priority level and key of each entry with a body in `bytes`.
+    entries: Vec<(u8, EntryKey)>,
+}
+
+impl Storage {
+    /// Keeps a body. Returns where to read it, and where the store finds it.
+    ///
+    /// If the store does not get the body, the caller must pass its entry to
+    /// [`Storage::register_volatile`].
+    #[inline]
+    pub fn keep(&mut self, payload: Payload<'_>, persistent: bool) -> (Content, Option<Stored>) {
+        match payload {
+            Payload::Large { id, length } => (
+                Content::Large { id, length },
+                Some(Stored::Large { id, length }),
+            ),
+            Payload::Slice(bytes) => self.copy(bytes, persistent),
+            Payload::Shared(bytes) if bytes.len() < SHARE_FROM_BYTES => {
+                self.copy(&bytes, persistent)
+            }
+            Payload::Shared(bytes) if persistent => {
+                let body = self.batch.share_body(bytes);
+                self.in_batch(body)
+            }
+            Payload::Shared(bytes) => {
+                let length = bytes.len() as u32;
+                let place = Resident {
+                    buffer: self.cache_volatile(bytes, Vec::new()),
+                    offset: 0,
+                    length,
+                };
+                (Content::Body(place), None)
+            }
+        }
+    }
+
+    #[inline]
+    fn copy(&mut self, bytes: &[u8], persistent: bool) -> (Content, Option<Stored>) {
+        if persistent {
+            let body = self.batch.copy_body(bytes);
+            return self.in_batch(body);
+        }
+        (Content::Body(self.copy_volatile(bytes)), None)
+    }
+
+    #[inline]
+    pub(super) fn copy_volatile(&mut self, bytes: &[u8]) -> Resident {
+        if self.volatile.number == 0 {
+            self.volatile.number = self.ring.open();
+        }
+
+        let offset = self.volatile.bytes.len() as u32;
+        self.volatile.bytes.extend_from_slice(bytes);
+        Resident {
+            buffer: self.volatile.number,
+            offset,
+            length: bytes.len() as u32,
+        }
+    }
+
+    /// Locates a body of the batch in the cache, which gets the batch's pieces at the end of the
+    /// turn.
+    #[inline]
+    fn in_batch(&mut self, body: Body) -> (Content, Option<Stored>) {
+        let piece = body.piece as usize;
+        if self.piece_buffers.len() <= piece {
+            self.piece_buffers.resize(piece + 1, 0);
+        }
+        if self.piece_buffers[piece] == 0 {
+            self.piece_buffers[piece] = self.ring.open();
+        }
+
+        let resident = Resident {
+            buffer: self.piece_buffers[piece],
+            offset: body.offset,
+            length: body.length,
+        };
+        (Content::Body(resident), Some(Stored::Body(body)))
+    }
+
+    /// Records that the cache holds the only copy of an entry's body, which must be spilled before
+    /// eviction.
+    pub fn register_volatile(&mut self, content: Content, level: u8, key: EntryKey) {
+        match content {
+            Content::Body(place) if place.buffer == self.volatile.number => {
+                self.volatile.entries.push((level, key))
+            }
+            Content::Body(place) => self.ring.add_volatile_entry(place.buffer, (level, key)),
+            Content::Large { .. } => {}
+        }
+    }
+
+    /// Releases the payload of a message that is not stored.
+    pub fn discard(&mut self, payload: &Payload<'_>) {
+        if let Some(id) = payload.file() {
+            self.large.abort(id);
+        }
+    }
+
+    /// Caches bodies that the store has. Returns the buffer's number.
+    pub(crate) fn cache_stored(&mut self, bytes: Bytes) -> u64 {
+        let buffer = self.ring.open();
+        let held = BUFFER_BYTES + bytes.len();
+        self.ring.fill(buffer, bytes, held, Ticket(0));
+        buffer
+    }
+
+    /// Caches bodies that the store does not have. Returns the buffer's number.
+    pub(crate) fn cache_volatile(&mut self, bytes: Bytes, entries: Vec<(u8, EntryKey)>) -> u64 {
+        let buffer = self.ring.open();
+        let held = BUFFER_BYTES + bytes.len();
+        self.ring.fill_volatile(buffer, bytes, held, entries);
+        buffer
+    }
+
+    /// Accounts for a change in the bytes that a transaction holds outside the cache.
+    #[inline]
+    pub(crate) fn repin(&mut self, before: u64, after: u64) {
+        self.ring.repin(before, after);
+    }
+
+    pub(crate) fn load(&mut self, load: Load) {
+        self.loads.push_back(load);
+    }
+
+    /// Loads bodies for an operator's command.
+    pub fn peek(&mut self, command: u64, queue: QueueId, level: u8, from: Sequence, count: u32) {
+        let load = Load {
+            queue,
+            level,
+            from,
+            count,
+            bytes: PEEK_BYTES,
+        };
+        self.peeks.push((load, Peeker::Command(command)));
+        self.load(load);
+    }
+
+    /// Loads the body of an entry that becomes persistent as it moves to another queue.
+    pub(crate) fn peek_for_promotion(&mut self, entry: EntryKey, level: u8) {
+        let load = Load {
+            queue: entry.queue,
+            level,
+            from: entry.sequence,
+            count: 1,
+            bytes: PEEK_BYTES,
+        };
+        self.peeks.push((load, Peeker::Promotion));
+        self.load(load);
+    }
+
+    /// Returns who waits for a completed load, unless that is its queue. Such a load is not cached.
+    pub fn finish_peek(&mut self, load: Load) -> Option<Peeker> {
+        let index = self.peeks.iter().position(|(peek, _)| *peek == load)?;
+        self.loads_in_flight -= 1;
+        let (_, peeker) = self.peeks.remove(index);
+        Some(peeker)
+    }
+
+    /// Caches the result of a load. Returns the buffer's number.
+    pub(crate) fn on_loaded(&mut self, loaded: &Loaded) -> u64 {
+        self.loads_in_flight -= 1;
+        self.cache_stored(loaded.buffer.clone())
+    }
+
+    /// Makes the non-persistent bodies copied so far readable.
+    pub fn seal_volatile(&mut self) {
+        if self.volatile.number == 0 {
+            return;
+        }
+
+        let next = VolatileBuffer {
+            bytes: self.ring.buffer_for(self.volatile.bytes.len()),
+            ..Default::default()
+        };
+        let VolatileBuffer {
+            number,
+            mut bytes,
+            entries,
+        } = std::mem::replace(&mut self.volatile, next);
+        if bytes.len() < bytes.capacity() / 2 {
+            bytes.shrink_to_fit();
+        }
+
+        // With many subscribers, the list of entries outweighs the bodies that they share.
+        let held =
+            BUFFER_BYTES + bytes.capacity() + entries.capacity() * size_of::<(u8, EntryKey)>();
+        self.ring
+            .fill_volatile(number, Bytes::from(bytes), held, entries);
+    }
+
+    /// Takes the turn's batch unless it is empty. Its bodies stay in the cache.
+    pub(super) fn take_batch(&mut self) -> Option<Batch> {
+        if self.batch.is_empty() {
+            debug_assert!(
+                self.piece_buffers.is_empty(),
+                "every body belongs to an operation"
+            );
+            return None;
+        }
+
+        // The next turn will probably need about as much as this one.
+        let copied = self.batch.copied_bytes();
+        let mut next = Batch::with_buffer(if copied == 0 {
+            Vec::new()
+        } else {
+            self.ring.buffer_for(copied)
+        });
+        next.reserve(self.batch.ops().len());
+
+        let mut batch = std::mem::replace(&mut self.batch, next);
+        batch.shrink();
+        let capacity = batch.copied_capacity();
+        let pieces = batch.seal().iter().zip(self.piece_buffers.drain(..));
+        for (index, (piece, buffer)) in pieces.enumerate() {
+            if buffer != 0 {
+                let held = BUFFER_BYTES + if index == 0 { capacity } else { piece.len() };
+                self.ring.fill(buffer, piece.clone(), held, self.ticket);
+            }
+        }
+        Some(batch)
+    }
+
+    fn next_spill(&mut self) -> Option<Spill> {
+        let in_batch = self.batch.content_bytes() as u64;
+        let limit = self.capacity.unflushed_bytes;
+        // Each flush starts a turn, which continues the spill. A batch stays well below the size of
+        // a segment.
+        let spilling = if self.unflushed_bytes + in_batch > limit || in_batch > limit / 2 {
+            Spilling::Throttled
+        } else if self.can_store(0) {
+            Spilling::Allowed
+        } else {
+            Spilling::NoSpace
+        };
+        self.ring.set_spilling(spilling);
+        self.ring.reclaim(self.waiters.durable())
+    }
+
+    /// Evicts bodies while the cache is over budget. Non-persistent bodies are written to the store
+    /// first.
+    ///
+    /// `spill_entry(level, key, buffer, batch)` marks an entry as stored, or returns `None` if the
+    /// entry is gone.
+    pub(crate) fn evict(
+        &mut self,
+        mut spill_entry: impl FnMut(u8, EntryKey, u64, &mut Batch) -> Option<(Head, Resident)>,
+    ) {
+        while let Some(spill) = self.next_spill() {
+            let mut piece = None;
+            for &(level, key) in &spill.entries {
+                let Some((head, place)) = spill_entry(level, key, spill.buffer, &mut self.batch)
+                else {
+                    continue;
+                };
+
+                let piece =
+                    *piece.get_or_insert_with(|| self.batch.share_piece(spill.bytes.clone()));
+                let content = Stored::Body(Body {
+                    piece,
+                    offset: place.offset,
+                    length: place.length,
+                });
+                self.batch.push(Op::Enqueue {
+                    queue: key.queue,
+                    sequence: key.sequence,
+                    head,
+                    content,
+                    volatile: true,
+                });
+            }
+            let ticket = if piece.is_some() {
+                self.ticket
+            } else {
+                Ticket(0)
+            };
+            self.ring.spilled(spill, ticket);
+        }
+    }
+}

@@ -1,0 +1,601 @@
+//! Which queues exist, and how that changes.
+//!
+//! The registry shard writes the record of a new queue, and the queue's own shard writes changes
+//! and deletion. Other shards learn of a new queue once it is durable, and after the queue's shard,
+//! so no request reaches a queue too early.
+
+pub mod arguments;
+mod creators;
+mod dead_letter_routes;
+mod directory;
+mod exchange_changes;
+mod exchanges;
+mod forwarding;
+mod names;
+mod policies;
+mod records;
+mod routing;
+pub mod shapes;
+mod subscriptions;
+mod transient;
+mod virtual_hosts;
+
+pub use dead_letter_routes::{DeadLetterMark, DeadLetterRoute, StoredUser};
+pub use exchange_changes::{ExchangeEditor, check_equivalent, located, missing};
+pub use exchanges::{DelayedRoute, Search, exchange_address};
+pub use forwarding::Rule;
+pub use names::{ServiceName, check_new_name, check_not_service};
+pub use records::{Record, is_uniform};
+pub use routing::{Route, check_publishable, virtual_topic_of};
+
+use crate::command::Alarm;
+use crate::config::Config;
+use crate::context::Context;
+use crate::error::{Error, ErrorKind};
+use crate::mail::{
+    Answer, Body, Choosers, CommandStep, DefinitionsMail, LanesMail, LinkRef, LinksMail, OpenStep,
+    Principal, QueueDefinition, QueuesMail, REGISTRY, Receipt, SessionRef, TopicsMail,
+    TopologyMail,
+};
+use crate::options::Options;
+use crate::storage::Due;
+use creators::Creators;
+use directory::Directory;
+use packhorse_lane::wire::Advert;
+use packhorse_model::{
+    Address, EntryKey, PolicyPatch, QueueId, QueueKind, QueueName, QueueSettings, Seed, Sequence,
+    SortedMap, SortedSet, split_host,
+};
+use packhorse_store::{Meta, Op};
+use policies::{Policies, stored_settings};
+use std::sync::Arc;
+use subscriptions::Subscriptions;
+
+/// Sequence numbers that a new queue may use before it reserves more.
+pub(crate) const FIRST_RESERVE: Sequence = 1 << 20;
+
+/// Something that waits for a queue to be created.
+#[derive(Debug)]
+pub enum Waiter {
+    /// A client's link.
+    Link(LinkRef),
+    /// The first backlogged message of a producer without an address.
+    Relay(LinkRef),
+    /// A client's request to create the destination.
+    Receipt(Receipt),
+    /// An entry that is to become a dead letter.
+    DeadLetter(EntryKey),
+    /// The operator's command with this id.
+    Command(u64),
+    /// A peer's advertisement of the queue.
+    Advert(SessionRef, Box<Advert>),
+    /// Nothing waits for the result.
+    Nobody,
+}
+
+/// A shard's copy of the directory of destinations, and of the routes to them.
+#[derive(Debug)]
+pub struct Topology {
+    directory: Directory,
+    creators: Creators,
+    policies: Policies,
+    forwarding: forwarding::Rules,
+    exchanges: exchanges::Exchanges,
+    hosts: virtual_hosts::VirtualHosts,
+    subscriptions: Subscriptions,
+    max_queues: u32,
+    /// Registry only: the id of the next queue.
+    next_id: QueueId,
+    /// How many transient queues this shard has created.
+    transient_count: u64,
+    /// Registry only: queues whose record is written but that are not in the directory yet.
+    creating: SortedMap<Address, QueueId>,
+    /// Registry only: queues that the catalog has deleted already.
+    evicting: SortedSet<QueueId>,
+    waiters: SortedMap<Address, WaitersByUser>,
+}
+
+/// The waiters for one address. They are grouped by user, because one user may be refused a queue
+/// that another may create.
+type WaitersByUser = SortedMap<Option<Arc<str>>, Vec<Waiter>>;
+
+/// Returns the settings of a queue that is created on first use.
+pub(crate) fn default_settings(config: &Config) -> QueueSettings {
+    QueueSettings {
+        delivery_limit: config.delivery_limit,
+        ..QueueSettings::default()
+    }
+}
+
+impl Topology {
+    /// Creates a topology without destinations.
+    pub fn new(shards: u16, seed: Seed) -> Topology {
+        Topology {
+            directory: Directory::new(shards, seed),
+            max_queues: Options::default().max_queues,
+            creators: Creators::default(),
+            forwarding: Default::default(),
+            hosts: Default::default(),
+            exchanges: exchanges::Exchanges::new(seed),
+            policies: Policies::new(&Options::default()),
+            subscriptions: Subscriptions::default(),
+            next_id: QueueId(1),
+            transient_count: 0,
+            creating: SortedMap::new(),
+            evicting: SortedSet::new(),
+            waiters: SortedMap::new(),
+        }
+    }
+
+    /// Returns the directory of queues and topics.
+    pub fn directory(&self) -> &Directory {
+        &self.directory
+    }
+
+    /// Records that all queue ids below `next` were used before this start.
+    pub fn recover_next_id(&mut self, next: QueueId) {
+        self.next_id = self.next_id.max(next);
+    }
+
+    /// Restores the creator of a queue. Must follow the recovery of all queues, because it removes
+    /// a creator whose queue was deleted just before a crash.
+    pub fn recover_creator(&mut self, cx: &mut Context, meta: &Meta) {
+        if let Some(id) = self.creators.recover(meta)
+            && self.directory.by_id(id).is_none()
+        {
+            self.creators.remove(cx, id);
+        }
+    }
+
+    /// Replaces the address in `queues.dead_letter` by a name. That depends on which queues were
+    /// recovered.
+    pub fn resolve_default_dead_letter_queue(&self, cx: &mut Context) {
+        if let Ok(name) = self.queue_name(&cx.config.dead_letter_queue) {
+            Arc::make_mut(&mut cx.config).dead_letter_queue = name.to_string();
+            self.update_dead_letter_role(cx, name.as_str());
+        }
+    }
+
+    /// Creates a missing queue with default settings, and notifies `waiter` of the result.
+    pub fn require(&mut self, cx: &mut Context, name: QueueName, waiter: Waiter) {
+        self.require_address(cx, &Principal::System, Address::Queue(name), waiter);
+    }
+
+    /// Like [`Topology::require`], for a queue or a topic, and within the queue limit of `user`.
+    pub fn require_address(
+        &mut self,
+        cx: &mut Context,
+        user: &Principal,
+        address: Address,
+        waiter: Waiter,
+    ) {
+        // A name that another broker or a stored setting already has is not checked.
+        if let Waiter::Command(_) = waiter
+            && self.directory.by_address(&address).is_none()
+            && let Err(error) = check_new_name(address.name())
+        {
+            return Topology::notify(cx, vec![waiter], Err(&error));
+        }
+
+        let user = user.user().cloned();
+        let waiters = self
+            .waiters
+            .entry(address.clone())
+            .or_default()
+            .entry(user.clone())
+            .or_default();
+        waiters.push(waiter);
+        if waiters.len() == 1 {
+            let request = Body::Topology(TopologyMail::Create {
+                address,
+                from: cx.shard(),
+                user,
+            });
+            cx.outbox.send(REGISTRY, request);
+        }
+    }
+
+    /// Registry only: creates a missing queue with its own settings. Returns false if its creation
+    /// had already begun.
+    pub fn declare(
+        &mut self,
+        cx: &mut Context,
+        user: &Principal,
+        name: QueueName,
+        own: PolicyPatch,
+        waiter: Waiter,
+    ) -> Result<bool, Error> {
+        check_new_name(&name)?;
+        let address = Address::Queue(name);
+        let new = self.create(cx, user.user(), &address, Some(own))?;
+        let waiters = self.waiters.entry(address).or_default();
+        waiters
+            .entry(user.user().cloned())
+            .or_default()
+            .push(waiter);
+        Ok(new)
+    }
+
+    fn create(
+        &mut self,
+        cx: &mut Context,
+        user: Option<&Arc<str>>,
+        address: &Address,
+        own: Option<PolicyPatch>,
+    ) -> Result<bool, Error> {
+        // If the queue exists, its announcement is on the way to the shard that asked.
+        if self.id_of(address).is_some() {
+            return Ok(false);
+        }
+
+        let name = address.name();
+        if name.is_temporary() && own.is_some() {
+            return Err(Error::new(
+                ErrorKind::Invalid,
+                format!("the name \"{name}\" is reserved for a temporary destination"),
+            ));
+        }
+        if name.is_temporary() {
+            self.create_proxy(cx, name, user)?;
+            return Ok(true);
+        }
+
+        self.check_creation(cx, user, address.kind(), name)?;
+        self.begin_creation(cx, user, address, own.map(|own| (own, Choosers::default())));
+        Ok(true)
+    }
+
+    /// Registry only: returns the queue behind an address, also while it is being created.
+    pub fn id_of(&self, address: &Address) -> Option<QueueId> {
+        self.directory
+            .by_address(address)
+            .map(|queue| queue.id)
+            .or_else(|| self.creating.get(address).copied())
+    }
+
+    /// Registry only: creates a missing queue of the catalog. The node that defined it has checked
+    /// the limits.
+    pub fn copy_queue(&mut self, cx: &mut Context, address: &Address, record: &Record) -> QueueId {
+        let creator = record.creator.as_deref().map(Arc::from);
+        self.begin_creation(cx, creator.as_ref(), address, record.settings())
+    }
+
+    fn begin_creation(
+        &mut self,
+        cx: &mut Context,
+        user: Option<&Arc<str>>,
+        address: &Address,
+        declared: Option<(PolicyPatch, Choosers)>,
+    ) -> QueueId {
+        let name = address.name();
+        let mut id = self.allocate_id(address.kind());
+        // A dead-letter queue that is named after its source must not get the topic's messages as
+        // well.
+        if id.kind() == QueueKind::Queue
+            && virtual_topic_of(name).is_some()
+            && !self.is_dead_letter_queue(&cx.config, name)
+        {
+            id = id.for_virtual_topic();
+        }
+        self.creating.insert(address.clone(), id);
+
+        let settings = match &declared {
+            Some((own, _)) => stored_settings(&cx.config, own),
+            None => stored_settings(&cx.config, &PolicyPatch::default()),
+        };
+        let queue = QueueDefinition {
+            id,
+            name: name.clone(),
+            settings: settings.clone().into(),
+        };
+
+        cx.storage.batch().push(Op::QueueCreate {
+            id,
+            name: name.clone(),
+            settings,
+            reserved: FIRST_RESERVE,
+        });
+        if let Some((own, choosers)) = declared {
+            self.record_own_settings(cx, id, own, choosers);
+        }
+
+        // A dead-letter queue is never refused, but it counts for the user who asked for it.
+        if let Some(user) = user.or_else(|| self.chooser_of_target(name)).cloned() {
+            self.creators.record(cx, id, user);
+        }
+
+        self.record_creation(cx, &queue);
+        let creation = if id.has_virtual_topic() {
+            Due::mail(REGISTRY, TopicsMail::CreateVirtual(queue).into())
+        } else {
+            Due::mail(cx.outbox.owner(id), Body::Queues(QueuesMail::Create(queue)))
+        };
+        cx.when_durable(creation);
+        id
+    }
+
+    /// Checks that the limits allow another destination.
+    pub fn check_creation(
+        &self,
+        cx: &Context,
+        user: Option<&Arc<str>>,
+        kind: QueueKind,
+        name: &QueueName,
+    ) -> Result<(), Error> {
+        if let Some(user) = user {
+            cx.access
+                .check_queue_limit(user, self.creators.count(user))?;
+        }
+
+        if kind != QueueKind::Queue || !self.is_dead_letter_queue(&cx.config, name) {
+            self.hosts.check_creation(cx, kind, name, || {
+                self.count_in_host(split_host(name.as_str()).0)
+            })?;
+            if let Some(limit) = self.describe_limit() {
+                return Err(Error::new(
+                    ErrorKind::Limit,
+                    format!("cannot create {kind} \"{name}\": {limit}"),
+                ));
+            }
+            if cx.storage.pressure().low_space {
+                return Err(Error::disk_full());
+            }
+        }
+        Ok(())
+    }
+
+    /// Registry only: counts the queues of the virtual host with this prefix, and those that are
+    /// being created there.
+    pub fn count_in_host(&self, prefix: &str) -> usize {
+        let creating = self
+            .creating
+            .keys()
+            .filter(|address| split_host(address.name().as_str()).0 == prefix);
+        self.directory.count_in_host(prefix) + creating.count()
+    }
+
+    fn allocate_id(&mut self, kind: QueueKind) -> QueueId {
+        let id = self.next_id;
+        self.next_id = QueueId(id.0 + 1);
+        id.with_kind(kind)
+    }
+
+    /// Describes the limit on the number of queues, if it is reached.
+    fn describe_limit(&self) -> Option<String> {
+        let count = self.directory.len() + self.creating.len();
+        let limit = self.max_queues;
+        if count < limit as usize {
+            return None;
+        }
+        Some(format!(
+            "there are {count} queues and limits.max_queues is {limit}; delete queues or raise the limit"
+        ))
+    }
+
+    /// Returns an alarm while the limit on queues is reached.
+    pub fn alarm(&self) -> Option<Alarm> {
+        self.describe_limit().map(|limit| Alarm {
+            code: "queue-limit",
+            text: format!("new queues are refused: {limit}"),
+        })
+    }
+
+    /// Handles mail for the topology.
+    pub fn on_mail(&mut self, cx: &mut Context, mail: TopologyMail) {
+        match mail {
+            TopologyMail::Route { kind, name, value } => {
+                self.apply_route(kind, &name, value.as_deref());
+                if kind == packhorse_catalog::Kind::DeclaredQueue {
+                    self.on_redeclared(cx, &name);
+                }
+            }
+            TopologyMail::Create {
+                address,
+                from,
+                user,
+            } => {
+                if let Err(error) = self.create(cx, user.as_ref(), &address, None) {
+                    let refusal = Body::Topology(TopologyMail::Refused {
+                        address,
+                        user,
+                        error,
+                    });
+                    cx.outbox.send(from, refusal);
+                }
+            }
+            TopologyMail::Refused {
+                address,
+                user,
+                error,
+            } => {
+                let mut waiters = self.waiters.remove(&address).unwrap_or_default();
+                Topology::notify(cx, waiters.remove(&user).unwrap_or_default(), Err(&error));
+                if !waiters.is_empty() {
+                    self.waiters.insert(address, waiters);
+                }
+            }
+            TopologyMail::Creator { id, user } => self.creators.insert(id, user),
+            TopologyMail::Created(queue) => self.insert(cx, &queue),
+            TopologyMail::Subscription(id, binding) => self.define_subscription(cx, id, binding),
+            TopologyMail::Deleted(id) => self.remove(cx, id),
+            TopologyMail::OwnSettings { id, own, choosers } => {
+                self.set_own_settings(cx, id, own, choosers)
+            }
+            TopologyMail::Changed { id, settings } => self.directory.change(id, settings),
+        }
+    }
+
+    /// Replaces the own settings of a queue of this shard. They apply at once, before they are
+    /// durable.
+    pub fn change_settings(
+        &mut self,
+        cx: &mut Context,
+        id: QueueId,
+        own: PolicyPatch,
+        choosers: Choosers,
+    ) {
+        let settings = stored_settings(&cx.config, &own);
+        cx.storage.batch().push(Op::QueueChange {
+            id,
+            settings: settings.clone(),
+        });
+
+        cx.outbox.send_to_others(|| {
+            Body::Topology(TopologyMail::Changed {
+                id,
+                settings: settings.clone(),
+            })
+        });
+        self.directory.change(id, settings);
+        self.record_own_settings(cx, id, own, choosers);
+    }
+
+    /// Tells all shards that a new queue of this shard is ready for use.
+    pub(crate) fn announce(&mut self, cx: &mut Context, queue: &QueueDefinition) {
+        if !queue.id.is_transient() {
+            cx.outbox.info(format!(
+                "{} \"{}\" created (id {})",
+                queue.id.kind(),
+                queue.name,
+                queue.id
+            ));
+        }
+        cx.outbox
+            .send_to_others(|| Body::Topology(TopologyMail::Created(queue.clone())));
+        self.insert(cx, queue);
+    }
+
+    /// Adds a new or recovered queue to this shard's directory.
+    pub fn insert(&mut self, cx: &mut Context, queue: &QueueDefinition) {
+        self.directory
+            .insert(queue.id, queue.name.clone(), queue.settings.clone());
+        self.refresh_policy(cx, queue.id);
+
+        let address = match queue.id.kind() {
+            QueueKind::Forwarder => return,
+            QueueKind::Topic => Address::Topic(queue.name.clone()),
+            _ => Address::Queue(queue.name.clone()),
+        };
+        self.creating.remove(&address);
+        Topology::notify_reconciler(cx, queue.id);
+        cx.outbox
+            .post(Body::Links(LinksMail::QueueCreated(queue.id)));
+
+        let by_user = self.waiters.remove(&address).unwrap_or_default();
+        for waiters in by_user.into_values() {
+            Topology::notify(cx, waiters, Ok(queue));
+        }
+    }
+
+    /// Removes a deleted queue from this shard's tables, and passes the deletion on. Other shards
+    /// learn of it from the registry, so that the name is free there when they ask for it again.
+    fn remove(&mut self, cx: &mut Context, id: QueueId) {
+        self.creators.remove(cx, id);
+        self.remove_policy(cx, id);
+        self.define_subscription(cx, id, None);
+        let Some(queue) = self.directory.remove(id) else {
+            return;
+        };
+
+        // The node that deleted the queue has removed its bindings, and later ones belong to a
+        // successor.
+        let has_bindings =
+            cx.shard() == REGISTRY && id.kind() == QueueKind::Queue && !self.evicting.contains(&id);
+        if id.kind() == QueueKind::Queue {
+            cx.catalog
+                .drop_routes(cx.storage.batch(), queue.name.as_str());
+        }
+
+        // The queue's tombstone goes first, so that other nodes know why the bindings end.
+        self.record_deletion(cx, &queue);
+        if has_bindings {
+            ExchangeEditor { cx, topology: self }.forget_queue(queue.name.as_str());
+        }
+        Topology::notify_reconciler(cx, id);
+
+        if id.is_transient() {
+            // Its shard tells all others directly.
+            return cx
+                .outbox
+                .post(Body::Links(LinksMail::QueueDeleted(id, queue.name)));
+        }
+
+        if cx.shard() == REGISTRY {
+            cx.outbox
+                .send_to_others(|| Body::Topology(TopologyMail::Deleted(id)));
+        } else if cx.owns(id) {
+            cx.outbox
+                .send(REGISTRY, Body::Topology(TopologyMail::Deleted(id)));
+        }
+        if cx.owns(id) {
+            cx.outbox.info(format!(
+                "{} \"{}\" deleted (id {id})",
+                id.kind(),
+                queue.name
+            ));
+        }
+        cx.outbox
+            .post(Body::Links(LinksMail::QueueDeleted(id, queue.name)));
+    }
+
+    fn notify_reconciler(cx: &mut Context, id: QueueId) {
+        if cx.shard() == REGISTRY && cx.has_catalog() {
+            cx.outbox.post(DefinitionsMail::Settled(id).into());
+        }
+    }
+
+    /// Tells the named queue whether it is a dead-letter queue now.
+    fn update_dead_letter_role(&self, cx: &mut Context, name: &str) {
+        if let Some(target) = self.directory.by_name(name)
+            && target.id.kind() == QueueKind::Queue
+        {
+            let is_dead_letter_queue = self.is_dead_letter_queue(&cx.config, &target.name);
+            cx.outbox.post(Body::Queues(QueuesMail::DeadLetterRole {
+                queue: target.id,
+                is_dead_letter_queue,
+            }));
+        }
+    }
+
+    fn notify(cx: &mut Context, waiters: Vec<Waiter>, result: Result<&QueueDefinition, &Error>) {
+        for waiter in waiters {
+            match (waiter, result) {
+                (Waiter::Link(link), Ok(_)) => cx.outbox.post(OpenStep::Resolve.of(link)),
+                (Waiter::Link(link), Err(error)) => {
+                    cx.outbox.answer(link, Answer::Ended(error.clone()))
+                }
+                (Waiter::DeadLetter(entry), Ok(_)) => {
+                    cx.outbox.post(Body::Queues(QueuesMail::Route(entry)))
+                }
+                (Waiter::DeadLetter(entry), Err(_)) => {
+                    cx.outbox.post(Body::Queues(QueuesMail::NotReserved(entry)))
+                }
+                (Waiter::Advert(session, advert), _) => cx
+                    .outbox
+                    .post(Body::Lanes(LanesMail::Resolved(session, advert))),
+                (Waiter::Relay(link), _) => cx.outbox.post(Body::Links(
+                    LinksMail::DestinationCreated(link, result.err().cloned().map(Box::new)),
+                )),
+                (Waiter::Receipt(receipt), Ok(queue)) if cx.must_propagate(queue.id) => {
+                    cx.when_propagated(queue.id, None, Due::Settled(receipt))
+                }
+                (Waiter::Receipt(Receipt { link, tag }), Ok(_)) => {
+                    cx.outbox.answer(link, Answer::Settled { tag })
+                }
+                (Waiter::Receipt(receipt), Err(error)) => cx
+                    .outbox
+                    .answer(receipt.link, receipt.refusal(error.clone())),
+                (Waiter::Nobody, _) => {}
+                (Waiter::Command(id), _) => {
+                    let result = result.cloned().map_err(Error::clone);
+                    cx.outbox.post(CommandStep::QueueCreated(result).of(id));
+                }
+            }
+        }
+    }
+
+    /// Returns the name and size of each table, for finding leaks.
+    pub fn table_sizes(&self) -> [(&'static str, usize); 1] {
+        [("queue creations", self.creating.len() + self.waiters.len())]
+    }
+}

@@ -1,0 +1,254 @@
+//! The arguments of queues, exchanges and consumers. As in RabbitMQ, unknown ones are ignored.
+
+use crate::error::{Error, ErrorKind};
+use packhorse_amqp091::{Table, Value};
+use packhorse_catalog::{Exchange, ExchangeKind};
+use packhorse_content::amqp091::Incoming;
+use packhorse_model::{MAX_DURATION_MS, PolicyPatch, QueueName, REROUTING_QUEUE, SortedMap};
+use packhorse_queue::ConsumerOptions;
+use std::ops::RangeInclusive;
+
+/// Prefixes of the arguments that RabbitMQ or its plugins support, and Packhorse does not.
+const UNSUPPORTED: [&str; 6] = [
+    "x-stream-",
+    "x-max-age",
+    "x-initial-cluster-size",
+    "x-credit",
+    "x-message-deduplication",
+    "x-cache-",
+];
+
+/// The argument that limits how long a delivery may stay unacknowledged.
+pub const CONSUMER_TIMEOUT: &str = "x-consumer-timeout";
+/// The argument that chooses the guarantee for dead letters.
+pub const DEAD_LETTER_STRATEGY: &str = "x-dead-letter-strategy";
+
+/// The settings that match the defaults of RabbitMQ's classic queues.
+const CLASSIC: [(&str, &str); 4] = [
+    ("max_deliveries", "0"),
+    ("prioritized", "false"),
+    ("discard_expired", "true"),
+    ("dead_letter", REROUTING_QUEUE),
+];
+/// The settings in which a quorum queue differs from [`CLASSIC`].
+const QUORUM: [(&str, &str); 2] = [("max_deliveries", "21"), ("prioritized", "true")];
+
+#[derive(Clone, Copy)]
+struct Argument<'a> {
+    owner: &'a str,
+    name: &'a str,
+    value: Value<'a>,
+}
+
+fn refuse<T>(text: String) -> Result<T, Error> {
+    Err(Error::new(ErrorKind::Invalid, text))
+}
+
+/// Encodes the arguments of a binding, so that equal ones have equal bytes.
+pub fn canonical(table: Table<'_>) -> bytes::Bytes {
+    let mut entries = Vec::from_iter(
+        table
+            .iter()
+            .map(|(name, value)| (name, value.as_integer().map_or(value, Value::I64))),
+    );
+    entries.sort_by_key(|(name, _)| *name);
+    Table::encode(entries).into()
+}
+
+fn significant<'a>(owner: &'a str, table: Table<'a>) -> impl Iterator<Item = Argument<'a>> {
+    let counts = |name: &str| name == "alternate-exchange" || name.starts_with("x-");
+    table
+        .iter()
+        .filter(move |(name, value)| counts(name) && *value != Value::Void)
+        .map(move |(name, value)| Argument { owner, name, value })
+}
+
+impl<'a> Argument<'a> {
+    fn invalid<T>(self, rule: &str) -> Result<T, Error> {
+        let value = self
+            .value
+            .as_text()
+            .map_or_else(|| format!("{:?}", self.value), |text| format!("{text:?}"));
+        refuse(format!(
+            "invalid arg '{}' for {}: {rule}, got {value:.60}",
+            self.name.escape_debug(),
+            self.owner
+        ))
+    }
+
+    /// Refuses an argument that has no effect here, if it would have one in RabbitMQ.
+    fn ignore(self) -> Result<(), Error> {
+        if UNSUPPORTED
+            .iter()
+            .any(|prefix| self.name.starts_with(prefix))
+        {
+            return self.invalid("it is not supported");
+        }
+        Ok(())
+    }
+
+    fn number(self, range: RangeInclusive<i64>) -> Result<i64, Error> {
+        match self.value.as_integer() {
+            Some(number) if range.contains(&number) => Ok(number),
+            _ => self.invalid(&format!(
+                "must be an integer from {} to {}",
+                range.start(),
+                range.end()
+            )),
+        }
+    }
+
+    fn text(self) -> Result<&'a str, Error> {
+        match self.value.as_text() {
+            Some(text) if text.len() <= 255 => Ok(text),
+            _ => self.invalid("must be a string of at most 255 bytes"),
+        }
+    }
+}
+
+/// Encodes a queue's arguments with the type quorum, unless they name a type.
+pub fn default_to_quorum(table: Table<'_>) -> Vec<u8> {
+    let mut entries = Vec::from_iter(table.iter().filter(|(_, value)| *value != Value::Void));
+    if !entries.iter().any(|(name, _)| *name == "x-queue-type") {
+        entries.push(("x-queue-type", "quorum".into()));
+    }
+    Table::encode(entries)
+}
+
+/// Returns a queue's arguments as text, and the settings that they stand for.
+pub fn queue(
+    name: &QueueName,
+    table: Table<'_>,
+) -> Result<(Vec<(String, String)>, PolicyPatch), Error> {
+    let is_quorum = table.get("x-queue-type") == Some("quorum".into());
+    let owner = format!("queue {:.120}", super::located(name.as_str()));
+    let mut shown = SortedMap::new();
+    let mut settings = PolicyPatch::default();
+    let mut set =
+        |setting, value: &dyn ToString| settings.set(setting, &value.to_string()).or_else(refuse);
+
+    for (setting, value) in CLASSIC {
+        set(setting, &value)?;
+    }
+    if is_quorum {
+        for (setting, value) in QUORUM {
+            set(setting, &value)?;
+        }
+    }
+
+    if table
+        .iter()
+        .any(|(name, _)| matches!(name, "x-max-length" | "x-max-length-bytes" | "x-overflow"))
+    {
+        set("full", &"drop-oldest")?;
+        set("limit_ready_only", &true)?;
+    }
+
+    for argument in significant(&owner, table) {
+        let max_ms = MAX_DURATION_MS.cast_signed();
+        let value = argument.value;
+        match (argument.name, value.as_text()) {
+            ("x-queue-type", Some("classic")) | ("alternate-exchange", _) => continue,
+            ("x-queue-type", Some("quorum"))
+            | ("x-overflow", Some("drop-head"))
+            | (DEAD_LETTER_STRATEGY, Some("at-least-once")) => {}
+            ("x-queue-type", _) => argument.invalid("must be classic or quorum")?,
+            ("x-overflow", Some("reject-publish")) => set("full", &"reject")?,
+            ("x-overflow", _) => argument.invalid("must be drop-head or reject-publish")?,
+            ("x-message-ttl", _) if value.as_integer() == Some(0) => {
+                set("max_ttl_ms", &Incoming::IMMEDIATE_MS)?
+            }
+            ("x-message-ttl", _) => set("max_ttl_ms", &argument.number(0..=max_ms)?)?,
+            ("x-expires" | CONSUMER_TIMEOUT, _) => _ = argument.number(1..=max_ms)?,
+            ("x-max-length", _) => set("max_messages", &argument.number(0..=i64::MAX)?)?,
+            ("x-max-length-bytes", _) => set("max_bytes", &argument.number(0..=i64::MAX)?)?,
+            ("x-max-priority", _) => {
+                let max = argument.number(0..=255)?;
+                set("max_priority", &max)?;
+                set("prioritized", &(max > 0))?;
+            }
+            // RabbitMQ counts the deliveries after the first.
+            ("x-delivery-limit", _) => set(
+                "max_deliveries",
+                &(argument.number(-1..=i32::MAX.into())? + 1),
+            )?,
+            ("x-single-active-consumer", _) if value == Value::Bool(false) => continue,
+            ("x-single-active-consumer", _) if value == Value::Bool(true) => {
+                set("exclusive", &true)?
+            }
+            ("x-single-active-consumer", _) => argument.invalid("must be a boolean")?,
+            ("x-dead-letter-exchange", _) => {
+                argument.text()?;
+                set("expiry", &REROUTING_QUEUE)?;
+                set("discard_expired", &false)?;
+            }
+            ("x-dead-letter-routing-key", _) if table.get("x-dead-letter-exchange").is_some() => {
+                _ = argument.text()?
+            }
+            ("x-dead-letter-routing-key", _) => argument.invalid("needs x-dead-letter-exchange")?,
+            _ => {
+                argument.ignore()?;
+                continue;
+            }
+        }
+
+        let text = match value.as_integer() {
+            Some(number) => number.to_string(),
+            None => value.as_text().unwrap_or("true").into(),
+        };
+        shown.insert(argument.name.into(), text);
+    }
+    Ok((shown.into_iter().collect(), settings))
+}
+
+/// Returns the exchange that a type and arguments describe.
+pub fn exchange(kind: &str, table: Table<'_>) -> Result<Exchange, Error> {
+    let delays = kind == "x-delayed-message";
+    let mut kind = kind;
+    let mut alternate = None;
+
+    for argument in significant("an exchange", table) {
+        match argument.name {
+            "alternate-exchange" => alternate = Some(argument.text()?.into()),
+            "x-delayed-type" if delays => kind = argument.text()?,
+            _ => argument.ignore()?,
+        }
+    }
+
+    let Some(kind) = ExchangeKind::by_name(kind) else {
+        let known = "direct, fanout, topic, headers, or x-delayed-message with one of these as x-delayed-type";
+        return refuse(format!(
+            "unknown exchange type '{}': must be {known}",
+            kind.escape_debug()
+        ));
+    };
+    Ok(Exchange {
+        kind,
+        delays,
+        alternate,
+        ..Exchange::default()
+    })
+}
+
+/// Parses a consumer's arguments into its options and its acknowledgement timeout in milliseconds.
+pub fn consumer_options(
+    table: Table<'_>,
+    is_exclusive: bool,
+) -> Result<(ConsumerOptions, Option<u64>), Error> {
+    let mut options = ConsumerOptions::default();
+    let mut timeout_ms = None;
+    options.exclusive = is_exclusive;
+
+    for argument in significant("a consumer", table) {
+        match argument.name {
+            "x-priority" => {
+                options.priority = argument.number(i32::MIN.into()..=i32::MAX.into())? as i32
+            }
+            CONSUMER_TIMEOUT => {
+                timeout_ms = Some(argument.number(1..=MAX_DURATION_MS.cast_signed())? as u64)
+            }
+            _ => argument.ignore()?,
+        }
+    }
+    Ok((options, timeout_ms))
+}

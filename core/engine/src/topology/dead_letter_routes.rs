@@ -1,0 +1,375 @@
+//! The route that a queue's declaration gives its dead letters, and the users on whose rights it
+//! rests.
+//!
+//! A route is open while any user who has declared the queue may send there. A user who is removed
+//! keeps the rights that it had last, so that removing a user neither stops its queues
+//! nor widens their routes.
+
+use super::{Search, Topology};
+use crate::context::Context;
+use crate::mail::{Principal, REGISTRY};
+use packhorse_access::{Access, Right, Role};
+use packhorse_catalog::{DeclaredQueue, Kind};
+use packhorse_lane::wire::Wire;
+use packhorse_lane::{wire_enum, wire_struct};
+use packhorse_model::{Pattern, QueueId, QueueType, split_host};
+
+/// Maximum declarers per queue. A further user displaces the earliest one.
+const MAX_DECLARERS: usize = 8;
+/// Maximum patterns that are kept of one user's permissions.
+const MAX_PATTERNS: usize = 64;
+
+wire_struct! {
+    /// A user as stored data names it. A later user of the same name is a different one.
+    pub struct StoredUser {
+        /// See [`Principal::for_other_node`].
+        pub(crate) login: String,
+        /// `None` for a user of an identity provider, and in data of earlier releases.
+        pub(crate) id: Option<u32>,
+    }
+}
+
+impl StoredUser {
+    /// Returns `None` for a guest and for the broker itself.
+    pub fn of(user: &Principal) -> Option<StoredUser> {
+        let id = if let Principal::User { id, .. } = user {
+            Some(*id)
+        } else {
+            None
+        };
+        Some(StoredUser {
+            login: user.for_other_node()?,
+            id,
+        })
+    }
+
+    /// Returns the user, unless it was removed.
+    pub fn principal(&self, access: &Access) -> Option<Principal> {
+        match access.principal_from_node(&self.login)? {
+            Principal::User { id, .. } if self.id.is_some_and(|stored| stored != id) => None,
+            user => Some(user),
+        }
+    }
+}
+
+wire_struct! {
+    /// A user who has declared a queue with a dead-letter exchange, and had the rights for that
+    /// route.
+    pub struct Declarer {
+        user: StoredUser,
+        /// Where the user could send when it last existed. Only kept for
+        /// [`DeadLetterRoute::ByRoutingKey`].
+        targets: Vec<Pattern>,
+    }
+}
+
+impl Declarer {
+    fn new(
+        access: &Access,
+        user: &Principal,
+        queue: &str,
+        declared: &DeclaredQueue,
+    ) -> Option<Declarer> {
+        let is_by_routing_key = declared.dead_letter_route()? == ("", None);
+        let targets = if is_by_routing_key {
+            send_patterns(access, user, split_host(queue).0)
+        } else {
+            Vec::new()
+        };
+        Some(Declarer {
+            user: StoredUser::of(user)?,
+            targets,
+        })
+    }
+
+    /// Returns whether the user may send dead letters to a queue that their routing key names.
+    pub fn may_send_to(&self, access: &Access, queue: &str) -> bool {
+        match self.user.principal(access) {
+            Some(user) => access.rights(&user, queue).contains(Right::Send),
+            None => self.targets.iter().any(|pattern| pattern.covers(queue)),
+        }
+    }
+}
+
+wire_struct! {
+    /// The users on whom the dead-letter route of one queue rests.
+    pub(super) struct Declarers {
+        all: Vec<Declarer>,
+        /// Those who had lost the right for the route when they last existed.
+        revoked: Vec<StoredUser>,
+    }
+}
+
+impl Declarers {
+    /// Returns whether a user has lost the right for a route that is the same for all letters.
+    fn is_revoked(
+        &self,
+        access: &Access,
+        user: &StoredUser,
+        queue: &str,
+        declared: &DeclaredQueue,
+    ) -> bool {
+        let Some(principal) = user.principal(access) else {
+            return self.revoked.contains(user);
+        };
+
+        let prefix = split_host(queue).0;
+        match declared.dead_letter_route() {
+            None | Some(("", None)) => false,
+            Some(("", Some(target))) => !access
+                .rights(&principal, &[prefix, target].concat())
+                .contains(Right::Send),
+            Some((exchange, _)) => access
+                .authorize_route(&principal, &[prefix, exchange].concat())
+                .is_err(),
+        }
+    }
+
+    /// Returns a copy with the present rights of the users who still exist.
+    fn with_rights(&self, access: &Access, queue: &str, declared: &DeclaredQueue) -> Declarers {
+        let mut all = self.all.clone();
+        let mut revoked = Vec::new();
+
+        for declarer in &mut all {
+            if let Some(user) = declarer.user.principal(access)
+                && let Some(present) = Declarer::new(access, &user, queue, declared)
+            {
+                declarer.targets = present.targets;
+            }
+            if self.is_revoked(access, &declarer.user, queue, declared) {
+                revoked.push(declarer.user.clone());
+            }
+        }
+        Declarers { all, revoked }
+    }
+}
+
+/// Returns the patterns on which a user may send in the virtual host with this prefix.
+fn send_patterns(access: &Access, user: &Principal, prefix: &str) -> Vec<Pattern> {
+    let Ok(Some(account)) = access.effective_account(user) else {
+        return Vec::new();
+    };
+    if account.role == Role::Admin {
+        return Vec::from_iter(Pattern::new(&format!("{prefix}#")));
+    }
+
+    let mut patterns = Vec::new();
+    for (pattern, rights) in account.effective_permissions() {
+        let (host, local) = split_host(pattern.as_str());
+        if rights.contains(Right::Send) && host == prefix {
+            // The default exchange leads to every queue.
+            if local == "amq.default" {
+                return Vec::from_iter(Pattern::new(&format!("{prefix}#")));
+            }
+            patterns.push(pattern);
+        }
+    }
+
+    patterns.truncate(MAX_PATTERNS);
+    patterns
+}
+
+/// Reads what follows a declaration in its record. A record of an earlier release names only the
+/// creator.
+pub(super) fn read_declarers(declared: &DeclaredQueue, mut rest: &[u8]) -> Declarers {
+    let mut all = Vec::<Declarer>::get(&mut rest).unwrap_or_default();
+    let revoked = Vec::<StoredUser>::get(&mut rest).unwrap_or_default();
+
+    if all.is_empty()
+        && let Some(login) = declared.creator.clone()
+    {
+        all.push(Declarer {
+            user: StoredUser { login, id: None },
+            targets: Vec::new(),
+        });
+    }
+    Declarers { all, revoked }
+}
+
+wire_enum! {
+    /// Where a dead letter goes. Names are those within the virtual host of its queue.
+    pub enum DeadLetterRoute {
+        /// This node does not know the queue's declaration yet.
+        0 => Unknown,
+        /// The queue has no dead-letter exchange.
+        1 => Discard,
+        /// The users who declared the queue have lost the right to send there.
+        2 => Denied,
+        /// Without a key, the letter keeps its own routing keys.
+        3 => Exchange { exchange: String, key: Option<String> },
+        /// To the queues that the letter's own routing keys name, if one of these users may send
+        /// there.
+        4 => ByRoutingKey(declarers: Vec<Declarer>),
+    }
+}
+
+wire_struct! {
+    /// What a dead letter carries from its queue to its exchange.
+    pub struct DeadLetterMark {
+        /// Tells its virtual host from a later one of the same name.
+        pub host_generation: u64,
+        /// Where it goes.
+        pub route: DeadLetterRoute,
+        /// Its queue was exclusive, so other users must not read it.
+        pub is_exclusive: bool,
+    }
+}
+
+impl Topology {
+    /// Returns the route of a message that is dead-lettered from `queue` now.
+    pub fn dead_letter_route(&self, access: &Access, queue: &str) -> DeadLetterRoute {
+        let Some(declared) = self.exchanges.queues().get(queue) else {
+            return DeadLetterRoute::Unknown;
+        };
+        let Some((exchange, key)) = declared.dead_letter_route() else {
+            return DeadLetterRoute::Discard;
+        };
+        let allowed = DeadLetterRoute::Exchange {
+            exchange: exchange.into(),
+            key: key.map(Into::into),
+        };
+
+        // A queue of the broker itself or of a guest rests on nobody's rights.
+        let declarers = &self.exchanges.declarers()[queue];
+        if declarers.all.is_empty() {
+            return allowed;
+        }
+
+        if exchange.is_empty() && key.is_none() {
+            return DeadLetterRoute::ByRoutingKey(declarers.all.clone());
+        }
+        if declarers
+            .all
+            .iter()
+            .all(|declarer| declarers.is_revoked(access, &declarer.user, queue, declared))
+        {
+            return DeadLetterRoute::Denied;
+        }
+        allowed
+    }
+
+    pub(crate) fn is_quorum_queue(&self, id: QueueId) -> bool {
+        self.policy(id)
+            .is_some_and(|policy| policy.queue_type == Some(QueueType::Quorum))
+    }
+
+    /// Returns whether the dead-letter exchange of `queue` can lead a message to a quorum queue,
+    /// whatever its headers are. `own_keys` returns its routing keys, or `None` if they can be any.
+    pub(crate) fn may_dead_letter_to_quorum_queue<'a>(
+        &'a self,
+        queue: &str,
+        own_keys: impl FnOnce() -> Option<Vec<&'a str>>,
+    ) -> bool {
+        let declared = self.exchanges.queues().get(queue);
+        let Some((exchange, key)) = declared.and_then(DeclaredQueue::dead_letter_route) else {
+            return false;
+        };
+        let Some(keys) = key.map(|key| vec![key]).or_else(own_keys) else {
+            return true;
+        };
+
+        let prefix = split_host(queue).0;
+        let is_quorum = |name: &str| {
+            let target = self.directory.by_name(name);
+            target.is_some_and(|target| self.is_quorum_queue(target.id))
+        };
+        if exchange.is_empty() {
+            return keys.iter().any(|key| is_quorum(&[prefix, key].concat()));
+        }
+
+        let mut is_reached = false;
+        let exchange = [prefix, exchange].concat();
+        self.exchanges
+            .route(&exchange, &keys, None, &mut Search::default(), |name| {
+                is_reached |= is_quorum(name)
+            });
+        is_reached
+    }
+
+    /// Registry only: stores the declaration of a new queue. `user` must have the rights for its
+    /// dead-letter route.
+    pub fn define_declared_queue(
+        &mut self,
+        cx: &mut Context,
+        user: &Principal,
+        name: &str,
+        new: &DeclaredQueue,
+    ) {
+        let declared = DeclaredQueue {
+            creator: user.for_other_node(),
+            ..new.clone()
+        };
+        let declarers = Vec::from_iter(Declarer::new(&cx.access, user, name, new));
+        let record = Some((declared, declarers).encode());
+        self.define_route(cx, Kind::DeclaredQueue, name, record);
+    }
+
+    /// Registry only: lets a queue's dead-letter route also rest on `user`, who must have the
+    /// rights for it.
+    pub fn add_declarer(&mut self, cx: &mut Context, user: &Principal, name: &str) {
+        let Some(declared) = self.exchanges.queues().get(name) else {
+            return;
+        };
+        let Some(new) = Declarer::new(&cx.access, user, name, declared) else {
+            return;
+        };
+        let known = &self.exchanges.declarers()[name];
+        if known.all.is_empty() || known.all.contains(&new) {
+            return;
+        }
+
+        let mut declarers = known.clone();
+        declarers.all.retain(|old| old.user.login != new.user.login);
+        if declarers.all.len() >= MAX_DECLARERS {
+            declarers.all.remove(0);
+        }
+        declarers.all.push(new);
+
+        let record = (declared.clone(), declarers).encode();
+        self.define_route(cx, Kind::DeclaredQueue, name, Some(record));
+    }
+
+    /// Stores the rights of the declarers where they have changed, because the stored ones count
+    /// once a user is removed. Has an effect only on the registry.
+    pub fn record_rights_of_declarers(&mut self, cx: &mut Context) {
+        // A node that has not caught up would overwrite newer declarations.
+        let is_behind = cx.network.cluster.is_some() && !cx.members.is_complete;
+        if cx.shard() != REGISTRY || is_behind {
+            return;
+        }
+
+        let mut changed = Vec::new();
+        for (name, stored) in self.exchanges.declarers().iter() {
+            let declared = &self.exchanges.queues()[name];
+            let present = stored.with_rights(&cx.access, name, declared);
+            if present != *stored {
+                changed.push((name.clone(), (declared.clone(), present).encode()));
+            }
+        }
+
+        for (name, record) in changed {
+            self.define_route(cx, Kind::DeclaredQueue, &name, Some(record));
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_record_without_declarers_rests_on_its_creator() {
+        let declared = DeclaredQueue {
+            creator: Some("ann".into()),
+            ..DeclaredQueue::default()
+        };
+        let creator = Declarer {
+            user: StoredUser {
+                login: "ann".into(),
+                id: None,
+            },
+            targets: Vec::new(),
+        };
+        assert_eq!(read_declarers(&declared, &[]).all, [creator]);
+    }
+}

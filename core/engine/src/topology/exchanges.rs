@@ -1,0 +1,370 @@
+//! Each shard's copy of the exchanges, the bindings and the queue declarations, and the search for
+//! a message's queues.
+
+use super::dead_letter_routes::{Declarers, read_declarers};
+use packhorse_amqp091::{Table, Value};
+use packhorse_catalog::{DeclaredQueue, Exchange, ExchangeBinding, ExchangeKind, Kind};
+use packhorse_content::amqp091::Mark;
+use packhorse_lane::wire::Wire;
+use packhorse_model::{Map, Seed, SortedMap, SortedSet};
+use packhorse_routing::{KeySearch, Keys};
+use std::ops::Bound;
+use std::sync::Arc;
+
+const PREDEFINED: [(&str, ExchangeKind); 5] = [
+    ("amq.direct", ExchangeKind::Direct),
+    ("amq.fanout", ExchangeKind::Fanout),
+    ("amq.topic", ExchangeKind::Topic),
+    ("amq.headers", ExchangeKind::Headers),
+    ("amq.match", ExchangeKind::Headers),
+];
+
+type Index = SortedMap<String, SortedSet<Arc<ExchangeBinding>>>;
+
+/// Records arrive from other nodes in any order, so a binding may lack its source or its
+/// destination.
+#[derive(Debug)]
+pub struct Exchanges {
+    by_name: SortedMap<Arc<str>, Exchange>,
+    queues: SortedMap<String, DeclaredQueue>,
+    /// The users who have declared each queue that has a dead-letter exchange.
+    declarers: SortedMap<String, Declarers>,
+    /// The exclusive queues, by the number of their connection on whichever node.
+    exclusive: SortedSet<(u64, String)>,
+    /// The bindings, by the names of their records.
+    bindings: Map<String, Arc<ExchangeBinding>>,
+    by_source: Index,
+    by_destination: Index,
+    keys: Keys<Arc<ExchangeBinding>>,
+    /// The sum of [`ExchangeBinding::weight`].
+    binding_bytes: usize,
+}
+
+/// Memory that successive searches share.
+#[derive(Debug, Default)]
+pub struct Search {
+    keys: KeySearch,
+    /// The exchanges that the message has reached from others, in order of arrival.
+    reached: Vec<Arc<str>>,
+    /// The same exchanges ordered by name, to detect one that is reached again.
+    sorted: Vec<Arc<str>>,
+}
+
+packhorse_lane::wire_struct! {
+    /// What a message of a delayed exchange carries while it waits.
+    pub struct DelayedRoute {
+        /// Tells its virtual host from a later one of the same name.
+        pub host_generation: u64,
+        /// The delay that its sender has asked for.
+        pub delay_ms: u64,
+        /// The full names of the delayed exchanges that it has reached.
+        pub exchanges: Vec<String>,
+        /// Its routing key, and those in `CC` and `BCC`.
+        pub keys: Vec<String>,
+    }
+}
+
+impl DelayedRoute {
+    /// Reads the route from the start of a waiting message.
+    pub fn read(start: &[u8]) -> Option<DelayedRoute> {
+        DelayedRoute::decode(Mark::DelayedRoute.read(start)?).ok()
+    }
+}
+
+/// Returns the exchange and the routing key in an address of RabbitMQ's for AMQP 1.0 or STOMP.
+pub fn exchange_address(text: &str) -> Option<(String, String)> {
+    let rest = text.strip_prefix("/exchange")?;
+    let rest = rest.strip_prefix('s').unwrap_or(rest).strip_prefix('/')?;
+    let (exchange, key) = rest.split_once('/').unwrap_or((rest, ""));
+    let decode = |text| {
+        Some(packhorse_model::unescape(text).ok()?.into_owned())
+            .filter(|decoded| decoded.len() <= 255)
+    };
+    decode(exchange).zip(decode(key))
+}
+
+/// Returns a header's value in the form in which bindings compare it: integers have one width, and
+/// a byte array equals the string with the same bytes.
+fn comparable(value: Value<'_>) -> Value<'_> {
+    match value {
+        Value::Bytes(bytes) => Value::String(bytes),
+        _ => value.as_integer().map_or(value, Value::I64),
+    }
+}
+
+fn matches_headers(binding: &ExchangeBinding, headers: Table<'_>) -> bool {
+    let arguments = Table(&binding.arguments);
+    let mode = arguments
+        .get("x-match")
+        .and_then(Value::as_text)
+        .unwrap_or("all");
+    let mut wanted = arguments.iter().filter(|(name, _)| {
+        *name != "x-match" && (mode.ends_with("-with-x") || !name.starts_with("x-"))
+    });
+
+    let is_met = |(name, wanted): (&str, Value<'_>)| {
+        headers
+            .get(name)
+            .is_some_and(|found| wanted == Value::Void || comparable(found) == comparable(wanted))
+    };
+
+    if mode.starts_with("any") {
+        wanted.any(is_met)
+    } else {
+        wanted.all(is_met)
+    }
+}
+
+impl Exchanges {
+    pub(super) fn new(seed: Seed) -> Exchanges {
+        let mut exchanges = Exchanges {
+            by_name: SortedMap::new(),
+            queues: SortedMap::new(),
+            declarers: SortedMap::new(),
+            exclusive: SortedSet::new(),
+            bindings: seed.map(),
+            by_source: Index::new(),
+            by_destination: Index::new(),
+            keys: Keys::new(seed),
+            binding_bytes: 0,
+        };
+        exchanges.predefine("", true);
+        exchanges
+    }
+
+    /// Adds or removes the exchanges that every virtual host has.
+    pub(super) fn predefine(&mut self, prefix: &str, exists: bool) {
+        for (name, kind) in PREDEFINED {
+            let name = Arc::<str>::from([prefix, name].concat());
+            self.by_name.remove(&name);
+            if exists {
+                let exchange = Exchange {
+                    kind,
+                    durable: true,
+                    ..Exchange::default()
+                };
+                self.by_name.insert(name, exchange);
+            }
+        }
+    }
+
+    pub fn all(&self) -> &SortedMap<Arc<str>, Exchange> {
+        &self.by_name
+    }
+
+    pub fn queues(&self) -> &SortedMap<String, DeclaredQueue> {
+        &self.queues
+    }
+
+    pub fn is_exclusive(&self, queue: &str) -> bool {
+        self.queues
+            .get(queue)
+            .is_some_and(|declared| declared.owner.is_some())
+    }
+
+    pub(super) fn declarers(&self) -> &SortedMap<String, Declarers> {
+        &self.declarers
+    }
+
+    pub fn owned_by(&self, connection: u64) -> impl Iterator<Item = &str> {
+        self.exclusive
+            .range((connection, String::new())..(connection + 1, String::new()))
+            .map(|(_, name)| name.as_str())
+    }
+
+    pub(super) fn binding_bytes(&self) -> usize {
+        self.binding_bytes
+    }
+
+    pub fn bindings_from(
+        &self,
+        exchange: &str,
+    ) -> impl Iterator<Item = &Arc<ExchangeBinding>> + use<'_> {
+        self.by_source
+            .get(exchange)
+            .into_iter()
+            .flat_map(SortedSet::iter)
+    }
+
+    pub fn bindings_to(
+        &self,
+        name: &str,
+        is_exchange: bool,
+    ) -> impl Iterator<Item = &Arc<ExchangeBinding>> + use<'_> {
+        self.by_destination
+            .get(name)
+            .into_iter()
+            .flat_map(SortedSet::iter)
+            .filter(move |binding| binding.to_exchange == is_exchange)
+    }
+
+    pub(super) fn apply(&mut self, kind: Kind, name: &str, value: Option<&[u8]>) {
+        let value = &mut value.unwrap_or_default();
+        match kind {
+            Kind::Exchange => {
+                self.by_name.remove(name);
+                if let Ok(exchange) = Exchange::get(value) {
+                    self.by_name.insert(name.into(), exchange);
+                }
+            }
+            Kind::DeclaredQueue => self.set_queue(name, value),
+            _ => self.set_binding(name, ExchangeBinding::get(value).ok().map(Arc::new)),
+        }
+    }
+
+    /// An empty record removes the declaration.
+    fn set_queue(&mut self, name: &str, mut record: &[u8]) {
+        let exclusive_key = |queue: &DeclaredQueue| {
+            queue
+                .owner
+                .map(|(_, (_, connection))| (connection, name.to_owned()))
+        };
+
+        self.declarers.remove(name);
+        if let Some(key) = self.queues.remove(name).as_ref().and_then(exclusive_key) {
+            self.exclusive.remove(&key);
+        }
+
+        let Ok(queue) = DeclaredQueue::get(&mut record) else {
+            return;
+        };
+        if queue.dead_letter_route().is_some() {
+            self.declarers
+                .insert(name.into(), read_declarers(&queue, record));
+        }
+        if let Some(key) = exclusive_key(&queue) {
+            self.exclusive.insert(key);
+        }
+        self.queues.insert(name.into(), queue);
+    }
+
+    fn set_binding(&mut self, name: &str, new: Option<Arc<ExchangeBinding>>) {
+        if let Some(old) = self.bindings.remove(name) {
+            for (index, end) in [
+                (&mut self.by_source, &old.source),
+                (&mut self.by_destination, &old.destination),
+            ] {
+                if let Some(bindings) = index.get_mut(end)
+                    && bindings.remove(&old)
+                    && bindings.is_empty()
+                {
+                    index.remove(end);
+                }
+            }
+            self.keys.remove(&old.source, &old.key, &old);
+            self.binding_bytes -= old.weight();
+        }
+
+        let Some(new) = new else { return };
+        self.by_source
+            .entry(new.source.clone())
+            .or_default()
+            .insert(new.clone());
+        self.by_destination
+            .entry(new.destination.clone())
+            .or_default()
+            .insert(new.clone());
+        self.keys.insert(&new.source, &new.key, new.clone());
+        self.binding_bytes += new.weight();
+        self.bindings.insert(name.into(), new);
+    }
+
+    fn entry(&self, name: &str) -> Option<(&Arc<str>, &Exchange)> {
+        self.by_name
+            .range::<str>((Bound::Included(name), Bound::Included(name)))
+            .next()
+    }
+
+    /// Visits the queues that a message reaches, some possibly twice. Each exchange acts once, so
+    /// loops end.
+    ///
+    /// Without `headers`, it visits all that any headers could lead to.
+    pub fn route(
+        &self,
+        first: &str,
+        keys: &[&str],
+        headers: Option<Table<'_>>,
+        search: &mut Search,
+        visit: impl FnMut(&str),
+    ) {
+        self.route_until(first, keys, headers, search, visit, |_| false);
+    }
+
+    /// As [`Exchanges::route`], but the message stays at each delayed exchange for which `holds`
+    /// returns true.
+    pub fn route_until(
+        &self,
+        first: &str,
+        keys: &[&str],
+        headers: Option<Table<'_>>,
+        search: &mut Search,
+        mut visit: impl FnMut(&str),
+        mut holds: impl FnMut(&str) -> bool,
+    ) {
+        let Search {
+            keys: states,
+            reached,
+            sorted,
+        } = search;
+
+        let mut next = self.entry(first);
+        let mut done = 0;
+
+        while let Some((name, exchange)) = next {
+            let mut reach = |name: &str| {
+                if name != first
+                    && let Some((name, _)) = self.entry(name)
+                    && let Err(at) = sorted.binary_search(name)
+                {
+                    sorted.insert(at, name.clone());
+                    reached.push(name.clone());
+                }
+            };
+
+            let mut is_routed = false;
+            let mut follow = |binding: &Arc<ExchangeBinding>| {
+                // With unknown headers, the alternate exchange counts as reachable too.
+                is_routed = headers.is_some();
+                if binding.to_exchange {
+                    reach(&binding.destination)
+                } else {
+                    visit(&binding.destination)
+                }
+            };
+
+            let is_held = exchange.delays && holds(name);
+            match exchange.kind {
+                _ if is_held => {}
+                ExchangeKind::Direct => keys
+                    .iter()
+                    .flat_map(|key| self.keys.exact(name, key))
+                    .for_each(follow),
+                ExchangeKind::Topic => {
+                    for key in keys {
+                        self.keys.matching(name, key, states, &mut follow);
+                    }
+                }
+                ExchangeKind::Headers if let Some(headers) = headers => self
+                    .bindings_from(name)
+                    .filter(|binding| matches_headers(binding, headers))
+                    .for_each(follow),
+                ExchangeKind::Fanout | ExchangeKind::Headers => {
+                    self.bindings_from(name).for_each(follow)
+                }
+            }
+
+            if let Some(alternate) = &exchange.alternate
+                && !is_routed
+                && !is_held
+            {
+                reach(alternate);
+            }
+
+            next = reached.get(done).and_then(|name| self.entry(name));
+            done += 1;
+        }
+
+        reached.clear();
+        sorted.clear();
+    }
+}

@@ -1,0 +1,594 @@
+//! Which settings are in force for each queue: the defaults, then the matching address rules, then
+//! the queue's own. Own settings that are only [a protocol's defaults](defaults) give way to the
+//! rules.
+//!
+//! Every shard derives them for all queues. Only the own settings of queues that an operator
+//! declared are stored.
+
+mod defaults;
+
+use super::{Topology, default_settings};
+use crate::config::Config;
+use crate::context::Context;
+use crate::mail::{
+    Body, Choosers, LinksMail, Principal, QueueDefinition, QueuesMail, TopologyMail,
+};
+use crate::options::Options;
+use packhorse_access::Right;
+use packhorse_catalog::DeclaredQueue;
+use packhorse_lane::wire::Wire;
+use packhorse_model::{
+    AddressRule, NAME_LIMIT_BYTES, PRIVATE_DEAD_LETTER_QUEUE, PRIVATE_EXPIRY_QUEUE, Policy,
+    PolicyPatch, PolicySetting, QueueId, QueueKind, QueueName, QueueSettings, REROUTING_QUEUE,
+    Reason, SettingKind, SortedMap, SortedSet, holds_private_letters, split_host,
+};
+use packhorse_store::{Meta, MetaKind};
+use std::borrow::Cow;
+use std::sync::Arc;
+
+/// Follows the name of a setting in the stored line that says who chose it.
+const CHOOSER_SUFFIX: &str = ".by";
+
+/// The own settings of a queue that an operator has declared.
+#[derive(Debug)]
+struct Declared {
+    own: PolicyPatch,
+    choosers: Choosers,
+}
+
+#[derive(Debug)]
+pub(super) struct Policies {
+    expiry_queue: QueueName,
+    discard_expired: bool,
+    rules: Vec<AddressRule>,
+    declared: SortedMap<QueueId, Declared>,
+    in_force: SortedMap<QueueId, Arc<Policy>>,
+    /// The policy that was derived last. Most queues share it.
+    recent: Arc<Policy>,
+    /// Pairs of a dead-letter or expiry queue and a queue whose own settings name it.
+    targets: SortedSet<(QueueName, QueueId)>,
+}
+
+impl Policies {
+    pub(super) fn new(options: &Options) -> Policies {
+        Policies {
+            expiry_queue: options.expiry_queue.clone(),
+            discard_expired: options.discard_expired,
+            rules: options.addresses.clone(),
+            declared: SortedMap::new(),
+            in_force: SortedMap::new(),
+            recent: Arc::default(),
+            targets: SortedSet::new(),
+        }
+    }
+
+    fn choosers(&self, id: QueueId) -> Option<&Choosers> {
+        self.declared.get(&id).map(|declared| &declared.choosers)
+    }
+
+    /// Returns the oldest queue whose own settings name `name` as a target.
+    fn source_of(&self, name: &QueueName) -> Option<QueueId> {
+        let (target, source) = self.targets.range((name.clone(), QueueId(0))..).next()?;
+        (target == name).then_some(*source)
+    }
+
+    /// Forgets a queue's policy, and returns it along with the targets that the queue had chosen
+    /// itself.
+    fn take(&mut self, id: QueueId) -> (Option<Arc<Policy>>, Vec<QueueName>) {
+        let policy = self.in_force.remove(&id);
+        let mut chosen = Vec::new();
+        if let Some(policy) = &policy {
+            for name in policy.queue.dead_letter.iter().chain(&policy.expiry) {
+                if self.targets.remove(&(name.clone(), id)) {
+                    chosen.push(name.clone());
+                }
+            }
+        }
+        (policy, chosen)
+    }
+}
+
+impl Topology {
+    /// Applies the options to all queues.
+    pub fn set_options(&mut self, cx: &mut Context, options: &Options) {
+        self.max_queues = options.max_queues;
+        self.policies.expiry_queue = options.expiry_queue.clone();
+        self.policies.discard_expired = options.discard_expired;
+        self.set_rules(cx, options.addresses.clone());
+    }
+
+    /// Returns the address rules.
+    pub fn rules(&self) -> &[AddressRule] {
+        &self.policies.rules
+    }
+
+    /// Replaces the address rules, and updates the policies that are in force.
+    pub fn set_rules(&mut self, cx: &mut Context, rules: Vec<AddressRule>) {
+        let old = std::mem::replace(&mut self.policies.rules, rules);
+        for id in self.policies.in_force.keys().copied().collect::<Vec<_>>() {
+            self.refresh_policy(cx, id);
+        }
+
+        for rule in old.iter().chain(self.rules()) {
+            for name in rule.settings.targets() {
+                self.update_dead_letter_role(cx, name);
+            }
+        }
+    }
+
+    /// Returns the settings in force for a queue, unless it was deleted.
+    pub fn policy(&self, id: QueueId) -> Option<&Arc<Policy>> {
+        self.policies.in_force.get(&id)
+    }
+
+    /// Returns the settings that an address gets on first use.
+    pub fn address_policy(&self, config: &Config, address: &str) -> Policy {
+        self.apply_rules(config, address, QueueKind::Queue, default_settings(config))
+    }
+
+    fn apply_rules(
+        &self,
+        config: &Config,
+        address: &str,
+        kind: QueueKind,
+        stored: QueueSettings,
+    ) -> Policy {
+        let mut policy = Policy::from(stored);
+        policy.expiry = Some(self.policies.expiry_queue.clone());
+        policy.discard_expired = self.policies.discard_expired;
+        policy.auto_create = config.auto_create;
+        for rule in self.rules_for(address, kind) {
+            rule.settings.apply(&mut policy);
+        }
+        policy
+    }
+
+    /// Returns the rules that apply to an address, each overriding those before it.
+    pub fn rules_for(&self, address: &str, kind: QueueKind) -> Vec<&AddressRule> {
+        let mut rules = AddressRule::matching(self.rules(), address);
+        if kind == QueueKind::Queue {
+            rules.retain(|rule| !rule.topics_only);
+        }
+        rules
+    }
+
+    /// Returns what a queue's own settings override. For one that was not declared, they follow
+    /// from its record.
+    pub fn own_settings(&self, config: &Config, queue: &QueueDefinition) -> PolicyPatch {
+        if let Some(declared) = self.policies.declared.get(&queue.id) {
+            return declared.own.clone();
+        }
+
+        let mut defaults = QueueSettings::default();
+        if queue.settings.delivery_limit == config.delivery_limit {
+            defaults.delivery_limit = config.delivery_limit;
+        }
+        if *queue.settings == defaults {
+            return PolicyPatch::default();
+        }
+        PolicyPatch::difference(&(*queue.settings).clone().into(), &defaults.into())
+    }
+
+    fn declaration_of(&self, queue: &QueueDefinition) -> Option<&DeclaredQueue> {
+        if queue.id.kind() != QueueKind::Queue || queue.id.is_transient() {
+            return None;
+        }
+        self.exchanges.queues().get(queue.name.as_str())
+    }
+
+    /// Returns whether a name is declared as a quorum queue. The queue need not be in the directory
+    /// yet.
+    pub fn is_declared_as_quorum(&self, name: &QueueName) -> bool {
+        let declaration = self.exchanges.queues().get(name.as_str());
+        declaration.map(defaults::queue_type) == Some(packhorse_model::QueueType::Quorum)
+    }
+
+    /// Returns a queue's own settings, without the protocol's defaults that address rules override.
+    pub fn own_settings_in_force(&self, config: &Config, queue: &QueueDefinition) -> PolicyPatch {
+        let mut own = self.own_settings(config, queue);
+        if let Some(declaration) = self.declaration_of(queue)
+            && let Some(choosers) = self.policies.choosers(queue.id)
+        {
+            let rules = self.rules_for(queue.address(), queue.id.kind());
+            defaults::remove_overridden(&mut own, choosers, declaration, &rules);
+        }
+        own
+    }
+
+    fn derive_policy(&self, config: &Config, queue: &QueueDefinition, own: &PolicyPatch) -> Policy {
+        if packhorse_model::is_system_queue(queue.name.as_str()) {
+            // A message that its destination refuses is tried again every second.
+            let mut policy = Policy::from(QueueSettings {
+                delivery_limit: 0,
+                ..QueueSettings::default()
+            });
+            policy.redelivery_delay_ms = 1_000;
+            return policy;
+        }
+
+        let is_declared = self.policies.declared.contains_key(&queue.id);
+        let stored = QueueSettings {
+            delivery_limit: queue.settings.delivery_limit,
+            ..QueueSettings::default()
+        };
+        let mut policy = self.apply_rules(config, queue.address(), queue.id.kind(), stored);
+        // An address rule never deletes a declared queue, but the queue's own settings may.
+        policy.auto_delete &= !is_declared;
+        own.apply(&mut policy);
+        policy.queue_type = self.declaration_of(queue).map(defaults::queue_type);
+        policy.auto_delete &= matches!(queue.id.kind(), QueueKind::Queue | QueueKind::Topic)
+            && !queue.id.is_transient();
+        policy
+    }
+
+    /// Returns the policy of a queue that may not be in the directory yet.
+    pub fn initial_policy(&self, config: &Config, queue: &QueueDefinition) -> Arc<Policy> {
+        let own = self.own_settings_in_force(config, queue);
+        self.share(self.derive_policy(config, queue, &own))
+    }
+
+    fn share(&self, policy: Policy) -> Arc<Policy> {
+        if *self.policies.recent == policy {
+            self.policies.recent.clone()
+        } else {
+            Arc::new(policy)
+        }
+    }
+
+    /// Derives a queue's policy again. Tells the queue, its producers and its targets of any
+    /// change.
+    pub(super) fn refresh_policy(&mut self, cx: &mut Context, id: QueueId) {
+        let Some(queue) = self.directory.by_id(id) else {
+            return;
+        };
+        let own = self.own_settings_in_force(&cx.config, queue);
+        let policy = self.share(self.derive_policy(&cx.config, queue, &own));
+
+        let (old, old_targets) = self.policies.take(id);
+        for name in own.targets() {
+            if let Ok(name) = QueueName::new(name) {
+                self.policies.targets.insert((name, id));
+            }
+        }
+        let old_targets = old_targets.iter().map(QueueName::as_str);
+        for name in old_targets.chain(own.targets()) {
+            self.update_dead_letter_role(cx, name);
+        }
+
+        if old.is_some_and(|old| old != policy) {
+            cx.outbox.post(Body::Queues(QueuesMail::PolicyChanged(id)));
+            cx.outbox.post(Body::Links(LinksMail::QueueChanged(id)));
+        }
+
+        self.policies.recent = policy.clone();
+        self.policies.in_force.insert(id, policy);
+    }
+
+    /// Derives the policy of a queue again, after a change of its declaration.
+    pub fn on_redeclared(&mut self, cx: &mut Context, name: &str) {
+        if let Some(id) = self.directory.by_name(name).map(|queue| queue.id) {
+            self.refresh_policy(cx, id);
+            if self.is_default_target(&cx.config, name) {
+                self.update_dead_letter_role(cx, name);
+            }
+        }
+    }
+
+    pub(super) fn remove_policy(&mut self, cx: &mut Context, id: QueueId) {
+        if self.policies.declared.remove(&id).is_some() && cx.owns(id) {
+            store(cx, id, None);
+        }
+        let (_, targets) = self.policies.take(id);
+        for name in targets {
+            self.update_dead_letter_role(cx, name.as_str());
+        }
+    }
+
+    /// Stores a queue's own settings and tells all shards. The registry does this in the batch that
+    /// creates the queue, and once that is durable, only the queue's shard does.
+    pub(super) fn record_own_settings(
+        &mut self,
+        cx: &mut Context,
+        id: QueueId,
+        own: PolicyPatch,
+        choosers: Choosers,
+    ) {
+        store(cx, id, Some(encode(&own, &choosers)));
+        cx.outbox.send_to_others(|| {
+            Body::Topology(TopologyMail::OwnSettings {
+                id,
+                own: own.clone(),
+                choosers: choosers.clone(),
+            })
+        });
+        self.set_own_settings(cx, id, own, choosers);
+    }
+
+    pub(super) fn set_own_settings(
+        &mut self,
+        cx: &mut Context,
+        id: QueueId,
+        own: PolicyPatch,
+        choosers: Choosers,
+    ) {
+        self.policies
+            .declared
+            .insert(id, Declared { own, choosers });
+        self.refresh_policy(cx, id);
+    }
+
+    /// Returns who has chosen the targets of a queue once `user` has given it the settings in
+    /// `set`.
+    pub(crate) fn choosers_after(
+        &self,
+        id: QueueId,
+        user: &Principal,
+        set: &PolicyPatch,
+    ) -> Choosers {
+        let mut choosers = self.policies.choosers(id).cloned().unwrap_or_default();
+        for (setting, _) in set.iter() {
+            if setting.kind == SettingKind::Queue {
+                choosers.insert(setting.name, user.user().cloned().unwrap_or_default());
+            }
+        }
+        choosers
+    }
+
+    /// As [`Topology::choosers_after`], for an update. A value that it sets is no longer a
+    /// protocol's default, unless the update also unsets it, as an import of definitions does with
+    /// all settings.
+    pub fn choosers_after_update(
+        &self,
+        id: QueueId,
+        user: &Principal,
+        set: &PolicyPatch,
+        unset: &[String],
+    ) -> Choosers {
+        let mut choosers = self.choosers_after(id, user, set);
+        for setting in PolicySetting::ALL
+            .iter()
+            .filter(|setting| defaults::needs_chooser(setting.name))
+        {
+            if unset.iter().any(|name| name == setting.name) {
+                choosers.remove(setting.name);
+            } else if set.get(setting.name).is_some()
+                && self
+                    .policy(id)
+                    .is_some_and(|policy| policy.queue_type.is_some())
+            {
+                choosers.insert(setting.name, "".into());
+            }
+        }
+        choosers
+    }
+
+    /// Returns whether an operator has given a declared queue a setting that would otherwise be a
+    /// protocol's default.
+    pub(super) fn is_chosen(&self, id: QueueId, setting: &str) -> bool {
+        let choosers = self.policies.choosers(id);
+        defaults::needs_chooser(setting)
+            && choosers.is_some_and(|choosers| choosers.get(setting).is_some())
+    }
+
+    pub(super) fn is_declared(&self, id: QueueId) -> bool {
+        self.policies.declared.contains_key(&id)
+    }
+
+    pub(super) fn chooser(&self, source: QueueId, setting: &str) -> Option<&Arc<str>> {
+        let choosers = self.policies.choosers(source);
+        let recorded = choosers.and_then(|choosers| choosers.get(setting));
+        recorded
+            .or_else(|| self.creators.of(source))
+            .filter(|name| !name.is_empty())
+    }
+
+    /// Returns the user who chose `name` as a target of the oldest queue that has it.
+    pub(super) fn chooser_of_target(&self, name: &QueueName) -> Option<&Arc<str>> {
+        let source = self.policies.source_of(name)?;
+        let is_dead_letter = self.policy(source)?.queue.dead_letter.as_ref() == Some(name);
+        let setting = if is_dead_letter {
+            "dead_letter"
+        } else {
+            "expiry"
+        };
+        self.chooser(source, setting)
+    }
+
+    /// Restores a queue's own settings. Must follow the recovery of all queues, because it removes
+    /// settings whose queue was deleted just before a crash.
+    pub fn recover_own_settings(&mut self, cx: &mut Context, meta: &Meta) {
+        let Some((id, own, choosers)) = decode(meta) else {
+            return;
+        };
+        self.set_own_settings(cx, id, own, choosers);
+        if self.directory.by_id(id).is_none() {
+            self.remove_policy(cx, id);
+        }
+    }
+
+    /// Returns whether a name is that of the default dead-letter or expiry queue in its host.
+    fn is_default_target(&self, config: &Config, name: &str) -> bool {
+        let local = split_host(name).1;
+        local == config.dead_letter_queue || local == self.policies.expiry_queue.as_str()
+    }
+
+    /// Returns whether a queue is declared to pass its messages on, or to end by itself.
+    fn is_unfit_for_letters(&self, name: &str) -> bool {
+        let declaration = self.exchanges.queues().get(name);
+        declaration.is_some_and(|declared| {
+            declared.dead_letter_route().is_some()
+                || declared.expires_ms().is_some()
+                || declared.auto_delete
+                || declared.owner.is_some()
+        })
+    }
+
+    /// Returns whether an application uses the name of a default dead-letter or expiry queue for an
+    /// ordinary queue. The broker's letters would not be safe there.
+    pub fn is_taken_by_application(&self, config: &Config, name: &str) -> bool {
+        self.is_default_target(config, name)
+            && self.is_unfit_for_letters(name)
+            && QueueName::new(name).is_ok_and(|name| !self.is_dead_letter_queue(config, &name))
+    }
+
+    /// Returns whether any setting names this queue as a dead-letter or expiry queue. The broker's
+    /// defaults do not count for a queue that is unfit for their letters.
+    pub fn is_dead_letter_queue(&self, config: &Config, name: &QueueName) -> bool {
+        let local = split_host(name.as_str()).1;
+        (self.is_default_target(config, name.as_str()) && !self.is_unfit_for_letters(name.as_str()))
+            || holds_private_letters(name.as_str())
+            || self.policies.source_of(name).is_some()
+            || self
+                .rules()
+                .iter()
+                .flat_map(|rule| rule.settings.targets())
+                .any(|target| target == name.as_str() || target == local)
+    }
+
+    /// Returns the name of the queue that takes the messages that leave `source` for `reason`.
+    pub fn dead_letter_target<'a>(
+        &'a self,
+        cx: &'a Context,
+        source: QueueId,
+        reason: Reason,
+    ) -> Cow<'a, str> {
+        let target = self.configured_target(cx, source, reason);
+        if !self.is_taken_by_application(&cx.config, &target) {
+            return target;
+        }
+
+        match reason {
+            Reason::Expired => PRIVATE_EXPIRY_QUEUE.into(),
+            _ => PRIVATE_DEAD_LETTER_QUEUE.into(),
+        }
+    }
+
+    /// Returns the target that the settings of `source` give for `reason`. That is the broker's
+    /// default if the user who chose another has lost the right to send there. It is always in the
+    /// source's virtual host.
+    fn configured_target<'a>(
+        &'a self,
+        cx: &'a Context,
+        source: QueueId,
+        reason: Reason,
+    ) -> Cow<'a, str> {
+        let policy = self.policy(source);
+        let is_expired = reason == Reason::Expired;
+        let setting = if is_expired { "expiry" } else { "dead_letter" };
+        let (mut named, mut default) = if is_expired {
+            (
+                policy.and_then(|policy| policy.expiry.as_ref()),
+                self.policies.expiry_queue.as_str(),
+            )
+        } else {
+            (
+                policy.and_then(|policy| policy.queue.dead_letter.as_ref()),
+                cx.config.dead_letter_queue.as_str(),
+            )
+        };
+
+        if self.has_private_letters(cx, source) {
+            default = if is_expired {
+                PRIVATE_EXPIRY_QUEUE
+            } else {
+                PRIVATE_DEAD_LETTER_QUEUE
+            };
+            if !self.has_particular_target(cx, source, setting) {
+                named = None;
+            }
+        }
+
+        let prefix = self
+            .directory
+            .by_id(source)
+            .map_or("", |queue| split_host(queue.name.as_str()).0);
+        let Some(named) = named else {
+            return within_host(prefix, default);
+        };
+
+        let target = within_host(prefix, named.as_str());
+        if named.as_str() != REROUTING_QUEUE
+            && self.policies.targets.contains(&(named.clone(), source))
+            && let Some(chooser) = self.chooser(source, setting)
+            && let Some(user) = cx.access.user(chooser)
+            && !user.rights(&target).contains(Right::Send)
+        {
+            return within_host(prefix, default);
+        }
+        target
+    }
+
+    /// Replaces a target that a report shows by the queue that really takes those messages.
+    pub fn correct_target(
+        &self,
+        cx: &Context,
+        source: QueueId,
+        reason: Reason,
+        shown: &mut Option<QueueName>,
+    ) {
+        if let Some(shown) = shown
+            && self.policy(source).is_some()
+            && let Ok(actual) = QueueName::new(&self.dead_letter_target(cx, source, reason))
+        {
+            *shown = actual;
+        }
+    }
+}
+
+/// Returns the name that a dead-letter or expiry queue has in the virtual host with this prefix.
+fn within_host<'a>(prefix: &str, name: &'a str) -> Cow<'a, str> {
+    let (own_prefix, local) = split_host(name);
+    if own_prefix == prefix || name == REROUTING_QUEUE {
+        return Cow::Borrowed(name);
+    }
+
+    let length = local.floor_char_boundary(NAME_LIMIT_BYTES - prefix.len());
+    Cow::Owned([prefix, &local[..length]].concat())
+}
+
+/// Returns the part of a queue's own settings that its record holds.
+pub(super) fn stored_settings(config: &Config, own: &PolicyPatch) -> QueueSettings {
+    let mut policy = Policy::from(default_settings(config));
+    own.apply(&mut policy);
+    policy.queue
+}
+
+fn store(cx: &mut Context, queue: QueueId, value: Option<Vec<u8>>) {
+    if !queue.is_transient() {
+        cx.storage
+            .set_meta(MetaKind::QueueSettings, queue.encode(), value);
+    }
+}
+
+pub(super) fn encode(own: &PolicyPatch, choosers: &Choosers) -> Vec<u8> {
+    let settings = own
+        .iter()
+        .map(|(setting, value)| format!("{}={value}\n", setting.name));
+    let choosers = choosers
+        .iter()
+        .map(|(setting, user)| format!("{setting}{CHOOSER_SUFFIX}={user}\n"));
+    settings.chain(choosers).collect::<String>().into()
+}
+
+fn decode(meta: &Meta) -> Option<(QueueId, PolicyPatch, Choosers)> {
+    let (own, choosers) = decode_settings(meta.value.as_ref()?)?;
+    Some((QueueId::decode(&meta.key).ok()?, own, choosers))
+}
+
+pub(super) fn decode_settings(text: &[u8]) -> Option<(PolicyPatch, Choosers)> {
+    let mut own = PolicyPatch::default();
+    let mut choosers = Choosers::default();
+    let lines = str::from_utf8(text).ok()?.lines();
+    for (name, value) in lines.filter_map(|line| line.split_once('=')) {
+        if let Some(setting) = name
+            .strip_suffix(CHOOSER_SUFFIX)
+            .and_then(PolicySetting::find)
+        {
+            choosers.insert(setting.name, value.into());
+        } else {
+            // A setting of a later version has no effect here.
+            own.set(name, value).ok();
+        }
+    }
+    Some((own, choosers))
+}

@@ -1,0 +1,120 @@
+//! The settings that a declared queue has only because RabbitMQ's queues have them by default.
+//!
+//! They are stored among the queue's own settings, where nodes of older versions expect them. But
+//! nobody has chosen them, so an operator's address rule ranks above them.
+
+use crate::mail::Choosers;
+use packhorse_catalog::DeclaredQueue;
+use packhorse_model::{AddressRule, PolicyPatch, QueueType, REROUTING_QUEUE};
+
+/// A setting that [`crate::topology::arguments::queue`] fills in unless the declaration has
+/// `argument`.
+struct ProtocolDefault {
+    setting: &'static str,
+    argument: &'static str,
+    classic: &'static str,
+    quorum: &'static str,
+}
+
+const DEFAULTS: [ProtocolDefault; 6] = [
+    ProtocolDefault {
+        setting: "max_deliveries",
+        argument: "x-delivery-limit",
+        classic: "0",
+        quorum: "21",
+    },
+    ProtocolDefault {
+        setting: "prioritized",
+        argument: "x-max-priority",
+        classic: "false",
+        quorum: "true",
+    },
+    ProtocolDefault {
+        setting: "discard_expired",
+        argument: DEAD_LETTER_EXCHANGE,
+        classic: "true",
+        quorum: "true",
+    },
+    ProtocolDefault {
+        setting: "dead_letter",
+        argument: DEAD_LETTER_EXCHANGE,
+        classic: REROUTING_QUEUE,
+        quorum: REROUTING_QUEUE,
+    },
+    ProtocolDefault {
+        setting: "full",
+        argument: "x-overflow",
+        classic: "drop-oldest",
+        quorum: "drop-oldest",
+    },
+    ProtocolDefault {
+        setting: "limit_ready_only",
+        argument: "",
+        classic: "true",
+        quorum: "true",
+    },
+];
+
+const DEAD_LETTER_EXCHANGE: &str = "x-dead-letter-exchange";
+
+pub(super) fn queue_type(declaration: &DeclaredQueue) -> QueueType {
+    if declaration.effective("x-queue-type") == Some("quorum") {
+        QueueType::Quorum
+    } else {
+        QueueType::Classic
+    }
+}
+
+/// Returns whether a setting needs a chooser to tell an operator's value from the default. A target
+/// always has one.
+pub(super) fn needs_chooser(setting: &str) -> bool {
+    setting != "dead_letter" && DEFAULTS.iter().any(|default| default.setting == setting)
+}
+
+/// Removes the defaults that `rules` override from the own settings of a declared queue.
+pub(super) fn remove_overridden(
+    own: &mut PolicyPatch,
+    choosers: &Choosers,
+    declaration: &DeclaredQueue,
+    rules: &[&AddressRule],
+) {
+    let ruled = |setting| {
+        rules
+            .iter()
+            .rev()
+            .find_map(|rule| rule.settings.get(setting))
+    };
+
+    let mut has_ruled_limit = false;
+
+    for &ProtocolDefault {
+        setting,
+        argument,
+        classic,
+        quorum,
+    } in &DEFAULTS
+    {
+        let value = if queue_type(declaration) == QueueType::Quorum {
+            quorum
+        } else {
+            classic
+        };
+        let is_chosen = needs_chooser(setting) && choosers.get(setting).is_some();
+        if own.get(setting) != Some(value) || is_chosen || declaration.effective(argument).is_some()
+        {
+            continue;
+        }
+
+        // An operator who names a target or limits the deliveries expects to find those messages
+        // somewhere.
+        let is_implied = match setting {
+            "discard_expired" => ruled("expiry").or(ruled("dead_letter")).is_some(),
+            "dead_letter" => has_ruled_limit,
+            _ => false,
+        };
+        if ruled(setting).is_some() || is_implied {
+            own.unset(setting);
+            has_ruled_limit |= setting == "max_deliveries" && ruled(setting) != Some("0");
+        }
+    }
+}

@@ -1,0 +1,211 @@
+//! From the text of an address to the queue that it means.
+//!
+//! Links and operators share one parser. A queue whose name looks like an address, such as
+//! `/queue/orders`, stays reachable under that name.
+
+use super::Topology;
+use super::forwarding::{Rule, Rules};
+use crate::context::Context;
+use crate::error::{Error, ErrorKind};
+use crate::mail::{AgentMail, Body, TopologyMail};
+use packhorse_catalog::{Change, Kind};
+use packhorse_model::{Address, Pattern, QueueId, QueueKind, QueueName, host_prefix};
+
+/// Prefixes that a link always interprets if the queue behind them exists.
+const QUEUE_PREFIXES: [&str; 2] = ["queue://", "/queues/"];
+
+/// Where a producer's messages go.
+#[derive(Clone, Copy, Debug)]
+pub struct Route {
+    /// The queue that the route leads to.
+    pub queue: QueueId,
+    /// Whether a message that does not state its durability is persistent.
+    pub default_durable: bool,
+    /// Whether producers must ask the queue for capacity before they get credit.
+    pub limited: bool,
+}
+
+impl Route {
+    /// The route of a producer without an address. No queue has this id.
+    pub const NONE: Route = Route {
+        queue: QueueId(0),
+        default_durable: true,
+        limited: false,
+    };
+}
+
+impl Topology {
+    /// Returns the forwarding rules.
+    #[inline]
+    pub fn forwarding(&self) -> &Rules {
+        &self.forwarding
+    }
+
+    /// Returns whether a forwarding rule applies to a queue or topic.
+    #[inline]
+    pub fn is_forwarded(&self, id: QueueId) -> bool {
+        !self.forwarding.is_empty()
+            && self
+                .address_of(id)
+                .is_some_and(|address| self.forwarding.of(&address).next().is_some())
+    }
+
+    /// Returns the exchanges and their bindings.
+    #[inline]
+    pub fn exchanges(&self) -> &super::exchanges::Exchanges {
+        &self.exchanges
+    }
+
+    /// Returns the virtual hosts.
+    pub fn hosts(&self) -> &super::virtual_hosts::VirtualHosts {
+        &self.hosts
+    }
+
+    /// Registry only: records a definition of a [routing](Kind::is_routing) kind, and puts it in
+    /// force.
+    pub fn define_route(
+        &mut self,
+        cx: &mut Context,
+        kind: Kind,
+        name: &str,
+        value: Option<Vec<u8>>,
+    ) {
+        cx.define(kind, name, value, Change::Explicit);
+        self.share_route(cx, kind, name);
+    }
+
+    /// Registry only: puts the catalog's value of a routing definition in force on all shards.
+    pub fn share_route(&mut self, cx: &mut Context, kind: Kind, name: &str) {
+        let value = cx.catalog.value(kind, name).cloned();
+        cx.outbox.send_to_others(|| {
+            Body::Topology(TopologyMail::Route {
+                kind,
+                name: name.into(),
+                value: value.clone(),
+            })
+        });
+
+        let host = (kind == Kind::VirtualHost).then(|| host_prefix(name));
+        let generation = host
+            .as_deref()
+            .and_then(|prefix| self.hosts.find_generation(prefix));
+        self.apply_route(kind, name, value.as_deref());
+
+        if let (Kind::DeclaredQueue, Ok(name)) = (kind, QueueName::new(name)) {
+            self.on_redeclared(cx, name.as_str());
+            cx.outbox.post(AgentMail::Redeclared(name).into());
+        } else if let Some(prefix) = host {
+            // A node that was away may hear only of the host's successor.
+            let is_replaced = generation.is_some_and(|old| old < self.hosts.generation(&prefix));
+            if value.is_none() || is_replaced {
+                cx.outbox.post(AgentMail::HostDeleted(prefix).into());
+            }
+        }
+    }
+
+    /// Applies a routing definition to this shard. `None` deletes it.
+    pub fn apply_route(&mut self, kind: Kind, name: &str, value: Option<&[u8]>) {
+        if kind == Kind::Forward {
+            self.forwarding
+                .set(name, value.and_then(|value| Rule::decode(name, value)));
+        } else if kind == Kind::VirtualHost {
+            self.hosts.apply(name, value);
+            self.exchanges
+                .predefine(&host_prefix(name), value.is_some() || name == "/");
+        } else {
+            self.exchanges.apply(kind, name, value);
+        }
+    }
+
+    /// Returns the address of a queue or a topic, unless it was deleted.
+    pub fn address_of(&self, id: QueueId) -> Option<Address> {
+        let name = self.directory.by_id(id)?.name.clone();
+        Some(if id.kind() == QueueKind::Topic {
+            Address::Topic(name)
+        } else {
+            Address::Queue(name)
+        })
+    }
+
+    /// Parses the address of a link. With `bare_is_topic`, a name without a prefix means a topic.
+    pub fn link_address(&self, text: &str, bare_is_topic: bool) -> Result<Address, Error> {
+        if QUEUE_PREFIXES.iter().any(|prefix| text.starts_with(prefix))
+            && let Ok(Address::Queue(name)) = Address::parse(text)
+            && self.directory.by_name(name.as_str()).is_some()
+        {
+            return Ok(Address::Queue(name));
+        }
+
+        let topic = |name: &QueueName| Address::Topic(Pattern::of_topic(name).as_name().clone());
+        Ok(match self.parse(text)? {
+            Address::Queue(name) if bare_is_topic && name.as_str() == text => topic(&name),
+            Address::Topic(name) => topic(&name),
+            address => address,
+        })
+    }
+
+    /// Parses the name or address of a queue that an operator gave.
+    pub fn queue_name(&self, text: &str) -> Result<QueueName, Error> {
+        match self.parse(text)? {
+            Address::Queue(name) => Ok(name),
+            Address::Topic(_) => Err(Error::new(
+                ErrorKind::Invalid,
+                format!("\"{text}\" names a topic, not a queue"),
+            )),
+        }
+    }
+
+    fn parse(&self, text: &str) -> Result<Address, Error> {
+        match self.directory.by_name(text) {
+            Some(queue) => Ok(Address::Queue(queue.name.clone())),
+            None => Ok(Address::parse(text)?),
+        }
+    }
+
+    /// Returns the route to `address`, or `None` if its queue does not exist.
+    pub fn resolve(&self, address: &Address) -> Result<Option<Route>, Error> {
+        let Some(queue) = self.directory.by_address(address) else {
+            check_publishable(address)?;
+            return Ok(None);
+        };
+        if queue.id.kind() == QueueKind::Subscription {
+            let text = format!(
+                "\"{}\" is the queue of a subscription; attach to its topic instead",
+                queue.name
+            );
+            return Err(Error::new(ErrorKind::Invalid, text));
+        }
+        Ok(self.route(queue.id))
+    }
+
+    /// Returns the current route to a queue, or `None` if it was deleted.
+    pub fn route(&self, queue: QueueId) -> Option<Route> {
+        let settings = &self.policy(queue)?.queue;
+        Some(Route {
+            queue,
+            default_durable: settings.default_durable,
+            limited: settings.limits.any(),
+        })
+    }
+}
+
+/// Returns `VirtualTopic.T` for a queue named `Consumer.A.VirtualTopic.T`.
+pub fn virtual_topic_of(queue: &QueueName) -> Option<Pattern> {
+    let (_, topic) = queue.as_str().strip_prefix("Consumer.")?.split_once('.')?;
+    if !topic.starts_with("VirtualTopic.") {
+        return None;
+    }
+    let topic = QueueName::new(topic).ok()?;
+    Some(Pattern::of_topic(&topic))
+}
+
+/// Fails for a pattern, which only subscribers may use.
+pub fn check_publishable(address: &Address) -> Result<(), Error> {
+    match address {
+        Address::Topic(name) if Pattern::of_topic(name).has_wildcards() => {
+            let text = format!("topic \"{name}\" has a wildcard, which only a subscriber may use");
+            Err(Error::new(ErrorKind::Invalid, text))
+        }
+        _ => Ok(()),
+    }
+}

@@ -1,0 +1,300 @@
+//! Converts exchanges, bindings and declarations between their public and their stored forms.
+
+use super::{Topology, arguments};
+use crate::command::{
+    Argument, Arguments, BindingDefinition, ExchangeDefinition, QueueDeclaration, VirtualHost,
+};
+use crate::mail::HostLimits;
+use packhorse_amqp091::{Array, Table, Value};
+use packhorse_catalog::{DeclaredQueue, Exchange, ExchangeBinding, ExchangeKind};
+use packhorse_model::{PolicyPatch, QueueName, host_of, host_prefix, split_host};
+
+/// Maximum length of a virtual host's prefix, so that a full name has room for the queue's own.
+const MAX_PREFIX_BYTES: usize = 128;
+
+fn check_short(what: &str, text: &str) -> Result<(), String> {
+    if text.len() > 255 {
+        Err(format!(
+            "{what} must have at most 255 bytes, got {}",
+            text.len()
+        ))
+    } else {
+        Ok(())
+    }
+}
+
+/// Encodes arguments as a field table.
+pub fn encode(all: &Arguments) -> Result<Vec<u8>, String> {
+    let mut table = Vec::new();
+    for (name, argument) in all {
+        check_short("the name of an argument", name)?;
+        let value = match argument {
+            Argument::Text(text) => Some(text.as_str().into()),
+            Argument::Integer(number) => Some(Value::I64(*number)),
+            Argument::Flag(flag) => Some(Value::Bool(*flag)),
+            Argument::Encoded(bytes) => Value::Array(Array(bytes)).items().next(),
+        };
+        value
+            .ok_or_else(|| format!("the argument {name:?} is not a field value"))?
+            .put_entry(name, &mut table);
+    }
+    Ok(table)
+}
+
+fn decode(value: Value<'_>) -> Argument {
+    match value {
+        Value::Bool(flag) => Argument::Flag(flag),
+        Value::String(_) if let Some(text) = value.as_text() => Argument::Text(text.into()),
+        _ if let Some(number) = value.as_integer() => Argument::Integer(number),
+        _ => {
+            let mut bytes = Vec::new();
+            value.put(&mut bytes);
+            Argument::Encoded(bytes)
+        }
+    }
+}
+
+impl VirtualHost {
+    #[doc(hidden)]
+    pub fn of(topology: &Topology, prefix: &str, limits: HostLimits) -> VirtualHost {
+        let is_quorum = topology.hosts().defaults_to_quorum(prefix);
+        VirtualHost {
+            name: host_of(prefix).into(),
+            max_connections: limits.connections,
+            max_queues: limits.queues,
+            default_queue_type: is_quorum.then(|| "quorum".into()),
+        }
+    }
+
+    #[doc(hidden)]
+    pub fn defaults_to_quorum(&self) -> Result<bool, String> {
+        match self.default_queue_type.as_deref() {
+            None | Some("classic") => Ok(false),
+            Some("quorum") => Ok(true),
+            Some(other) => Err(format!(
+                "default_queue_type must be classic or quorum, got {other:?}"
+            )),
+        }
+    }
+
+    /// Checks the name and the default queue type.
+    ///
+    /// # Errors
+    /// The rule that it breaks.
+    pub fn check(&self) -> Result<(), String> {
+        self.defaults_to_quorum()?;
+        QueueName::new(&self.name).map_err(|why| why.to_string())?;
+        match host_prefix(&self.name).len() {
+            ..=MAX_PREFIX_BYTES => Ok(()),
+            bytes => Err(format!(
+                "name: the prefix \"vhost:NAME.\" must have at most {MAX_PREFIX_BYTES} bytes, got {bytes}"
+            )),
+        }
+    }
+}
+
+impl ExchangeDefinition {
+    #[doc(hidden)]
+    pub fn of(name: &str, exchange: &Exchange) -> ExchangeDefinition {
+        let Exchange {
+            kind,
+            delays: delayed,
+            durable,
+            auto_delete,
+            internal,
+            alternate,
+            ..
+        } = exchange.clone();
+        ExchangeDefinition {
+            name: name.into(),
+            kind: kind.name().into(),
+            delayed,
+            durable,
+            auto_delete,
+            internal,
+            alternate,
+        }
+    }
+
+    /// Returns the durable exchange that a type and arguments of AMQP 0-9-1 describe.
+    ///
+    /// # Errors
+    /// The type or argument that is invalid, and why.
+    pub fn declared(
+        name: &str,
+        kind: &str,
+        given: &Arguments,
+    ) -> Result<ExchangeDefinition, String> {
+        let exchange =
+            arguments::exchange(kind, Table(&encode(given)?)).map_err(|error| error.text)?;
+        let alternate = exchange
+            .alternate
+            .as_deref()
+            .map(|other| [split_host(name).0, other].concat());
+        let exchange = Exchange {
+            durable: true,
+            alternate,
+            ..exchange
+        };
+        Ok(ExchangeDefinition::of(name, &exchange))
+    }
+
+    #[doc(hidden)]
+    pub fn stored(&self) -> Result<Exchange, String> {
+        let ExchangeDefinition {
+            kind,
+            delayed: delays,
+            durable,
+            auto_delete,
+            internal,
+            alternate,
+            ..
+        } = self.clone();
+        let unknown = || format!("type must be direct, fanout, topic or headers, got {kind:?}");
+        let kind = ExchangeKind::by_name(&kind.to_lowercase()).ok_or_else(unknown)?;
+        Ok(Exchange {
+            kind,
+            delays,
+            durable,
+            auto_delete,
+            internal,
+            alternate,
+            creator: None,
+        })
+    }
+
+    /// Returns the exchange in the form in which the broker reports it.
+    ///
+    /// # Errors
+    /// The field that is invalid, and why.
+    pub fn normalized(&self) -> Result<ExchangeDefinition, String> {
+        QueueName::new(&self.name).map_err(|why| why.to_string())?;
+        Ok(ExchangeDefinition::of(&self.name, &self.stored()?))
+    }
+}
+
+impl BindingDefinition {
+    #[doc(hidden)]
+    pub fn of(binding: &ExchangeBinding) -> BindingDefinition {
+        let ExchangeBinding {
+            source,
+            to_exchange,
+            destination,
+            key,
+            arguments,
+        } = binding.clone();
+        let arguments = Table(&arguments)
+            .iter()
+            .map(|(name, value)| (name.into(), decode(value)))
+            .collect();
+        BindingDefinition {
+            source,
+            destination,
+            to_exchange,
+            key,
+            arguments,
+        }
+    }
+
+    #[doc(hidden)]
+    pub fn stored(&self) -> Result<ExchangeBinding, String> {
+        let BindingDefinition {
+            source,
+            destination,
+            to_exchange,
+            key,
+            ..
+        } = self.clone();
+        check_short("a routing key", &key)?;
+        Ok(ExchangeBinding {
+            source,
+            to_exchange,
+            destination,
+            key,
+            arguments: arguments::canonical(Table(&encode(&self.arguments)?)),
+        })
+    }
+}
+
+impl QueueDeclaration {
+    #[doc(hidden)]
+    pub fn of(queue: &DeclaredQueue) -> QueueDeclaration {
+        let typed = |(name, text): (String, String)| match text.parse() {
+            _ if name.ends_with("single-active-consumer") => (name, Argument::Flag(true)),
+            Ok(number) if !name.contains("dead-letter") => (name, Argument::Integer(number)),
+            _ => (name, Argument::Text(text)),
+        };
+        let DeclaredQueue {
+            durable,
+            auto_delete,
+            owner,
+            arguments,
+            ..
+        } = queue.clone();
+        QueueDeclaration {
+            durable,
+            auto_delete,
+            exclusive: owner.is_some(),
+            arguments: arguments.into_iter().map(typed).collect(),
+        }
+    }
+
+    /// Makes this a quorum queue, if it can be one and names no type.
+    #[doc(hidden)]
+    pub fn default_to_quorum(&mut self) {
+        let has_type = self.arguments.contains_key("x-queue-type")
+            || self.arguments.contains_key("queue-type");
+        if self.durable && !self.auto_delete && !has_type {
+            self.arguments
+                .insert("x-queue-type".into(), Argument::Text("quorum".into()));
+        }
+    }
+
+    #[doc(hidden)]
+    pub fn stored(&self, name: &QueueName) -> Result<(DeclaredQueue, PolicyPatch), String> {
+        // Arguments without the prefix `x-` come from a policy. They are checked with the prefix,
+        // rank below the queue's own, and are stored without it.
+        let (own, policy): (Arguments, Arguments) = self
+            .arguments
+            .clone()
+            .into_iter()
+            .partition(|(name, _)| name.starts_with("x-"));
+        let all = policy
+            .into_iter()
+            .map(|(name, value)| (format!("x-{name}"), value))
+            .chain(own)
+            .collect();
+
+        let (mut arguments, settings) =
+            arguments::queue(name, Table(&encode(&all)?)).map_err(|error| error.text)?;
+        for (name, _) in &mut arguments {
+            if !self.arguments.contains_key(name) {
+                name.replace_range(.."x-".len(), "");
+            }
+        }
+
+        let QueueDeclaration {
+            durable,
+            auto_delete,
+            ..
+        } = *self;
+        let declared = DeclaredQueue {
+            durable,
+            auto_delete,
+            arguments,
+            ..DeclaredQueue::default()
+        };
+        Ok((declared, settings))
+    }
+
+    /// Returns the declaration in the form in which the broker reports it, and the settings that it
+    /// gives the queue.
+    ///
+    /// # Errors
+    /// The argument that is invalid, and why.
+    pub fn normalized(&self, queue: &str) -> Result<(QueueDeclaration, PolicyPatch), String> {
+        let (stored, settings) =
+            self.stored(&QueueName::new(queue).map_err(|why| why.to_string())?)?;
+        Ok((QueueDeclaration::of(&stored), settings))
+    }
+}

@@ -1,0 +1,140 @@
+//! Transient queues, which any shard creates at once and without a record.
+
+use super::{Topology, default_settings};
+use crate::context::Context;
+use crate::error::{Error, ErrorKind};
+use crate::mail::{Body, QueueDefinition, QueuesMail};
+use packhorse_model::{
+    Address, QueueId, QueueKind, QueueName, ShardId, Temporary, holds_private_letters,
+};
+use std::sync::Arc;
+
+/// The ids of one run. Those of a later run are higher, so another broker never confuses them.
+const IDS_PER_RUN: u64 = 1 << 42;
+const RUNS: u64 = 1 << 17;
+
+impl Topology {
+    /// Returns the queue behind a temporary name: the destination itself, or a proxy for that of
+    /// another broker.
+    pub fn temporary(&self, name: &QueueName) -> Option<QueueId> {
+        self.directory
+            .by_name(name.as_str())
+            .or_else(|| self.directory.topic(name.as_str()))
+            .map(|queue| queue.id)
+    }
+
+    /// Returns the user who created a queue, unless that was done without an account.
+    pub fn creator(&self, id: QueueId) -> Option<&Arc<str>> {
+        self.creators.of(id)
+    }
+
+    /// Returns whether other users must not read the messages that leave a queue.
+    pub(super) fn has_private_letters(&self, cx: &Context, source: QueueId) -> bool {
+        let Some(queue) = self.directory.by_id(source) else {
+            return false;
+        };
+
+        let is_private = Temporary::parse(queue.address()).is_some()
+            || holds_private_letters(queue.name.as_str());
+        is_private && !cx.access.is_open()
+    }
+
+    /// Returns whether `setting` was chosen for this queue or for temporary destinations, and not
+    /// for all addresses.
+    pub(super) fn has_particular_target(
+        &self,
+        cx: &Context,
+        source: QueueId,
+        setting: &str,
+    ) -> bool {
+        let Some(queue) = self.directory.by_id(source) else {
+            return false;
+        };
+        if self.own_settings(&cx.config, queue).get(setting).is_some() {
+            return true;
+        }
+
+        // The last rule with the setting is the one in force.
+        let rules = self.rules_for(queue.address(), queue.id.kind());
+        let in_force = rules
+            .iter()
+            .rfind(|rule| rule.settings.get(setting).is_some());
+        in_force.is_some_and(|rule| rule.pattern.as_str().starts_with("$temp."))
+    }
+
+    /// Defines the queue behind a temporary name, within the queue limit of `user`. The caller must
+    /// create it.
+    pub fn define_temporary(
+        &mut self,
+        cx: &mut Context,
+        name: QueueName,
+        user: Option<&Arc<str>>,
+    ) -> Result<QueueDefinition, Error> {
+        let is_topic = Temporary::parse(name.as_str())
+            .is_some_and(|parts| parts.is_topic && parts.home == cx.storage.broker_id());
+        let kind = if is_topic {
+            QueueKind::Topic
+        } else {
+            QueueKind::Queue
+        };
+        let id = self.new_transient_id(cx, cx.shard())?.with_kind(kind);
+
+        if let Some(user) = user {
+            cx.access
+                .check_queue_limit(user, self.creators.count(user))?;
+            self.creators.record(cx, id, user.clone());
+        }
+
+        Ok(QueueDefinition {
+            id,
+            name,
+            settings: default_settings(&cx.config).into(),
+        })
+    }
+
+    /// Registry only: begins to create a proxy, if the missing temporary destination may be on
+    /// another broker.
+    pub(super) fn create_proxy(
+        &mut self,
+        cx: &mut Context,
+        name: &QueueName,
+        user: Option<&Arc<str>>,
+    ) -> Result<(), Error> {
+        if !cx.has_peers
+            || Temporary::parse(name.as_str())
+                .is_none_or(|parts| parts.home == cx.storage.broker_id())
+        {
+            return Err(Error::temporary_missing(name));
+        }
+
+        let queue = self.define_temporary(cx, name.clone(), user)?;
+        self.creating.insert(Address::Queue(name.clone()), queue.id);
+        cx.outbox.post(Body::Queues(QueuesMail::Create(queue)));
+        Ok(())
+    }
+
+    /// Returns the id for a new transient queue of shard `owner`. Fails at the limit on the number
+    /// of queues.
+    ///
+    /// Only the registry names another shard, and only for subscriptions, so their kind keeps these
+    /// ids apart.
+    pub(super) fn new_transient_id(
+        &mut self,
+        cx: &Context,
+        owner: ShardId,
+    ) -> Result<QueueId, Error> {
+        if let Some(limit) = self.describe_limit() {
+            return Err(Error::new(
+                ErrorKind::Limit,
+                format!("cannot create a temporary queue: {limit}"),
+            ));
+        }
+
+        self.transient_count += 1;
+        let shards = u64::from(cx.config.shards);
+        let first = QueueId::FIRST_TRANSIENT.0 + cx.storage.run() % RUNS * IDS_PER_RUN;
+        Ok(QueueId(
+            (first / shards + self.transient_count) * shards + u64::from(owner.0),
+        ))
+    }
+}

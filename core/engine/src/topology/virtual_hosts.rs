@@ -1,0 +1,164 @@
+//! Each shard's copy of the virtual hosts and their limits.
+//!
+//! A host that is deleted and created again has a higher *generation*. A message that waits outside
+//! the host's queues carries the generation, so that it never reaches the later host.
+
+use super::Topology;
+use crate::context::Context;
+use crate::error::{Error, ErrorKind};
+use crate::mail::HostLimits;
+use packhorse_catalog::Kind;
+use packhorse_lane::wire::Wire;
+use packhorse_model::{
+    QueueKind, QueueName, SortedMap, SortedSet, host_of, host_prefix, split_host,
+};
+
+/// The limits and the generation of each virtual host, by its prefix.
+#[derive(Debug)]
+pub struct VirtualHosts {
+    limits: SortedMap<String, HostLimits>,
+    generations: SortedMap<String, u64>,
+    /// The hosts whose default queue type is quorum.
+    quorum_hosts: SortedSet<String>,
+}
+
+impl Default for VirtualHosts {
+    fn default() -> VirtualHosts {
+        VirtualHosts {
+            limits: [Default::default()].into_iter().collect(),
+            generations: SortedMap::new(),
+            quorum_hosts: SortedSet::new(),
+        }
+    }
+}
+
+impl Topology {
+    /// Registry only: creates a virtual host, or replaces its settings.
+    pub fn define_host(
+        &mut self,
+        cx: &mut Context,
+        name: &str,
+        limits: HostLimits,
+        defaults_to_quorum: bool,
+    ) {
+        // A new generation is the version of the host's tombstone, so nodes that create the same
+        // host at once agree on it.
+        let next_generation = || {
+            cx.catalog
+                .get(Kind::VirtualHost, name)
+                .map_or(0, |tombstone| tombstone.version)
+        };
+        let generation = self
+            .hosts
+            .find_generation(&host_prefix(name))
+            .unwrap_or_else(next_generation);
+
+        // Joining brokers compare records as bytes, so an unset flag is omitted.
+        let mut record = (limits, generation).encode();
+        if defaults_to_quorum {
+            defaults_to_quorum.put(&mut record);
+        }
+        self.define_route(cx, Kind::VirtualHost, name, Some(record));
+    }
+}
+
+impl VirtualHosts {
+    pub(super) fn apply(&mut self, host: &str, value: Option<&[u8]>) {
+        let prefix = host_prefix(host);
+        self.limits.remove(&prefix);
+        self.generations.remove(&prefix);
+        self.quorum_hosts.remove(&prefix);
+
+        let mut value = value.unwrap_or_default();
+        if let Ok(limits) = HostLimits::get(&mut value) {
+            // Earlier releases stored no generation.
+            self.generations
+                .insert(prefix.clone(), u64::get(&mut value).unwrap_or(0));
+            if bool::get(&mut value).unwrap_or(false) {
+                self.quorum_hosts.insert(prefix.clone());
+            }
+            self.limits.insert(prefix, limits);
+        } else if host == "/" {
+            self.limits.insert(prefix, HostLimits::default());
+        }
+    }
+
+    pub fn by_prefix(&self) -> &SortedMap<String, HostLimits> {
+        &self.limits
+    }
+
+    /// Returns whether quorum is the default queue type in the host with this prefix.
+    pub fn defaults_to_quorum(&self, prefix: &str) -> bool {
+        self.quorum_hosts.contains(prefix)
+    }
+
+    pub(super) fn find_generation(&self, prefix: &str) -> Option<u64> {
+        self.generations.get(prefix).copied()
+    }
+
+    /// Returns the generation of the host of a full name.
+    pub fn generation(&self, name: &str) -> u64 {
+        self.find_generation(split_host(name).0).unwrap_or(0)
+    }
+
+    /// Registry only: returns whether the host of a full name was deleted since it had
+    /// `generation`.
+    pub fn has_ended(&self, cx: &Context, name: &str, generation: u64) -> bool {
+        match self.limits_for(cx, name) {
+            Ok(_) => generation < self.generation(name),
+            Err(error) if error.kind == ErrorKind::NotFound => true,
+            // A message can come from a node that knows more hosts, so only a tombstone is proof.
+            Err(_) => cx.catalog.get(Kind::VirtualHost, &host_of(name)).is_some(),
+        }
+    }
+
+    /// Fails unless the host of a full name exists.
+    pub fn limits_for(&self, cx: &Context, name: &str) -> Result<HostLimits, Error> {
+        let missing = || cx.not_found(format!("vhost {} not found", host_of(name).escape_debug()));
+        self.limits
+            .get(split_host(name).0)
+            .copied()
+            .ok_or_else(missing)
+    }
+
+    /// Fails if a virtual host cannot take a new destination. `count` returns how many queues the
+    /// host has.
+    pub(super) fn check_creation(
+        &self,
+        cx: &Context,
+        kind: QueueKind,
+        name: &QueueName,
+        count: impl Fn() -> usize,
+    ) -> Result<(), Error> {
+        let host = host_of(name.as_str());
+        let is_queue = kind == QueueKind::Queue;
+        match self.limits_for(cx, name.as_str())?.queues {
+            // The wildcards of subscriptions know no hosts.
+            _ if !is_queue && host != "/" => Err(Error::new(
+                ErrorKind::Invalid,
+                format!("cannot create {kind} \"{name}\": only the virtual host / has topics"),
+            )),
+            Some(limit) if is_queue && !name.is_temporary() && count() >= limit as usize => {
+                let local = split_host(name.as_str()).1;
+                let text = format!(
+                    "cannot declare queue '{local}': queue limit in vhost '{host}' ({limit}) is reached"
+                );
+                Err(Error::new(ErrorKind::Limit, text))
+            }
+            _ => Ok(()),
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_record_without_a_generation_has_the_first() {
+        let mut hosts = VirtualHosts::default();
+        hosts.apply("a", Some(b"\0\x01\0\0\0\x07"));
+        assert_eq!(hosts.by_prefix()["vhost:a."].queues, Some(7));
+        assert_eq!(hosts.find_generation("vhost:a."), Some(0));
+    }
+}

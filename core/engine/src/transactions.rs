@@ -1,0 +1,505 @@
+//! The home of the transactions that began on this shard (`docs/decisions/0012-home-of-a-transaction.md`).
+//!
+//! `packhorse_txn` makes the decisions. This module routes its inputs and effects between connections, homes and
+//! queues, which may all be on different shards.
+
+mod records;
+mod sessions;
+
+use crate::context::Context;
+use crate::mail::{
+    AdminMail, Body, DecidedBy, Due, HomeInput, REGISTRY, Request, TransactionsMail, TxnAnswer,
+    TxnHandle,
+};
+use crate::queues::QueueSet;
+use packhorse_model::{ConnectionId, QueueId, ShardId, SortedMap, SortedSet, TxnId};
+use packhorse_store::{Recovered, RecoveredSession, Ticket, TxnPart};
+use packhorse_txn::{
+    Control, Decision, Effect, Home, Input, NoWork, Part, Resolution, SessionInput, Turn, Work,
+};
+use sessions::ClientSessions;
+
+/// The name under which operators ask the home. No connection has this id.
+pub const OPERATORS: Control = Control {
+    connection: ConnectionId(u64::MAX),
+    number: 0,
+    shard: REGISTRY,
+};
+
+/// The transactions whose home is this shard, and the work for other homes.
+#[derive(Debug)]
+pub struct Transactions {
+    home: Home<TxnPart>,
+    sessions: ClientSessions,
+    /// The ticket of the home's latest record, until that is durable.
+    unflushed: Option<Ticket>,
+    /// Work for homes on other shards, summed up until anything else is sent to them.
+    remote_work: Vec<Work>,
+    /// Connections of this shard whose end the homes must learn of.
+    involved: SortedSet<ConnectionId>,
+    /// Connections that hold deliveries until a branch is decided.
+    watchers: SortedMap<TxnId, Vec<(Control, TxnHandle)>>,
+    /// Reused buffer for the home's effects.
+    effects: Vec<Effect<TxnPart>>,
+}
+
+impl Transactions {
+    /// Creates a shard's home for this run of the broker.
+    pub fn new(cx: &Context, run: u64) -> Transactions {
+        let broker = cx.storage.broker_id();
+        Transactions {
+            home: Home::new(cx.config.transactions.home(cx.shard(), run, broker)),
+            sessions: ClientSessions::new(broker),
+            unflushed: None,
+            remote_work: Vec::new(),
+            involved: SortedSet::new(),
+            watchers: SortedMap::new(),
+            effects: Vec::new(),
+        }
+    }
+
+    /// Returns the home of this shard's transactions.
+    pub fn home(&self) -> &Home<TxnPart> {
+        &self.home
+    }
+
+    /// Takes in a stored record about transactions.
+    pub fn recover(&mut self, cx: &mut Context, queues: &mut QueueSet, recovered: Recovered) {
+        let branch = match recovered {
+            Recovered::Branch(branch) => {
+                packhorse_txn::Recovered::Branch(records::recovered_branch(*branch))
+            }
+            Recovered::Completed {
+                xid,
+                committed,
+                at_ms,
+            } => {
+                let decision = if committed {
+                    Decision::Commit
+                } else {
+                    Decision::Rollback
+                };
+                packhorse_txn::Recovered::Completed {
+                    xid,
+                    decision,
+                    at_ms,
+                }
+            }
+            Recovered::Session(session) => {
+                let RecoveredSession {
+                    session,
+                    floor,
+                    runs,
+                    used_ms,
+                } = *session;
+                return self.sessions.handle(
+                    cx,
+                    SessionInput::Recovered {
+                        session,
+                        floor,
+                        runs,
+                        used_ms,
+                    },
+                );
+            }
+            _ => return,
+        };
+        self.submit(cx, queues, Input::Recovered(Box::new(branch)));
+    }
+
+    /// Takes an input from this shard to the home that it concerns.
+    pub fn submit(&mut self, cx: &mut Context, queues: &mut QueueSet, input: HomeInput) {
+        if let Input::Declare { to, .. } | Input::Xa { to, .. } | Input::Recover { to, .. } = &input
+        {
+            self.involved.insert(to.control.connection);
+        }
+        self.run(cx, queues);
+        // A connection can have both local transactions here and branches at the registry.
+        if matches!(
+            input,
+            Input::ConnectionLost { .. } | Input::ControlLost { .. }
+        ) && cx.shard() != REGISTRY
+        {
+            self.mail_home(cx, REGISTRY, input.clone());
+        }
+        self.route(cx, queues, input);
+        self.run(cx, queues);
+    }
+
+    /// Begins a local transaction of the broker itself. That needs no turn, because its home is this shard.
+    pub fn begin_own(
+        &mut self,
+        cx: &mut Context,
+        queues: &mut QueueSet,
+        to: packhorse_txn::ReplyTo,
+        client: &str,
+    ) -> packhorse_txn::Reply {
+        self.run(cx, queues);
+        self.home.handle(
+            Input::Declare {
+                to,
+                client: client.into(),
+            },
+            &turn(cx),
+            &mut self.effects,
+        );
+        let answer = self
+            .effects
+            .extract_if(
+                ..,
+                |it| matches!(it, Effect::Reply { to: other, .. } if *other == to),
+            )
+            .next();
+        self.run_effects(cx, queues);
+        let Some(Effect::Reply { reply, .. }) = answer else {
+            unreachable!("a home answers a declare at once")
+        };
+        reply
+    }
+
+    /// Sends everything that must precede a request which reaches its home without [`Transactions::submit`].
+    pub fn prepare_request(
+        &mut self,
+        cx: &mut Context,
+        queues: &mut QueueSet,
+        connection: ConnectionId,
+    ) {
+        self.involved.insert(connection);
+        self.run(cx, queues);
+        self.flush_remote_work(cx);
+    }
+
+    /// Handles the inputs that queues and the table of client sessions have left in the outbox.
+    pub fn run(&mut self, cx: &mut Context, queues: &mut QueueSet) {
+        while let Some(input) = cx.outbox.next_home_input() {
+            self.route(cx, queues, input);
+        }
+    }
+
+    fn route(&mut self, cx: &mut Context, queues: &mut QueueSet, input: HomeInput) {
+        let home = match &input {
+            Input::Discharge { txn, .. }
+            | Input::Failed { txn, .. }
+            | Input::Gathered { txn, .. }
+            | Input::Admitted { txn, .. } => home_of(cx, *txn),
+            Input::Xa { .. } | Input::Recover { .. } | Input::Operate { .. } => REGISTRY,
+            _ => cx.shard(),
+        };
+        if home == cx.shard() {
+            self.home.handle(input, &turn(cx), &mut self.effects);
+            self.run_effects(cx, queues);
+        } else {
+            self.mail_home(cx, home, input);
+        }
+    }
+
+    fn mail_home(&mut self, cx: &mut Context, home: ShardId, input: HomeInput) {
+        // A home must learn of work before a queue's reply to it, and before a request to end the transaction.
+        self.flush_remote_work(cx);
+        cx.outbox
+            .send(home, Body::Transactions(TransactionsMail::Home(input)));
+    }
+
+    /// Handles mail for the transactions.
+    pub fn on_mail(&mut self, cx: &mut Context, queues: &mut QueueSet, mail: TransactionsMail) {
+        match mail {
+            TransactionsMail::Home(input) => self.route(cx, queues, input),
+            TransactionsMail::AfterHomeNodes(reply) => {
+                answer_after_home_nodes(cx, reply.0, reply.1)
+            }
+            TransactionsMail::Session(input) => self.sessions.handle(cx, input),
+            TransactionsMail::OthersClosed { but } => self.sessions.on_others_closed(cx, but),
+            TransactionsMail::Watch {
+                txn,
+                control,
+                handle,
+            } => self.watch(cx, txn, control, handle),
+        }
+    }
+
+    /// Takes an input to the registry's table of client sessions.
+    pub fn tell_sessions(&mut self, cx: &mut Context, input: SessionInput) {
+        self.sessions.handle(cx, input);
+    }
+
+    /// Sends [`TxnAnswer::Decided`] when a branch has an outcome. Call it before ending the work in the branch.
+    pub fn watch(&mut self, cx: &mut Context, txn: TxnId, control: Control, handle: TxnHandle) {
+        if cx.shard() != home_of(cx, txn) {
+            cx.outbox.send(
+                txn.home,
+                Body::Transactions(TransactionsMail::Watch {
+                    txn,
+                    control,
+                    handle,
+                }),
+            );
+        } else if self.home.watch(txn) {
+            self.watchers
+                .entry(txn)
+                .or_default()
+                .push((control, handle));
+        } else {
+            cx.outbox.answer_txn(TxnAnswer::Decided {
+                control,
+                handle,
+                committed: false,
+                by: DecidedBy::Earlier,
+            });
+        }
+    }
+
+    /// Rolls back the unprepared work of a closed connection.
+    pub fn on_connection_closed(
+        &mut self,
+        cx: &mut Context,
+        queues: &mut QueueSet,
+        connection: ConnectionId,
+    ) {
+        if self.involved.remove(&connection) {
+            self.submit(cx, queues, Input::ConnectionLost { connection });
+        }
+    }
+
+    /// Registers work with its home. On success the caller must stage exactly this work in `queue`.
+    ///
+    /// A home on another shard refuses later, by [`TxnAnswer::Refused`].
+    #[inline]
+    pub fn add_work(
+        &mut self,
+        cx: &mut Context,
+        queues: &mut QueueSet,
+        txn: TxnId,
+        control: Control,
+        queue: QueueId,
+        part: Part,
+    ) -> Result<(), NoWork> {
+        let work = Work {
+            txn,
+            control,
+            queue,
+            part,
+            sent: home_of(cx, txn) != cx.shard(),
+        };
+        if work.sent {
+            match self.remote_work.last_mut() {
+                Some(last) if (last.txn, last.control, last.queue) == (txn, control, queue) => {
+                    last.part += part
+                }
+                _ => self.remote_work.push(work),
+            }
+        } else if !self.home.takes(&work, cx.now.mono_us) {
+            return self.add_work_with_effects(cx, queues, work);
+        }
+        Ok(())
+    }
+
+    #[cold]
+    fn add_work_with_effects(
+        &mut self,
+        cx: &mut Context,
+        queues: &mut QueueSet,
+        work: Work,
+    ) -> Result<(), NoWork> {
+        self.home
+            .handle(Input::Work(work), &turn(cx), &mut self.effects);
+        let refusal = self
+            .effects
+            .extract_if(.., |effect| matches!(effect, Effect::Refused { .. }))
+            .next();
+        self.run_effects(cx, queues);
+        match refusal {
+            Some(Effect::Refused { why, .. }) => Err(why),
+            _ => Ok(()),
+        }
+    }
+
+    /// Sends the collected work to its homes on other shards.
+    pub fn flush_remote_work(&mut self, cx: &mut Context) {
+        for work in self.remote_work.drain(..) {
+            cx.outbox.send(
+                work.txn.home,
+                Body::Transactions(TransactionsMail::Home(Input::Work(work))),
+            );
+        }
+    }
+
+    /// Tells the home that all tickets through `up_to` are durable.
+    pub fn on_durable(&mut self, cx: &mut Context, queues: &mut QueueSet, up_to: Ticket) {
+        if self.unflushed.is_some() {
+            self.unflushed.take_if(|ticket| *ticket <= up_to);
+            self.submit(cx, queues, Input::Durable { up_to });
+        }
+    }
+
+    /// Rolls back transactions that have timed out.
+    pub fn tick(&mut self, cx: &mut Context, queues: &mut QueueSet) {
+        if self
+            .home
+            .next_deadline()
+            .is_some_and(|at| at <= cx.now.mono_us)
+        {
+            self.submit(cx, queues, Input::Tick);
+        }
+    }
+
+    fn run_effects(&mut self, cx: &mut Context, queues: &mut QueueSet) {
+        // Watchers come first, so that a peer's deliveries are settled before its decision is answered.
+        for (txn, committed) in self.home.take_outcomes() {
+            let by = if self.home.was_overruled(txn) {
+                DecidedBy::Broker
+            } else {
+                DecidedBy::Client
+            };
+            for (control, handle) in self.watchers.remove(&txn).unwrap_or_default() {
+                cx.outbox.answer_txn(TxnAnswer::Decided {
+                    control,
+                    handle,
+                    committed,
+                    by,
+                });
+            }
+        }
+        // A transaction's parts are applied before its reply.
+        let mut forwarding = Vec::new();
+        for effect in self.effects.drain(..) {
+            match effect {
+                Effect::Reply { to, reply } if to.control == OPERATORS => {
+                    cx.outbox.post(Body::Admin(AdminMail::Decided {
+                        question: to.question,
+                        code: reply.code(),
+                    }));
+                }
+                Effect::Reply { to, reply } if !forwarding.is_empty() => answer_after_home_nodes(
+                    cx,
+                    std::mem::take(&mut forwarding),
+                    TxnAnswer::Reply { to, reply },
+                ),
+                Effect::Reply { to, reply } => cx.outbox.answer_txn(TxnAnswer::Reply { to, reply }),
+                Effect::Refused { control, txn, why } => {
+                    cx.outbox
+                        .answer_txn(TxnAnswer::Refused { control, txn, why })
+                }
+                Effect::Gather {
+                    txn,
+                    queue,
+                    operations,
+                    purpose,
+                } => queues.request(
+                    cx,
+                    queue,
+                    Request::Gather {
+                        txn,
+                        operations,
+                        purpose,
+                    },
+                ),
+                Effect::Apply {
+                    txn,
+                    queue,
+                    operations,
+                    resolution,
+                } => {
+                    if cx.remote_homes.contains(queue) && resolution == Resolution::Commit {
+                        forwarding.push(queue);
+                    }
+                    queues.request(
+                        cx,
+                        queue,
+                        Request::Apply {
+                            txn,
+                            operations,
+                            resolution,
+                        },
+                    )
+                }
+                Effect::Drop {
+                    txn,
+                    queue,
+                    operations,
+                } => queues.request(cx, queue, Request::DropRefused { txn, operations }),
+                Effect::Admit {
+                    txn,
+                    session,
+                    counter,
+                } => self.sessions.handle(
+                    cx,
+                    SessionInput::Admit {
+                        txn,
+                        session,
+                        counter,
+                    },
+                ),
+                Effect::Ended {
+                    session,
+                    counter,
+                    committed,
+                } => self.sessions.handle(
+                    cx,
+                    SessionInput::Ended {
+                        session,
+                        counter,
+                        committed,
+                    },
+                ),
+                Effect::Write(record) => {
+                    self.unflushed = Some(cx.storage.ticket());
+                    let op = records::operation(*record, cx.storage.batch());
+                    cx.storage.batch().push(op);
+                }
+                Effect::Audit(audit) => cx.outbox.post(Body::Admin(AdminMail::Audit(audit))),
+                Effect::VolatileLost { xid, count } => {
+                    let text = format!(
+                        "transaction {xid} is committed without {count} of its operations: their messages were not \
+                         persistent, and the broker restarted after the prepare"
+                    );
+                    cx.outbox.warn(text);
+                }
+            }
+        }
+    }
+
+    /// Returns the name and size of each table, for finding leaks.
+    pub fn table_sizes(&self) -> [(&'static str, usize); 3] {
+        [
+            ("transacting connections", self.involved.len()),
+            ("watched branches", self.watchers.len()),
+            ("commit status queries", self.sessions.open_queries()),
+        ]
+    }
+}
+
+/// Answers once the home node of each of these queues has the messages that were committed to it here.
+#[cold]
+fn answer_after_home_nodes(cx: &mut Context, mut queues: Vec<QueueId>, answer: TxnAnswer) {
+    let Some(&queue) = queues.last() else {
+        return cx.outbox.answer_txn(answer);
+    };
+    let is_local = queues.pop_if(|_| cx.owns(queue)).is_some();
+    let (shard, next) = (
+        cx.outbox.owner(queue),
+        TransactionsMail::AfterHomeNodes(Box::new((queues, answer))),
+    );
+    let next = Body::Transactions(next);
+    if is_local {
+        cx.remote_homes.hold(queue, Due::mail(shard, next))
+    } else {
+        cx.outbox.send(shard, next)
+    }
+}
+
+/// Returns the shard that is the home of `txn`. An impossible id goes to this shard, which does not know it.
+fn home_of(cx: &Context, txn: TxnId) -> ShardId {
+    if txn.home.0 < cx.config.shards {
+        txn.home
+    } else {
+        cx.shard()
+    }
+}
+
+fn turn(cx: &Context) -> Turn {
+    Turn {
+        now: cx.now,
+        broker_ms: cx.broker_ms(),
+        ticket: cx.storage.ticket(),
+    }
+}

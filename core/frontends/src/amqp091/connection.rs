@@ -1,0 +1,637 @@
+//! A connection: its input, its channels, and its end.
+
+use super::channel::{Channel, State};
+use super::login::{Login, greet};
+use super::shared::{Shared, Wait};
+use super::{
+    CHANNEL_ERROR, COMMAND_INVALID, CONNECTION_FORCED, Code, FRAME_ERROR, NOT_ALLOWED,
+    NOT_IMPLEMENTED, RESOURCE_ERROR, SYNTAX_ERROR, Stop, UNEXPECTED_FRAME, refuse,
+};
+use bytes::{Buf, BytesMut};
+use packhorse_amqp091::{Frame, Method, PROTOCOL_HEADER};
+use packhorse_engine::command::ClientKind;
+use packhorse_engine::config::Config;
+use packhorse_engine::error::{Error, ErrorKind};
+use packhorse_engine::io::Level;
+use packhorse_engine::mail::{Answer, CloseReason};
+use packhorse_model::SortedMap;
+use packhorse_session::frontend::{Closing, Frontend, Inspect, Report, Unwritten};
+use packhorse_session::links::{Broker, Event};
+use packhorse_session::session::{
+    Link, Notice, Output, Part, Pause, Session, SessionOptions, Status, Turn,
+};
+
+/// The limit for a frame before the login. The longest token fits.
+const MAX_LOGIN_BYTES: usize = 40 << 10;
+/// The socket is not read while this much input waits behind a frame.
+const MAX_STALLED_BYTES: usize = 256 << 10;
+/// How long the client has to answer the broker's `connection.close`.
+const CLOSE_TIMEOUT_MS: u64 = 1_000;
+/// The ids in a close that no method has caused.
+const NO_METHOD: (u16, u16) = (0, 0);
+
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Phase {
+    Header,
+    Handshake,
+    Open,
+    /// The client's answer is due by this monotonic time.
+    Closing(u64),
+    Closed,
+}
+
+/// A connection in AMQP 0-9-1.
+pub struct Connection {
+    pub(super) shared: Shared,
+    channels: SortedMap<u16, Box<Channel>>,
+    phase: Phase,
+    /// An incomplete frame, or the one that waits and all behind it.
+    unread: BytesMut,
+    login: Login,
+    is_blocked: bool,
+}
+
+impl Connection {
+    /// Creates the front end of an accepted connection.
+    pub fn new(session: Session, output: Output) -> Connection {
+        Connection {
+            shared: Shared::new(session, output),
+            channels: SortedMap::new(),
+            phase: Phase::Header,
+            unread: BytesMut::new(),
+            login: Login::default(),
+            is_blocked: false,
+        }
+    }
+
+    fn is_closing(&self) -> bool {
+        matches!(self.phase, Phase::Closing(_) | Phase::Closed)
+    }
+
+    /// Returns the input that must be kept.
+    fn run_frames<'i>(&mut self, broker: &mut Broker<'_>, mut input: &'i [u8]) -> &'i [u8] {
+        if self.phase == Phase::Header {
+            let Some(header) = input.split_off(..PROTOCOL_HEADER.len()) else {
+                return input;
+            };
+            if header == PROTOCOL_HEADER {
+                self.phase = Phase::Handshake;
+                greet(broker, &mut self.shared);
+            } else {
+                self.phase = Phase::Closed;
+                self.shared.output.next_frame().extend(PROTOCOL_HEADER);
+            }
+        }
+
+        while self.phase != Phase::Closed && self.shared.wait.is_none() {
+            let mut rest = input;
+            let limit = if self.shared.session.peer.is_authenticated {
+                self.shared.frame_bytes
+            } else {
+                MAX_LOGIN_BYTES
+            };
+            match Frame::decode(&mut rest, limit) {
+                Ok(None) => break,
+                Ok(Some((id, frame))) => match self.run_frame(broker, id, &frame) {
+                    Ok(()) => {}
+                    Err(Stop::Again) => break,
+                    Err(Stop::Failed(code, text)) => {
+                        let method = if let Frame::Method(method) = frame {
+                            method.id()
+                        } else {
+                            super::publisher::PUBLISH
+                        };
+                        self.raise(broker, id, code, &text, method);
+                    }
+                },
+                Err(error) => {
+                    let code = [SYNTAX_ERROR, UNEXPECTED_FRAME, NOT_IMPLEMENTED]
+                        .into_iter()
+                        .find(|code| code.0 == error.reply_code());
+                    self.fail(
+                        broker,
+                        code.unwrap_or(FRAME_ERROR),
+                        &error.to_string(),
+                        NO_METHOD,
+                    );
+                    return &[];
+                }
+            }
+
+            input = rest;
+            self.shared.finish_frame(broker);
+        }
+
+        if self.phase == Phase::Closed {
+            &[]
+        } else {
+            input
+        }
+    }
+
+    fn run_frame(
+        &mut self,
+        broker: &mut Broker<'_>,
+        id: u16,
+        frame: &Frame<'_>,
+    ) -> Result<(), Stop> {
+        let failure = self.shared.failure.take();
+        let shared = &mut self.shared;
+        match (self.phase, id, frame) {
+            (Phase::Open, 1.., _) if let Some(channel) = self.channels.get_mut(&id) => {
+                channel.run(broker, shared, frame, failure)?;
+                if channel.state == State::Closed {
+                    self.channels.remove(&id);
+                }
+            }
+            (_, 0, Frame::Heartbeat)
+            | (Phase::Open, 1.., Frame::Method(Method::ChannelCloseOk)) => {}
+            (Phase::Closing(_), 0, Frame::Method(Method::CloseOk)) => self.phase = Phase::Closed,
+            (_, 0, Frame::Method(Method::Close { .. })) => {
+                if self.phase == Phase::Open {
+                    self.wind_down(broker)?;
+                }
+                self.shared.write(0, Method::CloseOk);
+                self.shut(broker, CloseReason::Clean);
+            }
+            (Phase::Closing(_), ..) => {}
+            _ if let Some(failure) = failure => return Err(failure),
+            (Phase::Handshake, 0, Frame::Method(method)) => {
+                let is_open = self.login.run(broker, shared, *method)?;
+                if is_open {
+                    self.phase = Phase::Open;
+                }
+            }
+            (Phase::Open, 1.., Frame::Method(Method::ChannelOpen)) => {
+                let limit = self.login.max_channel;
+                if id > limit {
+                    let text = format!(
+                        "a channel number must be at most {limit} (channel_max, from limits.max_sessions), got {id}"
+                    );
+                    return refuse(NOT_ALLOWED, text);
+                }
+                self.channels
+                    .insert(id, Box::new(Channel::new(id, shared.draw_link(id)?)));
+                shared.write(id, Method::ChannelOpenOk);
+            }
+            (Phase::Open, 1.., _) => return refuse(CHANNEL_ERROR, "expected 'channel.open'"),
+            _ => {
+                let text = format!("the frame is out of place on channel {id}");
+                return refuse(COMMAND_INVALID, text);
+            }
+        }
+        Ok(())
+    }
+
+    /// Waits until the client's work is durable, and its exclusive queues are gone.
+    fn wind_down(&mut self, broker: &mut Broker<'_>) -> Result<(), Stop> {
+        let shared = &mut self.shared;
+        if shared.streaming.is_some() {
+            return shared.retry_after(Wait::Streaming);
+        }
+        for channel in self.channels.values_mut() {
+            channel.shut(broker, shared, CloseReason::Clean);
+        }
+        shared.synchronize(broker)?;
+        match shared.release_queues(broker) {
+            0 => Ok(()),
+            answers => shared.retry_after(Wait::Answers(answers)),
+        }
+    }
+
+    /// Closes the channel or the connection, as the code requires.
+    #[cold]
+    fn raise(
+        &mut self,
+        broker: &mut Broker<'_>,
+        id: u16,
+        (code, name): Code,
+        why: &str,
+        (class, method): (u16, u16),
+    ) {
+        let channel = match self.channels.get_mut(&id) {
+            Some(channel) if (400..500).contains(&code) => channel,
+            _ => return self.fail(broker, (code, name), why, (class, method)),
+        };
+
+        channel.shut(broker, &mut self.shared, CloseReason::Stolen);
+        self.shared
+            .warn(broker, &Error::new(ErrorKind::Invalid, why));
+        let method = Method::ChannelClose {
+            code,
+            text: &format!("{name} - {why}"),
+            class,
+            method,
+        };
+        self.shared.write(id, method);
+    }
+
+    /// Closes the connection with an error, and waits briefly for the client's answer.
+    #[cold]
+    fn fail(
+        &mut self,
+        broker: &mut Broker<'_>,
+        (code, name): Code,
+        why: &str,
+        (class, method): (u16, u16),
+    ) {
+        if self.is_closing() {
+            return;
+        }
+
+        let peer = &self.shared.session.peer;
+        broker.log(
+            Level::Warn,
+            peer.origin.connection,
+            format!("AMQP 0-9-1 connection from {} closed: {why}", peer.address),
+        );
+
+        self.shut(broker, CloseReason::Stolen);
+        let method = Method::Close {
+            code,
+            text: &format!("{name} - {why}"),
+            class,
+            method,
+        };
+        self.shared.write(0, method);
+        if !self.shared.session.peer.is_lost {
+            self.phase = Phase::Closing(broker.env().mono_ms + CLOSE_TIMEOUT_MS);
+        }
+    }
+
+    fn shut(&mut self, broker: &mut Broker<'_>, reason: CloseReason) {
+        self.phase = Phase::Closed;
+        self.shared.wait = None;
+        self.shared.finish_frame(broker);
+        for mut channel in std::mem::take(&mut self.channels).into_values() {
+            channel.shut(broker, &mut self.shared, reason);
+        }
+
+        // After a shutdown, the next start deletes the exclusive queues.
+        if reason != CloseReason::Shutdown {
+            self.shared.release_queues(broker);
+        }
+        self.shared.leave_host(broker);
+        self.shared.session.log_out(broker);
+    }
+
+    /// Reads more of a large message, or lets the waiting subscribers write.
+    fn take_turns(&mut self, broker: &mut Broker<'_>) {
+        let mut first = self.shared.streaming;
+        let shared = &mut self.shared;
+        for _ in 0..=shared.turns.len() {
+            let may_write = shared.output.fill().is_ready && shared.streaming.is_none();
+            let next = match first.take() {
+                None if may_write => shared.turns.pop_front(),
+                streaming => streaming,
+            };
+            let Some(link) = next else {
+                break;
+            };
+            if let Some(channel) = self.channels.get_mut(&(link.link as u16)) {
+                channel.take_turn(broker, shared, link);
+            }
+        }
+    }
+
+    /// Closes the channels whose consumers have exceeded their `x-consumer-timeout`.
+    fn close_late_channels(&mut self, broker: &mut Broker<'_>, now_ms: u64) {
+        let mut late = Vec::new();
+        for (id, channel) in self.channels.iter_mut() {
+            if let Some(timeout_ms) = channel.consumers.find_late(&mut self.shared, now_ms) {
+                late.push((*id, timeout_ms));
+            }
+        }
+
+        for (id, ms) in late {
+            let text = format!(
+                "delivery acknowledgement on channel {id} timed out: x-consumer-timeout is {ms} ms"
+            );
+            self.raise(broker, id, super::PRECONDITION_FAILED, &text, NO_METHOD);
+        }
+    }
+
+    /// Tells a client that has asked for it when its publishing becomes blocked or unblocked.
+    fn report_blocked(&mut self, broker: &Broker<'_>) {
+        if !self.login.wants_blocked || self.phase != Phase::Open {
+            return;
+        }
+
+        let is_blocked = broker.blocks_connection(self.shared.session.peer.origin.connection);
+        if is_blocked != self.is_blocked {
+            self.is_blocked = is_blocked;
+            let method = if is_blocked {
+                Method::Blocked {
+                    reason: "a queue or the disk is full",
+                }
+            } else {
+                Method::Unblocked
+            };
+            self.shared.write(0, method);
+        }
+    }
+}
+
+impl Frontend for Connection {
+    fn session_options(config: &Config) -> SessionOptions {
+        SessionOptions {
+            uses_credit: false,
+            handshake_timeout_ms: Some(config.sasl_timeout_ms),
+        }
+    }
+
+    #[inline]
+    fn session(&self) -> &Session {
+        &self.shared.session
+    }
+
+    #[inline]
+    fn session_mut(&mut self) -> &mut Session {
+        &mut self.shared.session
+    }
+
+    /// Takes new input, if any, and runs frames until one must wait.
+    fn receive(&mut self, broker: &mut Broker<'_>, fresh: &[u8]) {
+        // No event ends this wait, so its frame looks again.
+        if self.shared.wait == Some(Wait::Streaming) {
+            self.shared.wait = None;
+        }
+
+        if self.unread.is_empty() {
+            let rest = self.run_frames(broker, fresh);
+            self.unread.extend_from_slice(rest);
+        } else {
+            let mut unread = std::mem::take(&mut self.unread);
+            unread.extend_from_slice(fresh);
+            let left = self.run_frames(broker, &unread).len();
+            unread.advance(unread.len() - left);
+            self.unread = unread;
+        }
+
+        if self.shared.session.peer.is_lost
+            && matches!(
+                self.shared.wait,
+                None | Some(Wait::Streaming | Wait::Return(_) | Wait::Login)
+            )
+        {
+            self.shut(broker, CloseReason::Lost);
+        }
+    }
+
+    fn on_event(&mut self, broker: &mut Broker<'_>, event: Event) {
+        let was_waiting = self.shared.wait.is_some();
+        let shared = &mut self.shared;
+        match event {
+            Event::Declared(..) | Event::Link(_, Answer::Settled { .. })
+                if let Some(Wait::Answers(count)) = shared.wait =>
+            {
+                shared.wait = (count > 1).then(|| Wait::Answers(count - 1));
+                if let Event::Declared(result) = event {
+                    shared.census = None;
+                    match *result {
+                        Ok(census) => shared.census = Some(census),
+                        Err(error) if self.phase == Phase::Open => {
+                            shared.failure = Some(error.into())
+                        }
+                        Err(error) => shared.failure = Some(Stop::Failed(NOT_ALLOWED, error.text)),
+                    }
+                }
+            }
+            Event::Link(link, Answer::Ended(error)) if link == shared.session.peer.origin => {
+                self.fail(broker, CONNECTION_FORCED, &error.text, NO_METHOD)
+            }
+            Event::Link(link, Answer::Ended(error)) if shared.wait == Some(Wait::Open(link)) => {
+                shared.failure = Some(error.into());
+                shared.wait = None;
+            }
+            Event::Link(link, answer)
+                if let Some(channel) = self.channels.get_mut(&(link.link as u16)) =>
+            {
+                if let Err(Stop::Failed(code, text)) = channel.handle(broker, shared, link, answer)
+                {
+                    self.raise(broker, link.link as u16, code, &text, NO_METHOD);
+                }
+            }
+            Event::Transaction(answer) => {
+                let (_, response) = shared.session.txns.on_txn_answer(broker, answer);
+                if let Some((asker, response)) = response
+                    && let Some(channel) = self.channels.get_mut(&(asker.link.link as u16))
+                    && channel.link == asker.link
+                    && let Err(Stop::Failed(code, text)) =
+                        channel.on_txn_response(broker, shared, asker.tag, response)
+                {
+                    self.raise(
+                        broker,
+                        asker.link.link as u16,
+                        code,
+                        &text,
+                        Method::TxCommit.id(),
+                    );
+                }
+            }
+            Event::ProducerOpened { producer, .. } => {
+                shared.opened = Some(Link::Producer(producer));
+                shared.wait = None;
+            }
+            Event::ConsumerOpened(consumer) => {
+                shared.opened = Some(Link::Consumer(consumer.into()));
+                shared.wait = None;
+            }
+            _ => {}
+        }
+
+        if was_waiting {
+            self.receive(broker, &[]);
+        }
+    }
+
+    fn on_notice(&mut self, broker: &mut Broker<'_>, notice: Notice) {
+        let text = match notice {
+            _ if self.is_closing() => return,
+            Notice::Login(step) => {
+                let result = self.login.advance(broker, &mut self.shared, step);
+                if !matches!(result, Err(Stop::Again)) {
+                    self.shared.failure = result.err();
+                    self.shared.wait = None;
+                }
+                return self.receive(broker, &[]);
+            }
+            Notice::HeartbeatDue if self.shared.output.fill().is_empty => {
+                Frame::Heartbeat.encode(0, self.shared.output.next_frame());
+                return;
+            }
+            Notice::Revoked(error) => error.text,
+            Notice::LoginTimeout => {
+                format!(
+                    "no connection.open within limits.sasl_timeout_ms = {}",
+                    broker.env().config.sasl_timeout_ms
+                )
+            }
+            Notice::IdleTimeout => format!(
+                "the client missed three heartbeats of {} ms",
+                self.login.heartbeat_ms
+            ),
+            _ => return,
+        };
+        self.fail(broker, CONNECTION_FORCED, &text, NO_METHOD);
+    }
+
+    fn tick(&mut self, broker: &mut Broker<'_>) {
+        if matches!(self.phase, Phase::Closing(at_ms) if at_ms <= broker.env().mono_ms) {
+            self.phase = Phase::Closed;
+        } else if self.shared.wait == Some(Wait::NextTurn) {
+            self.shared.wait = None;
+            self.receive(broker, &[]);
+        }
+
+        let now_ms = broker.env().mono_ms;
+        if self.shared.timeouts_ms.is_some_and(|at_ms| at_ms <= now_ms) {
+            self.shared.timeouts_ms = None;
+            self.close_late_channels(broker, now_ms);
+            self.receive(broker, &[]);
+        }
+    }
+
+    fn end_turn(&mut self, broker: &mut Broker<'_>) -> Status {
+        if self.shared.output.fill().has_space {
+            self.shared.excess_bytes = 0;
+        }
+        self.take_turns(broker);
+
+        let buffered_bytes: usize = self
+            .channels
+            .values()
+            .map(|channel| channel.publisher.buffered_bytes())
+            .sum();
+        let limit = packhorse_content::MAX_WHOLE_BYTES as usize;
+        if buffered_bytes > limit {
+            self.fail(
+                broker,
+                RESOURCE_ERROR,
+                &format!(
+                    "unfinished messages must have at most {limit} bytes, got {buffered_bytes}"
+                ),
+                NO_METHOD,
+            );
+        } else if self.shared.output.fill().is_mid_frame && self.shared.streaming.is_none() {
+            self.fail(
+                broker,
+                CONNECTION_FORCED,
+                "the large message that was being sent is damaged or gone",
+                NO_METHOD,
+            );
+        }
+
+        self.shared.copied_bytes = 0;
+        self.report_blocked(broker);
+
+        let shared = &mut self.shared;
+        let pause = if shared.excess_bytes > broker.env().config.max_output_bytes {
+            Some(Pause::Peer)
+        } else if self.unread.len() > MAX_STALLED_BYTES {
+            Some(Pause::Broker)
+        } else {
+            None
+        };
+        let deadline_ms = match self.phase {
+            Phase::Closing(at_ms) => Some(at_ms),
+            _ if shared.wait == Some(Wait::NextTurn) => Some(broker.env().mono_ms + 1),
+            _ => shared.timeouts_ms,
+        };
+
+        let turn = Turn {
+            has_output: !shared.output.fill().is_empty,
+            pause,
+            deadline_ms,
+            is_finished: self.phase == Phase::Closed,
+        };
+        shared.session.end_turn(broker, turn)
+    }
+
+    #[inline]
+    fn output(&self) -> Unwritten<'_> {
+        Unwritten::Contiguous(self.shared.output.unwritten())
+    }
+
+    #[inline]
+    fn written(&mut self, _: &mut Broker<'_>, count: usize) -> bool {
+        self.shared.output.consume(count)
+    }
+
+    fn close(&mut self, broker: &mut Broker<'_>, why: Closing<'_>) {
+        if let Closing::Lost(how) = why {
+            let peer = &self.shared.session.peer;
+            let text = format!("connection from {} ended: {how}", peer.address);
+            broker.log(Level::Debug, peer.origin.connection, text);
+            return self.receive(broker, &[]);
+        }
+
+        if !self.is_closing() {
+            let method = Method::Close {
+                code: CONNECTION_FORCED.0,
+                text: "CONNECTION_FORCED - the broker is shutting down",
+                class: 0,
+                method: 0,
+            };
+            self.shared.write(0, method);
+        }
+        self.shut(broker, CloseReason::Shutdown);
+    }
+
+    fn shrink(&mut self) {
+        self.shared.output.free_spare();
+        self.shared.buffers = Default::default();
+        self.unread = self.unread[..].into();
+        for channel in self.channels.values_mut() {
+            channel.publisher.shrink();
+        }
+    }
+}
+
+impl Inspect for Connection {
+    fn protocol_name(&self) -> &'static str {
+        "amqp-0-9-1"
+    }
+
+    fn report(&self) -> Report {
+        Report {
+            sessions: self.channels.len(),
+            links: self.shared.open_links,
+            transactions: 0,
+        }
+    }
+
+    fn parts(&self, kind: ClientKind) -> Vec<Part<'_>> {
+        let channels = self
+            .channels
+            .values()
+            .filter(|channel| channel.state == State::Open);
+        match kind {
+            ClientKind::Connection if self.is_closing() => Vec::new(),
+            ClientKind::Connection => vec![Part {
+                number: 0,
+                links: self.shared.open_links,
+                link: None,
+            }],
+            ClientKind::Link => channels.flat_map(|channel| channel.links()).collect(),
+            _ => channels
+                .map(|channel| Part {
+                    number: channel.link.generation,
+                    links: channel.links().count(),
+                    link: None,
+                })
+                .collect(),
+        }
+    }
+
+    /// Closes the channel that has this number or link, or else the connection.
+    fn dismiss(&mut self, broker: &mut Broker<'_>, _: ClientKind, number: u32, reason: &str) {
+        match self.channels.iter().find(|(_, channel)| {
+            channel.link.generation == number || channel.links().any(|part| part.number == number)
+        }) {
+            Some((&id, _)) => self.raise(broker, id, super::PRECONDITION_FAILED, reason, NO_METHOD),
+            None => self.fail(broker, CONNECTION_FORCED, reason, NO_METHOD),
+        }
+        self.receive(broker, &[]);
+    }
+}

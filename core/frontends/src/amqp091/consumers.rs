@@ -1,0 +1,701 @@
+//! A channel's consumers, its `basic.get` and its acknowledgements.
+//!
+//! Deliveries belong to the channel, so a link outlives its consumer until they are acknowledged.
+
+use super::declare::generated_name;
+use super::shared::Shared;
+use super::subscriber::{Ledger, MAX_PREFETCH, Mode, Sent, Subscriber, Terms};
+use super::{
+    ACCESS_REFUSED, COMMAND_INVALID, NOT_ALLOWED, PRECONDITION_FAILED, Stop, refuse, shown,
+};
+use packhorse_amqp091::Method;
+use packhorse_content::amqp091::DIRECT_REPLY_TO;
+use packhorse_engine::error::ErrorKind;
+use packhorse_engine::mail::{
+    Answer, CloseReason, ConsumerRole, Declaration, LinkRef, QueueAction, Subscription, TxnHandle,
+};
+use packhorse_model::{Outcome, QueueName, QueueType, SortedMap, split_host};
+use packhorse_queue::{ConsumerOptions, Passive};
+use packhorse_session::links::arguments::consumer_options;
+use packhorse_session::links::{
+    Broker, ConsumerSpec, LinkSpec, Producer, RETURN_SEEN, Settlement, located,
+};
+use packhorse_session::session::{Link, LinkEnd};
+
+const POLLING: ConsumerRole = ConsumerRole::Passive(Passive::Polling);
+const IDLE: ConsumerRole = ConsumerRole::Passive(Passive::Idle);
+
+/// What was delivered up to `tag` must be acknowledged by the monotonic time `due_ms`, when the
+/// next period begins.
+struct Timeout {
+    period_ms: u64,
+    due_ms: u64,
+    tag: u64,
+}
+
+#[derive(Default)]
+pub(super) struct Consumers {
+    channel: u16,
+    /// The subscribers, by the generations of their links.
+    all: SortedMap<u32, Subscriber>,
+    by_tag: SortedMap<Box<str>, u32>,
+    /// The links that `basic.get` has opened, by queue.
+    fetchers: SortedMap<QueueName, u32>,
+    timeouts: SortedMap<u32, Timeout>,
+    ledger: Ledger,
+    /// The prefetch count for the next consumer.
+    prefetch: u32,
+    /// What the open transaction settles.
+    deferred: Vec<(Sent, Outcome)>,
+    /// The settlements from a commit's first requeue on. Their credit waits for the commit, or a
+    /// later message would overtake the requeued one.
+    committing: Vec<Sent>,
+    /// The temporary queue for direct replies, and the link that keeps it once that is open.
+    replies: Option<(QueueName, Option<Box<Producer>>)>,
+}
+
+impl Consumers {
+    pub(super) fn new(channel: u16) -> Consumers {
+        Consumers {
+            channel,
+            prefetch: MAX_PREFETCH,
+            ..Consumers::default()
+        }
+    }
+
+    pub(super) fn reply_queue(&self) -> Option<&QueueName> {
+        self.replies.as_ref().map(|(name, _)| name)
+    }
+
+    /// Returns each link with its number, its tag and its credit.
+    pub(super) fn describe(&self) -> impl Iterator<Item = (u32, LinkEnd<'_>, &str, u32)> {
+        self.all
+            .iter()
+            .map(|(number, Subscriber { pump, terms, .. })| {
+                let tag = match &terms.mode {
+                    Mode::Consuming(tag) => &**tag,
+                    Mode::Fetching(_) | Mode::Idle => "",
+                };
+                let credit = terms.allowed(&self.ledger);
+                (*number, LinkEnd::Consumer(pump), tag, credit)
+            })
+    }
+
+    pub(super) fn set_prefetch(
+        &mut self,
+        broker: &mut Broker<'_>,
+        shared: &mut Shared,
+        count: u16,
+        is_global: bool,
+    ) {
+        let count = (count > 0).then_some(count.into());
+        if is_global {
+            self.ledger.global_prefetch = count.unwrap_or(u32::MAX);
+        } else {
+            self.prefetch = count.unwrap_or(MAX_PREFETCH);
+            self.ledger.late_prefetch = Some(self.prefetch);
+            // As in RabbitMQ, a global count holds only if it is set last.
+            self.ledger.global_prefetch = u32::MAX;
+        }
+
+        self.ledger.passed_over.clear();
+        self.run_all(broker, shared);
+    }
+
+    /// Returns the number of a new, idle subscriber.
+    fn open(
+        &mut self,
+        broker: &mut Broker<'_>,
+        shared: &mut Shared,
+        queue: QueueName,
+        options: ConsumerOptions,
+        role: ConsumerRole,
+    ) -> Result<u32, Stop> {
+        let Some(Link::Consumer(pump)) = shared.opened.take() else {
+            let subscription = Subscription {
+                pre_settled: false,
+                browses: false,
+                bridges: false,
+            };
+            let spec = ConsumerSpec {
+                subscription,
+                options,
+                topic: Box::default(),
+                default_outcome: Outcome::Acknowledge,
+            };
+            let link = shared.draw_link(self.channel)?;
+            return shared.begin_open(broker, link, Some(&queue), LinkSpec::Consumer(spec));
+        };
+
+        pump.consumer.set_role(broker, role);
+        let link = pump.consumer.state().link;
+        let shows_count = shared.census.is_some_and(|census| !census.is_classic);
+        let terms = Terms {
+            link,
+            queue,
+            shows_count,
+            mode: Mode::Idle,
+            no_ack: false,
+            prefetch: self.prefetch,
+            unacked: 0,
+        };
+        let subscriber = Subscriber {
+            pump,
+            terms,
+            awaits_turn: false,
+        };
+        self.all.insert(link.generation, subscriber);
+        Ok(link.generation)
+    }
+
+    fn activate(
+        &mut self,
+        broker: &mut Broker<'_>,
+        shared: &mut Shared,
+        number: u32,
+        mode: Mode,
+        no_ack: bool,
+    ) {
+        let Subscriber { pump, terms, .. } =
+            self.all.get_mut(&number).expect("the subscriber is open");
+        if let Mode::Fetching(_) = mode {
+            pump.consumer.set_role(broker, POLLING);
+        }
+        terms.mode = mode;
+        terms.no_ack = no_ack;
+        pump.consumer.on_credit(&mut shared.session.txns, None);
+        self.run(broker, shared, number, None);
+    }
+
+    pub(super) fn subscribe(
+        &mut self,
+        broker: &mut Broker<'_>,
+        shared: &mut Shared,
+        mut queue: QueueName,
+        method: Method<'_>,
+    ) -> Result<(), Stop> {
+        let Method::Consume {
+            consumer,
+            no_ack,
+            exclusive,
+            no_wait,
+            arguments,
+            ..
+        } = method
+        else {
+            unreachable!("the channel has matched it")
+        };
+        if self.by_tag.contains_key(consumer) {
+            let text = format!(
+                "attempt to reuse consumer tag '{}'",
+                consumer.escape_debug()
+            );
+            return refuse(NOT_ALLOWED, text);
+        }
+
+        if split_host(queue.as_str()).1 == DIRECT_REPLY_TO {
+            queue = self.open_replies(broker, shared, no_ack)?;
+        } else {
+            let census = shared.declare(
+                broker,
+                Declaration::Queue(queue.clone(), QueueAction::Consume),
+            )?;
+            if census.has_sole_consumer || exclusive && census.consumers > 0 {
+                let text = format!("queue {} in exclusive use", located(queue.as_str()));
+                return refuse(ACCESS_REFUSED, text);
+            }
+        }
+
+        let role = if exclusive {
+            ConsumerRole::Sole
+        } else {
+            ConsumerRole::Shared
+        };
+        let (options, timeout_ms) = consumer_options(arguments, exclusive)?;
+        let number = self.open(broker, shared, queue, options, role)?;
+        if let Some(ms) = timeout_ms.or(shared.census.and_then(|census| census.timeout_ms)) {
+            let timeout = Timeout {
+                period_ms: ms.max(1_000),
+                due_ms: 0,
+                tag: 0,
+            };
+            self.timeouts.insert(number, timeout);
+            shared.timeouts_ms = Some(broker.env().mono_ms);
+        }
+
+        let tag: Box<str> = if consumer.is_empty() {
+            generated_name(broker, "ctag").into()
+        } else {
+            consumer.into()
+        };
+        if !no_wait {
+            shared.write(self.channel, Method::ConsumeOk { consumer: &tag });
+        }
+
+        self.by_tag.insert(tag.clone(), number);
+        self.activate(broker, shared, number, Mode::Consuming(tag), no_ack);
+        if self.ledger.late_prefetch.take().is_some() {
+            self.ledger.passed_over.clear();
+            self.run_all(broker, shared);
+        }
+        Ok(())
+    }
+
+    /// Returns the timeout that a consumer has exceeded, if any.
+    pub(super) fn find_late(&mut self, shared: &mut Shared, now_ms: u64) -> Option<u64> {
+        for (number, timeout) in self.timeouts.iter_mut() {
+            if timeout.due_ms <= now_ms {
+                let mut old = self
+                    .ledger
+                    .unacked
+                    .iter()
+                    .take_while(|sent| sent.tag <= timeout.tag);
+                if old.any(|sent| sent.subscriber == *number) {
+                    return Some(timeout.period_ms);
+                }
+                timeout.due_ms = now_ms + timeout.period_ms;
+                timeout.tag = self.ledger.last_tag;
+            }
+            shared.timeouts_ms = Some(shared.timeouts_ms.unwrap_or(u64::MAX).min(timeout.due_ms));
+        }
+        None
+    }
+
+    /// Creates the channel's temporary queue for direct replies. Returns its name when the frame
+    /// runs again.
+    fn open_replies(
+        &mut self,
+        broker: &mut Broker<'_>,
+        shared: &mut Shared,
+        no_ack: bool,
+    ) -> Result<QueueName, Stop> {
+        match &mut self.replies {
+            _ if !no_ack => refuse(PRECONDITION_FAILED, "reply consumer cannot acknowledge"),
+            Some(_) if shared.opened.is_none() => {
+                refuse(PRECONDITION_FAILED, "reply consumer already set")
+            }
+            Some((name, owner)) => {
+                if owner.is_none()
+                    && let Some(Link::Producer(link)) = shared.opened.take()
+                {
+                    *owner = Some(link);
+                }
+                Ok(name.clone())
+            }
+            None => {
+                let link = shared.draw_link(self.channel)?;
+                let (name, _) = self
+                    .replies
+                    .insert((broker.name_temporary(link, false), None));
+                shared.begin_open(broker, link, Some(name), LinkSpec::PRODUCER)
+            }
+        }
+    }
+
+    /// Runs `basic.get`, through a link that has credit for one message.
+    pub(super) fn fetch(
+        &mut self,
+        broker: &mut Broker<'_>,
+        shared: &mut Shared,
+        queue: QueueName,
+        no_ack: bool,
+    ) -> Result<(), Stop> {
+        let ready = shared.declare(
+            broker,
+            Declaration::Queue(queue.clone(), QueueAction::Consume),
+        )?;
+        if ready.depth == 0 {
+            shared.write(self.channel, Method::GetEmpty);
+            return Ok(());
+        }
+
+        let number = match self.fetchers.get(&queue) {
+            Some(number) if let Mode::Idle = self.all[number].terms.mode => *number,
+            Some(_) => {
+                return refuse(
+                    COMMAND_INVALID,
+                    "the previous basic.get has not been answered",
+                );
+            }
+            None => self.open(
+                broker,
+                shared,
+                queue.clone(),
+                ConsumerOptions::default(),
+                IDLE,
+            )?,
+        };
+
+        self.fetchers.insert(queue, number);
+        self.activate(
+            broker,
+            shared,
+            number,
+            Mode::Fetching(shown(ready.messages.saturating_sub(1))),
+            no_ack,
+        );
+        Ok(())
+    }
+
+    pub(super) fn cancel(&mut self, broker: &mut Broker<'_>, shared: &mut Shared, tag: &str) {
+        if let Some(number) = self.by_tag.remove(tag)
+            && let Some(subscriber) = self.all.get_mut(&number)
+        {
+            subscriber.pump.consumer.set_role(broker, IDLE);
+            subscriber.terms.mode = Mode::Idle;
+            shared.is_dirty = true;
+            self.ledger.release_claim(number);
+            self.run(broker, shared, number, None);
+        }
+    }
+
+    /// Runs a subscriber's pump, and closes an idle subscriber that holds no delivery any more.
+    #[inline]
+    fn run(
+        &mut self,
+        broker: &mut Broker<'_>,
+        shared: &mut Shared,
+        number: u32,
+        answer: Option<Answer>,
+    ) {
+        // The queue takes back the deliveries of a closed link.
+        let Some(subscriber) = self.all.get_mut(&number) else {
+            return;
+        };
+        let was_fetching = matches!(subscriber.terms.mode, Mode::Fetching(_));
+        subscriber.run(broker, shared, &mut self.ledger, answer);
+        if was_fetching && let Mode::Idle = subscriber.terms.mode {
+            subscriber.pump.consumer.set_role(broker, IDLE);
+        }
+
+        if let Mode::Idle = subscriber.terms.mode
+            && shared.streaming != Some(subscriber.terms.link)
+        {
+            subscriber.pump.consumer.return_pending(broker);
+            if subscriber.terms.unacked == 0 {
+                self.remove(broker, shared, number, CloseReason::Clean);
+            }
+        }
+
+        if self.ledger.has_released_claim {
+            self.run_all(broker, shared);
+        }
+    }
+
+    fn run_all(&mut self, broker: &mut Broker<'_>, shared: &mut Shared) {
+        self.ledger.has_released_claim = false;
+
+        // Starting behind the latest one to get a message shares a global limit fairly.
+        let latest = self.ledger.unacked.back().map_or(0, |sent| sent.subscriber);
+        for is_later in [true, false] {
+            let consuming = self.all.iter_mut().filter(|(number, subscriber)| {
+                (**number > latest) == is_later
+                    && matches!(subscriber.terms.mode, Mode::Consuming(_))
+            });
+            for (_, subscriber) in consuming {
+                subscriber.run(broker, shared, &mut self.ledger, None);
+            }
+        }
+
+        // The recursion ends, because no claim is added here.
+        if self.ledger.has_released_claim {
+            self.run_all(broker, shared);
+        }
+    }
+
+    pub(super) fn take_turn(
+        &mut self,
+        broker: &mut Broker<'_>,
+        shared: &mut Shared,
+        link: LinkRef,
+    ) {
+        if let Some(subscriber) = self.all.get_mut(&link.generation)
+            && shared.streaming != Some(link)
+        {
+            subscriber.awaits_turn = false;
+        }
+        self.run(broker, shared, link.generation, None);
+    }
+
+    #[inline]
+    pub(super) fn handle(
+        &mut self,
+        broker: &mut Broker<'_>,
+        shared: &mut Shared,
+        link: LinkRef,
+        answer: Answer,
+    ) -> Result<(), Stop> {
+        match answer {
+            Answer::LargeLoaded(_) if shared.session.peer.is_lost => {}
+            Answer::Deliver(_) | Answer::LargeLoaded(_) => {
+                self.run(broker, shared, link.generation, Some(answer))
+            }
+            Answer::Drained { .. } => {
+                self.run(broker, shared, link.generation, Some(answer));
+                // The queue has voided the credit, which a consumer still needs.
+                if self
+                    .all
+                    .get(&link.generation)
+                    .is_some_and(|subscriber| matches!(subscriber.terms.mode, Mode::Consuming(_)))
+                {
+                    self.run(broker, shared, link.generation, None);
+                }
+            }
+            Answer::Halted if let Some(subscriber) = self.all.get_mut(&link.generation) => {
+                subscriber.on_halted(broker, shared, &mut self.ledger);
+                self.run(broker, shared, link.generation, None);
+            }
+            Answer::Ended(error) => {
+                match self.remove(broker, shared, link.generation, CloseReason::Stolen) {
+                    Some(Mode::Fetching(_)) => return Err(error.into()),
+                    Some(_) if !matches!(error.kind, ErrorKind::Deleted | ErrorKind::Lapsed) => {
+                        return Err(error.into());
+                    }
+                    Some(Mode::Consuming(tag)) if shared.wants_cancel => {
+                        shared.notify_cancel(self.channel, tag)
+                    }
+                    _ => {}
+                }
+                if self.ledger.has_released_claim {
+                    self.run_all(broker, shared);
+                }
+            }
+            _ => {}
+        }
+        Ok(())
+    }
+
+    /// Settles one delivery, or all up to a tag. With `defers`, that waits for the commit.
+    pub(super) fn acknowledge(
+        &mut self,
+        broker: &mut Broker<'_>,
+        shared: &mut Shared,
+        tag: u64,
+        is_multiple: bool,
+        outcome: &Outcome,
+        defers: bool,
+    ) -> Result<(), Stop> {
+        let unacked = &self.ledger.unacked;
+        let position = match unacked.front() {
+            Some(oldest) if oldest.tag == tag => Ok(0),
+            _ => unacked.binary_search_by_key(&tag, |sent| sent.tag),
+        };
+        let range = match position {
+            _ if is_multiple && tag == 0 => 0..unacked.len(),
+            Ok(index) if is_multiple => 0..index + 1,
+            Ok(index) => index..index + 1,
+            Err(_) => return refuse(PRECONDITION_FAILED, format!("unknown delivery tag {tag}")),
+        };
+
+        for _ in range.clone() {
+            let sent = self
+                .ledger
+                .unacked
+                .remove(range.start)
+                .expect("the range was found");
+            if defers {
+                self.deferred.push((sent, outcome.clone()));
+            } else {
+                self.settle_one(broker, shared, sent, outcome.clone(), None);
+                self.release_credit(shared, sent);
+            }
+        }
+
+        // The credit must reach the queue together with a returned message, or a consumer of lower
+        // priority gets it.
+        let has_requeued = !defers && *outcome == RETURN_SEEN;
+        if has_requeued || self.ledger.global_prefetch != u32::MAX {
+            self.run_all(broker, shared);
+        }
+        Ok(())
+    }
+
+    fn settle_one(
+        &mut self,
+        broker: &mut Broker<'_>,
+        shared: &mut Shared,
+        sent: Sent,
+        outcome: Outcome,
+        txn: Option<TxnHandle>,
+    ) {
+        // The queue may have been deleted.
+        let Some(Subscriber { pump, .. }) = self.all.get_mut(&sent.subscriber) else {
+            return;
+        };
+        let settlement = Settlement {
+            delivery: sent.delivery,
+            outcome: Some(outcome),
+            confirm: None,
+            txn,
+        };
+        pump.consumer
+            .settle(broker, &mut shared.session.txns, settlement);
+        shared.is_dirty = true;
+    }
+
+    /// Stops counting a settled delivery against the prefetch limits.
+    fn release_credit(&mut self, shared: &mut Shared, sent: Sent) {
+        self.ledger.consumed -= u32::from(sent.is_consumed);
+
+        let Some(Subscriber {
+            terms, awaits_turn, ..
+        }) = self.all.get_mut(&sent.subscriber)
+        else {
+            return;
+        };
+
+        terms.unacked -= 1;
+        // The credit for all acknowledgements of a turn is passed on at its end.
+        if !*awaits_turn {
+            *awaits_turn = true;
+            shared.turns.push_back(terms.link);
+        }
+    }
+
+    pub(super) fn on_committed(&mut self, broker: &mut Broker<'_>, shared: &mut Shared) {
+        if self.committing.is_empty() {
+            return;
+        }
+
+        for sent in std::mem::take(&mut self.committing) {
+            self.release_credit(shared, sent);
+        }
+        self.run_all(broker, shared);
+    }
+
+    /// Passes the deferred settlements to the transaction that commits, or else makes their
+    /// messages unacknowledged again.
+    pub(super) fn end_transaction(
+        &mut self,
+        broker: &mut Broker<'_>,
+        shared: &mut Shared,
+        commits: Option<TxnHandle>,
+    ) {
+        let mut deferred = std::mem::take(&mut self.deferred);
+        if commits.is_some() {
+            // As in RabbitMQ, consecutive settlements of one kind take effect in the order of their
+            // deliveries.
+            for run in deferred.chunk_by_mut(|(_, first), (_, second)| first == second) {
+                run.sort_unstable_by_key(|(sent, _)| sent.tag);
+            }
+
+            for (sent, outcome) in deferred {
+                if outcome == RETURN_SEEN || !self.committing.is_empty() {
+                    self.committing.push(sent);
+                } else {
+                    self.release_credit(shared, sent);
+                }
+                self.settle_one(broker, shared, sent, outcome, commits);
+            }
+
+            if self.ledger.global_prefetch != u32::MAX {
+                self.run_all(broker, shared);
+            }
+            return;
+        }
+
+        self.ledger
+            .unacked
+            .extend(deferred.into_iter().map(|(sent, _)| sent));
+        self.ledger
+            .unacked
+            .make_contiguous()
+            .sort_unstable_by_key(|sent| sent.tag);
+    }
+
+    fn remove(
+        &mut self,
+        broker: &mut Broker<'_>,
+        shared: &mut Shared,
+        number: u32,
+        reason: CloseReason,
+    ) -> Option<Mode> {
+        let Subscriber {
+            mut pump, terms, ..
+        } = self.all.remove(&number)?;
+        self.timeouts.remove(&number);
+        self.ledger.release_claim(number);
+        if let Mode::Consuming(tag) = &terms.mode {
+            self.by_tag.remove(tag);
+        } else if self.fetchers.get(&terms.queue) == Some(&number) {
+            self.fetchers.remove(&terms.queue);
+        }
+        if shared.streaming == Some(terms.link) {
+            shared.streaming = None;
+        }
+
+        pump.consumer.revoke_credit(broker);
+        // Later messages may have reached the client's next connection, so these must not pass for
+        // first deliveries.
+        let is_lost = matches!(reason, CloseReason::Lost | CloseReason::Stolen);
+        if is_lost {
+            pump.consumer.abandon_pending(broker);
+        } else {
+            pump.consumer.return_pending(broker);
+        }
+
+        let reason = match (reason, terms.unacked) {
+            // The messages return flagged, but without using an attempt.
+            (CloseReason::Clean, 1..) | (CloseReason::Lost, 0) => CloseReason::Stolen,
+            _ => reason,
+        };
+        shared.end_link(broker, Link::Consumer(pump), reason);
+        if self.reply_queue() == Some(&terms.queue) {
+            self.close_replies(broker, shared);
+        }
+        Some(terms.mode)
+    }
+
+    fn close_replies(&mut self, broker: &mut Broker<'_>, shared: &mut Shared) {
+        if let Some((_, Some(owner))) = self.replies.take() {
+            shared.end_link(broker, Link::Producer(owner), CloseReason::Lost);
+        }
+    }
+
+    /// Returns the unacknowledged messages of quorum queues as failed, because those count every
+    /// delivery.
+    fn fail_quorum_deliveries(&mut self, broker: &mut Broker<'_>, shared: &mut Shared) {
+        // Otherwise the queues would dispatch the messages to this channel again.
+        for subscriber in self.all.values_mut() {
+            subscriber.pump.consumer.revoke_credit(broker);
+        }
+
+        self.end_transaction(broker, shared, None);
+        for sent in std::mem::take(&mut self.ledger.unacked) {
+            if let Some(subscriber) = self.all.get_mut(&sent.subscriber)
+                && subscriber.pump.consumer.queue_type(broker) == Some(QueueType::Quorum)
+            {
+                let settlement = Settlement {
+                    delivery: sent.delivery,
+                    outcome: Some(RETURN_SEEN),
+                    confirm: None,
+                    txn: None,
+                };
+                subscriber
+                    .pump
+                    .consumer
+                    .settle(broker, &mut shared.session.txns, settlement);
+                shared.is_dirty = true;
+            }
+        }
+    }
+
+    pub(super) fn shut(
+        &mut self,
+        broker: &mut Broker<'_>,
+        shared: &mut Shared,
+        reason: CloseReason,
+    ) {
+        if reason != CloseReason::Shutdown {
+            self.fail_quorum_deliveries(broker, shared);
+        }
+
+        while let Some((&number, _)) = self.all.first_key_value() {
+            self.remove(broker, shared, number, reason);
+        }
+        self.close_replies(broker, shared);
+        shared
+            .cancelled
+            .retain(|(channel, _)| *channel != self.channel);
+    }
+}

@@ -1,0 +1,285 @@
+//! The methods of the classes `exchange` and `queue`.
+
+use super::shared::Shared;
+use super::{ACCESS_REFUSED, COMMAND_INVALID, NOT_FOUND, Stop, refuse, shown};
+use packhorse_amqp091::{Method, Table};
+use packhorse_catalog::{DeclaredQueue, Exchange, ExchangeBinding};
+use packhorse_content::amqp091::DIRECT_REPLY_TO;
+use packhorse_engine::error::Error;
+use packhorse_engine::mail::{Declaration, ExchangeChange, QueueAction};
+use packhorse_model::{QueueName, split_host};
+use packhorse_session::links::{Broker, arguments};
+
+#[derive(Default)]
+pub(super) struct Declarer {
+    /// The channel's latest queue, which the empty name stands for.
+    latest: Option<QueueName>,
+}
+
+pub(super) fn generated_name(broker: &mut Broker<'_>, kind: &str) -> String {
+    format!("amq.{kind}-{:032x}", u128::from_be_bytes(broker.nonce()))
+}
+
+impl Declarer {
+    /// Returns the full name of the queue that a method names.
+    pub(super) fn queue(&self, shared: &Shared, name: &str) -> Result<QueueName, Stop> {
+        match &self.latest {
+            _ if !name.is_empty() => {
+                Ok(QueueName::new(&shared.qualify(name)?).map_err(Error::from)?)
+            }
+            Some(latest) => Ok(latest.clone()),
+            None => refuse(NOT_FOUND, "no previously declared queue"),
+        }
+    }
+
+    fn binding(
+        &self,
+        shared: &Shared,
+        [source, to, key]: [&str; 3],
+        to_exchange: bool,
+        table: Table<'_>,
+    ) -> Result<ExchangeBinding, Stop> {
+        let destination = if to_exchange {
+            shared.qualify(to)?
+        } else {
+            self.queue(shared, to)?.to_string()
+        };
+        // If a binding names neither queue nor key, the key is the name of the latest queue.
+        let key = if to.is_empty() && key.is_empty() {
+            split_host(&destination).1.into()
+        } else {
+            key.into()
+        };
+
+        Ok(ExchangeBinding {
+            source: shared.qualify(source)?,
+            to_exchange,
+            destination,
+            key,
+            arguments: arguments::canonical(table),
+        })
+    }
+
+    /// Runs a method on an exchange, a binding or a queue. Returns the reply, if the client wants
+    /// one.
+    pub(super) fn run<'a>(
+        &'a mut self,
+        broker: &mut Broker<'_>,
+        shared: &mut Shared,
+        method: Method<'a>,
+    ) -> Result<Option<Method<'a>>, Stop> {
+        use ExchangeChange::{Bind, Declare, Delete, Inspect, Unbind};
+        let (change, no_wait, reply) = match method {
+            Method::ExchangeDeclare {
+                exchange,
+                passive: true,
+                no_wait,
+                ..
+            } => (
+                Inspect(shared.qualify(exchange)?),
+                no_wait,
+                Method::ExchangeDeclareOk,
+            ),
+            Method::ExchangeDeclare {
+                exchange,
+                kind,
+                durable,
+                auto_delete,
+                internal,
+                no_wait,
+                arguments,
+                ..
+            } => {
+                let new = arguments::exchange(kind, arguments)?;
+                let alternate = new
+                    .alternate
+                    .as_deref()
+                    .map(|name| shared.qualify(name))
+                    .transpose()?;
+                let new = Exchange {
+                    durable,
+                    auto_delete,
+                    internal,
+                    alternate,
+                    ..new
+                };
+                (
+                    Declare(shared.qualify(exchange)?, new),
+                    no_wait,
+                    Method::ExchangeDeclareOk,
+                )
+            }
+            Method::ExchangeDelete {
+                exchange,
+                if_unused,
+                no_wait,
+            } => (
+                Delete {
+                    name: shared.qualify(exchange)?,
+                    if_unused,
+                },
+                no_wait,
+                Method::ExchangeDeleteOk,
+            ),
+            Method::ExchangeBind {
+                destination,
+                source,
+                key,
+                no_wait,
+                arguments,
+            } => (
+                Bind(self.binding(shared, [source, destination, key], true, arguments)?),
+                no_wait,
+                Method::ExchangeBindOk,
+            ),
+            Method::ExchangeUnbind {
+                destination,
+                source,
+                key,
+                no_wait,
+                arguments,
+            } => (
+                Unbind(self.binding(shared, [source, destination, key], true, arguments)?),
+                no_wait,
+                Method::ExchangeUnbindOk,
+            ),
+            Method::QueueBind {
+                queue,
+                exchange,
+                key,
+                no_wait,
+                arguments,
+            } => (
+                Bind(self.binding(shared, [exchange, queue, key], false, arguments)?),
+                no_wait,
+                Method::QueueBindOk,
+            ),
+            Method::QueueUnbind {
+                queue,
+                exchange,
+                key,
+                arguments,
+            } => (
+                Unbind(self.binding(shared, [exchange, queue, key], false, arguments)?),
+                false,
+                Method::QueueUnbindOk,
+            ),
+            _ => return self.run_on_queue(broker, shared, method),
+        };
+
+        shared.declare(broker, Declaration::Exchange(change))?;
+        Ok(if no_wait { None } else { Some(reply) })
+    }
+
+    fn run_on_queue<'a>(
+        &'a mut self,
+        broker: &mut Broker<'_>,
+        shared: &mut Shared,
+        method: Method<'a>,
+    ) -> Result<Option<Method<'a>>, Stop> {
+        let (no_wait, reply) = match method {
+            // This is how clients find out that direct replies work.
+            Method::QueueDeclare {
+                queue: queue @ DIRECT_REPLY_TO,
+                no_wait,
+                ..
+            } => (
+                no_wait,
+                Method::QueueDeclareOk {
+                    queue,
+                    messages: 0,
+                    consumers: 1,
+                },
+            ),
+            Method::QueueDeclare {
+                queue,
+                passive,
+                durable,
+                exclusive,
+                auto_delete,
+                no_wait,
+                arguments,
+            } => {
+                shared.synchronize(broker)?;
+                let is_new = queue.is_empty() && !passive && shared.census.is_none();
+                let name = if is_new {
+                    self.queue(shared, &generated_name(broker, "gen"))?
+                } else {
+                    self.queue(shared, queue)?
+                };
+                let name = &*self.latest.insert(name);
+
+                let env = broker.env();
+                let (prefix, local) = split_host(name.as_str());
+                let action = if passive {
+                    QueueAction::Inspect
+                } else if local.starts_with("amq.") && !queue.is_empty() {
+                    // Generated names are refused too, or another user could get the replies to one
+                    // who is away.
+                    let text = format!("queue name '{local}' contains reserved prefix 'amq.*'");
+                    return refuse(ACCESS_REFUSED, text);
+                } else {
+                    let can_be_quorum = durable && !exclusive && !auto_delete;
+                    let (arguments, settings) =
+                        if can_be_quorum && broker.defaults_to_quorum(prefix) {
+                            arguments::queue(name, Table(&arguments::default_to_quorum(arguments)))?
+                        } else {
+                            arguments::queue(name, arguments)?
+                        };
+
+                    let owner = exclusive.then_some((
+                        env.id,
+                        (env.incarnation, shared.session.peer.origin.connection.0),
+                    ));
+                    shared.has_exclusive_queues |= exclusive;
+                    QueueAction::Declare(
+                        DeclaredQueue {
+                            durable,
+                            auto_delete,
+                            owner,
+                            arguments,
+                            creator: None,
+                        },
+                        settings,
+                    )
+                };
+
+                let census = shared.declare(broker, Declaration::Queue(name.clone(), action))?;
+                (
+                    no_wait,
+                    Method::QueueDeclareOk {
+                        queue: local,
+                        messages: shown(census.messages),
+                        consumers: shown(census.consumers),
+                    },
+                )
+            }
+            Method::QueuePurge { queue, no_wait } => {
+                let request = Declaration::Queue(self.queue(shared, queue)?, QueueAction::Purge);
+                let messages = shown(shared.declare(broker, request)?.messages);
+                (no_wait, Method::QueuePurgeOk { messages })
+            }
+            Method::QueueDelete {
+                queue,
+                if_unused,
+                if_empty,
+                no_wait,
+            } => {
+                let action = QueueAction::Delete {
+                    if_unused,
+                    if_empty,
+                };
+                let request = Declaration::Queue(self.queue(shared, queue)?, action);
+                let messages = shown(shared.declare(broker, request)?.messages);
+                (no_wait, Method::QueueDeleteOk { messages })
+            }
+            _ => {
+                return refuse(
+                    COMMAND_INVALID,
+                    "a client cannot send this method on a channel",
+                );
+            }
+        };
+        Ok(if no_wait { None } else { Some(reply) })
+    }
+}

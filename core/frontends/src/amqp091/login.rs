@@ -1,0 +1,236 @@
+//! The handshake: mechanisms, credentials, limits and the virtual host.
+
+use super::shared::{MAX_FRAME_BYTES, Shared, Wait};
+use super::{ACCESS_REFUSED, COMMAND_INVALID, NOT_ALLOWED, Stop, refuse};
+use packhorse_amqp091::{MIN_FRAME_BYTES, Method, Table, Value};
+use packhorse_engine::error::{Error, ErrorKind};
+use packhorse_engine::io::Level;
+use packhorse_sasl::Mechanism;
+use packhorse_session::links::{Broker, XaMode};
+use packhorse_session::session::{Credentials, Intervals, LoginStep, clip};
+
+const HEARTBEAT_SECONDS: u16 = 60;
+const CAPABILITIES: [&str; 9] = [
+    "publisher_confirms",
+    "exchange_exchange_bindings",
+    "basic.nack",
+    "consumer_cancel_notify",
+    "connection.blocked",
+    "consumer_priorities",
+    "authentication_failure_close",
+    "per_consumer_qos",
+    "direct_reply_to",
+];
+
+/// What the handshake has reached.
+#[derive(Clone, Copy, Default, PartialEq, Eq)]
+enum Stage {
+    #[default]
+    Started,
+    Accepted,
+    Proposed,
+    Tuned,
+}
+
+#[derive(Default)]
+pub(super) struct Login {
+    stage: Stage,
+    pub(super) heartbeat_ms: u64,
+    pub(super) max_channel: u16,
+    pub(super) wants_blocked: bool,
+}
+
+/// Sends `connection.start`.
+pub(super) fn greet(broker: &Broker<'_>, shared: &mut Shared) {
+    let capabilities = Table::encode(CAPABILITIES.map(|name| (name, Value::Bool(true))));
+    let properties = Table::encode([
+        ("capabilities", Value::Table(Table(&capabilities))),
+        ("product", "Packhorse".into()),
+        ("version", packhorse_engine::config::RABBITMQ_VERSION.into()),
+        (
+            "platform",
+            concat!("Packhorse ", env!("CARGO_PKG_VERSION")).into(),
+        ),
+        (
+            "cluster_name",
+            broker.env().config.broker_name.as_str().into(),
+        ),
+    ]);
+
+    let mut mechanisms = "PLAIN AMQPLAIN".to_owned();
+    for mechanism in shared.session.sasl_mechanisms(broker) {
+        if matches!(mechanism, Mechanism::External | Mechanism::Anonymous) {
+            mechanisms.push(' ');
+            mechanisms.push_str(mechanism.name());
+        }
+    }
+
+    let method = Method::Start {
+        major: 0,
+        minor: 9,
+        properties: Table(&properties),
+        mechanisms: mechanisms.as_bytes(),
+        locales: b"en_US",
+    };
+    shared.write(0, method);
+}
+
+impl Login {
+    /// Runs a method of the handshake. Returns whether the connection is open.
+    pub(super) fn run(
+        &mut self,
+        broker: &mut Broker<'_>,
+        shared: &mut Shared,
+        method: Method<'_>,
+    ) -> Result<bool, Stop> {
+        // By default this is RabbitMQ's 2,047.
+        let limit = broker.env().config.max_sessions.saturating_mul(2) - 1;
+        match (self.stage, method) {
+            (
+                Stage::Started | Stage::Accepted,
+                Method::StartOk {
+                    properties,
+                    mechanism,
+                    response,
+                    ..
+                },
+            ) => {
+                if self.stage == Stage::Started {
+                    let step = shared
+                        .session
+                        .log_in(broker, credentials(mechanism, response)?);
+                    self.advance(broker, shared, step)?;
+                }
+
+                self.read_client_properties(shared, properties);
+                let method = Method::Tune {
+                    channel_max: limit,
+                    frame_max: MAX_FRAME_BYTES as u32,
+                    heartbeat: HEARTBEAT_SECONDS,
+                };
+                shared.write(0, method);
+                self.stage = Stage::Proposed;
+            }
+            (
+                Stage::Proposed,
+                Method::TuneOk {
+                    channel_max,
+                    frame_max,
+                    heartbeat,
+                },
+            ) => {
+                shared.frame_bytes = match frame_max as usize {
+                    0 => MAX_FRAME_BYTES,
+                    bytes @ MIN_FRAME_BYTES..=MAX_FRAME_BYTES => bytes,
+                    bytes => {
+                        let text = format!(
+                            "frame_max must be {MIN_FRAME_BYTES} to {MAX_FRAME_BYTES}, got {bytes}"
+                        );
+                        return refuse(NOT_ALLOWED, text);
+                    }
+                };
+                self.max_channel = if channel_max == 0 {
+                    limit
+                } else {
+                    channel_max.min(limit)
+                };
+                self.stage = Stage::Tuned;
+                self.heartbeat_ms = u64::from(heartbeat) * 1000;
+            }
+            (Stage::Tuned, Method::Open { virtual_host, .. }) => {
+                shared.enter_host(broker, virtual_host)?;
+                shared
+                    .session
+                    .admit(broker, XaMode::Explicit)
+                    .or_else(|error| refuse(NOT_ALLOWED, error.text))?;
+
+                // RabbitMQ notices silence after two to three intervals, and clients that block
+                // rely on that.
+                let intervals = Intervals {
+                    send_ms: self.heartbeat_ms / 2,
+                    timeout_ms: 3 * self.heartbeat_ms,
+                    initial_delay_ms: 0,
+                };
+                shared.session.start_heartbeats(broker, intervals);
+                shared.write(0, Method::OpenOk);
+                return Ok(true);
+            }
+            _ => {
+                return refuse(
+                    COMMAND_INVALID,
+                    "the method is out of place in the handshake",
+                );
+            }
+        }
+        Ok(false)
+    }
+
+    fn read_client_properties(&mut self, shared: &mut Shared, properties: Table<'_>) {
+        let can = |name| match properties.get("capabilities") {
+            Some(Value::Table(capabilities)) => capabilities.get(name) == Some(Value::Bool(true)),
+            _ => false,
+        };
+        shared.wants_cancel = can("consumer_cancel_notify");
+        self.wants_blocked = can("connection.blocked");
+
+        let name = ["connection_name", "product"]
+            .iter()
+            .find_map(|key| properties.get(key)?.as_text());
+        shared.session.peer.client_id = clip(name.unwrap_or("unnamed")).into();
+        let texts = properties
+            .iter()
+            .filter_map(|(name, value)| Some((name, value.as_text()?)));
+        shared.session.peer.properties = texts.collect();
+    }
+
+    pub(super) fn advance(
+        &mut self,
+        broker: &mut Broker<'_>,
+        shared: &mut Shared,
+        step: Result<LoginStep, Error>,
+    ) -> Result<(), Stop> {
+        match step {
+            Ok(LoginStep::Accepted(..)) => self.stage = Stage::Accepted,
+            Ok(_) => return shared.retry_after(Wait::Login),
+            Err(error) if error.kind == ErrorKind::Limit => return refuse(NOT_ALLOWED, error.text),
+            Err(error) => {
+                // The reason would tell the client whether the user exists.
+                let peer = &shared.session.peer;
+                let text = format!("login from {} refused: {}", peer.address, error.text);
+                broker.log(Level::Warn, peer.origin.connection, text);
+                return refuse(
+                    ACCESS_REFUSED,
+                    "Login was refused; the broker's log has the reason",
+                );
+            }
+        }
+        Ok(())
+    }
+}
+
+fn credentials<'a>(mechanism: &str, response: &'a [u8]) -> Result<Credentials<'a>, Stop> {
+    let field = |name| Table(response).get(name)?.as_text();
+    let mut parts = str::from_utf8(response)
+        .unwrap_or_default()
+        .splitn(3, '\0')
+        .skip(1);
+    Ok(match mechanism {
+        "PLAIN" => Credentials::Password {
+            user: parts.next(),
+            password: parts.next(),
+        },
+        "AMQPLAIN" => Credentials::Password {
+            user: field("LOGIN"),
+            password: field("PASSWORD"),
+        },
+        "EXTERNAL" => Credentials::Sasl(Mechanism::External, None),
+        "ANONYMOUS" => Credentials::Sasl(Mechanism::Anonymous, None),
+        _ => {
+            let text = format!(
+                "unknown authentication mechanism '{}'",
+                mechanism.escape_debug()
+            );
+            return refuse(COMMAND_INVALID, text);
+        }
+    })
+}

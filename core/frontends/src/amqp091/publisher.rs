@@ -1,0 +1,555 @@
+//! A channel's messages on their way in, with their returns and confirms.
+
+use super::returns::LargeReturn;
+use super::shared::{Shared, Wait};
+use super::{FRAME_ERROR, NO_ROUTE, PRECONDITION_FAILED, Stop, UNEXPECTED_FRAME, refuse};
+use bytes::Bytes;
+use packhorse_amqp091::{Frame, Method, Properties, Table};
+use packhorse_content::amqp091::{DIRECT_REPLY_TO, Envelope, Incoming};
+use packhorse_content::stomp::Arrival;
+use packhorse_content::stream::CHUNK_BYTES;
+use packhorse_engine::error::{Error, ErrorKind};
+use packhorse_engine::mail::{
+    Answer, CloseReason, LinkRef, Pacing, Payload, ProducerSignal, TxnHandle,
+};
+use packhorse_model::{Identity, QueueName, split_host};
+use packhorse_session::links::{Broker, LARGE_FROM_BYTES, LinkSpec, Producer, Published, Spool};
+use packhorse_session::session::{Body, Link, Message, Upload};
+
+/// The ids of `basic.publish`.
+pub(super) const PUBLISH: (u16, u16) = (60, 40);
+const MAX_BODY_BYTES: u64 = 128 << 20;
+/// After copies of this size, a connection lets the store take the turn's batch.
+const TURN_BYTES: usize = 8 << 20;
+/// A channel keeps no larger buffer between messages.
+const KEPT_BYTES: usize = 256 << 10;
+
+/// What becomes of a body.
+enum Fate {
+    /// So many queues get it.
+    Stored(usize),
+    /// It is large, and streams into the files of its queues.
+    Uploaded,
+    Returned,
+    /// It is large, and returns when it is complete.
+    Spooled(Box<Spool>),
+    Dropped,
+    Refused(Box<Error>),
+}
+
+#[derive(Default)]
+enum Expects {
+    #[default]
+    Method,
+    Header {
+        is_mandatory: bool,
+    },
+    Body {
+        arrival: Arrival,
+        missing: usize,
+        fate: Fate,
+    },
+}
+
+/// A message that counts as published once it has returned.
+struct Returning {
+    frames: LargeReturn,
+    arrival: Arrival,
+    txn: Option<TxnHandle>,
+}
+
+#[derive(Default)]
+pub(super) struct Publisher {
+    channel: u16,
+    pub(super) relay: Option<Box<Producer>>,
+    pub(super) confirms: bool,
+    expects: Expects,
+    returning: Option<Box<Returning>>,
+    exchange: String,
+    key: String,
+    /// The stored form of the arriving message as far as it is not in a file, or the frames of its
+    /// return.
+    content: Vec<u8>,
+    /// The messages since `confirm.select`, how many of them are answered, and the latest of those.
+    published: u64,
+    answered: u64,
+    highest: u64,
+    /// The latest mandatory message that went to a single queue.
+    last_required: u64,
+}
+
+impl Publisher {
+    pub(super) fn new(channel: u16) -> Publisher {
+        Publisher {
+            channel,
+            ..Publisher::default()
+        }
+    }
+
+    pub(super) fn is_idle(&self) -> bool {
+        matches!(self.expects, Expects::Method)
+    }
+
+    pub(super) fn has_link(&self, link: LinkRef) -> bool {
+        self.relay
+            .as_ref()
+            .is_some_and(|relay| relay.producer_state().link == link)
+    }
+
+    pub(super) fn owes_confirms(&self) -> bool {
+        self.answered < self.published
+    }
+
+    pub(super) fn buffered_bytes(&self) -> usize {
+        match &self.expects {
+            Expects::Body {
+                fate: Fate::Spooled(body),
+                ..
+            } => self.content.len() + body.buffered_bytes(),
+            _ => self.content.len(),
+        }
+    }
+
+    pub(super) fn shrink(&mut self) {
+        self.content.shrink_to_fit();
+    }
+
+    pub(super) fn begin(
+        &mut self,
+        broker: &mut Broker<'_>,
+        shared: &mut Shared,
+        exchange: &str,
+        key: &str,
+        is_mandatory: bool,
+    ) -> Result<(), Stop> {
+        if self.relay.is_none() {
+            let Some(Link::Producer(relay)) = shared.opened.take() else {
+                let link = shared.draw_link(self.channel)?;
+                return shared.begin_open(broker, link, None, LinkSpec::PRODUCER);
+            };
+            self.relay = Some(relay);
+        }
+
+        // This only checks that the name does not reach into another virtual host.
+        if !split_host(exchange).0.is_empty() {
+            shared.qualify(exchange)?;
+        }
+
+        exchange.clone_into(&mut self.exchange);
+        key.clone_into(&mut self.key);
+        self.expects = Expects::Header { is_mandatory };
+        Ok(())
+    }
+
+    /// Handles a content header or a body frame, and publishes the message when it is complete.
+    pub(super) fn on_content(
+        &mut self,
+        broker: &mut Broker<'_>,
+        shared: &mut Shared,
+        frame: &Frame<'_>,
+        reply_queue: Option<&QueueName>,
+        txn: Option<TxnHandle>,
+    ) -> Result<(), Stop> {
+        match (&mut self.expects, *frame) {
+            (&mut Expects::Header { is_mandatory }, Frame::Header(length, mut properties)) => {
+                let limit = broker.env().config.max_message_bytes.min(MAX_BODY_BYTES);
+                if length > limit {
+                    let text =
+                        format!("message size {length} is larger than configured max size {limit}");
+                    return refuse(PRECONDITION_FAILED, text);
+                }
+                if properties.reply_to == Some(DIRECT_REPLY_TO.as_bytes()) {
+                    let Some(name) = reply_queue else {
+                        return refuse(PRECONDITION_FAILED, "fast reply consumer does not exist");
+                    };
+                    properties.reply_to = Some(name.as_str().as_bytes());
+                }
+                self.expects =
+                    self.route(broker, shared, properties, length as u32, is_mandatory)?;
+            }
+            (Expects::Body { missing, .. }, Frame::Body(part)) if part.len() > *missing => {
+                let text = format!(
+                    "the body must end after {missing} more bytes, got {}",
+                    part.len()
+                );
+                return refuse(FRAME_ERROR, text);
+            }
+            (Expects::Body { missing, fate, .. }, Frame::Body(part)) => {
+                *missing -= part.len();
+                match fate {
+                    Fate::Stored(_) => self.content.extend_from_slice(part),
+                    Fate::Uploaded => {
+                        self.content.extend_from_slice(part);
+                        if *missing == 0 || self.content.len() as u64 >= CHUNK_BYTES {
+                            let relay = self.relay.as_mut().expect("the message has begun");
+                            let chunk = Upload::Append(Bytes::copy_from_slice(&self.content));
+                            self.content.clear();
+                            if let Err(error) = shared.session.upload(broker, relay, chunk) {
+                                *fate = Fate::Refused(error.into());
+                            }
+                        }
+                    }
+                    Fate::Spooled(body) => body.append(broker, shared.session.peer.origin, part),
+                    Fate::Returned => Frame::encode_body(
+                        part,
+                        shared.frame_bytes,
+                        self.channel,
+                        &mut self.content,
+                    ),
+                    Fate::Dropped | Fate::Refused(_) => {}
+                }
+            }
+            _ => {
+                return refuse(
+                    UNEXPECTED_FRAME,
+                    "a message must be basic.publish, a content header and its body, in this order",
+                );
+            }
+        }
+
+        if let Expects::Body { missing: 0, .. } = self.expects
+            && let Expects::Body { arrival, fate, .. } = std::mem::take(&mut self.expects)
+        {
+            self.finish(broker, shared, arrival, fate, txn)?;
+        }
+        Ok(())
+    }
+
+    /// Routes a message by its header, which decides what becomes of its body, and encodes what
+    /// precedes that.
+    fn route(
+        &mut self,
+        broker: &mut Broker<'_>,
+        shared: &mut Shared,
+        properties: Properties<'_>,
+        length: u32,
+        is_mandatory: bool,
+    ) -> Result<Expects, Stop> {
+        let relay = self.relay.as_mut().expect("the message has begun");
+        let envelope = Envelope {
+            exchange: &self.exchange,
+            key: &self.key,
+        };
+        broker
+            .check_message(relay, None, || properties.user_id)
+            .or_else(|error| refuse(PRECONDITION_FAILED, error.text))?;
+
+        let fate = match relay.address_exchange(
+            broker,
+            (&shared.session.peer.host_prefix, envelope),
+            properties.headers.unwrap_or_default(),
+            &[],
+        ) {
+            Ok(routing) if routing.copies > 0 => Fate::Stored(routing.copies),
+            Ok(_) if is_mandatory => Fate::Returned,
+            Ok(_) => Fate::Dropped,
+            Err(error) if error.kind == ErrorKind::NotJoined => Fate::Refused(error.into()),
+            Err(error) => return Err(error.into()),
+        };
+        if is_mandatory && matches!(fate, Fate::Stored(1)) {
+            self.last_required = self.published + u64::from(self.confirms);
+        }
+
+        let mut stored = properties;
+        if broker.env().populates_user_id
+            && let Some(user) = shared.session.peer.user.user()
+        {
+            stored.user_id = Some(user.as_bytes());
+        }
+        let incoming = Incoming {
+            envelope,
+            properties: stored,
+            length,
+            broker_ms: broker.env().broker_ms,
+        };
+        let arrival = incoming
+            .encode(&mut shared.buffers, &mut self.content)
+            .map_err(Error::from)?;
+        if let Fate::Returned = fate {
+            self.encode_return(properties, length);
+        }
+
+        let is_large = length > 0 && self.content.len() + length as usize > LARGE_FROM_BYTES;
+        let fate = match fate {
+            Fate::Stored(_) if is_large => Fate::Uploaded,
+            Fate::Returned if is_large => Fate::Spooled(Box::default()),
+            fate => fate,
+        };
+        Ok(Expects::Body {
+            arrival,
+            missing: length as usize,
+            fate,
+        })
+    }
+
+    /// Replaces `content` with the frames that precede the body of a returned message.
+    fn encode_return(&mut self, properties: Properties<'_>, length: u32) {
+        self.content.clear();
+        let method = Method::Return {
+            code: NO_ROUTE.0,
+            text: NO_ROUTE.1,
+            exchange: &self.exchange,
+            key: &self.key,
+        };
+        Frame::Method(method).encode(self.channel, &mut self.content);
+
+        let headers = properties
+            .headers
+            .map(|headers| Table::encode(headers.iter().filter(|(name, _)| *name != "BCC")));
+        let returned = Properties {
+            headers: headers.as_deref().map(Table),
+            ..properties
+        };
+        Frame::Header(length.into(), returned).encode(self.channel, &mut self.content);
+    }
+
+    /// Publishes a complete message. One without a queue is published too, so that it gets its
+    /// confirm.
+    fn finish(
+        &mut self,
+        broker: &mut Broker<'_>,
+        shared: &mut Shared,
+        arrival: Arrival,
+        fate: Fate,
+        txn: Option<TxnHandle>,
+    ) -> Result<(), Stop> {
+        if let Fate::Spooled(body) = fate {
+            return self.begin_return(broker, shared, arrival, *body, txn);
+        }
+
+        self.published += u64::from(self.confirms);
+        let confirm = self.confirms.then_some(self.published);
+        let relay = self.relay.as_mut().expect("the message has begun");
+        let body = match fate {
+            Fate::Stored(copies) => {
+                shared.copied_bytes += copies * self.content.len();
+                Ok(Body::Small(Payload::Slice(&self.content)))
+            }
+            Fate::Uploaded => Ok(Body::Uploaded),
+            Fate::Returned => {
+                shared.excess_bytes += self.content.len();
+                shared.output.next_frame().append(&mut self.content);
+                Ok(Body::Small(Payload::Slice(&[])))
+            }
+            Fate::Spooled(_) | Fate::Dropped => Ok(Body::Small(Payload::Slice(&[]))),
+            Fate::Refused(error) => Err(*error),
+        };
+
+        let detects_duplicates = broker.env().config.duplicate_ids.max > 0;
+        let identity = if detects_duplicates {
+            arrival.duplicate_id.map(Identity::Id)
+        } else {
+            None
+        };
+        let pacing = if self.confirms || txn.is_some() {
+            Pacing::Refusable
+        } else {
+            Pacing::Unrefusable
+        };
+        let result = body.and_then(|body| {
+            let message = Message {
+                head: arrival.head,
+                body,
+                confirm,
+                identity,
+                txn,
+                pacing,
+            };
+            shared.session.publish(broker, relay, message)
+        });
+
+        shared.is_dirty = true;
+        shared.wait = if relay.producer_state().has_backlog {
+            Some(Wait::Backlog(self.channel))
+        } else if shared.copied_bytes > TURN_BYTES {
+            Some(Wait::NextTurn)
+        } else {
+            None
+        };
+        self.content.clear();
+        self.content.shrink_to(KEPT_BYTES);
+
+        match result {
+            // A transaction must not commit without the message.
+            Err(error) if txn.is_some() => return Err(error.into()),
+            Err(error) | Ok(Published::Refused(error)) => {
+                self.on_refused(broker, shared, confirm, &error)
+            }
+            Ok(_) => {}
+        }
+        Ok(())
+    }
+
+    /// Holds back the connection's input until a large message has returned, which must precede its
+    /// confirm.
+    #[cold]
+    fn begin_return(
+        &mut self,
+        broker: &mut Broker<'_>,
+        shared: &mut Shared,
+        arrival: Arrival,
+        mut body: Spool,
+        txn: Option<TxnHandle>,
+    ) -> Result<(), Stop> {
+        let length = body.length();
+        let reader = body.open_reader(broker);
+        body.clear(broker);
+        let reader = match reader {
+            Ok(reader) => reader,
+            Err(error) => {
+                return self.finish(broker, shared, arrival, Fate::Refused(error.into()), txn);
+            }
+        };
+
+        let link = self
+            .relay
+            .as_ref()
+            .expect("the message has begun")
+            .producer_state()
+            .link;
+        let frames = LargeReturn::new(link, std::mem::take(&mut self.content), reader, length);
+        self.returning = Some(Box::new(Returning {
+            frames,
+            arrival,
+            txn,
+        }));
+        shared.turns.push_back(link);
+        shared.wait = Some(Wait::Return(self.channel));
+        Ok(())
+    }
+
+    pub(super) fn continue_return(&mut self, broker: &mut Broker<'_>, shared: &mut Shared) {
+        if let Some(returning) = &mut self.returning {
+            returning.frames.take_turn(broker, shared);
+        }
+    }
+
+    fn on_return_read(
+        &mut self,
+        broker: &mut Broker<'_>,
+        shared: &mut Shared,
+        chunk: Option<Bytes>,
+    ) -> Result<(), Stop> {
+        let Some(returning) = &mut self.returning else {
+            return Ok(());
+        };
+        let has_ended = returning.frames.on_read(shared, chunk);
+        if has_ended && let Some(returning) = self.returning.take() {
+            returning.frames.close(broker, shared);
+            return self.finish(
+                broker,
+                shared,
+                returning.arrival,
+                Fate::Dropped,
+                returning.txn,
+            );
+        }
+        Ok(())
+    }
+
+    pub(super) fn handle(
+        &mut self,
+        broker: &mut Broker<'_>,
+        shared: &mut Shared,
+        answer: Answer,
+    ) -> Result<(), Stop> {
+        match answer {
+            Answer::Confirmed { first, last } => self.confirm(shared, first, last),
+            Answer::Rejected { tag, error } => self.on_refused(broker, shared, Some(tag), &error),
+            Answer::Producer(ProducerSignal::SpoolRead(chunk)) => {
+                return self.on_return_read(broker, shared, chunk);
+            }
+            Answer::Producer(signal) if let Some(relay) = &mut self.relay => {
+                let (backlog, _credit) = shared.session.on_signal(broker, relay, signal, 0);
+                for resumed in backlog {
+                    if shared.wait == Some(Wait::Backlog(self.channel)) {
+                        shared.wait = None;
+                    }
+                    if let Published::Refused(error) = resumed.result {
+                        self.on_refused(broker, shared, resumed.confirm, &error);
+                    }
+                }
+            }
+            Answer::Ended(error) => return Err(error.into()),
+            _ => {}
+        }
+        Ok(())
+    }
+
+    /// Confirms a range of messages. One frame can stand for several only if all before them are
+    /// answered.
+    fn confirm(&mut self, shared: &mut Shared, first: u64, last: u64) {
+        self.answered += last - first + 1;
+        self.highest = self.highest.max(last);
+
+        if self.answered == last && self.highest == last {
+            let method = Method::Ack {
+                tag: last,
+                multiple: first < last,
+            };
+            return shared.write(self.channel, method);
+        }
+        for tag in first..=last {
+            let method = Method::Ack {
+                tag,
+                multiple: false,
+            };
+            shared.write(self.channel, method)
+        }
+    }
+
+    #[cold]
+    fn on_refused(
+        &mut self,
+        broker: &mut Broker<'_>,
+        shared: &mut Shared,
+        confirm: Option<u64>,
+        error: &Error,
+    ) {
+        // It is as if the queue had been deleted just after the message arrived. Its other queues
+        // have stored it. But a mandatory message may then be in no queue, and it is too late to
+        // return it.
+        if matches!(error.kind, ErrorKind::Deleted | ErrorKind::Lapsed)
+            && confirm.is_none_or(|tag| tag > self.last_required)
+        {
+            if let Some(tag) = confirm {
+                self.confirm(shared, tag, tag);
+            }
+            return;
+        }
+
+        shared.warn(broker, error);
+        if let Some(tag) = confirm {
+            self.answered += 1;
+            self.highest = self.highest.max(tag);
+            let method = Method::Nack {
+                tag,
+                multiple: false,
+                requeue: false,
+            };
+            shared.write(self.channel, method);
+        }
+    }
+
+    pub(super) fn shut(&mut self, broker: &mut Broker<'_>, shared: &mut Shared) {
+        let Publisher {
+            relay,
+            expects,
+            returning,
+            ..
+        } = std::mem::take(self);
+        if let Expects::Body {
+            fate: Fate::Spooled(mut body),
+            ..
+        } = expects
+        {
+            body.clear(broker);
+        }
+        if let Some(returning) = returning {
+            returning.frames.close(broker, shared);
+        }
+        if let Some(relay) = relay {
+            shared.end_link(broker, Link::Producer(relay), CloseReason::Lost);
+        }
+    }
+}

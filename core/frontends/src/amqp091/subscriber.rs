@@ -1,0 +1,417 @@
+//! One consumer link, and the frames of its deliveries. Frames cannot be interleaved, so a
+//! connection sends one large message at a time.
+
+use super::shared::Shared;
+use bytes::Bytes;
+use packhorse_amqp091::{Frame, Method};
+use packhorse_content::amqp091::{Buffers, describe};
+use packhorse_content::stomp::{self, Outgoing};
+use packhorse_content::stream::{Outline, Target};
+use packhorse_engine::mail::{Answer, LinkRef};
+use packhorse_model::{QueueName, split_host};
+use packhorse_session::links::{Broker, DeliveryId, Window};
+use packhorse_session::session::{Delivery, Output, Piece, Pump, Sink, Stored, Unsent};
+use std::collections::VecDeque;
+
+/// The limit on unacknowledged messages when the client sets none.
+pub(super) const MAX_PREFETCH: u32 = 1 << 20;
+
+pub(super) enum Mode {
+    /// The link serves the consumer with this tag.
+    Consuming(Box<str>),
+    /// A `basic.get` waits, and so many other messages were ready.
+    Fetching(u32),
+    /// The link only holds unacknowledged messages.
+    Idle,
+}
+
+pub(super) struct Terms {
+    pub(super) link: LinkRef,
+    pub(super) queue: QueueName,
+    pub(super) mode: Mode,
+    pub(super) no_ack: bool,
+    pub(super) shows_count: bool,
+    /// The channel's prefetch count when the subscriber began.
+    pub(super) prefetch: u32,
+    pub(super) unacked: u32,
+}
+
+#[derive(Clone, Copy)]
+pub(super) struct Sent {
+    pub(super) tag: u64,
+    pub(super) subscriber: u32,
+    pub(super) delivery: DeliveryId,
+    /// It went to a consumer. What `basic.get` has fetched does not count towards the global
+    /// prefetch.
+    pub(super) is_consumed: bool,
+}
+
+/// A channel's deliveries, and its limits on them.
+pub(super) struct Ledger {
+    /// In the order of their tags.
+    pub(super) unacked: VecDeque<Sent>,
+    pub(super) last_tag: u64,
+    /// The large message that is being sent. It cannot be acknowledged yet.
+    unfinished: Option<Sent>,
+    pub(super) global_prefetch: u32,
+    /// The unsettled deliveries that count towards the global prefetch.
+    pub(super) consumed: u32,
+    /// The subscribers that had to return a message because of the global prefetch. Each has a
+    /// claim on the next free place.
+    pub(super) passed_over: VecDeque<u32>,
+    /// A subscriber has given up its claim, so the others may have more credit.
+    pub(super) has_released_claim: bool,
+    /// A count that was set after the latest consumer began, and so is meant for those that run.
+    /// It only raises their own counts, or messages could expire that RabbitMQ delivers.
+    pub(super) late_prefetch: Option<u32>,
+}
+
+impl Default for Ledger {
+    fn default() -> Ledger {
+        Ledger {
+            unacked: VecDeque::new(),
+            last_tag: 0,
+            unfinished: None,
+            global_prefetch: u32::MAX,
+            consumed: 0,
+            passed_over: VecDeque::new(),
+            has_released_claim: false,
+            late_prefetch: None,
+        }
+    }
+}
+
+impl Ledger {
+    /// Returns how many messages the global prefetch allows a subscriber.
+    #[inline]
+    fn free_for(&self, subscriber: u32) -> u32 {
+        let claims_ahead = self
+            .passed_over
+            .iter()
+            .take_while(|other| **other != subscriber)
+            .count();
+        self.global_prefetch
+            .saturating_sub(self.consumed)
+            .saturating_sub(claims_ahead as u32)
+    }
+
+    pub(super) fn release_claim(&mut self, subscriber: u32) {
+        let before = self.passed_over.len();
+        self.passed_over.retain(|other| *other != subscriber);
+        self.has_released_claim |= self.passed_over.len() < before;
+    }
+
+    #[inline]
+    fn record(&mut self, sent: Option<Sent>) {
+        let Some(sent) = sent else { return };
+        self.unacked.push_back(sent);
+        self.consumed += u32::from(sent.is_consumed);
+        if !self.passed_over.is_empty() {
+            self.passed_over.retain(|other| *other != sent.subscriber);
+        }
+    }
+}
+
+impl Terms {
+    /// Returns how many messages the subscriber's own prefetch count allows.
+    fn own_credit(&self, ledger: &Ledger) -> u32 {
+        ledger
+            .late_prefetch
+            .map_or(self.prefetch, |late| late.max(self.prefetch))
+            .saturating_sub(self.unacked)
+    }
+
+    pub(super) fn allowed(&self, ledger: &Ledger) -> u32 {
+        match self.mode {
+            Mode::Idle => 0,
+            Mode::Fetching(_) => 1,
+            Mode::Consuming(_) if self.no_ack => MAX_PREFETCH,
+            Mode::Consuming(_) => self
+                .own_credit(ledger)
+                .min(ledger.free_for(self.link.generation)),
+        }
+    }
+}
+
+pub(super) struct Subscriber {
+    pub(super) pump: Pump,
+    pub(super) terms: Terms,
+    pub(super) awaits_turn: bool,
+}
+
+impl Subscriber {
+    /// Runs the pump. If the subscriber may not write afterwards, it waits for its turn.
+    #[inline]
+    pub(super) fn run(
+        &mut self,
+        broker: &mut Broker<'_>,
+        shared: &mut Shared,
+        ledger: &mut Ledger,
+        answer: Option<Answer>,
+    ) {
+        let Shared {
+            session,
+            output,
+            buffers,
+            streaming,
+            frame_bytes,
+            turns,
+            ..
+        } = shared;
+        let mut writer = Writer {
+            output,
+            buffers,
+            streaming,
+            frame_bytes: *frame_bytes,
+            ledger,
+            terms: &mut self.terms,
+            may_write: !session.peer.is_lost,
+        };
+        self.pump
+            .pump(broker, &mut session.txns, answer, &mut writer);
+        if writer.is_suspended() && !self.awaits_turn {
+            self.awaits_turn = true;
+            turns.push_back(self.terms.link);
+        }
+
+        // More messages may be on their way, and would overtake those that are returned now. So the
+        // queue stops first.
+        if self.has_surplus(ledger) && !self.pump.consumer.state().is_halted {
+            self.pump.consumer.halt(broker, self.terms.link);
+        }
+    }
+
+    /// Returns whether the link holds messages beyond the prefetch. Under a global prefetch, each
+    /// consumer has credit for all free places, because any of the queues may be the next to have a
+    /// message.
+    #[inline]
+    fn has_surplus(&self, ledger: &Ledger) -> bool {
+        self.pump.consumer.has_pending()
+            && matches!(self.terms.mode, Mode::Consuming(_))
+            && self.terms.allowed(ledger) == 0
+    }
+
+    /// Leaves the surplus to other consumers, once the queue has stopped dispatching to this one.
+    pub(super) fn on_halted(
+        &mut self,
+        broker: &mut Broker<'_>,
+        shared: &mut Shared,
+        ledger: &mut Ledger,
+    ) {
+        self.run(broker, shared, ledger, None);
+
+        if self.has_surplus(ledger) {
+            self.pump.consumer.return_pending(broker);
+
+            let number = self.terms.link.generation;
+            if self.terms.own_credit(ledger) > 0 && !ledger.passed_over.contains(&number) {
+                ledger.passed_over.push_back(number);
+                // This forgets the answer to an earlier drain.
+                self.pump.consumer.on_credit(&mut shared.session.txns, None);
+            }
+        }
+        self.pump.consumer.end_halt();
+    }
+}
+
+struct Writer<'a> {
+    output: &'a mut Output,
+    buffers: &'a mut Buffers,
+    streaming: &'a mut Option<LinkRef>,
+    frame_bytes: usize,
+    ledger: &'a mut Ledger,
+    terms: &'a mut Terms,
+    may_write: bool,
+}
+
+impl Writer<'_> {
+    /// Encodes a delivery's frames. Returns its record if it needs an acknowledgement.
+    fn write(&mut self, delivery: &Delivery, stored: Stored<'_>) -> Result<Option<Sent>, Unsent> {
+        let terms = &mut *self.terms;
+        let about = &delivery.message;
+        let deliveries = if terms.shows_count {
+            about.deliveries
+        } else {
+            0
+        };
+        let history = stomp::Delivery {
+            head: &about.head,
+            deliveries,
+            overlay: about.overlay.as_deref(),
+        };
+        let message = match stored {
+            Stored::Whole(content) => Outgoing::whole(history, content),
+            Stored::Outline(outline) => Outgoing::streamed(history, outline),
+        };
+        let (from, properties) =
+            describe(&message, split_host(terms.queue.as_str()).1, self.buffers);
+
+        let tag = self.ledger.last_tag + 1;
+        let redelivered = about.deliveries > 0;
+        let exchange = from.exchange;
+        let key = from.key;
+        let method = match terms.mode {
+            Mode::Consuming(ref consumer) => Method::Deliver {
+                consumer,
+                tag,
+                redelivered,
+                exchange,
+                key,
+            },
+            Mode::Fetching(messages) => Method::GetOk {
+                tag,
+                redelivered,
+                exchange,
+                key,
+                messages,
+            },
+            Mode::Idle => unreachable!("an idle subscriber has no credit"),
+        };
+
+        let out = self.output.next_frame();
+        let channel = terms.link.link as u16;
+        let start = out.len();
+        Frame::Method(method).encode(channel, out);
+        let size = Frame::Header(message.body.len() as u64 + message.unread, properties)
+            .encode(channel, out);
+        if size > self.frame_bytes {
+            out.truncate(start);
+            let sequence = about.key.sequence;
+            let limit = self.frame_bytes;
+            return Err(Unsent::TooLarge(format!(
+                "message {sequence} is left to other consumers: its headers must fit into frame_max = {limit}, got {size} bytes"
+            )));
+        }
+        Frame::encode_body(&message.body, self.frame_bytes, channel, out);
+
+        let is_consumed = matches!(terms.mode, Mode::Consuming(_));
+        if !is_consumed {
+            terms.mode = Mode::Idle;
+        }
+        self.ledger.last_tag = tag;
+        if terms.no_ack {
+            return Ok(None);
+        }
+
+        terms.unacked += 1;
+        Ok(delivery.id.map(|delivery| Sent {
+            tag,
+            subscriber: terms.link.generation,
+            delivery,
+            is_consumed,
+        }))
+    }
+
+    /// A waiting method and the other subscribers come before this one's next message.
+    fn end_streaming(&mut self) {
+        *self.streaming = None;
+        self.may_write = false;
+    }
+}
+
+impl Sink for Writer<'_> {
+    /// Like STOMP, this protocol carries a body as plain bytes.
+    fn target(&self) -> Target {
+        Target::Stomp
+    }
+
+    fn window(&self) -> Window {
+        let credit = self.terms.allowed(self.ledger);
+        // A claim ends if the queue turns out to be empty.
+        let uses_claim = credit > 0
+            && self
+                .ledger
+                .passed_over
+                .contains(&self.terms.link.generation);
+        Window {
+            credit,
+            drain: uses_claim || matches!(self.terms.mode, Mode::Fetching(_)),
+        }
+    }
+
+    fn can_begin(&self) -> bool {
+        !self.is_suspended() && self.terms.allowed(self.ledger) > 0
+    }
+
+    fn can_continue(&self) -> bool {
+        self.may_write && self.output.fill().has_space
+    }
+
+    fn is_suspended(&self) -> bool {
+        !self.may_write || !self.output.fill().is_ready || self.streaming.is_some()
+    }
+
+    fn settles_when_written(&self) -> bool {
+        self.terms.no_ack
+    }
+
+    fn send(
+        &mut self,
+        _: &Broker<'_>,
+        delivery: &mut Delivery,
+        content: &[u8],
+    ) -> Result<(), Unsent> {
+        let sent = self.write(delivery, Stored::Whole(content))?;
+        self.ledger.record(sent);
+        Ok(())
+    }
+
+    fn announce(&mut self, _: &Broker<'_>, _: &mut Delivery, _: bool) -> Result<(), Unsent> {
+        *self.streaming = Some(self.terms.link);
+        Ok(())
+    }
+
+    fn begin(
+        &mut self,
+        _: &Broker<'_>,
+        delivery: &Delivery,
+        outline: &Outline,
+    ) -> Result<bool, Unsent> {
+        match self.write(delivery, Stored::Outline(outline)) {
+            Ok(sent) => self.ledger.unfinished = sent,
+            Err(unsent) => {
+                self.end_streaming();
+                return Err(unsent);
+            }
+        }
+
+        self.output.stream(Piece::Open {
+            trailer: Vec::new(),
+        });
+        Ok(false)
+    }
+
+    fn append(&mut self, _: &Broker<'_>, chunk: Bytes, is_last: bool) -> Result<(), Unsent> {
+        let mut frames = Vec::new();
+        Frame::encode_body(
+            &chunk,
+            self.frame_bytes,
+            self.terms.link.link as u16,
+            &mut frames,
+        );
+        self.output.stream(Piece::Chunk {
+            bytes: &frames,
+            is_last,
+        });
+        if is_last {
+            let sent = self.ledger.unfinished.take();
+            self.ledger.record(sent);
+            self.end_streaming();
+        }
+        Ok(())
+    }
+
+    fn abort(&mut self) {
+        self.end_streaming();
+    }
+
+    fn drained(&mut self) {
+        if let Mode::Consuming(_) = self.terms.mode {
+            return self.ledger.release_claim(self.terms.link.generation);
+        }
+
+        self.terms.mode = Mode::Idle;
+        Frame::Method(Method::GetEmpty)
+            .encode(self.terms.link.link as u16, self.output.next_frame());
+    }
+}

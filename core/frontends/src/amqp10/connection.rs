@@ -1,0 +1,449 @@
+//! An AMQP 1.0 connection: dispatches the events of the engine and the broker, and ends each turn.
+
+use super::consumer::Outflow;
+use super::coordinator::Coordinators;
+use super::detach::{CONNECTION_BARRIER, LINK_BARRIER, Teardown};
+use super::dial::Dialing;
+use super::inspect::Visible;
+use super::link::{LinkTable, token_of};
+use super::remote::Remote;
+use super::rollback::Rollbacks;
+use packhorse_amqp10::Limits;
+use packhorse_amqp10::engine::{self, ClientConfig, DeliveryOutcome, Event, Input, ServerConfig};
+use packhorse_engine::config::Config;
+use packhorse_engine::greeting::Greeting;
+use packhorse_engine::io::{Endpoint, Protocol, Security};
+use packhorse_engine::mail::{Answer, CloseReason, DialPlan, Principal};
+use packhorse_model::ConnectionId;
+use packhorse_sasl::Mechanism;
+use packhorse_session::frontend::{Closing, Frontend, Unwritten};
+use packhorse_session::links::{self, Broker, Settling};
+use packhorse_session::session::{
+    Notice, Pause, Session, SessionOptions, Status, Turn, TxnEvent, earliest,
+};
+
+/// Timeouts of a connection that this broker dials.
+const DIAL_HANDSHAKE_MS: u32 = 10_000;
+const DIAL_IDLE_MS: u32 = 15_000;
+
+/// How the peer has reached the broker.
+pub(super) struct Listener {
+    /// The broker's address that the peer connected to.
+    pub(super) address: String,
+    /// Whether the peer needs failover servers with TLS. `None` over WebSocket, for which none are
+    /// known.
+    pub(super) failover_tls: Option<bool>,
+    /// The other protocol that the peer has begun with.
+    pub(super) foreign: Option<Greeting>,
+}
+
+/// A connection in AMQP 1.0.
+pub struct Connection {
+    pub(super) session: Session,
+    pub(super) id: ConnectionId,
+    pub(super) listener: Listener,
+    /// Set if the peer is another broker.
+    pub(super) remote: Option<Box<Remote>>,
+    pub(super) engine: engine::Connection,
+    pub(super) limits: Limits,
+    pub(super) links: LinkTable,
+    pub(super) outflow: Outflow,
+    pub(super) coordinators: Coordinators,
+    pub(super) rollbacks: Rollbacks,
+    pub(super) teardown: Teardown,
+    pub(super) visible: Visible,
+    /// The connection takes no more input, and the shard forgets it after this turn.
+    pub(super) closed: bool,
+    /// Reused buffer for the outcomes of one `disposition`.
+    pub(super) outcomes: Vec<DeliveryOutcome>,
+    /// Input that the engine has not consumed.
+    pub(super) unread: Vec<u8>,
+    /// While a login or a claim to the container id is being checked: the input that followed it.
+    pub(super) pipelined: Option<Vec<u8>>,
+}
+
+impl Connection {
+    /// Creates the front end of an accepted connection.
+    pub fn accepted(
+        broker: &Broker<'_>,
+        session: Session,
+        endpoint: Endpoint,
+        security: &Security,
+        secret: u64,
+    ) -> Connection {
+        let env = broker.env();
+        let mechanisms = session.sasl_mechanisms(broker);
+        let config = env.config;
+        let limits = limits(env.config);
+        let server = ServerConfig {
+            limits,
+            container_id: config.broker_name.as_str().into(),
+            idle_timeout_ms: config.idle_timeout_ms,
+            allow_bare: mechanisms.contains(&Mechanism::Anonymous),
+            header_ms: config.first_byte_timeout_ms,
+            sasl_ms: config.sasl_timeout_ms,
+            open_ms: config.open_timeout_ms,
+            seed: secret,
+            ..ServerConfig::default()
+        };
+
+        let mut engine = engine::Connection::server(server, env.mono_ms);
+        engine.sasl_mechanisms(&super::login::offer(
+            &mechanisms,
+            env.network.cluster.is_some(),
+        ));
+        Connection::with_engine(session, endpoint, security, engine, limits)
+    }
+
+    /// Takes the client's role on a socket that this broker has dialed.
+    pub fn dialed(
+        broker: &Broker<'_>,
+        mut session: Session,
+        endpoint: Endpoint,
+        token: u64,
+        plan: DialPlan,
+        secret: u64,
+    ) -> Connection {
+        let limits = limits(broker.env().config);
+        let client = ClientConfig {
+            limits,
+            idle_timeout_ms: DIAL_IDLE_MS,
+            handshake_ms: DIAL_HANDSHAKE_MS,
+            seed: secret,
+            ..ClientConfig::default()
+        };
+
+        session.peer.user = Principal::System;
+        let engine = engine::Connection::client(client, broker.env().mono_ms);
+        let mut connection =
+            Connection::with_engine(session, endpoint, &Security::default(), engine, limits);
+        connection.remote.get_or_insert_default().dialing = Some(Dialing { token, plan });
+        connection
+    }
+
+    fn with_engine(
+        session: Session,
+        endpoint: Endpoint,
+        security: &Security,
+        engine: engine::Connection,
+        limits: Limits,
+    ) -> Connection {
+        let failover_tls = (!security.websocket).then_some(security.encrypted);
+        Connection {
+            id: session.peer.origin.connection,
+            listener: Listener {
+                address: endpoint.local,
+                failover_tls,
+                foreign: None,
+            },
+            remote: None,
+            engine,
+            limits,
+            links: LinkTable::new(session.peer.origin),
+            outflow: Outflow::default(),
+            coordinators: Coordinators::default(),
+            rollbacks: Rollbacks::default(),
+            teardown: Teardown::default(),
+            visible: Visible::default(),
+            closed: false,
+            outcomes: Vec::new(),
+            unread: Vec::new(),
+            pipelined: None,
+            session,
+        }
+    }
+
+    /// Returns whether this broker has opened the connection.
+    pub fn is_dialed(&self) -> bool {
+        self.remote.is_some()
+    }
+
+    fn on_frame(&mut self, broker: &mut Broker<'_>, event: Event<'_>) {
+        match event {
+            Event::Transfer(transfer) => self.on_transfer(broker, &transfer),
+            Event::Disposition {
+                count: 0, state, ..
+            } => self.on_stale_disposition(broker, state.as_ref()),
+            Event::Disposition {
+                ours: true,
+                session,
+                state,
+                ..
+            } => self.on_disposition(broker, session, state.as_ref()),
+            Event::Credit {
+                link,
+                token,
+                window_opened,
+                frame,
+                ..
+            } => {
+                let opened = if window_opened {
+                    self.engine.link_session(link)
+                } else {
+                    None
+                };
+                self.on_flow(broker, token, frame.decode().properties, opened);
+            }
+            Event::SenderFlow {
+                link,
+                window_opened: true,
+                ..
+            } => self.unblock(broker, self.engine.link_session(link)),
+            Event::SessionFlow {
+                session,
+                window_opened: true,
+                ..
+            } => self.unblock(broker, Some(session)),
+            Event::Attach(attach) => self.on_attach(broker, &attach),
+            Event::Detached {
+                token,
+                closed,
+                error,
+                answered,
+                ..
+            } => self.on_detach(broker, token, closed, error.as_ref(), answered),
+            Event::LinkFailed { token, fault, .. } => self.on_link_failed(broker, token, &fault),
+            Event::SessionBegun { session, .. } => self.visible.add_session(session),
+            Event::SessionEnded {
+                session,
+                error,
+                answered,
+                ..
+            } => self.on_end(broker, session, error.as_ref(), answered),
+            Event::SessionFailed { session, fault, .. } => {
+                self.on_session_failed(broker, session, &fault)
+            }
+            Event::Closed { error, answered } => self.on_close(broker, error.as_ref(), answered),
+            Event::SaslInit {
+                mechanism,
+                initial_response,
+                ..
+            } => self.on_sasl_init(broker, mechanism, initial_response),
+            Event::SaslResponse(response) => self.on_sasl_response(broker, response),
+            Event::Opened(frame) => self.on_open(broker, &frame.decode()),
+            _ => {}
+        }
+    }
+
+    #[inline]
+    fn on_answer(&mut self, broker: &mut Broker<'_>, token: u64, answer: Answer) {
+        match answer {
+            Answer::Confirmed { first, last } => self.on_confirmed(token, first, last),
+            Answer::Rejected {
+                tag: LINK_BARRIER,
+                error,
+            } => self.on_unsubscribe_refused(broker, token, error),
+            Answer::Rejected { tag, error } => self.on_rejected(broker, token, tag, error),
+            Answer::Producer(signal) => self.on_signal(broker, token, signal),
+            Answer::Deliver(_) | Answer::Drained { .. } | Answer::LargeLoaded(_) => {
+                self.run_pump(broker, token, Some(answer))
+            }
+            Answer::Halted => self.on_halted(broker, token),
+            Answer::Settled {
+                tag: CONNECTION_BARRIER,
+            } => self.teardown.on_barrier(),
+            Answer::Settled { tag: LINK_BARRIER } | Answer::Unsubscribed => {
+                self.links.answered(token, 1)
+            }
+            Answer::Settled { tag } => {
+                if let Some(link) = self.links.get(token) {
+                    link.wire
+                        .after_settlement(&mut self.engine, Settling::Confirm(tag));
+                    link.wire.answered(1);
+                }
+            }
+            Answer::Ended(error) | Answer::Discarded(error) => self.on_ended(broker, token, error),
+        }
+    }
+}
+
+impl Frontend for Connection {
+    fn session_options(_: &Config) -> SessionOptions {
+        // The engine times each step of its handshake.
+        SessionOptions {
+            uses_credit: true,
+            handshake_timeout_ms: None,
+        }
+    }
+
+    #[inline]
+    fn session(&self) -> &Session {
+        &self.session
+    }
+
+    #[inline]
+    fn session_mut(&mut self) -> &mut Session {
+        &mut self.session
+    }
+
+    /// Keeps a foreign protocol for the log. The engine still answers with its own header, as the
+    /// standard requires.
+    fn on_greeting(&mut self, _: &mut Broker<'_>, greeting: Option<Greeting>) {
+        if let Some(greeting) = greeting
+            && greeting != Greeting::Served(Protocol::Amqp10)
+        {
+            self.listener.foreign = Some(greeting);
+        }
+    }
+
+    fn receive(&mut self, broker: &mut Broker<'_>, fresh: &[u8]) {
+        if self.closed {
+            return;
+        }
+
+        let mut partial = std::mem::take(&mut self.unread);
+        let now_ms = broker.env().mono_ms;
+        let mut input = Input {
+            partial: &mut partial,
+            fresh,
+        };
+        loop {
+            if let Some(pipelined) = &mut self.pipelined {
+                pipelined.extend_from_slice(input.fresh);
+                break;
+            }
+            match self.engine.next(&mut input, now_ms) {
+                Ok(Some(event)) if self.remote.is_some() && self.intercept(broker, &event) => {}
+                Ok(Some(event)) => self.on_frame(broker, event),
+                Ok(None) => break,
+                Err(fault) => self.on_fault(broker, &fault),
+            }
+        }
+
+        self.unread = partial;
+        if let Some(remote) = &mut self.remote {
+            remote.report_received(broker, &self.session.peer);
+        }
+    }
+
+    #[inline]
+    fn on_event(&mut self, broker: &mut Broker<'_>, event: links::Event) {
+        match event {
+            _ if self.closed => {}
+            links::Event::Link(link, answer) => self.on_answer(broker, token_of(link), answer),
+            links::Event::ProducerOpened { producer, floor } => {
+                self.accept_producer(broker, producer, floor)
+            }
+            links::Event::ConsumerOpened(consumer) => self.accept_consumer(broker, consumer.into()),
+            links::Event::Transaction(answer) => {
+                self.on_txn_event(broker, TxnEvent::Answer(answer))
+            }
+            links::Event::Peer(event) => self.on_peer_event(broker, event),
+            links::Event::Login(_)
+            | links::Event::AccessChanged
+            | links::Event::ClientId(_)
+            | links::Event::Advice(_)
+            | links::Event::Declared(..)
+            | links::Event::Directory(_) => {}
+            links::Event::Superseded => {
+                let why =
+                    "another connection of the same client session asks for a commit's outcome";
+                self.force_close(broker, CloseReason::Stolen, why);
+            }
+        }
+    }
+
+    fn on_notice(&mut self, broker: &mut Broker<'_>, notice: Notice) {
+        self.handle_notice(broker, notice);
+    }
+
+    fn tick(&mut self, broker: &mut Broker<'_>) {
+        if !self.closed
+            && let Err(fault) = self.engine.on_tick(broker.env().mono_ms)
+        {
+            self.on_fault(broker, &fault);
+        }
+    }
+
+    fn end_turn(&mut self, broker: &mut Broker<'_>) -> Status {
+        let remote_deadline_ms = self.end_remote_turn(broker);
+        let now_ms = broker.env().mono_ms;
+        let mut turn = Turn::default();
+        if !self.closed {
+            self.send_deferred_closes(broker);
+            self.engine.flush(now_ms);
+            turn.has_output = self.engine.output_len() > 0;
+            turn.pause = match &self.pipelined {
+                // A silent peer is still read while its login is checked, so that hanging up
+                // cancels the check.
+                Some(bytes) if !bytes.is_empty() => Some(Pause::Broker),
+                None if !self.engine.wants_read() => Some(Pause::Peer),
+                _ => None,
+            };
+            if self.engine.wants_close() {
+                self.close_links(broker, None, CloseReason::Lost);
+                self.closed = true;
+            }
+        }
+
+        if self.closed {
+            self.end_remote_turn(broker);
+        }
+        turn.is_finished = self.closed;
+        let status = self.session.end_turn(broker, turn);
+        let Status::Open {
+            deadline_ms: admission_ms,
+        } = status
+        else {
+            return status;
+        };
+
+        self.engine
+            .set_reading(self.session.peer.pause != Some(Pause::Broker), now_ms);
+        // The engine's timeout for the `open` must not cut an admission or a claim short.
+        Status::Open {
+            deadline_ms: earliest(
+                admission_ms.or(self.engine.next_deadline()),
+                remote_deadline_ms,
+            ),
+        }
+    }
+
+    #[inline]
+    fn output(&self) -> Unwritten<'_> {
+        Unwritten::Chunks(self.engine.output())
+    }
+
+    fn written(&mut self, broker: &mut Broker<'_>, count: usize) -> bool {
+        self.engine.advance_output(count);
+        let has_space =
+            self.outflow.has_blocked() && self.engine.output_len() <= self.limits.output_bytes / 2;
+        if has_space {
+            self.unblock(broker, None);
+        }
+
+        let has_lane_frames = self
+            .remote
+            .as_ref()
+            .is_some_and(|remote| remote.has_unsent_frames());
+        let can_resume_reading = self.session.peer.pause.is_some() && self.engine.wants_read();
+        has_space || has_lane_frames || can_resume_reading
+    }
+
+    fn close(&mut self, broker: &mut Broker<'_>, why: Closing<'_>) {
+        self.shut_down(broker, why);
+    }
+
+    fn shrink(&mut self) {
+        self.engine.shrink_to_fit();
+        self.links.shrink_to_fit();
+        self.outflow.shrink_to_fit();
+        self.outcomes = Vec::new();
+        if self.unread.is_empty() {
+            self.unread = Vec::new();
+        }
+    }
+}
+
+fn limits(config: &Config) -> Limits {
+    Limits {
+        open_frame_bytes: config.max_frame_before_open_bytes,
+        frame_bytes: config.max_frame_bytes,
+        channel_max: config.max_sessions - 1,
+        handle_max: config.max_links - 1,
+        sessions: u32::from(config.max_sessions),
+        links: config.max_links,
+        output_bytes: config.max_output_bytes,
+        ..Limits::default()
+    }
+}

@@ -1,0 +1,165 @@
+//! The peer's `open` and the reply, which waits until the registry has granted the container id.
+
+use super::Connection;
+use super::errors::Refused;
+use super::tunnel::{self, Tunnel};
+use packhorse_amqp10::codec::{self, Data, Map, Open, Symbols, ValueWriter};
+use packhorse_amqp10::transaction;
+use packhorse_engine::io::Level;
+use packhorse_engine::mail::Exclusivity;
+use packhorse_model::ClientSession;
+use packhorse_session::links::Broker;
+use packhorse_session::session::{Introduction, clip};
+
+const SOLE_CONNECTION: &str = "sole-connection-for-container";
+const SOLE_CONNECTION_POLICY: &str = "sole-connection-enforcement-policy";
+pub(super) const CAPABILITIES: [&str; 4] = [
+    "ANONYMOUS-RELAY",
+    "DELAYED_DELIVERY",
+    "SHARED-SUBS",
+    SOLE_CONNECTION,
+];
+
+impl Connection {
+    pub(super) fn on_open(&mut self, broker: &mut Broker<'_>, open: &Open<'_>) {
+        self.session.peer.client_id = open.container_id.into();
+        self.session.peer.is_authenticated = true;
+        let properties = open.properties.unwrap_or_default();
+        let texts = properties
+            .iter()
+            .filter_map(|(name, value)| name.as_text().zip(value.as_text()));
+        self.session.peer.properties = texts
+            .filter(|(name, _)| !name.starts_with("packhorse:"))
+            .collect();
+
+        let exclusivity = exclusivity(open);
+        let is_tunnel = open.desired_capabilities.contains(tunnel::CAPABILITY);
+        let introduction = exclusivity.as_ref().map(|&exclusivity| Introduction {
+            client_session: open.properties.as_ref().and_then(client_session),
+            claims_id: !is_tunnel,
+            exclusivity,
+        });
+
+        // A refusal of the user takes precedence over that of an invalid policy.
+        let host = open
+            .hostname
+            .and_then(|hostname| hostname.strip_prefix("vhost:"));
+        let admitted =
+            packhorse_session::links::check_no_virtual_host(broker, host).and_then(|()| {
+                self.session
+                    .admit_client(broker, introduction.unwrap_or_default())
+            });
+        if let Err(why) = admitted.map_err(Refused::from).and(exclusivity) {
+            self.refuse_open(broker, &why);
+        } else if is_tunnel
+            && matches!(
+                self.session.peer.user,
+                packhorse_engine::mail::Principal::External(_)
+            )
+        {
+            // The bridge's rights are needed while it is away, to keep topic messages for it.
+            let text =
+                "a bridge must log in with an account of this broker, not through OIDC or LDAP";
+            self.refuse_open(broker, &Refused::new("amqp:unauthorized-access", text));
+        } else if is_tunnel {
+            self.accept_open(broker, &[tunnel::CAPABILITY]);
+            let remote = self.remote.get_or_insert_default();
+            remote.tunnel = Some(Tunnel::accept(broker.env().mono_ms));
+            remote.report_opened(broker, &self.session.peer);
+        } else {
+            // Further input waits until the container id is granted.
+            self.pipelined = Some(Vec::new());
+        }
+    }
+
+    pub(super) fn accept_open(&mut self, broker: &mut Broker<'_>, capabilities: &[&str]) {
+        self.answer_open(broker, capabilities, false);
+
+        let peer = &self.session.peer;
+        let container = clip(&peer.client_id);
+        let user = peer.user.name();
+        let address = &peer.address;
+        let text = format!("opened by container \"{container}\" as {user} from {address}");
+        broker.log(Level::Debug, self.id, text);
+    }
+
+    pub(super) fn refuse_open(&mut self, broker: &mut Broker<'_>, why: &Refused) {
+        self.answer_open(broker, &[SOLE_CONNECTION], true);
+        self.expel(broker, why);
+    }
+
+    fn answer_open(&mut self, broker: &mut Broker<'_>, capabilities: &[&str], refuses: bool) {
+        let mut properties = Vec::new();
+        ValueWriter::map(&mut properties, |map| {
+            codec::put_symbol(map.next(), "product");
+            codec::put_string(map.next(), "Packhorse");
+            codec::put_symbol(map.next(), "version");
+            codec::put_string(map.next(), env!("CARGO_PKG_VERSION"));
+            codec::put_symbol(map.next(), transaction::BROKER_PROPERTY);
+            codec::put_uuid(map.next(), broker.env().id.0);
+            if let Some(tls) = self.listener.failover_tls {
+                super::failover::put_servers(
+                    map,
+                    &broker.env().network.failover_servers,
+                    tls,
+                    self.engine.peer_max_frame_size(),
+                );
+            }
+            if refuses {
+                // This makes a client wait for the `close` instead of reporting success.
+                codec::put_symbol(map.next(), "amqp:connection-establishment-failed");
+                codec::put_boolean(map.next(), true);
+            }
+        });
+
+        let reply = Open {
+            container_id: &broker.env().config.broker_name,
+            properties: Map::from_encoded(&properties, &self.limits).ok(),
+            offered_capabilities: Symbols::from_slice(capabilities),
+            ..Open::default()
+        };
+        if let Err(misuse) = self.engine.open_negotiated(&reply, broker.env().mono_ms) {
+            broker.log(Level::Error, self.id, format!("cannot send open: {misuse}"));
+        }
+    }
+}
+
+/// Reads whether and how the peer wants to be the only connection of its container.
+fn exclusivity(open: &Open<'_>) -> Result<Option<Exclusivity>, Refused> {
+    if !open.desired_capabilities.contains(SOLE_CONNECTION) {
+        return Ok(None);
+    }
+
+    let policy = open
+        .properties
+        .and_then(|properties| properties.get(SOLE_CONNECTION_POLICY));
+    let number = match policy {
+        Some(policy) if !matches!(policy.data(), Data::Null) => policy.as_integer(),
+        _ => Some(0),
+    };
+    match number {
+        Some(0) => Ok(Some(Exclusivity::RefuseNew)),
+        Some(1) => Ok(Some(Exclusivity::CloseOld)),
+        other => {
+            let got = other.map_or("another type".into(), |number| number.to_string());
+            let rule = "must be 0 (refuse the new connection) or 1 (close the old one)";
+            Err(Refused::new(
+                "amqp:invalid-field",
+                format!("{SOLE_CONNECTION_POLICY} {rule}, got {got}"),
+            ))
+        }
+    }
+}
+
+/// Reads the client session and the number of its next commit from the properties of an `open`.
+fn client_session(properties: &Map<'_>) -> Option<(ClientSession, u64)> {
+    let session = match properties.get(transaction::SESSION_PROPERTY)?.data() {
+        Data::Uuid(session) => session,
+        Data::Binary(session) => session.try_into().ok()?,
+        _ => return None,
+    };
+    let next_commit = properties
+        .get(transaction::NEXT_COMMIT_PROPERTY)?
+        .as_u64()?;
+    Some((ClientSession(session), next_commit))
+}

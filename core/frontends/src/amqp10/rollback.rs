@@ -1,0 +1,253 @@
+//! Rollback and recover in one round trip (`docs/formats/amqp-rollback.md`).
+//!
+//! 1. The consumers are halted. Their queues confirm that, behind any deliveries still in the mail.
+//! 2. The transaction is rolled back, and all deliveries return to their queues.
+//! 3. The peer is answered, and the consumers resume in the next epoch.
+
+use super::errors::Refused;
+use super::link::LinkTable;
+use super::{Connection, txn_id};
+use packhorse_amqp10::rollback::{
+    Enrollment, MAX_CONSUMERS, Position, Rollback, RollbackResult, Tag,
+};
+use packhorse_engine::mail::TxnHandle;
+use packhorse_model::SortedMap;
+use packhorse_session::links::{Asker, Broker, DeliveryId};
+use packhorse_session::session::TxnCommand;
+
+/// Size of an answer without its delivery counts, and maximum size of one count.
+const RESULT_OVERHEAD_BYTES: usize = 128;
+const COUNT_BYTES: usize = 5;
+
+/// The delivery tags of a consumer that takes part in rollbacks.
+#[derive(Debug)]
+pub(super) struct Tags {
+    consumer: u32,
+    next: Tag,
+    /// The tag id of each unsettled delivery, by `DeliveryId`.
+    ids: Vec<u64>,
+}
+
+impl Tags {
+    pub(super) fn new(Enrollment { consumer, first }: Enrollment) -> Tags {
+        Tags {
+            consumer,
+            next: first,
+            ids: Vec::new(),
+        }
+    }
+
+    pub(super) fn forget_deliveries(&mut self) {
+        self.ids = Vec::new();
+    }
+
+    pub(super) fn assign(&mut self, delivery: Option<DeliveryId>) -> [u8; 12] {
+        let tag = self.next;
+        self.next.id = tag.id.wrapping_add(1);
+        if let Some(DeliveryId(index)) = delivery {
+            self.ids.resize(self.ids.len().max(index + 1), 0);
+            self.ids[index] = tag.id;
+        }
+        tag.bytes()
+    }
+}
+
+/// A rollback in progress. A coordinator link has at most one.
+#[derive(Debug)]
+struct PendingRollback {
+    tag: u64,
+    txn: Option<TxnHandle>,
+    /// The request's consumers, each with the token of its link unless that is gone.
+    consumers: Vec<(Option<u64>, Position)>,
+    unconfirmed_halts: usize,
+}
+
+/// A connection's rollbacks in progress, by the token of their coordinator link.
+#[derive(Default)]
+pub(super) struct Rollbacks(SortedMap<u64, PendingRollback>);
+
+impl Rollbacks {
+    pub(super) fn count(&self) -> usize {
+        self.0.len()
+    }
+
+    /// Returns whether the response to this request is that of a rollback's transaction.
+    pub(super) fn awaits_discharge(&self, token: u64, tag: u64) -> bool {
+        self.0
+            .get(&token)
+            .is_some_and(|rollback| rollback.tag == tag && rollback.unconfirmed_halts == 0)
+    }
+}
+
+/// Returns the consumers that a request on the coordinator link `token` names.
+fn find_consumers(
+    links: &mut LinkTable,
+    token: u64,
+    request: &Rollback<'_>,
+    max_frame: u32,
+) -> Result<Vec<(Option<u64>, Position)>, Refused> {
+    let max = MAX_CONSUMERS.min((max_frame as usize - RESULT_OVERHEAD_BYTES) / COUNT_BYTES);
+    if request.consumers.len() > max {
+        let why = format!(
+            "a rollback must name at most {max} consumers, got {}",
+            request.consumers.len()
+        );
+        return Err(Refused::new("amqp:resource-limit-exceeded", why));
+    }
+
+    let session = links.get(token).map(|link| link.wire.session);
+    let mut enrolled = SortedMap::new();
+    for link in links.tokens(session) {
+        if let Some((_, outbound)) = links.outbound(link)
+            && let Some(tags) = &outbound.tags
+        {
+            let is_in_epoch =
+                tags.next.epoch == request.epoch && !outbound.pump.consumer.state().is_halted;
+            enrolled.insert(tags.consumer, (link, is_in_epoch));
+        }
+    }
+
+    let find = |position: &Position| match enrolled.remove(&position.consumer) {
+        Some((_, false)) => {
+            let why = format!(
+                "consumer {} is not in epoch {}",
+                position.consumer, request.epoch
+            );
+            Err(Refused::new("amqp:precondition-failed", why))
+        }
+        found => Ok((found.map(|(link, _)| link), *position)),
+    };
+    request.consumers.iter().map(find).collect()
+}
+
+impl Connection {
+    /// Returns false if the request must wait for a producer's backlog.
+    pub(super) fn begin_rollback(
+        &mut self,
+        broker: &mut Broker<'_>,
+        token: u64,
+        tag: u64,
+        request: &Rollback<'_>,
+    ) -> Result<bool, Refused> {
+        if self.rollbacks.0.contains_key(&token) {
+            return Err(Refused::new(
+                "amqp:illegal-state",
+                "the previous rollback of this link is not answered yet",
+            ));
+        }
+
+        let txn = request
+            .txn_id
+            .map(|id| txn_id::resolve(&self.session.txns, id))
+            .transpose()?;
+        let consumers = find_consumers(
+            &mut self.links,
+            token,
+            request,
+            self.engine.peer_max_frame_size(),
+        )?;
+        if let Some(handle) = txn
+            && self.command(broker, TxnCommand::Stop(handle)).is_err()
+        {
+            return Ok(false);
+        }
+
+        let coordinator = self.links.link_ref(token);
+        let mut unconfirmed_halts = 0;
+        for (link, _) in &consumers {
+            if let Some((_, outbound)) = link.and_then(|link| self.links.outbound(link)) {
+                outbound.pump.consumer.halt(broker, coordinator);
+                unconfirmed_halts += 1;
+            }
+        }
+
+        let rollback = PendingRollback {
+            tag,
+            txn,
+            consumers,
+            unconfirmed_halts,
+        };
+        self.rollbacks.0.insert(token, rollback);
+        self.undo_if_halted(broker, token);
+        Ok(true)
+    }
+
+    #[cold]
+    pub(super) fn on_halted(&mut self, broker: &mut Broker<'_>, token: u64) {
+        if let Some(rollback) = self.rollbacks.0.get_mut(&token) {
+            rollback.unconfirmed_halts -= 1;
+            self.undo_if_halted(broker, token);
+        }
+    }
+
+    /// Once all halts are confirmed, rolls the transaction back and returns the deliveries.
+    fn undo_if_halted(&mut self, broker: &mut Broker<'_>, token: u64) {
+        let Some(&PendingRollback {
+            tag,
+            txn,
+            unconfirmed_halts: 0,
+            ..
+        }) = self.rollbacks.0.get(&token)
+        else {
+            return;
+        };
+
+        // The transaction holds the older messages, so it goes first.
+        if let Some(handle) = txn {
+            let asker = Asker {
+                link: self.links.link_ref(token),
+                tag,
+            };
+            let _ = self.command(broker, TxnCommand::RollBackStopped(asker, handle));
+        }
+
+        for (link, position) in &self.rollbacks.0[&token].consumers {
+            let Some((wire, outbound)) = link.and_then(|link| self.links.outbound(link)) else {
+                continue;
+            };
+            outbound.abort(&mut self.engine, wire.id);
+            self.engine.forget_deliveries(wire.session, wire.id);
+            let Some(tags) = &mut outbound.tags else {
+                continue;
+            };
+            let was_seen = |delivery: DeliveryId| position.has_seen(tags.ids[delivery.0]);
+            outbound.pump.take_back(broker, &was_seen);
+            tags.next.epoch = tags.next.epoch.wrapping_add(1);
+        }
+
+        if txn.is_none() {
+            self.finish_rollback(broker, token);
+        }
+    }
+
+    /// Restores the consumers' credit, answers the peer and resumes delivery.
+    pub(super) fn finish_rollback(&mut self, broker: &mut Broker<'_>, token: u64) {
+        let Some(PendingRollback { tag, consumers, .. }) = self.rollbacks.0.remove(&token) else {
+            return;
+        };
+        let restore = |(link, position): &(Option<u64>, Position)| {
+            let (wire, outbound) = self.links.outbound((*link)?)?;
+            outbound.pump.consumer.end_halt();
+            let count = self.engine.delivery_count(wire.id)?;
+            self.engine
+                .reset_credit(wire.id, count, position.credit)
+                .ok()?;
+            Some(count)
+        };
+
+        let mut result = Vec::new();
+        RollbackResult {
+            delivery_counts: consumers.iter().map(restore).collect(),
+        }
+        .encode(&mut result);
+        if let Some(link) = self.links.get(token) {
+            link.respond_encoded(&mut self.engine, tag, &result);
+        }
+
+        // The answer must precede the deliveries that use the restored credit.
+        self.engine.settle_now();
+        for link in consumers.iter().filter_map(|(link, _)| *link) {
+            self.use_credit(broker, link, None, false);
+        }
+    }
+}

@@ -1,0 +1,655 @@
+//! A channel is one session of the client. It passes each packet and each answer to its owner.
+
+use super::consumers::Consumers;
+use super::destinations::{Declaration, Destinations, filter_of};
+use super::replies::{Confirmations, Replies, Reply};
+use super::sender::{Sender, Sending};
+use super::shared::{Shared, Wait, exception, refusal};
+use super::subscriber::Subscriber;
+use super::transactions::{Transactor, Work};
+use super::{INVALID_FILTER, QUEUE_EXISTS, SUBSCRIPTION_DIFFERS, Stop, refuse};
+use packhorse_artemis::{
+    ANYCAST, Filter, MULTICAST, NewQueue, NewSession, Packet, QueueAttributes, UNCORRELATED,
+    VERSION,
+};
+use packhorse_engine::error::{Error, ErrorKind};
+use packhorse_engine::mail::{Answer, CloseReason, LinkRef};
+use packhorse_model::DuplicateId;
+use packhorse_session::links::{Broker, Published, Resumed};
+use packhorse_session::session::{Link, clip};
+use packhorse_txn::state::Verb;
+
+/// Why the connection closes after [`Channel::must_close_for`].
+pub(super) const UNREPORTED_REFUSAL: &str =
+    "a message was refused, and its producer waits for no response";
+
+pub(super) struct Channel {
+    /// The address for the broker's answers. Its field `link` is the channel's id.
+    pub(super) link: LinkRef,
+    pub(super) replies: Replies,
+    pub(super) sender: Sender,
+    pub(super) consumers: Consumers,
+    /// The channel only waits for its last responses.
+    pub(super) is_closed: bool,
+    work: Work,
+    confirmations: Option<Confirmations>,
+    version: i32,
+    /// The queue that the client asked about last.
+    queried: Option<DuplicateId>,
+    /// How the client has acknowledged so far.
+    has_blocking_acks: bool,
+    has_cumulative_acks: bool,
+}
+
+fn declaration(
+    queue: &NewQueue<'_>,
+    routing: i8,
+    max_consumers: i32,
+    purges: bool,
+    attributes: &QueueAttributes<'_>,
+) -> Result<Declaration, Stop> {
+    let unsupported = match attributes.first_set() {
+        None if purges => Some("purge-on-no-consumers"),
+        None if max_consumers >= 0 => Some("max-consumers"),
+        attribute => attribute,
+    };
+    if let Some(name) = unsupported {
+        let text = format!(
+            "a client cannot set the queue attribute {name}; define the queue at the broker"
+        );
+        return refuse(ErrorKind::NotImplemented, text);
+    }
+
+    let text = queue.filter.map(|text| text.to_string());
+    if let Some(length) = text
+        .as_ref()
+        .map(String::len)
+        .filter(|length| *length > Filter::MAX_BYTES)
+    {
+        let text = format!(
+            "a filter must have at most {} bytes, got {length}",
+            Filter::MAX_BYTES
+        );
+        return Err(Stop::Failed(
+            INVALID_FILTER,
+            Error::new(ErrorKind::Invalid, text),
+        ));
+    }
+
+    Ok(Declaration {
+        spelling: text.filter(|text| Filter::is_ambiguous(text)),
+        address: queue.address.to_string(),
+        name: queue.name.to_string(),
+        filter: filter_of(queue.filter),
+        is_anycast: routing == ANYCAST,
+        is_durable: queue.durable,
+        is_temporary: false,
+        is_auto_created: false,
+        is_shared: true,
+        is_restored: false,
+    })
+}
+
+impl Channel {
+    pub(super) fn new(link: LinkRef, new: &NewSession, has_reconnected: bool) -> Channel {
+        Channel {
+            link,
+            replies: Replies::new(link),
+            sender: Sender::default(),
+            consumers: Consumers::new(new.pre_acknowledge),
+            is_closed: false,
+            work: Work::new(new),
+            confirmations: Confirmations::new(new.confirmation_window, has_reconnected),
+            version: new.version,
+            queried: None,
+            has_blocking_acks: false,
+            has_cumulative_acks: false,
+        }
+    }
+
+    pub(super) fn transactor<'a, 'b>(
+        &'a mut self,
+        broker: &'a mut Broker<'b>,
+        shared: &'a mut Shared,
+        names: &'a Destinations,
+    ) -> Transactor<'a, 'b> {
+        Transactor {
+            broker,
+            shared,
+            names,
+            work: &mut self.work,
+            consumers: &mut self.consumers,
+            replies: &mut self.replies,
+        }
+    }
+
+    /// Returns whether a full queue may keep the channel waiting. A transaction that consumes may
+    /// be what frees the space.
+    pub(super) fn may_wait_for_credit(&self) -> bool {
+        !self.work.holds_acks()
+            || !self
+                .consumers
+                .all
+                .values()
+                .any(|consumer| consumer.has_held() || consumer.has_unacknowledged())
+    }
+
+    /// Returns the correlation id of a packet's response, or `None` if it gets none.
+    fn correlation(&self, shared: &Shared, packet: &Packet<'_>) -> Option<i64> {
+        if self.version < VERSION && matches!(packet, Packet::Commit { .. }) {
+            // `Message.acknowledge` does not wait, and an old client would take the response for
+            // that of its next call.
+            return (!shared.is_jms || self.work.transacts_sends || self.has_blocking_acks)
+                .then_some(UNCORRELATED);
+        }
+        packet.correlation()
+    }
+
+    /// Runs a packet about messages or local transactions, and passes any other on to
+    /// [`Channel::run_xa`].
+    pub(super) fn run(
+        &mut self,
+        broker: &mut Broker<'_>,
+        shared: &mut Shared,
+        names: &mut Destinations,
+        packet: &Packet<'_>,
+    ) -> Result<Reply, Stop> {
+        let id = self.link.link;
+        let confirm = self
+            .correlation(shared, packet)
+            .map(|_| self.replies.receipt().tag);
+
+        match *packet {
+            Packet::Send { ref message, .. } => {
+                self.sender
+                    .open_relay(broker, shared, id, &message.header)?;
+                let txn = self.transactor(broker, shared, names).for_send()?;
+                return self.sender.send_whole(
+                    broker,
+                    shared,
+                    names,
+                    message,
+                    Sending { confirm, txn },
+                );
+            }
+            Packet::SendLarge { ref header } => {
+                self.sender.open_relay(broker, shared, id, header)?;
+                self.sender.begin_large(broker, header);
+            }
+            Packet::SendChunk { bytes, end, .. } if end.0.is_none() => {
+                self.sender.add_chunk(broker, self.link, bytes)
+            }
+            Packet::SendChunk { bytes, .. } => {
+                let txn = self.transactor(broker, shared, names).for_send()?;
+                self.sender.add_chunk(broker, self.link, bytes);
+                return self
+                    .sender
+                    .send_large(broker, shared, names, Sending { confirm, txn });
+            }
+            Packet::Acknowledge {
+                consumer,
+                id,
+                responds,
+            }
+            | Packet::AcknowledgeOne {
+                consumer,
+                id,
+                responds,
+            } => {
+                let is_cumulative = matches!(packet, Packet::Acknowledge { .. });
+                self.has_blocking_acks = responds;
+                self.has_cumulative_acks |= is_cumulative;
+                return self.acknowledge(broker, shared, consumer, id, is_cumulative);
+            }
+            Packet::ConsumerCredit { consumer, .. }
+            | Packet::ForceDelivery { consumer, .. }
+            | Packet::Expired { consumer, .. } => {
+                let Some(subscriber) = self.consumers.all.get_mut(&consumer) else {
+                    return Ok(Reply::DONE);
+                };
+                let mut result = Ok(Reply::DONE);
+                match *packet {
+                    Packet::ConsumerCredit { bytes, .. } => {
+                        subscriber.add_credit(broker, shared, bytes)
+                    }
+                    Packet::ForceDelivery { sequence, .. } => subscriber.force(shared, sequence),
+                    Packet::Expired { id, .. } if !subscriber.expire(broker, id) => {
+                        result = shared.retry_after(Wait::Streaming)
+                    }
+                    _ => {}
+                }
+                subscriber.run(broker, shared, names, None);
+                return result;
+            }
+            Packet::CreateConsumer { ref consumer } => {
+                shared.has_reconnected |= !consumer.responds;
+                self.consumers.create(broker, shared, names, id, consumer)?;
+                if consumer.responds {
+                    return names.describe_queue(
+                        broker,
+                        shared,
+                        &mut self.replies,
+                        &consumer.queue.to_string(),
+                    );
+                }
+            }
+            Packet::CloseConsumer { consumer } => {
+                let Some(subscriber) = self.consumers.all.get(&consumer) else {
+                    return Ok(Reply::DONE);
+                };
+                let needs_barrier = subscriber.pump.consumer.state().has_consumed
+                    || subscriber.source.subscription.is_some();
+                if subscriber.has_held() {
+                    self.transactor(broker, shared, names).keep_acks(consumer)?;
+                }
+                self.consumers
+                    .discard(broker, shared, names, consumer, CloseReason::Clean);
+                if needs_barrier {
+                    return Ok(self.replies.when_durable(broker));
+                }
+            }
+            Packet::Start => self.consumers.set_started(broker, shared, names, true),
+            Packet::Stop => self.consumers.set_started(broker, shared, names, false),
+            Packet::Close => {
+                self.shut(broker, shared, names, CloseReason::Clean);
+                return Ok(self.replies.when_durable(broker));
+            }
+            Packet::Commit { .. } => {
+                return self
+                    .transactor(broker, shared, names)
+                    .commit(confirm.is_some());
+            }
+            Packet::Rollback { has_seen_next } => {
+                // With CLIENT_ACKNOWLEDGE, the client has reported all that was seen.
+                let is_reported = self.work.transacts_acks
+                    && (self.has_cumulative_acks || self.consumers.has_held());
+                return self
+                    .transactor(broker, shared, names)
+                    .roll_back(has_seen_next && !is_reported);
+            }
+            Packet::Confirmed { .. } => {}
+            _ => return self.run_xa(broker, shared, names, packet),
+        }
+        Ok(Reply::DONE)
+    }
+
+    /// Handles an ack, which waits for durability if the client's acks are blocking.
+    fn acknowledge(
+        &mut self,
+        broker: &mut Broker<'_>,
+        shared: &mut Shared,
+        consumer: i64,
+        id: i64,
+        is_cumulative: bool,
+    ) -> Result<Reply, Stop> {
+        let stale = || {
+            refuse(
+                ErrorKind::Locked,
+                "an acknowledged message had returned to its queue, after a reconnect or a rollback",
+            )
+        };
+        let Some(subscriber) = self.consumers.all.get_mut(&consumer) else {
+            return stale();
+        };
+        if !subscriber.acknowledge(id, is_cumulative) {
+            return stale();
+        }
+
+        if !self.work.holds_acks() {
+            subscriber.release(broker, shared, None, None);
+            if self.has_blocking_acks {
+                return Ok(self.replies.when_durable(broker));
+            }
+        }
+        Ok(Reply::DONE)
+    }
+
+    /// Runs an XA packet, and passes any other on to [`Channel::run_definition`].
+    fn run_xa(
+        &mut self,
+        broker: &mut Broker<'_>,
+        shared: &mut Shared,
+        names: &mut Destinations,
+        packet: &Packet<'_>,
+    ) -> Result<Reply, Stop> {
+        let (xid, verb) = match packet {
+            Packet::XaStart { xid } => (Some(xid), Verb::Start),
+            Packet::XaJoin { xid } => (Some(xid), Verb::Join),
+            Packet::XaResume { xid } => (Some(xid), Verb::Resume),
+            Packet::XaSuspend => (None, Verb::Suspend),
+            Packet::XaEnd { xid, fails } => {
+                (Some(xid), if *fails { Verb::Fail } else { Verb::End })
+            }
+            Packet::XaPrepare { xid } => (Some(xid), Verb::Prepare),
+            Packet::XaCommit { xid, is_one_phase } => (
+                Some(xid),
+                if *is_one_phase {
+                    Verb::CommitOnePhase
+                } else {
+                    Verb::Commit
+                },
+            ),
+            Packet::XaRollback { xid } => (Some(xid), Verb::Rollback),
+            Packet::XaForget { xid } => (Some(xid), Verb::Forget),
+            Packet::XaRecover => return Ok(self.transactor(broker, shared, names).list_prepared()),
+            Packet::XaInterrupted { .. } => {
+                self.transactor(broker, shared, names).interrupt();
+                return Ok(Reply::DONE);
+            }
+            Packet::XaSetTimeout { seconds } => {
+                if let Ok(seconds) = u64::try_from(*seconds) {
+                    self.work.timeout_ms = seconds * 1000;
+                }
+                let response = Packet::XaTimeoutSet {
+                    is_ok: *seconds >= 0,
+                };
+                return Ok(self.replies.give(shared, &response));
+            }
+            Packet::XaGetTimeout => {
+                let timeout_ms = match self.work.timeout_ms {
+                    0 => broker.env().config.transactions.branch_timeout_ms,
+                    own => own,
+                };
+                let seconds = (timeout_ms / 1000).try_into().unwrap_or(i32::MAX);
+                return Ok(self.replies.give(shared, &Packet::XaTimeout { seconds }));
+            }
+            _ => return self.run_definition(broker, shared, names, packet),
+        };
+
+        self.transactor(broker, shared, names).run_xa(xid, verb)
+    }
+
+    /// Runs a packet that queries, creates or deletes an address or a queue.
+    fn run_definition(
+        &mut self,
+        broker: &mut Broker<'_>,
+        shared: &mut Shared,
+        names: &mut Destinations,
+        packet: &Packet<'_>,
+    ) -> Result<Reply, Stop> {
+        let replies = &mut self.replies;
+        match *packet {
+            Packet::QueryQueue { name } => {
+                let name = name.to_string();
+                self.queried = Some(DuplicateId::of(name.as_bytes()));
+                names.describe_queue(broker, shared, replies, &name)
+            }
+            Packet::QueryAddress { address } => {
+                names.describe_address(broker, shared, replies, &address.to_string())
+            }
+            Packet::DeleteQueue { name } => {
+                names.delete(broker, shared, replies, &name.to_string())
+            }
+            // An anycast address exists with its queue.
+            Packet::CreateAddress { ref routing, .. } if !routing.contains(&MULTICAST) => {
+                Ok(Reply::DONE)
+            }
+            Packet::CreateAddress { address, .. } => {
+                let address = format!("topic://{address}");
+                let topic = address
+                    .split_once("::")
+                    .map_or(&*address, |(topic, _)| topic);
+                broker.create_destination(replies.receipt(), &shared.session.peer.user, topic)?;
+                Ok(Reply::After(1))
+            }
+            Packet::CreateQueue {
+                ref queue,
+                temporary,
+                responds,
+                auto_created,
+                routing,
+                max_consumers,
+                purges,
+                ref attributes,
+            } => {
+                let mut new = declaration(queue, routing, max_consumers, purges, attributes)?;
+                new.is_temporary = temporary;
+                new.is_auto_created = auto_created;
+                new.is_shared = false;
+                new.is_restored = !responds;
+                new.is_durable &= !temporary;
+
+                // A JMS producer would recreate a missing temporary queue, and send where nobody
+                // reads.
+                if temporary
+                    && shared.is_jms
+                    && self.queried == Some(DuplicateId::of(new.name.as_bytes()))
+                {
+                    let text = format!("the temporary queue \"{}\" has ended", clip(&new.name));
+                    return refuse(ErrorKind::NotFound, text);
+                }
+                names.declare(broker, shared, replies, new)
+            }
+            Packet::CreateSharedQueue {
+                ref queue,
+                routing,
+                max_consumers,
+                purges,
+                ref attributes,
+                ..
+            } => {
+                let new = declaration(
+                    queue,
+                    routing,
+                    max_consumers.unwrap_or(-1),
+                    purges == Some(true),
+                    attributes,
+                )?;
+                names.declare(broker, shared, replies, new)
+            }
+            _ => refuse(
+                ErrorKind::NotImplemented,
+                format!("the Core packet type {} is not supported", packet.code()),
+            ),
+        }
+    }
+
+    /// Responds to a packet that has run, whose frame had `size` bytes.
+    pub(super) fn respond(
+        &mut self,
+        shared: &mut Shared,
+        packet: &Packet<'_>,
+        size: usize,
+        reply: Reply,
+    ) {
+        if let Reply::After(answers) = reply {
+            let correlation = self.correlation(shared, packet);
+            self.replies.owe(shared, correlation, answers);
+        }
+        if let Some(confirmations) = &mut self.confirmations
+            && let Some(confirmation) = confirmations.count(packet, size)
+        {
+            self.replies.give(shared, &confirmation);
+        }
+    }
+
+    /// Returns whether a send's failure must close the connection, because nothing else would tell
+    /// its producer.
+    ///
+    /// Artemis does that for a message that it cannot store. Like Artemis, we only log a refusal
+    /// that concerns the destination, such as a missing right, because it must not end the client's
+    /// work with other destinations.
+    pub(super) fn must_close_for(&self, error: &Error, responds: bool) -> bool {
+        let concerns_message = matches!(error.kind, ErrorKind::Invalid | ErrorKind::NotImplemented);
+        concerns_message && !responds && !self.work.holds_sends()
+    }
+
+    /// Cleans up after a packet that has failed, and answers it with an exception if it expects a
+    /// response.
+    #[cold]
+    pub(super) fn on_failure(
+        &mut self,
+        broker: &mut Broker<'_>,
+        shared: &mut Shared,
+        names: &mut Destinations,
+        packet: &Packet<'_>,
+        mut code: i32,
+        error: &Error,
+    ) -> Reply {
+        if code != QUEUE_EXISTS {
+            shared.warn(broker, error);
+        }
+
+        match packet {
+            Packet::Send { .. }
+            | Packet::Acknowledge { .. }
+            | Packet::AcknowledgeOne { .. }
+            | Packet::Commit { .. } => self.work.fail(broker, shared, error),
+            Packet::SendLarge { .. } | Packet::SendChunk { .. } => {
+                self.sender.drop_large(broker);
+                self.work.fail(broker, shared, error);
+            }
+            Packet::CloseConsumer { consumer } => {
+                self.end_consumer(broker, shared, names, *consumer, error)
+            }
+            // Only the topic's shard knows for certain that other consumers keep a different
+            // subscription of this name.
+            Packet::CreateSharedQueue { queue, .. }
+                if !queue.durable && error.kind == ErrorKind::Locked =>
+            {
+                code = SUBSCRIPTION_DIFFERS;
+            }
+            Packet::CreateConsumer { consumer } if !consumer.responds => {
+                self.end_consumer(broker, shared, names, consumer.id, error)
+            }
+            _ => {}
+        }
+
+        match self.correlation(shared, packet) {
+            Some(correlation) => self
+                .replies
+                .give(shared, &exception(code, error, correlation)),
+            None => Reply::Given,
+        }
+    }
+
+    /// Closes a consumer that the client has not closed.
+    pub(super) fn end_consumer(
+        &mut self,
+        broker: &mut Broker<'_>,
+        shared: &mut Shared,
+        names: &mut Destinations,
+        consumer: i64,
+        why: &Error,
+    ) {
+        if self
+            .consumers
+            .all
+            .get(&consumer)
+            .is_some_and(Subscriber::has_held)
+        {
+            self.work.fail(broker, shared, why);
+        }
+        self.consumers
+            .discard(broker, shared, names, consumer, CloseReason::Stolen);
+        shared.write(self.link.link, &Packet::ConsumerEnded { consumer });
+    }
+
+    /// Handles an answer for one of the channel's links. An error ends the connection.
+    pub(super) fn handle(
+        &mut self,
+        broker: &mut Broker<'_>,
+        shared: &mut Shared,
+        names: &mut Destinations,
+        link: LinkRef,
+        answer: Answer,
+    ) -> Result<(), &'static str> {
+        match answer {
+            Answer::Deliver(_) | Answer::Drained { .. } | Answer::LargeLoaded(_) => {
+                // The queue takes back the deliveries of a closed link.
+                if let Some(subscriber) = self
+                    .consumers
+                    .id_of(link.generation)
+                    .and_then(|id| self.consumers.all.get_mut(&id))
+                {
+                    subscriber.run(broker, shared, names, Some(answer));
+                    if subscriber.is_broken() {
+                        return Err("the large message that was being sent is damaged or gone");
+                    }
+                }
+            }
+            Answer::Confirmed { first, last } => {
+                for tag in first..=last {
+                    self.replies.answer(shared, tag);
+                }
+            }
+            Answer::Settled { tag } => self.replies.answer(shared, tag),
+            Answer::Rejected { tag, error } => {
+                self.replies.answer_with(shared, tag, refusal(&error))
+            }
+            Answer::Halted if let Some(Wait::Halts(count)) = shared.wait => {
+                shared.wait = (count > 1).then(|| Wait::Halts(count - 1))
+            }
+            Answer::Ended(error) if let Some(id) = self.consumers.id_of(link.generation) => {
+                self.end_consumer(broker, shared, names, id, &error)
+            }
+            Answer::Producer(signal)
+                if let Some(relay) = &mut self.sender.relay
+                    && relay.producer_state().link == link =>
+            {
+                let (resumed, _credit) = shared.session.on_signal(broker, relay, signal, 0);
+                for message in resumed {
+                    self.on_resumed(broker, shared, message)?;
+                }
+            }
+            _ => {}
+        }
+        Ok(())
+    }
+
+    /// Answers a message that had waited in the producer's backlog. An error ends the connection.
+    fn on_resumed(
+        &mut self,
+        broker: &mut Broker<'_>,
+        shared: &mut Shared,
+        message: Resumed,
+    ) -> Result<(), &'static str> {
+        let Resumed {
+            confirm, result, ..
+        } = message;
+        shared.wait = None;
+
+        match result {
+            Published::Pending => {}
+            Published::Staged(..) => {
+                if let Some(tag) = confirm {
+                    self.replies.answer(shared, tag);
+                }
+            }
+            Published::Refused(error) => {
+                shared.warn(broker, &error);
+                if self.must_close_for(&error, confirm.is_some()) {
+                    return Err(UNREPORTED_REFUSAL);
+                }
+
+                self.work.fail(broker, shared, &error);
+                if let Some(tag) = confirm {
+                    self.replies.answer_with(shared, tag, refusal(&error))
+                }
+            }
+        }
+        Ok(())
+    }
+
+    /// Rolls back unfinished work and closes all links.
+    pub(super) fn shut(
+        &mut self,
+        broker: &mut Broker<'_>,
+        shared: &mut Shared,
+        names: &mut Destinations,
+        reason: CloseReason,
+    ) {
+        self.is_closed = true;
+        if reason == CloseReason::Clean {
+            shared.session.txns.close_control(broker, self.link);
+        }
+        while let Some(&id) = self.consumers.all.keys().next() {
+            self.consumers.discard(broker, shared, names, id, reason);
+        }
+
+        self.sender.drop_large(broker);
+        if let Some(relay) = std::mem::take(&mut self.sender).relay {
+            shared.end_link(broker, Link::Producer(relay), reason);
+        }
+    }
+}

@@ -1,0 +1,239 @@
+//! The consumers of one channel, which start, stop and roll back together.
+
+use super::destinations::{Destinations, filter_of};
+use super::shared::{Shared, Wait};
+use super::subscriber::Subscriber;
+use super::{Stop, refuse};
+use packhorse_artemis::NewConsumer;
+use packhorse_engine::error::ErrorKind;
+use packhorse_engine::mail::{CloseReason, LinkRef};
+use packhorse_model::SortedMap;
+use packhorse_session::links::Broker;
+use packhorse_session::session::Link;
+use std::collections::VecDeque;
+
+#[derive(Default)]
+pub(super) struct Consumers {
+    /// The consumers, by the client's ids.
+    pub(super) all: SortedMap<i64, Subscriber>,
+    /// The client's id of each consumer, by the generation of its link.
+    ids: SortedMap<u32, i64>,
+    /// The consumers that have yet to resume after a listener's failure, in order.
+    resuming: VecDeque<i64>,
+    is_started: bool,
+    pre_acknowledges: bool,
+}
+
+impl Consumers {
+    pub(super) fn new(pre_acknowledges: bool) -> Consumers {
+        Consumers {
+            pre_acknowledges,
+            ..Consumers::default()
+        }
+    }
+
+    pub(super) fn id_of(&self, generation: u32) -> Option<i64> {
+        self.ids.get(&generation).copied()
+    }
+
+    pub(super) fn has_held(&self) -> bool {
+        self.all.values().any(Subscriber::has_held)
+    }
+
+    /// Opens a consumer's link, and adds the consumer when the packet runs again with that link.
+    pub(super) fn create(
+        &mut self,
+        broker: &mut Broker<'_>,
+        shared: &mut Shared,
+        names: &mut Destinations,
+        channel: u32,
+        new: &NewConsumer<'_>,
+    ) -> Result<(), Stop> {
+        if self.all.contains_key(&new.id) {
+            let text = format!("the session already has a consumer {}", new.id);
+            return refuse(ErrorKind::Locked, text);
+        }
+
+        let source = names.require(broker, shared, &new.queue.to_string())?;
+        let Some(Link::Consumer(pump)) = shared.opened.take() else {
+            let link = shared.draw_link(channel)?;
+            let address = names.address_of(broker, shared, &source);
+            let spec = source.consumer_spec(&filter_of(new.filter), new.browses, new.priority)?;
+            return shared.begin_open(broker, link, Some(&address), None, spec);
+        };
+
+        names.on_consumer_opened(broker, shared, &source);
+        self.ids
+            .insert(pump.consumer.state().link.generation, new.id);
+        let mut subscriber = Subscriber::new(pump, source, new.id, self.pre_acknowledges);
+        subscriber.set_stopped(!self.is_started);
+        self.all.insert(new.id, subscriber);
+        Ok(())
+    }
+
+    pub(super) fn discard(
+        &mut self,
+        broker: &mut Broker<'_>,
+        shared: &mut Shared,
+        names: &mut Destinations,
+        id: i64,
+        reason: CloseReason,
+    ) {
+        let Some(mut subscriber) = self.all.remove(&id) else {
+            return;
+        };
+        let link = subscriber.pump.consumer.state().link;
+        if subscriber.awaits_turn {
+            shared.turns.retain(|turn| *turn != (link.link, id));
+        }
+        self.ids.remove(&link.generation);
+        names.on_consumer_closed(&subscriber.source);
+
+        if reason == CloseReason::Clean {
+            subscriber.settle_deferred(broker, shared);
+        }
+        let reason = if reason == CloseReason::Clean && subscriber.has_held() {
+            CloseReason::Stolen
+        } else {
+            reason
+        };
+        shared.end_link(broker, Link::Consumer(subscriber.pump), reason);
+    }
+
+    pub(super) fn set_started(
+        &mut self,
+        broker: &mut Broker<'_>,
+        shared: &mut Shared,
+        names: &Destinations,
+        is_started: bool,
+    ) {
+        self.is_started = is_started;
+        for subscriber in self.all.values_mut() {
+            subscriber.set_stopped(!is_started);
+            if is_started {
+                subscriber.pump.consumer.end_halt();
+            }
+            subscriber.run(broker, shared, names, None);
+        }
+    }
+
+    /// Completes when no delivery is on its way from a queue.
+    pub(super) fn halt(
+        &mut self,
+        broker: &mut Broker<'_>,
+        shared: &mut Shared,
+        answer_to: LinkRef,
+    ) -> Result<(), Stop> {
+        let mut count = 0;
+        for subscriber in self
+            .all
+            .values_mut()
+            .filter(|consumer| !consumer.browses() && !consumer.pump.consumer.state().is_halted)
+        {
+            subscriber.pump.consumer.halt(broker, answer_to);
+            count += 1;
+        }
+
+        if count == 0 {
+            Ok(())
+        } else {
+            shared.retry_after(Wait::Halts(count))
+        }
+    }
+
+    /// Completes when all acknowledged messages are written to their end.
+    pub(super) fn finish_streams(
+        &mut self,
+        broker: &mut Broker<'_>,
+        shared: &mut Shared,
+        names: &Destinations,
+    ) -> Result<(), Stop> {
+        for subscriber in self.all.values_mut() {
+            if subscriber.hurry() {
+                subscriber.run(broker, shared, names, None);
+                return shared.retry_after(Wait::Streaming);
+            }
+        }
+        Ok(())
+    }
+
+    /// Handles the failure of a listener on a message that the client has not acknowledged.
+    ///
+    /// The packet does not say which message that is. A session runs its listeners one at a time in
+    /// the order of arrival, so the oldest delivery uses an attempt. Listeners that were set late
+    /// can run in another order, and so the next message of each other consumer is flagged as
+    /// redelivered.
+    pub(super) fn mark_next_seen(&mut self, broker: &mut Broker<'_>, shared: &mut Shared) {
+        let Some(oldest) = self
+            .all
+            .values()
+            .filter_map(Subscriber::oldest_unacknowledged)
+            .min()
+        else {
+            return;
+        };
+
+        for subscriber in self.all.values_mut() {
+            if subscriber.oldest_unacknowledged() == Some(oldest) {
+                subscriber.acknowledge(oldest, false);
+                subscriber.last_failed = oldest;
+            } else {
+                subscriber.flag_next(broker, shared);
+            }
+        }
+        if self.all.len() > 1 {
+            self.order_resumption();
+        }
+    }
+
+    /// Makes the consumers resume in the order of their latest failures.
+    ///
+    /// A healthy listener then runs before the failing one. A consumer that nobody reads looks like
+    /// a failing listener, so the two alternate, and it uses no more attempts than that listener.
+    fn order_resumption(&mut self) {
+        let mut order = Vec::new();
+        for (id, subscriber) in self
+            .all
+            .iter_mut()
+            .filter(|(_, consumer)| !consumer.browses())
+        {
+            subscriber.wait_to_resume();
+            order.push(*id);
+        }
+        order.sort_by_key(|id| self.all[id].last_failed);
+        self.resuming = order.into();
+    }
+
+    /// Resumes the consumers whose turn has come.
+    pub(super) fn resume(
+        &mut self,
+        broker: &mut Broker<'_>,
+        shared: &mut Shared,
+        names: &Destinations,
+    ) {
+        while let Some(id) = self.resuming.front()
+            && self.is_started
+        {
+            if let Some(subscriber) = self.all.get_mut(id)
+                && !subscriber.resume(broker, shared, names)
+            {
+                return;
+            }
+            self.resuming.pop_front();
+        }
+    }
+
+    /// Returns all deliveries to their queues and resumes the consumers. Call it after
+    /// [`Consumers::halt`].
+    pub(super) fn take_back_all(
+        &mut self,
+        broker: &mut Broker<'_>,
+        shared: &mut Shared,
+        names: &Destinations,
+    ) {
+        for subscriber in self.all.values_mut().filter(|consumer| !consumer.browses()) {
+            subscriber.take_back_all(broker, shared);
+        }
+        self.set_started(broker, shared, names, self.is_started);
+    }
+}

@@ -1,0 +1,868 @@
+//! Maps Core's addresses and queues to queues, topics and subscriptions.
+//!
+//! An anycast queue is a queue, a multicast address is a topic, and a multicast queue is a shared
+//! subscription.
+
+use super::replies::{Replies, Reply};
+use super::shared::{Shared, Wait};
+use super::{INVALID_FILTER, QUEUE_EXISTS, SUBSCRIPTION_DIFFERS, Stop, refuse};
+use packhorse_artemis::{
+    ANYCAST, AddressInfo, Filter, MULTICAST, Packet, QueueInfo, SubscriptionName, Text,
+};
+use packhorse_content::artemis::{parse_uuid, temporary_name};
+use packhorse_engine::error::{Error, ErrorKind};
+use packhorse_engine::mail::{ClientKey, CloseReason, Principal, Subscription, SubscriptionKey};
+use packhorse_model::{Outcome, QueueName, SortedMap, Temporary};
+use packhorse_queue::ConsumerOptions;
+use packhorse_selector::Selector;
+use packhorse_session::links::{Broker, ConsumerSpec, Existing, LinkSpec, TopicSpec};
+use packhorse_session::session::{Link, clip};
+
+/// The JMS client creates a temporary topic as a queue with this filter.
+const NO_MESSAGES: &str = "_AMQX=-1";
+/// How a client that has reconnected waits for its old connection's temporary destinations to end.
+const RETRY_MS: u64 = 20;
+const MAX_RETRIES: u32 = 250;
+const UUID_BYTES: usize = 36;
+
+/// What a Core queue stands for.
+#[derive(Clone)]
+pub(super) struct Source {
+    pub(super) name: String,
+    /// The queue or topic, under the client's name for it.
+    pub(super) address: String,
+    pub(super) subscription: Option<SubscriptionKey>,
+    filter: Filter,
+    /// The filter's text, if [`Filter::is_ambiguous`].
+    spelling: Option<String>,
+    is_temporary: bool,
+    /// An operator has defined the subscription.
+    is_configured: bool,
+}
+
+/// A request for a queue.
+pub(super) struct Declaration {
+    pub(super) address: String,
+    pub(super) name: String,
+    pub(super) filter: Filter,
+    /// The filter's text, if [`Filter::is_ambiguous`].
+    pub(super) spelling: Option<String>,
+    pub(super) is_anycast: bool,
+    pub(super) is_durable: bool,
+    pub(super) is_temporary: bool,
+    pub(super) is_auto_created: bool,
+    /// The request may join a subscription that exists.
+    pub(super) is_shared: bool,
+    /// The client repeats the request after a reconnect.
+    pub(super) is_restored: bool,
+}
+
+struct OwnTemporary {
+    name: QueueName,
+    is_topic: bool,
+    owner: Link,
+}
+
+struct Transient {
+    source: Source,
+    /// A consumer without credit, which keeps the subscription until the client's own consumer
+    /// opens. The Core API can use a temporary queue for several consumers in turn, so there the
+    /// anchor stays.
+    anchor: Option<Link>,
+}
+
+/// The names that only this connection knows.
+#[derive(Default)]
+pub(super) struct Destinations {
+    temporaries: SortedMap<String, OwnTemporary>,
+    aliases: SortedMap<QueueName, String>,
+    /// The connection's non-durable subscriptions.
+    transients: SortedMap<String, Transient>,
+    /// How many consumers the connection has of each queue.
+    consumers: SortedMap<String, i32>,
+    retries: u32,
+}
+
+pub(super) fn filter_of(text: Option<Text<'_>>) -> Filter {
+    text.map(|text| Filter::parse(&text.to_string()))
+        .unwrap_or_default()
+}
+
+pub(super) fn prefix(is_topic: bool) -> &'static str {
+    if is_topic { "topic://" } else { "queue://" }
+}
+
+fn ends_with_uuid(name: &str) -> bool {
+    name.get(name.len().saturating_sub(UUID_BYTES)..)
+        .and_then(parse_uuid)
+        .is_some()
+}
+
+fn key_of(queue: &str, durable: bool) -> SubscriptionKey {
+    let SubscriptionName { client_id, name } = SubscriptionName::parse(queue, durable);
+    SubscriptionKey {
+        client_id,
+        name,
+        durable,
+    }
+}
+
+fn look_up<'a>(broker: &'a Broker<'_>, shared: &Shared, name: &str) -> Existing<'a> {
+    broker.find_existing(&shared.session.peer.user, name, None)
+}
+
+/// Refuses the addresses that mean something else here than in Artemis.
+fn check_address(address: &str) -> Result<(), Stop> {
+    let why = match address {
+        "activemq.management" | "activemq.notifications" => "use the HTTP API",
+        _ if address == ">" || address.ends_with(".>") => "write # for any number of segments",
+        _ => return Ok(()),
+    };
+    let text = format!(
+        "the address \"{}\" is not supported over Core; {why}",
+        clip(address)
+    );
+    refuse(ErrorKind::NotImplemented, text)
+}
+
+/// Refuses a wildcard queue, to which Artemis would copy the messages of all matching queues.
+fn check_queue_name(name: &str) -> Result<(), Stop> {
+    // The queue of a virtual topic does get the messages of all matching topics.
+    if !has_wildcards(name) || name.contains(".VirtualTopic.") {
+        return Ok(());
+    }
+    let text = format!(
+        "the wildcard queue \"{}\" is not supported over Core; name each queue, or use a topic",
+        clip(name)
+    );
+    refuse(ErrorKind::NotImplemented, text)
+}
+
+fn has_wildcards(address: &str) -> bool {
+    address
+        .split('.')
+        .any(|segment| matches!(segment, "*" | "#"))
+}
+
+impl Source {
+    fn is_durable_subscription(&self) -> bool {
+        self.subscription.as_ref().is_some_and(|key| key.durable)
+    }
+
+    /// Returns the text of the filter. Clients delete a durable subscription if this differs from
+    /// their own text.
+    fn filter_text(&self, shared: &Shared) -> Option<String> {
+        if self.spelling.is_some() {
+            self.spelling.clone()
+        } else if self.filter == Filter::default() {
+            None
+        } else if shared.is_resource_adapter {
+            Some(self.filter.untranslated())
+        } else {
+            Some(self.filter.to_string())
+        }
+    }
+
+    /// Returns whether a resource adapter has met an operator's subscription. Unlike the JMS
+    /// client, the adapter tries to delete and create one whose filter differs. Both requests then
+    /// succeed without an effect.
+    fn is_kept_from_adapter(&self, shared: &Shared) -> bool {
+        self.is_configured && shared.is_resource_adapter
+    }
+
+    /// Checks a request for a queue whose name this one has already. `is_queue` tells whether the
+    /// request is for an anycast queue.
+    fn check_redeclaration(
+        &self,
+        shared: &Shared,
+        new: &Declaration,
+        is_queue: bool,
+    ) -> Result<(), Stop> {
+        let name = clip(&new.name);
+        let is_subscription = self.subscription.is_some();
+        if is_subscription == is_queue && !self.is_temporary {
+            let text =
+                format!("over Core, a queue and a subscription cannot both be named \"{name}\"");
+            return refuse(ErrorKind::Locked, text);
+        }
+        if !new.is_shared && !self.is_kept_from_adapter(shared) {
+            return Err(Stop::Failed(
+                QUEUE_EXISTS,
+                Error::new(ErrorKind::Locked, format!("the queue \"{name}\" exists")),
+            ));
+        }
+
+        if new.is_durable && self.is_durable_subscription() {
+            self.check_join(new)?;
+        }
+        Ok(())
+    }
+
+    /// Checks a request to join this durable subscription. As in Artemis, it never replaces the
+    /// subscription.
+    fn check_join(&self, new: &Declaration) -> Result<(), Stop> {
+        let difference = if self.address != new.address {
+            format!("the topic \"{}\"", self.address)
+        } else if !self.is_configured && !self.filter.is_equivalent(&new.filter) {
+            "another filter".into()
+        } else {
+            return Ok(());
+        };
+
+        let text = format!(
+            "the subscription \"{}\" exists with {difference}; unsubscribe first",
+            clip(&self.name)
+        );
+        Err(Stop::Failed(
+            SUBSCRIPTION_DIFFERS,
+            Error::new(ErrorKind::Locked, text),
+        ))
+    }
+
+    /// Returns what to ask for a consumer that has its own `filter`.
+    pub(super) fn consumer_spec(
+        &self,
+        filter: &Filter,
+        browses: bool,
+        priority: i32,
+    ) -> Result<LinkSpec, Stop> {
+        if self.subscription.is_none() {
+            check_queue_name(&self.name)?;
+        }
+
+        let filter = match &self.subscription {
+            Some(key) if *filter != Filter::default() && *filter != self.filter => {
+                let text = format!("a consumer of {key} cannot have a filter of its own");
+                return refuse(ErrorKind::NotImplemented, text);
+            }
+            Some(_) => &self.filter,
+            None => filter,
+        };
+
+        let invalid = |text| Stop::Failed(INVALID_FILTER, Error::new(ErrorKind::Invalid, text));
+        if let Some(word) = filter.unsupported() {
+            return Err(invalid(format!("{word} is not supported in a filter")));
+        }
+        if let Some(header) = filter.impossible_null_test() {
+            return Err(invalid(format!(
+                "{header} IS NULL is not supported in a filter, because that header always has a value"
+            )));
+        }
+
+        let mut options = ConsumerOptions::default();
+        options.priority = priority;
+        options.skips_acquired = browses;
+        if !filter.selector.trim().is_empty() {
+            let selector =
+                Selector::parse(&filter.selector).map_err(|error| invalid(error.to_string()))?;
+            options.selector = Some(selector.into());
+        }
+
+        let no_local = filter.no_local.as_deref().map(ClientKey::of);
+        Ok(LinkSpec::Consumer(ConsumerSpec {
+            subscription: Subscription {
+                pre_settled: false,
+                browses,
+                bridges: false,
+            },
+            options,
+            topic: Box::new(TopicSpec {
+                key: self.subscription.clone(),
+                shared: true,
+                no_local,
+                // To change a durable subscription, a client deletes it first.
+                keeps_existing: self.is_durable_subscription(),
+                core_filter: self.spelling.clone(),
+                ..TopicSpec::default()
+            }),
+            default_outcome: Outcome::Acknowledge,
+        }))
+    }
+}
+
+impl Destinations {
+    /// The reverse of [`Destinations::temporary`].
+    pub(super) fn client_name<'a>(
+        &'a self,
+        broker: &'a Broker<'_>,
+        user: &Principal,
+        name: &str,
+    ) -> Option<&'a str> {
+        // A producer would create an ordinary topic under the client's name for one that has ended.
+        let is_queue = !Temporary::parse(name)?.is_topic;
+        let of_other = || {
+            broker
+                .find_existing(user, name, None)
+                .own_alias
+                .filter(|alias| is_queue && ends_with_uuid(alias))
+        };
+        self.aliases.get(name).map(String::as_str).or_else(of_other)
+    }
+
+    /// Returns the temporary destination that a name stands for. Another connection's must end with
+    /// a UUID and have the same user.
+    fn temporary(
+        &self,
+        broker: &Broker<'_>,
+        shared: &Shared,
+        alias: &str,
+    ) -> Option<(QueueName, bool)> {
+        if let Some(own) = self.temporaries.get(alias) {
+            return Some((own.name.clone(), own.is_topic));
+        } else if !ends_with_uuid(alias) {
+            return None;
+        }
+
+        let names = [false, true]
+            .map(|is_topic| (temporary_name(alias, is_topic, broker.env().id), is_topic));
+        names
+            .into_iter()
+            .find(|(name, _)| look_up(broker, shared, name.as_str()).own_alias.is_some())
+    }
+
+    /// Replaces `out` with the broker's address for messages to `address`. Returns whether that is
+    /// a topic.
+    pub(super) fn route(
+        &self,
+        broker: &Broker<'_>,
+        shared: &Shared,
+        address: &str,
+        is_topic: Option<bool>,
+        out: &mut String,
+    ) -> Result<bool, Stop> {
+        check_address(address)?;
+        let mut temporary = self.temporary(broker, shared, address);
+        let (name, is_topic) = match (address.split_once("::"), is_topic) {
+            (Some((_, queue)), _)
+                if is_topic != Some(true) && look_up(broker, shared, queue).is_queue =>
+            {
+                (queue, false)
+            }
+            (Some(_), _) => {
+                let text = format!(
+                    "\"{}\" names no queue, and sending to a single subscription is not supported",
+                    clip(address)
+                );
+                return refuse(ErrorKind::NotFound, text);
+            }
+            (None, Some(is_topic)) if parse_uuid(address).is_none() => (address, is_topic),
+            (None, _) => {
+                let existing = look_up(broker, shared, address);
+                let is_topic = is_topic.unwrap_or(existing.is_topic && !existing.is_queue);
+                // A message for a temporary destination that has ended must not create a queue.
+                if !existing.is_queue && !existing.is_topic && parse_uuid(address).is_some() {
+                    temporary.get_or_insert_with(|| {
+                        (temporary_name(address, is_topic, broker.env().id), is_topic)
+                    });
+                }
+                (address, is_topic)
+            }
+        };
+
+        let (name, is_topic) = match &temporary {
+            Some((name, is_topic)) => (name.as_str(), *is_topic),
+            None => (name, is_topic),
+        };
+        out.clear();
+        out.extend([prefix(is_topic), name]);
+        Ok(is_topic)
+    }
+
+    /// Returns the address for a consumer's link.
+    pub(super) fn address_of(
+        &self,
+        broker: &Broker<'_>,
+        shared: &Shared,
+        source: &Source,
+    ) -> String {
+        let temporary = self.temporary(broker, shared, &source.address);
+        [
+            prefix(source.subscription.is_some()),
+            temporary
+                .as_ref()
+                .map_or(&*source.address, |(name, _)| name.as_str()),
+        ]
+        .concat()
+    }
+
+    /// Looks up `QUEUE` or `ADDRESS::QUEUE`.
+    pub(super) fn find(
+        &self,
+        broker: &Broker<'_>,
+        shared: &Shared,
+        text: &str,
+    ) -> Result<Option<Source>, Stop> {
+        let (address, name) = match text.split_once("::") {
+            Some((address, name)) => (Some(address), name),
+            None => (None, text),
+        };
+        let key = key_of(name, true);
+        let is_temporary = self.temporary(broker, shared, name).is_some();
+        let existing = broker.find_existing(&shared.session.peer.user, name, Some(&key));
+        let queue = Source {
+            name: name.into(),
+            address: name.into(),
+            subscription: None,
+            filter: Filter::default(),
+            spelling: None,
+            is_temporary,
+            is_configured: false,
+        };
+
+        let found = match self.transients.get(name) {
+            Some(transient) => Some(transient.source.clone()),
+            None if is_temporary || existing.is_queue => return Ok(Some(queue)),
+            None => existing.subscription.transpose()?.map(|found| {
+                let binding = found.binding;
+                let selector = binding.selector.as_deref().map(Selector::written_text);
+                let filter = Filter {
+                    selector: selector
+                        .filter(|text| !text.trim().is_empty())
+                        .unwrap_or_default()
+                        .into(),
+                    no_local: binding.no_local.and(key.client_id.clone()),
+                };
+                Source {
+                    address: binding.topic.to_string(),
+                    subscription: Some(key),
+                    filter,
+                    spelling: binding.origin.core_filter.clone(),
+                    is_configured: found.is_configured,
+                    ..queue
+                }
+            }),
+        };
+
+        match (found, address) {
+            (Some(source), Some(address)) if source.address != address => refuse(
+                ErrorKind::Locked,
+                format!("\"{}\" is a subscription to another topic", clip(name)),
+            ),
+            (found, _) => Ok(found),
+        }
+    }
+
+    pub(super) fn describe_queue(
+        &self,
+        broker: &Broker<'_>,
+        shared: &mut Shared,
+        replies: &mut Replies,
+        name: &str,
+    ) -> Result<Reply, Stop> {
+        let [filter_buffer, address_buffer, name_buffer] = &mut <[Vec<u8>; 3]>::default();
+        let source = self.find(broker, shared, name)?;
+        let auto_create = look_up(broker, shared, name).auto_creates;
+        let mut info = QueueInfo {
+            auto_create,
+            max_consumers: -1,
+            messages: -1,
+            configured: Some(false),
+            ..QueueInfo::default()
+        };
+
+        if let Some(source) = source {
+            info.filter = source
+                .filter_text(shared)
+                .map(|text| Text::new(&text, filter_buffer));
+            info.configured = Some(source.is_configured);
+
+            let Source {
+                name,
+                address,
+                subscription,
+                is_temporary,
+                ..
+            } = source;
+            info.exists = true;
+            info.temporary = is_temporary;
+            info.durable = subscription
+                .as_ref()
+                .map_or(!is_temporary, |key| key.durable);
+            info.routing = if subscription.is_some() {
+                MULTICAST
+            } else {
+                ANYCAST
+            };
+            info.auto_created = info.durable && subscription.is_none() && auto_create;
+            info.consumers = self.consumers.get(&name).copied().unwrap_or(0);
+            info.address = Some(Text::new(&address, address_buffer));
+            info.name = Some(Text::new(&name, name_buffer));
+        }
+
+        Ok(replies.give(shared, &Packet::QueueInfo { info }))
+    }
+
+    /// Answers a query about an address. Its list of queues has the one that `text` names, and this
+    /// connection's non-durable subscriptions.
+    pub(super) fn describe_address(
+        &self,
+        broker: &Broker<'_>,
+        shared: &mut Shared,
+        replies: &mut Replies,
+        text: &str,
+    ) -> Result<Reply, Stop> {
+        let address = text.split_once("::").map_or(text, |(address, _)| address);
+        check_address(address)?;
+        let Existing {
+            is_topic,
+            is_queue,
+            auto_creates: auto_create,
+            ..
+        } = look_up(broker, shared, address);
+        let has_queue =
+            is_queue || address != text || self.temporary(broker, shared, address).is_some();
+        let named = if has_queue {
+            self.find(broker, shared, text)?
+        } else {
+            None
+        };
+
+        let transients = self
+            .transients
+            .values()
+            .map(|transient| &transient.source)
+            .filter(|source| source.address == text);
+        let mut names = Vec::from_iter(
+            named
+                .iter()
+                .chain(transients)
+                .map(|source| (&source.name, Vec::new())),
+        );
+        let queues = Vec::from_iter(
+            names
+                .iter_mut()
+                .map(|(name, buffer)| Text::new(name, buffer)),
+        );
+
+        let exists = is_topic || !queues.is_empty() || has_wildcards(address);
+        let info = AddressInfo {
+            exists,
+            queues,
+            auto_create_queues: auto_create,
+            auto_create,
+            purges: false,
+            max_consumers: -1,
+        };
+        Ok(replies.give(shared, &Packet::AddressInfo { info }))
+    }
+
+    /// Creates what a Core queue stands for: a temporary destination, a queue or a subscription.
+    pub(super) fn declare(
+        &mut self,
+        broker: &mut Broker<'_>,
+        shared: &mut Shared,
+        replies: &Replies,
+        mut new: Declaration,
+    ) -> Result<Reply, Stop> {
+        if let Some((address, name)) = new.address.split_once("::").or(new.name.split_once("::")) {
+            let name = name.to_owned();
+            new.address = address.to_owned();
+            new.name = name;
+        }
+        check_address(&new.address)?;
+
+        // The client's old connection may still own the temporary destination.
+        if new.is_restored
+            && shared.opened.is_none()
+            && !self.temporaries.contains_key(&new.address)
+            && self.temporary(broker, shared, &new.address).is_some()
+            && self.postpone(broker, shared)
+        {
+            return Err(Stop::Again);
+        }
+
+        let is_own_address = new.name == new.address;
+        let is_topic = look_up(broker, shared, &new.address).is_topic;
+        // The JMS client takes `TOPIC::QUEUE` for an anycast queue.
+        let is_queue = new.is_anycast && (is_own_address || !is_topic);
+        if shared.opened.is_none()
+            && let Some(existing) = self.find(broker, shared, &new.name)?
+        {
+            if new.is_restored {
+                return Ok(Reply::DONE);
+            }
+            existing.check_redeclaration(shared, &new, is_queue)?;
+        }
+
+        let has_filter = new.filter != Filter::default();
+        let is_temporary_topic = new.filter.selector == NO_MESSAGES;
+        if new.is_temporary && is_own_address && (is_temporary_topic || !has_filter) {
+            self.open_temporary(broker, shared, replies, &new.name, is_temporary_topic)?;
+            return Ok(Reply::DONE);
+        }
+
+        if is_queue {
+            check_queue_name(&new.address)?;
+            if has_filter || new.is_temporary || (!is_own_address && !new.is_auto_created) {
+                return refuse(
+                    ErrorKind::NotImplemented,
+                    "an anycast queue must have the name of its address, and no filter",
+                );
+            }
+            let address = format!("queue://{}", new.name);
+            broker.create_destination(replies.receipt(), &shared.session.peer.user, &address)?;
+            return Ok(Reply::After(1));
+        }
+
+        // The client restores a subscription, but not its temporary topic.
+        if new.is_restored
+            && !is_topic
+            && parse_uuid(&new.address).is_some()
+            && !self.temporaries.contains_key(&new.address)
+        {
+            self.open_temporary(broker, shared, replies, &new.address, true)?;
+        }
+
+        // Artemis keeps a queue that is neither durable nor temporary until it restarts, also
+        // without a connection.
+        let outlives_connection = !new.is_temporary && !new.is_shared && !new.is_restored;
+        new.is_durable |=
+            outlives_connection && self.temporary(broker, shared, &new.address).is_none();
+        self.subscribe(broker, shared, replies, new)
+    }
+
+    /// Makes the running packet try again later. Returns false if the connection has waited long
+    /// enough.
+    pub(super) fn postpone(&mut self, broker: &mut Broker<'_>, shared: &mut Shared) -> bool {
+        let may_wait = self.retries < MAX_RETRIES;
+        if may_wait {
+            shared.drop_opened(broker);
+            self.retries += 1;
+            shared.wait = Some(Wait::Until(broker.env().mono_ms + RETRY_MS));
+        }
+        may_wait
+    }
+
+    fn open_temporary(
+        &mut self,
+        broker: &mut Broker<'_>,
+        shared: &mut Shared,
+        replies: &Replies,
+        alias: &str,
+        is_topic: bool,
+    ) -> Result<(), Stop> {
+        // Names with a colon are those of OpenWire clients, which others can predict.
+        if alias.contains(':') || QueueName::new(alias).is_err() {
+            let text = format!(
+                "a temporary destination needs a valid queue name without a colon, got {:?}",
+                clip(alias)
+            );
+            return refuse(ErrorKind::Invalid, text);
+        }
+
+        let name = temporary_name(alias, is_topic, broker.env().id);
+        let Some(owner) = shared.opened.take() else {
+            let existing = look_up(broker, shared, name.as_str());
+            if existing.is_here {
+                let text =
+                    format!("the temporary destination \"{alias}\" belongs to another connection");
+                return refuse(ErrorKind::Locked, text);
+            }
+            let link = shared.draw_link(replies.receipt().link.link)?;
+            broker.adopt_temporary(link, name.clone(), alias.into());
+            return shared.begin_open(broker, link, Some(name.as_str()), None, LinkSpec::PRODUCER);
+        };
+
+        self.aliases.insert(name.clone(), alias.into());
+        self.temporaries.insert(
+            alias.into(),
+            OwnTemporary {
+                name,
+                is_topic,
+                owner,
+            },
+        );
+        Ok(())
+    }
+
+    fn subscribe(
+        &mut self,
+        broker: &mut Broker<'_>,
+        shared: &mut Shared,
+        replies: &Replies,
+        new: Declaration,
+    ) -> Result<Reply, Stop> {
+        let Declaration {
+            name,
+            address,
+            filter,
+            spelling,
+            is_durable,
+            is_temporary,
+            ..
+        } = new;
+        let key = key_of(&name, is_durable);
+        if is_durable && filter.no_local.is_some() && filter.no_local != key.client_id {
+            return refuse(
+                ErrorKind::NotImplemented,
+                "a durable subscription can leave out only the messages of its own client id",
+            );
+        }
+
+        let source = Source {
+            subscription: Some(key),
+            name,
+            address,
+            filter,
+            spelling,
+            is_temporary,
+            is_configured: false,
+        };
+        if shared.opened.is_none() {
+            let limit = broker.env().config.max_links;
+            if self.transients.len() >= limit as usize {
+                let text =
+                    format!("a connection may have {limit} non-durable queues (limits.max_links)");
+                return refuse(ErrorKind::Limit, text);
+            }
+            let link = shared.draw_link(replies.receipt().link.link)?;
+            let address = self.address_of(broker, shared, &source);
+            return shared.begin_open(
+                broker,
+                link,
+                Some(&address),
+                None,
+                source.consumer_spec(&source.filter, false, 0)?,
+            );
+        }
+
+        self.drop_anchor(broker, shared, &source.name);
+        if is_durable {
+            shared.drop_opened(broker);
+            return Ok(replies.when_durable(broker));
+        }
+        self.transients.insert(
+            source.name.clone(),
+            Transient {
+                source,
+                anchor: shared.opened.take(),
+            },
+        );
+        Ok(Reply::DONE)
+    }
+
+    fn drop_anchor(&mut self, broker: &mut Broker<'_>, shared: &mut Shared, name: &str) {
+        if let Some(anchor) = self
+            .transients
+            .get_mut(name)
+            .and_then(|transient| transient.anchor.take())
+        {
+            shared.end_link(broker, anchor, CloseReason::Clean);
+        }
+    }
+
+    pub(super) fn on_consumer_opened(
+        &mut self,
+        broker: &mut Broker<'_>,
+        shared: &mut Shared,
+        source: &Source,
+    ) {
+        *self.consumers.entry(source.name.clone()).or_default() += 1;
+        if shared.is_jms || !source.is_temporary {
+            self.drop_anchor(broker, shared, &source.name);
+        }
+    }
+
+    /// A non-durable subscription ends with its last consumer.
+    pub(super) fn on_consumer_closed(&mut self, source: &Source) {
+        let count = self
+            .consumers
+            .get_mut(&source.name)
+            .expect("the consumer was counted");
+        *count -= 1;
+        if *count == 0 {
+            self.consumers.remove(&source.name);
+            if self.transients.get(&source.name).is_some_and(|transient| {
+                transient.anchor.is_none() && !transient.source.is_temporary
+            }) {
+                self.transients.remove(&source.name);
+            }
+        }
+    }
+
+    /// Deletes what a Core queue stands for. The JMS client deletes only subscriptions and
+    /// temporary destinations, so it must have mistaken any other queue for one.
+    pub(super) fn delete(
+        &mut self,
+        broker: &mut Broker<'_>,
+        shared: &mut Shared,
+        replies: &Replies,
+        name: &str,
+    ) -> Result<Reply, Stop> {
+        let source = self.require(broker, shared, name)?;
+        if source.is_kept_from_adapter(shared) {
+            return Ok(Reply::DONE);
+        }
+
+        let Source {
+            name,
+            subscription,
+            is_temporary,
+            ..
+        } = source;
+        match subscription {
+            _ if self.consumers.contains_key(&name) => refuse(
+                ErrorKind::Locked,
+                format!("the queue \"{name}\" has consumers"),
+            ),
+            Some(key) if key.durable => {
+                broker.remove_subscription(replies.receipt(), &shared.session.peer.user, key);
+                Ok(Reply::After(1))
+            }
+            Some(_) => {
+                self.drop_anchor(broker, shared, &name);
+                self.transients.remove(&name);
+                Ok(Reply::DONE)
+            }
+            None if let Some(own) = self.temporaries.remove(&name) => {
+                self.aliases.remove(&own.name);
+                shared.end_link(broker, own.owner, CloseReason::Clean);
+                Ok(replies.when_durable(broker))
+            }
+            None if shared.is_jms || is_temporary => refuse(
+                ErrorKind::NotFound,
+                format!(
+                    "\"{name}\" is neither a subscription nor this connection's temporary queue"
+                ),
+            ),
+            None => {
+                let address = format!("queue://{name}");
+                broker.delete_destination(
+                    replies.receipt(),
+                    &shared.session.peer.user,
+                    &address,
+                )?;
+                Ok(Reply::After(1))
+            }
+        }
+    }
+
+    pub(super) fn require(
+        &self,
+        broker: &Broker<'_>,
+        shared: &Shared,
+        name: &str,
+    ) -> Result<Source, Stop> {
+        match self.find(broker, shared, name)? {
+            Some(source) => Ok(source),
+            None => refuse(
+                ErrorKind::NotFound,
+                format!("there is no queue \"{}\"", clip(name)),
+            ),
+        }
+    }
+
+    pub(super) fn close_all(&mut self, broker: &mut Broker<'_>, shared: &mut Shared) {
+        let Destinations {
+            temporaries,
+            transients,
+            ..
+        } = std::mem::take(self);
+        let anchors = transients
+            .into_values()
+            .filter_map(|transient| transient.anchor);
+        for link in anchors.chain(temporaries.into_values().map(|own| own.owner)) {
+            shared.end_link(broker, link, CloseReason::Clean);
+        }
+    }
+}

@@ -1,0 +1,59 @@
+//! The Artemis Core front end (`docs/decisions/0052-artemis-core.md`).
+//!
+//! A connection's packets run in order. One that needs a link, a transaction or a login stays in
+//! the input, and runs again when that is there. Durability and full queues only delay a response
+//! or a grant of credit.
+
+mod channel;
+mod connection;
+mod consumers;
+mod destinations;
+mod inspect;
+mod login;
+mod replies;
+mod sender;
+mod shared;
+mod subscriber;
+mod transactions;
+
+pub use connection::Connection;
+
+use packhorse_engine::error::{Error, ErrorKind};
+
+/// The client's exception types, as far as no [`ErrorKind`] implies them.
+const QUEUE_EXISTS: i32 = 101;
+const INVALID_FILTER: i32 = 103;
+const INCOMPATIBLE_VERSION: i32 = 108;
+const DUPLICATE_METADATA: i32 = 114;
+const SUBSCRIPTION_DIFFERS: i32 = 118;
+
+/// Why a packet has not completed.
+enum Stop {
+    /// It runs again after the connection's wait.
+    Again,
+    /// The packet has failed, and the client gets an exception of this type.
+    Failed(i32, Error),
+}
+
+fn exception_type(error: &Error) -> i32 {
+    match error.kind {
+        ErrorKind::NotFound | ErrorKind::Deleted => 100,
+        ErrorKind::Locked => 104,
+        ErrorKind::Unauthorized => 105,
+        ErrorKind::RolledBack | ErrorKind::TimedOut | ErrorKind::UnknownTransaction => 111,
+        ErrorKind::Duplicate => 113,
+        ErrorKind::Full | ErrorKind::DiskFull => 210,
+        ErrorKind::NotImplemented => 213,
+        _ => 999,
+    }
+}
+
+impl From<Error> for Stop {
+    fn from(error: Error) -> Stop {
+        Stop::Failed(exception_type(&error), error)
+    }
+}
+
+fn refuse<T>(kind: ErrorKind, text: impl Into<String>) -> Result<T, Stop> {
+    Err(Error::new(kind, text).into())
+}

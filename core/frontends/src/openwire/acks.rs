@@ -1,0 +1,418 @@
+//! Acks, and what the outcome of a transaction means for the deliveries that were acknowledged in
+//! it.
+
+use super::deliveries::{self, Deliveries, State};
+use super::output::Output;
+use super::redelivery::{Duplicate, RENUMBER};
+use super::subscriber::Subscriber;
+use super::{Connection, Key, deferred};
+use packhorse_engine::error::{Error, ErrorKind};
+use packhorse_engine::mail::{DecidedBy, TxnHandle};
+use packhorse_model::Outcome;
+use packhorse_openwire::{AckKind, MessageAck, TransactionId};
+use packhorse_session::links::{Broker, Settlement, TxnMark, TxnWork};
+use packhorse_txn::Cause;
+use std::ops::RangeInclusive;
+
+/// Returns the sequence numbers that an ack covers, or `None` if it is stale.
+fn covered(
+    deliveries: &Deliveries,
+    ack: &MessageAck<'_>,
+    needs_first: bool,
+) -> Option<RangeInclusive<i64>> {
+    let last = deliveries.find(ack.last_message_id.as_ref()?)?;
+    if ack.kind == AckKind::Individual || ack.first_message_id == ack.last_message_id {
+        return Some(last..=last);
+    }
+
+    match ack.first_message_id.map(|id| deliveries.find(&id)) {
+        // If the client has reordered its messages, it may not have seen those between the two.
+        Some(Some(first)) if first > last && ack.transaction_id.is_some() => None,
+        Some(Some(first)) => Some(first.min(last)..=last),
+        Some(None) if needs_first => None,
+        // These remove messages from their queue, so they must not reach back to ones that the
+        // client still holds.
+        _ if matches!(ack.kind, AckKind::Expired | AckKind::Poison) => {
+            Some(deliveries.first_of_run(last, ack.message_count.max(1) as usize)..=last)
+        }
+        // After a suspended branch, the client repeats deliveries that have been committed.
+        _ => Some(i64::MIN..=last),
+    }
+}
+
+/// Returns whether the client has hidden a redelivery from its application, which had the message
+/// before a failover.
+fn suppresses_duplicate(ack: &MessageAck<'_>) -> bool {
+    let cause = ack.poison_cause.and_then(|cause| cause.message);
+    match ack.kind {
+        AckKind::Poison => cause.is_some_and(|text| {
+            // The second text comes from sessions of the resource adapter.
+            ["Suppressing duplicate delivery", "Duplicate delivery to "]
+                .iter()
+                .any(|start| text.as_bytes().starts_with(start.as_bytes()))
+        }),
+        // The open transaction has received it already. The client's other acks of this kind name a
+        // first message.
+        AckKind::Delivered => ack.first_message_id.is_none(),
+        _ => false,
+    }
+}
+
+impl Subscriber {
+    /// Decides whether the next messages are deferred, from what the consumer has `acknowledged` in
+    /// a transaction.
+    fn note_backlog(&mut self, output: &mut Output, acknowledged: Option<&RangeInclusive<i64>>) {
+        let unsent = output.deferred.first_sequence().unwrap_or(i64::MAX);
+        self.has_backlog = acknowledged.is_some_and(|range| {
+            let count = self.deliveries.count(*range.start(), *range.end() + 1);
+            deferred::can_wait(count, self.deliveries.count(*range.end() + 1, unsent))
+        });
+        if !self.has_backlog {
+            output.send_deferred();
+        }
+    }
+
+    /// Settles the deliveries that the client has hidden as duplicates, except for the sequence
+    /// numbers in `kept`.
+    #[cold]
+    fn settle_suppressed(
+        &mut self,
+        broker: &mut Broker<'_>,
+        txns: &mut TxnWork,
+        outcome: &Outcome,
+        kept: &[i64],
+    ) {
+        let Subscriber {
+            deliveries,
+            sources,
+            has_suppressed,
+            ..
+        } = self;
+        *has_suppressed = false;
+        deliveries.update(deliveries::ALL, |delivery| {
+            if delivery.state != State::Suppressed || kept.contains(&delivery.sequence) {
+                *has_suppressed |= delivery.state == State::Suppressed;
+                return Some(delivery.state);
+            }
+
+            let settlement = Settlement {
+                delivery: delivery.id,
+                outcome: Some(outcome.clone()),
+                confirm: None,
+                txn: None,
+            };
+            sources
+                .get_mut(&delivery.link)?
+                .pump
+                .consumer
+                .settle(broker, txns, settlement);
+            None
+        });
+    }
+}
+
+impl Connection {
+    pub(super) fn on_ack(
+        &mut self,
+        broker: &mut Broker<'_>,
+        ack: &MessageAck<'_>,
+    ) -> Result<(), Error> {
+        let key = ack.consumer_id.into();
+        let consumes = matches!(
+            ack.kind,
+            AckKind::Standard | AckKind::Individual | AckKind::Unmatched
+        );
+        let mut txn = if consumes { ack.transaction_id } else { None };
+        let mut range = None;
+        let mut browses = false;
+        let mut is_first_standard = false;
+
+        let acks_individually = self.consumers.acks_individually;
+        if let Some(subscriber) = self.consumers.touch(key) {
+            if let Some(TransactionId::Local(_)) = ack.transaction_id {
+                subscriber.is_transacted = true;
+            }
+            if ack.kind == AckKind::Standard {
+                is_first_standard = !subscriber.acks_in_order;
+                subscriber.acks_in_order = true;
+            }
+            if subscriber.browses {
+                browses = true;
+                txn = None;
+            }
+
+            let needs_first = txn.is_some() && self.client.has_reconnected;
+            range = covered(&subscriber.deliveries, ack, needs_first);
+            if ack.kind != AckKind::Delivered {
+                let transacted = if txn.is_some() { range.as_ref() } else { None };
+                subscriber.note_backlog(&mut self.output, transacted);
+            }
+
+            if subscriber.has_suppressed && txn.is_some() {
+                // A commit is durable, so a message that a transacted session hides was never
+                // committed. It is delivered again, unless the ack names it as an end of its range,
+                // which shows that the application has it.
+                let ends: Vec<_> = range
+                    .iter()
+                    .flat_map(|range| [*range.start(), *range.end()])
+                    .collect();
+                subscriber.settle_suppressed(broker, &mut self.session.txns, &RENUMBER, &ends);
+            } else if subscriber.has_suppressed
+                && ack.kind == AckKind::Standard
+                && !acks_individually
+            {
+                // A session that sends standard acks hides only messages that its application has
+                // finished with.
+                subscriber.settle_suppressed(
+                    broker,
+                    &mut self.session.txns,
+                    &Outcome::Acknowledge,
+                    &[],
+                );
+            }
+        }
+
+        self.consumers.acks_individually |= ack.kind == AckKind::Individual && txn.is_none();
+        if is_first_standard && self.client.resends && txn.is_none() && !browses {
+            broker.note_ordered_session(self.output.session_digest(key));
+        }
+
+        match (txn, range) {
+            (Some(id), range) => self.ack_in_transaction(broker, key, range, ack, &id)?,
+            (None, Some(range)) if browses => {
+                self.apply_ack(broker, key, range, &MessageAck::default())
+            }
+            (None, Some(range)) => self.apply_ack(broker, key, range, ack),
+            (None, None) => {}
+        }
+
+        if suppresses_duplicate(ack)
+            && let Some(subscriber) = self.consumers.touch(key)
+        {
+            subscriber.resume_pull();
+        }
+        if matches!(ack.kind, AckKind::Redelivered | AckKind::Expired) {
+            self.replies.respond_when_durable(broker);
+        }
+        Ok(())
+    }
+
+    /// Adds an ack to its transaction. `range` is `None` if the ack is stale, which fails the
+    /// transaction.
+    fn ack_in_transaction(
+        &mut self,
+        broker: &mut Broker<'_>,
+        key: Key,
+        range: Option<RangeInclusive<i64>>,
+        ack: &MessageAck<'_>,
+        id: &TransactionId<'_>,
+    ) -> Result<(), Error> {
+        match (self.transactions.work_in(id, true), range) {
+            (Ok(Some(handle)), Some(range)) => self.enlist(broker, key, range, handle),
+            // Advisories are no deliveries, so their acks cover nothing.
+            (Ok(Some(_)), None) if self.listeners.contains(key) => {}
+            (Ok(Some(handle)), None) => self
+                .session
+                .txns
+                .mark_txn(broker, TxnMark::Failed(handle, Cause::Stale)),
+            // The transaction takes no work, so the ack only shows that the messages were seen.
+            (discarded, range) => {
+                if let Some(range) = range {
+                    let ack = MessageAck {
+                        kind: AckKind::Delivered,
+                        ..*ack
+                    };
+                    self.apply_ack(broker, key, range, &ack);
+                }
+                discarded?;
+            }
+        }
+        Ok(())
+    }
+
+    /// Applies an ack outside a transaction to each delivery in `range`.
+    fn apply_ack(
+        &mut self,
+        broker: &mut Broker<'_>,
+        key: Key,
+        range: RangeInclusive<i64>,
+        ack: &MessageAck<'_>,
+    ) {
+        // A duplicate that an ordered session reports after a restart is known to be acknowledged.
+        let trusts_report = ack.kind == AckKind::Poison
+            && !self.consumers.acks_individually
+            && broker.is_ordered_session(self.output.session_digest(key));
+        let Some(subscriber) = self.consumers.touch(key) else {
+            return;
+        };
+
+        let Subscriber {
+            deliveries,
+            sources,
+            browses,
+            has_suppressed,
+            ..
+        } = subscriber;
+        deliveries.update(range, |delivery| {
+            let pump = &mut sources.get_mut(&delivery.link)?.pump;
+            let outcome = match (ack.kind, delivery.state) {
+                (_, State::Enlisted(_)) => return Some(delivery.state),
+                (
+                    AckKind::Delivered | AckKind::Redelivered | AckKind::Poison,
+                    State::Suppressed,
+                ) => {
+                    return Some(State::Suppressed);
+                }
+                (AckKind::Delivered, _) => return Some(State::Seen),
+                (AckKind::Poison, _) if suppresses_duplicate(ack) => match delivery.duplicate {
+                    Duplicate::OfOtherEntry => RENUMBER,
+                    Duplicate::AfterRestart if trusts_report => Outcome::Acknowledge,
+                    Duplicate::AfterRestart | Duplicate::AfterLoss => {
+                        *has_suppressed = true;
+                        return Some(State::Suppressed);
+                    }
+                    Duplicate::Unexplained => Outcome::Reject {
+                        detail: poison_cause(ack),
+                    },
+                },
+                (AckKind::Redelivered, state) => {
+                    if state != State::RolledBack {
+                        pump.consumer.on_redelivered(broker, delivery.id);
+                    }
+                    return Some(State::Redelivered);
+                }
+                (AckKind::Expired, _) => {
+                    pump.consumer.on_expired(broker, delivery.id);
+                    return None;
+                }
+                (AckKind::Poison, state) => Outcome::Fail {
+                    detail: poison_cause(ack),
+                    is_charged: state == State::RolledBack,
+                },
+                (AckKind::Standard | AckKind::Individual | AckKind::Unmatched, _) => {
+                    Outcome::Acknowledge
+                }
+            };
+
+            let confirm = if *browses {
+                None
+            } else {
+                self.replies.confirm()
+            };
+            let settlement = Settlement {
+                delivery: delivery.id,
+                outcome: Some(outcome),
+                confirm,
+                txn: None,
+            };
+            pump.consumer
+                .settle(broker, &mut self.session.txns, settlement);
+            None
+        });
+    }
+
+    /// Acknowledges a range of deliveries in a transaction. Those that are enlisted already stay as
+    /// they are, because the client names them again until they have an outcome.
+    fn enlist(
+        &mut self,
+        broker: &mut Broker<'_>,
+        key: Key,
+        range: RangeInclusive<i64>,
+        handle: TxnHandle,
+    ) {
+        let ranges = self.consumers.enlisted.entry(handle).or_default();
+        if ranges.is_empty() {
+            self.session.txns.mark_txn(broker, TxnMark::Watched(handle));
+        }
+        let all = ranges.entry(key).or_insert(range.clone());
+        *all = *all.start().min(range.start())..=*all.end().max(range.end());
+
+        let Some(Subscriber {
+            deliveries,
+            sources,
+            ..
+        }) = self.consumers.touch(key)
+        else {
+            return;
+        };
+
+        let mut accepted = Vec::new();
+        deliveries.update(range, |delivery| {
+            if let State::Enlisted(_) = delivery.state {
+                return Some(delivery.state);
+            }
+            accepted.push((delivery.link, delivery.id));
+            Some(State::Enlisted(handle))
+        });
+
+        for run in accepted.chunk_by(|a, b| a.0 == b.0) {
+            let ids = run.iter().map(|(_, id)| *id);
+            match sources.get_mut(&run[0].0) {
+                Some(source) => source.pump.consumer.accept_retained(
+                    broker,
+                    &mut self.session.txns,
+                    handle,
+                    ids,
+                ),
+                None => self
+                    .session
+                    .txns
+                    .mark_txn(broker, TxnMark::Failed(handle, Cause::QueueGone)),
+            }
+        }
+    }
+
+    /// Applies a transaction's outcome to the deliveries that were acknowledged in it.
+    pub(super) fn on_decided(
+        &mut self,
+        broker: &mut Broker<'_>,
+        handle: TxnHandle,
+        committed: bool,
+        by: DecidedBy,
+    ) {
+        let mut holds_copies = false;
+        for (key, range) in self.consumers.enlisted.remove(&handle).unwrap_or_default() {
+            let Some(Subscriber {
+                deliveries,
+                sources,
+                ..
+            }) = self.consumers.touch(key)
+            else {
+                continue;
+            };
+            holds_copies = true;
+            deliveries.update(range, |delivery| match by {
+                _ if delivery.state != State::Enlisted(handle) => Some(delivery.state),
+                _ if committed => {
+                    sources
+                        .get_mut(&delivery.link)?
+                        .pump
+                        .consumer
+                        .on_committed(delivery.id);
+                    None
+                }
+                DecidedBy::Earlier => Some(State::Seen),
+                DecidedBy::Client | DecidedBy::Broker => Some(State::RolledBack),
+            });
+        }
+
+        if holds_copies && by == DecidedBy::Broker {
+            self.revoke_copies(broker);
+        }
+    }
+
+    /// Closes the connection, so that the client drops its copies of rolled-back messages. A client
+    /// that misses a rollback would acknowledge them with the next transaction, unprocessed.
+    pub(super) fn revoke_copies(&mut self, broker: &mut Broker<'_>) {
+        let text = "a transaction with received messages timed out, failed or was rolled back by an operator; \
+                    the messages have returned to their queues, so reconnect to receive them again";
+        self.fail(broker, &Error::new(ErrorKind::RolledBack, text));
+    }
+}
+
+/// Returns the exception's text without its class name, which is never passed on.
+fn poison_cause(ack: &MessageAck<'_>) -> String {
+    let cause = ack.poison_cause.and_then(|cause| cause.message);
+    let text = cause.unwrap_or("the consumer sent a poison ack".into());
+    format!("{text:.1000}")
+}

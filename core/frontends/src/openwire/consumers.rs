@@ -1,0 +1,535 @@
+//! Opens, schedules and closes a connection's consumers.
+
+use super::deliveries::{self, State};
+use super::links::{Owner, check_count};
+use super::members::{self, Member};
+use super::output::Output;
+use super::subscriber::{Outlet, Subscriber};
+use super::{Connection, Key};
+use packhorse_engine::error::{Error, ErrorKind};
+use packhorse_engine::mail::{
+    Answer, ClientKey, CloseReason, Subscription, SubscriptionKey, TxnHandle,
+};
+use packhorse_model::{Outcome, Pattern, QueueName, SortedMap, SortedSet, sort_by};
+use packhorse_openwire::{ConsumerControl, ConsumerInfo, DestinationKind, MessagePull, Text};
+use packhorse_queue::ConsumerOptions;
+use packhorse_selector::Selector;
+use packhorse_session::links::{
+    Broker, ConsumerSpec, DirectoryEvent, LinkSpec, RETURN_SEEN, Settlement, TopicSpec, Watch,
+};
+use packhorse_session::session::Link;
+use std::collections::VecDeque;
+use std::ops::RangeInclusive;
+
+/// How a consumer ends.
+#[derive(Clone, Copy, Debug)]
+pub(super) enum Departure {
+    /// The application has seen no delivery after this sequence number.
+    Orderly {
+        last_seen: i64,
+    },
+    Abrupt(CloseReason),
+}
+
+impl Departure {
+    pub(super) const UNUSED: Departure = Departure::Orderly { last_seen: -1 };
+}
+
+#[derive(Debug)]
+struct Slot {
+    subscriber: Subscriber,
+    is_due: bool,
+    is_blocked: bool,
+    timer_ms: Option<u64>,
+}
+
+/// What a consumer needs to attach to queues that are created later.
+#[derive(Debug)]
+struct Wildcards {
+    patterns: Vec<Pattern>,
+    options: ConsumerOptions,
+}
+
+impl Wildcards {
+    fn matches(&self, name: &str) -> bool {
+        self.patterns.iter().any(|pattern| pattern.matches(name))
+    }
+}
+
+#[derive(Debug, Default)]
+pub(super) struct Consumers {
+    slots: SortedMap<Key, Slot>,
+    wildcards: SortedMap<Key, Wildcards>,
+    /// For each undecided transaction, the sequence numbers within which it has acknowledged
+    /// deliveries.
+    pub(super) enlisted: SortedMap<TxnHandle, SortedMap<Key, RangeInclusive<i64>>>,
+    /// A session uses individual acks, so the application may hold messages that the client hides
+    /// as duplicates.
+    pub(super) acks_individually: bool,
+    due: VecDeque<Key>,
+    /// Consumers that wait for space in the output.
+    blocked: VecDeque<Key>,
+    timers: SortedSet<(u64, Key)>,
+}
+
+impl Consumers {
+    pub(super) fn get(&self, key: Key) -> Option<&Subscriber> {
+        self.slots.get(&key).map(|slot| &slot.subscriber)
+    }
+
+    /// Returns a consumer, which is served after the current input or event.
+    pub(super) fn touch(&mut self, key: Key) -> Option<&mut Subscriber> {
+        let slot = self.slots.get_mut(&key)?;
+        if !slot.is_due {
+            slot.is_due = true;
+            self.due.push_back(key);
+        }
+        Some(&mut slot.subscriber)
+    }
+
+    pub(super) fn keys(&self, range: RangeInclusive<Key>) -> impl Iterator<Item = Key> {
+        self.slots.range(range).map(|(key, _)| *key)
+    }
+
+    pub(super) fn deadline_ms(&self) -> Option<u64> {
+        self.timers.first().map(|(at_ms, _)| *at_ms)
+    }
+
+    pub(super) fn wake_due(&mut self, now_ms: u64) {
+        while self.deadline_ms().is_some_and(|at_ms| at_ms <= now_ms)
+            && let Some((_, key)) = self.timers.pop_first()
+        {
+            self.touch(key);
+        }
+    }
+
+    pub(super) fn pull(&mut self, output: &mut Output, pull: &MessagePull<'_>, now_ms: u64) {
+        match self.touch(pull.consumer_id.into()) {
+            Some(subscriber) => subscriber.pull(pull.timeout, now_ms),
+            None => output.dispatch(pull.consumer_id.into(), None),
+        }
+    }
+
+    pub(super) fn set_prefetch(&mut self, control: &ConsumerControl<'_>) {
+        if let Some(subscriber) = self.touch(control.consumer_id.into()) {
+            subscriber.set_prefetch(control.prefetch);
+        }
+    }
+
+    /// Makes the blocked consumers due. The first one may fill the output again, so that position
+    /// rotates.
+    pub(super) fn unblock(&mut self) {
+        self.blocked.rotate_left(self.blocked.len().min(1));
+        while let Some(key) = self.blocked.pop_front() {
+            if let Some(slot) = self.slots.get_mut(&key) {
+                slot.is_blocked = false;
+            }
+            self.touch(key);
+        }
+    }
+
+    fn remove(&mut self, key: Key) -> Option<Subscriber> {
+        let slot = self.slots.remove(&key)?;
+        self.wildcards.remove(&key);
+        if slot.is_blocked {
+            self.blocked.retain(|blocked| *blocked != key);
+        }
+        if let Some(at_ms) = slot.timer_ms {
+            self.timers.remove(&(at_ms, key));
+        }
+        Some(slot.subscriber)
+    }
+}
+
+fn spec(browses: bool, options: &ConsumerOptions, topic: TopicSpec) -> LinkSpec {
+    LinkSpec::Consumer(ConsumerSpec {
+        subscription: Subscription {
+            pre_settled: false,
+            browses,
+            bridges: false,
+        },
+        options: options.clone(),
+        topic: Box::new(topic),
+        default_outcome: Outcome::ReturnUnseen,
+    })
+}
+
+fn queue(name: &QueueName) -> Member<'static> {
+    Member {
+        kind: DestinationKind::Queue,
+        name: name.to_string().into(),
+    }
+}
+
+/// Drops the members that another one covers. The client would dead-letter their messages as
+/// duplicates.
+fn without_overlaps(members: Vec<Member<'static>>) -> Vec<Member<'static>> {
+    let mut kept: Vec<Member<'static>> = Vec::new();
+    for member in members {
+        if !kept.iter().any(|other| other.covers(&member)) {
+            kept.retain(|other| !member.covers(other));
+            kept.push(member);
+        }
+    }
+    kept
+}
+
+impl Connection {
+    pub(super) fn open_consumer(
+        &mut self,
+        broker: &mut Broker<'_>,
+        info: &ConsumerInfo<'_>,
+    ) -> Result<(), Error> {
+        let key = info.consumer_id.into();
+        if self.consumers.get(key).is_some() {
+            return Ok(());
+        }
+        check_count(
+            self.consumers.slots.len(),
+            broker.env().config.max_links,
+            "consumers (limits.max_links)",
+        )?;
+
+        let mut options = ConsumerOptions::default();
+        options.priority = info.priority.into();
+        options.exclusive = info.exclusive;
+        let selector = info
+            .selector
+            .map(Text::to_str)
+            .filter(|text| !text.trim().is_empty());
+        match selector.map(|text| Selector::parse(&text)).transpose() {
+            Ok(selector) => options.selector = selector.map(Into::into),
+            Err(error) => {
+                let command = self.replies.take_over().command();
+                self.output
+                    .jms_error(command, "InvalidSelectorException", &error.to_string());
+                return Ok(());
+            }
+        }
+
+        let subscriber = Subscriber::new(key, info.browser, info.prefetch_size);
+        let slot = Slot {
+            subscriber,
+            is_due: false,
+            is_blocked: false,
+            timer_ms: None,
+        };
+        self.consumers.slots.insert(key, slot);
+
+        let opened = self.open_sources(broker, info, options);
+        if opened.is_err() {
+            self.close_consumer(broker, key, Departure::UNUSED);
+        }
+        opened
+    }
+
+    /// Opens a link to each queue and topic that a consumer's destination names or matches.
+    fn open_sources(
+        &mut self,
+        broker: &mut Broker<'_>,
+        info: &ConsumerInfo<'_>,
+        options: ConsumerOptions,
+    ) -> Result<(), Error> {
+        let key = info.consumer_id.into();
+        let mut members = without_overlaps(members::split(info.destination)?);
+        let advisories: Vec<_> = members
+            .extract_if(.., |member| member.is_advisory())
+            .collect();
+        let is_pattern = |member: &mut Member<'_>| !member.is_topic() && member.pattern().is_some();
+        let patterns: Vec<_> = members
+            .extract_if(.., is_pattern)
+            .filter_map(|member| member.pattern())
+            .collect();
+
+        if !patterns.is_empty() {
+            let watch = Watch::Queues {
+                patterns: &patterns,
+                browses: info.browser,
+            };
+            for event in broker.watch_directory(self.id, &self.session.peer.user, watch)? {
+                if let DirectoryEvent::Ordinary { name, .. } = event {
+                    members.push(queue(&name));
+                }
+            }
+        }
+        self.consumers
+            .touch(key)
+            .expect("the consumer was just added")
+            .unopened = members.len();
+
+        // The order decides the names of a durable composite's subscriptions.
+        sort_by(&mut members, |a, b| a.name.cmp(&b.name));
+        let mut topics = 0;
+        let mut preceding = Vec::new();
+        for member in members {
+            let topic = TopicSpec {
+                key: info
+                    .subscription_name
+                    .map(|name| self.subscription_key(name, topics)),
+                no_local: info
+                    .no_local
+                    .then(|| ClientKey::of(&self.session.peer.client_id)),
+                preceding: preceding.clone(),
+                is_retroactive: info.retroactive,
+                ..TopicSpec::default()
+            };
+            if member.kind == DestinationKind::Topic
+                && let Ok(name) = QueueName::new(&member.name)
+            {
+                preceding.push(Pattern::of_topic(&name));
+            }
+            topics += usize::from(member.is_topic());
+            self.open_link(
+                broker,
+                Owner::Consumer(key),
+                Some(member),
+                spec(info.browser, &options, topic),
+                true,
+            )?;
+        }
+
+        if let Some(name) = info.subscription_name
+            && topics > 0
+        {
+            self.remove_subscriptions(broker, name, topics);
+        }
+        if !patterns.is_empty() && !info.browser {
+            let wildcards = Wildcards {
+                patterns,
+                options: options.clone(),
+            };
+            self.consumers.wildcards.insert(key, wildcards);
+        }
+
+        self.subscribe_to_advisories(broker, key, &advisories, options.selector)
+    }
+
+    /// Attaches the wildcard consumers that match a new queue.
+    pub(super) fn extend_wildcards(&mut self, broker: &mut Broker<'_>, name: &QueueName) {
+        let matching = self
+            .consumers
+            .wildcards
+            .iter()
+            .filter(|(_, wildcards)| wildcards.matches(name.as_str()));
+        let specs = matching
+            .map(|(key, wildcards)| (*key, spec(false, &wildcards.options, TopicSpec::default())));
+        for (key, spec) in specs.collect::<Vec<_>>() {
+            if let Err(error) =
+                self.open_link(broker, Owner::Consumer(key), Some(queue(name)), spec, false)
+            {
+                self.replies.refuse(broker, &mut self.output, None, &error);
+            }
+        }
+    }
+
+    /// A durable composite has a subscription per topic.
+    fn subscription_key(&self, name: Text<'_>, index: usize) -> SubscriptionKey {
+        SubscriptionKey::of_member(Some(&self.session.peer.client_id), &name.to_str(), index)
+    }
+
+    pub(super) fn remove_subscriptions(
+        &mut self,
+        broker: &mut Broker<'_>,
+        name: Text<'_>,
+        from_index: usize,
+    ) {
+        for index in from_index.. {
+            let key = self.subscription_key(name, index);
+            // The first member is always requested, so that the client learns if it does not exist.
+            if index > 0 && !broker.knows_subscription(&key) {
+                break;
+            }
+
+            broker.remove_subscription(self.replies.receipt(), &self.session.peer.user, key);
+            self.replies.await_answers(1);
+        }
+    }
+
+    pub(super) fn on_consumer_answer(
+        &mut self,
+        broker: &mut Broker<'_>,
+        link: u32,
+        answer: Answer,
+    ) {
+        let was_mid_frame = self.output.mid_frame().is_some();
+        let outlet = &mut Outlet {
+            broker,
+            output: &mut self.output,
+            txns: &mut self.session.txns,
+        };
+        if let Some(&Owner::Consumer(key)) = self.links.open.get(&link)
+            && let Some(Slot { subscriber, .. }) = self.consumers.slots.get_mut(&key)
+            && subscriber.on_answer(outlet, link, answer)
+        {
+            if was_mid_frame && !self.output.is_full() {
+                self.consumers.unblock();
+            }
+            self.consumers.touch(key);
+        }
+    }
+
+    pub(super) fn serve_consumers(&mut self, broker: &mut Broker<'_>) {
+        let Consumers {
+            slots,
+            due,
+            blocked,
+            timers,
+            ..
+        } = &mut self.consumers;
+        while let Some(key) = due.pop_front() {
+            let Some(slot) = slots.get_mut(&key) else {
+                continue;
+            };
+            slot.is_due = false;
+            slot.subscriber.serve(&mut Outlet {
+                broker,
+                output: &mut self.output,
+                txns: &mut self.session.txns,
+            });
+            if slot.subscriber.awaits_output() && self.output.is_full() && !slot.is_blocked {
+                slot.is_blocked = true;
+                blocked.push_back(key);
+            }
+
+            if let Some(at_ms) = slot.timer_ms {
+                timers.remove(&(at_ms, key));
+            }
+            slot.timer_ms = slot.subscriber.deadline_ms();
+            if let Some(at_ms) = slot.timer_ms {
+                timers.insert((at_ms, key));
+            }
+        }
+    }
+
+    /// A wildcard consumer outlives the deletion of a queue. Otherwise the consumer ends with any
+    /// of its links.
+    pub(super) fn on_source_ended(
+        &mut self,
+        broker: &mut Broker<'_>,
+        key: Key,
+        link: u32,
+        error: &Error,
+    ) {
+        let source = self
+            .consumers
+            .get(key)
+            .and_then(|subscriber| subscriber.sources.get(&link));
+        let by_wildcard = source
+            .zip(self.consumers.wildcards.get(&key))
+            .is_some_and(|(source, wildcards)| wildcards.matches(&source.member.name));
+        if !by_wildcard || error.kind != ErrorKind::Deleted {
+            self.revoke_consumer(broker, key, error);
+        } else if let Some(source) = self
+            .consumers
+            .touch(key)
+            .and_then(|subscriber| subscriber.detach(link))
+        {
+            self.links.open.remove(&link);
+            self.session
+                .close_link(broker, Link::Consumer(source.pump), CloseReason::Clean);
+        }
+    }
+
+    /// Closes a consumer, and tells the client to do the same.
+    pub(super) fn revoke_consumer(&mut self, broker: &mut Broker<'_>, key: Key, error: &Error) {
+        self.close_consumer(broker, key, Departure::Abrupt(CloseReason::Stolen));
+        let connection_id = self.output.connection_id.clone();
+        let consumer_id = key.consumer_id(&connection_id);
+        self.output.send(ConsumerControl {
+            consumer_id,
+            close: true,
+            ..ConsumerControl::default()
+        });
+        if error.kind != ErrorKind::Lapsed {
+            self.output.error(
+                None,
+                &Error::new(error.kind, format!("a consumer was closed: {}", error.text)),
+            );
+        }
+    }
+
+    /// Closes a consumer, and returns each of its deliveries as seen or unseen.
+    pub(super) fn close_consumer(
+        &mut self,
+        broker: &mut Broker<'_>,
+        key: Key,
+        departure: Departure,
+    ) {
+        let Some(Subscriber {
+            mut sources,
+            mut deliveries,
+            is_transacted,
+            ..
+        }) = self.consumers.remove(key)
+        else {
+            return;
+        };
+
+        self.output.send_deferred();
+        self.cancel_openings(broker, key);
+        self.stop_advising(broker, key);
+
+        let (last_seen, mut reason) = match departure {
+            Departure::Orderly { last_seen } => (last_seen, CloseReason::Clean),
+            Departure::Abrupt(reason) => (-1, reason),
+        };
+        // A transacted session begins its transaction before the application gets a message.
+        let was_idle = is_transacted && !self.transactions.any_open();
+        let has_read_all = self.client.has_reconnected && self.output.probe.is_settled();
+        if reason == CloseReason::Lost && (was_idle || has_read_all) {
+            // No message can have caused the loss, so none uses an attempt.
+            reason = CloseReason::Stolen;
+        }
+        let is_clients_doing = matches!(reason, CloseReason::Clean | CloseReason::Lost);
+        for source in sources.values_mut() {
+            source.pump.consumer.revoke_credit(broker);
+        }
+
+        let is_lost = matches!(reason, CloseReason::Lost | CloseReason::Stolen);
+        let mut served = SortedSet::new();
+        deliveries.update(deliveries::ALL, |delivery| {
+            served.insert(delivery.link);
+            // The oldest delivery of a lost consumer uses an attempt only if the client has
+            // reported none as seen.
+            if reason == CloseReason::Lost && delivery.state != State::Prefetched {
+                reason = CloseReason::Stolen;
+            }
+
+            let outcome = match delivery.state {
+                State::RolledBack | State::Redelivered | State::Suppressed => Outcome::ReturnUnseen,
+                State::Seen if is_clients_doing => RETURN_SEEN,
+                State::Prefetched if delivery.sequence <= last_seen => RETURN_SEEN,
+                State::Prefetched | State::Seen | State::Enlisted(_) => return None,
+            };
+
+            let settlement = Settlement {
+                delivery: delivery.id,
+                outcome: Some(outcome),
+                confirm: None,
+                txn: None,
+            };
+            sources.get_mut(&delivery.link)?.pump.consumer.settle(
+                broker,
+                &mut self.session.txns,
+                settlement,
+            );
+            None
+        });
+
+        for (number, mut source) in sources {
+            self.links.open.remove(&number);
+            // Later messages may have gone to others meanwhile, so those of a lost consumer return
+            // flagged even if unsent.
+            if !is_lost {
+                source.pump.consumer.return_pending(broker);
+            }
+            let reason = if is_lost && !served.contains(&number) {
+                CloseReason::Stolen
+            } else {
+                reason
+            };
+            self.session
+                .close_link(broker, Link::Consumer(source.pump), reason);
+        }
+    }
+}

@@ -1,0 +1,119 @@
+//! A consumer's unsettled deliveries in dispatch order. Acks name ranges of this list, and credit
+//! follows from it.
+
+use super::producers::digest;
+use super::redelivery::Duplicate;
+use packhorse_engine::mail::TxnHandle;
+use packhorse_model::DuplicateId;
+use packhorse_openwire::MessageId;
+use packhorse_session::links::DeliveryId;
+use std::collections::VecDeque;
+use std::ops::RangeInclusive;
+
+pub(super) const ALL: RangeInclusive<i64> = i64::MIN..=i64::MAX;
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum State {
+    /// No ack has covered it, so it counts against the prefetch.
+    Prefetched,
+    /// The application has seen it since the queue last counted a delivery.
+    Seen,
+    /// It is acknowledged in an undecided transaction.
+    Enlisted(TxnHandle),
+    /// A rollback has counted the redelivery that the client may report next.
+    RolledBack,
+    /// The client has reported a redelivery, and that is counted.
+    Redelivered,
+    /// The client has hidden it as a duplicate, and the application may not have acknowledged the
+    /// original yet.
+    Suppressed,
+}
+
+#[derive(Clone, Copy, Debug)]
+pub(super) struct Delivery {
+    /// The `brokerSequenceId`.
+    pub(super) sequence: i64,
+    pub(super) link: u32,
+    pub(super) id: DeliveryId,
+    pub(super) state: State,
+    pub(super) duplicate: Duplicate,
+    /// The digest of its message id.
+    pub(super) message: DuplicateId,
+}
+
+#[derive(Debug, Default)]
+pub(super) struct Deliveries {
+    list: VecDeque<Delivery>,
+    /// How many are in the state `Prefetched`. The counts in acks play no part in it.
+    prefetched: u32,
+}
+
+impl Deliveries {
+    pub(super) fn prefetched(&self) -> u32 {
+        self.prefetched
+    }
+
+    pub(super) fn push(&mut self, delivery: Delivery) {
+        self.prefetched += u32::from(delivery.state == State::Prefetched);
+        self.list.push_back(delivery);
+    }
+
+    /// Returns the sequence number of a message's delivery.
+    ///
+    /// The number in the id tells apart the copies from several queues, but may stem from an
+    /// earlier connection.
+    pub(super) fn find(&self, id: &MessageId<'_>) -> Option<i64> {
+        let message = digest(id);
+        let hint = self.list.get(self.index_of(id.broker_sequence_id));
+        let hint = hint.filter(|delivery| delivery.sequence == id.broker_sequence_id);
+        hint.into_iter()
+            .chain(&self.list)
+            .find(|delivery| delivery.message == message)
+            .map(|delivery| delivery.sequence)
+    }
+
+    /// Returns how many deliveries have a sequence number from `start` up to, but excluding, `end`.
+    pub(super) fn count(&self, start: i64, end: i64) -> usize {
+        self.index_of(end).saturating_sub(self.index_of(start))
+    }
+
+    /// Returns the sequence number at which the run of `count` deliveries that ends with `last`
+    /// begins.
+    pub(super) fn first_of_run(&self, last: i64, count: usize) -> i64 {
+        self.list[(self.index_of(last) + 1).saturating_sub(count)].sequence
+    }
+
+    fn index_of(&self, sequence: i64) -> usize {
+        let (Some(first), Some(last)) = (self.list.front(), self.list.back()) else {
+            return 0;
+        };
+        // The numbers of a connection's only consumer usually have no gaps.
+        if (last.sequence - first.sequence) as usize == self.list.len() - 1 {
+            return (sequence.clamp(first.sequence, last.sequence + 1) - first.sequence) as usize;
+        }
+        self.list
+            .partition_point(|delivery| delivery.sequence < sequence)
+    }
+
+    /// Gives each delivery in a range of sequence numbers its next state, or removes it.
+    pub(super) fn update(
+        &mut self,
+        range: RangeInclusive<i64>,
+        mut next: impl FnMut(Delivery) -> Option<State>,
+    ) {
+        let mut kept = self.index_of(*range.start());
+        let mut end = kept;
+        while let Some(&delivery) = self.list.get(end)
+            && delivery.sequence <= *range.end()
+        {
+            self.prefetched -= u32::from(delivery.state == State::Prefetched);
+            if let Some(state) = next(delivery) {
+                self.prefetched += u32::from(state == State::Prefetched);
+                self.list[kept] = Delivery { state, ..delivery };
+                kept += 1;
+            }
+            end += 1;
+        }
+        self.list.drain(kept..end);
+    }
+}

@@ -1,0 +1,213 @@
+//! A login checks the credentials, fences an older socket of the same connection, and claims the
+//! client id.
+
+use super::Connection;
+use super::connection::Phase;
+use super::replies::Expects;
+use packhorse_engine::error::{Error, ErrorKind};
+use packhorse_engine::io::Level;
+use packhorse_engine::mail::Exclusivity;
+use packhorse_openwire::{Command, ConnectionInfo, Text};
+use packhorse_session::links::{Broker, XaMode};
+use packhorse_session::session::{Credentials, LoginStep, Notice, Peer, clip};
+use std::sync::Arc;
+
+/// How long a refused connection stays open, so that a failover client reads the refusal before it
+/// reconnects.
+const REFUSED_MS: u64 = 1_000;
+const MAX_ID_BYTES: usize = 1024;
+/// More dispatches than a connection can make in a millisecond.
+const SEQUENCES_PER_MS: i64 = 4096;
+
+/// What the client has said about itself, and what it is told about the broker.
+#[derive(Default)]
+pub(super) struct Client {
+    pub(super) broker_url: String,
+    pub(super) inactivity_ms: u64,
+    /// The peer is a network connector.
+    pub(super) is_broker: bool,
+    /// The peer resends unconfirmed messages after a failure.
+    pub(super) resends: bool,
+    pub(super) has_reconnected: bool,
+    pub(super) expects: Expects,
+}
+
+fn read_id(what: &str, id: Text<'_>) -> Result<Arc<str>, Error> {
+    match id.as_bytes().len() {
+        1..=MAX_ID_BYTES => Ok(id.to_str().into()),
+        bytes => Err(Error::new(
+            ErrorKind::Invalid,
+            format!("a {what} must have 1 to {MAX_ID_BYTES} bytes, got {bytes}"),
+        )),
+    }
+}
+
+impl Connection {
+    pub(super) fn log_in(
+        &mut self,
+        broker: &mut Broker<'_>,
+        info: &ConnectionInfo<'_>,
+    ) -> Result<(), Error> {
+        self.output.connection_id = read_id("connection id", info.connection_id.value)?;
+        self.session.peer.client_id = read_id(
+            "client id",
+            info.client_id.unwrap_or(info.connection_id.value),
+        )?;
+        self.client.has_reconnected = info.failover_reconnect;
+        self.client.resends =
+            info.fault_tolerant || info.failover_reconnect || self.client.is_broker;
+        self.client.expects = self.replies.take_over();
+        self.transactions = Default::default();
+        if info.failover_reconnect {
+            // A consumer remembers the last number that it saw on the old socket, which must cover
+            // nothing here.
+            self.output.sequence = broker.env().wall_ms.saturating_mul(SEQUENCES_PER_MS);
+        }
+
+        let user = info.user_name.map(Text::to_str);
+        let password = info.password.map(|secret| secret.0.to_str());
+        let credentials = Credentials::Password {
+            user: user.as_deref(),
+            password: password.as_deref(),
+        };
+        let step = self.session.log_in(broker, credentials);
+        self.advance_login(broker, step);
+        Ok(())
+    }
+
+    fn advance_login(&mut self, broker: &mut Broker<'_>, step: Result<LoginStep, Error>) {
+        match step {
+            Ok(LoginStep::Accepted(..)) => {
+                // The prefix keeps connection ids apart from client ids.
+                let id = format!("\0{}", self.output.connection_id).into();
+                self.session
+                    .claim_client_id(broker, id, Some(Exclusivity::CloseOld));
+                self.enter(Phase::Fencing, None);
+            }
+            Ok(LoginStep::Pending | LoginStep::Challenge(_)) => {
+                self.enter(Phase::Authenticating, None)
+            }
+            Err(error) if error.kind == ErrorKind::Limit => {
+                self.refuse_login(broker, &error, &error)
+            }
+            Err(error) => {
+                let text = "the login was refused; check the user name and password, or see the broker's log";
+                self.refuse_login(broker, &error, &Error::new(ErrorKind::Unauthorized, text));
+            }
+        }
+    }
+
+    fn refuse_login(&mut self, broker: &mut Broker<'_>, logged: &Error, told: &Error) {
+        let text = format!(
+            "login from {} refused: {}",
+            self.session.peer.address, logged.text
+        );
+        broker.log(Level::Warn, self.id, text);
+        self.output.error(self.client.expects.command(), told);
+        self.session.log_out(broker);
+        self.enter(Phase::Refused, Some(broker.env().mono_ms + REFUSED_MS));
+    }
+
+    pub(super) fn handle_notice(&mut self, broker: &mut Broker<'_>, notice: Notice) {
+        let was_stalled = self.is_stalled();
+        match (notice, self.phase) {
+            (_, Phase::Closed) => {}
+            (Notice::Login(step), _) => self.advance_login(broker, step),
+            (Notice::LoginTimeout, _) => {
+                self.on_lost(broker, "the peer sent no OpenWire WireFormatInfo in time")
+            }
+            (Notice::Revoked(error), Phase::Open) => self.fail(broker, &error),
+            (Notice::ClientIdGranted, Phase::Fencing) => {
+                self.session.claim_client_id(
+                    broker,
+                    self.session.peer.client_id.clone(),
+                    Some(Exclusivity::RefuseNew),
+                );
+                self.enter(Phase::Claiming, None);
+            }
+            (Notice::ClientIdGranted, _) => self.finish_login(broker),
+            (Notice::ClientIdInUse, _) => self.refuse_id_in_use(broker),
+            (Notice::ClientIdUnavailable(error), Phase::Fencing | Phase::Claiming) => {
+                self.refuse_login(broker, &error, &error)
+            }
+            (Notice::ClientIdUnavailable(error), _) => self.fail(broker, &error),
+            (Notice::Evicted, _) => {
+                let text = "a newer connection of the same client has taken over";
+                self.fail(broker, &Error::new(ErrorKind::Stolen, text));
+            }
+            // A heartbeat could only follow a frame that is partly written.
+            (Notice::HeartbeatDue, _) if self.streams_to().is_none() => {
+                self.output.send(Command::KeepAliveInfo)
+            }
+            (Notice::IdleTimeout, _) => {
+                let text = format!("nothing was received for {} ms", self.client.inactivity_ms);
+                let text = format!("{text} (wireFormat.maxInactivityDuration)");
+                self.on_lost(broker, &text);
+            }
+            (Notice::Revoked(_) | Notice::HeartbeatDue, _) => {}
+        }
+        self.resume(broker, was_stalled);
+    }
+
+    /// Admits the client and answers its login. The user's connection limit applies only now, when
+    /// a fenced connection no longer counts.
+    fn finish_login(&mut self, broker: &mut Broker<'_>) {
+        let xa_mode = if self.client.has_reconnected {
+            XaMode::Replaying
+        } else {
+            XaMode::Implicit
+        };
+        broker.name_connection(self.session.peer.origin, self.output.connection_id.clone());
+        if let Err(error) = self.session.admit(broker, xa_mode) {
+            return self.refuse_login(broker, &error, &error);
+        }
+
+        let Peer {
+            user,
+            client_id,
+            address,
+            ..
+        } = &self.session.peer;
+        let text = format!(
+            "opened by OpenWire client {:?} as {} from {address}",
+            clip(client_id),
+            user.name()
+        );
+        broker.log(Level::Debug, self.id, text);
+
+        self.enter(Phase::Open, None);
+        self.replies
+            .reply(broker, &mut self.output, self.client.expects, Ok(()));
+    }
+
+    fn refuse_id_in_use(&mut self, broker: &mut Broker<'_>) {
+        let (what, id) = match self.phase {
+            Phase::Fencing => ("connection id", &self.output.connection_id),
+            _ => ("client id", &self.session.peer.client_id),
+        };
+        let text = format!(
+            "the {what} {:?} is in use by another connection; close that or choose another id",
+            clip(id)
+        );
+        broker.log(
+            Level::Warn,
+            self.id,
+            format!("login from {} refused: {text}", self.session.peer.address),
+        );
+        self.output.jms_error(
+            self.client.expects.command(),
+            "InvalidClientIDException",
+            &text,
+        );
+        self.session.log_out(broker);
+
+        // A client that did not wait for the refusal, such as a replaying one, tries again only on
+        // a new socket.
+        if self.client.has_reconnected || self.phase == Phase::Fencing || self.input.buffered() > 0
+        {
+            self.enter(Phase::Refused, Some(broker.env().mono_ms + REFUSED_MS));
+        } else {
+            self.enter(Phase::LoggedOut, None);
+        }
+    }
+}

@@ -1,0 +1,571 @@
+//! Dispatching to one consumer, which has a link to each queue or subscription that its destination
+//! names.
+//!
+//! Several links cannot know which of them will use the consumer's credit, so each reads ahead by a
+//! share of the prefetch. What the consumer does not take soon goes back to its queue.
+
+use super::deliveries::{self, Deliveries, State};
+use super::groups::Groups;
+use super::members::Member;
+use super::output::Output;
+use super::producers::digest;
+use super::redelivery::{self, Duplicate};
+use super::{Key, destinations};
+use bytes::Bytes;
+use packhorse_content as content;
+use packhorse_content::stream::{Outline, Target};
+use packhorse_engine::error::Error;
+use packhorse_engine::mail::{Answer, LinkRef};
+use packhorse_model::{EntryKey, SortedMap};
+use packhorse_session::links::{Broker, TxnWork, Window};
+use packhorse_session::session::{Delivery, Pump, Sink, Stored, Unsent};
+use std::collections::VecDeque;
+
+/// How long deliveries wait for credit before other consumers can have them.
+const SURPLUS_MS: u64 = 100;
+
+/// What dispatching borrows from the connection.
+pub(super) struct Outlet<'a, 'b> {
+    pub(super) broker: &'a mut Broker<'b>,
+    pub(super) output: &'a mut Output,
+    pub(super) txns: &'a mut TxnWork,
+}
+
+#[derive(Debug)]
+pub(super) struct Source {
+    pub(super) pump: Pump,
+    pub(super) member: Member<'static>,
+    /// The queue has nothing more for the current pull or browse.
+    is_exhausted: bool,
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum Pull {
+    Waiting {
+        until_ms: Option<u64>,
+    },
+    /// The time is up, and the queues give what they have now.
+    Draining,
+}
+
+/// A large message, which is sent in chunks.
+#[derive(Clone, Copy, Debug)]
+struct Loading {
+    link: u32,
+    has_begun: bool,
+}
+
+/// What the client has asked for, and what limits the consumer's links besides.
+#[derive(Debug, Default)]
+struct Demand {
+    prefetch: u32,
+    pull: Option<Pull>,
+    /// The latest pull that a message has answered.
+    answered_pull: Option<Pull>,
+    loading: Option<Loading>,
+    /// The surplus was returned, and the links do not read ahead until the consumer has credit.
+    is_idle: bool,
+    grants_are_stale: bool,
+}
+
+impl Demand {
+    fn credit(&self, deliveries: &Deliveries) -> u32 {
+        match self.prefetch {
+            0 => self.pull.is_some().into(),
+            prefetch => prefetch.saturating_sub(deliveries.prefetched()),
+        }
+    }
+
+    fn can_send(&self, deliveries: &Deliveries, output: &Output) -> bool {
+        self.credit(deliveries) > 0 && self.loading.is_none() && !output.is_full()
+    }
+
+    fn set_loading(&mut self, loading: Option<Loading>) {
+        self.loading = loading;
+        self.grants_are_stale = true;
+    }
+}
+
+#[derive(Debug, Default)]
+pub(super) struct Subscriber {
+    key: Key,
+    pub(super) browses: bool,
+    pub(super) sources: SortedMap<u32, Source>,
+    pub(super) deliveries: Deliveries,
+    /// Its latest ack has shown that further messages can be deferred.
+    pub(super) has_backlog: bool,
+    /// It has acknowledged a message in a local transaction.
+    pub(super) is_transacted: bool,
+    /// Some deliveries may be in the state `Suppressed`.
+    pub(super) has_suppressed: bool,
+    /// It has sent a standard ack on this socket.
+    pub(super) acks_in_order: bool,
+    groups: Groups,
+    /// Links that must open before the first dispatch.
+    pub(super) unopened: usize,
+    demand: Demand,
+    /// Links with pending deliveries, in the order of their turns.
+    ready: VecDeque<u32>,
+    surplus_until_ms: Option<u64>,
+    has_ended_browse: bool,
+}
+
+impl Subscriber {
+    pub(super) fn new(key: Key, browses: bool, prefetch: i32) -> Subscriber {
+        let demand = Demand {
+            prefetch: prefetch.max(0) as u32,
+            ..Demand::default()
+        };
+        Subscriber {
+            key,
+            browses,
+            demand,
+            ..Subscriber::default()
+        }
+    }
+
+    pub(super) fn attach(
+        &mut self,
+        link: u32,
+        pump: Pump,
+        member: Member<'static>,
+        is_initial: bool,
+    ) {
+        let source = Source {
+            pump,
+            member,
+            is_exhausted: false,
+        };
+        self.sources.insert(link, source);
+        self.unopened -= usize::from(is_initial);
+        self.demand.grants_are_stale = true;
+    }
+
+    pub(super) fn detach(&mut self, link: u32) -> Option<Source> {
+        self.ready.retain(|ready| *ready != link);
+        self.demand.loading.take_if(|loading| loading.link == link);
+        self.demand.grants_are_stale = true;
+        self.sources.remove(&link)
+    }
+
+    pub(super) fn set_prefetch(&mut self, prefetch: i32) {
+        self.demand.prefetch = prefetch.max(0) as u32;
+        let pull = if self.demand.prefetch == 0 {
+            self.demand.pull
+        } else {
+            None
+        };
+        self.set_pull(pull);
+    }
+
+    /// Asks for one message. A timeout of 0 waits indefinitely, and a negative one not at all.
+    pub(super) fn pull(&mut self, timeout_ms: i64, now_ms: u64) {
+        if self.demand.prefetch == 0 {
+            let until_ms = (timeout_ms != 0).then(|| now_ms + timeout_ms.max(0) as u64);
+            self.set_pull(Some(Pull::Waiting { until_ms }));
+        }
+    }
+
+    /// Reopens the latest pull with its original deadline, because the client has discarded the
+    /// answer and still waits.
+    pub(super) fn resume_pull(&mut self) {
+        if self.demand.prefetch == 0 && self.demand.pull.is_none() {
+            self.set_pull(self.demand.answered_pull);
+        }
+    }
+
+    fn set_pull(&mut self, pull: Option<Pull>) {
+        self.demand.pull = pull;
+        self.demand.grants_are_stale = true;
+        for source in self.sources.values_mut() {
+            source.is_exhausted &= self.browses;
+        }
+    }
+
+    pub(super) fn credit(&self) -> u32 {
+        self.demand.credit(&self.deliveries)
+    }
+
+    fn is_draining(&self) -> bool {
+        self.browses || self.demand.pull == Some(Pull::Draining)
+    }
+
+    /// Returns whether a message waits for space in the output.
+    pub(super) fn awaits_output(&self) -> bool {
+        !self.ready.is_empty()
+            || self
+                .demand
+                .loading
+                .is_some_and(|loading| !loading.has_begun)
+    }
+
+    pub(super) fn is_mid_frame(&self) -> bool {
+        self.demand.loading.is_some_and(|loading| loading.has_begun)
+    }
+
+    pub(super) fn deadline_ms(&self) -> Option<u64> {
+        let pull_ms = if let Some(Pull::Waiting { until_ms }) = self.demand.pull {
+            until_ms
+        } else {
+            None
+        };
+        [pull_ms, self.surplus_until_ms].into_iter().flatten().min()
+    }
+
+    /// Returns whether [`Subscriber::serve`] is due.
+    pub(super) fn on_answer(
+        &mut self,
+        outlet: &mut Outlet<'_, '_>,
+        link: u32,
+        answer: Answer,
+    ) -> bool {
+        let is_draining = self.is_draining();
+        let Some(source) = self.sources.get_mut(&link) else {
+            return false;
+        };
+
+        let before = source.pump.consumer.state();
+        match answer {
+            Answer::Deliver(_) => {
+                let has_pending = self.run(outlet, link, Some(answer), self.ready.is_empty());
+                if !has_pending {
+                    return self.demand.grants_are_stale;
+                }
+                if before.has_pending {
+                    return false;
+                }
+                self.ready.push_back(link);
+            }
+            Answer::Drained { limit } if is_draining && before.unused_limit == Some(limit) => {
+                source.is_exhausted = true
+            }
+            Answer::Halted => {
+                source.pump.consumer.return_pending(outlet.broker);
+                source.pump.consumer.end_halt();
+                self.ready.retain(|ready| *ready != link);
+                self.run(outlet, link, None, false);
+            }
+            Answer::LargeLoaded(_) => _ = self.run(outlet, link, Some(answer), false),
+            _ => return false,
+        }
+        true
+    }
+
+    /// Runs a link's pump, which passes the link's window on and `may_send` one message. Returns
+    /// whether more are pending.
+    fn run(
+        &mut self,
+        outlet: &mut Outlet<'_, '_>,
+        link: u32,
+        answer: Option<Answer>,
+        may_send: bool,
+    ) -> bool {
+        let links = self.sources.len() as u32;
+        let had_pull = self.demand.pull.is_some();
+        let Source {
+            pump,
+            member,
+            is_exhausted,
+        } = self.sources.get_mut(&link).expect("the link is attached");
+        let mut dispatcher = Dispatcher {
+            key: self.key,
+            link: pump.consumer.state().link,
+            member,
+            links,
+            browses: self.browses,
+            has_backlog: self.has_backlog,
+            is_exhausted: *is_exhausted,
+            may_send,
+            demand: &mut self.demand,
+            deliveries: &mut self.deliveries,
+            groups: &mut self.groups,
+            output: outlet.output,
+        };
+        pump.pump(outlet.broker, outlet.txns, answer, &mut dispatcher);
+        let has_pending = pump.consumer.state().has_pending;
+        if had_pull && self.demand.pull.is_none() {
+            self.set_pull(None);
+        }
+        has_pending
+    }
+
+    /// Does whatever the consumer's credit, the output and the time now allow.
+    pub(super) fn serve(&mut self, outlet: &mut Outlet<'_, '_>) {
+        if self.unopened > 0 {
+            return;
+        }
+
+        if matches!(self.demand.pull, Some(Pull::Waiting { until_ms: Some(at_ms) }) if at_ms <= outlet.broker.env().mono_ms)
+        {
+            self.set_pull(Some(Pull::Draining));
+        }
+        if self.credit() > 0 {
+            self.surplus_until_ms = None;
+            if self.demand.is_idle || self.sources.len() == 1 {
+                self.demand.grants_are_stale = true;
+            }
+            self.demand.is_idle = false;
+        }
+
+        if let Some(Loading { link, .. }) = self.demand.loading {
+            self.run(outlet, link, None, false);
+        }
+        while self.demand.can_send(&self.deliveries, outlet.output)
+            && let Some(link) = self.ready.pop_front()
+        {
+            if self.run(outlet, link, None, true) {
+                self.ready.push_back(link);
+            }
+        }
+
+        self.end_drain(outlet.output);
+        self.return_surplus(outlet.broker);
+        if self.demand.grants_are_stale {
+            self.renew_grants(outlet);
+        }
+    }
+
+    /// Lets each link pass its current window to its queue.
+    #[inline]
+    fn renew_grants(&mut self, outlet: &mut Outlet<'_, '_>) {
+        self.demand.grants_are_stale = false;
+        let mut from = Some(0);
+        while let Some((&link, _)) = from.and_then(|from| self.sources.range(from..).next()) {
+            self.run(outlet, link, None, false);
+            from = link.checked_add(1);
+        }
+    }
+
+    /// Tells the client that its pull or browse has ended, once no queue has anything more.
+    fn end_drain(&mut self, output: &mut Output) {
+        let is_awaited =
+            self.demand.pull.is_some() || self.demand.prefetch > 0 && !self.has_ended_browse;
+        if self.is_draining()
+            && is_awaited
+            && self.ready.is_empty()
+            && self.demand.loading.is_none()
+            && self
+                .sources
+                .values()
+                .rev()
+                .all(|source| source.is_exhausted)
+        {
+            output.dispatch(self.key, None);
+            self.has_ended_browse = true;
+            self.set_pull(None);
+        }
+    }
+
+    /// Begins to return the deliveries that have waited too long for credit. Each link is halted
+    /// first, because a delivery that is under way would overtake the returned ones.
+    fn return_surplus(&mut self, broker: &mut Broker<'_>) {
+        if self.ready.is_empty() || self.credit() > 0 || self.browses {
+            self.surplus_until_ms = None;
+            return;
+        }
+
+        let now_ms = broker.env().mono_ms;
+        let until_ms = *self.surplus_until_ms.get_or_insert(now_ms + SURPLUS_MS);
+        if now_ms < until_ms {
+            return;
+        }
+
+        self.surplus_until_ms = None;
+        self.demand.is_idle = true;
+        self.demand.grants_are_stale = true;
+        for Source { pump, .. } in self.sources.values_mut() {
+            let state = pump.consumer.state();
+            if state.has_pending && !state.is_halted {
+                pump.consumer.halt(broker, state.link);
+            }
+        }
+    }
+}
+
+/// The sink of one of a consumer's links.
+struct Dispatcher<'a> {
+    key: Key,
+    link: LinkRef,
+    member: &'a Member<'static>,
+    /// How many links share the consumer's prefetch.
+    links: u32,
+    browses: bool,
+    has_backlog: bool,
+    is_exhausted: bool,
+    /// It is this link's turn.
+    may_send: bool,
+    demand: &'a mut Demand,
+    deliveries: &'a mut Deliveries,
+    groups: &'a mut Groups,
+    output: &'a mut Output,
+}
+
+impl Sink for Dispatcher<'_> {
+    fn target(&self) -> Target {
+        Target::OpenWire(self.output.strings)
+    }
+
+    fn window(&self) -> Window {
+        let credit = match self.links {
+            _ if self.demand.loading.is_some() || self.is_exhausted => 0,
+            count @ 2.. if !self.demand.is_idle && self.demand.prefetch > 0 => {
+                self.demand.prefetch.div_ceil(count)
+            }
+            _ => self.demand.credit(self.deliveries),
+        };
+        Window {
+            credit,
+            drain: credit > 0 && (self.browses || self.demand.pull == Some(Pull::Draining)),
+        }
+    }
+
+    fn can_begin(&self) -> bool {
+        self.may_send && self.demand.can_send(self.deliveries, self.output)
+    }
+
+    fn can_continue(&self) -> bool {
+        let fill = self.output.buffer.fill();
+        fill.is_ready
+            || fill.has_space && self.demand.loading.is_some_and(|loading| loading.has_begun)
+    }
+
+    fn send(
+        &mut self,
+        broker: &Broker<'_>,
+        delivery: &mut Delivery,
+        content: &[u8],
+    ) -> Result<(), Unsent> {
+        self.may_send = false;
+        self.dispatch(broker, delivery, Stored::Whole(content))
+            .map_err(Unsent::Unconvertible)
+    }
+
+    fn announce(&mut self, _: &Broker<'_>, _: &mut Delivery, _: bool) -> Result<(), Unsent> {
+        self.demand.set_loading(Some(Loading {
+            link: self.link.generation,
+            has_begun: false,
+        }));
+        Ok(())
+    }
+
+    fn begin(
+        &mut self,
+        broker: &Broker<'_>,
+        delivery: &Delivery,
+        outline: &Outline,
+    ) -> Result<bool, Unsent> {
+        let result = self.dispatch(broker, delivery, Stored::Outline(outline));
+        let has_begun = result.is_ok() && outline.length > 0;
+        self.demand.set_loading(has_begun.then_some(Loading {
+            link: self.link.generation,
+            has_begun,
+        }));
+        result.map(|()| !has_begun).map_err(Unsent::Unconvertible)
+    }
+
+    fn append(&mut self, _: &Broker<'_>, chunk: Bytes, is_last: bool) -> Result<(), Unsent> {
+        self.output.append_chunk(&chunk, is_last);
+        if is_last {
+            self.demand.set_loading(None);
+        }
+        Ok(())
+    }
+
+    /// If the frame has begun, it stays open, and the connection ends for that reason.
+    fn abort(&mut self) {
+        self.demand.set_loading(None);
+    }
+}
+
+impl Dispatcher<'_> {
+    /// Encodes a message for the consumer, and records its delivery.
+    fn dispatch(
+        &mut self,
+        broker: &Broker<'_>,
+        delivery: &Delivery,
+        stored: Stored<'_>,
+    ) -> Result<(), Error> {
+        let deliver = &delivery.message;
+        let member = self.member;
+        let output = &mut *self.output;
+        let env = broker.env();
+        let link = self.link.generation;
+        let id = delivery.id.expect("no delivery is pre-settled");
+
+        let source = content::openwire::Source {
+            head: &deliver.head,
+            overlay: deliver.overlay.as_deref(),
+            broker: delivery.holder.map_or(env.id, |holder| holder.node),
+            entry: EntryKey {
+                queue: delivery.queue,
+                sequence: deliver.key.sequence,
+            },
+            destination: member.destination(),
+            strings: output.strings,
+            broker_ms: delivery
+                .holder
+                .map_or(env.broker_ms, |holder| holder.broker_ms),
+            wall_ms: env.wall_ms,
+        };
+        let content = match stored {
+            Stored::Whole(content) => content,
+            Stored::Outline(outline) => &outline.fields,
+        };
+
+        let mut scratch = std::mem::take(&mut output.scratch);
+        let mut message = content::openwire::outgoing(&source, content, &mut scratch)?;
+        let mut buffers;
+        if deliver.deliveries > 0 || deliver.overlay.is_some() {
+            buffers = redelivery::Buffers::default();
+            message = redelivery::adapt(message, deliver, &source, &mut buffers)?;
+        }
+        message.redelivery_counter = deliver.deliveries.try_into().unwrap_or(i32::MAX);
+        message.group_first_for_consumer =
+            !self.browses && !member.is_topic() && self.groups.record(link, &message);
+
+        let temporary = message
+            .reply_to
+            .and_then(|reply_to| destinations::temporary_reply_to(broker, reply_to));
+        if let Some(reply_to) = message.reply_to
+            && let Some(name) = &temporary
+        {
+            message.reply_to = Some(destinations::present_reply_to(
+                broker, self.link, reply_to, name,
+            ));
+        }
+
+        if let Stored::Outline(&Outline { kind, length, .. }) = stored {
+            message.kind = kind;
+            message.content = None;
+            if length > 0 {
+                output.begin_frame(self.key, message, length)
+            } else {
+                output.dispatch(self.key, Some(message))
+            }
+        } else if self.has_backlog
+            && self.demand.prefetch > 0
+            && output.deferred.has_room(content.len())
+        {
+            output.defer(self.key, message, env.mono_ms);
+        } else {
+            output.dispatch(self.key, Some(message));
+        }
+
+        let sequence = output.sequence;
+        let duplicate = Duplicate::of(deliver);
+        let message = digest(&message.message_id);
+        self.deliveries.push(deliveries::Delivery {
+            sequence,
+            link,
+            id,
+            state: State::Prefetched,
+            duplicate,
+            message,
+        });
+        output.scratch = scratch;
+        if self.demand.pull.is_some() {
+            self.demand.answered_pull = self.demand.pull.take();
+        }
+        Ok(())
+    }
+}

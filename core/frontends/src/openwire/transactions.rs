@@ -1,0 +1,638 @@
+//! Maps the client's transaction ids to the link layer's handles, and its commands to requests.
+
+use super::Connection;
+use super::links::check_count;
+use super::replies::Expects;
+use packhorse_engine::error::{Error, ErrorKind};
+use packhorse_engine::mail::{LinkRef, TxnAnswer, TxnHandle};
+use packhorse_model::{SortedMap, Xid};
+use packhorse_openwire::{
+    Array, DataArrayResponse, IntegerResponse, TransactionId, TransactionInfo,
+    TransactionOperation as Operation, XaTransactionId,
+};
+use packhorse_session::links::{Asker, Broker, TxnMark, TxnRequest, TxnResponse};
+use packhorse_txn::state::Verb;
+use packhorse_txn::{Cause, Code, NoWork, Reply};
+use std::fmt::Arguments;
+
+/// The most xids that one response can carry.
+const RECOVER_MAX: u32 = i16::MAX as u32;
+
+#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
+enum Name {
+    Local(i64),
+    Branch(Xid),
+}
+
+impl Name {
+    fn of(id: &TransactionId<'_>) -> Result<Name, Error> {
+        match id {
+            TransactionId::Local(id) => Ok(Name::Local(id.value)),
+            TransactionId::Xa(id) => {
+                Xid::new(id.format_id, id.global_transaction_id, id.branch_qualifier)
+                    .map(Name::Branch)
+                    .map_err(|error| Error::new(ErrorKind::Invalid, error.to_string()))
+            }
+        }
+    }
+}
+
+fn wire_xid(xid: &Xid) -> XaTransactionId<'_> {
+    XaTransactionId {
+        format_id: xid.format_id(),
+        global_transaction_id: xid.global(),
+        branch_qualifier: xid.qualifier(),
+    }
+}
+
+#[derive(Debug)]
+enum State {
+    Active(TxnHandle),
+    /// The broker already knows how the branch's work has ended, so its replay is discarded.
+    Replayed,
+    /// A begin has no response, so its failure is reported at the end.
+    Failed(Box<TxnResponse>),
+}
+
+/// A transaction that the connection works in.
+#[derive(Debug)]
+struct Association {
+    state: State,
+    control: LinkRef,
+    /// Sessions that have begun the branch and not ended it.
+    sessions: u32,
+    has_acks: bool,
+}
+
+/// The transaction around a send to a composite destination.
+#[derive(Debug)]
+enum AtomicSend {
+    Begun(Result<TxnHandle, Error>),
+    /// Waits for the producer's backlog.
+    Sent {
+        handle: TxnHandle,
+        fail: bool,
+        tag: u64,
+    },
+    /// Later messages wait for the outcome, so that they stay in order.
+    Ending(TxnHandle),
+}
+
+#[derive(Debug)]
+enum Question {
+    Begin(Name, Expects),
+    End {
+        xid: Xid,
+        expects: Expects,
+        has_acks: bool,
+    },
+    /// The end of work that was dropped because its begin got `failure`.
+    EndDropped {
+        xid: Xid,
+        expects: Expects,
+        has_acks: bool,
+        failure: Box<TxnResponse>,
+    },
+    Decide(Xid, Verb, Expects),
+    Recover(Expects),
+    /// Completes this tag.
+    Discharge(u64),
+    BeginAtomicSend,
+    EndAtomicSend(u64),
+}
+
+#[derive(Debug, Default)]
+pub(super) struct Transactions {
+    open: SortedMap<Name, Association>,
+    /// The name in the latest send or ack, so that a branch's name is not allocated for each.
+    latest: Option<Name>,
+    questions: slab::Slab<Question>,
+    is_beginning: bool,
+    atomic_send: Option<AtomicSend>,
+}
+
+impl Transactions {
+    pub(super) fn stalls_input(&self) -> bool {
+        self.is_beginning
+            || matches!(
+                self.atomic_send,
+                Some(AtomicSend::Sent { .. } | AtomicSend::Ending(_))
+            )
+    }
+
+    pub(super) fn any_open(&self) -> bool {
+        !self.open.is_empty() || self.has_questions()
+    }
+
+    pub(super) fn has_questions(&self) -> bool {
+        !self.questions.is_empty()
+    }
+
+    /// Forgets the open transactions, which the link layer rolls back. Questions are still
+    /// answered.
+    pub(super) fn abandon(&mut self) {
+        *self = Transactions {
+            questions: std::mem::take(&mut self.questions),
+            ..Transactions::default()
+        };
+    }
+
+    /// Returns the handle for a send or an ack, or `None` if the work is to be discarded.
+    pub(super) fn work_in(
+        &mut self,
+        id: &TransactionId<'_>,
+        is_ack: bool,
+    ) -> Result<Option<TxnHandle>, Error> {
+        let is_latest = match (&self.latest, id) {
+            (Some(Name::Branch(xid)), TransactionId::Xa(id)) => wire_xid(xid) == *id,
+            _ => false,
+        };
+        if !is_latest {
+            self.latest = Some(Name::of(id)?);
+        }
+
+        let association = self
+            .latest
+            .as_ref()
+            .and_then(|name| self.open.get_mut(name))
+            .ok_or(NoWork::Unknown)?;
+        association.has_acks |= is_ack;
+        match association.state {
+            State::Active(handle) => Ok(Some(handle)),
+            State::Replayed | State::Failed(_) => Ok(None),
+        }
+    }
+}
+
+fn into_result(response: TxnResponse) -> Result<(), Error> {
+    if let TxnResponse::Failed(error) = response {
+        Err(error)
+    } else {
+        Ok(())
+    }
+}
+
+/// Returns whether a branch may still be able to commit after a begin has got this failure.
+fn leaves_branch_open(failure: &TxnResponse) -> bool {
+    matches!(
+        failure,
+        TxnResponse::Xa(Reply::Refused(_) | Reply::Code(Code::Protocol | Code::ResourceFailure))
+    )
+}
+
+impl Connection {
+    pub(super) fn on_transaction_info(
+        &mut self,
+        broker: &mut Broker<'_>,
+        info: &TransactionInfo<'_>,
+    ) -> Result<(), Error> {
+        if info.operation == Operation::Recover {
+            let question = Question::Recover(self.replies.take_over());
+            let request = TxnRequest::Recover {
+                after: None,
+                max: RECOVER_MAX,
+            };
+            self.ask(broker, self.session.peer.origin, question, request);
+            return Ok(());
+        }
+
+        let id = info.transaction_id.ok_or(NoWork::Unknown)?;
+        match (Name::of(&id), info.operation) {
+            (Err(_), Operation::Begin) if self.replies.current == Expects::Nothing => {}
+            (Err(error), _) => self.output.xa_error(
+                self.replies.take_over().command(),
+                Code::Invalid,
+                &error.text,
+            ),
+            (Ok(name), Operation::Begin) => self.begin(broker, name)?,
+            (Ok(Name::Branch(xid)), Operation::Prepare) => self.decide(broker, xid, Verb::Prepare),
+            (Ok(Name::Branch(xid)), Operation::CommitOnePhase) => {
+                self.decide(broker, xid, Verb::CommitOnePhase)
+            }
+            (Ok(Name::Branch(xid)), Operation::CommitTwoPhase) => {
+                self.decide(broker, xid, Verb::Commit)
+            }
+            (Ok(Name::Branch(xid)), Operation::Rollback) => {
+                self.decide(broker, xid, Verb::Rollback)
+            }
+            (Ok(Name::Branch(xid)), Operation::Forget) => self.decide(broker, xid, Verb::Forget),
+            (Ok(Name::Branch(xid)), Operation::End) => self.end_branch(broker, xid),
+            (Ok(local), Operation::CommitOnePhase) => self.discharge(broker, &local, false)?,
+            (Ok(local), Operation::Rollback) => self.discharge(broker, &local, true)?,
+            (Ok(_), other) => {
+                let text = format!("{other:?} needs an XA transaction");
+                return Err(Error::new(ErrorKind::Invalid, text));
+            }
+        }
+        Ok(())
+    }
+
+    fn ask(
+        &mut self,
+        broker: &mut Broker<'_>,
+        link: LinkRef,
+        question: Question,
+        request: TxnRequest,
+    ) {
+        let tag = self.transactions.questions.insert(question) as u64;
+        self.session
+            .txns
+            .transact(broker, Asker { link, tag }, request);
+    }
+
+    fn begin(&mut self, broker: &mut Broker<'_>, name: Name) -> Result<(), Error> {
+        if let Some(association) = self.transactions.open.get_mut(&name) {
+            association.sessions = association.sessions.saturating_add(1);
+            return Ok(());
+        }
+
+        // The home limits the transactions that have begun. This limit also counts those that were
+        // refused.
+        let limit = broker
+            .env()
+            .config
+            .transactions
+            .max_open_per_connection
+            .saturating_mul(2);
+        if let Err(error) = check_count(
+            self.transactions.open.len(),
+            limit,
+            "open or refused transactions",
+        ) {
+            if self.replies.current == Expects::Nothing {
+                self.report_dropped_work(broker, &name);
+            }
+            return Err(error);
+        }
+
+        let client = self.session.peer.client_id.clone();
+        let (control, request) = match &name {
+            Name::Local(_) => (self.session.peer.origin, TxnRequest::Declare { client }),
+            Name::Branch(xid) => (
+                self.links.draw(),
+                TxnRequest::Start {
+                    xid: xid.clone(),
+                    verb: Verb::Start,
+                    timeout_ms: 0,
+                    client,
+                },
+            ),
+        };
+
+        self.transactions.is_beginning = true;
+        let question = Question::Begin(name, self.replies.take_over());
+        self.ask(broker, control, question, request);
+        Ok(())
+    }
+
+    /// Keeps a branch whose begin has failed from committing. The client does not wait for that
+    /// answer, and sends its work anyway.
+    fn report_dropped_work(&mut self, broker: &mut Broker<'_>, name: &Name) {
+        if let Name::Branch(xid) = name {
+            self.session
+                .txns
+                .report_dropped_work(broker, self.session.peer.origin, xid.clone());
+        }
+    }
+
+    fn discharge(&mut self, broker: &mut Broker<'_>, name: &Name, fail: bool) -> Result<(), Error> {
+        match self
+            .transactions
+            .open
+            .remove(name)
+            .map(|association| association.state)
+        {
+            Some(State::Active(handle)) => {
+                let question = Question::Discharge(self.replies.tag());
+                let request = TxnRequest::Discharge {
+                    handle,
+                    fail,
+                    token: None,
+                };
+                self.ask(broker, self.session.peer.origin, question, request);
+                Ok(())
+            }
+            _ if fail => Ok(()),
+            Some(State::Failed(ref failure)) if let TxnResponse::Failed(error) = &**failure => {
+                let text = format!("the transaction could not begin: {}", error.text);
+                Err(Error::new(ErrorKind::RolledBack, text))
+            }
+            _ => Err(NoWork::Unknown.into()),
+        }
+    }
+
+    fn decide(&mut self, broker: &mut Broker<'_>, xid: Xid, verb: Verb) {
+        let question = Question::Decide(xid.clone(), verb, self.replies.take_over());
+        self.ask(
+            broker,
+            self.session.peer.origin,
+            question,
+            TxnRequest::Branch { xid, verb },
+        );
+    }
+
+    fn end_branch(&mut self, broker: &mut Broker<'_>, xid: Xid) {
+        let name = Name::Branch(xid.clone());
+        if let Some(association) = self.transactions.open.get_mut(&name)
+            && association.sessions > 1
+        {
+            association.sessions -= 1;
+            return;
+        }
+
+        let (control, has_acks) = match self.transactions.open.remove(&name) {
+            Some(association) => match association.state {
+                State::Active(_) => (association.control, association.has_acks),
+                State::Replayed => return,
+                State::Failed(failure) => {
+                    return self.end_dropped_work(broker, xid, association.has_acks, failure);
+                }
+            },
+            None => (self.session.peer.origin, false),
+        };
+
+        let question = Question::End {
+            xid: xid.clone(),
+            expects: self.replies.take_over(),
+            has_acks,
+        };
+        let request = TxnRequest::Branch {
+            xid,
+            verb: Verb::End,
+        };
+        self.ask(broker, control, question, request);
+    }
+
+    /// A transaction manager may ignore the failure and commit on another connection, so the branch
+    /// must fail first.
+    fn end_dropped_work(
+        &mut self,
+        broker: &mut Broker<'_>,
+        xid: Xid,
+        has_acks: bool,
+        failure: Box<TxnResponse>,
+    ) {
+        let expects = self.replies.take_over();
+
+        // A client that has failed over must not wait for the node that it has lost.
+        let is_owner_lost = self.client.has_reconnected
+            && matches!(
+                *failure,
+                TxnResponse::Xa(Reply::Code(Code::ResourceFailure))
+            );
+        if is_owner_lost || !leaves_branch_open(&failure) {
+            return self.on_ended(broker, &xid, expects, has_acks, *failure);
+        }
+
+        let question = Question::EndDropped {
+            xid: xid.clone(),
+            expects,
+            has_acks,
+            failure,
+        };
+        self.ask(
+            broker,
+            self.session.peer.origin,
+            question,
+            TxnRequest::WorkDropped(xid),
+        );
+    }
+
+    fn on_ended(
+        &mut self,
+        broker: &mut Broker<'_>,
+        xid: &Xid,
+        expects: Expects,
+        has_acks: bool,
+        response: TxnResponse,
+    ) {
+        let has_failed = !matches!(response, TxnResponse::Xa(Reply::Code(Code::Ok)));
+        self.answer(
+            broker,
+            expects,
+            format_args!("End of branch {xid}"),
+            response,
+        );
+        if has_failed && has_acks {
+            self.revoke_copies(broker);
+        }
+    }
+
+    /// Sends the response to an XA command. `what` names the command in an error.
+    fn answer(
+        &mut self,
+        broker: &mut Broker<'_>,
+        expects: Expects,
+        what: Arguments<'_>,
+        response: TxnResponse,
+    ) {
+        match response {
+            TxnResponse::Xa(Reply::Refused(limit)) => self.output.xa_error(
+                expects.command(),
+                Code::ResourceError,
+                &format!("{what} failed: {limit}"),
+            ),
+            TxnResponse::Xa(reply) if reply.code() != Code::Ok => {
+                self.output
+                    .xa_error(expects.command(), reply.code(), &format!("{what} failed"))
+            }
+            response => {
+                self.replies
+                    .reply(broker, &mut self.output, expects, into_result(response))
+            }
+        }
+    }
+
+    pub(super) fn on_txn_answer(&mut self, broker: &mut Broker<'_>, answer: TxnAnswer) {
+        if let TxnAnswer::Decided {
+            handle,
+            committed,
+            by,
+            ..
+        } = answer
+        {
+            if matches!(self.transactions.atomic_send, Some(AtomicSend::Ending(own)) if own == handle)
+            {
+                self.transactions.atomic_send = None;
+            }
+            return self.on_decided(broker, handle, committed, by);
+        }
+
+        let (_, Some((Asker { link, tag }, response))) =
+            self.session.txns.on_txn_answer(broker, answer)
+        else {
+            return;
+        };
+        match (self.transactions.questions.remove(tag as usize), response) {
+            (Question::Begin(name, expects), response) => {
+                self.on_begun(broker, name, link, expects, response)
+            }
+            (
+                Question::End {
+                    xid,
+                    expects,
+                    has_acks,
+                },
+                response,
+            ) => self.on_ended(broker, &xid, expects, has_acks, response),
+            (
+                Question::EndDropped {
+                    xid,
+                    expects,
+                    has_acks,
+                    failure,
+                },
+                _,
+            ) => self.on_ended(broker, &xid, expects, has_acks, *failure),
+            (
+                Question::Decide(_, Verb::Prepare, Expects::Response(correlation_id)),
+                TxnResponse::Xa(Reply::Code(vote @ (Code::Ok | Code::ReadOnly))),
+            ) => self.output.send(IntegerResponse {
+                correlation_id,
+                result: vote.wire(),
+            }),
+            (Question::Decide(xid, verb, expects), response) => self.answer(
+                broker,
+                expects,
+                format_args!("{verb:?} of branch {xid}"),
+                response,
+            ),
+            (
+                Question::Recover(Expects::Response(correlation_id)),
+                TxnResponse::Xa(Reply::Xids(page)),
+            ) => {
+                let mut buffer = Vec::new();
+                let data = Array::new(&mut buffer, page.xids.iter().map(wire_xid));
+                self.output.send(DataArrayResponse {
+                    correlation_id,
+                    data,
+                });
+            }
+            (Question::Recover(expects), response) => {
+                self.answer(broker, expects, format_args!("Recover"), response)
+            }
+            (Question::EndAtomicSend(tag), TxnResponse::Failed(error))
+                if error == Cause::Full.into() =>
+            {
+                let text = "the message was not sent, because a member of its composite destination is full";
+                self.replies.complete(
+                    broker,
+                    &mut self.output,
+                    tag,
+                    Err(Error::new(ErrorKind::Full, text)),
+                );
+            }
+            (Question::Discharge(tag) | Question::EndAtomicSend(tag), response) => self
+                .replies
+                .complete(broker, &mut self.output, tag, into_result(response)),
+            (Question::BeginAtomicSend, response) => {
+                self.transactions.is_beginning = false;
+                self.transactions.atomic_send = Some(AtomicSend::Begun(match response {
+                    TxnResponse::Begun(_, handle) => Ok(handle),
+                    TxnResponse::Failed(error) => Err(error),
+                    _ => Err(NoWork::Unknown.into()),
+                }));
+            }
+        }
+    }
+
+    /// Records the result of a begin. A failure that the client would not notice now is kept for
+    /// the end.
+    fn on_begun(
+        &mut self,
+        broker: &mut Broker<'_>,
+        name: Name,
+        link: LinkRef,
+        expects: Expects,
+        response: TxnResponse,
+    ) {
+        self.transactions.is_beginning = false;
+        let state = match response {
+            TxnResponse::Begun(_, handle) => State::Active(handle),
+            TxnResponse::Xa(Reply::Code(Code::Duplicate)) if self.client.has_reconnected => {
+                State::Replayed
+            }
+            // A client ignores the response to a replayed begin, so the end must report that the
+            // work was dropped.
+            failure @ TxnResponse::Xa(Reply::Code(Code::ResourceFailure | Code::Protocol))
+                if self.client.has_reconnected =>
+            {
+                State::Failed(Box::new(failure))
+            }
+            failure if expects == Expects::Nothing => State::Failed(Box::new(failure)),
+            failure => return self.answer(broker, expects, format_args!("begin"), failure),
+        };
+
+        if matches!(&state, State::Failed(failure) if leaves_branch_open(failure)) {
+            self.report_dropped_work(broker, &name);
+        }
+        let association = Association {
+            state,
+            control: link,
+            sessions: 1,
+            has_acks: false,
+        };
+        self.transactions.open.insert(name, association);
+        self.replies
+            .reply(broker, &mut self.output, expects, Ok(()));
+    }
+
+    /// Returns the transaction for the running send. With `None`, the command runs again when that
+    /// has begun.
+    pub(super) fn begin_atomic_send(
+        &mut self,
+        broker: &mut Broker<'_>,
+    ) -> Result<Option<TxnHandle>, Error> {
+        if let Some(AtomicSend::Begun(result)) = self.transactions.atomic_send.take() {
+            return result.map(Some);
+        }
+
+        self.transactions.is_beginning = true;
+        let request = TxnRequest::Declare {
+            client: self.session.peer.client_id.clone(),
+        };
+        self.ask(
+            broker,
+            self.session.peer.origin,
+            Question::BeginAtomicSend,
+            request,
+        );
+        self.repeat_command();
+        Ok(None)
+    }
+
+    pub(super) fn end_atomic_send(
+        &mut self,
+        broker: &mut Broker<'_>,
+        handle: TxnHandle,
+        fail: bool,
+    ) {
+        self.transactions.atomic_send = Some(AtomicSend::Sent {
+            handle,
+            fail,
+            tag: self.replies.tag(),
+        });
+        self.continue_atomic_send(broker);
+    }
+
+    pub(super) fn continue_atomic_send(&mut self, broker: &mut Broker<'_>) {
+        if let Some(AtomicSend::Sent { handle, fail, tag }) = self.transactions.atomic_send
+            && !self.producers.is_backlogged()
+        {
+            // A full queue can withhold the answer to the commit, but not the outcome.
+            self.session.txns.mark_txn(broker, TxnMark::Watched(handle));
+            self.transactions.atomic_send = Some(AtomicSend::Ending(handle));
+            let request = TxnRequest::Discharge {
+                handle,
+                fail,
+                token: None,
+            };
+            self.ask(
+                broker,
+                self.session.peer.origin,
+                Question::EndAtomicSend(tag),
+                request,
+            );
+        }
+    }
+}

@@ -1,0 +1,61 @@
+//! Subscriptions to exchanges. As in RabbitMQ, each has a queue, which ends with it unless it is
+//! durable.
+
+use super::Durable;
+use packhorse_catalog::{DeclaredQueue, ExchangeBinding};
+use packhorse_engine::error::Error;
+use packhorse_engine::mail::{Declaration, ExchangeChange, LinkRef, QueueAction};
+use packhorse_model::{QueueName, split_host};
+use packhorse_session::links::{Broker, ConsumerSpec, arguments};
+
+/// A subscription whose queue is not bound yet.
+pub(super) struct Unbound {
+    pub(super) steps: std::array::IntoIter<Declaration, 3>,
+    pub(super) queue: QueueName,
+    pub(super) spec: ConsumerSpec,
+}
+
+impl Unbound {
+    pub(super) fn new(
+        broker: &mut Broker<'_>,
+        origin: LinkRef,
+        source: String,
+        key: String,
+        durable: Option<Durable>,
+        spec: ConsumerSpec,
+    ) -> Result<Unbound, Error> {
+        let mut declared = DeclaredQueue::default();
+        let queue = if let Some(Durable::Queue(queue)) = durable {
+            declared.durable = true;
+            queue
+        } else {
+            declared.auto_delete = true;
+            declared.owner = Some((
+                broker.env().id,
+                (broker.env().incarnation, origin.connection.0),
+            ));
+            let prefix = split_host(&source).0;
+            let nonce = u128::from_be_bytes(broker.nonce());
+            QueueName::new(&format!("{prefix}stomp-subscription.{nonce:032x}"))?
+        };
+
+        let steps = [
+            Declaration::Exchange(ExchangeChange::Inspect(source.clone())),
+            Declaration::Queue(
+                queue.clone(),
+                QueueAction::Declare(declared, arguments::queue(&queue, Default::default())?.1),
+            ),
+            Declaration::Exchange(ExchangeChange::Bind(ExchangeBinding {
+                source,
+                destination: queue.to_string(),
+                key,
+                ..Default::default()
+            })),
+        ];
+        Ok(Unbound {
+            steps: steps.into_iter(),
+            queue,
+            spec,
+        })
+    }
+}

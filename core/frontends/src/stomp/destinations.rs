@@ -1,0 +1,122 @@
+//! From the client's destinations to addresses. `/temp-queue/NAME` and `/temp-topic/NAME` are
+//! private to a connection.
+
+use super::channel::{Command, Temporaries};
+use super::rabbitmq;
+use packhorse_content::stomp::Target;
+use packhorse_engine::error::{Error, ErrorKind};
+use packhorse_engine::mail::MAX_MEMBERS;
+use packhorse_model::{Temporary, split_options};
+use packhorse_session::links::Broker;
+use packhorse_stomp::{Frame, is_composite};
+
+const TEMP_QUEUE: &str = "/temp-queue/";
+const TEMP_TOPIC: &str = "/temp-topic/";
+const REMOTE: &str = "/remote-temp-";
+
+/// Returns the part of a header that could be the client's name for a temporary destination.
+fn alias_in(text: &str) -> &str {
+    split_options(text.trim()).0
+}
+
+pub(super) fn resolve<'a>(
+    temporaries: &'a Temporaries,
+    text: &'a str,
+    bare_is_topic: bool,
+) -> Target<'a> {
+    match temporaries.name_of(alias_in(text)) {
+        Some(name) => Target {
+            name: name.as_str(),
+            is_topic: text.trim().starts_with(TEMP_TOPIC),
+        },
+        None => Target::parse(text.trim(), bare_is_topic),
+    }
+}
+
+/// Returns whether the frame names another connection's temporary destination.
+pub(super) fn is_remote(frame: &Frame) -> bool {
+    let text = frame.get("destination").unwrap_or_default().trim();
+    text.starts_with(REMOTE) || Temporary::parse(Target::parse(text, false).name).is_some()
+}
+
+/// Returns the command that creates a temporary destination which the frame is the first to name.
+pub(super) fn new_temporary(
+    temporaries: &Temporaries,
+    frame: &Frame,
+) -> Result<Option<Command<'static>>, Error> {
+    let is_new = |text: &&str| {
+        (text.starts_with(TEMP_QUEUE) || text.starts_with(TEMP_TOPIC))
+            && temporaries.name_of(text).is_none()
+    };
+    let named = frame
+        .identifier("destination")?
+        .into_iter()
+        .flat_map(split)
+        .chain(frame.identifier("reply-to")?);
+    let alias = named.map(alias_in).find(is_new);
+    Ok(alias.map(|alias| Command::OpenTemporary {
+        alias: alias.into(),
+        is_topic: alias.starts_with(TEMP_TOPIC),
+    }))
+}
+
+/// Splits a composite destination. Any other is its only member.
+fn split(text: &str) -> impl Iterator<Item = &str> + Clone {
+    let is_list = is_composite(split_options(text.trim()).0);
+    text.split(move |character| is_list && character == ',')
+        .map(str::trim)
+}
+
+/// Returns the destinations that a frame names.
+pub(super) fn members(frame: &Frame) -> Result<impl Iterator<Item = &str> + Clone, Error> {
+    let members = split(frame.required("destination")?);
+    match members.clone().count() {
+        ..=MAX_MEMBERS => Ok(members),
+        count => Err(super::invalid(format!(
+            "a composite destination must have 1 to {MAX_MEMBERS} members, got {count}"
+        ))),
+    }
+}
+
+/// Returns one destination of a `SEND` or `SUBSCRIBE` without options, and replaces `address` with
+/// its form for the link layer, which keeps them.
+pub(super) fn destination<'a>(
+    broker: &Broker<'_>,
+    temporaries: &'a Temporaries,
+    frame: &'a Frame,
+    text: &'a str,
+    address: &mut String,
+) -> Result<Target<'a>, Error> {
+    if broker.env().stomp_rabbitmq_topics
+        && let Some(name) = text.strip_prefix("/topic/")
+    {
+        *address = rabbitmq::topic_address(name);
+        return Ok(Target {
+            name,
+            is_topic: true,
+        });
+    }
+
+    let (plain, options) = split_options(text);
+    let target = resolve(temporaries, plain, frame.is_multicast()?);
+    if plain.starts_with(REMOTE) && Temporary::parse(target.name).is_none() {
+        let text = format!("the temporary destination \"{plain:.200}\" does not exist");
+        return Err(Error::new(ErrorKind::NotFound, text));
+    }
+
+    let prefix = match target {
+        Target { is_topic: true, .. } => "topic://",
+        // The link layer refuses bare names that mean something else on other brokers.
+        Target { name, .. } if name == plain => "",
+        _ => "queue://",
+    };
+    address.clear();
+    address.extend([prefix, target.name, options]);
+
+    let is_literal = !options.is_empty() && broker.options_in(address).is_empty();
+    Ok(if is_literal {
+        Target::parse(text, target.is_topic)
+    } else {
+        target
+    })
+}

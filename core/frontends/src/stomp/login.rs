@@ -1,0 +1,210 @@
+//! `CONNECT`, the client id and heart-beats.
+
+use super::Connection;
+use super::connection::Phase;
+use packhorse_engine::error::{Error, ErrorKind};
+use packhorse_engine::io::Level;
+use packhorse_engine::mail::{CloseReason, Exclusivity};
+use packhorse_session::links::{Broker, XaMode, check_no_virtual_host};
+use packhorse_session::session::{Credentials, Intervals, LoginStep, Notice, clip};
+use packhorse_stomp::{HEART_BEAT, HeartBeat, Version, guess_unescaped};
+use std::sync::Arc;
+
+const MIN_HEART_BEAT_MS: u64 = 100;
+
+/// What `CONNECT` has established.
+#[derive(Default)]
+pub(super) struct Handshake {
+    /// Unique among all connections, and the prefix of the ids of this one's messages. Empty before
+    /// the login.
+    pub(super) session: Arc<str>,
+    /// The client has chosen its id. Otherwise that is `session`.
+    pub(super) has_client_id: bool,
+    /// The credentials are being checked without their escapes. If that fails, they are checked as
+    /// written.
+    tries_unescaped: bool,
+    /// The broker's side of the agreed heart-beats.
+    heart_beat: HeartBeat,
+}
+
+impl Connection {
+    pub(super) fn connect(&mut self, broker: &mut Broker<'_>) -> Result<(), Error> {
+        self.channel.encoder.version = self.frame.version()?;
+        self.handshake.heart_beat = self
+            .frame
+            .heart_beat(self.channel.encoder.version)?
+            .answer(MIN_HEART_BEAT_MS);
+        self.phase = Phase::Admitting;
+        self.authenticate(broker, true)
+    }
+
+    /// `CONNECT` has no escapes, but some clients use them and ActiveMQ Classic decodes them.
+    fn authenticate(&mut self, broker: &mut Broker<'_>, may_unescape: bool) -> Result<(), Error> {
+        let is_padded = self.channel.encoder.version == Version::V1_0;
+        let get = |name| {
+            self.frame
+                .get(name)
+                .map(|text| if is_padded { text.trim() } else { text })
+        };
+        let unescaped = |name| match get(name) {
+            Some(text) if may_unescape => guess_unescaped(text),
+            _ => None,
+        };
+        let user = unescaped("login");
+        let password = unescaped("passcode");
+        self.handshake.tries_unescaped = user.is_some() || password.is_some();
+
+        let user = user.as_deref().or(get("login"));
+        let password = password.as_deref().or(get("passcode"));
+        let step = self
+            .channel
+            .session
+            .log_in(broker, Credentials::Password { user, password });
+        self.advance_login(broker, step)
+    }
+
+    fn advance_login(
+        &mut self,
+        broker: &mut Broker<'_>,
+        step: Result<LoginStep, Error>,
+    ) -> Result<(), Error> {
+        let session = &mut self.channel.session;
+        match step {
+            Ok(LoginStep::Accepted(..)) => {}
+            Ok(_) => return Ok(()),
+            Err(error) if error.kind == ErrorKind::Limit => return Err(error),
+            Err(_) if self.handshake.tries_unescaped => return self.authenticate(broker, false),
+            Err(error) => {
+                // The reason would tell the client whether the user exists.
+                let text = format!(
+                    "login from {} refused: {}",
+                    session.peer.address, error.text
+                );
+                broker.log(Level::Warn, session.peer.origin.connection, text);
+                return Err(Error::new(
+                    error.kind,
+                    "authentication failed; the broker's log has the reason",
+                ));
+            }
+        }
+
+        self.admit(broker)
+    }
+
+    /// Admits a client whose credentials were accepted, and claims its client id if it has chosen
+    /// one.
+    fn admit(&mut self, broker: &mut Broker<'_>) -> Result<(), Error> {
+        let session = &mut self.channel.session;
+        check_no_virtual_host(broker, self.frame.get("host"))?;
+        self.handshake.session = format!("ID:{:032x}", u128::from_be_bytes(broker.nonce())).into();
+
+        let written = self
+            .frame
+            .identifier("client-id")?
+            .map(str::trim)
+            .filter(|text| !text.is_empty());
+        let unescaped = written
+            .filter(|id| !broker.has_durable_subscriptions(id))
+            .and_then(guess_unescaped);
+        let chosen = unescaped.as_deref().or(written).map(Arc::<str>::from);
+        self.handshake.has_client_id = chosen.is_some();
+        session.peer.client_id = chosen.as_ref().unwrap_or(&self.handshake.session).clone();
+
+        // Any other header may be a credential.
+        let shown = ["accept-version", "heart-beat", "host", "user-agent"];
+        session.peer.properties = self
+            .frame
+            .headers()
+            .filter(|(name, _)| shown.contains(name))
+            .collect();
+
+        session.admit(broker, XaMode::Explicit)?;
+        match chosen {
+            Some(client_id) => {
+                session.claim_client_id(broker, client_id, Some(Exclusivity::RefuseNew))
+            }
+            None => self.accept(broker),
+        }
+        Ok(())
+    }
+
+    fn accept(&mut self, broker: &mut Broker<'_>) {
+        let channel = &mut self.channel;
+        let Handshake {
+            session,
+            heart_beat,
+            ..
+        } = &self.handshake;
+        let version = channel.encoder.version;
+        let server = concat!("Packhorse/", env!("CARGO_PKG_VERSION"));
+        self.phase = Phase::Open;
+        self.input.open(broker.env().config, version);
+        channel
+            .encoder
+            .connected(channel.output.next_frame(), server, session, *heart_beat);
+
+        // The client may miss two heart-beats. A quarter of an interval allows for the network.
+        let send_ms = heart_beat.send_ms * 3 / 4;
+        let timeout_ms = heart_beat.receive_ms * 9 / 4;
+        let intervals = Intervals {
+            send_ms,
+            timeout_ms,
+            initial_delay_ms: 0,
+        };
+        channel.session.start_heartbeats(broker, intervals);
+
+        let peer = &channel.session.peer;
+        let text = format!(
+            "opened with STOMP {} as {} from {}",
+            version.name(),
+            clip(peer.user.name()),
+            peer.address
+        );
+        broker.log(Level::Debug, peer.origin.connection, text);
+    }
+
+    pub(super) fn handle_notice(&mut self, broker: &mut Broker<'_>, notice: Notice) {
+        let channel = &mut self.channel;
+        let mut result = Ok(());
+        match notice {
+            _ if channel.channel_state().is_closing => {}
+            Notice::Login(step) => result = self.advance_login(broker, step),
+            Notice::ClientIdGranted => self.accept(broker),
+            Notice::HeartbeatDue => {
+                let fill = channel.output.fill();
+                if fill.is_empty && !fill.is_mid_frame && channel.encoder.version > Version::V1_0 {
+                    channel.output.next_frame().extend_from_slice(HEART_BEAT);
+                }
+            }
+            Notice::Revoked(error) | Notice::ClientIdUnavailable(error) => {
+                channel.fail_channel(broker, CloseReason::Stolen, &error.text)
+            }
+            Notice::Evicted => channel.fail_channel(
+                broker,
+                CloseReason::Stolen,
+                "a newer connection took over the client-id",
+            ),
+            Notice::ClientIdInUse => {
+                let id = clip(&channel.session.peer.client_id);
+                let text = format!("the client-id \"{id}\" is in use by another connection");
+                channel.fail_channel(broker, CloseReason::Lost, &text);
+            }
+            Notice::LoginTimeout => {
+                let text = format!(
+                    "no CONNECT within limits.sasl_timeout_ms = {}",
+                    broker.env().config.sasl_timeout_ms
+                );
+                channel.fail_channel(broker, CloseReason::Lost, &text);
+            }
+            Notice::IdleTimeout => {
+                let text = format!(
+                    "the client missed two heart-beats of {} ms",
+                    self.handshake.heart_beat.receive_ms
+                );
+                channel.fail_channel(broker, CloseReason::Lost, &text);
+            }
+        }
+
+        self.resume(broker, result);
+    }
+}

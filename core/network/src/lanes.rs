@@ -1,0 +1,531 @@
+//! The lanes of this shard's queues. Both ends of a lane live with their queue, wherever the
+//! connection is.
+//!
+//! Frames and changes of a queue only update state and put the queue on the agenda. At the end of
+//! the turn each such queue is *visited*, which derives all that is to be sent from that state. An
+//! idle queue is never visited.
+
+mod agenda;
+mod credit;
+mod custody;
+mod fairness;
+mod forwarders;
+mod gossip;
+mod homes;
+mod incoming;
+mod inlet;
+mod interests;
+mod leftovers;
+mod matching;
+mod outgoing;
+mod outlet;
+mod pairing;
+mod passage;
+mod plain;
+mod propagation;
+mod replies;
+mod reports;
+mod selection;
+mod sending;
+mod station;
+mod stranded;
+mod topics;
+mod transit;
+mod untracked;
+
+pub use homes::node_name;
+pub use reports::outgoing_lane_id;
+
+use agenda::Agenda;
+use forwarders::Forwarders;
+use inlet::Inlet;
+use outlet::Outlets;
+use packhorse_engine::command::Traffic;
+use packhorse_engine::context::Context;
+use packhorse_engine::mail::{
+    AbandonCause, Abandonment, Body, Label, LanesMail, PeersMail, REGISTRY, ServiceEvent, Session,
+    SessionRef,
+};
+use packhorse_engine::queues::{QueueSet, Subscriptions};
+use packhorse_engine::storage::{Due, Pressure};
+use packhorse_engine::topology::Topology;
+use packhorse_lane::wire::{Conflict, Credit, Terms};
+use packhorse_model::{BrokerId, LaneId, Overlay, QueueId, ShardId, SortedMap, SortedSet};
+use packhorse_queue::Queue;
+use packhorse_store::{LaneOp, Op, RecoveredLane};
+use station::Station;
+use std::sync::Arc;
+use topics::TopicExchange;
+
+/// Limits on the work of one turn.
+const VISITS_PER_TURN: usize = 512;
+const BYTES_PER_TURN: usize = 1 << 20;
+/// Larger messages are streamed.
+const INLINE_BYTES: u64 = 1 << 20;
+/// Bytes of a streamed message that may be sent but not yet written.
+const STREAM_WINDOW_BYTES: u64 = 4 << 20;
+
+/// The ends of the lanes of one shard's queues.
+#[derive(Debug, Default)]
+pub struct Lanes {
+    /// The incoming streams of this shard's connections.
+    inlets: SortedMap<SessionRef, Inlet>,
+    stations: SortedMap<QueueId, Box<Station>>,
+    shared: Shared,
+    topics: TopicExchange,
+    pressure: Pressure,
+}
+
+/// What the lanes of all queues share.
+#[derive(Debug, Default)]
+struct Shared {
+    outlets: Outlets,
+    agenda: Agenda,
+    forwarders: Forwarders,
+    homes: homes::Homes,
+    /// Rises when sessions or permissions change, which makes each station renew its pairings.
+    generation: u64,
+    draining: bool,
+    /// The bridges whose queues a drain leaves here.
+    retaining: Arc<[Terms]>,
+    /// Queues whose credit is withheld because of the store.
+    starved: SortedSet<QueueId>,
+    /// The totals of lanes that no longer exist.
+    retired: SortedMap<Arc<Label>, Traffic>,
+}
+
+/// The owners below the lanes, for work that may create queues.
+pub struct Host<'a> {
+    /// The shard's context.
+    pub cx: &'a mut Context,
+    /// The shard's destinations and routes.
+    pub topology: &'a mut Topology,
+    /// The shard's queues.
+    pub queues: &'a mut QueueSet,
+}
+
+impl Host<'_> {
+    fn subscriptions(&mut self) -> Subscriptions<'_> {
+        self.queues.subscriptions(self.cx, self.topology)
+    }
+}
+
+/// What the lanes of one queue work with.
+struct Env<'a> {
+    id: QueueId,
+    cx: &'a mut Context,
+    queues: &'a mut QueueSet,
+    shared: &'a mut Shared,
+}
+
+impl Env<'_> {
+    fn now_ms(&self) -> u64 {
+        self.cx.now.mono_ms()
+    }
+
+    fn broker(&self) -> BrokerId {
+        self.cx.storage.broker_id()
+    }
+
+    /// Returns the queue, unless it was deleted.
+    fn queue(&self) -> Option<&Queue> {
+        self.queues.get(self.id)
+    }
+
+    fn ready(&self) -> u64 {
+        self.queue().map_or(0, Queue::ready)
+    }
+
+    fn write(&mut self, lane: LaneId, op: LaneOp) {
+        self.cx.storage.batch().push(Op::lane(lane, op));
+    }
+
+    fn revisit(&mut self) {
+        self.shared.agenda.push(self.id);
+    }
+
+    /// Returns whether a monotonic time has come. If not, the queue is visited then.
+    fn has_reached(&mut self, at_ms: u64) -> bool {
+        if self.now_ms() < at_ms {
+            self.shared.agenda.push_at(self.id, at_ms);
+        }
+        self.now_ms() >= at_ms
+    }
+
+    fn report_conflict(&mut self, peer: BrokerId, conflict: Conflict) {
+        self.warn(&reports::describe_conflict(conflict).text);
+        self.cx
+            .outbox
+            .send(REGISTRY, Body::Peers(PeersMail::Conflict(peer)));
+    }
+
+    fn warn(&mut self, text: &str) {
+        let name = self.queue().map_or_else(
+            || format!("with id {}", self.id),
+            |queue| format!("\"{}\"", queue.name()),
+        );
+        self.cx
+            .outbox
+            .warn(format!("{} {name}: {text}", self.id.kind()));
+    }
+}
+
+/// The statistics of one lane.
+#[derive(Debug, Default)]
+struct Meter {
+    /// Identifies the peer and the bridge of the lane's latest session in this run.
+    label: Option<Arc<Label>>,
+    totals: Traffic,
+    progress_ms: Option<u64>,
+}
+
+impl Meter {
+    /// Adds the totals of an ending lane to those of its bridge or node.
+    fn retire(&self, env: &mut Env<'_>) {
+        if let Some(label) = self.label.clone()
+            && self.totals != Traffic::default()
+        {
+            env.shared
+                .retired
+                .entry(label)
+                .or_default()
+                .add(&self.totals);
+        }
+    }
+}
+
+impl Lanes {
+    /// Takes in a stored end of a lane.
+    pub fn recover(&mut self, host: &mut Host<'_>, lane: &RecoveredLane) {
+        host.queues
+            .change(host.cx, lane.id.queue, |queue, turn, _| {
+                queue.recover_lane(lane, turn)
+            });
+        self.at(host, lane.id.queue, |station, env| {
+            station.recover(env, lane)
+        });
+    }
+
+    /// Handles mail for the lanes.
+    pub fn on_mail(&mut self, host: &mut Host<'_>, mail: LanesMail) {
+        let Host {
+            cx,
+            topology,
+            queues,
+        } = host;
+        match mail {
+            LanesMail::Configure(options) => {
+                let before = std::mem::replace(&mut cx.network, options);
+                if before.other_nodes != cx.network.other_nodes
+                    || before.cluster != cx.network.cluster
+                {
+                    self.configure_topics(cx, topology);
+                }
+                self.review();
+            }
+            LanesMail::HomeWanted(name, node) => homes::request(cx, name, node),
+            LanesMail::HomeYielded(name, node) => homes::hand_over(cx, name, node),
+            LanesMail::HomeChanged(name, node) => self.on_home_changed(host, name, node),
+            LanesMail::RemoteHome(queue, is_remote) => cx.remote_homes.set(queue, is_remote),
+            LanesMail::Draining(draining) => {
+                self.shared.draining = draining;
+                self.shared.homes.maintain_arbiter(cx, draining);
+                self.review();
+            }
+            LanesMail::Retaining(bridges) => {
+                self.shared.retaining = bridges;
+                self.review();
+            }
+            LanesMail::Joining(routing, standing) => {
+                self.topics.set_standing(standing);
+                queues.publisher().set_routing(cx, routing);
+            }
+            LanesMail::Propagate(acknowledgement) => {
+                self.topics.propagation.hold(cx, queues, acknowledgement)
+            }
+            LanesMail::OpenCancelled(link) => self.topics.propagation.cancel(cx, link),
+            LanesMail::Connecting(is_connecting) => {
+                self.topics.propagation.is_connecting = is_connecting
+            }
+            LanesMail::SyncReceived { from, relay } => {
+                cx.send_when_durable(REGISTRY, Body::Lanes(LanesMail::SyncStored { from, relay }))
+            }
+            LanesMail::SyncStored { from, relay } => self.on_sync_stored(cx, from, relay),
+            LanesMail::Missed(nodes) => self.on_missed(host, &nodes),
+            LanesMail::TopicsChanged(pattern) => self.route_topics(host, &pattern),
+            LanesMail::PairingsChanged(ids) => self.renew_pairings(cx, ids),
+            LanesMail::Unsubscribed(key) => self.on_unsubscribed(key),
+            LanesMail::BridgeRemoved {
+                name,
+                may_be_renamed,
+            } => self.on_bridge_removed(cx, queues, &name, may_be_renamed),
+            LanesMail::RemoveBridge(removal) => self.remove_bridge(cx, queues, *removal),
+            LanesMail::Defined(defined) => self.topics.defined = Some(defined),
+            LanesMail::DiscardStranded(id) => self.discard_stranded(cx, queues, id),
+            LanesMail::Received(session, bytes) => self.on_received(host, session, bytes),
+            LanesMail::Accepted(session) => self.on_accepted(cx, queues, session),
+            LanesMail::Up(session) => {
+                plain::create_pulled_queues(cx, topology, &session);
+                self.on_up(cx, queues, session);
+            }
+            LanesMail::Frames(session, bytes) => self.on_frames(host, session, &bytes),
+            LanesMail::Down(session) => {
+                self.inlets.remove(&session);
+                if self.shared.outlets.remove(|other| other.id == session) {
+                    self.review();
+                }
+            }
+            LanesMail::Ending(session) => {
+                // Sessions to nodes end only at a shutdown, during which the others must still be
+                // able to assign homes.
+                if let Some(session) = self.shared.outlets.session(session)
+                    && session.is_cluster()
+                {
+                    self.shared.homes.maintain_arbiter(cx, true);
+                }
+                self.shared.outlets.end(cx, session, self.stations.keys());
+                self.review();
+            }
+            LanesMail::Resolved(session, advert) => self.on_resolved(host, session, *advert),
+            LanesMail::Lookup(session, advert) => self.on_lookup(host, session, *advert),
+            LanesMail::Large(id, event) => {
+                self.at(host, id, |station, env| station.on_large(env, event))
+            }
+            LanesMail::Plain(session, id, role, status) => self.at(host, id, |station, env| {
+                station.on_plain_status(env, session, role, *status)
+            }),
+            LanesMail::Survey(mut survey) => {
+                self.survey(cx, queues, &mut survey);
+                match next_shard(cx) {
+                    Some(shard) => cx
+                        .outbox
+                        .send(shard, Body::Lanes(LanesMail::Survey(survey))),
+                    None => cx
+                        .outbox
+                        .send(REGISTRY, Body::Peers(PeersMail::Surveyed(survey))),
+                }
+            }
+            LanesMail::Abandon(abandonment) => self.abandon(host, abandonment),
+        }
+    }
+
+    fn on_up(&mut self, cx: &mut Context, queues: &QueueSet, session: Arc<Session>) {
+        cx.has_peers |= !session.plain;
+        for queue in queues.iter() {
+            self.shared.agenda.push(queue.id());
+        }
+        self.shared.outlets.insert(session);
+        self.review();
+    }
+
+    /// Handles an event of the service for home nodes.
+    pub fn on_service(&mut self, host: &mut Host<'_>, event: ServiceEvent) {
+        if let ServiceEvent::MembersChanged(_) = event {
+            self.review();
+        }
+        if let ServiceEvent::Timer(queue @ 1..) = event {
+            self.shared.agenda.push(QueueId(queue));
+        }
+        self.shared
+            .homes
+            .on_event(host.cx, event, self.shared.draining);
+    }
+
+    /// Makes every station reconsider its sessions and their permissions.
+    pub fn review(&mut self) {
+        self.shared.generation += 1;
+        for id in self.stations.keys() {
+            self.shared.agenda.push(*id);
+        }
+    }
+
+    fn abandon(&mut self, host: &mut Host<'_>, mut abandonment: Box<Abandonment>) {
+        self.shared
+            .outlets
+            .remove(|session| session.peer() == abandonment.peer);
+
+        if let AbandonCause::Command(_) = abandonment.cause {
+            self.keep_messages_for(host.cx, host.queues, &|neighbor| {
+                neighbor.peer == abandonment.peer
+            });
+            self.topics
+                .interests
+                .forget(host.cx, &|neighbor| neighbor.peer == abandonment.peer);
+            self.topics.gossip.abandon(abandonment.peer);
+        }
+
+        self.review();
+        for id in self.stations.keys().copied().collect::<Vec<_>>() {
+            self.at(host, id, |station, env| {
+                station.abandon(env, &mut abandonment)
+            });
+        }
+
+        host.cx.when_durable(match next_shard(host.cx) {
+            Some(shard) => Due::mail(shard, Body::Lanes(LanesMail::Abandon(abandonment))),
+            None => Due::mail(REGISTRY, Body::Peers(PeersMail::Abandoned(abandonment))),
+        });
+    }
+
+    /// Acts on the lanes of a queue, and puts it on the agenda.
+    fn at(
+        &mut self,
+        host: &mut Host<'_>,
+        id: QueueId,
+        act: impl FnOnce(&mut Station, &mut Env<'_>),
+    ) {
+        let station = self.stations.entry(id).or_default();
+        let mut env = Env {
+            id,
+            cx: host.cx,
+            queues: host.queues,
+            shared: &mut self.shared,
+        };
+        station.renew_pairings(&mut env);
+        act(station, &mut env);
+        env.revisit();
+    }
+
+    /// Visits the queues on the agenda, and sends the turn's frames. Local consumers have been
+    /// served before.
+    #[inline]
+    pub fn end_turn(&mut self, cx: &mut Context, queues: &mut QueueSet) {
+        if !cx.has_peers
+            && !cx.remote_homes.has_replies()
+            && cx.network.cluster.is_none()
+            && self.stations.is_empty()
+            && self.shared.outlets.is_empty()
+            && self.shared.agenda.len() == 0
+        {
+            drop(queues.take_changed());
+        } else {
+            self.visit_all(cx, queues);
+        }
+    }
+
+    fn visit_all(&mut self, cx: &mut Context, queues: &mut QueueSet) {
+        for (id, reply) in cx.remote_homes.take_replies() {
+            let mut env = Env {
+                id,
+                cx,
+                queues,
+                shared: &mut self.shared,
+            };
+            let station = self.stations.entry(id).or_default();
+            let custody = station.custody.get_or_insert_default();
+            custody.confirms.hold(&env, reply);
+            env.revisit();
+        }
+
+        let Shared {
+            agenda, starved, ..
+        } = &mut self.shared;
+        for id in queues.take_changed() {
+            agenda.push(id);
+        }
+        if self.pressure != cx.storage.pressure() {
+            self.pressure = cx.storage.pressure();
+            for id in std::mem::take(starved) {
+                agenda.push(id);
+            }
+        }
+
+        cx.storage.seal_volatile();
+        // A queue that returns to the agenda during these visits waits for the next turn.
+        let mut due = agenda.count_due(cx.now.mono_ms());
+        for _ in 0..VISITS_PER_TURN {
+            let Shared {
+                outlets, agenda, ..
+            } = &mut self.shared;
+            let mut next = outlets.pop_waiting();
+            if next.is_none() && due > 0 {
+                due -= 1;
+                next = agenda.pop();
+            }
+            let Some(id) = next else {
+                break;
+            };
+
+            agenda.cancel_timer(id);
+            let station = self.stations.entry(id).or_default();
+            station.visit(&mut Env {
+                id,
+                cx,
+                queues,
+                shared: &mut self.shared,
+            });
+            if station.is_empty() {
+                self.stations.remove(&id);
+            }
+
+            if self.shared.outlets.unsent_bytes() >= BYTES_PER_TURN {
+                break;
+            }
+        }
+
+        self.shared.outlets.flush(cx);
+    }
+
+    /// Returns when [`Lanes::end_turn`] has work, in monotonic microseconds.
+    pub fn next_deadline(&self) -> Option<u64> {
+        let Shared {
+            outlets,
+            agenda,
+            forwarders,
+            ..
+        } = &self.shared;
+        let due_ms = [
+            agenda.next_due_ms(),
+            forwarders.next_due_ms(),
+            self.topics.next_due_ms(),
+        ];
+        if outlets.has_work() {
+            Some(0)
+        } else {
+            due_ms.into_iter().flatten().min().map(|ms| ms * 1000)
+        }
+    }
+
+    /// Returns the sizes of the tables that could leak. The ends of lanes are left out, because
+    /// they are durable state, like queues.
+    pub fn table_sizes(&self) -> [(&'static str, usize); 4] {
+        [
+            (
+                "peer sessions",
+                self.inlets.len() + self.shared.outlets.sessions().count(),
+            ),
+            (
+                "paired queues",
+                self.stations
+                    .values()
+                    .map(|station| station.pairings.len())
+                    .sum(),
+            ),
+            (
+                "lane agenda",
+                self.shared.agenda.len() + self.shared.starved.len(),
+            ),
+            ("propagation waiters", self.topics.propagation.len()),
+        ]
+    }
+}
+
+/// Returns the size and the limit, if a message or what was added to it is too large for a lane.
+fn oversize(length: u64, overlay: Option<&Overlay>, credit: &Credit) -> Option<(u64, u64)> {
+    if length > credit.max_message_bytes {
+        return Some((length, credit.max_message_bytes));
+    }
+
+    let overlay = overlay?;
+    let detail_bytes = overlay
+        .dead_letter
+        .as_ref()
+        .map_or(0, |letter| letter.detail.len());
+    let added = (overlay.annotations.len() + detail_bytes) as u64;
+    (added > INLINE_BYTES).then_some((added, INLINE_BYTES))
+}
+
+fn next_shard(cx: &Context) -> Option<ShardId> {
+    let next = cx.shard().0 + 1;
+    (next < cx.config.shards).then_some(ShardId(next))
+}

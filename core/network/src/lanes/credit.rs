@@ -1,0 +1,277 @@
+//! The receiving half of a visit: confirms, credit by capacity and demand, adverts, and polling
+//! consumers.
+
+use super::Env;
+use super::incoming::Incoming;
+use super::pairing::Pairing;
+use super::passage::Intake;
+use super::station::Station;
+use packhorse_engine::queues::{POLL_WAIT_MS, capacity_for_peers};
+use packhorse_lane::Tag;
+use packhorse_lane::wire::{CATALOG_VERSION, LaneRefusal, Shortage};
+use packhorse_model::{QueueName, sort_by};
+
+/// How often a waiting poll is looked at again, for its timeouts.
+const POLL_CHECK_MS: u64 = 100;
+
+impl Station {
+    /// Confirms arrivals, grants credit and sends adverts. Returns whether the drains of local
+    /// consumers must wait for messages from peers.
+    pub(super) fn receive(&mut self, env: &mut Env<'_>, name: &QueueName) -> bool {
+        self.conclude_lanes(env);
+
+        let unflushed: u64 = self
+            .incoming
+            .iter_mut()
+            .map(|lane| lane.count_unflushed(env))
+            .sum();
+        let supplied = env.ready().saturating_sub(self.activity.demand.unwanted) + unflushed;
+
+        self.interleave(env, unflushed > 0);
+        for at in 0..self.pairings.len() {
+            self.renew_selectors(env, at);
+        }
+        self.grant(env, supplied, unflushed);
+
+        for at in 0..self.pairings.len() {
+            let pairing = &self.pairings[at];
+            if pairing.session.plain {
+                self.steer_plain(env, name, at);
+                continue;
+            }
+
+            let lanes = self
+                .outgoing
+                .iter()
+                .filter(|lane| lane.session == Some(pairing.session.id));
+            let moving = lanes.map(|lane| lane.moving()).sum::<u64>();
+            let demand = self.demand_path(env, pairing);
+            // A poll at the sender must keep waiting when its messages are confirmed.
+            let arriving = if pairing.passage.report.is_home {
+                unflushed
+            } else {
+                0
+            };
+            self.pairings[at].advertise(env, name, moving + arriving, demand, self.activity.polls);
+        }
+
+        let is_expected =
+            |pairing: &Pairing| pairing.session.terms.on_demand && pairing.may_supply(env);
+        self.is_polled(env)
+            && self.activity.demand.credit > 0
+            && (unflushed > 0 || self.awaits_home(env) || self.pairings.iter().any(is_expected))
+            && !env.has_reached(env.now_ms() + POLL_CHECK_MS)
+    }
+
+    fn is_polled(&self, env: &Env<'_>) -> bool {
+        let demand = &self.activity.demand;
+        demand.polls > 0 && demand.consumers > 0 && env.now_ms() < demand.polled_ms + POLL_WAIT_MS
+    }
+
+    /// Confirms arrivals and releases refused lanes. If the queue was deleted, forgets the lanes
+    /// that their source has closed.
+    fn conclude_lanes(&mut self, env: &mut Env<'_>) {
+        let is_deleted = env.queue().is_none();
+        for lane in &mut self.incoming {
+            let mut pairings = self.pairings.iter();
+            let pairing = pairings.find(|pairing| Some(pairing.session.id) == lane.session);
+            let refusal = match pairing {
+                _ if is_deleted => Some(LaneRefusal::Gone),
+                Some(pairing) => pairing.refusal(env),
+                None if lane.session.is_some()
+                    || lane
+                        .session_to_source(env)
+                        .is_some_and(|id| env.shared.outlets.is_ending(id)) =>
+                {
+                    Some(LaneRefusal::Closing)
+                }
+                None => env.shared.draining.then_some(LaneRefusal::Draining),
+            };
+            lane.conclude(env, refusal);
+        }
+
+        if is_deleted {
+            for mut lane in self.incoming.extract_if(.., |lane| !lane.target.is_open()) {
+                lane.forget(env);
+            }
+        }
+    }
+
+    /// Divides the capacity, and the demand beyond the `supplied` messages, among the lanes whose
+    /// source has messages. If none has, all get a share in advance, which saves their next message
+    /// a round trip.
+    fn grant(&mut self, env: &mut Env<'_>, supplied: u64, unflushed: u64) {
+        let Some(queue) = env.queue() else { return };
+        if self.incoming.is_empty() {
+            return;
+        }
+
+        let ceiling = queue
+            .settings()
+            .limits
+            .max_bytes
+            .map_or(u64::MAX, |bytes| bytes.saturating_mul(2));
+        let max_message_bytes = env.cx.config.max_message_bytes.min(ceiling);
+        let pressure = env.cx.storage.pressure();
+
+        // A single credit stays with its holder, and otherwise goes to the lane that has waited
+        // longest.
+        let rank = |lane: &Incoming| (lane.outstanding() == 0, lane.meter.progress_ms);
+        sort_by(&mut self.incoming, |a, b| rank(a).cmp(&rank(b)));
+        let mut lanes = Vec::new();
+        for (at, lane) in self.incoming.iter().enumerate() {
+            let carries_lane = |pairing: &&Pairing| Some(pairing.session.id) == lane.session;
+            if lane.refusal.is_none()
+                && let Some(pairing) = self.pairings.iter().find(carries_lane)
+            {
+                let capacity = if pairing.passage.intake.ignores_limits() {
+                    u64::MAX
+                } else {
+                    capacity_for_peers(queue, lane.last_bytes)
+                };
+                lanes.push((at, pairing, capacity));
+            }
+        }
+
+        let suppliers = lanes
+            .iter()
+            .filter(|(_, pairing, _)| pairing.remote.supply > 0)
+            .count();
+        let mut left = if suppliers > 0 {
+            suppliers
+        } else {
+            lanes.len()
+        } as u64;
+        let mut granted = 0;
+        for (at, pairing, capacity) in lanes {
+            let is_pushed = pairing.session.is_pushed(pairing.remote.evacuates);
+            // Ready messages say nothing about selective demand, which the source counts per
+            // selector.
+            let supplied = if pairing.selectors.is_empty() {
+                supplied
+            } else {
+                unflushed
+            };
+            let demand = if is_pushed {
+                u64::MAX
+            } else {
+                self.wanted_messages(env, pairing).saturating_sub(supplied)
+            };
+            let demand = demand.max(self.fair_credit(env, pairing));
+
+            let shortage = if pressure.low_space {
+                Some(Shortage::Disk)
+            } else if capacity == 0 {
+                Some(Shortage::Full)
+            } else if demand == 0 {
+                Some(Shortage::NoDemand)
+            } else {
+                None
+            };
+
+            let wanted = capacity.min(demand);
+            let is_unlimited = wanted == u64::MAX;
+            let window = u64::from(pairing.session.terms.window);
+            let mut count = if is_unlimited { window } else { 0 };
+            if suppliers == 0 || pairing.remote.supply > 0 {
+                count = wanted.saturating_sub(granted).div_ceil(left).min(window);
+                left -= 1;
+                if !is_unlimited {
+                    granted += count;
+                }
+            }
+
+            if pressure.low_space || pressure.withholds_credit {
+                count = if pressure.low_space {
+                    0
+                } else {
+                    count.min(self.incoming[at].outstanding())
+                };
+                env.shared.starved.insert(env.id);
+            }
+            if !has_definitions_of(env, pairing) || pairing.passage.intake == Intake::Closed {
+                count = 0;
+            }
+            if self.is_returning_leftovers(pairing) {
+                count = 0;
+                self.incoming[at].revoke_credit(env);
+            }
+
+            self.incoming[at].grant(env, count, max_message_bytes, shortage);
+        }
+    }
+
+    /// Returns how many messages the consumers here, or else those downstream, would take from
+    /// `upstream`.
+    pub(super) fn wanted_messages(&self, env: &mut Env<'_>, upstream: &Pairing) -> u64 {
+        let demand = &self.activity.demand;
+        let prefetches_one = self.prefetches_for_poll(env, upstream)
+            && !env.has_reached(demand.polled_ms + POLL_WAIT_MS);
+        let relayed = self
+            .downstream(upstream)
+            .map_or(0, |downstream| self.credit_to(downstream));
+        demand.credit.max(prefetches_one.into()) + relayed
+    }
+
+    /// Returns whether to fetch one message for the next poll. A poll does not wait for messages
+    /// that are several bridges away.
+    pub(super) fn prefetches_for_poll(&self, env: &Env<'_>, upstream: &Pairing) -> bool {
+        !upstream.session.is_cluster() && upstream.remote.supply == 0 && self.is_polled(env)
+    }
+
+    pub(super) fn credit_to(&self, pairing: &Pairing) -> u64 {
+        self.lane_of(pairing)
+            .map_or(0, |lane| self.outgoing[lane].credit())
+    }
+
+    /// Returns the pairings whose demand may be passed on to `upstream`.
+    pub(super) fn downstreams(&self, upstream: &Pairing) -> impl Iterator<Item = &Pairing> {
+        let is_candidate = |pairing: &&Pairing| {
+            let path = &pairing.remote.demand;
+            let max_hops = usize::from(upstream.session.terms.max_hops);
+            let is_in_reach = (1..max_hops).contains(&path.len())
+                && !path.contains(&upstream.session.peer().into());
+            is_in_reach && pairing.may_send && pairing.relays_to(upstream)
+        };
+        let relays_demand = self.activity.is_dormant || self.activity.demand.selects;
+        let pairings = if relays_demand {
+            &self.pairings[..]
+        } else {
+            &[]
+        };
+        pairings.iter().filter(is_candidate)
+    }
+
+    /// Returns the pairing whose credit is passed on to `upstream`. Following only one path keeps
+    /// credit from circling.
+    fn downstream(&self, upstream: &Pairing) -> Option<&Pairing> {
+        self.downstreams(upstream).min_by_key(|pairing| {
+            (
+                self.credit_to(pairing) == 0,
+                pairing.remote.demand.len(),
+                pairing.session.id,
+            )
+        })
+    }
+
+    fn demand_path(&self, env: &Env<'_>, upstream: &Pairing) -> Vec<Tag> {
+        match self.downstream(upstream) {
+            Some(downstream) => [&downstream.remote.demand[..], &[env.broker().into()]].concat(),
+            None if self.activity.demand.consumers > 0 => vec![env.broker().into()],
+            None => Vec::new(),
+        }
+    }
+}
+
+/// A node takes the messages of another only when that node's users and settings are in force here.
+fn has_definitions_of(env: &Env<'_>, pairing: &Pairing) -> bool {
+    let session = &pairing.session;
+    if !session.is_cluster() || session.lane_version < CATALOG_VERSION {
+        return true;
+    }
+
+    let Some(member) = env.cx.members.others.get(&session.peer()) else {
+        return false;
+    };
+    !member.is_synchronizing && member.path.is_some_and(|path| path.session == session.id)
+}

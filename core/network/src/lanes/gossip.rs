@@ -1,0 +1,204 @@
+//! The subscriptions on nodes that have not reported them themselves. Registry only.
+//!
+//! *Gossip* about a node comes from a third node, in a [`TopicFrame::Hearsay`], or from the
+//! database. It may be out of date, so it only adds durable interests, and only while that node is
+//! not connected. The node's next list corrects them.
+
+use super::interests::{Interests, MAX_LIST_BYTES, interest_of_node};
+use super::outlet::Outlets;
+use super::topics::has_catalog;
+use super::untracked::GossipSource;
+use super::{Host, Lanes};
+use packhorse_catalog::stable_hash;
+use packhorse_engine::context::Context;
+use packhorse_engine::mail::{Binding, REGISTRY, Session, SessionRef};
+use packhorse_engine::queues::QueueSet;
+use packhorse_engine::topology::{Topology, Waiter, virtual_topic_of};
+use packhorse_lane::wire::{Interest, TopicFrame, Wire};
+use packhorse_model::{BrokerId, Pattern, QueueName, SortedMap, SortedSet};
+use packhorse_store::OtherNode;
+
+/// Limit on the names in one frame.
+const MAX_VIRTUAL_QUEUES: usize = 1 << 16;
+
+#[derive(Debug, Default)]
+pub(super) struct Gossip {
+    /// The nodes whose own list has arrived on a session that is still up.
+    reporting: SortedMap<BrokerId, SessionRef>,
+    /// The latest gossip about the nodes in `reporting`, in case their session has failed
+    /// unnoticed.
+    pending: SortedMap<BrokerId, (Vec<Interest>, GossipSource)>,
+    /// Nodes that an operator has abandoned here, and perhaps not yet on the other nodes.
+    abandoned: SortedSet<BrokerId>,
+    exchanges: SortedMap<SessionRef, Exchange>,
+}
+
+#[derive(Debug, Default)]
+struct Exchange {
+    /// The hash of what was last sent about each node.
+    sent: SortedMap<BrokerId, u64>,
+    sent_queues: Vec<QueueName>,
+    received_queues: SortedSet<QueueName>,
+}
+
+impl Gossip {
+    pub(super) fn on_own_list(&mut self, from: &Session) {
+        self.reporting.insert(from.peer(), from.id);
+        self.pending.remove(&from.peer());
+        self.abandoned.remove(&from.peer());
+    }
+
+    pub(super) fn abandon(&mut self, node: BrokerId) {
+        self.pending.remove(&node);
+        self.abandoned.insert(node);
+    }
+
+    /// Applies gossip about a node, or saves it while that node reports for itself. Returns whether
+    /// interests were added.
+    pub(super) fn learn(
+        &mut self,
+        cx: &mut Context,
+        known: &mut Interests,
+        node: BrokerId,
+        list: Vec<Interest>,
+        from: GossipSource,
+    ) -> bool {
+        if self.reporting.contains_key(&node) {
+            self.pending.insert(node, (list, from));
+            return false;
+        }
+        !self.abandoned.contains(&node) && known.add(cx, node, list, from)
+    }
+
+    fn learn_stored(&mut self, cx: &mut Context, known: &mut Interests, node: &OtherNode) -> bool {
+        let bindings = node
+            .subscriptions
+            .iter()
+            .filter_map(|stored| Binding::decode(stored).ok());
+        let list = bindings
+            .map(|binding| interest_of_node(cx, node.broker, &binding))
+            .collect();
+        self.learn(cx, known, node.broker, list, None)
+    }
+
+    pub(super) fn end_sessions(
+        &mut self,
+        cx: &mut Context,
+        known: &mut Interests,
+        is_up: impl Fn(SessionRef) -> bool,
+    ) {
+        self.exchanges.retain(|session, _| is_up(*session));
+        for (node, _) in self.reporting.extract_if(.., |_, session| !is_up(*session)) {
+            let (list, from) = self.pending.remove(&node).unwrap_or_default();
+            known.add(cx, node, list, from);
+        }
+    }
+
+    /// Tells a node what has changed about the other nodes, and about the queues of virtual topics.
+    pub(super) fn send(
+        &mut self,
+        outlets: &mut Outlets,
+        to: &Session,
+        known: &Interests,
+        queues: &QueueSet,
+    ) {
+        let exchange = self.exchanges.entry(to.id).or_default();
+        let former = exchange.sent.keys().map(|node| (*node, Vec::new()));
+        let current = known
+            .durable_of_nodes()
+            .filter(|(node, list)| *node != to.peer() && !list.is_empty());
+        for (node, interests) in SortedMap::from_iter(former.chain(current)) {
+            let hash = stable_hash(&interests.encode());
+            if exchange.sent.insert(node, hash) != Some(hash) {
+                outlets.send_topic(to.id, TopicFrame::Hearsay { node, interests });
+            }
+        }
+
+        if has_catalog(to) {
+            return;
+        }
+
+        let mut bytes = 0;
+        let names = queues
+            .topics()
+            .virtual_queues()
+            .take(MAX_VIRTUAL_QUEUES)
+            .take_while(|name| {
+                bytes += name.as_str().len();
+                bytes <= 4 * MAX_LIST_BYTES
+            });
+        let names: Vec<_> = names.cloned().collect();
+        if names != exchange.sent_queues {
+            exchange.sent_queues.clone_from(&names);
+            outlets.send_topic(to.id, TopicFrame::VirtualQueues(names));
+        }
+    }
+
+    /// Creates only what is new in the list, so that an operator can delete a queue on one node
+    /// after the other.
+    pub(super) fn on_virtual_queues(
+        &mut self,
+        host: &mut Host<'_>,
+        from: &Session,
+        names: Vec<QueueName>,
+    ) {
+        let known = &mut self.exchanges.entry(from.id).or_default().received_queues;
+        let old = std::mem::replace(known, SortedSet::from_iter(names));
+        for name in known.difference(&old) {
+            require_virtual_queue(host.cx, host.topology, name.as_str());
+        }
+    }
+}
+
+/// The publisher's node makes the copy for a virtual topic's queue, so every node needs the queue.
+fn require_virtual_queue(cx: &mut Context, topology: &mut Topology, name: &str) {
+    if let Ok(name) = QueueName::new(name)
+        && virtual_topic_of(&name).is_some()
+        && topology.directory().by_name(name.as_str()).is_none()
+    {
+        topology.require(cx, name, Waiter::Nobody);
+    }
+}
+
+impl Lanes {
+    /// Applies the name of the cluster, and the subscriptions in the database. Topics must be
+    /// routed again afterwards.
+    pub fn configure_topics(&mut self, cx: &mut Context, topology: &mut Topology) {
+        let network = cx.network.clone();
+        let topics = &mut self.topics;
+        topics.interests.rename_cluster(cx);
+        topics.interests.untracked.remove_stored();
+
+        if cx.shard() != REGISTRY {
+            return;
+        }
+        for node in network.other_nodes.iter() {
+            topics.gossip.learn_stored(cx, &mut topics.interests, node);
+            if !topics.gossip.reporting.contains_key(&node.broker) {
+                for name in &node.virtual_queues {
+                    require_virtual_queue(cx, topology, name);
+                }
+            }
+        }
+    }
+
+    /// The outbox cannot continue without these subscriptions, so they count even for a node that
+    /// was abandoned.
+    pub(super) fn on_missed(&mut self, host: &mut Host<'_>, nodes: &[OtherNode]) {
+        let topics = &mut self.topics;
+        let mut has_changed = false;
+        for node in nodes {
+            topics.gossip.abandoned.remove(&node.broker);
+            has_changed |= topics
+                .gossip
+                .learn_stored(host.cx, &mut topics.interests, node);
+            for name in &node.virtual_queues {
+                require_virtual_queue(host.cx, host.topology, name);
+            }
+        }
+
+        if has_changed {
+            self.route_topics(host, &Pattern::any());
+        }
+    }
+}

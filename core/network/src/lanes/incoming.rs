@@ -1,0 +1,589 @@
+//! The host of a lane's [`Target`]: stores what arrives, and tells the source what it may send.
+
+use super::outgoing::Outgoing;
+use super::pairing::Pairing;
+use super::passage::Intake;
+use super::transit::localize;
+use super::{Env, INLINE_BYTES, Meter, STREAM_WINDOW_BYTES, oversize};
+use bytes::Bytes;
+use packhorse_content::stored_duplicate_id;
+use packhorse_engine::mail::{Payload, Session, SessionRef};
+use packhorse_engine::queues::capacity_for_peers;
+use packhorse_lane::wire::{
+    Conflict, Credit, Frame, LaneRefusal, MessageRefusal, Request, Response, Shortage, ToSource,
+    Transfer, Wire,
+};
+use packhorse_lane::{Action, Route, Target, TargetAction, TargetRecord};
+use packhorse_model::{
+    DuplicateId, EntryKey, HeadFlags, LaneId, LargeId, Origin, Planted, QueueName, Sequence,
+    planted,
+};
+use packhorse_queue::entry::State;
+use packhorse_queue::{Arrival, Arrived, Enqueue};
+use packhorse_store::{LaneOp, RecoveredLane, Ticket};
+use std::collections::VecDeque;
+
+#[derive(Debug)]
+pub(super) struct Incoming {
+    pub(super) id: LaneId,
+    pub(super) target: Target,
+    /// The session of the current epoch.
+    pub(super) session: Option<SessionRef>,
+    /// What the source was last told.
+    pub(super) credit: Credit,
+    pub(super) refusal: Option<LaneRefusal>,
+    pub(super) conflict: Option<Conflict>,
+    pub(super) meter: Meter,
+    /// The size of the latest message; the maximum before the first, so that a byte limit begins
+    /// with one credit.
+    pub(super) last_bytes: u64,
+    /// A lent message has arrived since the station last looked.
+    pub(super) has_borrowed: bool,
+    /// The highest limit of this epoch. Messages may have crossed a lower one.
+    granted: u64,
+    /// The session and epoch in which the source was asked to close.
+    released: Option<(SessionRef, u64)>,
+    /// The route of the latest message. Consecutive messages usually share it.
+    route: Bytes,
+    /// Whether `route` begins at this queue, so that the message is coming back.
+    is_returning: bool,
+    /// Counts of arrivals by the batch that they wait for.
+    unflushed: VecDeque<(Ticket, u64)>,
+    upload: Option<Box<Upload>>,
+}
+
+/// A large message that is being written.
+#[derive(Debug)]
+struct Upload {
+    file: LargeId,
+    transfer: Transfer<'static>,
+    length: u64,
+    received: u64,
+    written: u64,
+    /// The first chunk must still be searched for a duplicate id.
+    is_checked: bool,
+    id: Option<DuplicateId>,
+}
+
+impl Incoming {
+    pub(super) fn new(id: LaneId) -> Incoming {
+        Incoming {
+            id,
+            target: Target::default(),
+            session: None,
+            credit: Credit::default(),
+            refusal: None,
+            conflict: None,
+            meter: Meter::default(),
+            last_bytes: u64::MAX,
+            granted: 0,
+            has_borrowed: false,
+            released: None,
+            route: Bytes::new(),
+            is_returning: false,
+            unflushed: VecDeque::new(),
+            upload: None,
+        }
+    }
+
+    pub(super) fn recover(lane: &RecoveredLane) -> Incoming {
+        let floors = lane.open.iter().map(|open| {
+            let floor = if planted(Planted::ForgetFloor) {
+                0
+            } else {
+                open.floor
+            };
+            (open.epoch, floor)
+        });
+        Incoming {
+            target: Target::recover(lane.epoch, floors.collect()),
+            ..Incoming::new(lane.id)
+        }
+    }
+
+    pub(super) fn check_session(&mut self, env: &mut Env<'_>) {
+        if let Some(session) = self.session
+            && env.shared.outlets.session(session).is_none()
+        {
+            self.session = None;
+            self.abort_upload(env);
+        }
+    }
+
+    pub(super) fn forget(&mut self, env: &mut Env<'_>) {
+        self.abort_upload(env);
+        env.write(self.id, LaneOp::Forget);
+        self.meter.retire(env);
+    }
+
+    /// Returns a session to the source, even if the lane is not attached.
+    pub(super) fn session_to_source(&self, env: &Env<'_>) -> Option<SessionRef> {
+        self.session
+            .or_else(|| env.shared.outlets.newest_to(self.id.peer))
+    }
+
+    /// Returns whether the lane waits for its source to close it over this session.
+    pub(super) fn is_closing_on(&self, session: SessionRef) -> bool {
+        self.target.is_open() && self.released == Some((session, self.target.epoch()))
+    }
+
+    /// Returns the credit that the source has not used, as far as is known here.
+    pub(super) fn outstanding(&self) -> u64 {
+        if self.session.is_some() {
+            self.credit.limit.saturating_sub(self.target.floor())
+        } else {
+            0
+        }
+    }
+
+    /// Returns how many messages have arrived but are not ready yet.
+    pub(super) fn count_unflushed(&mut self, env: &Env<'_>) -> u64 {
+        self.unflushed
+            .retain(|(ticket, _)| *ticket > env.cx.storage.durable());
+        self.unflushed.iter().map(|(_, count)| count).sum()
+    }
+
+    pub(super) fn on_request(
+        &mut self,
+        env: &mut Env<'_>,
+        from: &Session,
+        name: &QueueName,
+        request: Request,
+    ) {
+        let mut actions = Vec::new();
+        self.target.handle(request, &mut actions);
+        for action in actions {
+            match action {
+                Action::Write(TargetRecord::Fence(epoch)) => {
+                    env.write(
+                        self.id,
+                        LaneOp::Open {
+                            epoch,
+                            label: name.encode().into(),
+                        },
+                    );
+                    self.session = Some(from.id);
+                    self.meter.label = Some(from.label.clone());
+                    self.credit = Credit::default();
+                    self.granted = 0;
+                    self.conflict = None;
+                }
+                Action::Write(TargetRecord::Close(up_to)) => {
+                    env.write(self.id, LaneOp::Close { up_to })
+                }
+                Action::Send(response) => {
+                    // On an attached lane, a refused proposal is only a late one from another
+                    // connection.
+                    if let Response::Conflict { conflict, .. } = response
+                        && self.session.is_none()
+                    {
+                        self.conflict = Some(conflict);
+                        env.report_conflict(self.id.peer, conflict);
+                    }
+                    self.send_on(env, Some(from.id), ToSource::Response(response));
+                }
+            }
+        }
+
+        if !self.target.is_open() {
+            self.session = None;
+        }
+        if let Some(upload) = &self.upload
+            && !self
+                .target
+                .expects(upload.transfer.epoch, upload.transfer.number)
+        {
+            self.abort_upload(env);
+        }
+    }
+
+    /// Stores a message, begins its upload, or refuses it. `via` is the pairing that the frame came
+    /// over, if that may deliver to the queue. `outgoing` are the queue's outgoing lanes.
+    pub(super) fn on_transfer(
+        &mut self,
+        env: &mut Env<'_>,
+        mut transfer: Transfer<'_>,
+        via: Option<&Pairing>,
+        outgoing: &[Outgoing],
+    ) {
+        if transfer.epoch < self.target.epoch() && planted(Planted::AcceptOldEpoch) {
+            transfer.epoch = self.target.epoch();
+            transfer.number = self.target.floor();
+        }
+        if !self.target.expects(transfer.epoch, transfer.number) || self.upload.is_some() {
+            return;
+        }
+
+        transfer.streamed = transfer.streamed.filter(|length| *length > 0);
+        self.last_bytes = transfer.streamed.unwrap_or(transfer.content.len() as u64);
+        if let Some(reason) = self.check(env, &transfer, via) {
+            return self.refuse(env, reason);
+        }
+
+        if let Some(lender) = Origin::lender(transfer.route) {
+            if via.is_some_and(Pairing::is_node) {
+                self.has_borrowed |= lender == self.id.peer;
+            } else {
+                transfer.route.split_off_last();
+            }
+        }
+        let is_checked =
+            via.is_some_and(|via| via.passage.intake == Intake::Deduplicated) && is_new(&transfer);
+
+        if self.route != transfer.route {
+            self.is_returning = Route::decode(transfer.route)
+                .is_ok_and(|route| route.is_home(env.broker(), env.id));
+            self.route = Bytes::copy_from_slice(transfer.route);
+        }
+
+        // If the occupant is this very message, its confirm frees the position.
+        let expects_confirm = |lane: &Outgoing| {
+            lane.moving() > 0 && env.shared.outlets.newest_to(lane.id.peer).is_some()
+        };
+        if self.occupant(env, transfer.home_sequence) == Some(State::Moving)
+            && outgoing.iter().any(expects_confirm)
+        {
+            return self.refuse(env, MessageRefusal::Busy);
+        }
+
+        if transfer.head.due_ms().is_some() && !via.is_some_and(Pairing::is_node) {
+            transfer.head.flags = transfer.head.flags.without(HeadFlags::DELAYED);
+        }
+        transfer.head = localize(transfer.head, env.cx.broker_ms());
+        let Some(length) = transfer.streamed else {
+            let id = if is_checked {
+                stored_duplicate_id(&transfer.head, transfer.content, self.last_bytes)
+            } else {
+                None
+            };
+            return self.store(env, Payload::Slice(transfer.content), transfer, id);
+        };
+
+        let transfer = Transfer {
+            route: &[],
+            group: None,
+            content: &[],
+            ..transfer
+        };
+        let file = env.cx.storage.large().create(env.id);
+        self.upload = Some(Box::new(Upload {
+            file,
+            transfer,
+            length,
+            received: 0,
+            written: 0,
+            is_checked,
+            id: None,
+        }));
+    }
+
+    /// Returns the state of the entry at the position of a returning message. Neither may replace
+    /// the other, because a broker that was restored from a backup gives positions away again.
+    fn occupant(&self, env: &Env<'_>, sequence: Sequence) -> Option<State> {
+        if self.is_returning {
+            Some(env.queue()?.entry(sequence)?.state)
+        } else {
+            None
+        }
+    }
+
+    /// Returns why a message must be refused, if it must.
+    fn check(
+        &self,
+        env: &Env<'_>,
+        transfer: &Transfer<'_>,
+        via: Option<&Pairing>,
+    ) -> Option<MessageRefusal> {
+        let length = self.last_bytes;
+        let is_oversized = transfer.content.len() as u64 > INLINE_BYTES
+            || transfer.route.len() > Route::MAX_BYTES + 1;
+        if is_oversized || oversize(length, transfer.overlay.as_deref(), &self.credit).is_some() {
+            return Some(MessageRefusal::TooLarge);
+        }
+
+        if transfer.streamed.is_none()
+            && via.is_some_and(|via| {
+                !via.allows_sender(env, &transfer.head, transfer.content, length)
+            })
+        {
+            return Some(MessageRefusal::Sender);
+        }
+
+        // Credit reserves nothing, because local producers and other lanes fill the same queue.
+        let fits = env.queue().is_some_and(|queue| {
+            let is_below_ceiling = || {
+                queue.takes(length)
+                    || queue.exceeds_ceiling(length).is_none()
+                    || queue.free_for_backlog(length).is_some()
+            };
+            !queue.limited()
+                || via.is_some_and(|via| via.passage.intake.ignores_limits())
+                || capacity_for_peers(queue, length) > 0 && is_below_ceiling()
+        });
+        let is_allowed = via.is_some_and(|via| via.passage.intake != Intake::Closed)
+            && transfer.number < self.granted;
+        if is_allowed && fits && env.cx.storage.can_store(length) {
+            None
+        } else {
+            Some(MessageRefusal::Busy)
+        }
+    }
+
+    /// Enqueues a message, unless it is a duplicate. The queue must exist, and the target must
+    /// expect the message.
+    fn store(
+        &mut self,
+        env: &mut Env<'_>,
+        payload: Payload<'_>,
+        transfer: Transfer<'_>,
+        id: Option<DuplicateId>,
+    ) {
+        let Transfer {
+            epoch,
+            number,
+            head,
+            deliveries,
+            attempts,
+            home_sequence,
+            overlay,
+            ..
+        } = transfer;
+        let mut head = head.for_queue(env.id);
+        if let Some(queue) = env.queue() {
+            queue.apply_durability(&mut head);
+        }
+
+        if let Some(id) = id
+            && env
+                .queues
+                .publisher()
+                .is_repeated(env.cx, env.id, id, head.persistent())
+        {
+            env.cx.storage.discard(&payload);
+            let arrival = LaneOp::Arrive {
+                epoch,
+                floor: number.saturating_add(1),
+                origins: Vec::new(),
+            };
+            env.write(self.id, arrival);
+            return self.target.arrive();
+        }
+
+        let (content, stored) = env.cx.storage.keep(payload, head.persistent());
+        let message = Enqueue {
+            head,
+            content,
+            stored,
+            overlay,
+        };
+
+        let occupant = self.occupant(env, home_sequence);
+        let home = self.is_returning && occupant.is_none();
+        // The occupant may be a copy that was reclaimed in doubt, and is delivered first.
+        let may_be_duplicate = occupant.is_some_and(|state| state != State::Moving);
+        let deliveries = deliveries.saturating_add(may_be_duplicate.into());
+        let origin = Origin {
+            route: self.route.clone(),
+            sequence: home_sequence,
+        };
+        let arrival = Arrival {
+            lane: self.id,
+            epoch,
+            number,
+            message,
+            deliveries,
+            attempts,
+            origin,
+            home,
+        };
+
+        match env
+            .queues
+            .change(env.cx, env.id, |queue, turn, _| queue.arrive(arrival, turn))
+        {
+            Some(Arrived::Stored(sequence)) if stored.is_none() => {
+                let key = EntryKey {
+                    queue: env.id,
+                    sequence,
+                };
+                env.cx.storage.register_volatile(content, head.level(), key)
+            }
+            Some(_) => {}
+            None => unreachable!("a deleted queue refuses messages"),
+        }
+
+        self.target.arrive();
+        match self.unflushed.back_mut() {
+            _ if env.id.is_transient() => {}
+            Some((ticket, count)) if *ticket == env.cx.storage.ticket() => *count += 1,
+            _ => self.unflushed.push_back((env.cx.storage.ticket(), 1)),
+        }
+        self.meter.totals.received_total += 1;
+        self.meter.progress_ms = Some(env.now_ms());
+    }
+
+    pub(super) fn on_chunk(
+        &mut self,
+        env: &mut Env<'_>,
+        epoch: u64,
+        number: u64,
+        bytes: &[u8],
+        via: Option<&Pairing>,
+    ) {
+        let Some(upload) = &mut self.upload else {
+            return;
+        };
+        if !self.target.expects(epoch, number) || upload.received >= upload.length {
+            return;
+        }
+
+        if upload.received == 0
+            && via.is_some_and(|via| {
+                !via.allows_sender(env, &upload.transfer.head, bytes, upload.length)
+            })
+        {
+            return self.refuse(env, MessageRefusal::Sender);
+        }
+
+        if std::mem::take(&mut upload.is_checked) {
+            upload.id = stored_duplicate_id(&upload.transfer.head, bytes, upload.length);
+        }
+        upload.received += bytes.len() as u64;
+        let limit = upload.length.min(upload.written + 2 * STREAM_WINDOW_BYTES);
+        if via.is_none()
+            || bytes.is_empty()
+            || upload.received > limit
+            || !env.cx.storage.can_store(bytes.len() as u64)
+        {
+            return self.refuse(env, MessageRefusal::Busy);
+        }
+
+        env.cx
+            .storage
+            .large()
+            .append(upload.file, Bytes::copy_from_slice(bytes));
+        if upload.received == upload.length {
+            env.cx.storage.large().finish(upload.file);
+        }
+    }
+
+    pub(super) fn on_written(&mut self, env: &mut Env<'_>, file: LargeId, bytes: u64) {
+        if let Some(upload) = self.upload.as_mut().filter(|upload| upload.file == file) {
+            upload.written = bytes;
+            let Transfer { epoch, number, .. } = upload.transfer;
+            let written = ToSource::Written {
+                epoch,
+                number,
+                bytes,
+            };
+            self.send_on(env, self.session, written);
+        }
+    }
+
+    /// Enqueues a large message whose file is durable. If the queue was deleted, the upload stays
+    /// until its lane ends.
+    pub(super) fn on_synced(&mut self, env: &mut Env<'_>, file: LargeId) {
+        if let Some(upload) = self
+            .upload
+            .take_if(|upload| upload.file == file && env.queue().is_some())
+        {
+            let payload = Payload::Large {
+                id: file,
+                length: upload.length,
+            };
+            self.store(env, payload, upload.transfer, upload.id);
+            self.has_borrowed |= Origin::lender(&self.route) == Some(self.id.peer);
+        }
+    }
+
+    fn abort_upload(&mut self, env: &mut Env<'_>) {
+        if let Some(upload) = self.upload.take() {
+            env.cx.storage.large().abort(upload.file);
+        }
+    }
+
+    #[cold]
+    fn refuse(&mut self, env: &mut Env<'_>, reason: MessageRefusal) {
+        self.abort_upload(env);
+        self.meter.totals.refused_total += 1;
+        self.respond(env, |target, out| target.refuse(reason, out));
+    }
+
+    /// Confirms the turn's arrivals, and asks the source to close the lane if the queue refuses it.
+    pub(super) fn conclude(&mut self, env: &mut Env<'_>, refusal: Option<LaneRefusal>) {
+        self.respond(env, Target::confirm);
+        self.refusal = refusal;
+        let Some(reason) = refusal else { return };
+
+        let epoch = self.target.epoch();
+        if self.target.is_open()
+            && let Some(session) = self.session_to_source(env)
+            && self.released != Some((session, epoch))
+        {
+            self.released = Some((session, epoch));
+            self.send_on(env, Some(session), ToSource::Release { epoch, reason });
+        }
+    }
+
+    /// Lets the source send `count` messages beyond those that have arrived.
+    pub(super) fn grant(
+        &mut self,
+        env: &mut Env<'_>,
+        count: u64,
+        max_message_bytes: u64,
+        shortage: Option<Shortage>,
+    ) {
+        let limit = self.target.floor().saturating_add(count);
+        let credit = Credit {
+            epoch: self.target.epoch(),
+            limit,
+            max_message_bytes,
+            shortage,
+        };
+        self.granted = self.granted.max(limit);
+        if self.credit != credit {
+            self.credit = credit;
+            self.send_on(env, self.session, ToSource::Credit(credit));
+        }
+    }
+
+    /// Refuses the messages that are already on their way, until credit is granted again.
+    pub(super) fn revoke_credit(&mut self, env: &mut Env<'_>) {
+        self.granted = 0;
+        if self.upload.is_some() {
+            self.refuse(env, MessageRefusal::Busy);
+        }
+    }
+
+    fn respond(
+        &mut self,
+        env: &mut Env<'_>,
+        step: impl FnOnce(&mut Target, &mut Vec<TargetAction>),
+    ) {
+        let mut actions = Vec::new();
+        step(&mut self.target, &mut actions);
+        for action in actions {
+            let Action::Send(response) = action else {
+                unreachable!("only a request causes a record")
+            };
+            self.send_on(env, self.session, ToSource::Response(response));
+        }
+    }
+
+    fn send_on(&self, env: &mut Env<'_>, session: Option<SessionRef>, body: ToSource) {
+        let frame = Frame::ToSource {
+            source: self.id.peer_queue,
+            target: self.id.queue,
+            body,
+        };
+        env.shared.outlets.send(session, &frame);
+    }
+}
+
+/// Returns whether a message comes straight from its producer's node. Any other may have been here
+/// before.
+fn is_new(transfer: &Transfer<'_>) -> bool {
+    transfer.overlay.is_none()
+        && transfer.deliveries == 0
+        && Route::decode(transfer.route).is_ok_and(|route| route.transfers() == 1)
+}

@@ -1,0 +1,377 @@
+//! Splits a peer's stream into frames on the connection's shard, and takes each to the shard that
+//! it is for.
+
+use super::custody::duplicate_ids;
+use super::topics::SUBSCRIPTION_ADVERT;
+use super::transit::{Transit, aged};
+use super::{Host, Lanes, replies};
+use packhorse_access::Right;
+use packhorse_engine::command::Stall;
+use packhorse_engine::context::Context;
+use packhorse_engine::mail::{
+    Body, LanesMail, PeerEvent, PeersMail, REGISTRY, Session, SessionRef,
+};
+use packhorse_engine::queues::QueueSet;
+use packhorse_engine::topology::{Topology, Waiter, virtual_topic_of};
+use packhorse_lane::wire::{Advert, Frame, LaneRefusal, Malformed, QueueState, ToTarget};
+use packhorse_model::{Address, QueueId, QueueKind, ShardId, SortedMap};
+use std::sync::Arc;
+
+#[derive(Debug, Default)]
+pub(super) struct Inlet {
+    /// The start of an incomplete frame.
+    partial: Vec<u8>,
+    /// The session, from when this side is ready until both are.
+    accepted: Option<Arc<Session>>,
+    peer_is_ready: bool,
+    failed: bool,
+    transit: Transit,
+}
+
+impl Lanes {
+    pub(super) fn on_accepted(
+        &mut self,
+        cx: &mut Context,
+        queues: &QueueSet,
+        session: Arc<Session>,
+    ) {
+        let id = session.id;
+        if let Some(inlet) = self.inlets.get_mut(&id) {
+            inlet.accepted = Some(session);
+            cx.outbox.post(id.event(PeerEvent::Ready));
+            self.try_start(cx, queues, id);
+        }
+    }
+
+    fn try_start(&mut self, cx: &mut Context, queues: &QueueSet, id: SessionRef) {
+        let inlet = self.inlets.get_mut(&id).filter(|inlet| inlet.peer_is_ready);
+        let Some(session) = inlet.and_then(|inlet| inlet.accepted.take()) else {
+            return;
+        };
+
+        // Demand for queues that do not exist here was ignored while there was nobody to pass it on
+        // to.
+        for other in self.shared.outlets.sessions() {
+            if relays(other, &session) {
+                cx.outbox
+                    .send(other.id.shard, other.id.frame(&Frame::Refresh));
+            }
+        }
+
+        cx.outbox
+            .send_to_others(|| Body::Lanes(LanesMail::Up(session.clone())));
+        cx.outbox.send(REGISTRY, Body::Peers(PeersMail::Up(id)));
+        self.on_up(cx, queues, session);
+    }
+
+    pub(super) fn on_received(&mut self, host: &mut Host<'_>, id: SessionRef, mut bytes: Vec<u8>) {
+        let inlet = self.inlets.entry(id).or_default();
+        if inlet.failed {
+            return;
+        }
+
+        if !inlet.partial.is_empty() {
+            inlet.partial.extend_from_slice(&bytes);
+            bytes = std::mem::take(&mut inlet.partial);
+        }
+        let mut rest = &bytes[..];
+        let result = self.split(host, id, &mut rest);
+
+        let inlet = self.inlets.entry(id).or_default();
+        inlet.partial = if rest.len() == bytes.len() {
+            bytes
+        } else {
+            rest.to_vec()
+        };
+        if let Err(malformed) = result {
+            inlet.failed = true;
+            let why = Stall::new("protocol-error", format!("a lane frame has an {malformed}"));
+            host.cx
+                .outbox
+                .post(id.event(PeerEvent::Close(Box::new(why))));
+        }
+    }
+
+    fn split(
+        &mut self,
+        host: &mut Host<'_>,
+        id: SessionRef,
+        stream: &mut &[u8],
+    ) -> Result<(), Malformed> {
+        let mut forwarded = SortedMap::<ShardId, Vec<u8>>::default();
+        let mut session = self.shared.outlets.session(id).cloned();
+        let mut rewritten = Vec::new();
+        while let Some((mut frame, mut bytes)) = Frame::read(stream)? {
+            let Host {
+                cx,
+                topology,
+                queues,
+            } = host;
+            if self.count_transit(cx, id, &mut frame, bytes) {
+                rewritten.clear();
+                frame.write(&mut rewritten);
+                bytes = &rewritten;
+            }
+
+            match (frame, &session) {
+                (Frame::Control(control), _) => cx
+                    .outbox
+                    .send(REGISTRY, Body::Peers(PeersMail::Control(id, control))),
+                (Frame::Ready, _) => {
+                    self.inlets.entry(id).or_default().peer_is_ready = true;
+                    self.try_start(cx, queues, id);
+                    session = self.shared.outlets.session(id).cloned();
+                }
+                (_, None) => return Err(Malformed("handshake before it")),
+                (Frame::Refresh, _) => cx
+                    .outbox
+                    .send_to_all(|| Body::Lanes(LanesMail::Frames(id, bytes.to_vec()))),
+                (Frame::Topic(frame), Some(from)) if cx.shard() == REGISTRY => {
+                    self.on_topic_frame(host, from, frame)
+                }
+                (Frame::Topic(_), _) => forwarded
+                    .entry(REGISTRY)
+                    .or_default()
+                    .extend_from_slice(bytes),
+                (frame, Some(session)) => match (local_queue(topology, &frame), frame) {
+                    (Some(queue), _) if !cx.owns(queue) => forwarded
+                        .entry(cx.outbox.owner(queue))
+                        .or_default()
+                        .extend_from_slice(bytes),
+                    (None, Frame::Advert(advert)) if advert.kind == replies::ADVERT_KIND => {
+                        cx.outbox.send(
+                            REGISTRY,
+                            Body::Lanes(LanesMail::Lookup(id, Box::new(advert))),
+                        )
+                    }
+                    (None, Frame::Advert(advert)) => self.on_missing(cx, topology, session, advert),
+                    (queue, frame) => self.on_frame(host, session, queue, frame),
+                },
+            }
+        }
+
+        for (shard, bytes) in forwarded {
+            host.cx
+                .outbox
+                .send(shard, Body::Lanes(LanesMail::Frames(id, bytes)));
+        }
+        Ok(())
+    }
+
+    /// Notes a frame's stamp. Returns whether it has changed the frame, by shortening the time to
+    /// live of its message.
+    fn count_transit(
+        &mut self,
+        cx: &Context,
+        id: SessionRef,
+        frame: &mut Frame<'_>,
+        bytes: &[u8],
+    ) -> bool {
+        let head = match frame {
+            Frame::Ready => None,
+            Frame::ToTarget {
+                body: ToTarget::Transfer(transfer),
+                ..
+            } if transfer.head.ttl_ms != 0 => Some(&mut transfer.head),
+            _ => return false,
+        };
+
+        let Some(stamp_ms) = Frame::stamp_ms(bytes) else {
+            return false;
+        };
+        let inlet = self.inlets.entry(id).or_default();
+        let transit_ms = inlet.transit.observe(stamp_ms, cx.now.mono_ms());
+        let Some(head) = head else { return false };
+        if transit_ms == 0 {
+            return false;
+        }
+
+        *head = aged(*head, transit_ms);
+        true
+    }
+
+    pub(super) fn on_frames(&mut self, host: &mut Host<'_>, id: SessionRef, mut stream: &[u8]) {
+        let Some(session) = self.shared.outlets.session(id).cloned() else {
+            return;
+        };
+        while let Ok(Some((frame, _))) = Frame::read(&mut stream) {
+            match frame {
+                Frame::Topic(frame) => self.on_topic_frame(host, &session, frame),
+                frame => self.on_frame(host, &session, local_queue(host.topology, &frame), frame),
+            }
+        }
+    }
+
+    fn on_frame(
+        &mut self,
+        host: &mut Host<'_>,
+        from: &Session,
+        to: Option<QueueId>,
+        frame: Frame<'_>,
+    ) {
+        match frame {
+            Frame::ToTarget {
+                source,
+                target,
+                body,
+            } => self.at(host, target, |station, env| {
+                station.on_source_frame(env, from, source, body)
+            }),
+            Frame::ToSource {
+                source,
+                target,
+                body,
+            } => self.at(host, source, |station, env| {
+                station.on_target_frame(env, from, target, body)
+            }),
+            Frame::Advert(advert) => match to.filter(|id| host.queues.get(*id).is_some()) {
+                Some(id) => self.at(host, id, |station, env| {
+                    station.on_advert(env, from.id, advert)
+                }),
+                None => self.answer_missing(from, advert, LaneRefusal::NotFound),
+            },
+            Frame::Custody {
+                source,
+                target,
+                report,
+            } => self.at(host, target, |station, env| {
+                station.on_report(env, from.id, source, report)
+            }),
+            Frame::DuplicateIds { target, ids } if from.is_cluster() => {
+                self.at(host, target, |_, env| duplicate_ids::import(env, &ids))
+            }
+            Frame::DuplicateIds { .. } => {}
+            Frame::Refresh => {
+                for station in self.stations.values_mut() {
+                    if let Some(pairing) = station.pairing(from.id) {
+                        pairing.refresh();
+                    }
+                }
+                self.review();
+            }
+            Frame::Control(_) | Frame::Ready | Frame::Topic(_) => {
+                unreachable!("it is not for a queue")
+            }
+        }
+    }
+
+    /// Creates the queue that an advert names, if messages are pushed to it or could pass through
+    /// it.
+    fn on_missing(
+        &mut self,
+        cx: &mut Context,
+        topology: &mut Topology,
+        from: &Session,
+        advert: Advert,
+    ) {
+        let Advert { name, state, .. } = &advert;
+        let terms = &from.terms;
+        let is_pushed = terms.receives
+            && (state.supply > 0 || state.withholds)
+            && from.is_pushed(state.evacuates);
+        let is_relayed = !state.demand.is_empty()
+            && self
+                .shared
+                .outlets
+                .sessions()
+                .any(|other| relays(from, other) && other.terms.covers(name));
+        // The queue of a virtual topic must exist wherever the topic has publishers.
+        let is_subscribed =
+            !state.demand.is_empty() && terms.sends && virtual_topic_of(name).is_some();
+
+        let may_create = topology
+            .address_policy(&cx.config, name.as_str())
+            .auto_create
+            && topology.directory().by_name(name.as_str()).is_none();
+        let is_needed = is_pushed || is_relayed || is_subscribed;
+        if !is_needed || advert.kind != 0 || !terms.covers(name) || !may_create {
+            return self.answer_missing(from, advert, LaneRefusal::NotFound);
+        }
+
+        let has_right = |right| {
+            cx.access
+                .authorize(&from.principal, right, name.as_str())
+                .is_ok()
+        };
+        let right_to_use = if is_pushed {
+            Right::Send
+        } else {
+            Right::Receive
+        };
+        if !has_right(Right::Create) || !has_right(right_to_use) {
+            return self.answer_missing(from, advert, LaneRefusal::Unauthorized);
+        }
+
+        let address = Address::Queue(name.clone());
+        let waiter = Waiter::Advert(from.id, Box::new(advert));
+        topology.require_address(cx, &from.principal, address, waiter);
+    }
+
+    pub(super) fn on_resolved(&mut self, host: &mut Host<'_>, id: SessionRef, advert: Advert) {
+        let frame = Frame::Advert(advert);
+        let mut bytes = Vec::new();
+        frame.write(&mut bytes);
+        match local_queue(host.topology, &frame).filter(|queue| !host.cx.owns(*queue)) {
+            Some(queue) => host.cx.outbox.send(
+                host.cx.outbox.owner(queue),
+                Body::Lanes(LanesMail::Frames(id, bytes)),
+            ),
+            None => self.on_frames(host, id, &bytes),
+        }
+    }
+
+    fn answer_missing(&mut self, from: &Session, advert: Advert, refusal: LaneRefusal) {
+        if advert.question > 0 {
+            let state = QueueState {
+                refusal: Some(refusal),
+                ..QueueState::default()
+            };
+            let answer = Advert {
+                queue: QueueId(0),
+                question: 0,
+                answer: advert.question,
+                state,
+                ..advert
+            };
+            self.shared
+                .outlets
+                .send(Some(from.id), &Frame::Advert(answer));
+        }
+    }
+}
+
+fn local_queue(topology: &Topology, frame: &Frame<'_>) -> Option<QueueId> {
+    match frame {
+        Frame::ToTarget { target: queue, .. }
+        | Frame::DuplicateIds { target: queue, .. }
+        | Frame::Custody { target: queue, .. }
+        | Frame::ToSource { source: queue, .. } => Some(*queue),
+        Frame::Advert(Advert {
+            kind: replies::ADVERT_KIND,
+            name,
+            ..
+        }) if name.is_temporary() => topology.temporary(name),
+        Frame::Advert(Advert {
+            kind: kind @ (0 | SUBSCRIPTION_ADVERT),
+            name,
+            ..
+        }) => {
+            let id = topology.directory().by_name(name.as_str())?.id;
+            let is_subscription = id.kind() == QueueKind::Subscription;
+            let wants_subscription = *kind == SUBSCRIPTION_ADVERT;
+            (is_subscription == wants_subscription).then_some(id)
+        }
+        _ => None,
+    }
+}
+
+/// Returns whether demand from `downstream` is passed on to `upstream`. Nodes of a cluster reach
+/// each other directly.
+pub(super) fn relays(downstream: &Session, upstream: &Session) -> bool {
+    let is_chain =
+        downstream.terms.sends && upstream.terms.receives && downstream.peer() != upstream.peer();
+    is_chain
+        && upstream.terms.on_demand
+        && !downstream.plain
+        && !(downstream.is_cluster() && upstream.is_cluster())
+}

@@ -1,0 +1,633 @@
+//! What other brokers subscribe to, and what this broker tells them. Registry only.
+//!
+//! Interests spread as path vectors. The durable ones are stored, so that messages are kept for a
+//! peer that is down.
+
+use super::topics::has_catalog;
+use super::untracked::{GossipSource, Untracked};
+use packhorse_access::Right;
+use packhorse_catalog::stable_hash;
+use packhorse_engine::context::Context;
+use packhorse_engine::mail::{Binding, Session, SessionRef, cluster_terms};
+use packhorse_engine::queues::QueueSet;
+use packhorse_engine::topology::is_uniform;
+use packhorse_lane::wire::{Audience, Interest, MAX_FRAME_BYTES, Terms, Wire};
+use packhorse_lane::{Tag, wire_struct};
+use packhorse_model::{BrokerId, Pattern, QueueName, SortedMap, SortedSet, sort_by};
+use packhorse_routing::subscribes_to;
+use packhorse_store::{Meta, MetaKind};
+
+/// How long non-durable interests outlast their session, and unused forwarders their last use.
+pub(super) const GRACE_MS: u64 = 60_000;
+
+/// A longer list of interests is replaced by a less exact one.
+pub(super) const MAX_LIST_BYTES: usize = 1 << 20;
+
+/// Gossip adds no further neighbor beyond this many.
+const MAX_NEIGHBORS: usize = 4096;
+/// Limit on the list that gossip builds up for one node. It must fit into the frame that passes it
+/// on.
+const MAX_GOSSIP_BYTES: usize = MAX_FRAME_BYTES - 1024;
+
+wire_struct! {
+    /// A bridge or cluster connection, across all its sessions.
+    #[derive(PartialOrd, Ord)]
+    pub(super) struct Neighbor {
+        pub(super) peer: BrokerId,
+        pub(super) bridge: Option<QueueName>,
+        /// Whether this broker defines the bridge.
+        pub(super) is_local: bool,
+    }
+}
+
+pub(super) type NeighborFilter<'a> = &'a dyn Fn(&Neighbor) -> bool;
+
+impl Neighbor {
+    pub(super) fn of(session: &Session) -> Neighbor {
+        Neighbor {
+            peer: session.peer(),
+            bridge: session.label.bridge.clone(),
+            is_local: session.label.is_local,
+        }
+    }
+
+    /// Returns whether it is the bridge that this broker defines under `name`.
+    pub(super) fn is_bridge(&self, name: &str) -> bool {
+        self.is_local
+            && self
+                .bridge
+                .as_ref()
+                .is_some_and(|bridge| bridge.as_str() == name)
+    }
+}
+
+wire_struct! {
+    struct Received {
+        terms: Terms,
+        /// The user whose permissions limit what the neighbor gets.
+        user: Option<String>,
+        /// The interests with wildcards come first. The others are sorted by topic.
+        interests: Vec<Interest>,
+    }
+}
+
+impl Received {
+    fn allows(&self, cx: &Context, topic: &QueueName) -> bool {
+        let may_receive = |name| {
+            cx.access
+                .user(name)
+                .is_some_and(|user| user.rights(topic.as_str()).contains(Right::Receive))
+        };
+        self.terms.covers(topic)
+            && (cx.access.is_open() || self.user.as_deref().is_none_or(may_receive))
+    }
+
+    fn matching(&self, topic: &QueueName) -> impl Iterator<Item = &Interest> {
+        let (wildcards, exact) = self
+            .interests
+            .split_at(self.interests.partition_point(has_wildcards));
+        let exact = exact[exact.partition_point(|interest| interest.topic < *topic)..].iter();
+        let wildcards = wildcards
+            .iter()
+            .filter(move |interest| subscribes_to(&Pattern::of_topic(&interest.topic), topic));
+        exact
+            .take_while(move |interest| interest.topic == *topic)
+            .chain(wildcards)
+    }
+
+    fn durable(&self) -> Vec<Interest> {
+        self.interests
+            .iter()
+            .filter(|interest| interest.durable)
+            .cloned()
+            .collect()
+    }
+
+    fn stored(&self) -> Option<Vec<u8>> {
+        let interests = self.durable();
+        if interests.is_empty() {
+            return None;
+        }
+
+        let durable = Received {
+            terms: self.terms.clone(),
+            user: self.user.clone(),
+            interests,
+        };
+        Some(durable.encode())
+    }
+}
+
+#[derive(Debug)]
+struct Table {
+    received: Received,
+    session: Option<SessionRef>,
+    /// When the non-durable interests of a lost session end, in monotonic milliseconds.
+    expires_ms: Option<u64>,
+}
+
+impl Table {
+    fn is_interrupted(&self, interest: &Interest) -> bool {
+        interest.interrupted || self.session.is_none()
+    }
+}
+
+/// Orders the ways to one audience. The lowest is best.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+struct Rank {
+    is_interrupted: bool,
+    path_length: usize,
+    next_hop: BrokerId,
+}
+
+/// The best way to an audience, and what that wants of a topic.
+pub(super) struct Way<'a> {
+    /// The audience's key, if it is a subscription of this node's own cluster.
+    pub(super) cluster_key: Option<u64>,
+    rank: Rank,
+    /// Whether the audience has a durable subscription.
+    pub(super) durable: bool,
+    pub(super) selectors: Vec<Option<&'a str>>,
+}
+
+impl Way<'_> {
+    pub(super) fn next_hop(&self) -> BrokerId {
+        self.rank.next_hop
+    }
+
+    pub(super) fn is_interrupted(&self) -> bool {
+        self.rank.is_interrupted
+    }
+}
+
+#[derive(Debug, Default)]
+pub(super) struct Interests {
+    tables: SortedMap<Neighbor, Table>,
+    pub(super) untracked: Untracked,
+}
+
+impl Interests {
+    pub(super) fn is_empty(&self) -> bool {
+        self.tables.is_empty() && self.untracked.is_empty()
+    }
+
+    /// Returns whether a durable subscription is missing from the tables, so that no message can be
+    /// routed.
+    pub(super) fn is_incomplete(&self) -> bool {
+        !self.untracked.is_empty()
+    }
+
+    pub(super) fn neighbors(&self) -> impl Iterator<Item = &Neighbor> {
+        self.tables.keys()
+    }
+
+    pub(super) fn recover(&mut self, meta: &Meta) {
+        let received = Received::decode(meta.value.as_deref().unwrap_or_default());
+        if let (Ok(neighbor), Ok(received)) = (Neighbor::decode(&meta.key), received) {
+            let table = Table {
+                received,
+                session: None,
+                expires_ms: None,
+            };
+            self.tables.insert(neighbor, table);
+        }
+    }
+
+    /// Replaces a neighbor's interests, and returns the topics that this may affect.
+    pub(super) fn replace(
+        &mut self,
+        cx: &mut Context,
+        from: &Session,
+        mut interests: Vec<Interest>,
+    ) -> SortedSet<Pattern> {
+        interests.retain(|interest| from.terms.sends && !interest.path.contains(&own_tag(cx)));
+        sort(&mut interests);
+
+        let neighbor = Neighbor::of(from);
+        let user = from.principal.user().map(ToString::to_string);
+        let old = self.tables.remove(&neighbor);
+        let new = Received {
+            terms: from.terms.clone(),
+            user,
+            interests,
+        };
+        if old.as_ref().and_then(|old| old.received.stored()) != new.stored() {
+            cx.storage
+                .set_meta(MetaKind::Interests, neighbor.encode(), new.stored());
+        }
+
+        let before = old.iter().flat_map(|old| {
+            old.received
+                .interests
+                .iter()
+                .map(|interest| (old.session, interest))
+        });
+        let before = SortedSet::from_iter(before);
+        let after = SortedSet::from_iter(
+            new.interests
+                .iter()
+                .map(|interest| (Some(from.id), interest)),
+        );
+        let differing = before.difference(&after).chain(after.difference(&before));
+        let mut changed =
+            SortedSet::from_iter(differing.map(|(_, interest)| Pattern::of_topic(&interest.topic)));
+        if neighbor.bridge.is_none() && self.untracked.remove_nodes(&|node| node == neighbor.peer) {
+            changed = SortedSet::from_iter([Pattern::any()]);
+        }
+
+        if !new.interests.is_empty() {
+            let table = Table {
+                received: new,
+                session: Some(from.id),
+                expires_ms: None,
+            };
+            self.tables.insert(neighbor, table);
+        }
+        changed
+    }
+
+    /// Adds to the interests of a node of the cluster. Returns whether routes may have changed.
+    pub(super) fn add(
+        &mut self,
+        cx: &mut Context,
+        node: BrokerId,
+        mut interests: Vec<Interest>,
+        from: GossipSource,
+    ) -> bool {
+        let neighbor = Neighbor {
+            peer: node,
+            bridge: None,
+            is_local: false,
+        };
+        let known = self
+            .tables
+            .get(&neighbor)
+            .into_iter()
+            .flat_map(|table| &table.received.interests);
+        let known = SortedSet::from_iter(known.map(subject));
+        for interest in &mut interests {
+            move_to_own_cluster(cx, interest);
+        }
+        interests.retain(|interest| {
+            interest.durable
+                && !interest.path.contains(&own_tag(cx))
+                && !known.contains(&subject(interest))
+        });
+        if interests.is_empty() {
+            return false;
+        }
+
+        let table = self.tables.get(&neighbor);
+        if let Some(table) = table {
+            interests.extend_from_slice(&table.received.interests);
+        }
+        let interests = condense(interests);
+        if table.is_none() && self.tables.len() >= MAX_NEIGHBORS
+            || interests.encode().len() > MAX_GOSSIP_BYTES
+        {
+            let text = format!(
+                "topic messages are refused, because the subscriptions of a node that is not connected do not fit: the \
+                 limits are {MAX_NEIGHBORS} brokers and {MAX_GOSSIP_BYTES} bytes of subscriptions per node; start \
+                 that node, or run `packhorse cluster abandon-peer` for nodes that are gone and restart this one"
+            );
+            let is_new = self.untracked.insert(node, from);
+            if is_new {
+                cx.outbox.warn(text);
+            }
+            return is_new;
+        }
+
+        let received = Received {
+            terms: cluster_terms(),
+            user: None,
+            interests: Vec::new(),
+        };
+        let mut table = self.tables.remove(&neighbor).unwrap_or(Table {
+            received,
+            session: None,
+            expires_ms: None,
+        });
+        table.received.interests = interests;
+        sort(&mut table.received.interests);
+        cx.storage.set_meta(
+            MetaKind::Interests,
+            neighbor.encode(),
+            table.received.stored(),
+        );
+        self.tables.insert(neighbor, table);
+        true
+    }
+
+    /// Returns the durable interests of each node of the cluster.
+    pub(super) fn durable_of_nodes(&self) -> impl Iterator<Item = (BrokerId, Vec<Interest>)> {
+        let nodes = self
+            .tables
+            .iter()
+            .filter(|(neighbor, _)| neighbor.bridge.is_none());
+        nodes.map(|(neighbor, table)| (neighbor.peer, table.received.durable()))
+    }
+
+    /// Applies the cluster's current name to the subscriptions of its nodes.
+    pub(super) fn rename_cluster(&mut self, cx: &Context) {
+        for (neighbor, table) in self.tables.iter_mut() {
+            if neighbor.bridge.is_none() {
+                for interest in &mut table.received.interests {
+                    move_to_own_cluster(cx, interest);
+                }
+            }
+        }
+    }
+
+    /// Returns the other names under which the peer has dialed a bridge with the terms of
+    /// `session`.
+    pub(super) fn former_names(&self, session: &Session) -> SortedSet<Neighbor> {
+        let mut names = SortedSet::new();
+        for (neighbor, table) in &self.tables {
+            let is_dialed =
+                neighbor.bridge.is_some() && !neighbor.is_local && !session.label.is_local;
+            if !is_dialed || neighbor.peer != session.peer() || table.session.is_some() {
+                continue;
+            }
+
+            let renamed = Terms {
+                bridge: session.terms.bridge.clone(),
+                ..table.received.terms.clone()
+            };
+            if renamed == session.terms {
+                names.insert(neighbor.clone());
+            }
+        }
+        names
+    }
+
+    /// Forgets the interests of the neighbors that are gone. Returns whether there were any.
+    pub(super) fn forget(&mut self, cx: &mut Context, is_gone: NeighborFilter<'_>) -> bool {
+        self.untracked.remove_nodes(&|peer| {
+            is_gone(&Neighbor {
+                peer,
+                bridge: None,
+                is_local: false,
+            })
+        });
+
+        let before = self.tables.len();
+        for (neighbor, _) in self.tables.extract_if(.., |neighbor, _| is_gone(neighbor)) {
+            cx.storage
+                .set_meta(MetaKind::Interests, neighbor.encode(), None);
+        }
+        self.tables.len() < before
+    }
+
+    /// Notes lost sessions, and drops the non-durable interests of those that have stayed away.
+    pub(super) fn expire(&mut self, now_ms: u64, is_up: impl Fn(SessionRef) -> bool) {
+        self.tables.retain(|_, table| {
+            if table.session.take_if(|session| !is_up(*session)).is_some() {
+                table.expires_ms = Some(now_ms + GRACE_MS);
+            }
+            if table.expires_ms.take_if(|at_ms| *at_ms <= now_ms).is_some() {
+                table.received.interests.retain(|interest| interest.durable);
+            }
+            !table.received.interests.is_empty()
+        });
+    }
+
+    pub(super) fn next_expiry_ms(&self) -> Option<u64> {
+        self.tables
+            .values()
+            .filter_map(|table| table.expires_ms)
+            .min()
+    }
+
+    /// Returns the audiences of a topic at other brokers, as far as usable neighbors lead to them.
+    pub(super) fn ways<'a>(
+        &'a self,
+        cx: &Context,
+        topic: &'a QueueName,
+        is_usable: NeighborFilter<'_>,
+    ) -> SortedMap<Audience, Way<'a>> {
+        let mut ways = SortedMap::new();
+        for (neighbor, table) in &self.tables {
+            if !is_usable(neighbor) || !table.received.allows(cx, topic) {
+                continue;
+            }
+            for interest in table.received.matching(topic) {
+                let rank = Rank {
+                    is_interrupted: table.is_interrupted(interest),
+                    path_length: interest.path.len(),
+                    next_hop: neighbor.peer,
+                };
+                let new = Way {
+                    rank,
+                    selectors: Vec::new(),
+                    cluster_key: None,
+                    durable: false,
+                };
+                let way = ways.entry(interest.audience).or_insert(new);
+                if let Audience::Subscription { key, .. } = interest.audience
+                    && neighbor.bridge.is_none()
+                    && interest.hops == 0
+                {
+                    way.cluster_key = Some(key);
+                }
+                way.durable |= interest.durable;
+                way.rank = way.rank.min(rank);
+                way.selectors.push(interest.selector.as_deref());
+            }
+        }
+        ways
+    }
+
+    /// Returns what this broker wants over a session, for itself and for the brokers behind it.
+    pub(super) fn wanted_from(
+        &self,
+        cx: &Context,
+        queues: &QueueSet,
+        session: &Session,
+    ) -> Vec<Interest> {
+        let Session {
+            terms, principal, ..
+        } = session;
+        let extend = |mut interest: Interest| {
+            interest.path.push(own_tag(cx));
+            interest.hops = interest
+                .hops
+                .saturating_add(u8::from(!session.is_cluster()));
+            Interest {
+                max_hops: interest.max_hops.min(terms.max_hops),
+                ..interest
+            }
+        };
+        let is_carried = |topic: &QueueName| {
+            !topic.is_temporary()
+                && terms.covers(topic)
+                && cx
+                    .access
+                    .rights(principal, topic.as_str())
+                    .contains(Right::Send)
+        };
+
+        let local = queues
+            .topics()
+            .bindings()
+            .filter(|(_, binding)| !(has_catalog(session) && is_uniform(cx, binding)));
+        let local = local.map(|(_, binding)| local_interest(cx, binding));
+        let mut wanted: Vec<_> = local
+            .chain(self.relayed_to(cx, session))
+            .map(extend)
+            .collect();
+        wanted.retain(|interest| {
+            interest.hops <= interest.max_hops
+                && (has_wildcards(interest) || is_carried(&interest.topic))
+        });
+
+        if !terms.on_demand {
+            // A static bridge carries all its topics, but that is no reason for brokers further
+            // away to send theirs.
+            let all = Binding {
+                key: None,
+                shared: false,
+                topic: Pattern::any(),
+                selector: None,
+                no_local: None,
+                origin: Default::default(),
+            };
+            wanted.push(extend(Interest {
+                max_hops: 0,
+                ..local_interest(cx, &all)
+            }));
+        }
+        condense(wanted)
+    }
+
+    /// Returns the interests of other neighbors that are passed on over a session. A node relays
+    /// nothing between two other nodes, and no interest returns to a broker that it came through.
+    fn relayed_to(&self, cx: &Context, session: &Session) -> Vec<Interest> {
+        let peer = Tag::from(session.peer()).value;
+        let mut relayed = Vec::new();
+        for (from, table) in &self.tables {
+            if from.bridge.is_none() && session.is_cluster() {
+                continue;
+            }
+            let onward = table.received.interests.iter().filter(|interest| {
+                !interest.path.contains(&peer)
+                    && (has_wildcards(interest) || table.received.allows(cx, &interest.topic))
+            });
+            relayed.extend(onward.map(|interest| Interest {
+                interrupted: table.is_interrupted(interest),
+                ..interest.clone()
+            }));
+        }
+        relayed
+    }
+}
+
+pub(super) fn own_tag(cx: &Context) -> u64 {
+    Tag::from(cx.storage.broker_id()).value
+}
+
+/// Returns the audience that a local subscription belongs to.
+pub(super) fn audience_of(cx: &Context, binding: &Binding) -> Audience {
+    let Some(cluster) = own_cluster(cx) else {
+        return Audience::Broker(own_tag(cx));
+    };
+    match binding.digest() {
+        None => Audience::Node(own_tag(cx)),
+        Some(key) => Audience::Subscription { cluster, key },
+    }
+}
+
+/// Returns the hash of the definition, if the audience is one subscription.
+pub(super) fn key_of(audience: Audience) -> Option<u64> {
+    if let Audience::Subscription { key, .. } = audience {
+        Some(key)
+    } else {
+        None
+    }
+}
+
+fn own_cluster(cx: &Context) -> Option<u64> {
+    cx.network
+        .cluster
+        .as_ref()
+        .map(|cluster| stable_hash(cluster.name.as_bytes()))
+}
+
+pub(super) fn is_in_own_cluster(cx: &Context, audience: Audience) -> bool {
+    matches!(audience, Audience::Subscription { cluster, .. } if Some(cluster) == own_cluster(cx))
+}
+
+/// Takes an interest of another node. Unless it has crossed a bridge, it belongs to this cluster,
+/// whatever its name was.
+fn move_to_own_cluster(cx: &Context, interest: &mut Interest) {
+    if interest.hops == 0
+        && let Audience::Subscription { cluster, .. } = &mut interest.audience
+    {
+        *cluster = own_cluster(cx).unwrap_or(*cluster);
+    }
+}
+
+fn local_interest(cx: &Context, binding: &Binding) -> Interest {
+    Interest {
+        topic: binding.topic.as_name().clone(),
+        audience: audience_of(cx, binding),
+        selector: binding.selector_text().map(String::from),
+        durable: binding.is_durable(),
+        interrupted: false,
+        path: Vec::new(),
+        hops: 0,
+        max_hops: u8::MAX,
+    }
+}
+
+/// Returns what another node of the cluster would send for one of its durable subscriptions.
+pub(super) fn interest_of_node(cx: &Context, node: BrokerId, binding: &Binding) -> Interest {
+    Interest {
+        path: vec![Tag::from(node).value],
+        max_hops: cluster_terms().max_hops,
+        ..local_interest(cx, binding)
+    }
+}
+
+fn sort(interests: &mut Vec<Interest>) {
+    sort_by(interests, |a, b| a.topic.cmp(&b.topic));
+    let mut exact = interests
+        .extract_if(.., |interest| !has_wildcards(interest))
+        .collect();
+    interests.append(&mut exact);
+}
+
+fn subject(interest: &Interest) -> (&QueueName, Audience, &Option<String>, bool) {
+    (
+        &interest.topic,
+        interest.audience,
+        &interest.selector,
+        interest.durable,
+    )
+}
+
+fn has_wildcards(interest: &Interest) -> bool {
+    Pattern::of_topic(&interest.topic).has_wildcards()
+}
+
+/// Keeps the best way for each interest. A list that is too long loses its selectors, and then its
+/// topics. That only costs traffic, because the subscriber's broker filters again.
+fn condense(mut interests: Vec<Interest>) -> Vec<Interest> {
+    let steps: [fn(&mut Interest); 3] = [
+        |_| {},
+        |interest| interest.selector = None,
+        |interest| interest.topic = Pattern::any().as_name().clone(),
+    ];
+    for widen in steps {
+        interests.iter_mut().for_each(widen);
+        sort_by(&mut interests, |a, b| {
+            let key_a = (subject(a), a.interrupted, a.path.len());
+            let key_b = (subject(b), b.interrupted, b.path.len());
+            key_a.cmp(&key_b)
+        });
+        interests.dedup_by(|a, b| subject(a) == subject(b));
+        if interests.encode().len() <= MAX_LIST_BYTES {
+            break;
+        }
+    }
+    interests
+}

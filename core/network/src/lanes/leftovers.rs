@@ -1,0 +1,109 @@
+//! Returns the messages that consumers have left behind to their first node, while that still has
+//! later ones.
+//!
+//! They resume their positions there. If they waited for demand, the next consumer would get the
+//! later messages first.
+//!
+//! A consumer may attach here, and either node may crash, at any point of a return. Three rules
+//! keep the order:
+//!
+//! 1. The newest message goes first, so what remains here is always older than what the first node
+//!    has.
+//! 2. This node takes nothing from the first node while leftovers are on their way.
+//! 3. A leftover forgets its visit, so that no return delay holds it back.
+
+use super::Env;
+use super::pairing::Pairing;
+use super::passage::{Flow, Scope};
+use super::station::Station;
+use packhorse_engine::options::LaneOptions;
+use packhorse_lane::Route;
+use packhorse_lane::wire::Wire;
+use packhorse_model::{BrokerId, QueueKind, QueueName};
+
+/// How long leftovers wait for another local consumer.
+const DELAY_MS: u64 = 200;
+/// More than this is a backlog, as after a drain, and stays until there is demand.
+const MAX_LEFTOVERS: u64 = 2048;
+
+impl Station {
+    /// As [`Station::send`], and pushes the leftovers of one node.
+    pub(super) fn send_with_leftovers(&mut self, env: &mut Env<'_>, name: &QueueName) {
+        let Some(node) = self.owner_of_leftovers(env) else {
+            return self.send(env, name);
+        };
+        self.steer(node, Flow::Pushed, Scope::PublishedAt(node));
+        self.send(env, name);
+        self.steer(node, Flow::Usual, Scope::All);
+    }
+
+    /// Returns whether a node's messages would overtake leftovers. Those that it pushes are not of
+    /// their sequence.
+    pub(super) fn is_returning_leftovers(&self, to: &Pairing) -> bool {
+        self.outgoing
+            .iter()
+            .any(|lane| lane.has_leftovers() && lane.id.peer == to.session.peer())
+            && to.is_node()
+            && !to.remote.evacuates
+    }
+
+    fn steer(&mut self, node: BrokerId, flow: Flow, scope: Scope) {
+        for pairing in &mut self.pairings {
+            if pairing.is_node() && pairing.session.peer() == node {
+                pairing.passage.flow = flow;
+                pairing.passage.cargo.scope = scope;
+            }
+        }
+    }
+
+    /// Returns the node that the oldest ready message should go back to.
+    fn owner_of_leftovers(&self, env: &mut Env<'_>) -> Option<BrokerId> {
+        let has_more = |pairing: &&Pairing| {
+            pairing.is_node() && pairing.remote.supply > 0 && pairing.remote.refusal.is_none()
+        };
+        let is_unwanted = self.activity.demand.consumers == 0
+            && env.ready() > 0
+            && env
+                .queue()
+                .is_some_and(|queue| queue.paged().0 == 0 && queue.unpaged().0 <= MAX_LEFTOVERS)
+            && self.pairings.iter().all(|pairing| {
+                !pairing.has_demand() && (pairing.session.is_cluster() || !pairing.pushes())
+            });
+        if !is_unwanted || self.custody.is_some() || !may_return(env) {
+            return None;
+        }
+
+        let origin = env.queues.lend(env.cx, env.id, |queue, _, _| {
+            queue.first_ready().and_then(|at| queue.origin_of(at))
+        })??;
+        let route = Route::decode(&origin.route).ok()?;
+        let mut nodes = self.pairings.iter().filter(has_more);
+        let first_node =
+            nodes.find(|pairing| route.is_home(pairing.session.peer(), pairing.remote_id))?;
+
+        if let Some(active_ms) = self.activity.active_ms
+            && !env.has_reached(active_ms + DELAY_MS)
+        {
+            return None;
+        }
+        Some(first_node.session.peer())
+    }
+}
+
+fn may_return(env: &Env<'_>) -> bool {
+    let network = &env.cx.network;
+    // A queue with limits might take back only some, which the others would then overtake.
+    let limits = env
+        .queue()
+        .filter(|queue| !queue.has_groups())
+        .map(|queue| &queue.settings().limits);
+    limits.is_some_and(|limits| limits.max_messages.is_none() && limits.max_bytes.is_none())
+        && env.id.kind() == QueueKind::Queue
+        && !env.id.is_transient()
+        && !env.shared.draining
+        && network
+            .cluster
+            .as_ref()
+            .is_some_and(|cluster| cluster.redistribute)
+        && network.lanes.return_delay_ms <= LaneOptions::default().return_delay_ms
+}

@@ -1,0 +1,403 @@
+//! The host of a lane's [`Source`]: applies its records to the queue and the store, and sends its
+//! frames.
+
+mod transfer;
+
+use super::reports::describe_refused;
+use super::{Env, Meter};
+use packhorse_engine::mail::SessionRef;
+use packhorse_lane::wire::{
+    Credit, Frame, LaneRefusal, MessageRefusal, Response, Shortage, ToSource, ToTarget, Wire,
+};
+use packhorse_lane::{Action, Phase, Source, SourceAction, SourceRecord};
+use packhorse_model::{LaneId, QueueName, Sequence};
+use packhorse_queue::Reclaim;
+use packhorse_store::{LaneOp, RecoveredLane};
+use std::collections::VecDeque;
+use std::ops::Range;
+use transfer::Download;
+
+/// Range of the back-off after a refusal.
+const MIN_RETRY_MS: u64 = 2;
+const MAX_RETRY_MS: u64 = 1_000;
+
+/// A batch of messages that the target has not confirmed.
+#[derive(Debug)]
+struct UnconfirmedBatch {
+    /// The number after that of the last message.
+    end: u64,
+    bytes: u64,
+}
+
+#[derive(Debug)]
+pub(super) struct Outgoing {
+    pub(super) id: LaneId,
+    pub(super) session: Option<SessionRef>,
+    /// Why the target has asked to close the lane, until it is closed.
+    pub(super) released: Option<LaneRefusal>,
+    /// Why the target refused the next message, until it confirms one.
+    pub(super) refused: Option<MessageRefusal>,
+    /// Messages that the target will not take, until the next search excludes them.
+    pub(super) rejected: Vec<Sequence>,
+    pub(super) meter: Meter,
+    /// When the lane last heard from its target or began to wait for it, in monotonic milliseconds.
+    pub(super) waiting_since_ms: u64,
+    /// When the lane last sent a message that had reached its limit of bounces.
+    pub(super) bounced_ms: Option<u64>,
+    /// The lane has sent a lent message since the station last looked.
+    pub(super) has_lent: bool,
+    source: Source,
+    credit: Credit,
+    window: u64,
+    unconfirmed: VecDeque<UnconfirmedBatch>,
+    in_flight_bytes: u64,
+    /// The number after the last leftover that was sent. After a restart, any moving message may be
+    /// one.
+    leftovers_end: u64,
+    download: Option<Box<Download>>,
+    retry_at_ms: u64,
+    retry_delay_ms: u64,
+}
+
+impl Outgoing {
+    pub(super) fn new(id: LaneId) -> Outgoing {
+        Outgoing {
+            id,
+            session: None,
+            released: None,
+            refused: None,
+            rejected: Vec::new(),
+            meter: Meter::default(),
+            waiting_since_ms: 0,
+            bounced_ms: None,
+            has_lent: false,
+            source: Source::default(),
+            credit: Credit::default(),
+            window: 0,
+            unconfirmed: VecDeque::new(),
+            in_flight_bytes: 0,
+            leftovers_end: 0,
+            download: None,
+            retry_at_ms: 0,
+            retry_delay_ms: 0,
+        }
+    }
+
+    pub(super) fn recover(lane: &RecoveredLane, now_ms: u64) -> Outgoing {
+        let (used, moving) = match lane.open.iter().rfind(|open| open.floor > 0) {
+            Some(open) => {
+                let first = open.handovers.first().map_or(open.floor, |run| run.first);
+                (open.epoch, first..open.floor)
+            }
+            None => match <(QueueName, (u64, u64))>::decode(&lane.label) {
+                Ok((_, (used, end))) => (used, end..end),
+                Err(_) => (0, 0..0),
+            },
+        };
+
+        Outgoing {
+            leftovers_end: if moving.is_empty() { 0 } else { moving.end },
+            source: Source::recover(lane.epoch, used, moving),
+            waiting_since_ms: now_ms,
+            ..Outgoing::new(lane.id)
+        }
+    }
+
+    pub(super) fn source(&self) -> &Source {
+        &self.source
+    }
+
+    pub(super) fn is_open(&self) -> bool {
+        self.source.phase() != Phase::Closed
+    }
+
+    /// Returns how many messages have left and are neither confirmed nor reclaimed.
+    pub(super) fn moving(&self) -> u64 {
+        self.source.moving().end - self.source.moving().start
+    }
+
+    /// Returns whether [leftovers](super::leftovers) are on their way to the target.
+    pub(super) fn has_leftovers(&self) -> bool {
+        self.source.moving().start < self.leftovers_end
+            && !matches!(self.source.phase(), Phase::Conflict(_))
+    }
+
+    fn current_credit(&self) -> Option<Credit> {
+        let is_current =
+            self.source.phase() == Phase::Active && self.credit.epoch == self.source.epoch();
+        is_current.then_some(self.credit)
+    }
+
+    /// Returns how many messages the target's credit and the window allow.
+    pub(super) fn credit(&self) -> u64 {
+        let credit = self.current_credit().map_or(0, |credit| {
+            credit.limit.saturating_sub(self.source.next_number())
+        });
+        // After a refusal, one message probes the target.
+        let window = if self.refused.is_some() {
+            1
+        } else {
+            self.window
+        };
+        credit.min(window.saturating_sub(self.moving()))
+    }
+
+    pub(super) fn shortage(&self) -> Option<Shortage> {
+        self.current_credit()?.shortage
+    }
+
+    pub(super) fn max_message_bytes(&self) -> Option<u64> {
+        self.current_credit().map(|credit| credit.max_message_bytes)
+    }
+
+    pub(super) fn check_session(&mut self, env: &mut Env<'_>) {
+        if let Some(session) = self.session
+            && env.shared.outlets.session(session).is_none()
+        {
+            self.detach(env);
+        }
+    }
+
+    pub(super) fn use_session(&mut self, env: &mut Env<'_>, id: SessionRef) {
+        if self.session != Some(id)
+            && let Some(session) = env.shared.outlets.session(id).cloned()
+        {
+            self.detach(env);
+            self.session = Some(id);
+            self.window = session.terms.window.into();
+            self.retry_at_ms = 0;
+            self.meter.label = Some(session.label.clone());
+        }
+    }
+
+    fn detach(&mut self, env: &mut Env<'_>) {
+        self.run(env, None, |source, _| source.detach());
+        self.session = None;
+        self.waiting_since_ms = env.now_ms();
+    }
+
+    /// Begins a new epoch, unless the lane is attached or backs off.
+    pub(super) fn attach(&mut self, env: &mut Env<'_>, name: &QueueName) {
+        if matches!(self.source.phase(), Phase::Closed | Phase::Detached)
+            && env.has_reached(self.retry_at_ms)
+        {
+            self.run(env, Some(name), Source::attach);
+        }
+    }
+
+    pub(super) fn close(&mut self, env: &mut Env<'_>, name: &QueueName) {
+        self.run(env, Some(name), Source::close);
+    }
+
+    pub(super) fn announce_deletion(&self, env: &mut Env<'_>) {
+        self.send(env, ToTarget::Forget);
+    }
+
+    pub(super) fn forget(&mut self, env: &mut Env<'_>) {
+        self.detach(env);
+        self.reclaim(env, self.source.moving(), Reclaim::Plain);
+        env.write(self.id, LaneOp::Forget);
+        self.meter.retire(env);
+    }
+
+    /// Applies `lanes.reclaim_after_ms` to a lane without a connection.
+    pub(super) fn await_peer(&mut self, env: &mut Env<'_>) {
+        let after_ms = env.cx.network.lanes.reclaim_after_ms;
+        let is_holding = after_ms > 0
+            && env
+                .queue()
+                .is_some_and(|queue| queue.moving_on(self.id) > 0);
+        if is_holding && env.has_reached(self.waiting_since_ms + after_ms) {
+            self.reclaim_in_doubt(
+                env,
+                "their destination has been away for lanes.reclaim_after_ms",
+            );
+        }
+    }
+
+    /// Takes the moving messages back although the target may have them. Returns how many they are.
+    pub(super) fn reclaim_in_doubt(&mut self, env: &mut Env<'_>, why: &str) -> u64 {
+        let sequences = self.reclaim(env, self.source.moving(), Reclaim::InDoubt);
+        warn_about(
+            env,
+            &sequences,
+            &format!("are available again because {why}, and may be delivered twice"),
+        );
+        sequences.len() as u64
+    }
+
+    fn reclaim(
+        &mut self,
+        env: &mut Env<'_>,
+        numbers: Range<u64>,
+        how: Reclaim<'_>,
+    ) -> Vec<Sequence> {
+        let lane = self.id;
+        let epoch = self.source.used();
+        let sequences = env.queues.change(env.cx, env.id, |queue, turn, out| {
+            queue.reclaim(lane, epoch, numbers, how, turn, out)
+        });
+        let sequences = sequences.unwrap_or_default();
+        if matches!(how, Reclaim::Plain | Reclaim::InDoubt) {
+            self.meter.totals.reclaimed_total += sequences.len() as u64;
+        }
+        sequences
+    }
+
+    pub(super) fn on_frame(&mut self, env: &mut Env<'_>, from: SessionRef, frame: ToSource) {
+        let is_attached = matches!(self.source.phase(), Phase::Proposed | Phase::Active);
+        if is_attached && self.session != Some(from) {
+            return;
+        }
+
+        self.waiting_since_ms = env.now_ms();
+        match frame {
+            ToSource::Response(response) => self.on_response(env, response),
+            ToSource::Credit(credit) => self.credit = credit,
+            ToSource::Written {
+                epoch,
+                number,
+                bytes,
+            } => self.on_written(env, epoch, number, bytes),
+            ToSource::Release { reason, .. } => {
+                self.released = Some(reason);
+                self.back_off(env);
+            }
+        }
+    }
+
+    fn on_response(&mut self, env: &mut Env<'_>, response: Response) {
+        let phase = self.source.phase();
+        let confirmed = self.meter.totals.confirmed_total;
+        if let Response::Refuse {
+            epoch,
+            number,
+            reason,
+        } = response
+            && phase == Phase::Active
+            && epoch == self.source.epoch()
+            && reason != MessageRefusal::Busy
+        {
+            self.reject(env, number, &describe_refused(reason).text);
+        }
+
+        self.run(env, None, |source, out| source.handle(response, out));
+        if self.meter.totals.confirmed_total > confirmed {
+            self.meter.progress_ms = Some(env.now_ms());
+            self.retry_delay_ms = 0;
+            self.refused = None;
+        }
+
+        match (phase, self.source.phase(), response) {
+            (Phase::Proposed, Phase::Active, _) => env.write(
+                self.id,
+                LaneOp::Close {
+                    up_to: self.source.epoch() - 1,
+                },
+            ),
+            (Phase::Proposed, Phase::Conflict(conflict), _) => {
+                env.report_conflict(self.id.peer, conflict)
+            }
+            (Phase::Active, _, Response::Refuse { reason, .. }) => {
+                self.refused = Some(reason);
+                self.meter.totals.refused_total += 1;
+                if reason == MessageRefusal::Busy {
+                    self.back_off(env);
+                }
+            }
+            _ => {}
+        }
+    }
+
+    /// A static bridge dead-letters what the target will not take. Other lanes leave it to other
+    /// consumers.
+    pub(super) fn dead_letters(&self, env: &Env<'_>) -> bool {
+        let session = self.session.and_then(|id| env.shared.outlets.session(id));
+        session.is_some_and(|session| !session.terms.on_demand)
+            && env.queue().is_some_and(|queue| !queue.dead_letters())
+    }
+
+    /// Takes back a message that the target will not take, so that the others can go on.
+    fn reject(&mut self, env: &mut Env<'_>, number: u64, why: &str) {
+        let numbers = number..number.saturating_add(1);
+        if self.dead_letters(env) {
+            self.reclaim(env, numbers, Reclaim::Refused(why));
+        } else {
+            let sequences = self.reclaim(env, numbers, Reclaim::Plain);
+            self.rejected.extend(sequences);
+        }
+    }
+
+    fn back_off(&mut self, env: &Env<'_>) {
+        self.retry_delay_ms = (self.retry_delay_ms * 2).clamp(MIN_RETRY_MS, MAX_RETRY_MS);
+        self.retry_at_ms = env.now_ms() + self.retry_delay_ms;
+    }
+
+    /// Takes a step of the protocol. One that may begin an epoch needs the queue's name, for the
+    /// lane's label.
+    fn run(
+        &mut self,
+        env: &mut Env<'_>,
+        name: Option<&QueueName>,
+        step: impl FnOnce(&mut Source, &mut Vec<SourceAction>),
+    ) {
+        let mut actions = Vec::new();
+        step(&mut self.source, &mut actions);
+        self.apply(env, name, actions);
+    }
+
+    fn apply(&mut self, env: &mut Env<'_>, name: Option<&QueueName>, actions: Vec<SourceAction>) {
+        for action in actions {
+            match action {
+                Action::Write(SourceRecord::Epoch(epoch)) => {
+                    let name = name.expect("a new epoch has a label").clone();
+                    let label = (name, (self.source.used(), self.source.moving().end))
+                        .encode()
+                        .into();
+                    env.write(self.id, LaneOp::Open { epoch, label });
+                    self.waiting_since_ms = env.now_ms();
+                }
+                Action::Write(SourceRecord::Left(epoch, numbers)) => {
+                    let left = env.queues.change(env.cx, env.id, |queue, turn, _| {
+                        queue.left(self.id, epoch, numbers, turn)
+                    });
+                    let left = left.unwrap_or_default();
+                    self.meter.totals.confirmed_total += left.count;
+                    warn_about(
+                        env,
+                        &left.duplicated,
+                        "were delivered here, and their destination has them too",
+                    );
+                }
+                Action::Write(SourceRecord::Reclaim(_, numbers)) => {
+                    self.reclaim(env, numbers, Reclaim::Plain);
+                }
+                Action::Send(request) => self.send(env, ToTarget::Request(request)),
+            }
+        }
+
+        self.release_in_flight(env);
+    }
+
+    fn frame<'a>(&self, body: ToTarget<'a>) -> Frame<'a> {
+        Frame::ToTarget {
+            source: self.id.queue,
+            target: self.id.peer_queue,
+            body,
+        }
+    }
+
+    fn send(&self, env: &mut Env<'_>, body: ToTarget<'_>) {
+        env.shared.outlets.send(self.session, &self.frame(body));
+    }
+}
+
+/// Logs the sequence numbers of messages that lose the exactly-once guarantee.
+fn warn_about(env: &mut Env<'_>, sequences: &[Sequence], what: &str) {
+    for line in sequences.chunks(256) {
+        env.warn(&format!(
+            "{} messages {what}; sequence numbers: {line:?}",
+            line.len()
+        ));
+    }
+}

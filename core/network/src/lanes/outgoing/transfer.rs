@@ -1,0 +1,377 @@
+//! Takes messages from the queue and encodes them. A large message is streamed, and the lane waits
+//! for its confirm.
+
+use super::{Outgoing, UnconfirmedBatch};
+use crate::lanes::passage::Scope;
+use crate::lanes::selection::{Local, Rules};
+use crate::lanes::transit::relative;
+use crate::lanes::{Env, INLINE_BYTES, STREAM_WINDOW_BYTES, oversize};
+use bytes::Bytes;
+use packhorse_content::peer_refusal;
+use packhorse_lane::wire::{ToTarget, Transfer, Wire};
+use packhorse_lane::{Phase, Route};
+use packhorse_model::{Content, LargeId, Origin, Sequence};
+use packhorse_queue::{Departed, Departure, LaneCursor, Reclaim};
+
+/// Limits of one batch, so that lanes take turns.
+const BATCH_MESSAGES: u64 = 2048;
+const BATCH_BYTES: u64 = 512 << 10;
+/// Unconfirmed bytes of one lane.
+const IN_FLIGHT_BYTES: u64 = 12 << 20;
+const CHUNK_BYTES: u64 = 256 << 10;
+/// Approximate size of a frame without its content.
+const FRAME_BYTES: u64 = 160;
+/// Follows the route of a lent message.
+const LENT: u8 = 1;
+
+#[derive(Debug)]
+pub(super) struct Download {
+    number: u64,
+    from: Place,
+    length: u64,
+    sent: u64,
+    /// Bytes that the target has written.
+    written: u64,
+    /// The token of the read in progress.
+    reading: Option<u64>,
+}
+
+#[derive(Debug)]
+enum Place {
+    File(LargeId),
+    Memory(Bytes),
+}
+
+impl Outgoing {
+    /// Sends up to `count` messages that pass the filter, and returns how many.
+    pub(in crate::lanes) fn send_messages(
+        &mut self,
+        env: &mut Env<'_>,
+        rules: &Rules,
+        count: u64,
+        cursor: &mut LaneCursor,
+        mut filter: impl FnMut(Sequence, u64, Option<&Origin>) -> bool,
+    ) -> u64 {
+        let is_free =
+            count > 0 && self.download.is_none() && self.in_flight_bytes < IN_FLIGHT_BYTES;
+        let Some(session) = self.session else {
+            return 0;
+        };
+        if !is_free || !env.has_reached(self.retry_at_ms) {
+            return 0;
+        }
+        let Some(outlet) = env.shared.outlets.get_mut(session) else {
+            return 0;
+        };
+        if !outlet.admits(env.id) {
+            return 0;
+        }
+
+        let departure = Departure {
+            lane: self.id,
+            epoch: self.source.epoch(),
+            first_number: self.source.next_number(),
+            max_count: count.min(BATCH_MESSAGES),
+            max_bytes: BATCH_BYTES,
+        };
+        let batch = env
+            .queues
+            .lend_with_contents(env.cx, env.id, |queue, contents, turn, out| {
+                if rules.cargo.is_leftovers() {
+                    return queue.leave_newest(departure, filter, turn, out);
+                }
+                let batch =
+                    queue.leave_matching(departure, cursor, &mut filter, contents, turn, out);
+                if batch.is_empty() && rules.takes_delayed {
+                    queue.leave_delayed(departure, filter, turn, out)
+                } else {
+                    batch
+                }
+            });
+        let batch = batch.unwrap_or_default();
+
+        let count = batch.len() as u64;
+        if count == 0 {
+            return 0;
+        }
+
+        let Some(outlet) = env.shared.outlets.get_mut(session) else {
+            return 0;
+        };
+        let lane_version = outlet.session.lane_version;
+        let bytes: u64 = batch
+            .iter()
+            .map(|message| FRAME_BYTES + message.content.length().min(STREAM_WINDOW_BYTES))
+            .sum();
+        outlet.frames.reserve(bytes.min(INLINE_BYTES) as usize);
+        outlet.in_flight_bytes += bytes;
+        outlet.has_transfers = true;
+
+        if self.moving() == 0 {
+            self.waiting_since_ms = env.now_ms();
+        }
+        let end = self.source.leave(count).end;
+        self.unconfirmed.push_back(UnconfirmedBatch { end, bytes });
+        self.in_flight_bytes += bytes;
+        if rules.cargo.is_leftovers() {
+            self.leftovers_end = self.source.next_number();
+        }
+
+        self.send_batch(env, rules, batch, lane_version);
+        count
+    }
+
+    fn send_batch(
+        &mut self,
+        env: &mut Env<'_>,
+        rules: &Rules,
+        batch: Vec<Departed>,
+        lane_version: u16,
+    ) {
+        let mut route_before = None;
+        let mut route = Vec::new();
+        let mut was_lent = false;
+        for mut message in batch {
+            let lends = rules.cargo.lends(&message.head);
+            let before = message.origin.as_ref().map(|origin| &origin.route);
+            if route.is_empty() || route_before.as_ref() != before || lends != was_lent {
+                route_before = before.cloned();
+                route = self.extend_route(env, rules, before, lends);
+                was_lent = lends;
+            }
+            if lends {
+                message.origin = None;
+                self.has_lent = true;
+            }
+
+            if let Some((bytes, max)) = oversize(
+                message.content.length(),
+                message.overlay.as_deref(),
+                &self.credit,
+            ) {
+                let why = format!(
+                    "too large: the message has {bytes} bytes, and the bridge's destination takes {max}"
+                );
+                self.skip(env, message.number, &why);
+            } else if let Some(why) = peer_refusal(&message.head, lane_version) {
+                self.skip(env, message.number, why);
+            } else {
+                self.send_message(env, message, &route);
+            }
+
+            if self.download.is_some() {
+                return self.send_chunks(env);
+            }
+        }
+    }
+
+    fn extend_route(
+        &mut self,
+        env: &Env<'_>,
+        rules: &Rules,
+        before: Option<&Bytes>,
+        lends: bool,
+    ) -> Vec<u8> {
+        let mut route = before
+            .and_then(|route| Route::decode(route).ok())
+            .unwrap_or(Route::new(rules.own, env.id));
+        if lends {
+            route.rebase(rules.own, env.id);
+        }
+
+        let is_loan = lends || rules.cargo.scope == Scope::LentBy(rules.peer);
+        // A message that was lent forgets its visits. Otherwise it would wait before it goes to a
+        // former borrower, while the rest of its group would not.
+        if !is_loan
+            && rules.max_hops.is_none()
+            && before.is_some_and(|route| Origin::lender(route).is_some())
+        {
+            route.forget_other_nodes(rules.own);
+        }
+        // A leftover forgets its visit. Otherwise later messages would overtake it while it waits
+        // to come here again.
+        if rules.cargo.is_leftovers() {
+            route.forget_other_nodes(rules.peer);
+        }
+        if rules.local == Local::Finished {
+            route.forgive_transfers();
+        }
+        if route.transfers() >= rules.options.max_bounces && route.hops_to(rules.peer).is_some() {
+            self.bounced_ms = Some(env.now_ms());
+        }
+
+        route.extend(rules.peer, rules.hops(&route));
+        let mut encoded = route.encode();
+        if is_loan {
+            encoded.push(LENT);
+        }
+        encoded
+    }
+
+    #[cold]
+    fn skip(&mut self, env: &mut Env<'_>, number: u64, why: &str) {
+        self.reject(env, number, why);
+        self.meter.totals.refused_total += 1;
+        self.run(env, None, |source, out| {
+            source.withdraw(number..number + 1, out)
+        });
+    }
+
+    fn send_message(&mut self, env: &mut Env<'_>, message: Departed, route: &[u8]) {
+        const CACHED: &str = "the body of a leaving message stays cached for the turn";
+        let Departed {
+            number,
+            head,
+            content,
+            ..
+        } = &message;
+        let cache = env.cx.storage.cache();
+        let number = *number;
+        let length = content.length();
+        let (content, from) = match *content {
+            Content::Body(place) if length <= INLINE_BYTES => {
+                (cache.look(place).expect(CACHED), None)
+            }
+            Content::Body(place) => (
+                &[][..],
+                Some(Place::Memory(cache.get(place).expect(CACHED))),
+            ),
+            Content::Large { id, .. } => (&[][..], Some(Place::File(id))),
+        };
+
+        let transfer = Transfer {
+            epoch: self.source.epoch(),
+            number,
+            head: relative(head, env.cx.broker_ms()),
+            deliveries: message.deliveries,
+            attempts: message.attempts,
+            home_sequence: message
+                .origin
+                .map_or(message.sequence, |origin| origin.sequence),
+            route,
+            overlay: message.overlay,
+            group: None,
+            streamed: from.is_some().then_some(length),
+            content,
+        };
+        let stamp_ms = (transfer.head.ttl_ms != 0).then(|| env.now_ms());
+        env.shared.outlets.send_stamped(
+            self.session,
+            &self.frame(ToTarget::Transfer(transfer)),
+            stamp_ms,
+        );
+
+        self.meter.totals.sent_total += 1;
+        self.download = from.map(|from| {
+            Box::new(Download {
+                number,
+                from,
+                length,
+                sent: 0,
+                written: 0,
+                reading: None,
+            })
+        });
+    }
+
+    fn send_chunks(&mut self, env: &mut Env<'_>) {
+        while let Some(download) = &mut self.download
+            && download.reading.is_none()
+            && download.sent
+                < download
+                    .length
+                    .min(download.written.saturating_add(STREAM_WINDOW_BYTES))
+        {
+            let length = CHUNK_BYTES.min(download.length - download.sent);
+            match &mut download.from {
+                Place::File(file) => {
+                    let files = env.cx.storage.large();
+                    let token = files.read(env.id, *file, download.sent, length as u32);
+                    download.reading = Some(token);
+                }
+                Place::Memory(bytes) => {
+                    let chunk = bytes.split_to(length as usize);
+                    self.send_chunk(env, &chunk);
+                }
+            }
+        }
+    }
+
+    fn send_chunk(&mut self, env: &mut Env<'_>, bytes: &[u8]) {
+        let Some(download) = &mut self.download else {
+            return;
+        };
+        download.sent += bytes.len() as u64;
+        download.reading = None;
+        let number = download.number;
+        let chunk = ToTarget::Chunk {
+            epoch: self.source.epoch(),
+            number,
+            bytes,
+        };
+        self.send(env, chunk);
+    }
+
+    pub(in crate::lanes) fn on_read(
+        &mut self,
+        env: &mut Env<'_>,
+        token: u64,
+        chunk: Option<&[u8]>,
+    ) {
+        let Some(download) = &self.download else {
+            return;
+        };
+        if download.reading != Some(token) {
+            return;
+        }
+        if let Some(chunk) = chunk.filter(|chunk| !chunk.is_empty()) {
+            self.send_chunk(env, chunk);
+            return self.send_chunks(env);
+        }
+
+        // The file is unreadable. The target cannot have stored the message, and drops what it has
+        // received when the next epoch begins.
+        let numbers = download.number..download.number + 1;
+        self.reclaim(env, numbers, Reclaim::Unreadable);
+        self.detach(env);
+    }
+
+    pub(super) fn on_written(&mut self, env: &mut Env<'_>, epoch: u64, number: u64, bytes: u64) {
+        if let Some(download) = &mut self.download
+            && epoch == self.source.epoch()
+            && number == download.number
+        {
+            download.written = bytes;
+            self.send_chunks(env);
+        }
+    }
+
+    /// Releases what was held for messages that are no longer in flight.
+    pub(super) fn release_in_flight(&mut self, env: &mut Env<'_>) {
+        let is_active = self.source.phase() == Phase::Active;
+        let moving = self.source.moving();
+        if moving.is_empty() {
+            self.leftovers_end = 0;
+        }
+
+        let has_ended = |batch: &mut UnconfirmedBatch| !is_active || batch.end <= moving.start;
+        while let Some(UnconfirmedBatch { bytes, .. }) = self.unconfirmed.pop_front_if(has_ended) {
+            self.in_flight_bytes -= bytes;
+            if let Some(outlet) = self
+                .session
+                .and_then(|session| env.shared.outlets.get_mut(session))
+            {
+                outlet.in_flight_bytes -= bytes;
+            }
+        }
+
+        // A streamed message nearly always fills its batch. Otherwise the rest was never sent, and
+        // leaves again.
+        let ended = self
+            .download
+            .take_if(|download| !is_active || download.number < moving.start);
+        if ended.is_some() && is_active && !moving.is_empty() {
+            self.run(env, None, |source, out| source.withdraw(moving, out));
+        }
+    }
+}

@@ -1,0 +1,198 @@
+//! This shard's frames for each session.
+//!
+//! A turn's frames leave together when its batch is durable. That one rule gives the protocol all
+//! its orderings: a handover is durable before the message is sent, an arrival before its confirm,
+//! and a fence before its answer. Only flow control may go at once, if it overtakes nothing.
+
+use super::agenda::UniqueFifo;
+use packhorse_engine::context::Context;
+use packhorse_engine::mail::{Body, PeerEvent, PeersMail, REGISTRY, Session, SessionRef};
+use packhorse_lane::wire::{Frame, LaneRefusal, ToSource, TopicFrame};
+use packhorse_model::{BrokerId, Planted, QueueId, SortedMap, SortedSet, planted};
+use packhorse_store::Ticket;
+use std::sync::Arc;
+
+/// Unconfirmed bytes of all lanes of one shard and session. A full queue gets no credit, so it
+/// holds none of them.
+const IN_FLIGHT_BYTES: u64 = 24 << 20;
+
+#[derive(Debug)]
+pub(super) struct Outlet {
+    pub(super) session: Arc<Session>,
+    pub(super) frames: Vec<u8>,
+    /// Whether `frames` holds more than flow control.
+    needs_flush: bool,
+    /// The batch that earlier frames wait for.
+    held_until: Ticket,
+    pub(super) has_transfers: bool,
+    pub(super) in_flight_bytes: u64,
+    /// Queues that wait for `in_flight_bytes` to fall.
+    waiting: UniqueFifo,
+    ending: bool,
+    /// While the session ends: the queues that may still have an open lane on it.
+    unfinished: Option<SortedSet<QueueId>>,
+}
+
+impl Outlet {
+    /// Returns whether a queue may send more. If not, it is visited when its turn has come.
+    pub(super) fn admits(&mut self, id: QueueId) -> bool {
+        if self.in_flight_bytes >= IN_FLIGHT_BYTES {
+            self.waiting.push(id);
+        }
+        self.in_flight_bytes < IN_FLIGHT_BYTES
+    }
+
+    fn can_resume(&self) -> bool {
+        self.waiting.len() > 0 && self.in_flight_bytes < IN_FLIGHT_BYTES
+    }
+}
+
+#[derive(Debug, Default)]
+pub(super) struct Outlets(SortedMap<SessionRef, Outlet>);
+
+impl Outlets {
+    pub(super) fn insert(&mut self, session: Arc<Session>) {
+        let outlet = Outlet {
+            session,
+            frames: Vec::new(),
+            needs_flush: false,
+            held_until: Ticket(0),
+            has_transfers: false,
+            in_flight_bytes: 0,
+            waiting: UniqueFifo::default(),
+            ending: false,
+            unfinished: None,
+        };
+        self.0.insert(outlet.session.id, outlet);
+    }
+
+    /// Returns whether any session was removed.
+    pub(super) fn remove(&mut self, is_gone: impl Fn(&Session) -> bool) -> bool {
+        let removed = self.0.extract_if(.., |_, outlet| is_gone(&outlet.session));
+        removed.count() > 0
+    }
+
+    pub(super) fn is_empty(&self) -> bool {
+        self.0.is_empty()
+    }
+
+    pub(super) fn get_mut(&mut self, id: SessionRef) -> Option<&mut Outlet> {
+        self.0.get_mut(&id)
+    }
+
+    pub(super) fn session(&self, id: SessionRef) -> Option<&Arc<Session>> {
+        self.0.get(&id).map(|outlet| &outlet.session)
+    }
+
+    pub(super) fn sessions(&self) -> impl DoubleEndedIterator<Item = &Arc<Session>> {
+        self.0.values().map(|outlet| &outlet.session)
+    }
+
+    /// Returns the newest session to a peer. Any will do to close a lane.
+    pub(super) fn newest_to(&self, peer: BrokerId) -> Option<SessionRef> {
+        self.sessions()
+            .rfind(|session| session.peer() == peer)
+            .map(|session| session.id)
+    }
+
+    pub(super) fn send(&mut self, id: Option<SessionRef>, frame: &Frame<'_>) {
+        self.send_stamped(id, frame, None);
+    }
+
+    pub(super) fn send_topic(&mut self, id: SessionRef, frame: TopicFrame) {
+        self.send(Some(id), &Frame::Topic(frame));
+    }
+
+    pub(super) fn send_stamped(
+        &mut self,
+        id: Option<SessionRef>,
+        frame: &Frame<'_>,
+        stamp_ms: Option<u64>,
+    ) {
+        if let Some(outlet) = id.and_then(|id| self.0.get_mut(&id)) {
+            frame.write_stamped(stamp_ms, &mut outlet.frames);
+            outlet.needs_flush |= match frame {
+                // The peer forgets its lanes to a deleted queue, so the deletion must be durable.
+                Frame::Advert(advert) => advert.state.refusal == Some(LaneRefusal::Gone),
+                Frame::ToSource {
+                    body: ToSource::Credit(_) | ToSource::Written { .. },
+                    ..
+                } => false,
+                _ => true,
+            };
+        }
+    }
+
+    pub(super) fn is_ending(&self, id: SessionRef) -> bool {
+        self.0.get(&id).is_none_or(|outlet| outlet.ending)
+    }
+
+    pub(super) fn end<'a>(
+        &mut self,
+        cx: &mut Context,
+        id: SessionRef,
+        queues: impl Iterator<Item = &'a QueueId>,
+    ) {
+        let Some(outlet) = self.0.get_mut(&id) else {
+            return cx.outbox.send(REGISTRY, Body::Peers(PeersMail::Quiet(id)));
+        };
+
+        outlet.ending = true;
+        outlet.unfinished = Some(queues.copied().collect());
+    }
+
+    /// Notes which of the ending sessions a queue is done with.
+    pub(super) fn finish(&mut self, queue: QueueId, is_in_use: impl Fn(SessionRef) -> bool) {
+        for (id, outlet) in self.0.iter_mut() {
+            if let Some(unfinished) = &mut outlet.unfinished
+                && !is_in_use(*id)
+            {
+                unfinished.remove(&queue);
+            }
+        }
+    }
+
+    pub(super) fn pop_waiting(&mut self) -> Option<QueueId> {
+        self.0
+            .values_mut()
+            .find(|outlet| outlet.can_resume())?
+            .waiting
+            .pop()
+    }
+
+    pub(super) fn unsent_bytes(&self) -> usize {
+        self.0.values().map(|outlet| outlet.frames.len()).sum()
+    }
+
+    pub(super) fn has_work(&self) -> bool {
+        let is_quiet =
+            |outlet: &Outlet| outlet.unfinished.as_ref().is_some_and(SortedSet::is_empty);
+        self.0
+            .values()
+            .any(|outlet| !outlet.frames.is_empty() || outlet.can_resume() || is_quiet(outlet))
+    }
+
+    pub(super) fn flush(&mut self, cx: &mut Context) {
+        for (&id, outlet) in self.0.iter_mut() {
+            if !outlet.frames.is_empty() {
+                let frames = id.event(PeerEvent::Send(std::mem::take(&mut outlet.frames).into()));
+                let must_wait = std::mem::take(&mut outlet.needs_flush)
+                    || cx.storage.durable() < outlet.held_until;
+                if !must_wait
+                    || std::mem::take(&mut outlet.has_transfers)
+                        && planted(Planted::SendBeforeLeave)
+                {
+                    cx.outbox.send(id.shard, frames);
+                } else {
+                    outlet.held_until = cx.storage.last_written();
+                    cx.send_when_durable(id.shard, frames);
+                }
+            }
+
+            if outlet.unfinished.as_ref().is_some_and(SortedSet::is_empty) {
+                outlet.unfinished = None;
+                cx.send_when_durable(REGISTRY, Body::Peers(PeersMail::Quiet(id)));
+            }
+        }
+    }
+}

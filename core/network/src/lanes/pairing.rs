@@ -1,0 +1,403 @@
+//! What a queue and its namesake at the other end of one session know about each other.
+//!
+//! Each sends an *advert* once it has supply or demand, and whenever its state changes after that.
+//! A broker keeps nothing for a name that it has no queue for: if the queue comes into use later,
+//! its own advert starts the pairing.
+
+use super::inlet::relays;
+use super::matching::{Selectors, within_limits};
+use super::passage::{Intake, Passage, Reports};
+use super::plain::PlainLinks;
+use super::reports::describe_refusal;
+use super::selection::Selection;
+use super::topics::SUBSCRIPTION_ADVERT;
+use super::{Env, replies};
+use packhorse_access::Right;
+use packhorse_content as content;
+use packhorse_engine::mail::{Principal, Session};
+use packhorse_lane::Tag;
+use packhorse_lane::wire::{
+    Advert, Audience, CATALOG_VERSION, Frame, LaneRefusal, QueueState, TopicFrame,
+};
+use packhorse_model::{Head, QueueId, QueueKind, QueueName};
+use std::sync::Arc;
+
+/// Minimum time between adverts that only update an estimate.
+const ESTIMATE_MS: u64 = 250;
+/// How long a poll waits for a peer's answer.
+const ANSWER_MS: u64 = 1_000;
+/// Range of the back-off when messages are to be pushed to a queue that does not exist.
+const MIN_RETRY_MS: u64 = 1_000;
+const MAX_RETRY_MS: u64 = 8_000;
+
+#[derive(Debug)]
+pub(super) struct Pairing {
+    pub(super) session: Arc<Session>,
+    /// What the terms and the permissions allow.
+    pub(super) may_send: bool,
+    pub(super) may_receive: bool,
+    /// Arriving messages may name any user as their sender.
+    trusts_senders: bool,
+    /// The highest id that the peer's queue has had.
+    pub(super) remote_id: QueueId,
+    pub(super) remote_exists: bool,
+    pub(super) remote: QueueState,
+    pub(super) remote_demand_since_ms: u64,
+    /// When the peer last lost its demand.
+    pub(super) remote_left_ms: u64,
+    pub(super) selection: Selection,
+    /// The selectors for the next advert, and when they were collected.
+    pub(super) selectors: Selectors,
+    pub(super) selectors_ms: u64,
+    /// Ready messages that may go to this peer. Apart from zero, this is an estimate.
+    pub(super) backlog: u64,
+    /// The peer is a node that takes messages without demand: as their home or lender, or because
+    /// of a drain.
+    pub(super) evacuates: bool,
+    pub(super) plain: Option<Box<PlainLinks>>,
+    /// Only for a temporary name: how far to look it up through this peer.
+    pub(super) lookup_hops: Option<u8>,
+    /// Only for a forwarder.
+    pub(super) audience: Option<Audience>,
+    pub(super) passage: Passage,
+    pub(super) reports: Reports,
+    exchange: AdvertExchange,
+}
+
+#[derive(Debug, Default)]
+struct AdvertExchange {
+    /// The latest advert, and its time.
+    sent: Option<(QueueState, u64)>,
+    question: u64,
+    /// Since when the peer has owed an answer without giving any.
+    asked_ms: Option<u64>,
+    peer_question: u64,
+    owes_answer: bool,
+    retry_at_ms: u64,
+    retry_delay_ms: u64,
+}
+
+impl Pairing {
+    pub(super) fn new(env: &Env<'_>, session: Arc<Session>, is_temporary: bool) -> Pairing {
+        Pairing {
+            may_send: false,
+            may_receive: false,
+            trusts_senders: false,
+            remote_id: QueueId(0),
+            remote_exists: false,
+            remote: QueueState::default(),
+            remote_demand_since_ms: 0,
+            remote_left_ms: 0,
+            selection: Selection::default(),
+            selectors: Vec::new(),
+            selectors_ms: 0,
+            backlog: 0,
+            evacuates: false,
+            plain: session.plain.then(Box::default),
+            lookup_hops: is_temporary.then_some(0),
+            audience: env
+                .shared
+                .forwarders
+                .get(env.id)
+                .map(|forwarder| forwarder.audience),
+            passage: Passage::default(),
+            reports: Reports::default(),
+            exchange: AdvertExchange::default(),
+            session,
+        }
+    }
+
+    pub(super) fn authorize(&mut self, env: &Env<'_>, name: &QueueName) {
+        let Session {
+            terms, principal, ..
+        } = &*self.session;
+        let has = |right| {
+            env.cx
+                .access
+                .authorize(principal, right, name.as_str())
+                .is_ok()
+        };
+
+        self.may_send = terms.sends && has(Right::Receive);
+        self.may_receive = terms.receives && has(Right::Send);
+        // In a cluster, the owner of an exclusive queue may be on another node.
+        self.may_send &= self.session.is_cluster() || !env.queues.is_exclusive(env.id);
+        if env.cx.may_use_temporary(principal, name) {
+            // Only a peer that is not the home needs permission to take replies, which are somebody
+            // else's.
+            self.may_send = self.may_send || !terms.receives;
+            self.may_receive = terms.receives;
+        }
+
+        self.trusts_senders = env.cx.access.is_open()
+            || !matches!(principal, Principal::Guest(_)) && has(Right::Manage);
+    }
+
+    /// Checks the user id of an arriving message, as for a producer's. `start` is the first part of
+    /// `whole` bytes.
+    pub(super) fn allows_sender(
+        &self,
+        env: &Env<'_>,
+        head: &Head,
+        start: &[u8],
+        whole: u64,
+    ) -> bool {
+        let is_allowed = |user_id| {
+            env.cx
+                .access
+                .check_user_id(&self.session.principal, user_id)
+                .is_ok()
+        };
+        self.trusts_senders || content::stored_user_id(head, start, whole).is_some_and(is_allowed)
+    }
+
+    /// Returns whether messages go to the peer even without demand.
+    pub(super) fn pushes(&self) -> bool {
+        self.session.is_pushed(self.evacuates)
+    }
+
+    /// Returns whether the peer is a node of the cluster whose version has a catalog.
+    pub(super) fn is_node(&self) -> bool {
+        self.session.is_cluster() && self.session.lane_version >= CATALOG_VERSION
+    }
+
+    /// Returns whether this peer's demand is passed on to `upstream`.
+    pub(super) fn relays_to(&self, upstream: &Pairing) -> bool {
+        relays(&self.session, &upstream.session)
+    }
+
+    /// Returns whether the peer's queue with this id has been deleted or replaced.
+    pub(super) fn is_remote_gone(&self, queue: QueueId) -> bool {
+        self.remote_id > queue || self.remote_id == queue && !self.remote_exists
+    }
+
+    pub(super) fn has_demand(&self) -> bool {
+        !self.remote.demand.is_empty()
+    }
+
+    pub(super) fn withholds(&self, ready: u64) -> bool {
+        self.session.terms.sends && !self.may_send && ready > 0
+    }
+
+    /// Returns why the local queue takes nothing over this session.
+    pub(super) fn refusal(&self, env: &Env<'_>) -> Option<LaneRefusal> {
+        if !self.session.terms.receives || env.shared.outlets.is_ending(self.session.id) {
+            Some(LaneRefusal::Closing)
+        } else if !self.may_receive {
+            Some(LaneRefusal::Unauthorized)
+        } else if env.shared.draining && self.passage.intake != Intake::Returned {
+            Some(LaneRefusal::Draining)
+        } else {
+            None
+        }
+    }
+
+    /// Returns whether a polling consumer should wait for this peer.
+    pub(super) fn may_supply(&self, env: &Env<'_>) -> bool {
+        let is_expected = self
+            .exchange
+            .asked_ms
+            .map_or(self.remote.supply > 0, |at| env.now_ms() < at + ANSWER_MS);
+        is_expected && self.refusal(env).is_none()
+    }
+
+    pub(super) fn refresh(&mut self) {
+        if !self.remote_exists {
+            self.exchange.sent = None;
+        }
+    }
+
+    pub(super) fn on_advert(&mut self, env: &mut Env<'_>, advert: Advert) {
+        let Advert {
+            queue,
+            question,
+            answer,
+            mut state,
+            ..
+        } = advert;
+        let now_ms = env.now_ms();
+        if answer >= self.exchange.question {
+            self.exchange.asked_ms = None;
+        } else if let Some(asked_ms) = &mut self.exchange.asked_ms {
+            *asked_ms = now_ms;
+        }
+
+        // Successive queues of one name may live on different shards, whose adverts can overtake
+        // each other.
+        let is_stale = if queue == QueueId(0) {
+            self.remote_exists
+        } else {
+            queue < self.remote_id
+        };
+        if is_stale {
+            return;
+        }
+
+        self.remote_exists = queue != QueueId(0) && state.refusal != Some(LaneRefusal::Gone);
+        self.exchange.owes_answer |=
+            question > 0 && (queue, question) != (self.remote_id, self.exchange.peer_question);
+        self.remote_id = queue.max(self.remote_id);
+        self.exchange.peer_question = question;
+
+        if state.demand.contains(&env.broker().into())
+            || state.demand.len() > self.session.terms.max_hops.into()
+        {
+            state.demand = Vec::new();
+        }
+        if !self.has_demand() {
+            self.remote_demand_since_ms = now_ms;
+        } else if state.demand.is_empty() {
+            self.remote_left_ms = now_ms;
+        }
+        if state.refusal == Some(LaneRefusal::Gone) {
+            self.exchange.retry_at_ms = now_ms + MIN_RETRY_MS;
+            self.exchange.retry_delay_ms = 0;
+        }
+
+        if let Some(refusal) = state.refusal
+            && refusal != LaneRefusal::Closing
+            && self.remote.refusal != Some(refusal)
+            && self.pushes()
+            && self.backlog > 0
+            && !self.passage.is_homed
+        {
+            let peer = &self.session.label.node;
+            let why = describe_refusal(refusal).text;
+            env.warn(&format!("messages cannot go to broker \"{peer}\": {why}"));
+        }
+
+        self.remote = QueueState {
+            selectors: within_limits(state.selectors),
+            ..state
+        };
+    }
+
+    /// Sends an advert if the peer needs one. A poll asks for the peer's, which may not show the
+    /// newest messages yet.
+    pub(super) fn advertise(
+        &mut self,
+        env: &mut Env<'_>,
+        name: &QueueName,
+        moving: u64,
+        demand: Vec<Tag>,
+        polls: bool,
+    ) {
+        let refusal = self.refusal(env);
+        let mut state = QueueState {
+            supply: self.backlog + moving,
+            evacuates: self.evacuates,
+            withholds: self.withholds(env.ready()),
+            refusal,
+            demand: if refusal.is_none() {
+                demand
+            } else {
+                Vec::new()
+            },
+            selectors: Vec::new(),
+        };
+
+        let asks = polls && refusal.is_none() && self.session.terms.on_demand
+            || !self.remote_exists && self.seeks_remote(env, name, &state);
+        if asks {
+            state.supply = self.lookup_hops.map_or(state.supply, u64::from);
+            // The time keeps the questions of successive queues of one name in order.
+            self.exchange.question = env.cx.now.mono_us.max(self.exchange.question + 1);
+            self.exchange.asked_ms.get_or_insert(env.now_ms());
+        }
+
+        if asks || self.exchange.owes_answer || self.remote_exists && self.needs_advert(env, &state)
+        {
+            let state = QueueState {
+                selectors: self.selectors.clone(),
+                ..state
+            };
+            self.send(env, name, state);
+        }
+    }
+
+    fn seeks_remote(&mut self, env: &mut Env<'_>, name: &QueueName, state: &QueueState) -> bool {
+        let keeps_asking = match self.lookup_hops {
+            Some(hops) => hops > 0,
+            None => self.pushes() && self.backlog > 0,
+        };
+        if keeps_asking && env.has_reached(self.exchange.retry_at_ms) {
+            self.exchange.retry_delay_ms =
+                (self.exchange.retry_delay_ms * 2).clamp(MIN_RETRY_MS, MAX_RETRY_MS);
+            self.exchange.retry_at_ms = env.now_ms() + self.exchange.retry_delay_ms;
+            return true;
+        }
+
+        // A user without permission learns only of queues that the bridge names.
+        let is_named = || self.session.terms.include.has_name(name.as_str());
+        match &self.exchange.sent {
+            _ if self.lookup_hops.is_some() => false,
+            None if self.passage.is_homed
+                || self.passage.report.lends
+                || self.passage.report.holds =>
+            {
+                true
+            }
+            None => state.supply > 0 || !state.demand.is_empty() || state.withholds && is_named(),
+            Some((sent, _)) => sent.demand.is_empty() && !state.demand.is_empty(),
+        }
+    }
+
+    fn needs_advert(&self, env: &mut Env<'_>, state: &QueueState) -> bool {
+        let Some((sent, sent_ms)) = &self.exchange.sent else {
+            return true;
+        };
+        (sent.supply > 0) != (state.supply > 0)
+            || sent.evacuates != state.evacuates
+            || sent.withholds != state.withholds
+            || sent.refusal != state.refusal
+            || sent.demand != state.demand
+            || sent.selectors != self.selectors
+            || sent.supply != state.supply && env.has_reached(sent_ms + ESTIMATE_MS)
+    }
+
+    fn send(&mut self, env: &mut Env<'_>, name: &QueueName, state: QueueState) {
+        let AdvertExchange {
+            question,
+            peer_question: answer,
+            ..
+        } = self.exchange;
+        self.exchange.sent = Some((state.clone(), env.now_ms()));
+        self.exchange.owes_answer = false;
+
+        let kind = match env.id.kind() {
+            _ if self.lookup_hops.is_some() => replies::ADVERT_KIND,
+            QueueKind::Subscription => SUBSCRIPTION_ADVERT,
+            _ => 0,
+        };
+        let advert = Advert {
+            kind,
+            name: name.clone(),
+            queue: env.id,
+            question,
+            answer,
+            state,
+        };
+        let frame = match self.audience {
+            Some(audience) => Frame::Topic(TopicFrame::Advert { audience, advert }),
+            None => Frame::Advert(advert),
+        };
+        env.shared.outlets.send(Some(self.session.id), &frame);
+    }
+
+    /// Ends the pairing, because the queue was deleted or the session is gone.
+    pub(super) fn close(mut self, env: &mut Env<'_>, name: &QueueName) {
+        if let Some(plain) = &mut self.plain {
+            plain.close(env, &self.session, name);
+        } else if self.exchange.sent.is_some()
+            || self.exchange.question > 0
+            || self.exchange.owes_answer
+        {
+            self.exchange.question = 0;
+            let state = QueueState {
+                refusal: Some(LaneRefusal::Gone),
+                ..QueueState::default()
+            };
+            self.send(env, name, state);
+        }
+    }
+}

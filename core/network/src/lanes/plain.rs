@@ -1,0 +1,159 @@
+//! Bridges to brokers without lanes. The connection's front end moves the messages through an
+//! ordinary consumer or producer per queue. This decides which of those links may run, and keeps
+//! their statistics.
+
+use super::station::Station;
+use super::{Env, Meter};
+use packhorse_engine::context::Context;
+use packhorse_engine::mail::{LinkRole, PeerEvent, PlainStatus, Session, SessionRef};
+use packhorse_engine::topology::{Topology, Waiter};
+use packhorse_model::QueueName;
+
+#[derive(Debug, Default)]
+pub(super) struct PlainLinks {
+    pub(super) push: PlainLink,
+    pub(super) pull: PlainLink,
+}
+
+#[derive(Debug, Default)]
+pub(super) struct PlainLink {
+    window: u32,
+    /// `None` until the link is first wanted.
+    pub(super) status: Option<PlainStatus>,
+    pub(super) meter: Meter,
+}
+
+impl PlainLinks {
+    fn link(&mut self, role: LinkRole) -> &mut PlainLink {
+        if role == LinkRole::Consumer {
+            &mut self.push
+        } else {
+            &mut self.pull
+        }
+    }
+
+    fn set_windows(
+        &mut self,
+        env: &mut Env<'_>,
+        session: &Session,
+        name: &QueueName,
+        push: u32,
+        pull: u32,
+    ) {
+        for (role, window) in [(LinkRole::Consumer, push), (LinkRole::Producer, pull)] {
+            let link = self.link(role);
+            if link.window != window {
+                link.window = window;
+                link.status.get_or_insert_default();
+                link.meter.label = Some(session.label.clone());
+                let event = PeerEvent::Window {
+                    queue: env.id,
+                    name: name.clone(),
+                    role,
+                    window,
+                };
+                env.cx
+                    .outbox
+                    .send(session.id.shard, session.id.event(event));
+            }
+        }
+    }
+
+    pub(super) fn close(&mut self, env: &mut Env<'_>, session: &Session, name: &QueueName) {
+        self.set_windows(env, session, name, 0, 0);
+        self.push.meter.retire(env);
+        self.pull.meter.retire(env);
+    }
+}
+
+impl Station {
+    /// A message carries no route through a plain peer. So that it does not circle, a queue that is
+    /// bridged both ways is pulled for local consumers, and pushed only while there are none.
+    pub(super) fn steer_plain(&mut self, env: &mut Env<'_>, name: &QueueName, at: usize) {
+        let pairing = &self.pairings[at];
+        let demand = self.activity.demand;
+        let session = pairing.session.clone();
+        let Some(stats) = env.queue().map(|queue| queue.stats()) else {
+            return;
+        };
+
+        let terms = &session.terms;
+        let has_consumers = demand.consumers > demand.bridges;
+        let to_same_peer = self
+            .pairings
+            .iter()
+            .map(|pairing| &pairing.session)
+            .filter(|other| other.plain && other.address == session.address);
+        let is_duplex = to_same_peer.clone().any(|other| other.terms.sends)
+            && to_same_peer.clone().any(|other| other.terms.receives);
+
+        let pull = if pairing.refusal(env).is_some() || is_duplex && !has_consumers {
+            0
+        } else if is_duplex || terms.on_demand {
+            let supplied = stats.ready.saturating_sub(demand.unwanted) + stats.staged;
+            self.wanted_messages(env, pairing)
+                .saturating_sub(supplied)
+                .min(terms.window.into()) as u32
+        } else {
+            terms.window
+        };
+
+        let Some(links) = &mut self.pairings[at].plain else {
+            return;
+        };
+        let yields = has_consumers && (is_duplex || terms.on_demand && terms.prefer_local);
+        let has_supply =
+            stats.ready > 0 || links.push.window > 0 || env.cx.network.cluster.is_some();
+        let pushes =
+            terms.sends && has_supply && !yields && !env.shared.outlets.is_ending(session.id);
+
+        // The credit of a pushing link is no reason to pull.
+        let pull = if links.push.window > 0 { 0 } else { pull };
+        let push = if pushes { terms.window } else { 0 };
+        links.set_windows(env, &session, name, push, pull);
+    }
+
+    pub(super) fn on_plain_status(
+        &mut self,
+        env: &Env<'_>,
+        session: SessionRef,
+        role: LinkRole,
+        status: PlainStatus,
+    ) {
+        let Some(links) = self
+            .pairing(session)
+            .and_then(|pairing| pairing.plain.as_mut())
+        else {
+            return;
+        };
+
+        let link = links.link(role);
+        let mut traffic = status.traffic;
+        traffic.moving = 0;
+
+        link.meter.totals.add(&traffic);
+        if status.traffic.confirmed_total + status.traffic.received_total > 0 {
+            link.meter.progress_ms = Some(env.now_ms());
+        }
+        link.status = Some(status);
+    }
+}
+
+/// A plain peer cannot list its queues, so a bridge pulls into those that exist here, and creates
+/// those that it names.
+pub(super) fn create_pulled_queues(cx: &mut Context, topology: &mut Topology, session: &Session) {
+    if !(session.plain && session.terms.receives && session.id.shard == cx.shard()) {
+        return;
+    }
+
+    let names = session
+        .terms
+        .include
+        .names()
+        .filter_map(|text| QueueName::new(text).ok());
+    for name in names.filter(|name| session.terms.covers(name)) {
+        if topology.directory().by_name(name.as_str()).is_none() {
+            topology.require(cx, name, Waiter::Nobody);
+        }
+    }
+}

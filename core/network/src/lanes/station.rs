@@ -1,0 +1,402 @@
+//! A *station* holds the pairings and lanes of one queue. It outlives the queue for as long as a
+//! lane is open.
+
+use super::Env;
+use super::custody::Custody;
+use super::incoming::Incoming;
+use super::outgoing::Outgoing;
+use super::pairing::Pairing;
+use super::replies::{ReplyPath, reply_session};
+use super::selection::Local;
+use packhorse_engine::mail::{Abandonment, LargeEvent, Session, SessionRef};
+use packhorse_engine::queues::Demand;
+use packhorse_lane::wire::{Advert, Frame, LaneRefusal, Request, ToSource, ToTarget, Wire};
+use packhorse_model::{LaneId, LaneRole, QueueId, QueueKind, QueueName};
+use packhorse_store::RecoveredLane;
+
+/// How long consumers must be without credit before demand is relayed past them.
+const DORMANT_MS: u64 = 100;
+/// How long a node must be without consumers before even a bouncing message leaves it.
+const ABSENT_MS: u64 = 1_600;
+
+#[derive(Debug, Default)]
+pub(super) struct Station {
+    /// `None` only while a frame for an unknown queue is handled.
+    pub(super) name: Option<QueueName>,
+    pub(super) pairings: Vec<Pairing>,
+    pub(super) outgoing: Vec<Outgoing>,
+    pub(super) incoming: Vec<Incoming>,
+    pub(super) activity: Activity,
+    pub(super) reply_path: Option<Box<ReplyPath>>,
+    /// Other nodes' messages may be taking turns with the backlog.
+    pub(super) interleaves: bool,
+    pub(super) custody: Option<Box<Custody>>,
+    has_restored_custody: bool,
+    generation: Option<u64>,
+}
+
+/// What the queue's own consumers have been doing. Times are monotonic milliseconds.
+#[derive(Debug, Default)]
+pub(super) struct Activity {
+    pub(super) demand: Demand,
+    /// When the consumers last had credit.
+    pub(super) active_ms: Option<u64>,
+    /// When the consumers' credit last covered all ready messages.
+    pub(super) kept_up_ms: Option<u64>,
+    keeps_up: bool,
+    /// Since when the consumers have refused all ready messages.
+    pub(super) refusing_ms: Option<u64>,
+    /// No consumer has had credit for a while, so demand from further away counts.
+    pub(super) is_dormant: bool,
+    /// Since the last visit, a consumer has asked for a drain that the queue could not fill.
+    pub(super) polls: bool,
+    pub(super) local: Local,
+    /// The acknowledgements up to when the last consumer left.
+    acknowledged: u64,
+    left_ms: u64,
+}
+
+impl Activity {
+    /// Returns when consumers that have just left will count as absent.
+    pub(super) fn absent_at_ms(&self) -> Option<u64> {
+        (self.local == Local::Present && self.demand.consumers == 0)
+            .then_some(self.left_ms + ABSENT_MS)
+    }
+
+    /// Records the current demand. The demand of the last visit is taken to have lasted until now.
+    fn update(&mut self, env: &mut Env<'_>, demand: Demand) {
+        let ready = env.ready() - demand.unwanted;
+        let now_ms = env.now_ms();
+        let before = std::mem::replace(&mut self.demand, demand);
+
+        if demand.consumers > 0 {
+            self.local = Local::Present;
+        } else if before.consumers > 0 {
+            let total = env
+                .queue()
+                .map_or(0, |queue| queue.stats().acknowledged_total);
+            self.local = if self.acknowledged < total {
+                Local::Finished
+            } else {
+                Local::Present
+            };
+            self.acknowledged = total;
+            self.left_ms = now_ms;
+        }
+        if self.absent_at_ms().is_some_and(|at_ms| at_ms <= now_ms) {
+            self.local = Local::Absent;
+        }
+
+        self.active_ms = self.active_ms.max(demand.credited_ms);
+        if before.credit > 0 || demand.credit > 0 {
+            self.active_ms = self.active_ms.max(Some(now_ms));
+        }
+
+        if self.keeps_up || ready <= demand.credit {
+            self.kept_up_ms = self.active_ms;
+        }
+        self.keeps_up = demand.credit > 0 && ready <= demand.credit;
+
+        if demand.unwanted > 0 {
+            self.refusing_ms.get_or_insert(now_ms);
+        } else {
+            self.refusing_ms = None;
+        }
+        self.is_dormant = demand.consumers == 0
+            || demand.credit == 0
+                && self
+                    .active_ms
+                    .is_none_or(|at_ms| env.has_reached(at_ms + DORMANT_MS));
+        self.polls = demand.polls != before.polls && demand.credit > ready;
+    }
+}
+
+impl Station {
+    pub(super) fn recover(&mut self, env: &Env<'_>, lane: &RecoveredLane) {
+        if self.name.is_none() {
+            self.name = QueueName::decode(&lane.label).ok();
+        }
+        match lane.id.role {
+            LaneRole::Source => {
+                push_exact(&mut self.outgoing, Outgoing::recover(lane, env.now_ms()))
+            }
+            LaneRole::Target => push_exact(&mut self.incoming, Incoming::recover(lane)),
+        }
+    }
+
+    pub(super) fn is_empty(&self) -> bool {
+        self.pairings.is_empty()
+            && self.outgoing.is_empty()
+            && self.incoming.is_empty()
+            && self.custody.is_none()
+            && self.reply_path.is_none()
+    }
+
+    pub(super) fn pairing(&mut self, session: SessionRef) -> Option<&mut Pairing> {
+        self.pairings
+            .iter_mut()
+            .find(|pairing| pairing.session.id == session)
+    }
+
+    #[inline]
+    pub(super) fn renew_pairings(&mut self, env: &mut Env<'_>) {
+        if self.generation != Some(env.shared.generation) {
+            self.generation = Some(env.shared.generation);
+            self.pair(env);
+        }
+    }
+
+    pub(super) fn invalidate_pairings(&mut self) {
+        self.generation = None;
+    }
+
+    fn pair(&mut self, env: &mut Env<'_>) {
+        if let Some(queue) = env.queue() {
+            self.name = Some(queue.name().clone());
+        }
+        let Some(name) = &self.name else { return };
+        if !env.id.is_transient() {
+            self.reply_path = None;
+        } else if self.reply_path.is_none() {
+            self.reply_path = ReplyPath::new(name);
+        }
+
+        let outlets = &env.shared.outlets;
+        let is_over = |pairing: &mut Pairing| {
+            env.queue().is_none() || outlets.session(pairing.session.id).is_none()
+        };
+        let over: Vec<_> = self.pairings.extract_if(.., is_over).collect();
+
+        if env.queue().is_some() {
+            for session in outlets.sessions() {
+                let usable = match self.reply_path {
+                    Some(_) => reply_session(env.cx, session, name),
+                    None => env.usable_session(session, name),
+                };
+                let Some(session) = usable else { continue };
+                match self
+                    .pairings
+                    .iter_mut()
+                    .find(|pairing| pairing.session.id == session.id)
+                {
+                    // The next hop of a forwarder may have changed.
+                    Some(pairing) => pairing.session = session,
+                    None => push_exact(
+                        &mut self.pairings,
+                        Pairing::new(env, session, self.reply_path.is_some()),
+                    ),
+                }
+            }
+        }
+
+        for pairing in over {
+            pairing.close(env, name);
+        }
+        for pairing in &mut self.pairings {
+            pairing.authorize(env, name);
+        }
+        for lane in &mut self.outgoing {
+            lane.check_session(env);
+        }
+        for lane in &mut self.incoming {
+            lane.check_session(env);
+        }
+    }
+
+    pub(super) fn visit(&mut self, env: &mut Env<'_>) {
+        if env.id.is_transient() {
+            self.renew_pairings(env);
+            self.maintain_reply_path(env);
+        }
+
+        if let Some(demand) = env.queues.demand(env.id) {
+            let demand = self.demand_at_home(env).unwrap_or(demand);
+            self.activity.update(env, demand);
+        } else {
+            // The queue was deleted.
+            self.invalidate_pairings();
+        }
+
+        self.renew_pairings(env);
+        if !self.has_restored_custody {
+            self.has_restored_custody = true;
+            self.restore_custody(env);
+        }
+        self.update_custody(env);
+
+        if let Some(name) = self.name.clone() {
+            self.send_with_leftovers(env, &name);
+            self.report_peer_credit(env);
+            let holds_drains = self.receive(env, &name);
+            env.queues.watch(
+                env.id,
+                !self.pairings.is_empty() || self.custody.is_some(),
+                holds_drains,
+            );
+        }
+
+        if env.id.kind() == QueueKind::Forwarder {
+            env.delete_unused_forwarder(!self.incoming.is_empty());
+        }
+        if env.queue().is_none() {
+            self.reply_path = None;
+        }
+        env.shared.outlets.finish(env.id, |session| {
+            self.outgoing
+                .iter()
+                .any(|lane| lane.session == Some(session) && lane.is_open())
+                || self.incoming.iter().any(|lane| lane.is_closing_on(session))
+        });
+    }
+
+    pub(super) fn on_advert(&mut self, env: &mut Env<'_>, session: SessionRef, advert: Advert) {
+        if let Some(pairing) = self.pairing(session) {
+            pairing.on_advert(env, advert);
+        }
+    }
+
+    pub(super) fn on_source_frame(
+        &mut self,
+        env: &mut Env<'_>,
+        from: &Session,
+        source: QueueId,
+        body: ToTarget<'_>,
+    ) {
+        let id = LaneId {
+            queue: env.id,
+            role: LaneRole::Target,
+            peer: from.peer(),
+            peer_queue: source,
+        };
+        let via = self
+            .pairings
+            .iter()
+            .find(|pairing| pairing.session.id == from.id && pairing.may_receive);
+
+        let position = self.incoming.iter().position(|lane| lane.id == id);
+        match (position, body, &self.name) {
+            (Some(at), ToTarget::Transfer(transfer), _) => {
+                self.incoming[at].on_transfer(env, transfer, via, &self.outgoing)
+            }
+            (
+                Some(at),
+                ToTarget::Chunk {
+                    epoch,
+                    number,
+                    bytes,
+                },
+                _,
+            ) => self.incoming[at].on_chunk(env, epoch, number, bytes, via),
+            (Some(at), ToTarget::Request(request), Some(name)) => {
+                self.incoming[at].on_request(env, from, name, request)
+            }
+            (Some(at), ToTarget::Forget, _) => self.incoming.remove(at).forget(env),
+            (None, ToTarget::Request(request @ Request::Propose { .. }), Some(name))
+                if via.is_some() && self.admits(env, id) =>
+            {
+                let mut lane = Incoming::new(id);
+                lane.on_request(env, from, name, request);
+                push_exact(&mut self.incoming, lane);
+            }
+            (None, ToTarget::Request(Request::Propose { epoch, .. }), _) => {
+                let reason = if env.queue().is_some() {
+                    LaneRefusal::Unauthorized
+                } else {
+                    LaneRefusal::Gone
+                };
+                let body = ToSource::Release { epoch, reason };
+                let frame = Frame::ToSource {
+                    source,
+                    target: env.id,
+                    body,
+                };
+                env.shared.outlets.send(Some(from.id), &frame);
+            }
+            _ => {}
+        }
+    }
+
+    /// Returns whether a peer may open another lane. It needs one per queue, but the lanes of its
+    /// deleted queues of that name remain if their last frame was lost.
+    fn admits(&self, env: &Env<'_>, new: LaneId) -> bool {
+        const MAX_LANES_PER_PEER: usize = 1024;
+        let lanes = self
+            .incoming
+            .iter()
+            .filter(|lane| lane.id.peer == new.peer)
+            .count();
+        env.queue().is_some() && lanes < MAX_LANES_PER_PEER
+    }
+
+    pub(super) fn on_target_frame(
+        &mut self,
+        env: &mut Env<'_>,
+        from: &Session,
+        target: QueueId,
+        body: ToSource,
+    ) {
+        let lane = self
+            .outgoing
+            .iter_mut()
+            .find(|lane| (lane.id.peer, lane.id.peer_queue) == (from.peer(), target));
+        match (lane.filter(|lane| lane.is_open()), body) {
+            (Some(lane), body) => lane.on_frame(env, from.id, body),
+            // The frame that closed the lane was lost with its connection.
+            (None, ToSource::Release { epoch, .. }) => {
+                let body = ToTarget::Request(Request::Close { epoch });
+                let frame = Frame::ToTarget {
+                    source: env.id,
+                    target,
+                    body,
+                };
+                env.shared.outlets.send(Some(from.id), &frame);
+            }
+            (None, _) => {}
+        }
+    }
+
+    pub(super) fn on_large(&mut self, env: &mut Env<'_>, event: LargeEvent) {
+        match event {
+            LargeEvent::Written(file, bytes) => {
+                for lane in &mut self.incoming {
+                    lane.on_written(env, file, bytes);
+                }
+            }
+            LargeEvent::Synced(file) => {
+                for lane in &mut self.incoming {
+                    lane.on_synced(env, file);
+                }
+            }
+            LargeEvent::Read(token, chunk) => {
+                for lane in &mut self.outgoing {
+                    lane.on_read(env, token, chunk.as_deref());
+                }
+            }
+        }
+    }
+
+    pub(super) fn abandon(&mut self, env: &mut Env<'_>, abandonment: &mut Abandonment) {
+        let Abandonment {
+            peer,
+            lanes,
+            messages,
+            ..
+        } = abandonment;
+        for mut lane in self.outgoing.extract_if(.., |lane| lane.id.peer == *peer) {
+            *messages += lane.reclaim_in_doubt(env, "their destination was abandoned");
+            *lanes += 1;
+            lane.forget(env);
+        }
+        for mut lane in self.incoming.extract_if(.., |lane| lane.id.peer == *peer) {
+            *lanes += 1;
+            lane.forget(env);
+        }
+    }
+}
+
+/// Appends without spare capacity. Most lists of a station have one element, and there may be very
+/// many stations.
+pub(super) fn push_exact<T>(list: &mut Vec<T>, item: T) {
+    list.reserve_exact(1);
+    list.push(item);
+}

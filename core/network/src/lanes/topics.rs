@@ -1,0 +1,492 @@
+//! Keeps interests and forwarders up to date with subscriptions, sessions and the frames of peers.
+//! Registry only.
+
+use super::gossip::Gossip;
+use super::interests::{Interests, MAX_LIST_BYTES, Neighbor};
+use super::outlet::Outlets;
+use super::propagation::Propagation;
+use super::{Env, Host, Lanes};
+use packhorse_access::Right;
+use packhorse_engine::context::Context;
+use packhorse_engine::mail::{Binding, Body, Defined, PeersMail, REGISTRY, Session, SessionRef};
+use packhorse_engine::queues::QueueSet;
+use packhorse_engine::topology::{Waiter, is_uniform};
+use packhorse_lane::wire::{
+    Advert, Audience, CATALOG_VERSION, Interest, LaneRefusal, NamedSubscription, QueueState,
+    Standing, TopicFrame, Wire,
+};
+use packhorse_model::{Address, Pattern, QueueId, QueueKind, QueueName, SortedMap, SortedSet};
+use packhorse_queue::DiscardReason;
+use packhorse_store::{Meta, MetaKind};
+use std::cell::LazyCell;
+use std::sync::Arc;
+
+/// The kind of the adverts by which the queues of one subscription pair within a cluster.
+pub(super) const SUBSCRIPTION_ADVERT: u8 = 1;
+
+/// Each round of lists is followed by a pause of one millisecond per this many subscriptions and
+/// interests.
+const INTERESTS_PER_MS: usize = 100;
+
+#[derive(Debug, Default)]
+pub(super) struct TopicExchange {
+    pub(super) interests: Interests,
+    pub(super) gossip: Gossip,
+    pub(super) propagation: Propagation,
+    /// The bridges and nodes that this broker knows. `None` until the registry has reported them.
+    pub(super) defined: Option<Arc<Defined>>,
+    sent: SortedMap<SessionRef, Sent>,
+    standing: Standing,
+    /// Sessions of bridges that were removed.
+    withdrawn: SortedSet<SessionRef>,
+    /// Hashes of subscriptions that are being removed because another node said so, which needs no
+    /// echo.
+    removing: SortedSet<u64>,
+    /// The generation of the sessions and permissions that the forwarders were last routed for.
+    generation: u64,
+    is_outdated: bool,
+    paused_until_ms: u64,
+}
+
+/// What a session was last told.
+#[derive(Debug, Default)]
+struct Sent {
+    interests: Option<Vec<Interest>>,
+    names: Option<Vec<NamedSubscription>>,
+    standing: Option<Standing>,
+}
+
+impl TopicExchange {
+    pub(super) fn set_standing(&mut self, standing: Standing) {
+        self.standing = standing;
+        self.is_outdated = true;
+    }
+
+    pub(super) fn next_due_ms(&self) -> Option<u64> {
+        let lists_ms = self.is_outdated.then_some(self.paused_until_ms);
+        [
+            lists_ms,
+            self.interests.next_expiry_ms(),
+            self.propagation.next_due_ms(),
+        ]
+        .into_iter()
+        .flatten()
+        .min()
+    }
+}
+
+impl Env<'_> {
+    /// Returns the session as the queue uses it, unless the queue has no part in it.
+    pub(super) fn usable_session(
+        &self,
+        session: &Arc<Session>,
+        name: &QueueName,
+    ) -> Option<Arc<Session>> {
+        match self.id.kind() {
+            _ if !session.terms.covers(name) => None,
+            QueueKind::Queue => Some(session.clone()),
+            _ if !session.carries_topics => None,
+            QueueKind::Forwarder => Some(self.shared.forwarders.get(self.id)?.view_of(session)),
+            _ if session.is_cluster() && self.queues.topics().may_pair(self.id, session.peer()) => {
+                Some(session.clone())
+            }
+            _ => None,
+        }
+    }
+}
+
+impl Lanes {
+    /// Takes in a stored forwarder, or a peer's stored interest in a topic.
+    pub fn recover_topics(&mut self, cx: &Context, queues: &QueueSet, meta: &Meta) {
+        if meta.kind == MetaKind::Forwarder as u8 {
+            self.shared.forwarders.recover(queues, meta);
+        } else if cx.shard() == REGISTRY {
+            self.topics.interests.recover(meta);
+        }
+    }
+
+    /// Routes the topics that match `pattern` again, and schedules new lists for the peers.
+    pub fn route_topics(&mut self, host: &mut Host<'_>, pattern: &Pattern) {
+        self.topics.is_outdated |= !self.shared.outlets.is_empty();
+        let local = host.queues.topics();
+        if self.topics.interests.is_empty()
+            && self.shared.forwarders.is_empty()
+            && !local.lacks_forwarders()
+        {
+            return;
+        }
+
+        let names = if pattern.has_wildcards() {
+            SortedSet::from_iter(
+                local
+                    .sources_matching(pattern)
+                    .chain(self.shared.forwarders.topics(pattern))
+                    .cloned(),
+            )
+        } else {
+            SortedSet::from_iter([pattern.as_name().clone()])
+        };
+        for name in names.iter().filter(|name| !name.is_temporary()) {
+            let forwarders = &mut self.shared.forwarders;
+            for id in forwarders.route(host, &self.topics.interests, name) {
+                self.stations.entry(id).or_default().invalidate_pairings();
+                self.shared.agenda.push(id);
+            }
+        }
+    }
+
+    /// Makes the queues of these subscriptions reconsider which nodes they pair with.
+    pub(super) fn renew_pairings(&mut self, cx: &Context, ids: Vec<QueueId>) {
+        if !cx.has_peers {
+            return;
+        }
+        for id in ids {
+            self.stations.entry(id).or_default().invalidate_pairings();
+            self.shared.agenda.push(id);
+        }
+    }
+
+    /// On the registry, brings the subscriptions shared with peers up to date.
+    #[inline]
+    pub fn update_topics(&mut self, host: &mut Host<'_>) {
+        if host.cx.shard() != REGISTRY {
+            return;
+        }
+
+        let topics = &mut self.topics;
+        let now_ms = host.cx.now.mono_ms();
+        let has_expired = topics
+            .interests
+            .next_expiry_ms()
+            .is_some_and(|at_ms| at_ms <= now_ms);
+        if topics.generation != self.shared.generation || has_expired {
+            topics.generation = self.shared.generation;
+            let is_up = |session| self.shared.outlets.session(session).is_some();
+            topics.interests.expire(now_ms, is_up);
+            topics
+                .gossip
+                .end_sessions(host.cx, &mut topics.interests, is_up);
+            topics.propagation.end_sessions(is_up);
+            topics.sent.retain(|session, _| is_up(*session));
+            topics.withdrawn.retain(|session| is_up(*session));
+
+            let nodes = self
+                .shared
+                .outlets
+                .sessions()
+                .filter(|session| session.is_cluster());
+            host.subscriptions()
+                .retain_nodes(&SortedSet::from_iter(nodes.map(|node| node.peer())));
+            self.route_topics(host, &Pattern::any());
+        }
+
+        while let Some(id) = self.shared.forwarders.pop_due(now_ms) {
+            self.shared.agenda.push(id);
+        }
+        if self.topics.is_outdated && now_ms >= self.topics.paused_until_ms {
+            self.send_interests(host.cx, host.queues);
+        }
+        self.topics.propagation.update(
+            host.cx,
+            host.queues,
+            &mut self.shared.outlets,
+            !self.topics.is_outdated,
+        );
+    }
+
+    fn send_interests(&mut self, cx: &Context, queues: &QueueSet) {
+        let topics = &mut self.topics;
+        let mut work = 0;
+        let all_names = LazyCell::new(|| {
+            queues
+                .topics()
+                .named_subscriptions(MAX_LIST_BYTES, &|_| false)
+        });
+        let other_names = LazyCell::new(|| {
+            queues
+                .topics()
+                .named_subscriptions(MAX_LIST_BYTES, &|binding| is_uniform(cx, binding))
+        });
+
+        let outlets = &mut self.shared.outlets;
+        let sessions = outlets.sessions().filter(|session| session.carries_topics);
+        let sessions: Vec<_> = sessions.cloned().collect();
+        for session in sessions {
+            // The lists leave out what is in the catalog, so the node must keep its old ones until
+            // it has that.
+            if is_synchronizing(cx, &session) {
+                continue;
+            }
+            let names = || {
+                if has_catalog(&session) {
+                    &*other_names
+                } else {
+                    &*all_names
+                }
+            };
+
+            let sent = topics.sent.entry(session.id).or_default();
+            let receives = session.terms.receives && !topics.withdrawn.contains(&session.id);
+            let mut wanted = if receives {
+                topics.interests.wanted_from(cx, queues, &session)
+            } else {
+                Vec::new()
+            };
+            // Any other way to the same audience is better than one into a draining node.
+            for interest in &mut wanted {
+                interest.interrupted |= self.shared.draining;
+            }
+            work += wanted.len().max(queues.topics().bindings().count());
+
+            // The names go first, because they say which of the interests are no-local.
+            if session.is_cluster() && sent.names.as_ref() != Some(names()) {
+                sent.names = Some(names().clone());
+                outlets.send_topic(session.id, TopicFrame::Named(names().clone()));
+            }
+            if sent.interests.as_ref() != Some(&wanted) {
+                if self.shared.draining && session.is_cluster() && !has_catalog(&session) {
+                    hand_over_subscriptions(outlets, queues, session.id);
+                }
+                sent.interests = Some(wanted.clone());
+                outlets.send_topic(session.id, TopicFrame::Interests(wanted));
+            }
+
+            if session.reports_standing {
+                topics
+                    .gossip
+                    .send(outlets, &session, &topics.interests, queues);
+                if sent.standing != Some(topics.standing) {
+                    sent.standing = Some(topics.standing);
+                    outlets.send_topic(session.id, TopicFrame::Standing(topics.standing));
+                }
+            }
+        }
+
+        topics.is_outdated = false;
+        topics.paused_until_ms = cx.now.mono_ms() + (work / INTERESTS_PER_MS) as u64;
+    }
+
+    /// Stops collecting messages for the other end of a bridge, and tells it to do the same.
+    pub(super) fn withdraw_from_bridge(&mut self, cx: &mut Context, name: &str) {
+        self.topics
+            .interests
+            .forget(cx, &|neighbor| neighbor.is_bridge(name));
+        for session in self.shared.outlets.sessions() {
+            if Neighbor::of(session).is_bridge(name) {
+                self.topics.withdrawn.insert(session.id);
+            }
+        }
+        self.topics.paused_until_ms = 0;
+        self.review();
+    }
+
+    /// Tells the nodes without a catalog to remove a durable subscription too.
+    pub(super) fn on_unsubscribed(&mut self, key: u64) {
+        if self.topics.removing.remove(&key) {
+            return;
+        }
+
+        let nodes = self.shared.outlets.sessions().filter(|session| {
+            session.is_cluster() && session.carries_topics && !has_catalog(session)
+        });
+        for session in nodes.map(|session| session.id).collect::<Vec<_>>() {
+            self.shared
+                .outlets
+                .send_topic(session, TopicFrame::Unsubscribed { key });
+        }
+    }
+
+    pub(super) fn on_topic_frame(
+        &mut self,
+        host: &mut Host<'_>,
+        from: &Session,
+        frame: TopicFrame,
+    ) {
+        match frame {
+            TopicFrame::Interests(interests) if !self.topics.withdrawn.contains(&from.id) => {
+                self.on_interests(host, from, interests)
+            }
+            TopicFrame::Hearsay { node, interests }
+                if from.is_cluster() && node != host.cx.storage.broker_id() =>
+            {
+                let source = Some((from.peer(), from.id));
+                if self.topics.gossip.learn(
+                    host.cx,
+                    &mut self.topics.interests,
+                    node,
+                    interests,
+                    source,
+                ) {
+                    self.route_topics(host, &Pattern::any());
+                }
+            }
+            TopicFrame::VirtualQueues(names) if from.is_cluster() => {
+                self.topics.gossip.on_virtual_queues(host, from, names)
+            }
+            TopicFrame::Sync { relay } if from.is_cluster() => {
+                self.topics.propagation.on_sync(host.cx, from.id, relay)
+            }
+            TopicFrame::Synced { relay } => self.topics.propagation.on_synced(from.id, relay),
+            TopicFrame::Standing(standing) if from.is_cluster() => {
+                // The standing follows all gossip that a session begins with.
+                let untracked = &mut self.topics.interests.untracked;
+                if untracked.remove_outdated(from.peer(), from.id) {
+                    self.route_topics(host, &Pattern::any());
+                }
+                host.cx
+                    .outbox
+                    .post(Body::Peers(PeersMail::Heard(from.id, standing)))
+            }
+            TopicFrame::Advert { audience, advert } => {
+                self.on_forwarder_advert(host, from, audience, advert)
+            }
+            TopicFrame::Unsubscribed { key } if from.is_cluster() => {
+                let named = host
+                    .queues
+                    .topics()
+                    .bindings()
+                    .find(|(_, binding)| binding.digest() == Some(key));
+                if let Some((id, _)) = named
+                    && host.queues.topics().consumers(id) == 0
+                {
+                    self.topics.removing.insert(key);
+                    host.subscriptions()
+                        .end_subscription(id, DiscardReason::Unsubscribed);
+                }
+            }
+            TopicFrame::Named(names) if from.is_cluster() => {
+                let changed =
+                    host.subscriptions()
+                        .set_names_of(from.peer(), !has_catalog(from), names);
+                self.renew_pairings(host.cx, changed);
+            }
+            TopicFrame::Handover(definition) if from.is_cluster() => {
+                take_over(host, from, &definition)
+            }
+            _ => {}
+        }
+    }
+
+    fn on_interests(&mut self, host: &mut Host<'_>, from: &Session, interests: Vec<Interest>) {
+        let changed = self.topics.interests.replace(host.cx, from, interests);
+        let is_renamed = self.forget_former_names(host.cx, from);
+
+        let wildcards = changed.iter().filter(|pattern| pattern.has_wildcards());
+        if is_renamed || wildcards.count() > 1 {
+            self.route_topics(host, &Pattern::any());
+        } else {
+            for pattern in changed.iter() {
+                self.route_topics(host, pattern);
+            }
+        }
+
+        if from.is_cluster() {
+            self.topics.gossip.on_own_list(from);
+            if !from.reports_standing {
+                host.cx
+                    .outbox
+                    .post(Body::Peers(PeersMail::Heard(from.id, Standing::Joined)));
+            }
+        }
+    }
+
+    fn on_forwarder_advert(
+        &mut self,
+        host: &mut Host<'_>,
+        from: &Session,
+        audience: Audience,
+        advert: Advert,
+    ) {
+        let topic = &advert.name;
+        let pattern = Pattern::of_topic(&advert.name);
+        let is_carried = from.terms.receives
+            && from.terms.covers(topic)
+            && !pattern.has_wildcards()
+            && !topic.is_temporary();
+        let may_send = host
+            .cx
+            .access
+            .rights(&from.principal, topic.as_str())
+            .contains(Right::Send);
+        if is_carried
+            && may_send
+            && advert.state.supply > 0
+            && self.shared.forwarders.find(topic, audience).is_none()
+        {
+            self.shared.forwarders.require(host, topic, audience);
+            self.route_topics(host, &pattern);
+        }
+
+        if let Some(id) = self.shared.forwarders.find(topic, audience) {
+            self.at(host, id, |station, env| {
+                station.on_advert(env, from.id, advert)
+            });
+        } else if advert.question > 0 {
+            let refusal = Some(if may_send {
+                LaneRefusal::NotFound
+            } else {
+                LaneRefusal::Unauthorized
+            });
+            let state = QueueState {
+                refusal,
+                ..QueueState::default()
+            };
+            let advert = Advert {
+                queue: QueueId(0),
+                question: 0,
+                answer: advert.question,
+                state,
+                ..advert
+            };
+            self.shared
+                .outlets
+                .send_topic(from.id, TopicFrame::Advert { audience, advert });
+        }
+    }
+}
+
+/// Returns whether the session leads to a node that shares this one's catalog.
+pub(super) fn has_catalog(session: &Session) -> bool {
+    session.is_cluster() && session.lane_version >= CATALOG_VERSION
+}
+
+pub(super) fn is_synchronizing(cx: &Context, session: &Session) -> bool {
+    has_catalog(session) && !cx.members.is_synchronized(session.peer(), session.id)
+}
+
+/// Sends the durable subscriptions of this draining node to a node without a catalog.
+fn hand_over_subscriptions(outlets: &mut Outlets, queues: &QueueSet, to: SessionRef) {
+    for (_, binding) in queues.topics().bindings() {
+        if binding.is_durable() {
+            outlets.send_topic(to, TopicFrame::Handover(binding.encode().into()));
+        }
+    }
+}
+
+/// Creates a durable subscription of a draining node here. Lanes then bring its messages.
+fn take_over(host: &mut Host<'_>, from: &Session, definition: &[u8]) {
+    let Ok(binding) = Binding::decode(definition) else {
+        return;
+    };
+    let Some(key) = &binding.key else { return };
+    let topics = host.queues.topics();
+    if !key.durable || topics.find_subscription(host.topology, key).is_some() {
+        return;
+    }
+
+    let mut subscriptions = host.subscriptions();
+    if let Err(error) = subscriptions.create_subscription(&from.principal, &binding, REGISTRY) {
+        let text = format!(
+            "cannot take over {key} from a draining node: {}",
+            error.text
+        );
+        return host.cx.outbox.warn(text);
+    }
+
+    let directory = host.topology.directory();
+    if !binding.topic.has_wildcards() && directory.topic(binding.topic.as_str()).is_none() {
+        let topic = Address::Topic(binding.topic.as_name().clone());
+        host.topology
+            .require_address(host.cx, &from.principal, topic, Waiter::Nobody);
+    }
+}

@@ -1,0 +1,389 @@
+//! Other brokers: which to dial, who has connected, and whether each is who it was before. Registry only.
+//!
+//! Events change the tables and make [`Peers::tick`] due, which then brings the connections in line with them.
+
+mod admission;
+mod bridges;
+mod calls;
+mod cluster;
+mod commands;
+mod connection;
+mod dials;
+mod drain;
+mod facts;
+mod handshake;
+mod join;
+mod placement;
+mod readiness;
+mod records;
+mod remote_bridges;
+mod removal;
+mod reports;
+mod restore;
+mod users;
+
+use bridges::Bridges;
+use connection::{Connection, Stage};
+use dials::{DialKey, Dials};
+use join::Join;
+use packhorse_engine::command::Stall;
+use packhorse_engine::context::Context;
+use packhorse_engine::io::Level;
+use packhorse_engine::mail::{
+    Body, ClusterMail, Defined, DialPlan, KnownNodes, LanesMail, LinksMail, PeerEvent, PeersMail,
+    REGISTRY, Service, ServiceEvent, SessionRef, hex,
+};
+use packhorse_engine::options::HostPort;
+use packhorse_lane::Lineage;
+use packhorse_lane::wire::Terms;
+use packhorse_model::{BrokerId, Seed, SortedMap, SortedSet};
+use records::KnownPeer;
+use std::sync::Arc;
+
+/// How long the lanes of a session get to close, and how long during a shutdown.
+const ENDING_MS: u64 = 5_000;
+const SHUTDOWN_ENDING_MS: u64 = 1_500;
+/// The reason by which other nodes recognize a graceful shutdown.
+const STOPPING: &str = "the broker is stopping";
+
+/// The other brokers that this one knows, dials and accepts.
+#[derive(Debug, Default)]
+pub struct Peers {
+    lineage: Lineage,
+    /// Why this broker stays out of its cluster, as of the latest comparison.
+    join_conflicts: Vec<String>,
+    bridges: Bridges,
+    dials: Dials,
+    join: Join,
+    facts: facts::Facts,
+    readiness: readiness::Readiness,
+    removal: removal::Removal,
+    remote_bridges: remote_bridges::RemoteBridges,
+    users: users::SharedUsers,
+    /// What the lanes were last told.
+    defined: Option<Arc<Defined>>,
+    /// What the cluster was last told. `None` outside a cluster.
+    reported: Option<KnownNodes>,
+    connections: SortedMap<SessionRef, Connection>,
+    known: SortedMap<BrokerId, KnownPeer>,
+    /// Peers whose lanes are being forgotten. They cannot connect meanwhile.
+    abandoning: SortedSet<BrokerId>,
+    /// Derives the tokens for peers that are not known. It changes when one is abandoned.
+    token_key: Option<Seed>,
+    /// Peers that may be abandoned although they are connected.
+    conflicts: SortedSet<BrokerId>,
+    /// The latest refusal of a peer that dialed this broker, and its time.
+    refusal: Option<(String, u64)>,
+    draining: bool,
+    /// While draining: the bridges whose queues stay on this node.
+    retaining: Arc<[Terms]>,
+    stopping: bool,
+    /// Whether this run has logged what a restore keeps from connecting.
+    has_checked_restore: bool,
+    /// When [`Peers::tick`] is due, in monotonic milliseconds.
+    due_ms: Option<u64>,
+}
+
+impl Peers {
+    /// Handles mail about peers.
+    pub fn on_mail(&mut self, cx: &mut Context, mail: PeersMail) {
+        self.wake();
+        match mail {
+            PeersMail::Command(id, command) => self.on_command(cx, id, *command),
+            PeersMail::Opened(opened) => self.on_opened(cx, *opened),
+            PeersMail::Control(session, control) => self.on_control(cx, session, control),
+            PeersMail::Up(session) => self.on_up(cx, session),
+            PeersMail::Heard(session, standing) => {
+                if let Some(connection) = self.connections.get_mut(&session) {
+                    connection.standing = Some(standing);
+                }
+            }
+            PeersMail::CaughtUp(session, is_caught_up) => {
+                self.connections
+                    .entry(session)
+                    .and_modify(|connection| connection.is_caught_up = is_caught_up);
+            }
+            PeersMail::Quiet(session) => {
+                if let Some(Connection {
+                    stage: Stage::Ending { shards },
+                    ..
+                }) = self.connections.get_mut(&session)
+                {
+                    *shards -= 1;
+                }
+            }
+            PeersMail::Closed { session, dial, why } => self.on_closed(cx, session, dial, *why),
+            PeersMail::InForce => {}
+            PeersMail::Forget(node) => self.forget(cx, node),
+            PeersMail::Conflict(peer) => drop(self.conflicts.insert(peer)),
+            PeersMail::BridgeReleased(removal, discarded) => {
+                self.on_bridge_released(cx, &removal, discarded)
+            }
+            PeersMail::Reply(id, reply) => commands::reply_when_durable(cx, id, *reply),
+            PeersMail::Surveyed(survey) => self.on_surveyed(cx, *survey),
+            PeersMail::Abandoned(done) => self.on_abandoned(cx, &done),
+        }
+    }
+
+    /// On the registry, handles an event about shared users or the life cycle of nodes.
+    pub fn serve(&mut self, cx: &mut Context, service: Service, event: ServiceEvent) {
+        match service {
+            _ if cx.shard() != REGISTRY => {}
+            Service::Users => self.users.on_event(cx, &event),
+            _ => self.on_lifecycle_event(cx, event),
+        }
+    }
+
+    /// Makes the next [`Peers::tick`] update the peers.
+    pub fn wake(&mut self) {
+        self.due_ms = Some(0);
+    }
+
+    /// Returns what a socket that has just connected is for, unless it is no longer wanted.
+    pub fn plan(&self, token: u64) -> Option<DialPlan> {
+        self.dials
+            .by_token(token)
+            .filter(|_| !self.stopping)
+            .map(|(_, dial)| dial.plan.clone())
+    }
+
+    /// Records that the dial with this token has failed.
+    pub fn on_connect_failed(&mut self, cx: &mut Context, token: u64, error: &str) {
+        self.wake();
+        self.dials.fail(cx, token, Stall::new("unreachable", error));
+    }
+
+    /// Stops dialing, and ends all sessions.
+    pub fn stop(&mut self) {
+        self.stopping = true;
+        self.wake();
+    }
+
+    /// Returns when [`Peers::tick`] is due, in monotonic microseconds.
+    pub fn next_deadline(&self) -> Option<u64> {
+        self.due_ms.map(|ms| ms * 1000)
+    }
+
+    /// Updates the peers if that is due.
+    #[inline]
+    pub fn tick(&mut self, cx: &mut Context) {
+        if self.due_ms.is_some_and(|due| due <= cx.now.mono_ms()) {
+            self.update(cx);
+        }
+    }
+
+    fn update(&mut self, cx: &mut Context) {
+        self.bridges.prune(cx);
+        let verification_deadline = if cx.shard() == REGISTRY {
+            self.update_life_cycle(cx)
+        } else {
+            None
+        };
+        self.plan_dials(cx);
+        self.report_defined(cx);
+        for session in self.select(&|_| true) {
+            self.update_connection(cx, session);
+        }
+        self.compare_bridges(cx);
+        let in_use =
+            SortedSet::from_iter(self.connections.values().filter_map(|c| c.dial.as_ref()));
+        let direct = self
+            .connections
+            .values()
+            .filter(|c| !c.opened.session.is_circuit());
+        let members = SortedSet::from_iter(direct.filter_map(|c| c.opened.member));
+        let next_dial = self.dials.connect(cx, |key, broker| {
+            in_use.contains(&key)
+                || matches!(key, DialKey::Node(_)) && broker.is_some_and(|id| members.contains(&id))
+        });
+        let join_deadline = self.update_join(cx);
+        self.report_connecting(cx);
+        self.due_ms = self
+            .connections
+            .values()
+            .filter_map(|c| c.deadline_ms)
+            .chain(next_dial)
+            .chain(join_deadline)
+            .chain(verification_deadline)
+            .min();
+    }
+
+    fn update_life_cycle(&mut self, cx: &mut Context) -> Option<u64> {
+        self.update_admission(cx);
+        self.update_restore(cx);
+        self.update_removal(cx);
+        self.place_bridges(cx);
+        // Readiness depends on the dials to nodes, and the dials of bridges depend on readiness.
+        self.plan_dials(cx);
+        self.update_readiness(cx)
+    }
+
+    fn report_defined(&mut self, cx: &mut Context) {
+        let met = self
+            .known
+            .iter()
+            .filter(|(_, peer)| peer.cluster.is_some())
+            .map(|(id, _)| *id);
+        let nodes = met.chain(cx.network.other_nodes.iter().map(|node| node.broker));
+        let nodes = SortedSet::from_iter(nodes.filter(|_| cx.network.cluster.is_some()));
+        let defined = Arc::new(Defined {
+            bridges: SortedSet::from_iter(self.bridges.all(cx).keys().cloned()),
+            nodes,
+        });
+        if self.defined.replace(defined.clone()).as_ref() != Some(&defined) {
+            cx.outbox.post(Body::Lanes(LanesMail::Defined(defined)));
+        }
+    }
+
+    fn plan_dials(&mut self, cx: &Context) {
+        let mut bridges = self.bridges.all(cx);
+        bridges.retain(|_, bridge| {
+            bridge.enabled && !self.is_held(bridge) && self.readiness.may_run_bridges()
+        });
+
+        let bridges = bridges
+            .into_values()
+            .map(|bridge| (DialPlan::Bridge(bridge.into()), None));
+        let wanted = bridges
+            .chain(self.nodes_to_dial(cx))
+            .filter(|_| !self.stopping);
+        self.dials.replace(wanted);
+    }
+
+    fn update_connection(&mut self, cx: &mut Context, session: SessionRef) {
+        self.send_comparison_frames(cx, session);
+        let Some(connection) = self.connections.get(&session) else {
+            return;
+        };
+        let is_late = connection
+            .deadline_ms
+            .is_some_and(|deadline| deadline <= cx.now.mono_ms());
+        let is_bridge = connection.opened.member.is_none();
+        let is_dropped = is_bridge
+            && connection
+                .opened
+                .dial
+                .is_some_and(|token| self.dials.by_token(token).is_none());
+        // A circuit closes its lanes before the sessions that may carry it end.
+        let may_carry = || {
+            self.stopping
+                && self
+                    .connections
+                    .keys()
+                    .any(|other| other.is_circuit() && *other > session)
+        };
+        match connection.stage {
+            Stage::Ending { shards } if shards == 0 && !may_carry() || is_late => {
+                self.close(cx, session, self.ending_reason())
+            }
+            _ if self.stopping || is_dropped => self.end(cx, session),
+            Stage::Contested => self.resolve_contest(cx, session, is_late),
+            _ if is_late => self.close(
+                cx,
+                session,
+                Stall::new("connection-lost", "the handshake timed out"),
+            ),
+            _ => {}
+        }
+    }
+
+    fn ending_reason(&self) -> Stall {
+        let text = if self.stopping {
+            STOPPING
+        } else {
+            "an operator stopped or changed the connection"
+        };
+        Stall::new("closing", text)
+    }
+
+    /// Closes a session's lanes and then the session, so that no message stays in doubt.
+    fn end(&mut self, cx: &mut Context, session: SessionRef) {
+        let Some(connection) = self.connections.get_mut(&session) else {
+            return;
+        };
+        match connection.stage {
+            Stage::Ending { .. } => {}
+            Stage::Up => {
+                connection.stage = Stage::Ending {
+                    shards: cx.config.shards,
+                };
+                let timeout_ms = if self.stopping {
+                    SHUTDOWN_ENDING_MS
+                } else {
+                    ENDING_MS
+                };
+                connection.deadline_ms = Some(cx.now.mono_ms() + timeout_ms);
+                cx.outbox
+                    .send_to_all(|| Body::Lanes(LanesMail::Ending(session)));
+            }
+            _ => self.close(cx, session, self.ending_reason()),
+        }
+    }
+
+    fn close(&mut self, cx: &mut Context, session: SessionRef, why: Stall) {
+        cx.outbox.send(
+            session.shard,
+            session.event(PeerEvent::Close(Box::new(why.clone()))),
+        );
+        let dial = self
+            .connections
+            .get(&session)
+            .and_then(|connection| connection.opened.dial);
+        self.on_closed(cx, session, dial, why);
+    }
+
+    fn on_closed(&mut self, cx: &mut Context, session: SessionRef, dial: Option<u64>, why: Stall) {
+        let connection = self.connections.remove(&session);
+        self.note_refusal(
+            cx,
+            connection
+                .as_ref()
+                .is_some_and(|it| it.opened.member.is_some()),
+            &why,
+        );
+        if let Some(node) = connection
+            .as_ref()
+            .and_then(|connection| connection.opened.member)
+        {
+            if why.text.starts_with(Stall::BY_PEER) && why.text.ends_with(STOPPING) {
+                cx.outbox.post(Body::Links(LinksMail::NodeStopped(node)));
+            }
+            self.report_connecting(cx);
+            cx.outbox.post(ClusterMail::Down(session).into());
+            self.announce_members(cx);
+        }
+        if let Some(token) = dial {
+            return self.dials.fail(cx, token, why);
+        }
+        let Some(connection) = connection else { return };
+        if !why.is_refusal() || why.code == "node-removed" {
+            let text = format!("{} disconnected: {}", connection.describe(), why.text);
+            return cx.outbox.log(Level::Info, session.socket(), text);
+        }
+        let text = format!("{} is refused: {}", connection.describe(), why.text);
+        if self.refusal.as_ref().is_none_or(|(last, _)| *last != text) {
+            cx.outbox.log(Level::Warn, session.socket(), text.clone());
+        }
+        self.refusal = Some((text, cx.now.mono_ms()));
+    }
+
+    fn select(&self, wanted: &dyn Fn(&Connection) -> bool) -> Vec<SessionRef> {
+        self.connections
+            .iter()
+            .filter(|(_, connection)| wanted(connection))
+            .map(|(session, _)| *session)
+            .collect()
+    }
+
+    /// Returns the name and size of each table, for finding leaks.
+    pub fn table_sizes(&self) -> [(&'static str, usize); 1] {
+        [(
+            "peer connections",
+            self.connections.len() + self.abandoning.len(),
+        )]
+    }
+}
+
+fn host_port((host, port): &(String, u16)) -> HostPort {
+    HostPort::new(host, *port)
+}

@@ -1,0 +1,158 @@
+//! The definitions of bridges: those of the configuration, those that operators added, and which are stopped.
+
+use super::records::encode_bridge;
+use packhorse_engine::context::Context;
+use packhorse_engine::mail::{Body, LanesMail};
+use packhorse_engine::options::{Bridge, BridgeDirection, BridgeMode};
+use packhorse_lane::wire::{Terms, Wire};
+use packhorse_model::{Pattern, QueueName, SortedMap};
+use packhorse_store::MetaKind;
+
+#[derive(Debug, Default)]
+pub(super) struct Bridges {
+    stored: SortedMap<String, Bridge>,
+    /// Bridges that an operator has started or stopped against their definition.
+    switched: SortedMap<String, bool>,
+}
+
+impl Bridges {
+    /// Returns the bridges in force, by name.
+    pub(super) fn all(&self, cx: &Context) -> SortedMap<String, Bridge> {
+        let in_force = |bridge: &Bridge| {
+            let enabled = self
+                .switched
+                .get(&bridge.name)
+                .copied()
+                .unwrap_or(bridge.enabled);
+            let mut bridge = bridge.clone();
+            bridge.enabled = enabled;
+
+            (bridge.name.clone(), bridge)
+        };
+        self.stored
+            .values()
+            .chain(&cx.network.bridges)
+            .map(in_force)
+            .collect()
+    }
+
+    pub(super) fn get<'a>(&'a self, cx: &'a Context, name: &str) -> Option<&'a Bridge> {
+        configured(cx, name).or_else(|| self.stored.get(name))
+    }
+
+    pub(super) fn len(&self) -> usize {
+        self.stored.len()
+    }
+
+    pub(super) fn recover(&mut self, bridge: Bridge) {
+        self.stored.insert(bridge.name.clone(), bridge);
+    }
+
+    pub(super) fn recover_switch(&mut self, name: String, enabled: bool) {
+        self.switched.insert(name, enabled);
+    }
+
+    pub(super) fn put(&mut self, cx: &mut Context, bridge: Bridge) {
+        cx.storage.set_meta(
+            MetaKind::Bridge,
+            bridge.name.encode(),
+            Some(encode_bridge(&bridge)),
+        );
+        self.reset_switch(cx, &bridge.name);
+        self.recover(bridge);
+    }
+
+    pub(super) fn remove(&mut self, cx: &mut Context, name: &str) {
+        cx.storage.set_meta(MetaKind::Bridge, name.encode(), None);
+        self.reset_switch(cx, name);
+        self.stored.remove(name);
+    }
+
+    pub(super) fn switch(&mut self, cx: &mut Context, name: &str, enabled: bool) {
+        if self
+            .get(cx, name)
+            .is_some_and(|bridge| bridge.enabled == enabled)
+        {
+            return self.reset_switch(cx, name);
+        }
+        cx.storage.set_meta(
+            MetaKind::BridgeSwitch,
+            name.encode(),
+            Some(enabled.encode()),
+        );
+        self.switched.insert(name.into(), enabled);
+    }
+
+    /// Drops what the configuration has made obsolete, so that it does not take effect again after a later change.
+    pub(super) fn prune(&mut self, cx: &mut Context) {
+        let shadowed: Vec<_> = cx
+            .network
+            .bridges
+            .iter()
+            .filter_map(|bridge| self.stored.remove(&bridge.name))
+            .collect();
+        for Bridge { name, .. } in shadowed {
+            cx.storage.set_meta(MetaKind::Bridge, name.encode(), None);
+            cx.outbox.info(format!(
+                "bridge \"{name}\" is now defined by the configuration file"
+            ));
+        }
+        for (name, enabled) in self.switched.clone() {
+            if self
+                .get(cx, &name)
+                .is_some_and(|bridge| bridge.enabled == enabled)
+            {
+                self.reset_switch(cx, &name);
+            }
+        }
+    }
+
+    /// Drops the state of bridges that a reload removes. A start without the file keeps it, as it may be a mistake.
+    pub(super) fn before_reload(&mut self, cx: &mut Context, new: &[Bridge]) {
+        let may_be_renamed = new
+            .iter()
+            .any(|bridge| self.get(cx, &bridge.name).is_none());
+        for Bridge { name, .. } in &cx.network.clone().bridges {
+            if new.iter().all(|bridge| bridge.name != *name) {
+                self.reset_switch(cx, name);
+                cx.outbox.post(Body::Lanes(LanesMail::BridgeRemoved {
+                    name: name.clone(),
+                    may_be_renamed,
+                }));
+            }
+        }
+    }
+
+    fn reset_switch(&mut self, cx: &mut Context, name: &str) {
+        if self.switched.remove(name).is_some() {
+            cx.storage
+                .set_meta(MetaKind::BridgeSwitch, name.encode(), None);
+        }
+    }
+}
+
+/// Returns the bridge of this name in the configuration.
+pub(super) fn configured<'a>(cx: &'a Context, name: &str) -> Option<&'a Bridge> {
+    cx.network.bridges.iter().find(|bridge| bridge.name == name)
+}
+
+/// Returns what a checked bridge carries, seen from the broker that dials.
+pub(super) fn terms(bridge: &Bridge) -> Terms {
+    let parse = |patterns: &[String]| {
+        patterns
+            .iter()
+            .filter_map(|pattern| Pattern::new(pattern).ok())
+            .collect()
+    };
+    Terms {
+        bridge: QueueName::new(&bridge.name).ok(),
+        sends: bridge.direction != BridgeDirection::Pull,
+        receives: bridge.direction != BridgeDirection::Push,
+        on_demand: bridge.mode == BridgeMode::Dynamic,
+        prefer_local: bridge.prefer_local,
+        max_hops: bridge.max_hops,
+        window: bridge.window,
+        include: parse(&bridge.include),
+        exclude: parse(&bridge.exclude),
+    }
+}

@@ -1,0 +1,78 @@
+//! Discovery. Each node tells its peers whom it is connected to, so a new node needs to reach only one seed.
+
+use super::connection::{Connection, Stage};
+use super::{Peers, facts, host_port};
+use packhorse_engine::context::Context;
+use packhorse_engine::mail::DialPlan;
+use packhorse_engine::options::Cluster;
+use packhorse_lane::wire::{Control, Frame, Member};
+use packhorse_model::BrokerId;
+use std::sync::Arc;
+
+impl Peers {
+    /// Returns the seeds, the nodes that have connected before, and those that peers are connected to.
+    pub(super) fn nodes_to_dial(&self, cx: &Context) -> Vec<(DialPlan, Option<BrokerId>)> {
+        if self.apart_stall(cx).is_some() {
+            return Vec::new();
+        }
+
+        let cluster = cx
+            .network
+            .cluster
+            .clone()
+            .filter(|_| !self.facts.has(facts::FORGOTTEN));
+        let Some(cluster) = cluster.map(Arc::new) else {
+            return Vec::new();
+        };
+        let known = self
+            .known_members(&cluster)
+            .filter_map(|id| Some((self.known[&id].address.as_ref()?, id)));
+        let reported = self
+            .connections
+            .values()
+            .flat_map(|connection| &connection.members);
+        let others = reported
+            .map(|member| (&member.address, member.broker))
+            .chain(known);
+        let others = others
+            .filter(|(_, id)| *id != cx.storage.broker_id())
+            .map(|(at, id)| (host_port(at), Some(id)));
+        let all = cluster
+            .seeds
+            .iter()
+            .chain(&cluster.discovered)
+            .map(|seed| (seed.clone(), None))
+            .chain(others);
+        all.map(|(address, id)| (DialPlan::Node(address, cluster.clone()), id))
+            .collect()
+    }
+
+    pub(super) fn known_members<'a>(
+        &'a self,
+        cluster: &'a Cluster,
+    ) -> impl Iterator<Item = BrokerId> + 'a {
+        self.known
+            .iter()
+            .filter(|(_, peer)| peer.cluster.as_ref() == Some(&cluster.name))
+            .map(|(id, _)| *id)
+    }
+
+    /// Tells all connected nodes about each other.
+    pub(super) fn announce_members(&self, cx: &mut Context) {
+        let nodes = || {
+            self.connections
+                .values()
+                .filter(|c| c.stage == Stage::Up && c.opened.member.is_some())
+        };
+        let member = |c: &Connection| {
+            Some(Member {
+                broker: c.opened.member?,
+                address: c.advertised_address()?,
+            })
+        };
+        let frame = Frame::Control(Control::Members(nodes().filter_map(member).collect()));
+        for session in nodes().map(|connection| connection.opened.session) {
+            cx.outbox.send(session.shard, session.frame(&frame));
+        }
+    }
+}

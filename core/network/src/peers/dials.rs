@@ -1,0 +1,179 @@
+//! Outgoing connections, each retried forever with exponential back-off.
+
+use packhorse_engine::command::Stall;
+use packhorse_engine::context::Context;
+use packhorse_engine::io::{Effect, Level};
+use packhorse_engine::mail::DialPlan;
+use packhorse_engine::options::{BridgeProtocol, HostPort};
+use packhorse_model::{BrokerId, SortedMap};
+use std::fmt;
+
+const FIRST_RETRY_MS: u64 = 100;
+const MAX_RETRY_MS: u64 = 3_000;
+/// A refusal usually lasts until an operator acts, and the peer logs each attempt.
+const MAX_REFUSED_RETRY_MS: u64 = 10_000;
+
+#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub(super) enum DialKey {
+    Bridge(String),
+    Node(HostPort),
+}
+
+#[derive(Debug)]
+pub(super) struct Dial {
+    pub(super) plan: DialPlan,
+    /// The attempt or connection in progress.
+    token: Option<u64>,
+    retry_at_ms: u64,
+    pub(super) failures: u32,
+    /// Why the last attempt failed, until one succeeds.
+    pub(super) stall: Option<Stall>,
+    /// Who is at the address, as far as is known.
+    pub(super) broker: Option<BrokerId>,
+    pub(super) peer: Option<(String, BridgeProtocol)>,
+    pub(super) connects: u64,
+}
+
+impl Dial {
+    fn new(plan: DialPlan) -> Dial {
+        Dial {
+            plan,
+            token: None,
+            retry_at_ms: 0,
+            failures: 0,
+            stall: None,
+            broker: None,
+            peer: None,
+            connects: 0,
+        }
+    }
+
+    /// Returns whether the address is a seed that led to this node. It is still retried, but quietly: behind a load
+    /// balancer or a shared name it may lead to another node next time.
+    pub(super) fn is_own_seed(&self) -> bool {
+        matches!((&self.plan, &self.stall), (DialPlan::Node(..), Some(stall)) if stall.code == "self-connection")
+    }
+
+    pub(super) fn succeed(&mut self, peer: String, protocol: BridgeProtocol) {
+        (self.failures, self.stall, self.peer) = (0, None, Some((peer, protocol)));
+        self.connects += 1;
+    }
+}
+
+impl fmt::Display for Dial {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match &self.plan {
+            DialPlan::Bridge(bridge) => write!(f, "bridge \"{}\" to {}", bridge.name, bridge.peer),
+            DialPlan::Node(address, _) => write!(f, "cluster node at {address}"),
+        }
+    }
+}
+
+#[derive(Debug, Default)]
+pub(super) struct Dials {
+    dials: SortedMap<DialKey, Dial>,
+    last_token: u64,
+}
+
+impl Dials {
+    pub(super) fn iter(&self) -> impl Iterator<Item = (&DialKey, &Dial)> {
+        self.dials.iter()
+    }
+
+    pub(super) fn get(&self, key: &DialKey) -> Option<&Dial> {
+        self.dials.get(key)
+    }
+
+    pub(super) fn by_token(&self, token: u64) -> Option<(&DialKey, &Dial)> {
+        self.dials
+            .iter()
+            .find(|(_, dial)| dial.token == Some(token))
+    }
+
+    pub(super) fn by_token_mut(&mut self, token: u64) -> Option<&mut Dial> {
+        self.dials
+            .values_mut()
+            .find(|dial| dial.token == Some(token))
+    }
+
+    /// Sets what to dial, each with the broker that is expected there. A changed plan starts over.
+    pub(super) fn replace(&mut self, wanted: impl Iterator<Item = (DialPlan, Option<BrokerId>)>) {
+        let mut old = std::mem::take(&mut self.dials);
+        for (plan, broker) in wanted {
+            let key = match &plan {
+                DialPlan::Bridge(bridge) => DialKey::Bridge(bridge.name.clone()),
+                DialPlan::Node(address, _) => DialKey::Node(address.clone()),
+            };
+            let kept = old.remove(&key).filter(|dial| dial.plan == plan);
+            let dial = self
+                .dials
+                .entry(key)
+                .or_insert_with(|| kept.unwrap_or_else(|| Dial::new(plan)));
+            dial.broker = dial.broker.or(broker);
+        }
+    }
+
+    /// Starts the attempts that are due, except to peers that are connected. Returns the time of the next one.
+    pub(super) fn connect(
+        &mut self,
+        cx: &mut Context,
+        is_connected: impl Fn(&DialKey, Option<BrokerId>) -> bool,
+    ) -> Option<u64> {
+        let mut next = None;
+        for (key, dial) in self.dials.iter_mut() {
+            if dial.token.is_some() || is_connected(key, dial.broker) {
+                continue;
+            }
+            if dial.retry_at_ms > cx.now.mono_ms() {
+                next = Some(dial.retry_at_ms.min(next.unwrap_or(u64::MAX)));
+                continue;
+            }
+            let (address, tls) = match &dial.plan {
+                DialPlan::Bridge(bridge) => (bridge.peer.clone(), bridge.tls.clone()),
+                DialPlan::Node(address, cluster) => (address.clone(), cluster.tls.clone()),
+            };
+            self.last_token += 1;
+            dial.token = Some(self.last_token);
+            cx.outbox.effect(Effect::Connect {
+                token: self.last_token,
+                address,
+                tls: tls.map(Box::new),
+            });
+        }
+        next
+    }
+
+    /// Ends an attempt or connection, and schedules the next. A repeated failure is logged once.
+    pub(super) fn fail(&mut self, cx: &mut Context, token: u64, why: Stall) {
+        let Some(dial) = self.by_token_mut(token) else {
+            return;
+        };
+        let max_ms = if why.is_refusal() {
+            MAX_REFUSED_RETRY_MS
+        } else {
+            MAX_RETRY_MS
+        };
+        let delay_ms = (FIRST_RETRY_MS << dial.failures.min(10)).min(max_ms);
+        dial.retry_at_ms = cx.now.mono_ms() + delay_ms - cx.random() % (delay_ms / 2);
+        (dial.token, dial.failures) = (None, dial.failures.saturating_add(1));
+        let is_repeated = dial
+            .stall
+            .replace(why.clone())
+            .is_some_and(|last| last == why);
+        if !is_repeated && !dial.is_own_seed() {
+            let level = if why.code == "closing" {
+                Level::Info
+            } else {
+                Level::Warn
+            };
+            cx.outbox.log(level, None, format!("{dial}: {}", why.text));
+        }
+    }
+
+    /// Makes all attempts due, after an operator has removed the cause of a refusal.
+    pub(super) fn retry_now(&mut self) {
+        self.dials
+            .values_mut()
+            .for_each(|dial| (dial.retry_at_ms, dial.failures) = (0, 0));
+    }
+}

@@ -1,0 +1,94 @@
+//! A static bridge forwards only its own node's messages. So a draining node keeps the queues of a bridge that the
+//! other nodes lack, until the bridge has delivered their messages.
+
+use super::connection::Stage;
+use super::{Peers, bridges};
+use packhorse_catalog::stable_hash;
+use packhorse_engine::command::LinkState;
+use packhorse_engine::context::Context;
+use packhorse_engine::mail::{Body, LanesMail, Survey};
+use packhorse_engine::options::{Bridge, BridgeDirection, BridgeMode};
+use packhorse_lane::wire::{Control, Frame, STANDING_VERSION, Wire};
+use std::sync::Arc;
+
+/// Bridges with the same hash take the same queues to the same address.
+fn hash(
+    Bridge {
+        peer,
+        include,
+        exclude,
+        ..
+    }: &Bridge,
+) -> u64 {
+    stable_hash(
+        &(
+            (peer.host.as_str(), peer.port),
+            (include.clone(), exclude.clone()),
+        )
+            .encode(),
+    )
+}
+
+impl Peers {
+    /// Tells the other nodes about this node's bridges, and the lanes which queues must stay.
+    pub(super) fn compare_bridges(&mut self, cx: &mut Context) {
+        let mut own = self.bridges.all(cx);
+        own.retain(|_, bridge| {
+            bridge.mode == BridgeMode::Static && bridge.direction != BridgeDirection::Pull
+        });
+        let (hashes, mut shared): (Vec<_>, _) =
+            (own.values().map(hash).collect(), vec![true; own.len()]);
+        for node in self
+            .connections
+            .values_mut()
+            .filter(|c| c.stage == Stage::Up && c.opened.member.is_some())
+        {
+            if node.sent_bridges != hashes
+                && node
+                    .hello
+                    .as_ref()
+                    .is_some_and(|hello| hello.version >= STANDING_VERSION)
+            {
+                node.sent_bridges.clone_from(&hashes);
+                let session = node.opened.session;
+                cx.outbox.send(
+                    session.shard,
+                    session.frame(&Frame::Control(Control::Bridges(hashes.clone()))),
+                );
+            }
+            shared
+                .iter_mut()
+                .zip(&hashes)
+                .for_each(|(is_shared, hash)| *is_shared &= node.bridges.contains(hash));
+        }
+        let lacking = own
+            .values()
+            .zip(shared)
+            .filter(|(_, is_shared)| self.draining && !is_shared)
+            .map(|(bridge, _)| bridge);
+        // What a working two-way bridge leaves here has come from its peer, and can only go to another node.
+        let retains = |bridge: &&Bridge| {
+            bridge.direction == BridgeDirection::Push
+                || self.bridge_state(bridge).0 != LinkState::Up
+        };
+        let retaining: Arc<[_]> = lacking.filter(retains).map(bridges::terms).collect();
+        if std::mem::replace(&mut self.retaining, retaining.clone()) != retaining {
+            cx.outbox
+                .send_to_all(|| Body::Lanes(LanesMail::Retaining(retaining.clone())));
+        }
+    }
+
+    /// Names a bridge that keeps a drain from finishing.
+    pub(super) fn drain_obstacle(&self, survey: &Survey) -> Option<String> {
+        let mut waiting = survey
+            .backlogs
+            .iter()
+            .filter(|(terms, backlog)| *backlog > 0 && self.retaining.contains(terms));
+        let (terms, backlog) = waiting.next()?;
+        Some(format!(
+            "{backlog} messages wait for bridge \"{}\", which is not connected and which the other nodes lack; connect \
+             it, add it to every node, or remove it",
+            terms.bridge.as_ref()?
+        ))
+    }
+}

@@ -1,0 +1,93 @@
+//! What a node remembers about its own place in the cluster, and what the catalog says about that of any node.
+
+use packhorse_catalog::Kind;
+use packhorse_engine::context::Context;
+use packhorse_engine::mail::hex;
+use packhorse_lane::wire::Wire;
+use packhorse_model::{BrokerId, SortedMap};
+use packhorse_store::MetaKind;
+
+/// The node has left. `shell/sql/src/other_nodes.rs` reads this key.
+pub(super) const REMOVED: &str = "removed";
+/// Another node has stored the removal.
+pub(super) const FORGOTTEN: &str = "forgotten";
+/// The broker has served on its own, and no node has accepted it since. `shell/sql` reads this key too.
+pub(super) const ALONE: &str = "alone";
+/// Another node has refused this data directory as a copy.
+pub(super) const COPY: &str = "copy";
+/// A short hash of the last secret that another node accepted.
+pub(super) const SECRET: &str = "secret";
+/// The stored bridges are in the catalog.
+pub(super) const BRIDGES_IMPORTED: &str = "bridges";
+
+/// Prefixes of a broker id in the names of [`Kind::Node`] records.
+pub(super) const REMOVED_NODE: &str = "removed:";
+pub(super) const DRAINING_NODE: &str = "draining:";
+
+#[derive(Debug, Default)]
+pub(super) struct Facts(SortedMap<String, u16>);
+
+impl Facts {
+    pub(super) fn recover(&mut self, key: &[u8], value: u16) {
+        self.0.insert(String::from_utf8_lossy(key).into(), value);
+    }
+
+    pub(super) fn get(&self, name: &str) -> Option<u16> {
+        self.0.get(name).copied()
+    }
+
+    pub(super) fn has(&self, name: &str) -> bool {
+        self.0.contains_key(name)
+    }
+
+    /// Returns what follows `prefix` in the name of the first fact that begins with it.
+    pub(super) fn value_of(&self, prefix: &str) -> Option<&str> {
+        self.0.keys().find_map(|name| name.strip_prefix(prefix))
+    }
+
+    /// Removes the facts that begin with `prefix`, and adds one for `value`.
+    pub(super) fn replace(&mut self, cx: &mut Context, prefix: &str, value: Option<&str>) {
+        for name in Vec::from_iter(
+            self.0
+                .keys()
+                .filter(|name| name.starts_with(prefix))
+                .cloned(),
+        ) {
+            self.set(cx, &name, None);
+        }
+        if let Some(value) = value {
+            self.set(cx, &format!("{prefix}{value}"), Some(1));
+        }
+    }
+
+    pub(super) fn set(&mut self, cx: &mut Context, name: &str, value: Option<u16>) {
+        if self.0.remove(name) != value {
+            cx.storage.set_meta(
+                MetaKind::NodeFact,
+                name.as_bytes().to_vec(),
+                value.map(|value| value.encode()),
+            );
+        }
+        self.0.extend(value.map(|value| (name.into(), value)));
+    }
+}
+
+pub(super) fn mark(prefix: &str, node: BrokerId) -> String {
+    format!("{prefix}{}", hex(node))
+}
+
+pub(super) fn is_marked(cx: &Context, prefix: &str, node: BrokerId) -> bool {
+    cx.catalog.value(Kind::Node, &mark(prefix, node)).is_some()
+}
+
+/// Returns the other nodes that can take over from a draining one.
+pub(super) fn active_nodes(cx: &Context) -> impl Iterator<Item = BrokerId> {
+    let reachable = cx
+        .members
+        .others
+        .iter()
+        .filter(|(_, member)| member.path.is_some() && !member.is_legacy);
+    reachable
+        .map(|(node, _)| *node)
+        .filter(|node| !is_marked(cx, DRAINING_NODE, *node))
+}

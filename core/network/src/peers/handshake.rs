@@ -1,0 +1,553 @@
+//! The start of a session. Each side sends `Hello`, answers the other's with `Welcome`, records the peer, and says
+//! `Ready` when that is durable. The side that was dialed reveals its token only after it has checked the other's.
+
+use super::connection::{Connection, Stage};
+use super::dials::DialKey;
+use super::records::KnownPeer;
+use super::{Peers, bridges, facts, hex};
+use packhorse_catalog::Page;
+use packhorse_engine::command::Stall;
+use packhorse_engine::context::Context;
+use packhorse_engine::io::Level;
+use packhorse_engine::mail::{
+    AbandonCause, Body, ClusterMail, DialPlan, LanesMail, NodeSession, Opened, SessionRef,
+    cluster_terms,
+};
+use packhorse_engine::options::{Bridge, BridgeProtocol};
+use packhorse_lane::wire::{Control, Frame, Hello, Terms, VERSION, Wire};
+use packhorse_model::{BrokerId, Planted, Seed, planted};
+use packhorse_sasl::scram::hmac;
+use packhorse_store::MetaKind;
+use std::hash::BuildHasher;
+
+const HANDSHAKE_MS: u64 = 30_000;
+/// How long a connected broker has to show that it is alive, when another run with its id connects.
+const CONTEST_MS: u64 = 5_000;
+/// Copies that are remembered per peer.
+const MAX_COPIES: usize = 64;
+/// Limit on known peers and on connections. Beyond it, bridges that peers dial are refused.
+pub(super) const MAX_PEERS: usize = 4096;
+
+/// Sends a frame once this run's incarnation, and all else so far, is durable.
+pub(super) fn send(cx: &mut Context, session: SessionRef, control: Control) {
+    cx.send_when_durable(session.shard, session.frame(&Frame::Control(control)));
+}
+
+fn protocol_error(text: &str) -> Stall {
+    Stall::new("protocol-error", text)
+}
+
+fn remedy(cx: &Context, peer: BrokerId) -> String {
+    format!(
+        "to accept it, run `packhorse cluster abandon-peer {}` on broker \"{}\"",
+        hex(peer),
+        cx.config.broker_name
+    )
+}
+
+pub(super) fn removed() -> Stall {
+    Stall::new(
+        "node-removed",
+        "the node was removed from the cluster, and can join again only with an empty store",
+    )
+}
+
+impl Peers {
+    pub(super) fn on_opened(&mut self, cx: &mut Context, opened: Opened) {
+        let (session, is_plain) = (opened.session, opened.plain.is_some());
+        let dial = opened.dial.and_then(|token| self.dials.by_token(token));
+        let is_dropped = opened.dial.is_some() && dial.is_none();
+        let terms = match dial.map(|(_, dial)| &dial.plan) {
+            Some(DialPlan::Bridge(bridge)) => Some(bridges::terms(bridge)),
+            _ => opened.member.map(|_| cluster_terms()),
+        };
+        let connection = Connection {
+            opened,
+            dial: dial.map(|(key, _)| key.clone()),
+            stage: if is_plain {
+                Stage::AwaitingReady
+            } else {
+                Stage::AwaitingHello
+            },
+            deadline_ms: Some(cx.now.mono_ms() + HANDSHAKE_MS),
+            members: Vec::new(),
+            standing: None,
+            is_caught_up: false,
+            bridges: Vec::new(),
+            sent_bridges: Vec::new(),
+            terms,
+            hello: None,
+            peer_token: None,
+            comparison: Default::default(),
+        };
+        self.connections.insert(session, connection);
+        if is_dropped {
+            self.end(cx, session);
+        } else if self.connections.len() > MAX_PEERS && self.connections[&session].login().is_some()
+        {
+            self.close(
+                cx,
+                session,
+                Stall::new(
+                    "limit",
+                    format!("at most {MAX_PEERS} brokers can be connected"),
+                ),
+            );
+        } else if is_plain {
+            self.accept_plain(cx, session);
+        } else {
+            self.send_hello(cx, session);
+        }
+    }
+
+    /// A plain peer has no broker id, so the bridge's name gives it one.
+    fn accept_plain(&mut self, cx: &mut Context, session: SessionRef) {
+        let connection = &self.connections[&session];
+        let Some(DialKey::Bridge(name)) = &connection.dial else {
+            unreachable!("only bridges speak plain AMQP")
+        };
+        let digest = hmac(b"plain", name.as_bytes());
+        let accepted = connection.session(BrokerId(std::array::from_fn(|at| digest[at])));
+        cx.outbox
+            .send_to_all(|| Body::Lanes(LanesMail::Up(accepted.clone())));
+        self.on_up(cx, session);
+    }
+
+    fn send_hello(&mut self, cx: &mut Context, session: SessionRef) {
+        if self.lineage.current() != cx.incarnation {
+            self.lineage.begin(cx.incarnation);
+            cx.storage
+                .set_meta(MetaKind::Lineage, Vec::new(), Some(self.lineage.encode()));
+        }
+        let Connection { opened, terms, .. } = &self.connections[&session];
+        let cluster = cx
+            .network
+            .cluster
+            .as_ref()
+            .filter(|_| opened.member.is_some());
+        let hello = Hello {
+            version: VERSION,
+            broker: cx.storage.broker_id(),
+            lineage: self.lineage.clone(),
+            node: cx.config.broker_name.clone(),
+            serial: opened.dial.unwrap_or(0),
+            address: cluster
+                .and_then(|cluster| cluster.advertise.clone())
+                .map(|at| (at.host, at.port)),
+            terms: terms.clone().filter(|_| opened.member.is_none()),
+        };
+        send(cx, session, Control::Hello(Box::new(hello)));
+    }
+
+    pub(super) fn on_control(&mut self, cx: &mut Context, session: SessionRef, control: Control) {
+        let Some(connection) = self.connections.get_mut(&session) else {
+            return;
+        };
+        let result = match control {
+            Control::Hello(hello) if connection.stage == Stage::AwaitingHello => {
+                self.on_hello(cx, session, hello)
+            }
+            Control::Welcome { token }
+                if connection.hello.is_some() && connection.peer_token.is_none() =>
+            {
+                connection.peer_token = Some(token);
+                if connection.stage == Stage::AwaitingToken {
+                    self.contest(cx, session)
+                } else {
+                    self.try_accept(cx, session)
+                }
+            }
+            Control::Members(members)
+                if connection.opened.member.is_some() && members.len() <= MAX_PEERS =>
+            {
+                return connection.members = members;
+            }
+            Control::Bridges(hashes) if connection.opened.member.is_some() => {
+                return connection.bridges = hashes;
+            }
+            Control::Cluster(frame)
+                if connection.opened.member.is_some() && connection.is_accepted() =>
+            {
+                return cx.outbox.post(ClusterMail::Frame(session, *frame).into());
+            }
+            Control::Compare { after }
+                if connection.opened.member.is_some() && connection.hello.is_some() =>
+            {
+                return connection.comparison.on_request(after);
+            }
+            Control::Definitions {
+                definitions,
+                through,
+                is_last,
+            } if connection.stage == Stage::Comparing => self.on_definitions(
+                cx,
+                session,
+                Page {
+                    definitions,
+                    through,
+                    is_last,
+                },
+            ),
+            Control::NothingToCompare if connection.stage == Stage::Comparing => {
+                self.on_new_node(cx, session)
+            }
+            Control::Ping => {
+                return cx
+                    .outbox
+                    .send(session.shard, session.frame(&Frame::Control(Control::Pong)));
+            }
+            Control::Pong if connection.is_accepted() => return self.refuse_copies(cx, session),
+            _ => Err(protocol_error("received an unexpected handshake frame")),
+        };
+        result.unwrap_or_else(|why| self.close(cx, session, why));
+    }
+
+    fn on_hello(
+        &mut self,
+        cx: &mut Context,
+        session: SessionRef,
+        mut hello: Box<Hello>,
+    ) -> Result<(), Stall> {
+        let Some(connection) = self.connections.get_mut(&session) else {
+            return Ok(());
+        };
+        let is_valid = |terms: &Terms| {
+            terms.bridge.is_some() && (1..=Bridge::MAX_WINDOW).contains(&terms.window)
+        };
+        connection.terms = connection.terms.take().or(hello
+            .terms
+            .take()
+            .filter(is_valid)
+            .map(Terms::reversed));
+        let hello = connection.hello.insert(hello);
+        if connection.terms.is_none()
+            || connection
+                .opened
+                .member
+                .is_some_and(|member| member != hello.broker)
+        {
+            return Err(protocol_error(
+                "the hello names no valid bridge, or another broker than the login",
+            ));
+        }
+        if hello.broker == cx.storage.broker_id() {
+            return Err(Stall::same_broker(
+                hello.lineage.current() == cx.incarnation,
+            ));
+        }
+        if let Some(dial) = connection
+            .opened
+            .dial
+            .and_then(|token| self.dials.by_token_mut(token))
+        {
+            dial.broker = Some(hello.broker);
+        }
+        connection.stage = Stage::AwaitingToken;
+        if connection.login().is_some() {
+            Ok(())
+        } else {
+            self.contest(cx, session)
+        }
+    }
+
+    /// Any user can name a known peer's broker id, so a bridge must also have that peer's token or its login.
+    fn authenticate(&self, cx: &Context, connection: &Connection) -> Result<(), Stall> {
+        let Some((peer, known)) = connection
+            .peer()
+            .and_then(|peer| Some((peer, self.known.get(&peer)?)))
+        else {
+            return Ok(());
+        };
+        let is_same_login = connection
+            .login()
+            .is_none_or(|user| known.user.as_deref() == Some(user));
+        if is_same_login || connection.peer_token == Some(known.peer_token) || cx.access.is_open() {
+            return Ok(());
+        }
+        Err(Stall::new(
+            "login-refused",
+            format!(
+                "a known broker starts over as another user; {}",
+                remedy(cx, peer)
+            ),
+        ))
+    }
+
+    /// Welcomes the peer, unless another run with its broker id has to be asked first.
+    fn contest(&mut self, cx: &mut Context, session: SessionRef) -> Result<(), Stall> {
+        self.authenticate(cx, &self.connections[&session])?;
+        self.set_stage(
+            session,
+            Stage::Contested,
+            Some(cx.now.mono_ms() + CONTEST_MS),
+        );
+        let rivals = self.rivals(session);
+        if rivals.is_empty() {
+            return self.welcome(cx, session);
+        }
+        rivals.into_iter().for_each(|rival| {
+            cx.outbox
+                .send(rival.shard, rival.frame(&Frame::Control(Control::Ping)))
+        });
+        Ok(())
+    }
+
+    /// Returns the connections of other runs with the same broker id. They are either dead, or one side is a copy.
+    fn rivals(&self, session: SessionRef) -> Vec<SessionRef> {
+        let new = &self.connections[&session];
+        self.select(&|c| {
+            c.is_accepted() && c.peer() == new.peer() && c.incarnation() != new.incarnation()
+        })
+    }
+
+    /// Refuses the runs that compete with one that has answered, and remembers them for the time when it is away.
+    fn refuse_copies(&mut self, cx: &mut Context, alive: SessionRef) {
+        let Some(original) = self.connections[&alive].hello.clone() else {
+            return;
+        };
+        for session in self.select(&|other| {
+            other.stage == Stage::Contested && other.peer() == Some(original.broker)
+        }) {
+            let copy = self.connections[&session]
+                .incarnation()
+                .filter(|run| !original.lineage.descends_from(*run));
+            if let Some((copy, known)) = copy.zip(self.known.get_mut(&original.broker))
+                && !known.copies.contains(&copy)
+            {
+                known.copies.insert(0, copy);
+                known.copies.truncate(MAX_COPIES);
+                cx.storage.set_meta(
+                    MetaKind::Peer,
+                    original.broker.encode(),
+                    Some(known.encode()),
+                );
+            }
+            self.close(cx, session, Stall::same_broker(false));
+        }
+    }
+
+    pub(super) fn resolve_contest(&mut self, cx: &mut Context, session: SessionRef, is_late: bool) {
+        if is_late || self.rivals(session).is_empty() {
+            self.welcome(cx, session)
+                .unwrap_or_else(|why| self.close(cx, session, why));
+        }
+    }
+
+    pub(super) fn welcome(&mut self, cx: &mut Context, session: SessionRef) -> Result<(), Stall> {
+        let new = &self.connections[&session];
+        let known_token = self.verify(cx, new)?;
+        if self.must_compare(cx, new) {
+            self.set_stage(
+                session,
+                Stage::Comparing,
+                Some(cx.now.mono_ms() + HANDSHAKE_MS),
+            );
+            self.begin_comparison(cx, session);
+            return Ok(());
+        }
+
+        let key = self
+            .token_key
+            .get_or_insert_with(|| Seed(cx.random(), cx.random()));
+        let token = known_token.unwrap_or_else(|| key.hash_one(new.peer()));
+        self.set_stage(
+            session,
+            Stage::Welcomed(token),
+            Some(cx.now.mono_ms() + HANDSHAKE_MS),
+        );
+        send(cx, session, Control::Welcome { token });
+        self.try_accept(cx, session)
+    }
+
+    /// Checks that the peer continues the history that was seen of it. Returns this broker's token for a known peer.
+    fn verify(&self, cx: &Context, connection: &Connection) -> Result<Option<u64>, Stall> {
+        let hello = connection.hello.as_ref().expect("the peer has said hello");
+        self.authenticate(cx, connection)?;
+        let descends = |run: &u64| hello.lineage.descends_from(*run);
+        let is_node = connection.opened.member.is_some();
+        if is_node && let Some(stall) = self.apart_stall(cx) {
+            return Err(stall);
+        }
+        match self.known.get(&hello.broker) {
+            _ if is_node && facts::is_marked(cx, facts::REMOVED_NODE, hello.broker) => {
+                Err(removed())
+            }
+            _ if is_node && self.facts.has(facts::FORGOTTEN) => {
+                Err(Stall::new("closing", "the node has left the cluster"))
+            }
+            _ if self.abandoning.contains(&hello.broker) => {
+                Err(Stall::new("closing", "old lanes are being closed"))
+            }
+            Some(known) if descends(&known.incarnation) && !known.copies.iter().any(descends) => {
+                Ok(Some(known.own_token))
+            }
+            Some(_) => Err(Stall::new(
+                "forked-or-restored",
+                format!(
+                    "the data directory of broker \"{}\" is a copy or was restored from a backup, so it could forward \
+                     messages twice; {}",
+                    connection.node(),
+                    remedy(cx, hello.broker)
+                ),
+            )),
+            None if self.known.len() >= MAX_PEERS && connection.login().is_some() => {
+                Err(Stall::new(
+                    "limit",
+                    format!("a broker remembers at most {MAX_PEERS} peers; abandon unused ones"),
+                ))
+            }
+            None => Ok(None),
+        }
+    }
+
+    /// Records the peer, once each side has welcomed the other.
+    pub(super) fn try_accept(
+        &mut self,
+        cx: &mut Context,
+        session: SessionRef,
+    ) -> Result<(), Stall> {
+        let Some(connection) = self.connections.get(&session) else {
+            return Ok(());
+        };
+        let (Stage::Welcomed(own_token), Some(peer_token), Some(hello)) =
+            (connection.stage, connection.peer_token, &connection.hello)
+        else {
+            return Ok(());
+        };
+        if self
+            .verify(cx, connection)?
+            .is_some_and(|token| token != own_token)
+        {
+            return Err(Stall::superseded());
+        }
+        let (peer, before) = (hello.broker, self.known.get(&hello.broker));
+        let user = connection
+            .login()
+            .map(String::from)
+            .or_else(|| before?.user.clone());
+        if before.is_some_and(|known| known.peer_token != peer_token) {
+            let text = format!(
+                "{} has abandoned this broker, so its lanes start over",
+                connection.describe()
+            );
+            cx.outbox.warn(text);
+            self.abandon(cx, peer, AbandonCause::NewToken(session, peer_token));
+            return Ok(());
+        }
+        let (accepted, node, incarnation) = (
+            connection.session(peer),
+            connection.node(),
+            hello.lineage.current(),
+        );
+        let mut known = KnownPeer {
+            node,
+            incarnation,
+            own_token,
+            peer_token,
+            user,
+            ..before.cloned().unwrap_or_default()
+        };
+        if let Some(bridge) = &accepted.label.bridge {
+            known.bridge = Some((bridge.clone(), accepted.label.is_local));
+        } else {
+            known.cluster = cx
+                .network
+                .cluster
+                .as_ref()
+                .map(|cluster| cluster.name.clone());
+            known.address = connection
+                .advertised_address()
+                .or(known.address.filter(|_| session.is_circuit()));
+        }
+        self.supersede(cx, session)?;
+        if accepted.label.bridge.is_none() {
+            self.admit(cx, session, peer);
+        }
+        cx.storage
+            .set_meta(MetaKind::Peer, peer.encode(), Some(known.encode()));
+        self.known.insert(peer, known);
+        self.set_stage(
+            session,
+            Stage::AwaitingReady,
+            Some(cx.now.mono_ms() + HANDSHAKE_MS),
+        );
+        cx.send_when_durable(session.shard, Body::Lanes(LanesMail::Accepted(accepted)));
+        Ok(())
+    }
+
+    /// Closes the connections that a new one replaces. Fails if the new one has to give way instead.
+    fn supersede(&mut self, cx: &mut Context, session: SessionRef) -> Result<(), Stall> {
+        let (new, own) = (&self.connections[&session], cx.storage.broker_id());
+        let mut old = self.select(&|c| {
+            c.is_accepted() && c.incarnation() == new.incarnation() && c.duplicates(new)
+        });
+        if old
+            .iter()
+            .any(|other| self.connections[other].rank(own) > new.rank(own))
+        {
+            return Err(Stall::superseded());
+        }
+        old.extend(self.rivals(session));
+        if !old.is_empty() && !planted(Planted::AcceptOldEpoch) {
+            old.into_iter()
+                .for_each(|old| self.close(cx, old, Stall::superseded()));
+        }
+        Ok(())
+    }
+
+    pub(super) fn on_up(&mut self, cx: &mut Context, session: SessionRef) {
+        self.set_stage(session, Stage::Up, None);
+        let Some(connection) = self.connections.get(&session) else {
+            return;
+        };
+        let (protocol, guarantee) = match connection.opened.plain {
+            Some(_) => (
+                BridgeProtocol::Amqp,
+                " over plain AMQP, which delivers at least once",
+            ),
+            None => (BridgeProtocol::Lanes, ""),
+        };
+        if let Some(dial) = connection
+            .opened
+            .dial
+            .and_then(|token| self.dials.by_token_mut(token))
+        {
+            dial.succeed(connection.node(), protocol);
+        }
+        let peer = connection.describe();
+        self.refusal.take_if(|(text, _)| text.starts_with(&peer));
+        cx.outbox.log(
+            Level::Info,
+            session.socket(),
+            format!("connected to {peer}{guarantee}"),
+        );
+        if let Some(node) = connection.opened.member {
+            let KnownPeer {
+                incarnation,
+                own_token,
+                peer_token,
+                ..
+            } = self.known[&node];
+            let up = NodeSession {
+                node,
+                incarnation,
+                token: own_token ^ peer_token,
+                is_legacy: connection.is_legacy(),
+            };
+            cx.outbox.post(ClusterMail::Up(session, up).into());
+            if connection.node() == cx.config.broker_name {
+                cx.outbox.warn(format!(
+                    "{peer} has this node's name; give each node its own --node"
+                ));
+            }
+            self.announce_members(cx);
+            self.on_accepted_by_node(cx);
+        }
+    }
+
+    fn set_stage(&mut self, session: SessionRef, stage: Stage, deadline_ms: Option<u64>) {
+        if let Some(connection) = self.connections.get_mut(&session) {
+            (connection.stage, connection.deadline_ms) = (stage, deadline_ms);
+        }
+    }
+}

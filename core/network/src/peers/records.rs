@@ -1,0 +1,167 @@
+//! What the registry keeps in the store, as keyed values (`docs/formats/lanes.md`).
+
+use super::{Peers, host_port};
+use packhorse_engine::context::Context;
+use packhorse_engine::io::Level;
+use packhorse_engine::mail::REGISTRY;
+use packhorse_engine::options::{
+    Bridge, BridgeDirection, BridgeMode, BridgeProtocol, DialTls, Secret,
+};
+use packhorse_lane::wire::{Malformed, Wire};
+use packhorse_lane::wire_struct;
+use packhorse_model::QueueName;
+use packhorse_store::{Meta, MetaKind};
+
+wire_struct! {
+    /// A broker that has completed a handshake, until it is abandoned.
+    #[derive(Default)]
+    pub(super) struct KnownPeer {
+        pub(super) node: String,
+        pub(super) incarnation: u64,
+        pub(super) own_token: u64,
+        pub(super) peer_token: u64,
+        /// Incarnations that ran beside it, and so belong to copies of its data directory.
+        pub(super) copies: Vec<u64>,
+        /// The user that it last logged in as, which is empty for a guest.
+        pub(super) user: Option<String>,
+        /// The latest bridge between the two, and whether this broker defines it.
+        pub(super) bridge: Option<(QueueName, bool)>,
+        /// The cluster that both are in, and the peer's address there.
+        pub(super) cluster: Option<String>,
+        pub(super) address: Option<(String, u16)>,
+    }
+}
+
+impl Peers {
+    /// Restores a stored value, unless it belongs to another owner.
+    pub fn recover(&mut self, cx: &mut Context, kind: MetaKind, meta: &Meta) {
+        cx.has_peers |= kind == MetaKind::Peer;
+        if cx.shard() == REGISTRY
+            && let Err(malformed) =
+                self.restore(kind, &meta.key, meta.value.as_deref().unwrap_or_default())
+        {
+            cx.outbox.log(
+                Level::Error,
+                None,
+                format!("a stored bridge or peer is ignored: {malformed}"),
+            );
+        }
+    }
+
+    fn restore(&mut self, kind: MetaKind, key: &[u8], value: &[u8]) -> Result<(), Malformed> {
+        match kind {
+            MetaKind::Lineage => self.lineage = Wire::decode(value)?,
+            MetaKind::Peer => drop(self.known.insert(Wire::decode(key)?, Wire::decode(value)?)),
+            MetaKind::Bridge => self
+                .bridges
+                .recover(decode_bridge(Wire::decode(key)?, &mut &value[..])?),
+            MetaKind::BridgeSwitch => self
+                .bridges
+                .recover_switch(Wire::decode(key)?, Wire::decode(value)?),
+            MetaKind::UsersFile => self.users.file = Wire::decode(value)?,
+            MetaKind::NodeFact => self.facts.recover(key, Wire::decode(value)?),
+            MetaKind::JoinedCluster => self.join.stored = Some(Wire::decode(value)?),
+            _ => return Ok(()),
+        }
+        self.wake();
+        Ok(())
+    }
+}
+
+pub(super) fn encode_bridge(bridge: &Bridge) -> Vec<u8> {
+    let mut out = (bridge.peer.host.as_str(), bridge.peer.port).encode();
+    bridge
+        .tls
+        .clone()
+        .map(|tls| (tls.ca_file, (tls.cert_file, tls.key_file)))
+        .put(&mut out);
+    bridge.user.put(&mut out);
+    bridge.password.as_ref().map(Secret::expose).put(&mut out);
+    bridge.include.put(&mut out);
+    bridge.exclude.put(&mut out);
+    [
+        bridge.mode.as_str(),
+        bridge.direction.as_str(),
+        bridge.protocol.as_str(),
+    ]
+    .iter()
+    .for_each(|word| word.put(&mut out));
+    bridge.max_hops.put(&mut out);
+    bridge.window.put(&mut out);
+    bridge.prefer_local.put(&mut out);
+    bridge.address_prefix.put(&mut out);
+    bridge.hostname.put(&mut out);
+    bridge.enabled.put(&mut out);
+    out
+}
+
+pub(super) fn decode_bridge(name: String, input: &mut &[u8]) -> Result<Bridge, Malformed> {
+    let mut bridge = Bridge::default();
+    bridge.name = name;
+    bridge.peer = host_port(&Wire::get(input)?);
+    bridge.tls = Option::get(input)?.map(|(ca_file, (cert_file, key_file))| {
+        let mut tls = DialTls::default();
+        tls.ca_file = ca_file;
+        tls.cert_file = cert_file;
+        tls.key_file = key_file;
+        tls
+    });
+    bridge.user = Wire::get(input)?;
+    bridge.password = Option::<&str>::get(input)?.map(Secret::new);
+    bridge.include = Wire::get(input)?;
+    bridge.exclude = Wire::get(input)?;
+    bridge.mode = BridgeMode::parse(Wire::get(input)?).ok_or(Malformed("mode"))?;
+    bridge.direction = BridgeDirection::parse(Wire::get(input)?).ok_or(Malformed("direction"))?;
+    bridge.protocol = BridgeProtocol::parse(Wire::get(input)?).ok_or(Malformed("protocol"))?;
+    bridge.max_hops = Wire::get(input)?;
+    bridge.window = Wire::get(input)?;
+    bridge.prefer_local = Wire::get(input)?;
+    bridge.address_prefix = Wire::get(input)?;
+    bridge.hostname = Wire::get(input)?;
+    bridge.enabled = Wire::get(input)?;
+
+    Ok(bridge)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use packhorse_engine::options::HostPort;
+
+    #[test]
+    fn a_bridge_keeps_its_stored_format() {
+        let stored =
+            b"\0\0\0\x01h\x16\x28\x01\x01\0\0\0\x02ca\0\0\x01\0\0\0\x01u\x01\0\0\0\x01p\0\0\0\x01\0\0\0\x01#\0\0\0\0\
+                       \0\0\0\x06static\0\0\0\x04push\0\0\0\x04auto\x08\0\0\x40\0\x01\0\x01\0\0\0\x01v\x01";
+        let mut bridge = Bridge::new("b", HostPort::new("h", 5672));
+        let mut tls = DialTls::default();
+        tls.ca_file = Some("ca".into());
+
+        bridge.tls = Some(tls);
+        bridge.user = Some("u".into());
+        bridge.password = Some(Secret::new("p"));
+        bridge.include = vec!["#".into()];
+        bridge.hostname = Some("v".into());
+        assert_eq!(encode_bridge(&bridge), stored);
+        assert_eq!(decode_bridge("b".into(), &mut &stored[..]), Ok(bridge));
+    }
+
+    #[test]
+    fn a_peer_keeps_its_stored_format() {
+        let stored = b"\0\0\0\x01n\0\0\0\0\0\0\0\x01\0\0\0\0\0\0\0\x02\0\0\0\0\0\0\0\x03\0\0\0\0\0\0\x01\0\0\0\x01c\x01\0\0\0\x01h\0\x04";
+        let (cluster, address) = (Some("c".into()), Some(("h".into(), 4)));
+        let peer = KnownPeer {
+            node: "n".into(),
+            incarnation: 1,
+            own_token: 2,
+            peer_token: 3,
+            copies: Vec::new(),
+            user: None,
+            bridge: None,
+            cluster,
+            address,
+        };
+        assert_eq!(peer.encode(), stored);
+        assert_eq!(KnownPeer::decode(stored), Ok(peer));
+    }
+}

@@ -1,0 +1,329 @@
+//! Reports and alarms about bridges and the cluster.
+
+use super::connection::{Connection, Stage};
+use super::dials::Dial;
+use super::{DialKey, Peers, bridges, facts, host_port, placement, remote_bridges, removal};
+use packhorse_engine::command::{
+    Alarm, BridgeReport, ClusterReport, LinkState, NetworkReply, PeerReport, Reply, Stall, Traffic,
+};
+use packhorse_engine::context::Context;
+use packhorse_engine::mail::{Label, Subject, Survey};
+use packhorse_engine::options::{Bridge, BridgeProtocol};
+use packhorse_model::{BrokerId, SortedMap, sort_by};
+use std::sync::Arc;
+
+/// How long the alarm about a refused peer outlasts its latest attempt.
+const REFUSAL_ALARM_MS: u64 = 30_000;
+/// The code of a node that is connected through a third one. Its messages move all the same.
+pub(super) const RELAYED: &str = "relayed";
+
+impl Peers {
+    pub(super) fn survey(&self, cx: &Context, id: u64, subject: Subject) -> Survey {
+        let labels = self.known.iter().map(|(&peer, known)| {
+            let (bridge, is_local) = known.bridge.clone().unzip();
+            (
+                peer,
+                Arc::new(Label {
+                    peer,
+                    node: known.node.clone(),
+                    bridge,
+                    is_local: is_local == Some(true),
+                }),
+            )
+        });
+        let down = self
+            .bridges
+            .all(cx)
+            .into_values()
+            .filter(|bridge| self.bridge_state(bridge).0 != LinkState::Up);
+        Survey {
+            id,
+            subject,
+            labels: labels.collect(),
+            backlogs: down
+                .map(|bridge| (bridges::terms(&bridge), 0))
+                .filter(|(terms, _)| terms.sends)
+                .collect(),
+            sums: SortedMap::default(),
+            lanes: Vec::new(),
+            messages: 0,
+            open_lanes: 0,
+        }
+    }
+
+    pub(super) fn on_surveyed(&mut self, cx: &mut Context, mut survey: Survey) {
+        let reply = match &survey.subject {
+            Subject::LocalBridges => NetworkReply::Bridges(self.bridge_reports(cx, &survey)),
+            Subject::Bridges => {
+                return self.remote_bridges.reply(
+                    cx,
+                    survey.id,
+                    None,
+                    self.bridge_reports(cx, &survey),
+                );
+            }
+            Subject::Bridge { name, new } => {
+                let local = self
+                    .bridges
+                    .all(cx)
+                    .remove(name)
+                    .map(|bridge| self.bridge_report(cx, bridge, &survey));
+                return self.remote_bridges.reply(
+                    cx,
+                    survey.id,
+                    Some((name.clone(), *new)),
+                    Vec::from_iter(local),
+                );
+            }
+            Subject::BridgesFor(caller) => {
+                return remote_bridges::respond(cx, *caller, self.bridge_reports(cx, &survey));
+            }
+            Subject::Departure => return self.on_departure_surveyed(cx, &survey),
+            Subject::Lanes(filter) => {
+                let limit = filter.limit.unwrap_or(usize::MAX);
+                let more = survey.lanes.len() > limit;
+                survey.lanes.truncate(limit);
+                NetworkReply::Lanes {
+                    lanes: survey.lanes,
+                    more,
+                }
+            }
+            Subject::Cluster => NetworkReply::Cluster(Box::new(self.cluster_report(cx, &survey))),
+        };
+        cx.outbox.reply(survey.id, Reply::Network(reply));
+    }
+
+    /// Returns the best state among some connections, or else that of the attempts to connect.
+    fn state(
+        &self,
+        dial: Option<&Dial>,
+        is_wanted: &dyn Fn(&Connection) -> bool,
+    ) -> (LinkState, Option<Stall>) {
+        let is_up = self
+            .connections
+            .values()
+            .filter(|c| is_wanted(c))
+            .map(|c| c.stage == Stage::Up)
+            .max();
+        match (is_up, dial.and_then(|dial| dial.stall.clone())) {
+            (Some(true), _) => (LinkState::Up, None),
+            (_, Some(stall)) if stall.is_refusal() => (LinkState::Refused, Some(stall)),
+            (Some(false), stall) => (LinkState::Handshaking, stall),
+            (None, stall) => (LinkState::Connecting, stall),
+        }
+    }
+
+    pub(super) fn bridge_state(&self, bridge: &Bridge) -> (LinkState, Option<Stall>) {
+        if !bridge.enabled {
+            return (LinkState::Disabled, None);
+        }
+        if self.is_held(bridge) {
+            return (LinkState::Disabled, Some(Peers::held_stall(bridge)));
+        }
+        let key = DialKey::Bridge(bridge.name.clone());
+        self.state(self.dials.get(&key), &|connection| {
+            connection.dial.as_ref() == Some(&key)
+        })
+    }
+
+    fn bridge_reports(&self, cx: &Context, survey: &Survey) -> Vec<BridgeReport> {
+        self.bridges
+            .all(cx)
+            .into_values()
+            .map(|bridge| self.bridge_report(cx, bridge, survey))
+            .collect()
+    }
+
+    fn bridge_report(&self, cx: &Context, bridge: Bridge, survey: &Survey) -> BridgeReport {
+        let (terms, dial) = (
+            bridges::terms(&bridge),
+            self.dials.get(&DialKey::Bridge(bridge.name.clone())),
+        );
+        let (state, stall) = self.bridge_state(&bridge);
+        let (mut traffic, lane_stall) = sum(survey, &|label| {
+            label.is_local && label.bridge == terms.bridge
+        });
+        if let Some((_, backlog)) = survey
+            .backlogs
+            .iter()
+            .find(|(down, _)| down.bridge == terms.bridge)
+        {
+            traffic.backlog = *backlog;
+        }
+        let (peer_name, protocol) = dial.and_then(|dial| dial.peer.clone()).unzip();
+        let names_no_queue = bridge
+            .include
+            .iter()
+            .all(|pattern| pattern.contains(['*', '#']));
+        let pulls_nothing = names_no_queue
+            && protocol == Some(BridgeProtocol::Amqp)
+            && terms.receives
+            && traffic.lanes == 0;
+        let hint =
+            "a plain AMQP peer cannot list its queues; include them by name, or create them here";
+        let is_everywhere = placement::list(cx, Some(&bridge.name))
+            .iter()
+            .any(|it| it.node.is_none());
+        let is_enabled = bridge.enabled && !self.is_held(&bridge);
+
+        let mut report = BridgeReport::default();
+        report.node =
+            (cx.network.cluster.is_some() && !is_everywhere).then(|| cx.config.broker_name.clone());
+        report.from_config = bridges::configured(cx, &bridge.name).is_some();
+        report.definition = bridge;
+        report.definition.password = None;
+        report.definition.enabled = is_enabled;
+        report.state = state;
+        report.stall = stall
+            .or(lane_stall)
+            .or_else(|| pulls_nothing.then(|| Stall::new("not-found", hint)));
+        report.protocol = protocol;
+        report.peer_name = peer_name;
+        report.connects_total = dial.map_or(0, |dial| dial.connects);
+        report.traffic = traffic;
+        report
+    }
+
+    pub(super) fn cluster_report(&self, cx: &Context, survey: &Survey) -> ClusterReport {
+        let mut peers = self.nodes(cx);
+        for peer in &mut peers {
+            let (traffic, stall) = sum(survey, &|label| Some(label.peer) == peer.broker);
+            let detour = peer.stall.take_if(|own| own.code == RELAYED);
+            (peer.traffic, peer.stall) = (traffic, peer.stall.take().or(stall).or(detour));
+        }
+        let cluster = cx.network.cluster.as_ref();
+        let mut report = ClusterReport::default();
+        report.name = cluster.map(|cluster| cluster.name.clone());
+        report.node = cx.config.broker_name.clone();
+        report.advertise = cluster.and_then(|cluster| cluster.advertise.clone());
+        report.draining = self.draining;
+        report.drained = self.draining && survey.messages == 0 && survey.open_lanes == 0;
+        report.drain_obstacle = self.drain_obstacle(survey);
+        report.messages = survey.messages;
+        report.peers = peers;
+        report.traffic = sum(survey, &|_| true).0;
+        report
+    }
+
+    /// Returns the other nodes by name, and then the addresses that no node has answered at.
+    fn nodes(&self, cx: &Context) -> Vec<PeerReport> {
+        let Some(cluster) = cx
+            .network
+            .cluster
+            .as_ref()
+            .filter(|_| !self.facts.has(facts::FORGOTTEN))
+        else {
+            return Vec::new();
+        };
+        let mut nodes = Vec::new();
+        for id in self.known_members(cluster) {
+            let (known, broker) = (&self.known[&id], Some(id));
+            let address = known.address.as_ref().map(host_port);
+            let dial = address
+                .clone()
+                .and_then(|address| self.dials.get(&DialKey::Node(address)));
+            let (state, stall) = self.state(dial, &|connection| connection.opened.member == broker);
+            let stall = stall
+                .or((state != LinkState::Up)
+                    .then(|| Stall::new("disconnected", "it is not connected")));
+            let stall = stall.or_else(|| self.detour(id, dial));
+            let mut report = PeerReport::default();
+            report.node = Some(known.node.clone());
+            report.broker = broker;
+            report.address = address;
+            report.state = state;
+            report.stall = stall;
+
+            nodes.push(report);
+        }
+        sort_by(&mut nodes, |a, b| a.node.cmp(&b.node));
+        for (key, dial) in self.dials.iter().filter(|(_, dial)| !dial.is_own_seed()) {
+            if let DialKey::Node(address) = key
+                && !removal::is_removed_seed(cx, address, dial.broker)
+                && (dial.broker.is_none() || nodes.iter().all(|node| node.broker != dial.broker))
+            {
+                let (state, stall) = self.state(Some(dial), &|connection| {
+                    connection.dial.as_ref() == Some(key)
+                });
+                let mut report = PeerReport::default();
+                report.address = Some(address.clone());
+                report.state = state;
+                report.stall = stall;
+
+                nodes.push(report);
+            }
+        }
+        nodes
+    }
+
+    /// Explains why a node is connected through a third one, if it is.
+    fn detour(&self, node: BrokerId, dial: Option<&Dial>) -> Option<Stall> {
+        let up = self
+            .connections
+            .values()
+            .find(|c| c.stage == Stage::Up && c.opened.member == Some(node))?;
+        let why = dial
+            .and_then(|dial| dial.stall.as_ref())
+            .map_or("it is not connected", |stall| &stall.text);
+        let text = || {
+            format!(
+                "messages go {}, because the direct link is down: {why}",
+                up.opened.address
+            )
+        };
+        up.opened
+            .session
+            .is_circuit()
+            .then(|| Stall::new(RELAYED, text()))
+    }
+
+    /// Returns the alarms about bridges and nodes.
+    pub fn alarms(&self, cx: &Context) -> Vec<Alarm> {
+        let bridges = self
+            .dials
+            .iter()
+            .filter(|(key, _)| matches!(key, DialKey::Bridge(_)))
+            .filter_map(|(_, dial)| {
+                Some(Alarm {
+                    code: "bridge-down",
+                    text: format!("{dial}: {}", dial.stall.as_ref()?.text),
+                })
+            });
+        let nodes = self.nodes(cx).into_iter().filter_map(|peer| {
+            let name = peer
+                .node
+                .or(peer.address.map(|address| address.to_string()))?;
+            Some(Alarm {
+                code: "peer-down",
+                text: format!("cluster node \"{name}\": {}", peer.stall?.text),
+            })
+        });
+        let refusal = self
+            .refusal
+            .clone()
+            .filter(|(_, at_ms)| cx.now.mono_ms() < at_ms + REFUSAL_ALARM_MS);
+        let refusal = refusal.map(|(text, _)| Alarm {
+            code: "peer-refused",
+            text,
+        });
+        self.closure_alarm()
+            .or_else(|| self.conflict_alarm())
+            .or_else(|| self.join_alarm(cx))
+            .into_iter()
+            .chain(self.restore_alarms(cx))
+            .chain(bridges)
+            .chain(nodes)
+            .chain(refusal)
+            .collect()
+    }
+}
+
+/// Sums the traffic of some lanes, and picks the stall of one.
+fn sum(survey: &Survey, is_wanted: &dyn Fn(&Label) -> bool) -> (Traffic, Option<Stall>) {
+    let (mut total, mut first) = (Traffic::default(), None);
+    for (_, (traffic, stall)) in survey.sums.iter().filter(|(label, _)| is_wanted(label)) {
+        total.add(traffic);
+        first = first.or(stall.as_ref());
+    }
+    (total, first.cloned())
+}

@@ -1,0 +1,152 @@
+//! Keeps a broker that was restored from a backup away from other brokers, until an operator says otherwise.
+//!
+//! The copy may be a drill beside the original. Its bridges would take the original's messages and send old ones again, and
+//! in a cluster it would take the place of an original that is down. `docs/formats/node-life-cycle.md` lists the facts.
+
+use super::Peers;
+use packhorse_catalog::stable_hash;
+use packhorse_engine::command::{Alarm, Refusal, RefusalKind, Stall};
+use packhorse_engine::context::Context;
+use packhorse_engine::options::Bridge;
+
+/// The code of the alarm, and of the reason why a bridge or a node does not connect.
+const CODE: &str = "restored";
+
+/// Prefixes of facts. Except for `STARTED`, a node has at most one fact of each.
+const BACKUP: &str = "backup:";
+const DATABASE: &str = "database:";
+/// Followed by the id of the latest restore.
+const RESTORED: &str = "restored:";
+/// Followed by the name of a bridge that an operator has started since then.
+const STARTED: &str = "started:";
+/// Followed by a hash of the site at which the node last belonged to its cluster.
+const SITE: &str = "site:";
+/// The node has not rejoined its cluster since the restore.
+const APART: &str = "apart";
+
+fn short_hash(text: &str) -> String {
+    format!("{:08x}", stable_hash(text.as_bytes()) as u32)
+}
+
+impl Peers {
+    /// Compares the facts with the options, which tell where the store has come from and where it is served.
+    pub(super) fn update_restore(&mut self, cx: &mut Context) {
+        let network = cx.network.clone();
+        let options = &network.restore;
+
+        let mut source = None;
+        if let Some(backup) = &options.backup
+            && self.facts.value_of(BACKUP) != Some(backup.as_str())
+        {
+            self.facts.replace(cx, BACKUP, Some(backup));
+            source = Some(backup);
+        }
+        if self.facts.value_of(DATABASE) != options.database.as_deref() {
+            if self.facts.value_of(DATABASE).is_some() {
+                source = source.or(options.database.as_ref());
+            }
+            self.facts
+                .replace(cx, DATABASE, options.database.as_deref());
+        }
+        if let Some(source) = source {
+            self.facts.replace(cx, RESTORED, Some(&short_hash(source)));
+            self.facts.replace(cx, STARTED, None);
+            self.facts.set(cx, APART, Some(1));
+        }
+
+        if let Some(site) = options.site.as_deref().map(short_hash) {
+            let is_at_last_site = self.facts.value_of(SITE) == Some(site.as_str());
+            if is_at_last_site || self.facts.value_of(RESTORED) == Some(options.rejoin.as_str()) {
+                self.facts.set(cx, APART, None);
+            }
+            if !is_at_last_site && !self.facts.has(APART) {
+                self.facts.replace(cx, SITE, Some(&site));
+            }
+        }
+
+        if !std::mem::replace(&mut self.has_checked_restore, true) {
+            for alarm in self.restore_alarms(cx) {
+                cx.outbox.warn(alarm.text);
+            }
+        }
+    }
+
+    /// Returns whether a bridge is enabled, but has not been started since a restore.
+    pub(super) fn is_held(&self, bridge: &Bridge) -> bool {
+        bridge.enabled
+            && self.facts.value_of(RESTORED).is_some()
+            && !self.facts.has(&format!("{STARTED}{}", bridge.name))
+    }
+
+    /// Notes that an operator has started, added or removed a bridge.
+    pub(super) fn set_started(&mut self, cx: &mut Context, name: &str, is_started: bool) {
+        if self.facts.value_of(RESTORED).is_some() {
+            self.facts
+                .set(cx, &format!("{STARTED}{name}"), is_started.then_some(1));
+        }
+    }
+
+    pub(super) fn held_stall(bridge: &Bridge) -> Stall {
+        let start = format!(
+            "packhorse bridge start {}",
+            packhorse_access::shell_word(&bridge.name)
+        );
+        Stall::new(
+            CODE,
+            format!(
+                "it is stopped, because this broker was restored from a backup; unless this is a drill, run `{start}`"
+            ),
+        )
+    }
+
+    /// Returns why this node neither dials nor accepts other nodes, if it does not.
+    pub(super) fn apart_stall(&self, cx: &Context) -> Option<Stall> {
+        let id = self
+            .facts
+            .value_of(RESTORED)
+            .filter(|_| self.facts.has(APART))?;
+        let cluster = cx.network.cluster.as_ref()?;
+        let has_others = !cluster.seeds.is_empty()
+            || !cluster.discovered.is_empty()
+            || !cx.network.other_nodes.is_empty()
+            || self.known_members(cluster).next().is_some();
+
+        let text = format!(
+            "this node stays out of its cluster, because it was restored from a backup on another machine or address; \
+             unless this is a drill, start it with `--set cluster.rejoin={id}`"
+        );
+        has_others.then(|| Stall::new(CODE, text))
+    }
+
+    pub(super) fn check_not_apart(&self, cx: &Context) -> Result<(), Refusal> {
+        if self.apart_stall(cx).is_none() {
+            return Ok(());
+        }
+        let detail = "this node was restored from a backup and stays out of its cluster; see `packhorse status`";
+        Err(Refusal {
+            kind: RefusalKind::Unavailable,
+            code: CODE,
+            detail: detail.into(),
+        })
+    }
+
+    pub(super) fn restore_alarms(&self, cx: &Context) -> Vec<Alarm> {
+        let mut texts = Vec::from_iter(self.apart_stall(cx).map(|stall| stall.text));
+        for bridge in self
+            .bridges
+            .all(cx)
+            .values()
+            .filter(|bridge| self.is_held(bridge))
+        {
+            texts.push(format!(
+                "bridge \"{}\": {}",
+                bridge.name,
+                Peers::held_stall(bridge).text
+            ));
+        }
+        texts
+            .into_iter()
+            .map(|text| Alarm { code: CODE, text })
+            .collect()
+    }
+}

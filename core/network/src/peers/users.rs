@@ -1,0 +1,315 @@
+//! Shares the users of a journal node through the catalog.
+//!
+//! The shell owns the users file. An *exchange* finds the edits in it, enters them in the catalog, and returns what the
+//! file should hold. The file's revision tells whether that was written, so a file that is behind never looks edited.
+
+mod fields;
+pub(super) mod records;
+
+use super::commands::{reply_when_durable, reply_when_replicated};
+use packhorse_access::Users;
+use packhorse_catalog::{Change, Kind, change_of, stable_hash};
+use packhorse_engine::command::{
+    NetworkReply, Refusal, RefusalKind, Reply, StoredUsers, UserCommand,
+};
+use packhorse_engine::context::Context;
+use packhorse_engine::mail::{Member, ServiceEvent};
+use packhorse_lane::wire::Wire;
+use packhorse_lane::wire_struct;
+use packhorse_model::{BrokerId, SortedMap, SortedSet};
+use packhorse_store::MetaKind;
+use records::{IMPORTERS, LOGIN};
+
+wire_struct! {
+    /// Hashes of what a users file holds.
+    #[derive(Default)]
+    struct Summary {
+        revision: Option<u64>,
+        secret: u64,
+        users: Vec<(String, Vec<(String, u64)>)>,
+    }
+}
+
+wire_struct! {
+    #[derive(Default)]
+    pub(super) struct FileState {
+        /// The node whose imported users apply here. Once chosen it stays, so that no later import gains access.
+        source: Option<BrokerId>,
+        /// The file at the last exchange.
+        seen: Summary,
+        /// The last result that differed from the file.
+        offered: Summary,
+    }
+}
+
+impl Summary {
+    fn of(users: &Users, revision: Option<u64>) -> Summary {
+        let hashes = |user| {
+            fields::split(user)
+                .into_iter()
+                .map(|(name, value)| (name, stable_hash(&value)))
+                .collect()
+        };
+        let secret = stable_hash(users.secret());
+        Summary {
+            revision,
+            secret,
+            users: users
+                .iter()
+                .map(|(name, user)| (name.into(), hashes(user)))
+                .collect(),
+        }
+    }
+}
+
+#[derive(Debug, Default)]
+pub(super) struct SharedUsers {
+    pub(super) file: FileState,
+    /// The pending [`UserCommand::Watch`].
+    watcher: Option<u64>,
+    /// The catalog has changed since the last exchange.
+    is_stale: bool,
+    is_holding: bool,
+    /// This node has caught up with another since its start.
+    has_synchronized: bool,
+}
+
+fn is_current(member: &&Member) -> bool {
+    member.path.is_some() && !member.is_synchronizing
+}
+
+impl SharedUsers {
+    pub(super) fn on_event(&mut self, cx: &mut Context, event: &ServiceEvent) {
+        self.has_synchronized |= cx.members.others.values().any(|member| is_current(&member));
+        let is_due = match event {
+            ServiceEvent::Started | ServiceEvent::Defined(..) => true,
+            ServiceEvent::MembersChanged(before) => cx.members.is_complete && !before.is_complete,
+            _ => false,
+        };
+        let has_users = !cx.access.is_open() || cx.catalog.get(Kind::User, LOGIN).is_some();
+        if is_due && has_users && cx.network.shares_users {
+            self.is_stale = true;
+            if !std::mem::replace(&mut self.is_holding, true) {
+                cx.catalog.hold();
+            }
+            self.notify(cx);
+        }
+    }
+
+    fn notify(&mut self, cx: &mut Context) {
+        if let Some(id) = self.watcher.take() {
+            cx.outbox.reply(id, Reply::Network(NetworkReply::Done));
+        }
+    }
+
+    #[deny(clippy::wildcard_enum_match_arm)]
+    pub(super) fn execute(&mut self, cx: &mut Context, id: u64, command: UserCommand) {
+        let is_shared = cx.network.shares_users && cx.network.cluster.is_some();
+        self.is_stale &=
+            is_shared && !matches!(command, UserCommand::Exchange(_) | UserCommand::Read);
+        let result = match command {
+            UserCommand::Watch => {
+                self.notify(cx);
+                self.watcher = Some(id);
+                if self.is_stale {
+                    self.notify(cx);
+                } else if std::mem::take(&mut self.is_holding) {
+                    cx.catalog.release();
+                }
+                return;
+            }
+            _ if !is_shared => None,
+            UserCommand::AwaitReplication => {
+                return reply_when_replicated(cx, id, NetworkReply::Done);
+            }
+            UserCommand::CheckGuest { grants_access } => {
+                match self.check_guest(cx, grants_access) {
+                    Ok(()) => None,
+                    Err(refusal) => return cx.outbox.reply(id, Reply::Refused(refusal)),
+                }
+            }
+            UserCommand::Read => records::read(cx, self.source(cx)).map(|users| StoredUsers {
+                users,
+                revision: None,
+            }),
+            UserCommand::Exchange(file) => match self.exchange(cx, file.as_deref()) {
+                // The file must not get a revision that a crash would make unknown.
+                Some(new) if Some(&new) != file.as_deref() => {
+                    return reply_when_durable(cx, id, NetworkReply::Users(Box::new(new)));
+                }
+                unchanged => unchanged,
+            },
+            _ => unreachable!("every UserCommand has an arm"),
+        };
+        cx.outbox.reply(
+            id,
+            Reply::Network(
+                result
+                    .map(Box::new)
+                    .map_or(NetworkReply::Done, NetworkReply::Users),
+            ),
+        );
+    }
+
+    fn check_guest(&self, cx: &Context, grants_access: bool) -> Result<(), Refusal> {
+        let others = || {
+            cx.members
+                .others
+                .values()
+                .filter(|member| !member.is_legacy)
+        };
+        let (nodes, reached) = (
+            others().count() + 1,
+            others().filter(is_current).count() + 1,
+        );
+        let is_cut_off = nodes > 1 && !self.has_synchronized || reached * 2 < nodes;
+        if cx.members.is_complete
+            && cx.catalog.get(Kind::User, LOGIN).is_none()
+            && !(grants_access && is_cut_off)
+        {
+            return Ok(());
+        }
+        let detail = "this node has not caught up with its cluster, which may require a login for this change; try again \
+                      when `packhorse cluster status` shows the other nodes as up, or add a user with --data DIR";
+        Err(Refusal {
+            kind: RefusalKind::Unavailable,
+            code: "not-joined",
+            detail: detail.into(),
+        })
+    }
+
+    fn source(&self, cx: &Context) -> BrokerId {
+        let importer = || Some(cx.catalog.get(Kind::User, IMPORTERS)?.values.first()?.0);
+        self.file
+            .source
+            .or_else(importer)
+            .unwrap_or(cx.storage.broker_id())
+    }
+
+    fn exchange(&mut self, cx: &mut Context, file: Option<&StoredUsers>) -> Option<StoredUsers> {
+        let before = self.file.clone();
+        if let Some(file) = file {
+            self.take_in(cx, file);
+        }
+        let source = self.source(cx);
+        let mut users = records::read(cx, source)?;
+        if let Some(file) = file {
+            add_first_admin(cx, &file.users, &mut users);
+        }
+        if cx.members.is_complete {
+            self.file.source = Some(source);
+        }
+        if self.file.source == Some(cx.storage.broker_id()) {
+            decline_imports(cx, source);
+        }
+        let FileState { seen, offered, .. } = &mut self.file;
+        let is_result = |summary: &Summary| {
+            summary.revision.is_some() && *summary == Summary::of(&users, summary.revision)
+        };
+        let revision = if is_result(seen) {
+            seen.revision
+        } else {
+            if offered.revision == seen.revision || !is_result(offered) {
+                *offered = Summary::of(&users, Some(cx.random()));
+            }
+            offered.revision
+        };
+        if self.file != before {
+            cx.storage
+                .set_meta(MetaKind::UsersFile, Vec::new(), Some(self.file.encode()));
+        }
+        Some(StoredUsers { users, revision })
+    }
+
+    fn take_in(&mut self, cx: &mut Context, StoredUsers { users, revision }: &StoredUsers) {
+        if cx.catalog.get(Kind::User, LOGIN).is_none() {
+            cx.define(
+                Kind::User,
+                LOGIN,
+                Some(users.secret().encode()),
+                Change::Implicit,
+            );
+        }
+        let (new, FileState { seen, offered, .. }) = (Summary::of(users, *revision), &self.file);
+        if offered.revision.is_none() {
+            for (name, user) in users
+                .iter()
+                .filter(|(_, user)| user.id != StoredUsers::FIRST_ADMIN_ID)
+            {
+                self.file.source = Some(cx.storage.broker_id());
+                cx.define(Kind::User, IMPORTERS, Some(Vec::new()), Change::Imported);
+                records::create(cx, name, user, Change::Imported);
+            }
+        } else {
+            let old = match revision {
+                None if new.secret == seen.secret => seen,
+                // The file was deleted and made anew, which removes nobody.
+                None => &Summary::default(),
+                _ if *revision == seen.revision => seen,
+                _ if *revision == offered.revision => offered,
+                _ => {
+                    let text = "users.toml is an older copy or that of another node, and is replaced by the cluster's users";
+                    return cx.outbox.warn(text.into());
+                }
+            };
+            record_edits(cx, self.source(cx), old, users);
+        }
+        self.file.seen = new;
+    }
+}
+
+fn record_edits(cx: &mut Context, source: BrokerId, old: &Summary, users: &Users) {
+    let mut old = SortedMap::from_iter(
+        old.users
+            .iter()
+            .map(|(name, hashes)| (name.as_str(), hashes)),
+    );
+    for (name, user) in users.iter() {
+        let (hashes, new) = (
+            SortedMap::from_iter(old.remove(name).into_iter().flatten().cloned()),
+            fields::split(user),
+        );
+        let differs = |field: &str| {
+            hashes.get(field).copied() != new.get(field).map(|value| stable_hash(value))
+        };
+        if !differs(fields::ID) {
+            for field in SortedSet::from_iter(
+                hashes
+                    .keys()
+                    .chain(new.keys())
+                    .filter(|field| differs(field)),
+            ) {
+                records::amend(cx, source, name, &new, field);
+            }
+        } else if user.id != StoredUsers::FIRST_ADMIN_ID {
+            records::create(cx, name, user, Change::Explicit);
+        }
+    }
+    old.keys()
+        .for_each(|name| cx.define(Kind::User, name, None, Change::Explicit));
+}
+
+/// The administrator from the settings stays local until this node knows that the cluster has none.
+fn add_first_admin(cx: &mut Context, file: &Users, users: &mut Users) {
+    if let Some((name, user)) = file
+        .iter()
+        .find(|(_, user)| user.id == StoredUsers::FIRST_ADMIN_ID)
+        && !users.has_admin()
+        && cx.catalog.get(Kind::User, name).is_none()
+        && let Ok(added) = users.add(name, user.id)
+    {
+        added.clone_from(user);
+        if cx.members.is_complete {
+            records::create(cx, name, user, Change::Implicit);
+        }
+    }
+}
+
+/// Records which imported users this node lacks, so that operators see them as conflicts.
+fn decline_imports(cx: &mut Context, own: BrokerId) {
+    let imported = records::accounts(cx).filter(|record| change_of(record) == Change::Imported);
+    let foreign = imported.filter(|record| record.values.iter().all(|(node, _)| *node != own));
+    for name in Vec::from_iter(foreign.map(|record| record.name.clone())) {
+        cx.define(Kind::User, &name, None, Change::Imported);
+    }
+}

@@ -1,0 +1,406 @@
+//! One browser: merges the messages of all nodes by priority and time of arrival, and decides when
+//! it has seen all.
+
+use super::cursors::LEASE_MS;
+use super::source::{Holder, Source};
+use super::wire::{CursorId, Request, Shown};
+use super::{ALL_NODES, CALL_TIMEOUT_MS, NO_BROWSER, SOURCE_BITS};
+use bytes::Bytes;
+use packhorse_engine::context::Context;
+use packhorse_engine::error::{Error, ErrorKind};
+use packhorse_engine::io::Level;
+use packhorse_engine::mail::{Answer, CallError, Deliver, LinkRef, OpenStep, Service, hex};
+use packhorse_lane::wire::Wire;
+use packhorse_model::{BrokerId, Content, LargeId, QueueId, Resident, SortedMap};
+use packhorse_queue::{DeliveryKey, Past};
+
+/// How long a browser waits for a node that cannot be reached.
+const UNREACHABLE_MS: u64 = 10_000;
+const RETRY_MS: u64 = 100;
+/// How often a waiting browser looks for the queue on a node that lacks it.
+const NO_QUEUE_MS: u64 = 500;
+const RENEW_MS: u64 = LEASE_MS / 3;
+/// Limit on the memory of shown messages, in runs of 64 sequence numbers.
+const MAX_SEEN_RUNS: usize = 1 << 15;
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum Phase {
+    Opening,
+    Reading,
+    /// Every node has reported its end, and is asked once more. A message may have moved from a
+    /// node that answered late to one that had answered early.
+    Confirming,
+    Failed,
+}
+
+#[derive(Debug)]
+pub(super) struct Browse {
+    link: LinkRef,
+    pub(super) queue: QueueId,
+    cursor: CursorId,
+    selector: Option<String>,
+    /// One source per node, this node's first. The list only grows, because the epoch of a
+    /// delivery's key is an index into it.
+    sources: Vec<Source>,
+    phase: Phase,
+    limit: u64,
+    given: u64,
+    drains: bool,
+    /// A bit for the origin of each shown message, so that one that moves to another node is not
+    /// shown again.
+    seen: SortedMap<(u64, (BrokerId, QueueId)), u64>,
+    renew_at_ms: u64,
+    timer_ms: Option<u64>,
+}
+
+impl Browse {
+    pub(super) fn new(
+        cx: &mut Context,
+        link: LinkRef,
+        queue: QueueId,
+        cursor: CursorId,
+        selector: Option<String>,
+    ) -> Browse {
+        for member in cx.members.others.values().filter(|member| member.is_legacy) {
+            let queue = &cursor.queue;
+            let node = &member.name;
+            let text = format!(
+                "a browser of queue \"{queue}\" cannot see node \"{node}\" until that is upgraded"
+            );
+            cx.outbox.log(Level::Warn, Some(link.connection), text);
+        }
+
+        Browse {
+            link,
+            queue,
+            cursor,
+            selector,
+            sources: vec![Source::new(cx.storage.broker_id())],
+            phase: Phase::Opening,
+            limit: 0,
+            given: 0,
+            drains: false,
+            seen: SortedMap::new(),
+            renew_at_ms: cx.now.mono_ms() + RENEW_MS,
+            timer_ms: None,
+        }
+    }
+
+    pub(super) fn set_credit(&mut self, limit: u64, drain: bool) {
+        self.limit = limit;
+        self.drains = drain;
+    }
+
+    pub(super) fn holder(&self, cx: &Context, key: DeliveryKey) -> Option<Holder> {
+        self.sources
+            .get(key.epoch as usize)
+            .map(|source| source.holder(cx))
+    }
+
+    pub(super) fn load(&mut self, node: BrokerId, chunk: Request) {
+        if let Some(source) = self.sources.iter_mut().find(|source| source.node == node) {
+            source.chunk = Some(chunk);
+        }
+    }
+
+    pub(super) fn on_wake(&mut self, node: BrokerId) {
+        for source in self.sources.iter_mut() {
+            source.has_news |= source.node == node;
+        }
+    }
+
+    pub(super) fn on_timer(&mut self, cx: &mut Context) {
+        self.timer_ms = None;
+        let renews = self.renew_at_ms <= cx.now.mono_ms();
+        if renews {
+            self.renew_at_ms = cx.now.mono_ms() + RENEW_MS;
+            let request = Request::Open {
+                cursor: self.cursor.clone(),
+                selector: self.selector.clone(),
+            };
+            self.tell_all(cx, &request);
+        }
+
+        // A wake-up may have been lost, and a node without the queue sends none.
+        for source in self.sources.iter_mut() {
+            source.has_news |= renews || !source.has_cursor;
+        }
+    }
+
+    pub(super) fn on_response(
+        &mut self,
+        cx: &mut Context,
+        index: usize,
+        result: Result<Bytes, CallError>,
+    ) {
+        let Some(source) = self.sources.get_mut(index) else {
+            return;
+        };
+        source.is_asked = false;
+        match result.map(|payload| source.on_response(cx, &payload)) {
+            Ok(Ok(Some(chunk))) => cx.outbox.answer(self.link, Answer::LargeLoaded(chunk)),
+            Ok(Ok(None)) => {}
+            Ok(Err(why)) => self.fail_at(cx, index, &why),
+            Err(_) => source.retry_at_ms = cx.now.mono_ms() + RETRY_MS,
+        }
+    }
+
+    pub(super) fn close(self, cx: &mut Context) {
+        self.tell_all(cx, &Request::Close(self.cursor.clone()));
+        cx.set_timer(Service::Browsing, self.cursor.number, None);
+    }
+
+    fn tell_all(&self, cx: &mut Context, request: &Request) {
+        for source in &self.sources {
+            cx.call(
+                source.node,
+                Service::Browsing,
+                NO_BROWSER,
+                CALL_TIMEOUT_MS,
+                request.encode(),
+            );
+        }
+    }
+
+    pub(super) fn fail(&mut self, cx: &mut Context, error: Error) {
+        if self.phase != Phase::Failed {
+            self.phase = Phase::Failed;
+            cx.outbox.answer(self.link, Answer::Ended(error));
+        }
+    }
+
+    fn fail_at(&mut self, cx: &mut Context, index: usize, why: &str) {
+        let node = match cx.members.others.get(&self.sources[index].node) {
+            Some(member) => member.name.clone(),
+            None if index == 0 => cx.config.broker_name.clone(),
+            None => hex(self.sources[index].node),
+        };
+        let text = format!(
+            "cannot browse queue \"{}\" on node \"{node}\": {why}; retry later",
+            self.cursor.queue
+        );
+        self.fail(cx, Error::new(ErrorKind::NotJoined, text));
+    }
+
+    /// Does whatever the credit and the nodes' answers allow.
+    pub(super) fn advance(&mut self, cx: &mut Context) {
+        if self.phase == Phase::Failed {
+            return;
+        }
+
+        self.update_sources(cx);
+        if self.phase == Phase::Opening && self.sources.iter().all(|source| source.has_answered) {
+            self.phase = Phase::Reading;
+            cx.outbox.post(
+                OpenStep::Subscribed {
+                    queue: self.queue,
+                    consumer: ALL_NODES,
+                }
+                .of(self.link),
+            );
+        }
+
+        while self.given < self.limit && !self.sources.iter().any(Source::is_awaited) {
+            let next = self
+                .sources
+                .iter()
+                .enumerate()
+                .filter_map(|(index, source)| Some((source.rank()?, index)))
+                .min();
+            match next {
+                Some((_, index)) => self.show(cx, index),
+                None if self.drains => self.on_end(cx),
+                None => break,
+            }
+        }
+        if self.drains && self.given >= self.limit {
+            self.answer_drain(cx);
+        }
+
+        let mut due_ms = self.renew_at_ms;
+        for index in 0..self.sources.len() {
+            if let Some(at_ms) = self.ask(cx, index) {
+                due_ms = due_ms.min(at_ms);
+            }
+        }
+        if self.timer_ms.is_none_or(|timer_ms| due_ms < timer_ms) {
+            self.timer_ms = Some(due_ms);
+            cx.set_timer(Service::Browsing, self.cursor.number, self.timer_ms);
+        }
+    }
+
+    fn update_sources(&mut self, cx: &Context) {
+        for (node, _) in cx
+            .members
+            .others
+            .iter()
+            .filter(|(_, member)| !member.is_legacy)
+        {
+            if !self.sources.iter().any(|source| source.node == *node) {
+                self.sources.push(Source::new(*node));
+            }
+        }
+
+        for (index, source) in self.sources.iter_mut().enumerate() {
+            // A drain ignores new messages, so that it ends even if producers never pause.
+            if source.is_at_end && !self.drains && std::mem::take(&mut source.has_news) {
+                source.is_at_end = false;
+            }
+            if index > 0
+                && cx
+                    .members
+                    .others
+                    .get(&source.node)
+                    .is_none_or(|member| member.is_legacy)
+            {
+                source.has_answered = true;
+                source.is_at_end = true;
+            }
+        }
+    }
+
+    fn on_end(&mut self, cx: &mut Context) {
+        for source in self.sources.iter_mut() {
+            source.is_at_end = false;
+        }
+        self.update_sources(cx);
+        if self.phase == Phase::Confirming {
+            self.phase = Phase::Reading;
+            self.answer_drain(cx);
+        } else {
+            self.phase = Phase::Confirming;
+        }
+    }
+
+    fn answer_drain(&mut self, cx: &mut Context) {
+        cx.outbox
+            .answer(self.link, Answer::Drained { limit: self.limit });
+        self.set_credit(0, false);
+    }
+
+    /// Returns whether the position is new.
+    fn mark_seen(&mut self, (queue, sequence): ((BrokerId, QueueId), u64)) -> bool {
+        if self.seen.len() > MAX_SEEN_RUNS {
+            self.seen.pop_first();
+        }
+        let run = self.seen.entry((sequence / 64, queue)).or_default();
+        let bit = 1 << (sequence % 64);
+        let is_new = *run & bit == 0;
+        *run |= bit;
+        is_new
+    }
+
+    fn show(&mut self, cx: &mut Context, index: usize) {
+        let Some(shown) = self.sources[index].messages.pop_front() else {
+            return;
+        };
+        let Shown {
+            origin,
+            sequence,
+            level,
+            head,
+            deliveries,
+            overlay,
+            file,
+            content,
+        } = shown;
+
+        // A message that this node lends to another one has its position here as its origin there.
+        let holder = self.sources[index].holder(cx);
+        let position = ((holder.node, holder.queue), sequence);
+        let is_new_origin = self.mark_seen(origin);
+        let is_new_position = position == origin || self.mark_seen(position);
+        if !is_new_origin || !is_new_position {
+            return;
+        }
+
+        let (content, body) = match file {
+            Some((id, length)) => (
+                Content::Large {
+                    id: LargeId(id),
+                    length,
+                },
+                None,
+            ),
+            None => (
+                Content::Body(Resident {
+                    buffer: 0,
+                    offset: 0,
+                    length: content.len() as u32,
+                }),
+                Some(content),
+            ),
+        };
+        let key = DeliveryKey {
+            sequence,
+            epoch: index as u32,
+            level,
+        };
+        let past = Past::default();
+
+        self.given += 1;
+        cx.outbox.answer(
+            self.link,
+            Answer::Deliver(Deliver {
+                key,
+                head,
+                content,
+                body,
+                deliveries,
+                past,
+                overlay,
+            }),
+        );
+    }
+
+    /// Sends the request that a source needs, if any. Returns when to look at the source again.
+    fn ask(&mut self, cx: &mut Context, index: usize) -> Option<u64> {
+        let source = &mut self.sources[index];
+        let now_ms = cx.now.mono_ms();
+        let has_credit = self.given < self.limit;
+        let wants_more = if self.phase == Phase::Opening {
+            !source.has_answered
+        } else {
+            has_credit && source.is_awaited()
+        };
+        if source.is_asked || !wants_more && source.chunk.is_none() {
+            source.missed_ms = None;
+            return (has_credit && source.is_at_end && !source.has_cursor)
+                .then_some(now_ms + NO_QUEUE_MS);
+        }
+
+        // As with a lane, a node's messages are read only when its users and rights are in force
+        // here.
+        let (is_ready, why) = match cx.members.others.get(&source.node) {
+            None if index == 0 => (
+                cx.members.is_complete || source.has_answered,
+                "it has not joined the cluster yet",
+            ),
+            member => (
+                member.is_some_and(|member| member.path.is_some() && !member.is_synchronizing),
+                "it is unreachable",
+            ),
+        };
+        if !is_ready {
+            let deadline_ms = *source.missed_ms.get_or_insert(now_ms) + UNREACHABLE_MS;
+            if now_ms >= deadline_ms {
+                self.fail_at(cx, index, why);
+            }
+            return Some(deadline_ms);
+        } else if now_ms < source.retry_at_ms {
+            return Some(source.retry_at_ms);
+        }
+
+        source.is_asked = true;
+        let request = source.next_request(self.cursor.clone(), self.selector.as_deref());
+        let token = self.cursor.number << SOURCE_BITS | index as u64;
+        cx.call(
+            source.node,
+            Service::Browsing,
+            token,
+            CALL_TIMEOUT_MS,
+            request.encode(),
+        );
+        None
+    }
+}

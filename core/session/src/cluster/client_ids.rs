@@ -1,0 +1,127 @@
+//! Exclusive client ids. The registry knows the client id of every connection, and decides between rivals.
+//!
+//! In a cluster, the winner on this node then needs the consent of the other nodes.
+
+mod arbiter;
+mod nodes;
+mod rivals;
+mod wire;
+
+use crate::links::{Broker, Links};
+use arbiter::Arbiter;
+use packhorse_engine::context::Context;
+use packhorse_engine::mail::{
+    Body, ClientIdClaim, ClientIdMail, Exclusivity, LinksMail, Principal, REGISTRY, ServiceEvent,
+};
+use packhorse_model::{BrokerId, ConnectionId, SortedMap};
+use packhorse_sasl::scram;
+use rivals::Rivals;
+use std::sync::Arc;
+
+/// A longer id is known by its hash, which bounds the calls to other nodes.
+const MAX_KEY_BYTES: usize = 2048;
+
+type Table = SortedMap<Arc<str>, Rivals>;
+
+#[derive(Debug, Default)]
+pub(crate) struct ClientIds {
+    table: Table,
+    arbiter: Arbiter,
+}
+
+impl ClientIds {
+    pub(crate) fn len(&self) -> usize {
+        self.table.len() + self.arbiter.len()
+    }
+
+    pub(crate) fn on_mail(&mut self, cx: &mut Context, id: Arc<str>, mail: ClientIdMail) {
+        let id = if id.len() > MAX_KEY_BYTES {
+            format!("{:02x?}", scram::hmac(b"", id.as_bytes())).into()
+        } else {
+            id
+        };
+        match mail {
+            ClientIdMail::Claim(claim) => self.claim(cx, &id, claim),
+            ClientIdMail::Release(connection) => {
+                let Some(waiting) = self
+                    .table
+                    .get_mut(&id)
+                    .and_then(|rivals| rivals.remove(connection))
+                else {
+                    return;
+                };
+                self.table
+                    .remove(&id)
+                    .into_iter()
+                    .for_each(|rivals| self.arbiter.end(cx, &id, &rivals));
+                waiting
+                    .into_iter()
+                    .for_each(|claim| self.claim(cx, &id, claim));
+            }
+        }
+    }
+
+    fn claim(&mut self, cx: &mut Context, id: &Arc<str>, claim: ClientIdClaim) {
+        if let Some(rivals) = self.table.get_mut(id) {
+            return rivals.add(&mut cx.outbox, claim);
+        }
+        let rivals = self
+            .table
+            .entry(id.clone())
+            .or_insert(Rivals::new(claim, self.arbiter.next_stamp(cx)));
+        self.arbiter.begin(cx, id, rivals);
+    }
+
+    pub(crate) fn on_node_stopped(&mut self, node: BrokerId) {
+        self.arbiter.nodes.note_stop(node);
+    }
+}
+
+impl Links {
+    /// On the registry, handles an event of the service for client ids.
+    pub fn serve_client_ids(&mut self, cx: &mut Context, event: ServiceEvent) {
+        if cx.shard() == REGISTRY {
+            self.client_ids
+                .arbiter
+                .on_event(cx, &mut self.client_ids.table, event);
+        }
+    }
+}
+
+impl Broker<'_> {
+    /// Registers a connection's client id. The connection must wait for `ClientIdEvent::Granted`.
+    pub(crate) fn claim_client_id(
+        &mut self,
+        connection: ConnectionId,
+        client_id: Arc<str>,
+        user: &Principal,
+        exclusivity: Option<Exclusivity>,
+    ) {
+        let claim = ClientIdClaim {
+            connection,
+            shard: self.cx.shard(),
+            user: user.user().cloned(),
+            exclusivity,
+        };
+        self.cx.outbox.send(
+            REGISTRY,
+            Body::Links(LinksMail::ClientIds(client_id, ClientIdMail::Claim(claim))),
+        );
+    }
+
+    /// Returns whether a client id has any durable subscription.
+    pub fn has_durable_subscriptions(&self, client_id: &str) -> bool {
+        self.topology.subscriptions().has_durable(client_id)
+    }
+
+    /// Withdraws a claim, granted or not, after the connection's links were closed.
+    pub(crate) fn release_client_id(&mut self, connection: ConnectionId, client_id: Arc<str>) {
+        self.cx.outbox.send(
+            REGISTRY,
+            Body::Links(LinksMail::ClientIds(
+                client_id,
+                ClientIdMail::Release(connection),
+            )),
+        );
+    }
+}

@@ -1,0 +1,54 @@
+//! Applies what the other nodes of the database have stored to the rows of the store's outbox.
+//! Registry only.
+
+use crate::links::{Broker, Producer};
+use packhorse_engine::mail::{Body, LanesMail, Principal};
+use packhorse_engine::topology::Waiter;
+use packhorse_model::{Address, QueueKind, QueueName};
+use packhorse_store::OtherNode;
+
+impl Broker<'_> {
+    /// Returns the name in an address that this node has nothing for, if it may be a topic on
+    /// another node.
+    pub fn unknown_topic(&self, address: &str) -> Option<QueueName> {
+        let parsed = self
+            .addresses()
+            .parse_address(address, self.addresses().is_only_topic(address))
+            .ok()?;
+        let may_be_topic = parsed.kind() == QueueKind::Topic || parsed.name().as_str() == address;
+        let is_missing = matches!(self.topology.resolve(&parsed), Ok(None));
+        (may_be_topic && is_missing && !parsed.name().is_temporary()).then(|| parsed.name().clone())
+    }
+
+    /// Begins to create a topic that another node has, whether or not topics are created on first
+    /// use.
+    pub fn copy_topic(&mut self, name: QueueName) {
+        self.topology.require_address(
+            self.cx,
+            &Principal::System,
+            Address::Topic(name),
+            Waiter::Nobody,
+        );
+    }
+
+    /// Returns the name of a producer's topic, if it has one.
+    pub fn topic_of(&self, producer: &Producer) -> Option<&QueueName> {
+        let queue = self.topology.directory().by_id(producer.route.queue)?;
+        (queue.id.kind() == QueueKind::Topic).then_some(&queue.name)
+    }
+
+    /// Returns whether the producer's messages would now reach the subscriptions of `nodes`. If
+    /// not, that is arranged.
+    pub fn require_routes(&mut self, producer: &Producer, nodes: Vec<OtherNode>) -> bool {
+        let topic = producer.route.queue;
+        if !self
+            .queues
+            .topics()
+            .reaches_all(self.topology, topic, &nodes)
+        {
+            self.cx.outbox.post(Body::Lanes(LanesMail::Missed(nodes)));
+            return false;
+        }
+        !self.queues.topics().awaits_routes(topic)
+    }
+}

@@ -1,0 +1,68 @@
+//! Fails a branch for which a connection has dropped work, on whichever node the branch is.
+//!
+//! An OpenWire client does not wait for the answer to a start, and some transaction managers commit although the end
+//! has failed. So only the branch itself can keep the rest of its work from being committed.
+
+use super::search::{Phase, Search, Step};
+use super::wire::Standing;
+use super::{ClusterXa, MAX_REQUESTS, Searches, spans_nodes};
+use crate::links::Branches;
+use packhorse_access::Role;
+use packhorse_engine::mail::{Principal, TxnAnswer, XaRequest};
+use packhorse_model::Xid;
+use packhorse_txn::{Code, Input, Page, Reply, ReplyTo};
+
+/// Above the limit on other requests, because a start that meets that limit causes a report.
+const MAX_WITH_REPORTS: usize = 3 * MAX_REQUESTS;
+
+impl ClusterXa<'_> {
+    pub(super) fn report_dropped_work(&mut self, xid: Xid, request: XaRequest) {
+        let standing = self.branches.standing(&xid);
+        if standing >= Standing::Open || !spans_nodes(self.branches.cx) {
+            return self.finish(request, Step::RunHere);
+        }
+        if self.state.requests.len() > MAX_WITH_REPORTS {
+            return self.fail(request);
+        }
+
+        let mut search = Search::new(request, Page::default(), true);
+        search.note(
+            self.branches.cx.storage.broker_id(),
+            standing,
+            self.state.sightings.nodes(&xid),
+        );
+        *self.state.doomed.entry(xid).or_default() += 1;
+        self.enter(search, Phase::Survey);
+    }
+}
+
+impl Searches {
+    pub(super) fn end_report(&mut self, xid: &Xid) {
+        let Some(reports) = self.doomed.get_mut(xid) else {
+            return;
+        };
+        *reports -= 1;
+        if *reports == 0 {
+            self.doomed.remove(xid);
+        }
+    }
+}
+
+impl Branches<'_> {
+    /// Only a user who could roll the branch back may fail it.
+    pub(super) fn on_work_dropped(&mut self, to: ReplyTo, user: &Principal, xid: Xid) {
+        let is_allowed = match self.cx.access.role(user) {
+            Some(Role::Admin) => true,
+            Some(Role::Viewer) => false,
+            _ => !self.is_foreign(user, &xid),
+        };
+        if is_allowed {
+            self.transactions
+                .submit(self.cx, self.queues, Input::WorkDropped { xid });
+        }
+        self.cx.outbox.answer_txn(TxnAnswer::Reply {
+            to,
+            reply: Reply::Code(Code::Ok),
+        });
+    }
+}

@@ -1,0 +1,406 @@
+//! One request on its way through the other nodes: whom it asks, and what follows from their answers.
+
+use super::sightings::Sightings;
+use super::wire::{Client, Request, Response, Standing, VERBS, WireXid, rollback_code};
+use crate::links::txn_access::not_owner;
+use packhorse_access::Role;
+use packhorse_engine::context::Context;
+use packhorse_engine::io::{decode_answer, merge_page};
+use packhorse_engine::mail::{Service, TxnAnswer, XaMode, XaQuery, XaRequest};
+use packhorse_lane::wire::Wire;
+use packhorse_model::{BrokerId, SortedMap, SortedSet, Xid};
+use packhorse_txn::state::Verb;
+use packhorse_txn::{Cause, Code, Page, Reply};
+
+/// How long a request waits for a node that it depends on, which may be restarting.
+const WAIT_MS: u64 = 3_000;
+/// How long a start waits for a node that is not known to have the branch.
+const START_TIMEOUT_MS: u64 = 1_000;
+/// The time limit for a request that waits for the other node's store.
+const RUN_TIMEOUT_MS: u64 = 10_000;
+/// How long a report of dropped work waits for the branch's owner, if branches have no timeout by default.
+const REPORT_WAIT_MS: u64 = 300_000;
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Phase {
+    /// Asks all nodes for the branch, or for their pages.
+    Survey,
+    /// Has the owner run the request.
+    Run(BrokerId),
+    /// Has the nodes that remember an outcome for the xid forget it.
+    Erase,
+}
+
+pub(super) enum Step {
+    Wait,
+    Enter(Phase),
+    RunHere,
+    Answer(TxnAnswer),
+}
+
+#[derive(Debug)]
+pub(super) struct Search {
+    pub(super) request: XaRequest,
+    phase: Phase,
+    deadline_ms: u64,
+    /// The nodes of this phase that have a call in progress, and those that have answered.
+    awaited: SortedSet<BrokerId>,
+    answered: SortedSet<BrokerId>,
+    /// The nodes that know the branch.
+    found: SortedSet<(Standing, BrokerId)>,
+    begun_at: SortedSet<BrokerId>,
+    page: Page,
+    /// The last xid from each node whose page takes several calls.
+    cursors: SortedMap<BrokerId, Xid>,
+    answer: Option<String>,
+    /// Work of the branch was dropped, so the survey makes its owner fail it.
+    is_doomed: bool,
+}
+
+impl Search {
+    /// `page` is this node's share of a recovery scan.
+    pub(super) fn new(request: XaRequest, page: Page, is_doomed: bool) -> Search {
+        let (awaited, answered, found, begun_at, cursors, answer) = Default::default();
+        let phase = Phase::Survey;
+        Search {
+            request,
+            phase,
+            deadline_ms: 0,
+            awaited,
+            answered,
+            found,
+            begun_at,
+            page,
+            cursors,
+            answer,
+            is_doomed,
+        }
+    }
+
+    pub(super) fn begins(&self) -> bool {
+        matches!(
+            self.request.query,
+            XaQuery::Branch {
+                verb: Verb::Start,
+                ..
+            }
+        )
+    }
+
+    fn reports_dropped_work(&self) -> bool {
+        matches!(self.request.query, XaQuery::WorkDropped(_))
+    }
+
+    pub(super) fn note(&mut self, node: BrokerId, standing: Standing, begun_at: Vec<BrokerId>) {
+        self.found
+            .extend((standing != Standing::Unknown).then_some((standing, node)));
+        self.begun_at.extend(begun_at);
+    }
+
+    pub(super) fn enter(&mut self, cx: &Context, phase: Phase) {
+        // An owner that stays unreachable rolls the branch back when it times out.
+        let wait_ms = match cx.config.transactions.branch_timeout_ms {
+            _ if !self.reports_dropped_work() => WAIT_MS,
+            0 => REPORT_WAIT_MS,
+            timeout_ms => timeout_ms,
+        };
+        self.phase = phase;
+        self.deadline_ms = cx.now.mono_ms().saturating_add(wait_ms);
+        (self.awaited, self.answered) = Default::default();
+    }
+
+    /// Returns the nodes that this phase concerns and that have not answered.
+    fn missing(&self, cx: &Context) -> impl Iterator<Item = BrokerId> {
+        cx.members
+            .others
+            .keys()
+            .copied()
+            .filter(|node| !self.answered.contains(node))
+            .filter(|node| match self.phase {
+                Phase::Survey => true,
+                Phase::Run(owner) => *node == owner,
+                Phase::Erase => self.found.iter().any(|(_, found)| found == node),
+            })
+    }
+
+    /// Calls the nodes that have neither answered nor a call in progress.
+    pub(super) fn ask(&mut self, cx: &mut Context, token: u64) {
+        let left_ms = self.deadline_ms.saturating_sub(cx.now.mono_ms());
+        for node in Vec::from_iter(
+            self.missing(cx)
+                .filter(|node| left_ms > 0 && !self.awaited.contains(node)),
+        ) {
+            let timeout_ms = match self.phase {
+                Phase::Survey if self.begins() || self.reports_dropped_work() => START_TIMEOUT_MS,
+                Phase::Survey => left_ms,
+                _ => RUN_TIMEOUT_MS,
+            };
+            self.awaited.insert(node);
+            cx.call(
+                node,
+                Service::Transactions,
+                token,
+                timeout_ms,
+                self.question(cx, node).encode(),
+            );
+        }
+    }
+
+    fn question(&self, cx: &Context, node: BrokerId) -> Request {
+        let XaRequest {
+            user, mode, query, ..
+        } = &self.request;
+        let client = Client {
+            user: user.for_other_node(),
+            is_admin: cx.access.role(user) == Some(Role::Admin),
+            replays: *mode == XaMode::Replaying,
+        };
+        // An owner fails an open branch when a replay wants to begin it elsewhere.
+        let fail = |client, xid: &Xid| Request::Locate {
+            client: Client {
+                replays: true,
+                ..client
+            },
+            xid: WireXid(xid.clone()),
+            begins: true,
+        };
+        match query {
+            XaQuery::WorkDropped(xid) => fail(client, xid),
+            XaQuery::Branch { xid, .. } if self.is_doomed && self.phase == Phase::Survey => {
+                fail(client, xid)
+            }
+            XaQuery::Status(token) => Request::Status {
+                session: token.session.0,
+                counter: token.counter,
+            },
+            XaQuery::Recover { after, max } => {
+                let after = self
+                    .cursors
+                    .get(&node)
+                    .or(after.as_ref())
+                    .cloned()
+                    .map(WireXid);
+                Request::Recover {
+                    client,
+                    after,
+                    max: *max,
+                }
+            }
+            XaQuery::Branch { xid, verb, .. } => {
+                let (xid, verb) = (
+                    WireXid(xid.clone()),
+                    VERBS.iter().take_while(|it| *it != verb).count() as u8,
+                );
+                match self.phase {
+                    Phase::Survey => Request::Locate {
+                        client,
+                        xid,
+                        begins: self.begins(),
+                    },
+                    Phase::Run(_) => Request::Run { client, xid, verb },
+                    Phase::Erase => Request::Erase(xid),
+                }
+            }
+        }
+    }
+
+    pub(super) fn on_response(&mut self, cx: &Context, from: BrokerId, response: Response) {
+        self.awaited.remove(&from);
+        match (response, self.phase, &self.request.query) {
+            // The node is asked again, until it has begun the branch.
+            (
+                Response::Located {
+                    standing: Standing::Beginning,
+                    ..
+                },
+                _,
+                XaQuery::WorkDropped(_),
+            ) => {
+                self.begun_at.insert(from);
+                return;
+            }
+            (
+                Response::Located { standing, begun_at },
+                Phase::Survey,
+                XaQuery::Branch { .. } | XaQuery::WorkDropped(_),
+            ) => self.note(from, standing, begun_at),
+            (Response::Page { xids, more }, _, &XaQuery::Recover { max, .. }) => {
+                let last = xids.last().filter(|_| more).map(|xid| xid.0.clone());
+                merge_page(
+                    &mut self.page,
+                    xids.into_iter().map(|xid| xid.0).collect(),
+                    max,
+                );
+                // The node's next xids matter unless the page is full of lower ones.
+                let Page { xids, .. } = &self.page;
+                if let Some(last) =
+                    last.filter(|last| xids.len() < max as usize || Some(last) < xids.last())
+                {
+                    self.cursors.insert(from, last);
+                    self.deadline_ms = cx.now.mono_ms() + WAIT_MS;
+                    return;
+                }
+                self.page.more |= more;
+            }
+            (Response::Answer(text), Phase::Run(_), _) => self.answer = Some(text),
+            (Response::Answer(text), Phase::Erase, _) if text == Code::ReadOnly.name() => {}
+            // The verb may have run, and a repetition could get another answer.
+            (_, Phase::Run(_), XaQuery::Branch { .. }) => {}
+            _ => return,
+        }
+        self.answered.insert(from);
+    }
+
+    /// Returns whether a missing answer may still come. With a shared database, the connection asks that instead.
+    fn may_wait(&self, cx: &Context) -> bool {
+        let is_legacy =
+            |node| cx.members.others[&node].is_legacy && cx.members.others[&node].path.is_some();
+        let retries =
+            self.begins() || !cx.network.shares_database && !self.missing(cx).any(is_legacy);
+        !self.awaited.is_empty()
+            || (retries || !self.cursors.is_empty()) && cx.now.mono_ms() < self.deadline_ms
+    }
+
+    fn code(&self, code: Code) -> Step {
+        Step::Answer(TxnAnswer::Reply {
+            to: self.request.to,
+            reply: Reply::Code(code),
+        })
+    }
+
+    /// A start does not wait for the `unresponsive` nodes, unless one of them has begun the branch.
+    pub(super) fn next_step(
+        &self,
+        cx: &Context,
+        sightings: &Sightings,
+        unresponsive: &SortedSet<BrokerId>,
+    ) -> Step {
+        let (to, has_all) = (self.request.to, self.missing(cx).next().is_none());
+        let is_complete = has_all && (cx.members.is_complete || self.phase != Phase::Survey);
+        let best = self.found.iter().next_back().copied();
+        let awaits_responsive = self.awaited.difference(unresponsive).next().is_some();
+        let is_settled = matches!((self.phase, &self.request.query, best),
+            (Phase::Survey, XaQuery::Branch { verb, .. }, Some((outcome, _)))
+                if !awaits_responsive && confirms(outcome, *verb, self.request.mode));
+        match (self.phase, &self.request.query, best) {
+            (_, XaQuery::WorkDropped(_), _) => self.next_report_step(cx, awaits_responsive),
+            (_, XaQuery::Branch { xid, .. }, Some((Standing::Foreign, _))) => {
+                Step::Answer(TxnAnswer::Denied {
+                    to,
+                    error: not_owner(&self.request.user, xid),
+                })
+            }
+            (_, XaQuery::Branch { start: Some(_), .. }, Some((standing, _)))
+                if standing >= Standing::Beginning =>
+            {
+                // A replay takes XAER_DUPID as leave to discard its work, which is safe only if the branch takes no more.
+                let is_duplicate =
+                    self.request.mode == XaMode::Explicit || standing == Standing::Closed;
+                self.code(if self.begins() && is_duplicate {
+                    Code::Duplicate
+                } else {
+                    Code::Protocol
+                })
+            }
+            (
+                Phase::Survey,
+                XaQuery::Branch {
+                    xid,
+                    verb: Verb::Start,
+                    ..
+                },
+                _,
+            ) => {
+                if self.missing(cx).any(|node| self.begun_at.contains(&node)) {
+                    if self.may_wait(cx) {
+                        Step::Wait
+                    } else {
+                        self.code(Code::ResourceFailure)
+                    }
+                } else if awaits_responsive {
+                    Step::Wait
+                } else {
+                    self.start(
+                        best.map(|(standing, _)| standing),
+                        sightings.predates_restart(cx, xid),
+                    )
+                }
+            }
+            (Phase::Survey, _, Some((Standing::Open | Standing::Closed, owner))) => {
+                Step::Enter(Phase::Run(owner))
+            }
+            _ if !is_complete && !is_settled && self.may_wait(cx) => Step::Wait,
+            (Phase::Erase, ..) if has_all => Step::RunHere,
+            (Phase::Erase, ..) => self.code(Code::ResourceFailure),
+            (_, XaQuery::Status(_), _) => {
+                Step::Answer(decode_answer(to, true, self.answer.as_deref()))
+            }
+            (Phase::Run(_), ..) => Step::Answer(decode_answer(to, false, self.answer.as_deref())),
+            (_, XaQuery::Recover { .. }, _) if is_complete || cx.network.shares_database => {
+                Step::Answer(TxnAnswer::Reply {
+                    to,
+                    reply: Reply::Xids(Box::new(self.page.clone())),
+                })
+            }
+            (_, XaQuery::Branch { start: None, .. }, Some((_, node)))
+                if is_complete || is_settled =>
+            {
+                if node == cx.storage.broker_id() {
+                    Step::RunHere
+                } else {
+                    Step::Enter(Phase::Run(node))
+                }
+            }
+            _ if is_complete => Step::RunHere,
+            _ => self.code(Code::ResourceFailure),
+        }
+    }
+
+    /// A report of dropped work ends when the owner has it, or when no node can be the owner.
+    fn next_report_step(&self, cx: &Context, awaits_responsive: bool) -> Step {
+        let is_owner_found = self
+            .found
+            .iter()
+            .any(|(standing, _)| *standing >= Standing::Open);
+        if is_owner_found {
+            return self.code(Code::Ok);
+        }
+
+        let is_owner_missing = self.missing(cx).any(|node| self.begun_at.contains(&node));
+        if is_owner_missing && cx.now.mono_ms() >= self.deadline_ms {
+            self.code(Code::ResourceFailure)
+        } else if is_owner_missing || awaits_responsive {
+            Step::Wait
+        } else if self.found.is_empty() {
+            Step::RunHere
+        } else {
+            self.code(Code::Ok)
+        }
+    }
+
+    /// Decides on the start of a branch that no node has, by the outcome that a node remembers.
+    fn start(&self, outcome: Option<Standing>, predates_restart: bool) -> Step {
+        match (self.request.mode, outcome) {
+            (XaMode::Replaying, Some(_)) => self.code(Code::Duplicate),
+            // These may be joins. A second branch of the name would commit only the rest of the work.
+            (XaMode::Implicit, Some(Standing::RolledBack(Some(code)))) => {
+                self.code(rollback_code(code))
+            }
+            (XaMode::Implicit, None) if predates_restart => self.code(Cause::Lost.code()),
+            (_, Some(_)) => Step::Enter(Phase::Erase),
+            (_, None) => Step::RunHere,
+        }
+    }
+}
+
+/// Returns whether a remembered outcome answers the verb with something other than `XAER_NOTA`.
+fn confirms(outcome: Standing, verb: Verb, mode: XaMode) -> bool {
+    matches!(
+        (outcome, verb),
+        (Standing::Committed, Verb::Commit | Verb::CommitOnePhase)
+            | (
+                Standing::RolledBack(_),
+                Verb::Prepare | Verb::CommitOnePhase | Verb::Rollback
+            )
+    ) || (verb, mode) == (Verb::Prepare, XaMode::Replaying)
+}

@@ -1,0 +1,269 @@
+//! Answers the requests of other nodes from this node's branches and client sessions.
+
+use super::sightings::{MAX_ANNOUNCED, hash};
+use super::wire::{Client, Request, Response, Standing, VERBS, WireXid};
+use super::{CALLING_NODES, ClusterXa, MAX_REQUESTS};
+use crate::links::Branches;
+use packhorse_access::Role;
+use packhorse_catalog::Kind;
+use packhorse_engine::io::encode_answer;
+use packhorse_engine::mail::{Caller, Principal, REGISTRY, TxnAnswer, XaMode, XaQuery, XaRequest};
+use packhorse_lane::wire::Wire;
+use packhorse_model::{ClientSession, SortedSet, Token, Xid};
+use packhorse_txn::state::{State, Verb};
+use packhorse_txn::{Cause, Completed, Control, Input, ReplyTo, Start};
+
+/// Keeps a response below the size limit of calls.
+const MAX_XIDS: u32 = 1024;
+
+impl ClusterXa<'_> {
+    pub(super) fn serve(&mut self, caller: Caller, payload: &[u8]) {
+        if Request::decode(payload)
+            .ok()
+            .and_then(|request| self.try_serve(caller, request))
+            .is_none()
+        {
+            self.branches.cx.respond(caller, Response::Failed.encode());
+        }
+    }
+
+    fn try_serve(&mut self, caller: Caller, request: Request) -> Option<()> {
+        let response = match request {
+            Request::Locate {
+                client,
+                xid: WireXid(xid),
+                begins,
+            } => {
+                let standing = self.locate(caller, &client, &xid, begins);
+                Response::Located {
+                    standing,
+                    begun_at: self.state.sightings.nodes(&xid),
+                }
+            }
+            Request::Recover { client, after, max } => {
+                let user = self.branches.principal_of(&client)?;
+                let page =
+                    self.branches
+                        .recoverable(&user, after.map(|xid| xid.0), max.min(MAX_XIDS));
+                Response::Page {
+                    xids: page.xids.into_iter().map(WireXid).collect(),
+                    more: page.more,
+                }
+            }
+            Request::Announce(hashes) => {
+                hashes
+                    .iter()
+                    .for_each(|hash| self.state.sightings.insert(self.branches.cx, caller, *hash));
+                Response::Duplicates(self.branches.fail_duplicates(hashes))
+            }
+            Request::Run {
+                client,
+                xid: WireXid(xid),
+                verb,
+            } => {
+                let query = XaQuery::Branch {
+                    xid,
+                    verb: *VERBS.get(usize::from(verb))?,
+                    start: None,
+                };
+                let mode = if client.replays {
+                    XaMode::Replaying
+                } else {
+                    XaMode::Explicit
+                };
+                return self.run_for(caller, self.branches.principal_of(&client)?, mode, query);
+            }
+            Request::Status { session, counter } => {
+                let token = Token {
+                    broker: self.branches.cx.storage.broker_id(),
+                    session: ClientSession(session),
+                    counter,
+                };
+                return self.run_for(
+                    caller,
+                    Principal::System,
+                    XaMode::Explicit,
+                    XaQuery::Status(token),
+                );
+            }
+            Request::Erase(WireXid(xid)) => return self.erase(caller, &xid),
+        };
+        self.branches.cx.respond(caller, response.encode());
+        Some(())
+    }
+
+    fn locate(&mut self, caller: Caller, client: &Client, xid: &Xid, begins: bool) -> Standing {
+        let ClusterXa { branches, state } = self;
+        let standing = branches.standing(xid);
+        if standing >= Standing::Open {
+            if branches
+                .principal_of(client)
+                .is_none_or(|user| !client.is_admin && branches.is_foreign(&user, xid))
+            {
+                return Standing::Foreign;
+            }
+            // The client has lost its connection to this node, and its further work will be discarded.
+            if begins && client.replays && standing == Standing::Open {
+                branches.fail_branch(xid);
+                return Standing::Closed;
+            }
+        } else if begins {
+            // Of two nodes that begin a branch at once, the one with the lower id does.
+            let rival = state
+                .lines
+                .get(xid)
+                .and_then(|line| state.searches.get_mut(&line.token));
+            match rival.filter(|search| search.begins()) {
+                Some(_) if branches.cx.storage.broker_id() < caller.node => {
+                    return Standing::Beginning;
+                }
+                Some(search) => search.note(caller.node, Standing::Beginning, Vec::new()),
+                None => {}
+            }
+            state.sightings.insert(branches.cx, caller, hash(xid));
+        }
+        standing
+    }
+
+    /// Returns the address under which the home answers a caller.
+    fn address(&mut self, caller: Caller) -> Option<ReplyTo> {
+        (self.state.callers.len() < MAX_REQUESTS).then(|| {
+            let number = self.state.next_token() as u32;
+            let to = ReplyTo {
+                control: Control {
+                    connection: CALLING_NODES,
+                    number,
+                    shard: REGISTRY,
+                },
+                question: 0,
+            };
+            self.state.callers.insert(to, caller);
+            to
+        })
+    }
+
+    fn run_for(
+        &mut self,
+        caller: Caller,
+        user: Principal,
+        mode: XaMode,
+        query: XaQuery,
+    ) -> Option<()> {
+        let to = self.address(caller)?;
+        self.branches.run_here(XaRequest {
+            to,
+            user,
+            mode,
+            query,
+        });
+        Some(())
+    }
+
+    /// Runs an empty branch. Its start deletes the stored outcome, and its read-only vote leaves none.
+    fn erase(&mut self, caller: Caller, xid: &Xid) -> Option<()> {
+        let to = (self.branches.standing(xid) < Standing::Open).then(|| self.address(caller))??;
+        for (verb, question) in [
+            (Verb::Start, 2),
+            (Verb::End, 1),
+            (Verb::Prepare, to.question),
+        ] {
+            let start = (verb == Verb::Start).then(|| Start {
+                timeout_ms: 0,
+                local_work: false,
+                client: "".into(),
+            });
+            self.branches.cx.outbox.tell_home(Input::Xa {
+                to: ReplyTo { question, ..to },
+                xid: xid.clone(),
+                verb,
+                start,
+            });
+        }
+        Some(())
+    }
+
+    /// Sends an answer that is addressed to [`CALLING_NODES`].
+    pub fn answer_caller(&mut self, answer: &TxnAnswer) {
+        if let Some((to, text)) = encode_answer(answer)
+            && let Some(caller) = self.state.callers.remove(&to)
+        {
+            self.branches
+                .cx
+                .respond(caller, Response::Answer(text).encode());
+        }
+    }
+}
+
+impl Branches<'_> {
+    /// Returns who a client of another node is here, unless the two nodes disagree about that.
+    fn principal_of(&self, client: &Client) -> Option<Principal> {
+        let is_disputed = |name| {
+            self.cx
+                .catalog
+                .conflicts()
+                .any(|it| it.kind == Kind::User as u8 && it.name == name)
+        };
+        let user = match client.user.as_deref() {
+            Some(name) if is_disputed(name) => return None,
+            Some(name) => self.cx.access.principal_from_node(name)?,
+            None => Principal::Guest(None),
+        };
+        let role = self.cx.access.role(&user)?;
+        (role != Role::Viewer && client.is_admin == (role == Role::Admin)).then_some(user)
+    }
+
+    pub(super) fn standing(&self, xid: &Xid) -> Standing {
+        match self.transactions.home().standing(xid, self.cx.broker_ms()) {
+            (State::None, None) => Standing::Unknown,
+            (_, Some(Completed::Committed)) => Standing::Committed,
+            (_, Some(Completed::RolledBack(cause))) => Standing::RolledBack(
+                (cause != Cause::Asked).then(|| cause.code().wire().cast_unsigned()),
+            ),
+            (State::Starting | State::Associated | State::Suspended | State::Idle, _) => {
+                Standing::Open
+            }
+            _ => Standing::Closed,
+        }
+    }
+
+    pub(super) fn announced(&self) -> Vec<Xid> {
+        let branches = self
+            .transactions
+            .home()
+            .branches(None, MAX_ANNOUNCED, self.cx.broker_ms());
+        branches
+            .into_iter()
+            .filter_map(|branch| branch.xid)
+            .collect()
+    }
+
+    /// Returns which of another node's branches this node has too. Each has only a part of the work, and must not commit.
+    pub(super) fn fail_duplicates(&mut self, hashes: Vec<u64>) -> Vec<u64> {
+        let hashes = SortedSet::from_iter(hashes);
+        let duplicates = Vec::from_iter(
+            self.announced()
+                .into_iter()
+                .filter(|xid| hashes.contains(&hash(xid))),
+        );
+        for xid in &duplicates {
+            self.cx.outbox.warn(format!(
+                "branch {xid} was also begun on another node; unless prepared, it will roll back"
+            ));
+            self.fail_branch(xid);
+        }
+        duplicates.iter().map(hash).collect()
+    }
+
+    fn fail_branch(&mut self, xid: &Xid) {
+        if let Some(branch) = self.transactions.home().branch(xid, self.cx.broker_ms()) {
+            self.transactions.submit(
+                self.cx,
+                self.queues,
+                Input::Failed {
+                    txn: branch.txn,
+                    cause: Cause::Lost,
+                },
+            );
+        }
+    }
+}

@@ -1,0 +1,150 @@
+//! Permissions and per-user limits. A link is checked when it opens, and again whenever the users
+//! change.
+
+use super::{Addresses, Broker, Event, TxnWork, XaMode};
+use packhorse_access::{Access, Permit, Resource, Right};
+use packhorse_engine::error::{Error, ErrorKind};
+use packhorse_engine::mail::{Answer, LinkRef, Principal};
+use packhorse_model::{Address, ConnectionId, QueueName};
+use std::sync::Arc;
+
+/// The right that a user's link depends on.
+#[derive(Debug)]
+pub(super) struct Grant {
+    pub(super) user: Principal,
+    right: Right,
+    /// `None` for a producer without an address, whose messages are checked one by one.
+    queue: Option<QueueName>,
+    _permit: Permit,
+}
+
+impl TxnWork {
+    /// Checks the login, binds the connection to its user, and counts it against the user's limit
+    /// until it is closed.
+    pub(crate) fn admit(
+        &mut self,
+        broker: &Broker<'_>,
+        user: &Principal,
+        xa_mode: XaMode,
+    ) -> Result<(), Error> {
+        self.xa_mode = xa_mode;
+        broker.check_login(user)?;
+        self.user = user.clone();
+        if self.permit.is_none() {
+            self.permit = Some(broker.cx.access.acquire(user, Resource::Connection)?);
+        }
+        Ok(())
+    }
+}
+
+/// Fails if a client of a protocol without virtual hosts names one, because it would end up in `/`.
+pub fn check_no_virtual_host(broker: &Broker<'_>, host: Option<&str>) -> Result<(), Error> {
+    let prefix = packhorse_model::host_prefix(host.unwrap_or("/"));
+    if prefix.is_empty() || !broker.topology.hosts().by_prefix().contains_key(&prefix) {
+        return Ok(());
+    }
+
+    let text = format!(
+        "only AMQP 0-9-1 can enter a virtual host; connect to /, and use names such as \"{prefix}orders\""
+    );
+    Err(Error::new(ErrorKind::NotImplemented, text))
+}
+
+impl Addresses<'_> {
+    pub(super) fn authorize(
+        &self,
+        user: &Principal,
+        right: Right,
+        queue: &QueueName,
+    ) -> Result<(), Error> {
+        if self.cx.may_use_temporary(user, queue) {
+            return Ok(());
+        }
+
+        if right == Right::Send {
+            let is_topic = || {
+                self.topology
+                    .directory()
+                    .by_address(&Address::Topic(queue.clone()))
+                    .is_some()
+            };
+            return Ok(self
+                .cx
+                .access
+                .authorize_send(user, queue.as_str(), is_topic)?);
+        }
+        Ok(self.cx.access.authorize(user, right, queue.as_str())?)
+    }
+}
+
+impl Broker<'_> {
+    pub(crate) fn access(&self) -> &Access {
+        &self.cx.access
+    }
+
+    /// Fails if the login is no longer valid. The front end must then close the connection.
+    pub(crate) fn check_login(&self, user: &Principal) -> Result<(), Error> {
+        if let Some(closure) = self.cx.closure
+            && *user != Principal::System
+        {
+            return Err(Error::new(ErrorKind::NotJoined, closure.refusal().detail));
+        }
+        self.cx.access.effective_account(user)?;
+        Ok(())
+    }
+
+    /// Authorizes a link until its name is released. A guest's rights end only with its connection.
+    pub(super) fn admit_link(
+        &mut self,
+        link: LinkRef,
+        user: Principal,
+        right: Right,
+        queue: Option<QueueName>,
+    ) -> Result<(), Error> {
+        if user.user().is_none() || self.links.grants.contains_key(&link) {
+            return Ok(());
+        }
+
+        if let Some(queue) = &queue {
+            self.addresses().authorize(&user, right, queue)?;
+        }
+        let _permit = self.cx.access.acquire(&user, Resource::Link)?;
+        let grant = Grant {
+            user,
+            right,
+            queue,
+            _permit,
+        };
+        self.links.grants.insert(link, grant);
+        Ok(())
+    }
+
+    /// Replaces the users, and ends the links and transactions that depend on a revoked right.
+    pub fn set_access(
+        &mut self,
+        access: Arc<Access>,
+        mut deliver: impl FnMut(&mut Self, ConnectionId, Event),
+    ) {
+        let before = std::mem::replace(&mut self.cx.access, access);
+        self.topology.record_rights_of_declarers(self.cx);
+
+        let mut revoked = Vec::new();
+        for (link, grant) in self.links.grants.iter() {
+            if let Some(queue) = &grant.queue
+                && let Err(error) = self.addresses().authorize(&grant.user, grant.right, queue)
+            {
+                revoked.push((*link, error));
+            }
+        }
+
+        // The links end now and not with the turn, so that no further message gets through.
+        for (link, error) in revoked {
+            deliver(
+                self,
+                link.connection,
+                Event::Link(link, Answer::Ended(error)),
+            );
+        }
+        self.branches().fail_revoked_work(&before);
+    }
+}

@@ -1,0 +1,598 @@
+//! Delivering on a link: credit for the queue, and deliveries that wait to be sent.
+//!
+//! A link that cannot send is *blocked*. Its queue dispatches nothing more to it, and other links
+//! are unaffected.
+
+use super::settle::{RETURN_SEEN, Unsettled};
+use super::{Broker, ConsumerSpec, TxnWork};
+use crate::cluster::browsing::{ALL_NODES, Holder};
+use bytes::Bytes;
+use packhorse_engine::config::Config;
+use packhorse_engine::mail::{
+    CloseReason, ConsumerRole, Deliver, LinkRef, Request, Subscription, TxnHandle,
+};
+use packhorse_model::{Content, Outcome, QueueId, QueueType, Resident, TxnId};
+use packhorse_queue::{ConsumerId, DeliveryKey, Input};
+use std::collections::VecDeque;
+
+/// Maximum deliveries that a queue dispatches ahead of what the link has sent.
+const READ_AHEAD: u64 = 256;
+
+/// Identifies an unsettled delivery of one consumer. Reused after settlement.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub struct DeliveryId(pub usize);
+
+/// The peer's flow state.
+#[derive(Clone, Copy, Debug)]
+pub struct Window {
+    /// Deliveries that may still be sent.
+    pub credit: u32,
+    /// The peer wants to be told when the queue has nothing more.
+    pub drain: bool,
+}
+
+/// What the layers above may know about a consumer.
+#[derive(Clone, Copy, Debug)]
+pub struct ConsumerState {
+    pub link: LinkRef,
+    pub queue: QueueId,
+    pub subscription: Subscription,
+    /// Deliveries wait to be sent.
+    pub has_pending: bool,
+    /// The number of deliveries that are pending or unsettled.
+    pub in_flight: u64,
+    /// The peer holds deliveries that it could settle.
+    pub has_unsettled: bool,
+    /// The consumer has been given a message that a settlement removes.
+    pub has_consumed: bool,
+    pub is_halted: bool,
+    /// The `limit` of an `Answer::Drained` that is current and leaves credit unused.
+    pub unused_limit: Option<u64>,
+}
+
+/// What the consumer's credit is for.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum Acquisition {
+    Plain,
+    /// Deliveries return to the queue if this transaction rolls back.
+    In(TxnHandle),
+    /// The transaction that the credit was for has ended. The credit is void until the peer renews
+    /// it.
+    Suspended,
+}
+
+/// A link on which the peer receives.
+#[derive(Debug)]
+pub struct Consumer {
+    pub(super) link: LinkRef,
+    pub(super) queue: QueueId,
+    pub(super) spec: ConsumerSpec,
+    pub(super) unsettled: Unsettled,
+    pub(super) id: ConsumerId,
+    /// Deliveries received from the queue so far.
+    received: u64,
+    /// The total that the queue was last allowed to dispatch.
+    granted: u64,
+    /// Moving average of the message size.
+    mean_bytes: u64,
+    /// Received but not yet sent.
+    pending: VecDeque<Deliver>,
+    acquisition: Acquisition,
+    blocked: bool,
+    /// The queue was told of this much credit that the link cannot use while it is blocked.
+    blocked_credit: u32,
+    /// The queue has answered the current drain.
+    drained: bool,
+    /// For a bridge: the maximum of deliveries in flight.
+    bridge_window: Option<u32>,
+    /// A rollback is in progress, and the queue gets no credit.
+    halted: bool,
+    /// Opening this link has created its queue or topic.
+    pub has_created: bool,
+}
+
+impl Consumer {
+    pub(super) fn new(
+        link: LinkRef,
+        queue: QueueId,
+        id: ConsumerId,
+        spec: ConsumerSpec,
+    ) -> Consumer {
+        Consumer {
+            link,
+            queue,
+            bridge_window: spec.subscription.bridges.then_some(0),
+            spec,
+            unsettled: Unsettled::default(),
+            id,
+            received: 0,
+            granted: 0,
+            mean_bytes: 1024,
+            pending: VecDeque::new(),
+            acquisition: Acquisition::Plain,
+            blocked: false,
+            blocked_credit: 0,
+            drained: false,
+            halted: false,
+            has_created: false,
+        }
+    }
+
+    #[inline]
+    pub fn state(&self) -> ConsumerState {
+        let subscription = self.spec.subscription;
+        ConsumerState {
+            link: self.link,
+            queue: self.queue,
+            subscription,
+            has_pending: self.has_pending(),
+            in_flight: self.in_flight(),
+            has_unsettled: !subscription.browses && self.unsettled.len() > 0,
+            has_consumed: !subscription.browses && self.received > 0,
+            is_halted: self.halted,
+            unused_limit: (self.received < self.granted).then_some(self.granted),
+        }
+    }
+
+    /// Records that the peer has issued credit. With `txn`, the deliveries that the credit covers
+    /// are acquired in that transaction.
+    #[inline]
+    pub fn on_credit(&mut self, txns: &mut TxnWork, txn: Option<TxnHandle>) {
+        let acquisition = match txn {
+            Some(txn) if !self.spec.subscription.browses => Acquisition::In(txn),
+            _ => Acquisition::Plain,
+        };
+        self.drained = false;
+        self.set_acquisition(txns, acquisition);
+    }
+
+    /// Limits a bridge's deliveries in flight, and passes the peer's credit on.
+    pub fn set_bridge_window(&mut self, broker: &mut Broker<'_>, limit: u32, window: Window) {
+        self.bridge_window = Some(limit);
+        self.pass_credit(broker, window);
+    }
+
+    /// Withdraws all credit from the queue until the pump runs again.
+    pub fn revoke_credit(&mut self, broker: &mut Broker<'_>) {
+        let closed = Window {
+            credit: 0,
+            drain: false,
+        };
+        self.pass_credit(broker, closed);
+    }
+
+    /// Stops dispatch until [`Consumer::end_halt`]. The queue sends `Answer::Halted` to
+    /// `answer_to`.
+    pub fn halt(&mut self, broker: &mut Broker<'_>, answer_to: LinkRef) {
+        self.halted = true;
+        self.report_blocked_credit(broker, 0);
+        if self.id == ALL_NODES {
+            broker
+                .links
+                .browsers
+                .set_credit(broker.cx, self.link, 0, false);
+        }
+
+        let halt = Request::Halt {
+            consumer: self.id,
+            answer_to,
+        };
+        broker.request(self.queue, halt);
+    }
+
+    /// Lets the next [`Consumer::pass_credit`] reach the queue.
+    pub fn end_halt(&mut self) {
+        self.halted = false;
+    }
+
+    pub fn set_role(&self, broker: &mut Broker<'_>, role: ConsumerRole) {
+        broker.request(self.queue, Request::SetRole(self.id, role));
+    }
+
+    /// Keeps deliveries unsettled when their transaction rolls back, because the client redelivers
+    /// them itself.
+    pub fn retain_on_rollback(&self, broker: &mut Broker<'_>) {
+        self.tell_queue(broker, Input::Retain { consumer: self.id });
+    }
+
+    /// See [`Input::MarkExactly`].
+    pub fn mark_exactly(&self, broker: &mut Broker<'_>) {
+        self.tell_queue(broker, Input::MarkExactly { consumer: self.id });
+    }
+
+    /// Forgets a retained delivery whose transaction has committed.
+    #[inline]
+    pub fn on_committed(&mut self, delivery: DeliveryId) {
+        self.unsettled.remove(delivery);
+    }
+
+    /// Tells the queue that the client has given a delivery to its application again.
+    pub fn on_redelivered(&self, broker: &mut Broker<'_>, delivery: DeliveryId) {
+        if let Some(key) = self.unsettled.get(delivery) {
+            self.tell_queue(broker, Input::Redelivered { key });
+        }
+    }
+
+    /// Tells the queue that the client has discarded a delivery as expired.
+    pub fn on_expired(&mut self, broker: &mut Broker<'_>, delivery: DeliveryId) {
+        if let Some(key) = self.unsettled.remove(delivery) {
+            self.tell_queue(broker, Input::Expire { key });
+        }
+    }
+
+    /// Returns the type that the queue was declared with, if any.
+    pub fn queue_type(&self, broker: &Broker<'_>) -> Option<QueueType> {
+        broker.topology.policy(self.queue)?.queue_type
+    }
+
+    /// Gives an input to the queue, unless this is a browser of all nodes, whose keys mean nothing
+    /// to the local queue.
+    fn tell_queue(&self, broker: &mut Broker<'_>, input: Input<'static>) {
+        if self.id != ALL_NODES {
+            broker.request(self.queue, Request::Input(input));
+        }
+    }
+
+    /// Returns the node that has a message, if this is a browser of all nodes.
+    #[inline]
+    pub(crate) fn holder_of(&self, broker: &Broker<'_>, key: DeliveryKey) -> Option<Holder> {
+        if self.id == ALL_NODES {
+            broker.links.browsers.holder(broker.cx, self.link, key)
+        } else {
+            None
+        }
+    }
+
+    /// Returns how many deliveries are pending or unsettled.
+    fn in_flight(&self) -> u64 {
+        (self.pending.len() + self.unsettled.len()) as u64
+    }
+
+    /// Returns whether this changed the state. The queue learns of it with the next
+    /// [`Consumer::pass_credit`].
+    pub(crate) fn set_blocked(&mut self, blocked: bool) -> bool {
+        std::mem::replace(&mut self.blocked, blocked) != blocked
+    }
+
+    pub fn free_spare(&mut self) {
+        self.pending.shrink_to_fit();
+        if self.unsettled.len() == 0 {
+            self.unsettled = Unsettled::default();
+        }
+    }
+
+    pub fn has_pending(&self) -> bool {
+        !self.pending.is_empty()
+    }
+
+    pub(crate) fn pop_pending(&mut self) -> Option<Deliver> {
+        self.pending.pop_front()
+    }
+
+    /// Returns true once per drain, when the queue has nothing more and no delivery is pending.
+    pub(crate) fn take_drained(&mut self) -> bool {
+        self.pending.is_empty() && std::mem::take(&mut self.drained)
+    }
+
+    fn set_acquisition(&mut self, txns: &mut TxnWork, new: Acquisition) {
+        if let Acquisition::In(old) = std::mem::replace(&mut self.acquisition, new)
+            && let Some(acquirers) = txns.acquirers(old)
+        {
+            acquirers.remove(&self.link);
+        }
+        if let Acquisition::In(handle) = new
+            && let Some(acquirers) = txns.acquirers(handle)
+        {
+            acquirers.insert(self.link);
+        }
+    }
+
+    /// Registers a delivery that is about to be sent.
+    ///
+    /// Returns its id unless it is pre-settled, and the transaction that it is acquired in.
+    #[inline]
+    pub(crate) fn register_delivery(
+        &mut self,
+        txns: &mut TxnWork,
+        deliver: &Deliver,
+    ) -> (Option<DeliveryId>, Option<(TxnId, TxnHandle)>) {
+        let key = deliver.key;
+        txns.delivered += 1;
+        if self.spec.subscription.pre_settled {
+            return (None, None);
+        }
+
+        let id = self.unsettled.insert(key);
+        let Acquisition::In(handle) = self.acquisition else {
+            return (Some(id), None);
+        };
+        let txn = self.acquire_in(txns, handle, id, key);
+        (Some(id), txn.map(|txn| (txn, handle)))
+    }
+
+    /// Returns the total of deliveries that `credit` covers.
+    fn covered(&self, credit: u32) -> u64 {
+        match self.acquisition {
+            Acquisition::Suspended => self.received,
+            _ => (self.received + u64::from(credit)).saturating_sub(self.pending.len() as u64),
+        }
+    }
+
+    /// Returns how many deliveries the queue may dispatch ahead: about as many as fit into the
+    /// output buffer.
+    fn read_ahead(&self, config: &Config) -> u64 {
+        (config.max_output_bytes as u64 / self.mean_bytes.max(1)).clamp(1, READ_AHEAD)
+    }
+
+    /// Passes the peer's credit to the queue, up to the read-ahead. A blocked link passes neither
+    /// credit nor a drain.
+    pub(crate) fn pass_credit(&mut self, broker: &mut Broker<'_>, window: Window) {
+        if self.halted {
+            return;
+        }
+
+        let ahead = self.received + self.read_ahead(broker.config());
+        let mut covered = if self.blocked {
+            self.received
+        } else {
+            self.covered(window.credit)
+        };
+        if let Some(limit) = self.bridge_window {
+            covered =
+                covered.min(self.received + u64::from(limit).saturating_sub(self.in_flight()));
+        }
+        self.granted = covered.min(ahead);
+
+        if self.id == ALL_NODES {
+            return broker.links.browsers.set_credit(
+                broker.cx,
+                self.link,
+                self.granted,
+                window.drain && !self.blocked,
+            );
+        }
+
+        // The queue must know of the client's credit at all times, so it learns of a block before
+        // the credit is withdrawn.
+        if self.blocked {
+            self.report_blocked_credit(
+                broker,
+                self.covered(window.credit).saturating_sub(self.received) as u32,
+            );
+        }
+        let further = (covered - self.granted) as u32;
+        let request = Request::Credit {
+            consumer: self.id,
+            limit: self.granted,
+            further,
+            drain: window.drain && !self.blocked,
+        };
+        broker.request(self.queue, request);
+        if !self.blocked {
+            self.report_blocked_credit(broker, 0);
+        }
+    }
+
+    #[inline]
+    fn report_blocked_credit(&mut self, broker: &mut Broker<'_>, credit: u32) {
+        if credit != self.blocked_credit && !self.spec.subscription.browses {
+            self.blocked_credit = credit;
+            let input = Input::BlockedCredit {
+                consumer: self.id,
+                credit,
+            };
+            self.tell_queue(broker, input);
+        }
+    }
+
+    /// Passes more credit to the queue when half of the read-ahead is used. Call it after each
+    /// delivery.
+    #[inline]
+    pub(crate) fn top_up_credit(
+        &mut self,
+        broker: &mut Broker<'_>,
+        window: impl FnOnce() -> Window,
+    ) {
+        if !self.blocked
+            && self.granted.saturating_sub(self.received) <= self.read_ahead(broker.config()) / 2
+        {
+            let window = window();
+            if self.covered(window.credit) > self.granted {
+                self.pass_credit(broker, window);
+            }
+        }
+    }
+
+    /// Handles `Answer::Drained`. [`Consumer::take_drained`] tells whether the peer's drain is
+    /// complete.
+    pub(crate) fn on_drained(&mut self, broker: &mut Broker<'_>, limit: u64, window: Window) {
+        if self.granted != limit {
+            // The answer crossed a newer grant, which is answered too.
+            return;
+        }
+
+        if limit >= self.covered(window.credit) || self.received < limit {
+            self.drained = true;
+        } else if !self.blocked {
+            self.pass_credit(broker, window);
+        }
+    }
+
+    /// Handles `Answer::Deliver`. Returns the delivery if it is to be sent now; otherwise it may be
+    /// pending.
+    #[inline]
+    pub(crate) fn on_deliver(
+        &mut self,
+        broker: &mut Broker<'_>,
+        mut deliver: Deliver,
+        can_send: bool,
+    ) -> Option<Deliver> {
+        self.received += 1;
+        if self.acquisition == Acquisition::Suspended {
+            self.settle_key(broker, deliver.key, Outcome::ReturnUnseen, None);
+            return None;
+        }
+
+        self.mean_bytes = (self.mean_bytes * 7 + deliver.content.length()) / 8;
+        if can_send && self.pending.is_empty() {
+            return Some(deliver);
+        }
+
+        // The cache may evict the body after this turn.
+        if let (Content::Body(place), None) = (deliver.content, &deliver.body) {
+            deliver.body = Some(broker.share_body(place));
+        }
+        self.pending.push_back(deliver);
+        None
+    }
+
+    /// Ends a delivery without the peer: the message is pre-settled, or cannot be converted.
+    pub(crate) fn end_with(
+        &mut self,
+        broker: &mut Broker<'_>,
+        key: DeliveryKey,
+        id: Option<DeliveryId>,
+        outcome: Outcome,
+    ) {
+        if let Some(id) = id {
+            self.unsettled.remove(id);
+        }
+        self.settle_key(broker, key, outcome, None);
+    }
+
+    /// Ends a delivery whose file is damaged.
+    pub(crate) fn end_unreadable(
+        &mut self,
+        broker: &mut Broker<'_>,
+        key: DeliveryKey,
+        id: Option<DeliveryId>,
+    ) {
+        if let Some(id) = id {
+            self.unsettled.remove(id);
+        }
+        self.tell_queue(broker, Input::Unreadable { key });
+    }
+
+    /// Leaves a delivery that the peer cannot take to other consumers. A bridge dead-letters it
+    /// instead.
+    pub(crate) fn pass_over(&mut self, broker: &mut Broker<'_>, delivery: DeliveryId) {
+        if let Some(key) = self.unsettled.remove(delivery) {
+            let outcome = match self.bridge_window {
+                Some(_) => Outcome::Reject {
+                    detail: "too large for the bridge's destination".into(),
+                },
+                None => Outcome::ReturnModified {
+                    undeliverable_here: true,
+                    annotations: Bytes::new(),
+                },
+            };
+            self.settle_key(broker, key, outcome, None);
+        }
+    }
+
+    /// Voids the credit of a consumer whose transaction is ending, and returns its pending
+    /// deliveries.
+    pub(crate) fn stop_acquiring(
+        &mut self,
+        broker: &mut Broker<'_>,
+        txns: &mut TxnWork,
+        window: Window,
+    ) {
+        self.set_acquisition(txns, Acquisition::Suspended);
+        self.return_pending(broker);
+        self.pass_credit(broker, window);
+    }
+
+    /// Returns the deliveries that have not been sent to their queue.
+    pub fn return_pending(&mut self, broker: &mut Broker<'_>) {
+        self.settle_pending(broker, &Outcome::ReturnUnseen);
+    }
+
+    /// Returns the unsent deliveries flagged as redelivered, but without using an attempt.
+    pub fn abandon_pending(&mut self, broker: &mut Broker<'_>) {
+        self.settle_pending(broker, &Outcome::ReturnLost { attempted: false });
+    }
+
+    fn settle_pending(&mut self, broker: &mut Broker<'_>, outcome: &Outcome) {
+        while let Some(deliver) = self.pending.pop_front() {
+            self.settle_key(broker, deliver.key, outcome.clone(), None);
+        }
+    }
+
+    /// Returns all deliveries of a halted consumer to the queue, oldest first. Those that were seen
+    /// use an attempt.
+    ///
+    /// Front ends call `Pump::take_back`, which also stops reading a large message.
+    pub(crate) fn take_back(
+        &mut self,
+        broker: &mut Broker<'_>,
+        was_seen: &dyn Fn(DeliveryId) -> bool,
+    ) {
+        let sent = self
+            .unsettled
+            .take_all()
+            .map(|(id, key)| (key, was_seen(id)));
+        let mut deliveries: Vec<_> = sent
+            .chain(self.pending.drain(..).map(|deliver| (deliver.key, false)))
+            .collect();
+        deliveries.sort_unstable();
+
+        for (key, seen) in deliveries {
+            let outcome = if seen {
+                RETURN_SEEN
+            } else {
+                Outcome::ReturnUnseen
+            };
+            self.settle_key(broker, key, outcome, None);
+        }
+    }
+
+    /// Closes a consumer. Its unsettled deliveries return to the queue before a successor can get
+    /// the link's name.
+    pub(crate) fn leave_queue(
+        mut self,
+        broker: &mut Broker<'_>,
+        txns: &mut TxnWork,
+        reason: CloseReason,
+    ) {
+        self.set_acquisition(txns, Acquisition::Suspended);
+        if reason == CloseReason::Shutdown {
+            let request = Request::Credit {
+                consumer: self.id,
+                limit: 0,
+                further: 0,
+                drain: false,
+            };
+            broker.request(self.queue, request);
+            self.return_pending(broker);
+        }
+
+        let request = Request::Unsubscribe {
+            consumer: self.id,
+            reason,
+        };
+        broker.request(self.queue, request);
+        broker.release_name(self.link);
+    }
+}
+
+impl Broker<'_> {
+    /// Borrows the body of a delivery that was dispatched in this turn.
+    #[inline]
+    pub(crate) fn body(&self, place: Resident) -> &[u8] {
+        self.cx
+            .storage
+            .cache()
+            .look(place)
+            .expect("a dispatched body stays cached for the turn")
+    }
+
+    /// As [`Broker::body`], but the bytes outlive the turn.
+    pub(crate) fn share_body(&self, place: Resident) -> Bytes {
+        self.cx
+            .storage
+            .cache()
+            .get(place)
+            .expect("a dispatched body stays cached for the turn")
+    }
+}

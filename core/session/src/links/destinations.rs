@@ -1,0 +1,156 @@
+//! Requests that need no link: creating and deleting destinations, unsubscribing, and waiting for
+//! durability.
+//!
+//! A receipt is answered by `Answer::Settled` when the result is durable, or by `Answer::Rejected`.
+
+use super::Broker;
+use packhorse_access::Right;
+use packhorse_engine::error::Error;
+use packhorse_engine::mail::{
+    AdminMail, AgentMail, Answer, Body, Declaration, LinkRef, LinksMail, Principal, REGISTRY,
+    Receipt, SubscriptionKey, TopicsMail,
+};
+use packhorse_engine::storage::Due;
+use packhorse_engine::topology::Waiter;
+use packhorse_model::{DuplicateId, QueueId, QueueKind, QueueName};
+use std::sync::Arc;
+
+impl Broker<'_> {
+    /// Checks that `user` could send to an address.
+    pub fn check_send(&self, user: &Principal, address: &str) -> Result<(), Error> {
+        self.addresses().find_addressee(user, address, false)?;
+        Ok(())
+    }
+
+    /// Removes a durable subscription, unless it has a consumer. One answer follows.
+    pub fn remove_subscription(
+        &mut self,
+        receipt: Receipt,
+        user: &Principal,
+        key: SubscriptionKey,
+    ) {
+        let mail = TopicsMail::Remove(Box::new(key), user.clone(), receipt);
+        self.cx.outbox.send(REGISTRY, mail.into());
+    }
+
+    /// Returns whether this shard's directory has the subscription.
+    pub fn knows_subscription(&self, key: &SubscriptionKey) -> bool {
+        self.topology.subscriptions().by_key(key).is_some()
+    }
+
+    /// Removes the queue of a consumer that has just closed, if it is a durable subscription
+    /// without other consumers.
+    ///
+    /// Returns whether an answer follows, which is `Answer::Unsubscribed` or `Answer::Rejected`.
+    pub fn end_subscription(&mut self, receipt: Receipt, user: &Principal, queue: QueueId) -> bool {
+        if queue.kind() != QueueKind::Subscription || queue.is_transient() {
+            return false;
+        }
+
+        let mail = TopicsMail::EndUnused(queue, user.clone(), receipt);
+        self.cx.outbox.send(REGISTRY, mail.into());
+        true
+    }
+
+    /// Names the temporary destination that `link` is about to create. The client's `alias` must be
+    /// unique.
+    pub fn adopt_temporary(&mut self, link: LinkRef, name: QueueName, alias: Arc<str>) {
+        // The registry's shard holds the destination, so that its deletion precedes its creation by
+        // a reconnected client.
+        self.links
+            .temporaries
+            .insert(link, name, REGISTRY, Some(alias));
+    }
+
+    /// Records that the client session with this digest acknowledges in order.
+    pub fn note_ordered_session(&mut self, session: DuplicateId) {
+        self.links.note_ordered_session(self.cx, session);
+    }
+
+    /// Asks the agent to carry out a declaration. The connection of `origin` gets one
+    /// `Event::Declared`.
+    pub fn declare(&mut self, origin: LinkRef, user: &Principal, request: Declaration) {
+        let mail = AgentMail::Declare(origin, user.clone(), request);
+        self.cx.outbox.send(REGISTRY, mail.into());
+    }
+
+    /// Creates a destination, if the user could do so by using it. On `Ok`, one answer follows.
+    pub fn create_destination(
+        &mut self,
+        receipt: Receipt,
+        user: &Principal,
+        address: &str,
+    ) -> Result<(), Error> {
+        let (name, _options) = self.addresses().split_address(address, false);
+        let address = self.addresses().parse_address(name, false)?;
+        if self.cx.hides(user, address.name().as_str()) {
+            // Success would show that the destination exists.
+            self.addresses()
+                .authorize(user, Right::Create, address.name())?;
+        }
+
+        match self.topology.resolve(&address)? {
+            Some(route) if self.cx.must_propagate(route.queue) => {
+                self.cx
+                    .when_propagated(route.queue, None, Due::Settled(receipt));
+            }
+            Some(_) => {
+                self.cx
+                    .outbox
+                    .answer(receipt.link, Answer::Settled { tag: receipt.tag });
+            }
+            None => {
+                self.addresses().check_auto_create(user, &address)?;
+                self.topology
+                    .require_address(self.cx, user, address, Waiter::Receipt(receipt));
+            }
+        }
+        Ok(())
+    }
+
+    /// Deletes a destination with its messages, unless it has consumers or work in doubt. On `Ok`,
+    /// one answer follows.
+    pub fn delete_destination(
+        &mut self,
+        receipt: Receipt,
+        user: &Principal,
+        address: &str,
+    ) -> Result<(), Error> {
+        let address = self.addresses().parse_address(address, false)?;
+        self.cx
+            .access
+            .authorize(user, Right::Delete, address.name().as_str())?;
+        self.addresses()
+            .check_temporary_creator(user, address.name())?;
+        if address.kind() == QueueKind::Queue {
+            self.addresses()
+                .check_not_exclusive(receipt.link, address.name().as_str())?;
+        }
+
+        match self.topology.resolve(&address)? {
+            Some(route) => {
+                let mail = AdminMail::DeleteUnused {
+                    queue: route.queue,
+                    receipt,
+                };
+                self.cx
+                    .outbox
+                    .send(self.cx.outbox.owner(route.queue), Body::Admin(mail));
+            }
+            None => self
+                .cx
+                .outbox
+                .answer(receipt.link, Answer::Settled { tag: receipt.tag }),
+        }
+        Ok(())
+    }
+
+    /// Waits until all that this shard has asked of any queue is durable. Returns how many answers
+    /// follow.
+    pub fn barrier(&mut self, receipt: Receipt) -> u32 {
+        self.cx
+            .outbox
+            .send_to_all(|| Body::Links(LinksMail::Barrier(receipt)));
+        u32::from(self.config().shards) + u32::from(self.await_deleted_temporaries(receipt))
+    }
+}

@@ -1,0 +1,526 @@
+//! Opening a link: parse the address, claim the link's name, find or create the queue, and register
+//! with it.
+//!
+//! Each step may involve another shard. An open ends with `ProducerOpened`, `ConsumerOpened` or
+//! `Answer::Ended`.
+
+use super::relay::Addressee;
+use super::{
+    AddressOptions, Addresses, Broker, Consumer, Event, Producer, TemporaryService, TopicSpec,
+};
+use crate::cluster::browsing;
+use packhorse_access::Right;
+use packhorse_engine::error::Error;
+use packhorse_engine::mail::{
+    AGENT, AgentMail, Answer, Body, ClientKey, CloseReason, FrontendMail, LanesMail, LinkName,
+    LinkRef, LinkRole, Numbering, OpenStep, Principal, REGISTRY, Request, Subscription,
+};
+use packhorse_engine::topology::{Route, ServiceName, check_new_name, check_not_service};
+use packhorse_model::{Address, Outcome, Pattern, ProducerId, QueueId, Temporary, is_system_queue};
+use packhorse_queue::{ConsumerId, ConsumerOptions};
+use std::sync::Arc;
+
+/// What a link attaches to, and under which name.
+#[derive(Debug)]
+pub struct Destination<'a> {
+    /// `None` only for a producer whose messages each name their destination.
+    pub address: Option<&'a str>,
+    /// Whether an address without a prefix means a topic.
+    pub bare_is_topic: bool,
+    /// An older link with the same client id, link name, role and user is taken over.
+    pub client_id: Arc<str>,
+    /// The link's name.
+    pub link_name: Arc<str>,
+    /// The peer's network address, for operators.
+    pub peer: Arc<str>,
+}
+
+/// How a producer is to open.
+#[derive(Debug)]
+pub struct ProducerSpec {
+    /// Set if the producer numbers its messages.
+    pub numbering: Option<Numbering>,
+    /// The link belongs to a bridge from a plain AMQP peer.
+    pub bridges: bool,
+}
+
+/// How a consumer is to open.
+#[derive(Clone, Debug)]
+pub struct ConsumerSpec {
+    /// How the consumer takes messages.
+    pub subscription: Subscription,
+    /// The options for the queue, such as the selector.
+    pub options: ConsumerOptions,
+    /// Applies if the address is a topic.
+    pub topic: Box<TopicSpec>,
+    /// Applies to a delivery that is settled without an outcome.
+    pub default_outcome: Outcome,
+}
+
+/// The role and options of a link that is to open.
+#[derive(Debug)]
+pub enum LinkSpec {
+    /// The client sends messages.
+    Producer(ProducerSpec),
+    /// The client receives messages.
+    Consumer(ConsumerSpec),
+}
+
+impl LinkSpec {
+    /// A producer without numbering, for a client.
+    pub const PRODUCER: LinkSpec = LinkSpec::Producer(ProducerSpec {
+        numbering: None,
+        bridges: false,
+    });
+
+    fn right(&self) -> Right {
+        match self {
+            LinkSpec::Producer(_) => Right::Send,
+            LinkSpec::Consumer(spec) if spec.subscription.browses => Right::Browse,
+            LinkSpec::Consumer(_) => Right::Receive,
+        }
+    }
+}
+
+#[derive(Debug)]
+pub(super) struct Opening {
+    user: Principal,
+    address: Option<Address>,
+    /// What a producer addresses in place of a queue or topic.
+    exchange: Option<Addressee>,
+    spec: LinkSpec,
+    name: Arc<LinkName>,
+    peer: Arc<str>,
+    /// The destination was missing when the link asked for it.
+    has_created: bool,
+}
+
+fn is_service(address: &Address) -> bool {
+    ServiceName::parse(address.name().as_str()).is_some()
+}
+
+impl Addresses<'_> {
+    pub(crate) fn parse_address(&self, text: &str, bare_is_topic: bool) -> Result<Address, Error> {
+        let address = self.topology.link_address(text, bare_is_topic)?;
+        Ok(self.temporary_address(address.name()).unwrap_or(address))
+    }
+
+    /// Checks that `user` may create the missing destination by using it.
+    pub(super) fn check_auto_create(
+        &self,
+        user: &Principal,
+        address: &Address,
+    ) -> Result<(), Error> {
+        let name = address.name();
+        check_new_name(name)?;
+        match Temporary::parse(name.as_str()) {
+            Some(_) if self.has_temporary_ended(name) => Err(Error::temporary_missing(name)),
+            None if !self
+                .topology
+                .address_policy(&self.cx.config, name.as_str())
+                .auto_create =>
+            {
+                let kind = address.kind();
+                let text = format!(
+                    "there is no {kind} \"{name}\", and {kind}s are not created on first use here"
+                );
+                Err(self.cx.not_found(text))
+            }
+            _ => self.authorize(user, Right::Create, name),
+        }
+    }
+}
+
+impl Broker<'_> {
+    /// Closes a link that has not finished opening, also after `Answer::Ended`.
+    pub fn cancel_open(&mut self, link: LinkRef) {
+        if let Some(Opening {
+            spec: LinkSpec::Consumer(_),
+            ..
+        }) = self.links.opening.remove(&link)
+            && self.cx.network.cluster.is_some()
+        {
+            self.cx
+                .outbox
+                .send(REGISTRY, Body::Lanes(LanesMail::OpenCancelled(link)));
+        }
+        self.release_name(link);
+    }
+
+    pub(super) fn release_name(&mut self, link: LinkRef) {
+        self.links.grants.remove(&link);
+        self.links.presence.close_link(self.cx, link);
+        self.links.browsers.close(self.cx, link);
+        self.delete_temporary(link);
+        self.cx
+            .outbox
+            .post(Body::Frontend(FrontendMail::Release(link)));
+    }
+
+    /// Begins to open a link. Fails at once if the address is unusable.
+    pub fn open_link(
+        &mut self,
+        link: LinkRef,
+        user: &Principal,
+        destination: Destination<'_>,
+        mut spec: LinkSpec,
+    ) -> Result<(), Error> {
+        let Destination {
+            address,
+            bare_is_topic,
+            client_id,
+            link_name,
+            peer,
+        } = destination;
+
+        let exchange = match address {
+            Some(address) if spec.right() == Right::Send => {
+                self.addresses().find_exchange_address(user, address)?
+            }
+            _ => None,
+        };
+        let (address, options) = match address {
+            Some(address) if exchange.is_none() => {
+                let (name, options) = self.addresses().split_address(address, bare_is_topic);
+                (Some(name), options)
+            }
+            _ => (None, ""),
+        };
+
+        // A producer may have a consumer's options, because applications often use one destination
+        // object for both.
+        let options = AddressOptions::from_query(options)?;
+        if let LinkSpec::Consumer(spec) = &mut spec {
+            options.apply(spec, &client_id);
+        }
+
+        let role = if let LinkSpec::Producer(_) = spec {
+            LinkRole::Producer
+        } else {
+            LinkRole::Consumer
+        };
+        let address = address
+            .map(|address| self.addresses().parse_address(address, bare_is_topic))
+            .transpose()?;
+
+        // A link that cannot open must not take over another one.
+        if let Some(address) = &address {
+            self.check_link_address(link, user, address, role, spec.right())?;
+        }
+
+        let name = Arc::new(LinkName {
+            name: link_name,
+            container: client_id,
+            role,
+            user: user.clone(),
+        });
+        let opening = Opening {
+            user: user.clone(),
+            address,
+            exchange,
+            spec,
+            name,
+            peer,
+            has_created: false,
+        };
+        self.links.opening.insert(link, opening);
+
+        // The claim visits every shard, so all know a new temporary destination before the peer
+        // learns its name.
+        if !self.create_temporary(link, user) {
+            self.claim_name(link);
+        }
+        Ok(())
+    }
+
+    /// Checks that a link of this user and role may attach to an address.
+    fn check_link_address(
+        &self,
+        link: LinkRef,
+        user: &Principal,
+        address: &Address,
+        role: LinkRole,
+        right: Right,
+    ) -> Result<(), Error> {
+        let name = address.name().as_str();
+        let is_usable = match role {
+            LinkRole::Producer => is_service(address),
+            LinkRole::Consumer => {
+                !is_system_queue(name) && self.topology.directory().by_address(address).is_some()
+            }
+        };
+        if !is_usable {
+            check_not_service(name)?;
+        }
+
+        self.addresses().authorize(user, right, address.name())?;
+        if role == LinkRole::Consumer {
+            self.check_temporary_consumer(link, address.name())?;
+            if address.kind() == packhorse_model::QueueKind::Queue {
+                self.addresses().check_not_exclusive(link, name)?;
+            }
+        }
+        Ok(())
+    }
+
+    pub(super) fn claim_name(&mut self, link: LinkRef) {
+        if let Some(Opening { name, peer, .. }) = self.links.opening.get(&link) {
+            self.cx.outbox.post(Body::Frontend(FrontendMail::Claim {
+                name: name.clone(),
+                link,
+                peer: peer.clone(),
+            }));
+        }
+    }
+
+    /// Takes the next step of an open. Returns the event for the front end, if that step was the
+    /// last.
+    pub(super) fn continue_opening(&mut self, link: LinkRef, step: OpenStep) -> Option<Event> {
+        match step {
+            OpenStep::TemporaryCreated => {
+                self.announce_temporary(link);
+                None
+            }
+            OpenStep::Resolve => match self.resolve(link) {
+                Ok(()) => None,
+                Err(error) => Some(Event::Link(link, Answer::Ended(error))),
+            },
+            OpenStep::ProducerRegistered { queue, floor } => {
+                self.finish_producer(link, queue, floor)
+            }
+            OpenStep::Subscribed { queue, consumer } if link.connection == AGENT => {
+                self.cx
+                    .outbox
+                    .post(AgentMail::Subscribed(link, queue, consumer).into());
+                None
+            }
+            OpenStep::Subscribed { queue, consumer } => self.finish_consumer(link, queue, consumer),
+        }
+    }
+
+    fn finish_producer(
+        &mut self,
+        link: LinkRef,
+        queue: QueueId,
+        floor: Option<u64>,
+    ) -> Option<Event> {
+        let Opening {
+            user,
+            mut address,
+            exchange,
+            spec: LinkSpec::Producer(spec),
+            name,
+            ..
+        } = self.links.opening.remove(&link)?
+        else {
+            return None;
+        };
+
+        let service = address.take_if(|address| is_service(address));
+        let route = if address.is_some() {
+            self.topology.route(queue)
+        } else {
+            Some(Route::NONE)
+        };
+        let Some(route) = route else {
+            let error = Error::deleted_while_opening();
+            return Some(Event::Link(link, Answer::Ended(error)));
+        };
+
+        self.links.producers.insert((queue, link));
+        let mut producer = Box::new(Producer::new(
+            link,
+            user,
+            ClientKey::of(&name.container),
+            route,
+            spec,
+        ));
+        if let Some(relay) = &mut producer.relay {
+            relay.fixed = service.map(Addressee::Service).or(exchange);
+        }
+
+        if let Some(address) = address
+            && !self.links.temporaries.is_owner(link)
+        {
+            self.links
+                .presence
+                .open_link(self.cx, link, name, address, None);
+        }
+        Some(Event::ProducerOpened { producer, floor })
+    }
+
+    fn finish_consumer(
+        &mut self,
+        link: LinkRef,
+        queue: QueueId,
+        consumer: ConsumerId,
+    ) -> Option<Event> {
+        let Some(Opening {
+            spec: LinkSpec::Consumer(spec),
+            name,
+            address: Some(address),
+            has_created,
+            ..
+        }) = self.links.opening.remove(&link)
+        else {
+            // The link belongs to a browser's cursor, or else its open was cancelled.
+            if !self
+                .links
+                .cursors
+                .on_subscribed(self.cx, self.queues, link, consumer)
+            {
+                let request = Request::Unsubscribe {
+                    consumer,
+                    reason: CloseReason::Clean,
+                };
+                self.request(queue, request);
+            }
+            return None;
+        };
+
+        self.links
+            .presence
+            .open_link(self.cx, link, name, address, Some(&spec));
+        let mut consumer = Box::new(Consumer::new(link, queue, consumer, spec));
+        consumer.has_created = has_created;
+        Some(Event::ConsumerOpened(consumer))
+    }
+
+    /// Admits a link that has its name, and registers it with its queue. If the queue must be
+    /// created first, this runs again.
+    fn resolve(&mut self, link: LinkRef) -> Result<(), Error> {
+        let Some(Opening {
+            user,
+            address,
+            spec,
+            ..
+        }) = self.links.opening.get(&link)
+        else {
+            return Ok(());
+        };
+
+        // The node of a temporary destination may have become known meanwhile. A consumer stays
+        // with its own.
+        let located = match address {
+            Some(address) if spec.right() == Right::Send => {
+                self.addresses().temporary_address(address.name())
+            }
+            _ => None,
+        };
+
+        // The link that this one took over has closed by now, and no longer counts against the
+        // user's limit.
+        self.admit_link(
+            link,
+            user.clone(),
+            spec.right(),
+            address.as_ref().map(Address::name).cloned(),
+        )?;
+        if located.is_some()
+            && let Some(opening) = self.links.opening.get_mut(&link)
+        {
+            opening.address = located;
+        }
+
+        let Opening {
+            user,
+            address,
+            spec,
+            ..
+        } = &self.links.opening[&link];
+        let address = match address {
+            Some(address) if spec.right() != Right::Send || !is_service(address) => address,
+            // A producer for a service or without an address has no queue to register with.
+            _ => {
+                self.cx.outbox.post(
+                    OpenStep::ProducerRegistered {
+                        queue: Route::NONE.queue,
+                        floor: None,
+                    }
+                    .of(link),
+                );
+                return Ok(());
+            }
+        };
+
+        if let (Address::Topic(name), LinkSpec::Consumer(spec)) = (address, spec)
+            && (self.topology.directory().by_address(address).is_some()
+                || Pattern::of_topic(name).has_wildcards())
+        {
+            self.cx
+                .outbox
+                .send(REGISTRY, spec.join(link, user, name).into());
+            return Ok(());
+        }
+
+        let Some(route) = self.topology.resolve(address)? else {
+            self.addresses().check_auto_create(user, address)?;
+            if spec.right() != Right::Send && address.name().is_temporary() {
+                return Err(Error::temporary_missing(address.name()));
+            }
+
+            let user = user.clone();
+            let address = address.clone();
+            if let Some(opening) = self.links.opening.get_mut(&link) {
+                opening.has_created = true;
+            }
+            TemporaryService(self).require(&user, address, link, false);
+            return Ok(());
+        };
+
+        // The link may have waited while another connection created the queue.
+        if spec.right() != Right::Send && matches!(address, Address::Queue(_)) {
+            self.addresses()
+                .check_not_exclusive(link, address.name().as_str())?;
+        }
+
+        match *spec {
+            LinkSpec::Producer(ProducerSpec {
+                numbering: None, ..
+            }) => {
+                self.cx.outbox.post(
+                    OpenStep::ProducerRegistered {
+                        queue: route.queue,
+                        floor: None,
+                    }
+                    .of(link),
+                );
+            }
+            LinkSpec::Producer(ProducerSpec {
+                numbering: Some(mut numbering),
+                ..
+            }) => {
+                numbering.producer = ProducerId(user.scope(numbering.producer.0));
+                let request = Request::OpenProducer {
+                    from: link,
+                    numbering,
+                };
+                self.request(route.queue, request);
+            }
+            LinkSpec::Consumer(ref spec)
+                if spec.subscription.browses && browsing::spans_nodes(self.cx, route.queue) =>
+            {
+                self.links.browsers.open(
+                    self.cx,
+                    link,
+                    (route.queue, address.name()),
+                    &spec.options,
+                );
+            }
+            LinkSpec::Consumer(ConsumerSpec {
+                subscription,
+                ref options,
+                ..
+            }) => {
+                let options = Box::new(options.clone());
+                let request = Request::Subscribe {
+                    from: link,
+                    subscription,
+                    options,
+                };
+                self.request(route.queue, request);
+            }
+        }
+        Ok(())
+    }
+}

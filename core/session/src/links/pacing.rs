@@ -1,0 +1,236 @@
+//! Back-pressure on producers without credit: when their connections are not read, and when a
+//! commit's answer waits.
+//!
+//! A pause belongs to the connection, because many clients open a new producer for every message.
+
+use super::relay::Recipient;
+use super::{Broker, Publish, TxnWork};
+use packhorse_engine::command::Blocked;
+use packhorse_engine::context::Context;
+use packhorse_engine::error::Error;
+use packhorse_engine::io::Level;
+use packhorse_engine::mail::{
+    Answer, Body, LinkRef, LinksMail, Pacing, Pause, ProducerSignal, QueuesMail, Receipt, Request,
+    TxnAnswer, TxnHandle,
+};
+use packhorse_engine::topology::Route;
+use packhorse_model::{ConnectionId, ShardId, SortedMap};
+use std::ops::RangeInclusive;
+
+/// How much a connection may mail to other shards before it waits for them to catch up.
+const FORWARD_BYTES: u32 = 2 << 20;
+/// Estimated memory of a mailed message without its body.
+const MAIL_BYTES: u32 = 256;
+
+/// Why connections are paused, each with a link through which its front end is woken.
+#[derive(Debug, Default)]
+pub(super) struct Pauses(SortedMap<(ConnectionId, Pause), LinkRef>);
+
+fn all_of(connection: ConnectionId) -> RangeInclusive<(ConnectionId, Pause)> {
+    (connection, Pause::Disk)..=(connection, Pause::Shard(ShardId(u16::MAX)))
+}
+
+fn wake(cx: &mut Context, link: LinkRef) {
+    cx.outbox
+        .answer(link, Answer::Producer(ProducerSignal::StoreChanged));
+}
+
+impl Pauses {
+    pub(super) fn len(&self) -> usize {
+        self.0.len()
+    }
+
+    pub(super) fn insert(&mut self, cx: &mut Context, link: LinkRef, reason: Pause) {
+        if self.0.insert((link.connection, reason), link).is_none() {
+            wake(cx, link);
+        }
+    }
+
+    pub(super) fn remove(&mut self, cx: &mut Context, link: LinkRef, reason: Pause) {
+        if self.0.remove(&(link.connection, reason)).is_some() {
+            wake(cx, link);
+        }
+    }
+
+    pub(super) fn on_space_freed(&mut self, cx: &mut Context) {
+        for (_, link) in self
+            .0
+            .extract_if(.., |(_, reason), _| *reason == Pause::Disk)
+        {
+            wake(cx, link);
+        }
+    }
+}
+
+impl TxnWork {
+    /// Returns whether an address has limits. If so, `Answer::Confirmed` follows when it is not
+    /// full, or `Answer::Rejected` if it rejects messages.
+    pub fn await_credit(
+        &mut self,
+        broker: &mut Broker<'_>,
+        address: &str,
+        receipt: Receipt,
+    ) -> bool {
+        let found = broker
+            .addresses()
+            .find_recipient(&self.user, address, false);
+        let Ok(Recipient::Found(Route {
+            queue,
+            limited: true,
+            ..
+        })) = found
+        else {
+            return false;
+        };
+
+        self.may_be_blocked = true;
+        broker.request(queue, Request::AwaitCredit(receipt));
+        true
+    }
+
+    /// Forgets the pauses of a closed connection, and tells the queues that may withhold its
+    /// answers.
+    pub(super) fn end_pacing(&mut self, broker: &mut Broker<'_>, connection: ConnectionId) {
+        broker
+            .links
+            .pauses
+            .0
+            .extract_if(all_of(connection), |_, _| true)
+            .for_each(drop);
+        if std::mem::take(&mut self.may_be_blocked) {
+            broker
+                .cx
+                .outbox
+                .send_to_all(|| Body::Queues(QueuesMail::ConnectionClosed(connection)));
+        }
+    }
+
+    /// Sends the answer to a commit through the next queue that it may have overfilled. Returns it
+    /// after the last.
+    pub(super) fn withhold_commit(
+        &mut self,
+        broker: &mut Broker<'_>,
+        handle: TxnHandle,
+        answer: TxnAnswer,
+    ) -> Option<TxnAnswer> {
+        let Some(queue) = self.pop_limited(handle) else {
+            return Some(answer);
+        };
+        broker.request(queue, Request::WithholdCommit(Box::new(answer)));
+        None
+    }
+}
+
+impl Broker<'_> {
+    /// Returns whether a connection must not be read, because of what it has published without
+    /// credit.
+    pub fn pauses_connection(&self, connection: ConnectionId) -> bool {
+        self.links
+            .pauses
+            .0
+            .range(all_of(connection))
+            .next()
+            .is_some()
+    }
+
+    /// As [`Broker::pauses_connection`], but not for the moments in which another shard catches up.
+    pub fn blocks_connection(&self, connection: ConnectionId) -> bool {
+        self.links
+            .pauses
+            .0
+            .range(all_of(connection))
+            .any(|((_, reason), _)| !matches!(reason, Pause::Shard(_)))
+    }
+
+    /// Refuses a message that arrives below the disk's watermark, or else pauses its connection.
+    #[cold]
+    pub(super) fn on_low_space(
+        &mut self,
+        from: LinkRef,
+        txns: &TxnWork,
+        message: &Publish<'_>,
+    ) -> Result<(), Error> {
+        if message.pacing.is_unrefusable() {
+            self.links.pauses.insert(self.cx, from, Pause::Disk);
+            self.links.starved.insert(from);
+            return Ok(());
+        }
+        self.discard(txns, message);
+        Err(Error::disk_full())
+    }
+
+    /// Returns whether a message must stay in its producer's backlog, because the disk cannot take
+    /// it.
+    #[inline]
+    pub(super) fn awaits_space(&self, message: &Publish<'_>) -> bool {
+        message.pacing.is_unrefusable()
+            && self.cx.storage.pressure().low_space
+            && !self
+                .cx
+                .storage
+                .has_space_for(&message.head, &message.payload)
+    }
+
+    /// Fails for a message that still awaits space although its producer has closed.
+    pub(super) fn check_space_after_close(
+        &mut self,
+        from: LinkRef,
+        message: &Publish<'_>,
+    ) -> Result<(), Error> {
+        if !self.awaits_space(message) {
+            return Ok(());
+        }
+
+        let text = "an unconfirmed message was dropped, because its producer closed while the data disk was full";
+        self.log(Level::Warn, from.connection, text.into());
+        Err(Error::disk_full())
+    }
+
+    /// Accounts for a message without credit that is about to go to its queue.
+    pub(super) fn pace(
+        &mut self,
+        from: LinkRef,
+        route: Route,
+        txns: &mut TxnWork,
+        message: &Publish<'_>,
+    ) {
+        txns.may_be_blocked |= route.limited;
+        if let Some(handle) = message.txn
+            && route.limited
+            && message.pacing != Pacing::Windowed
+        {
+            txns.note_limited(handle, route.queue);
+            if message.pacing.is_unrefusable() {
+                self.request(route.queue, Request::PauseIfExhausted(from));
+            }
+        }
+
+        if self.cx.owns(route.queue) {
+            return;
+        }
+        txns.forwarded_bytes += message.payload.bytes_in_memory() as u32 + MAIL_BYTES;
+        if txns.forwarded_bytes >= FORWARD_BYTES {
+            txns.forwarded_bytes = 0;
+            for shard in (0..self.cx.config.shards)
+                .map(ShardId)
+                .filter(|shard| *shard != from.shard)
+            {
+                self.links.pauses.insert(self.cx, from, Pause::Shard(shard));
+                self.cx
+                    .outbox
+                    .send(shard, Body::Links(LinksMail::CatchUp(from)));
+            }
+        }
+    }
+
+    /// Lists the producers that wait for this shard's queues, and its own producers that wait for
+    /// disk space.
+    pub fn blocked(&self) -> Vec<Blocked> {
+        let mut blocked: Vec<_> = self.queues.blocked().collect();
+        if self.cx.storage.pressure().low_space && !self.links.starved.is_empty() {
+            let links = self.links.starved.iter().map(|link| link.id()).collect();
+            blocked.push(Blocked::new(None, links));
+        }
+        blocked
+    }
+}

@@ -1,0 +1,801 @@
+//! Publishing on a link, in order.
+//!
+//! A large message streams into a file and reaches its queue when that is synced. Later messages of
+//! the link wait behind it in the producer's backlog. A message with a spooled body waits there
+//! from the start of its import.
+
+mod copies;
+mod import;
+mod routed;
+mod upload;
+
+use super::credit::CreditPolicy;
+use super::relay::{Addressee, Recipient, Relay};
+use super::{Broker, Event, ProducerSpec, TxnMark, TxnWork};
+use copies::Copies;
+use import::Import;
+use packhorse_engine::error::{Error, ErrorKind};
+use packhorse_engine::mail::{
+    AgentMail, Answer, ClientKey, CloseReason, Completion, LinkRef, Message, OnDuplicate, Pacing,
+    Payload, Principal, ProducerSignal, REGISTRY, ServiceRequest, TxnHandle,
+};
+use packhorse_engine::topology::Route;
+use packhorse_model::{
+    Address, ConnectionId, DuplicateId, Head, Identity, LargeId, Numbered, ProducerId, QueueId,
+    TxnId,
+};
+use packhorse_txn::{Cause, Part};
+use std::collections::VecDeque;
+use std::task::Poll;
+use upload::Upload;
+
+/// Size above which a front end must stream a message with [`Broker::write_large`].
+pub const LARGE_FROM_BYTES: usize = 1 << 20;
+/// Unwritten and backlogged bytes of one link above which its connection must not be read.
+const BUFFERED_BYTES: u64 = 1 << 20;
+
+/// A complete message from a front end.
+#[derive(Debug)]
+pub struct Publish<'a> {
+    /// The fields of the message that the broker acts on.
+    pub head: Head,
+    /// The encoded message.
+    pub payload: Payload<'a>,
+    /// The front end's tag for the answer, if the peer wants one.
+    pub confirm: Option<u64>,
+    /// What the queue recognizes a duplicate by.
+    pub identity: Option<Identity>,
+    /// The transaction that the message belongs to.
+    pub txn: Option<TxnHandle>,
+    /// How the sender is slowed down when the queue is full.
+    pub pacing: Pacing,
+}
+
+/// The immediate result of a publish.
+#[derive(Debug)]
+#[must_use]
+pub enum Published {
+    /// The result follows as an answer, or from [`Broker::publish_backlog`].
+    Pending,
+    /// The message is part of the transaction. Any later failure fails the commit.
+    Staged(TxnId, TxnHandle),
+    /// The message was not accepted.
+    Refused(Error),
+}
+
+/// The result of a message that had waited in its producer's backlog.
+pub struct Resumed {
+    /// The tag of the confirm, if the sender wants one.
+    pub confirm: Option<u64>,
+    /// The transaction that the message belongs to.
+    pub txn: Option<TxnHandle>,
+    /// What has become of the message.
+    pub result: Published,
+}
+
+/// Where a backlogged message goes.
+#[derive(Debug)]
+enum Plan {
+    /// The message's spooled body is being imported. Its destination is decided afterwards.
+    Import(Box<Import>),
+    Direct(Recipient),
+    Copies(Box<Copies>),
+    /// A request for the agent. It is `None` once it has been sent there.
+    Request(Option<Box<ServiceRequest>>),
+    /// The agent has answered the request.
+    Served(Result<(), Error>),
+}
+
+#[derive(Debug)]
+struct Backlogged {
+    message: Publish<'static>,
+    to: Plan,
+    /// The message's files that are not synced yet.
+    unsynced: Vec<LargeId>,
+}
+
+/// What a front end may know about a producer.
+#[derive(Clone, Copy, Debug)]
+pub struct ProducerState {
+    pub link: LinkRef,
+    /// Each message names its destination, which must be passed to [`Broker::check_message`].
+    pub is_relay: bool,
+    /// Complete messages have not reached their queue.
+    pub has_backlog: bool,
+    /// The producer is closed and has published its backlog, so that it can be dropped.
+    pub is_finished: bool,
+}
+
+/// A link on which the peer publishes.
+#[derive(Debug)]
+pub struct Producer {
+    pub(super) link: LinkRef,
+    pub(crate) user: Principal,
+    client: ClientKey,
+    pub(crate) route: Route,
+    pub(crate) relay: Option<Box<Relay>>,
+    pub(super) credit: CreditPolicy,
+    /// What a duplicate does in one of the client's own transactions. All other duplicates are
+    /// skipped.
+    pub transacted_duplicates: OnDuplicate,
+    /// The id under which the queue knows a producer that numbers its messages.
+    numbered_as: Option<Box<ProducerId>>,
+    upload: Option<Box<Upload>>,
+    backlog: VecDeque<Backlogged>,
+    backlog_bytes: u64,
+    uses_credit: bool,
+    closed: bool,
+}
+
+impl Producer {
+    pub(crate) fn new(
+        link: LinkRef,
+        user: Principal,
+        client: ClientKey,
+        route: Route,
+        spec: ProducerSpec,
+    ) -> Producer {
+        Producer {
+            link,
+            route,
+            relay: (route.queue == Route::NONE.queue).then(Box::default),
+            credit: CreditPolicy::new(spec.bridges),
+            transacted_duplicates: OnDuplicate::Skip,
+            numbered_as: spec
+                .numbering
+                .map(|numbering| Box::new(ProducerId(user.scope(numbering.producer.0)))),
+            user,
+            client,
+            upload: None,
+            backlog: VecDeque::new(),
+            backlog_bytes: 0,
+            uses_credit: true,
+            closed: false,
+        }
+    }
+
+    /// Returns what a front end needs to know about the producer.
+    #[inline]
+    pub fn producer_state(&self) -> ProducerState {
+        let is_relay = self
+            .relay
+            .as_ref()
+            .is_some_and(|relay| relay.fixed.is_none());
+        let has_backlog = !self.backlog.is_empty();
+        ProducerState {
+            link: self.link,
+            is_relay,
+            has_backlog,
+            is_finished: self.closed && !has_backlog,
+        }
+    }
+
+    /// Declares that the protocol has no credit, so that the producer takes no share of its queue's
+    /// capacity.
+    pub(crate) fn waive_credit(&mut self) {
+        self.uses_credit = false;
+    }
+
+    /// Returns the identity under which the queue knows a message of this producer.
+    ///
+    /// Numbers belong to the user. Ids of pulled messages are kept apart, because a message may
+    /// have been here before.
+    #[inline]
+    pub(crate) fn scope(&self, identity: Identity) -> Identity {
+        match (identity, self.numbered_as.as_deref()) {
+            (Identity::Id(id), _) if self.credit.bridges() => Identity::Id(DuplicateId::of(&id.0)),
+            (Identity::Number(numbered), Some(&producer)) => Identity::Number(Numbered {
+                producer,
+                ..numbered
+            }),
+            _ => identity,
+        }
+    }
+
+    /// Returns whether the connection must not be read for this link, given whether that is so now.
+    pub(crate) fn pauses_reading(&self, paused: bool) -> bool {
+        let buffered =
+            self.backlog_bytes + self.upload.as_ref().map_or(0, |upload| upload.unwritten());
+        let limit = if paused {
+            BUFFERED_BYTES / 2
+        } else {
+            BUFFERED_BYTES
+        };
+        !self.closed && buffered > limit
+    }
+
+    /// Takes in a signal that a backlogged message has waited for.
+    fn update_backlog(&mut self, signal: ProducerSignal) {
+        match signal {
+            ProducerSignal::LargeWritten { id, written } => {
+                if let Some(upload) = &mut self.upload {
+                    upload.on_written(id, written);
+                }
+                if let Some(first) = self.backlog.front_mut()
+                    && let Plan::Import(import) = &mut first.to
+                {
+                    import.on_written(id, written);
+                }
+            }
+            ProducerSignal::SpoolRead(chunk) => {
+                if let Some(first) = self.backlog.front_mut()
+                    && let Plan::Import(import) = &mut first.to
+                {
+                    import.on_read(chunk);
+                }
+            }
+            ProducerSignal::LargeSynced(id) => {
+                for waiting in self.backlog.iter_mut() {
+                    waiting.unsynced.retain(|other| *other != id);
+                }
+            }
+            ProducerSignal::DestinationCreated(error)
+                if let Some(first) = self.backlog.front_mut() =>
+            {
+                match &mut first.to {
+                    Plan::Direct(to) => to.on_created(error),
+                    Plan::Copies(copies) => copies.on_created(error),
+                    Plan::Import(_) | Plan::Request(_) | Plan::Served(_) => {}
+                }
+            }
+            ProducerSignal::Committed(error) => {
+                if let Some(first) = self.backlog.front_mut()
+                    && matches!(first.to, Plan::Request(_))
+                {
+                    first.to = Plan::Served(error.map_or(Ok(()), |error| Err(*error)));
+                } else {
+                    copies::on_committed(&mut self.backlog, error);
+                }
+            }
+            _ => {}
+        }
+    }
+}
+
+impl Broker<'_> {
+    /// Checks a message before it is stored. Returns whether it is persistent if it does not say.
+    ///
+    /// A relay needs `to`: the address, and whether a bare name means a topic, or `None` if the
+    /// directory decides that. `user_id` is the sender that the message names. It is not called on
+    /// a broker without users.
+    #[inline]
+    pub fn check_message<'m>(
+        &self,
+        from: &mut Producer,
+        to: Option<(&str, Option<bool>)>,
+        user_id: impl FnOnce() -> Option<&'m [u8]>,
+    ) -> Result<bool, Error> {
+        if let Some((to, bare_is_topic)) = to {
+            let bare_is_topic = bare_is_topic.unwrap_or_else(|| self.addresses().is_only_topic(to));
+            self.address_message(from, to, bare_is_topic)?;
+        }
+
+        if !self.cx.access.is_open()
+            && let Some(user_id) = user_id()
+        {
+            self.cx.access.check_user_id(&from.user, user_id)?;
+        }
+        Ok(from.route.default_durable)
+    }
+
+    /// Sets the destination of a relay's next message.
+    fn address_message(
+        &self,
+        from: &mut Producer,
+        to: &str,
+        bare_is_topic: bool,
+    ) -> Result<(), Error> {
+        let relay = from.relay.as_mut().expect("the producer is a relay");
+        let addressee = relay.look_up(&self.addresses(), &from.user, to, bare_is_topic)?;
+        from.route.default_durable = match &addressee {
+            Addressee::One(Recipient::Found(route)) => route.default_durable,
+            Addressee::One(Recipient::Missing(Address::Queue(name) | Address::Topic(name))) => {
+                self.topology
+                    .address_policy(&self.cx.config, name.as_str())
+                    .queue
+                    .default_durable
+            }
+            _ => true,
+        };
+        relay.next = Some(addressee);
+        Ok(())
+    }
+
+    /// As [`Broker::check_message`], for a relay's message that goes to all of `members` or to
+    /// none.
+    pub fn address_composite(
+        &self,
+        from: &mut Producer,
+        members: &[String],
+    ) -> Result<bool, Error> {
+        let mut addresses = Vec::new();
+        let mut default_durable = false;
+        for member in members {
+            let recipient = self.addresses().find_recipient(&from.user, member, false)?;
+            addresses.extend(self.address_of(&recipient));
+            default_durable |= self.check_message(from, Some((member, Some(false))), || None)?;
+        }
+
+        from.relay.as_mut().expect("the producer is a relay").next =
+            Some(Addressee::Several(addresses));
+        Ok(default_durable)
+    }
+
+    /// Sends a message to its queues, or adds it to the producer's backlog if it must wait.
+    #[inline]
+    pub fn publish(
+        &mut self,
+        from: &mut Producer,
+        txns: &mut TxnWork,
+        message: Publish<'_>,
+    ) -> Published {
+        txns.published += 1;
+        from.credit.observe(message.payload.length());
+
+        let to = match &mut from.relay {
+            None => Addressee::One(Recipient::Found(from.route)),
+            Some(relay) => relay
+                .next
+                .take()
+                .or_else(|| relay.fixed.clone())
+                .expect("a relayed message was addressed"),
+        };
+
+        if !from.uses_credit
+            && self.cx.storage.pressure().low_space
+            && let Err(error) = self.on_low_space(from.link, txns, &message)
+        {
+            self.abort_large(from);
+            return Published::Refused(error);
+        }
+
+        // Most messages go straight to one existing queue.
+        if let Addressee::One(Recipient::Found(route)) = to
+            && !self.topology.is_forwarded(route.queue)
+            && message.head.due_ms().is_none()
+            && self.may_publish_now(from, &message)
+        {
+            return self.publish_now(from, route, txns, message);
+        }
+        self.publish_planned(from, to, txns, message)
+    }
+
+    #[inline]
+    fn may_publish_now(&self, from: &Producer, message: &Publish<'_>) -> bool {
+        message.payload.file().is_none() && !self.awaits_space(message) && from.backlog.is_empty()
+    }
+
+    /// Publishes a message that may have to wait, or that may go elsewhere than it says.
+    #[inline(never)]
+    fn publish_planned(
+        &mut self,
+        from: &mut Producer,
+        to: Addressee,
+        txns: &mut TxnWork,
+        mut message: Publish<'_>,
+    ) -> Published {
+        let planned = match from.resolve_exchange(self, to, &mut message) {
+            Ok(Addressee::Routed(routes)) if from.may_fan_out(self, &routes, &message) => {
+                return from.fan_out(self, routes, txns, &message);
+            }
+            Ok(to) => from.plan(self, to, &mut message),
+            Err(error) => Err(error),
+        };
+        // The plan has taken the files that it needs.
+        self.abort_large(from);
+
+        let mut unsynced = Vec::from_iter(message.payload.file());
+        let to = match planned {
+            Ok(Plan::Direct(Recipient::Found(route))) if self.may_publish_now(from, &message) => {
+                return self.publish_now(from, route, txns, message);
+            }
+            Ok(Plan::Copies(mut copies))
+                if copies.are_ready(&message) && self.may_publish_now(from, &message) =>
+            {
+                return from.publish_copies(self, &mut copies, txns, &message);
+            }
+            Ok(plan) => plan,
+            Err(error) => {
+                self.discard(txns, &message);
+                return Published::Refused(error);
+            }
+        };
+
+        if let Plan::Copies(copies) = &to {
+            unsynced.extend(&copies.files);
+        }
+        if !matches!(to, Plan::Direct(Recipient::Found(_))) && from.backlog.is_empty() {
+            self.cx
+                .outbox
+                .answer(from.link, Answer::Producer(ProducerSignal::Backlogged));
+        }
+
+        let Publish {
+            head,
+            payload,
+            confirm,
+            identity,
+            txn,
+            pacing,
+        } = message;
+        txns.count_backlog(txn, 1);
+        from.backlog_bytes += payload.bytes_in_memory();
+        let message = Publish {
+            head,
+            payload: payload.into_owned(),
+            confirm,
+            identity,
+            txn,
+            pacing,
+        };
+        from.backlog.push_back(Backlogged {
+            message,
+            to,
+            unsynced,
+        });
+        Published::Pending
+    }
+
+    /// Publishes the next message of the backlog, if it is ready.
+    pub fn publish_backlog(&mut self, from: &mut Producer, txns: &mut TxnWork) -> Option<Resumed> {
+        let first = from.backlog.front_mut()?;
+        if !first.unsynced.is_empty() {
+            return None;
+        }
+        if !from.closed && self.awaits_space(&first.message) {
+            self.links.starved.insert(from.link);
+            return None;
+        }
+
+        let progress = match &mut first.to {
+            Plan::Import(_) => return self.continue_import(from, txns),
+            Plan::Direct(to) => self
+                .poll_recipient(from.link, &from.user, to)
+                .map_ok(|route| *to = Recipient::Found(route)),
+            // If the copies fail, no queue has the message. The error must then not read as the
+            // deletion of one destination, which some publishers ignore.
+            Plan::Copies(_) => from
+                .poll_copies(self, txns)
+                .map_err(|error| match error.kind {
+                    ErrorKind::Deleted | ErrorKind::Lapsed => Error {
+                        kind: ErrorKind::RolledBack,
+                        ..error
+                    },
+                    _ => error,
+                }),
+            Plan::Request(request) => {
+                if let Some(request) = request.take() {
+                    let mail = AgentMail::Request(from.link, *request);
+                    self.cx.outbox.send(REGISTRY, mail.into());
+                }
+                Poll::Pending
+            }
+            Plan::Served(result) => Poll::Ready(result.clone()),
+        };
+        let Poll::Ready(progress) = progress else {
+            return None;
+        };
+
+        let Backlogged { message, to, .. } = from.backlog.pop_front()?;
+        from.backlog_bytes -= message.payload.bytes_in_memory();
+        txns.count_backlog(message.txn, -1);
+        let confirm = message.confirm;
+        let txn = message.txn;
+
+        let result = match to {
+            Plan::Copies(copies) if copies.are_stored() => self.complete(from.link, txns, &message),
+            to if let Err(error) =
+                progress.and_then(|()| self.check_space_after_close(from.link, &message)) =>
+            {
+                self.discard_planned(txns, &message, to);
+                self.refuse_copies(from.link, confirm, error)
+            }
+            Plan::Copies(mut copies) => from.publish_copies(self, &mut copies, txns, &message),
+            Plan::Direct(Recipient::Found(route)) => self.publish_now(from, route, txns, message),
+            Plan::Served(_) => self.complete(from.link, txns, &message),
+            Plan::Import(_) | Plan::Direct(_) | Plan::Request(_) => {
+                unreachable!("the message is ready")
+            }
+        };
+        Some(Resumed {
+            confirm,
+            txn,
+            result,
+        })
+    }
+
+    /// Answers a message for which no queue answers.
+    fn complete(&mut self, link: LinkRef, txns: &TxnWork, message: &Publish<'_>) -> Published {
+        if let Some(handle) = message.txn
+            && let Some(state) = txns.txn_state(handle)
+        {
+            return Published::Staged(state.txn, handle);
+        }
+
+        if let Some(tag) = message.confirm {
+            self.cx.storage.confirm(link, tag, &mut self.cx.outbox);
+        }
+        Published::Pending
+    }
+
+    fn discard_planned(&mut self, txns: &TxnWork, message: &Publish<'_>, to: Plan) {
+        match to {
+            Plan::Copies(copies) => {
+                for file in copies.files.iter() {
+                    self.cx.storage.large().abort(*file);
+                }
+            }
+            Plan::Import(import) => import.abort(self),
+            Plan::Direct(_) | Plan::Request(_) | Plan::Served(_) => {}
+        }
+        self.discard(txns, message);
+    }
+
+    /// Drops a message that will not reach its queue, which fails its transaction.
+    pub(super) fn discard(&mut self, txns: &TxnWork, message: &Publish<'_>) {
+        self.cx.storage.discard(&message.payload);
+        if let Some(handle) = message.txn {
+            txns.fail_txn(self, handle, Cause::OperationFailed);
+        }
+    }
+
+    #[inline(always)]
+    fn publish_now(
+        &mut self,
+        from: &mut Producer,
+        route: Route,
+        txns: &mut TxnWork,
+        message: Publish<'_>,
+    ) -> Published {
+        if !from.uses_credit {
+            self.pace(from.link, route, txns, &message);
+        } else if route.limited
+            && !from.closed
+            && let Some(relay) = &mut from.relay
+        {
+            self.join_limited(from.link, relay, route.queue);
+        }
+
+        let Publish {
+            head,
+            payload,
+            confirm,
+            identity,
+            txn,
+            pacing,
+        } = message;
+        let (completion, result) = match txn {
+            None => (
+                Completion::Enqueue {
+                    from: from.link,
+                    confirm,
+                },
+                Published::Pending,
+            ),
+            Some(handle) => match self.add_message_to(txns, handle, route.queue, &head, &payload) {
+                Ok(txn) => (Completion::Stage(txn), Published::Staged(txn, handle)),
+                Err(error) => {
+                    self.cx.storage.discard(&payload);
+                    return Published::Refused(error);
+                }
+            },
+        };
+
+        let on_duplicate = match txn {
+            Some(handle) if identity.is_some() && !txns.is_brokers_own(handle) => {
+                from.transacted_duplicates
+            }
+            _ => OnDuplicate::Skip,
+        };
+
+        let message = Message {
+            head,
+            payload,
+            identity,
+            on_duplicate,
+            completion,
+            publisher: from.client,
+            pacing,
+        };
+        self.queues.publish(self.cx, route.queue, message);
+        result
+    }
+
+    #[inline]
+    fn add_message_to(
+        &mut self,
+        txns: &mut TxnWork,
+        handle: TxnHandle,
+        queue: QueueId,
+        head: &Head,
+        payload: &Payload<'_>,
+    ) -> Result<TxnId, Error> {
+        let Some((txn, control)) = txns.work_in(handle) else {
+            return Err(Error::new(
+                ErrorKind::UnknownTransaction,
+                "the transaction has ended meanwhile",
+            ));
+        };
+
+        // The queue would refuse this too, but only the link can tell the producer why.
+        if !self
+            .cx
+            .storage
+            .has_space_for(&head.for_queue(queue), payload)
+        {
+            txns.fail_txn(self, handle, Cause::OperationFailed);
+            return Err(Error::disk_full());
+        }
+
+        let part = Part {
+            adds: 1,
+            bytes: payload.length(),
+            ..Part::default()
+        };
+        self.transactions
+            .add_work(self.cx, self.queues, txn, control, queue, part)?;
+        Ok(txn)
+    }
+
+    /// Returns the credit that replaces the peer's unused `credit`, if it changes. Call it after
+    /// each message.
+    #[inline]
+    pub fn renew_credit(&mut self, producer: &mut Producer, credit: u32) -> Option<u32> {
+        if producer.closed || !producer.uses_credit {
+            None
+        } else {
+            producer.renew(self, credit)
+        }
+    }
+
+    /// Handles a signal, and returns new credit as [`Broker::renew_credit`] does. The backlog may
+    /// be ready afterwards.
+    pub fn on_signal(
+        &mut self,
+        producer: &mut Producer,
+        txns: &TxnWork,
+        signal: ProducerSignal,
+        credit: u32,
+    ) -> Option<u32> {
+        match signal {
+            ProducerSignal::LargeWritten { .. }
+            | ProducerSignal::LargeSynced(_)
+            | ProducerSignal::SpoolRead(_)
+            | ProducerSignal::DestinationCreated(_)
+            | ProducerSignal::Backlogged
+            | ProducerSignal::Committed(_) => producer.update_backlog(signal),
+            ProducerSignal::BridgeWindow(window) => {
+                producer.credit.window = window;
+                return (credit > window).then_some(window);
+            }
+            _ if producer.closed => {}
+            ProducerSignal::StoreChanged => return self.renew_credit(producer, credit),
+            ProducerSignal::Capacity { share } => return producer.on_capacity(self, credit, share),
+            ProducerSignal::Overdraft(offer) => {
+                return producer.on_overdraft(self, txns, credit, &offer);
+            }
+            ProducerSignal::SettingsChanged => {
+                producer.route = self.topology.route(producer.route.queue)?;
+                if producer.uses_credit {
+                    return producer.on_route_changed(self, credit);
+                }
+            }
+        }
+        None
+    }
+
+    /// Closes a producer. Messages that arrived complete are still published.
+    ///
+    /// Returns the producer if it has a backlog to answer for. Keep it until it is finished, or
+    /// close it as lost.
+    #[must_use]
+    pub fn end_producer(
+        &mut self,
+        mut producer: Box<Producer>,
+        txns: &mut TxnWork,
+        reason: CloseReason,
+    ) -> Option<Box<Producer>> {
+        if !producer.closed {
+            self.unregister_producer(&mut producer, txns, reason);
+        }
+
+        if reason == CloseReason::Lost {
+            self.orphan(*producer, txns);
+            return None;
+        }
+        if producer.backlog.is_empty() {
+            None
+        } else {
+            Some(producer)
+        }
+    }
+
+    /// Marks a producer as closed, and gives up its credit, its incomplete message and its name.
+    fn unregister_producer(
+        &mut self,
+        producer: &mut Producer,
+        txns: &TxnWork,
+        reason: CloseReason,
+    ) {
+        let link = producer.link;
+        let queue = producer.route.queue;
+        producer.closed = true;
+        self.links.producers.remove(&(queue, link));
+        producer.release_credit(self);
+        if let Some(relay) = &mut producer.relay {
+            self.leave_limited(link, relay);
+        }
+
+        self.abort_large(producer);
+        if producer
+            .backlog
+            .front()
+            .is_some_and(|first| first.message.pacing.is_unrefusable())
+        {
+            // The message may have been waiting for disk space, which only an open producer does.
+            self.cx
+                .outbox
+                .answer(link, Answer::Producer(ProducerSignal::Backlogged));
+        }
+        self.release_name(link);
+
+        if matches!(reason, CloseReason::Failed | CloseReason::Stolen) {
+            // What the peer sends until it learns of the close is dropped, in whichever transaction
+            // that is.
+            let cause = if producer.relay.is_none() && self.topology.route(queue).is_none() {
+                Cause::QueueGone
+            } else {
+                Cause::OperationFailed
+            };
+            txns.mark_txn(self, TxnMark::AllFailed(cause));
+        }
+    }
+
+    /// Takes over the backlog of a producer whose connection is lost. Messages in transactions are
+    /// discarded.
+    fn orphan(&mut self, mut producer: Producer, txns: &mut TxnWork) {
+        for mut waiting in std::mem::take(&mut producer.backlog) {
+            txns.count_backlog(waiting.message.txn, -1);
+            if let Plan::Request(None) = waiting.to {
+                // The agent has the request already, so the entry must stay for its answer.
+                waiting.message.txn = None;
+            }
+            if waiting.message.txn.is_some() {
+                self.discard_planned(txns, &waiting.message, waiting.to);
+            } else {
+                producer.backlog.push_back(waiting);
+            }
+        }
+        self.publish_orphaned(producer);
+    }
+
+    /// Passes on a signal that a backlog waits for, even if the producer has lost its connection.
+    pub(super) fn resume_backlog(
+        &mut self,
+        link: LinkRef,
+        signal: ProducerSignal,
+        deliver: impl FnOnce(&mut Self, ConnectionId, Event),
+    ) {
+        if let Some(mut orphan) = self.links.orphans.remove(&link) {
+            orphan.update_backlog(signal);
+            self.publish_orphaned(orphan);
+        } else {
+            deliver(
+                self,
+                link.connection,
+                Event::Link(link, Answer::Producer(signal)),
+            );
+        }
+    }
+
+    /// Publishes the ready part of a lost producer's backlog, and keeps the rest.
+    fn publish_orphaned(&mut self, mut producer: Producer) {
+        while self
+            .publish_backlog(&mut producer, &mut TxnWork::default())
+            .is_some()
+        {}
+        if !producer.backlog.is_empty() {
+            self.links.orphans.insert(producer.link, producer);
+        }
+    }
+}

@@ -1,0 +1,511 @@
+//! Messages for exchanges.
+//!
+//! As in RabbitMQ, each queue stores its copy by itself, and the confirm waits for all of them. A
+//! message that needs more than that, such as a large one, takes the path of a composite
+//! destination.
+
+mod delayed;
+
+pub(crate) use delayed::{delay_queue, mark_start, without_delay};
+
+use super::{Producer, Publish, Published};
+use crate::links::relay::{Addressee, Delayed, Recipient, Relay};
+use crate::links::{Addresses, Broker, LARGE_FROM_BYTES, TxnWork};
+use packhorse_access::Right;
+use packhorse_amqp091::Table;
+use packhorse_content::amqp091::{Buffers, Envelope, describe, queue_of, readdress, routing_keys};
+use packhorse_content::is_standard;
+use packhorse_content::stomp::Outgoing;
+use packhorse_engine::error::{Error, ErrorKind};
+use packhorse_engine::mail::{LinkRef, Pacing, Payload, Principal};
+use packhorse_engine::topology::{DelayedRoute, Route, Search, exchange_address, located, missing};
+use packhorse_model::{
+    Address, Head, Identity, QueueKind, QueueName, Temporary, is_system_queue, split_host,
+};
+use std::sync::Arc;
+
+/// The most that the copies of one message add to a batch outside a transaction.
+const MAX_FAN_OUT_BYTES: u64 = 64 << 20;
+/// Maximum routing keys of a message, with those in `CC` and `BCC`.
+const MAX_KEYS: usize = 1024;
+
+/// What the exchanges have decided about a message.
+#[derive(Clone, Copy, Debug, Default)]
+pub struct Routing {
+    pub copies: usize,
+}
+
+/// Returns the full name for a name in the virtual host with this prefix.
+fn qualify<'a>(prefix: &str, name: &'a str, buffer: &'a mut String) -> &'a str {
+    if prefix.is_empty() {
+        return name;
+    }
+    prefix.clone_into(buffer);
+    buffer.push_str(name);
+    buffer
+}
+
+/// Returns the prefix of the virtual host, and the envelope, for the exchange and the key in an
+/// address.
+fn envelope_of((exchange, key): &(String, String)) -> (&str, Envelope<'_>) {
+    let (prefix, exchange) = split_host(exchange);
+    (prefix, Envelope { exchange, key })
+}
+
+/// Returns the headers that exchanges see in a message of another protocol, as a field table.
+fn headers_of(head: &Head, start: &[u8]) -> Vec<u8> {
+    let mut buffers = Buffers::default();
+    let (_, properties) = describe(&Outgoing::fields(head, start), "", &mut buffers);
+    properties.headers.unwrap_or_default().0.to_vec()
+}
+
+/// Takes the distinct routes. If there is only one, `routes` keeps its allocation for the next
+/// message.
+fn take_routes(routes: &mut Vec<Route>) -> Addressee {
+    routes.sort_unstable_by_key(|route| route.queue);
+    routes.dedup_by_key(|route| route.queue);
+    match routes[..] {
+        [route] => Addressee::One(Recipient::Found(route)),
+        _ => Addressee::Routed(std::mem::take(routes)),
+    }
+}
+
+/// Fails if a node that cannot be asked may know a queue or a binding for a message that has no
+/// route here.
+fn check_unroutable(broker: &Broker<'_>) -> Result<(), Error> {
+    if broker.cx.network.cluster.is_none() {
+        return Ok(());
+    }
+    let error = broker
+        .cx
+        .not_found("there is no route for the message".into());
+    if error.kind == ErrorKind::NotJoined {
+        Err(error)
+    } else {
+        Ok(())
+    }
+}
+
+impl Addresses<'_> {
+    /// Returns the exchange that an address names, unless a queue has that name.
+    #[inline]
+    pub(in crate::links) fn find_exchange_address(
+        &self,
+        user: &Principal,
+        text: &str,
+    ) -> Result<Option<Addressee>, Error> {
+        let Some(to) = exchange_address(text) else {
+            return Ok(None);
+        };
+        if self.topology.directory().by_name(text).is_some() {
+            return Ok(None);
+        }
+
+        self.check_exchange(user, &to.0)?;
+        Ok(Some(Addressee::Exchange(to.into())))
+    }
+
+    /// Checks that a user may publish to an exchange. The default exchange needs a right on each
+    /// queue instead.
+    fn check_exchange(&self, user: &Principal, name: &str) -> Result<(), Error> {
+        if split_host(name).1.is_empty() || *user == Principal::System {
+            return Ok(());
+        }
+
+        self.cx.access.authorize_route(user, name)?;
+        let exchanges = self.topology.exchanges().all();
+        let exchange = exchanges
+            .get(name)
+            .ok_or_else(|| missing("exchange", name))?;
+        if exchange.internal {
+            let text = format!("cannot publish to internal exchange {}", located(name));
+            return Err(Error::new(ErrorKind::Unauthorized, text));
+        }
+        Ok(())
+    }
+
+    /// Fails if a queue is exclusive to another connection than that of `link`.
+    pub(crate) fn check_not_exclusive(&self, link: LinkRef, queue: &str) -> Result<(), Error> {
+        let asker = (
+            self.cx.storage.broker_id(),
+            (self.cx.incarnation, link.connection.0),
+        );
+        if let Some(declared) = self.topology.exchanges().queues().get(queue)
+            && let Some(owner) = declared.owner
+            && owner != asker
+        {
+            let text = format!(
+                "cannot obtain exclusive access to locked queue {}",
+                located(queue)
+            );
+            return Err(Error::new(ErrorKind::Locked, text));
+        }
+        Ok(())
+    }
+
+    fn route_to(&self, queue: &str) -> Option<Route> {
+        let id = self.topology.directory().by_name(queue)?.id;
+        if id.kind() != QueueKind::Queue || is_system_queue(queue) {
+            return None;
+        }
+        self.topology.route(id)
+    }
+
+    /// Returns the queues that a message can reach, whatever its headers are.
+    pub(super) fn possible_queues(&self, exchange: &str, key: &str) -> Vec<Address> {
+        let mut names = Vec::new();
+        let is_default_exchange = split_host(exchange).1.is_empty();
+        if is_default_exchange && let Ok(name) = QueueName::new(&[exchange, key].concat()) {
+            names.push(name);
+        }
+
+        self.topology
+            .exchanges()
+            .route(exchange, &[key], None, &mut Search::default(), |name| {
+                names.extend(QueueName::new(name))
+            });
+        names.into_iter().map(Address::Queue).collect()
+    }
+}
+
+impl Relay {
+    /// Returns the queues that store a message for an exchange, except for those in `avoided`.
+    fn choose_queues(
+        &mut self,
+        broker: &Broker<'_>,
+        user: &Principal,
+        (prefix, to): (&str, Envelope<'_>),
+        headers: Table<'_>,
+        avoided: &[&str],
+    ) -> Result<Addressee, Error> {
+        let addresses = broker.addresses();
+        let Relay {
+            search,
+            routes,
+            full_name,
+            ..
+        } = self;
+        let exchange = qualify(prefix, to.exchange, full_name);
+        addresses.check_exchange(user, exchange)?;
+
+        let mut all_keys = Vec::from_iter(routing_keys(headers));
+        if all_keys.len() >= MAX_KEYS {
+            let text = format!(
+                "CC and BCC must have fewer than {MAX_KEYS} routing keys, got {}",
+                all_keys.len()
+            );
+            return Err(Error::new(ErrorKind::Invalid, text));
+        }
+        if !all_keys.is_empty() {
+            all_keys.push(to.key);
+        }
+        let keys = if all_keys.is_empty() {
+            &[to.key]
+        } else {
+            &all_keys[..]
+        };
+
+        routes.clear();
+        let mut add = |queue: &str| {
+            let (own_prefix, local) = split_host(queue);
+            if own_prefix == prefix && !avoided.contains(&local) {
+                routes.extend(addresses.route_to(queue));
+            }
+        };
+
+        if to.exchange.is_empty() && Temporary::parse(queue_of(to.key)).is_some() {
+            return match addresses.find_addressee(user, queue_of(to.key), false) {
+                Err(Error {
+                    kind: ErrorKind::NotFound,
+                    ..
+                }) => Ok(Addressee::Routed(Vec::new())),
+                found => found,
+            };
+        }
+        if to.exchange.is_empty() {
+            for key in keys {
+                let queue = qualify(prefix, key, full_name);
+                addresses.cx.access.authorize(user, Right::Send, queue)?;
+                add(queue);
+            }
+            return Ok(take_routes(routes));
+        }
+
+        let mut delaying_exchanges = Vec::new();
+        let holds = |exchange: &str| {
+            let is_delayed = delayed::requested_delay_ms(headers) > 0;
+            if is_delayed {
+                delaying_exchanges.push(exchange.to_owned());
+            }
+            is_delayed
+        };
+        addresses.topology.exchanges().route_until(
+            exchange,
+            keys,
+            Some(headers),
+            search,
+            add,
+            holds,
+        );
+        if delaying_exchanges.is_empty() {
+            return Ok(take_routes(routes));
+        }
+
+        let route = DelayedRoute {
+            host_generation: addresses.topology.hosts().generation(exchange),
+            delay_ms: delayed::requested_delay_ms(headers),
+            exchanges: delaying_exchanges,
+            keys: keys.iter().map(ToString::to_string).collect(),
+        };
+        routes.sort_unstable_by_key(|route| route.queue);
+        routes.dedup_by_key(|route| route.queue);
+        Ok(Addressee::Delayed(Arc::new(Delayed {
+            route,
+            undelayed: std::mem::take(routes),
+        })))
+    }
+}
+
+impl Producer {
+    fn relay_mut(&mut self) -> &mut Relay {
+        self.relay.as_mut().expect("the producer is a relay")
+    }
+
+    /// Lets a relay's messages for this exchange succeed without a route, as those for a topic do.
+    pub fn allow_unroutable(&mut self, exchange: &'static str) {
+        self.relay_mut().lenient_exchange = Some(exchange);
+    }
+
+    /// Returns whether a relay's next message is for an exchange, or for a queue that was declared
+    /// over AMQP 0-9-1.
+    pub fn is_next_for_amqp091(&self, broker: &Broker<'_>) -> bool {
+        match self.relay.as_ref().and_then(|relay| relay.next.as_ref()) {
+            Some(Addressee::Exchange(_)) => true,
+            Some(Addressee::One(Recipient::Found(route))) => broker.has_queue_type(route.queue),
+            _ => false,
+        }
+    }
+
+    /// Sets the destinations of a relay's next message.
+    pub(crate) fn address_next(&mut self, to: Addressee) {
+        self.relay_mut().next = Some(to);
+    }
+
+    /// Sets the destinations of a relay's next message, except for the queues in `avoided`. Counts
+    /// it if it has none. All names are those within the virtual host with `prefix`.
+    pub fn address_exchange(
+        &mut self,
+        broker: &mut Broker<'_>,
+        (prefix, to): (&str, Envelope<'_>),
+        headers: Table<'_>,
+        avoided: &[&str],
+    ) -> Result<Routing, Error> {
+        let relay = self.relay.as_mut().expect("the producer is a relay");
+        let chosen = relay.choose_queues(broker, &self.user, (prefix, to), headers, avoided)?;
+        let copies = match &chosen {
+            Addressee::Routed(routes) => routes.len(),
+            Addressee::Delayed(delayed) => delayed.undelayed.len() + 1,
+            _ => 1,
+        };
+
+        if copies == 0 {
+            // The agent keeps a dead letter that has no route.
+            if self.link.connection != packhorse_engine::mail::AGENT
+                || self.user != Principal::System
+            {
+                let exchange = qualify(prefix, to.exchange, &mut self.relay_mut().full_name);
+                broker
+                    .cx
+                    .record_unrouted(exchange, "no queue matches at the exchange");
+            }
+            check_unroutable(broker)?;
+        }
+
+        self.address_next(chosen);
+        Ok(Routing { copies })
+    }
+
+    /// Sets the destinations of a relay's next message, which has waited at delayed exchanges.
+    /// Counts it if it has none.
+    pub(crate) fn address_due(
+        &mut self,
+        broker: &mut Broker<'_>,
+        route: &DelayedRoute,
+        headers: Table<'_>,
+    ) -> Result<(), Error> {
+        let mut routes = self.routes_after_delay(broker, route, headers);
+        if routes.is_empty() {
+            check_unroutable(broker)?;
+            broker.cx.record_unrouted(
+                &route.exchanges.join(", "),
+                "no queue matches at the delayed exchange",
+            );
+        }
+        self.address_next(take_routes(&mut routes));
+        Ok(())
+    }
+
+    fn routes_after_delay(
+        &mut self,
+        broker: &Broker<'_>,
+        route: &DelayedRoute,
+        headers: Table<'_>,
+    ) -> Vec<Route> {
+        let addresses = broker.addresses();
+        let keys = Vec::from_iter(route.keys.iter().map(String::as_str));
+
+        let mut routes = Vec::new();
+        for exchange in &route.exchanges {
+            let add = |queue: &str| routes.extend(addresses.route_to(queue));
+            addresses.topology.exchanges().route(
+                exchange,
+                &keys,
+                Some(headers),
+                &mut self.relay_mut().search,
+                add,
+            );
+        }
+        routes
+    }
+
+    /// Completes the routing of a message for an exchange.
+    pub(super) fn resolve_exchange(
+        &mut self,
+        broker: &mut Broker<'_>,
+        to: Addressee,
+        message: &mut Publish<'_>,
+    ) -> Result<Addressee, Error> {
+        let delayed_upload = self
+            .upload
+            .as_mut()
+            .and_then(|upload| upload.delayed.take());
+        let is_unmarked_file = message.payload.file().is_some() && delayed_upload.is_none();
+
+        let to = match to {
+            Addressee::Exchange(address) => {
+                self.route_foreign(broker, &address, delayed_upload, message)?
+            }
+            to => to,
+        };
+        match to {
+            Addressee::Delayed(_) if is_unmarked_file => Err(Error::new(
+                ErrorKind::RolledBack,
+                "the routes changed while the message arrived; send it again",
+            )),
+            Addressee::Delayed(delayed) => self.hold_back(broker, delayed, message),
+            to => Ok(to),
+        }
+    }
+
+    /// Routes a message of another protocol. It has no way to return, so it must be routable.
+    fn route_foreign(
+        &mut self,
+        broker: &mut Broker<'_>,
+        address: &(String, String),
+        delayed_upload: Option<Arc<Delayed>>,
+        message: &mut Publish<'_>,
+    ) -> Result<Addressee, Error> {
+        let (prefix, to) = envelope_of(address);
+
+        if let (Some(Identity::Number(_)), Ok(name)) = (
+            message.identity,
+            QueueName::new(&format!("/{:.60}", to.exchange)),
+        ) {
+            message.identity = self.identify_copies(broker, &Address::Queue(name), message);
+        }
+        if message.pacing == Pacing::Credit {
+            message.pacing = Pacing::Refusable;
+        }
+
+        if let Some(delayed) = delayed_upload {
+            broker.addresses().check_exchange(&self.user, &address.0)?;
+            return Ok(Addressee::Delayed(delayed));
+        }
+
+        let headers = headers_of(&message.head, self.fields_of(message));
+        let routing = self.address_exchange(broker, (prefix, to), Table(&headers), &[])?;
+        let routed = self
+            .relay_mut()
+            .next
+            .take()
+            .expect("the message was just addressed");
+        if routing.copies == 0 && self.relay_mut().lenient_exchange != Some(address.0.as_str()) {
+            let text = format!(
+                "exchange {:?} has no queue for the routing key {:?}",
+                to.exchange, to.key
+            );
+            return Err(Error::new(ErrorKind::NotFound, text));
+        }
+
+        if is_standard(&message.head)
+            && let Some(content) = message.payload.bytes()
+        {
+            let content = readdress(content, to);
+            // A delayed message is made large if it must be.
+            if content.len() <= LARGE_FROM_BYTES || matches!(routed, Addressee::Delayed(_)) {
+                message.payload = Payload::Shared(content.into());
+            }
+        }
+        Ok(routed)
+    }
+
+    /// Returns whether each queue can store its copy at once and by itself.
+    pub(super) fn may_fan_out(
+        &self,
+        broker: &Broker<'_>,
+        routes: &[Route],
+        message: &Publish<'_>,
+    ) -> bool {
+        let are_all_deleted = routes
+            .iter()
+            .all(|route| broker.topology.route(route.queue).is_none());
+        if are_all_deleted {
+            return true;
+        }
+
+        let has_rules = routes
+            .iter()
+            .any(|route| broker.topology.is_forwarded(route.queue));
+        let total_bytes = message.payload.length() * routes.len() as u64;
+        !has_rules && broker.may_publish_now(self, message) && total_bytes <= MAX_FAN_OUT_BYTES
+    }
+
+    /// Publishes a copy to each queue that still exists. The confirm waits for all of them.
+    pub(super) fn fan_out(
+        &mut self,
+        broker: &mut Broker<'_>,
+        mut routes: Vec<Route>,
+        txns: &mut TxnWork,
+        message: &Publish<'_>,
+    ) -> Published {
+        let mut result = Published::Pending;
+        routes.retain(|route| broker.topology.route(route.queue).is_some());
+        if routes.is_empty() {
+            broker.abort_large(self);
+            broker.cx.storage.discard(&message.payload);
+            result = broker.complete(self.link, txns, message);
+        } else if let (Some(tag), None) = (message.confirm, message.txn) {
+            broker.links.tallies.expect(self.link, tag, routes.len());
+        }
+
+        for route in &routes {
+            result = broker.publish_now(
+                self,
+                *route,
+                txns,
+                Publish {
+                    payload: message.payload.clone(),
+                    ..*message
+                },
+            );
+            if let Published::Refused(_) = result {
+                broker.discard(txns, message);
+                break;
+            }
+        }
+
+        // The next message reuses the allocation.
+        self.relay_mut().routes = routes;
+        result
+    }
+}

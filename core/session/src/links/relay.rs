@@ -1,0 +1,217 @@
+//! Producers without an address, whose messages each name their destination.
+//!
+//! The credit of such a link depends on no queue. A message for a full queue waits at that queue,
+//! so others pass it. A message for a missing queue waits in the link's backlog while the queue is
+//! created.
+
+use super::{AddressOptions, Addresses, Broker, TemporaryService};
+use packhorse_access::Right;
+use packhorse_engine::error::{Error, ErrorKind};
+use packhorse_engine::mail::{LinkRef, Principal, Request};
+use packhorse_engine::topology::{DelayedRoute, Route, ServiceName, check_not_service};
+use packhorse_model::{Address, QueueId, QueueName, SortedSet};
+use std::sync::Arc;
+use std::task::Poll;
+
+/// Where one message goes.
+#[derive(Clone, Debug)]
+pub(crate) enum Recipient {
+    Found(Route),
+    Missing(Address),
+    Creating(Address),
+    Refused(Box<Error>),
+}
+
+impl Recipient {
+    pub(super) fn on_created(&mut self, error: Option<Box<Error>>) {
+        if let Recipient::Creating(address) = self {
+            *self = match error {
+                Some(error) => Recipient::Refused(error),
+                None => Recipient::Missing(address.clone()),
+            };
+        }
+    }
+}
+
+/// What a sender has addressed.
+#[derive(Clone, Debug)]
+pub(crate) enum Addressee {
+    One(Recipient),
+    /// The members of a composite destination.
+    Several(Vec<Address>),
+    /// An address with a [`ServiceName`].
+    Service(Address),
+    /// An exchange and a routing key, in the address of a message whose headers are not known yet.
+    Exchange(Arc<(String, String)>),
+    /// The queues that an exchange has chosen, which may be none.
+    Routed(Vec<Route>),
+    /// The message has reached a delayed exchange.
+    Delayed(Arc<Delayed>),
+}
+
+/// What the exchanges have decided about a message that one of them delays.
+#[derive(Debug)]
+pub(crate) struct Delayed {
+    pub(super) route: DelayedRoute,
+    /// The queues that it reaches without passing a delayed exchange.
+    pub(super) undelayed: Vec<Route>,
+}
+
+#[derive(Debug, Default)]
+pub(crate) struct Relay {
+    /// The addressee of the message that is arriving.
+    pub(crate) next: Option<Addressee>,
+    /// The addressee of all messages, if the link has an address that is no queue or topic.
+    pub(super) fixed: Option<Addressee>,
+    latest: LatestAddress,
+    /// Memory for routing through exchanges.
+    pub(super) search: packhorse_engine::topology::Search,
+    pub(super) routes: Vec<Route>,
+    pub(super) full_name: String,
+    /// The exchange at which a message without a route is dropped instead of refused.
+    pub(super) lenient_exchange: Option<&'static str>,
+    /// The queues with limits that know this link.
+    limited: SortedSet<QueueId>,
+}
+
+/// The address of the previous message, which most messages repeat.
+#[derive(Debug, Default)]
+struct LatestAddress {
+    text: String,
+    bare_is_topic: bool,
+    queue: Option<(QueueId, QueueName)>,
+}
+
+impl Relay {
+    /// As [`Addresses::find_addressee`]. A repeated address is authorized again, but not parsed.
+    #[inline]
+    pub(super) fn look_up(
+        &mut self,
+        addresses: &Addresses<'_>,
+        user: &Principal,
+        to: &str,
+        bare_is_topic: bool,
+    ) -> Result<Addressee, Error> {
+        let latest = &mut self.latest;
+        if let Some((queue, name)) = &latest.queue
+            && latest.text == to
+            && latest.bare_is_topic == bare_is_topic
+            && let Some(route) = addresses.topology.route(*queue)
+        {
+            addresses.authorize(user, Right::Send, name)?;
+            return Ok(Addressee::One(Recipient::Found(route)));
+        }
+
+        let found = addresses.find_addressee(user, to, bare_is_topic)?;
+        if let Addressee::One(Recipient::Found(Route { queue, .. })) = found {
+            latest.queue = match addresses.topology.directory().by_id(queue) {
+                // The name of a temporary destination can come to mean another node's.
+                Some(defined) if !defined.name.is_temporary() => {
+                    Some((queue, defined.name.clone()))
+                }
+                _ => None,
+            };
+            latest.bare_is_topic = bare_is_topic;
+            to.clone_into(&mut latest.text);
+        }
+        Ok(found)
+    }
+}
+
+impl Addresses<'_> {
+    pub(crate) fn find_recipient(
+        &self,
+        user: &Principal,
+        to: &str,
+        bare_is_topic: bool,
+    ) -> Result<Recipient, Error> {
+        match self.find_addressee(user, to, bare_is_topic)? {
+            Addressee::One(recipient) => Ok(recipient),
+            _ => Err(Error::new(
+                ErrorKind::Invalid,
+                format!("\"{to:.255}\" must name a queue or a topic here"),
+            )),
+        }
+    }
+
+    /// Parses the address of a message, and checks that `user` may send to it.
+    #[inline]
+    pub(super) fn find_addressee(
+        &self,
+        user: &Principal,
+        to: &str,
+        bare_is_topic: bool,
+    ) -> Result<Addressee, Error> {
+        if let Some(exchange) = self.find_exchange_address(user, to)? {
+            return Ok(exchange);
+        }
+
+        let (to, options) = self.split_address(to, bare_is_topic);
+        if !options.is_empty() {
+            AddressOptions::from_query(options)?;
+        }
+        let address = self.parse_address(to, bare_is_topic)?;
+        if ServiceName::parse(address.name().as_str()).is_some() {
+            self.authorize(user, Right::Send, address.name())?;
+            return Ok(Addressee::Service(address));
+        }
+
+        check_not_service(address.name().as_str())?;
+        self.authorize(user, Right::Send, address.name())?;
+        match self.topology.resolve(&address)? {
+            Some(route) => Ok(Addressee::One(Recipient::Found(route))),
+            None => {
+                self.check_auto_create(user, &address)?;
+                Ok(Addressee::One(Recipient::Missing(address)))
+            }
+        }
+    }
+}
+
+impl Broker<'_> {
+    /// Returns the route of a backlogged message. If that is pending,
+    /// `ProducerSignal::DestinationCreated` follows.
+    pub(super) fn poll_recipient(
+        &mut self,
+        link: LinkRef,
+        user: &Principal,
+        to: &mut Recipient,
+    ) -> Poll<Result<Route, Error>> {
+        match to {
+            Recipient::Found(route) => Poll::Ready(Ok(*route)),
+            Recipient::Refused(error) => Poll::Ready(Err((**error).clone())),
+            Recipient::Creating(_) => Poll::Pending,
+            Recipient::Missing(address) => {
+                if let Some(located) = self.addresses().temporary_address(address.name()) {
+                    *address = located;
+                }
+                if let Some(route) = self.topology.resolve(address)? {
+                    return Poll::Ready(Ok(route));
+                }
+                TemporaryService(self).require(user, address.clone(), link, true);
+                *to = Recipient::Creating(address.clone());
+                Poll::Pending
+            }
+        }
+    }
+
+    /// Introduces the link to a queue with limits, before its first message there.
+    pub(super) fn join_limited(&mut self, link: LinkRef, relay: &mut Relay, queue: QueueId) {
+        if relay.limited.insert(queue) {
+            self.request(queue, Request::OpenRelay { from: link });
+            // Forget deleted queues now and then, so that the set stays bounded.
+            if relay.limited.len().is_power_of_two() {
+                relay
+                    .limited
+                    .retain(|queue| self.topology.route(*queue).is_some());
+            }
+        }
+    }
+
+    /// Leaves the queues with limits, which then reject the link's waiting messages.
+    pub(super) fn leave_limited(&mut self, link: LinkRef, relay: &mut Relay) {
+        for queue in std::mem::take(&mut relay.limited) {
+            self.request(queue, Request::CloseProducer { from: link });
+        }
+    }
+}

@@ -1,0 +1,396 @@
+//! Settling deliveries, outside and inside transactions.
+//!
+//! An outcome in a transaction goes to the queue at once and takes effect at the commit. A rollback
+//! returns the message to the queue as seen, and the delivery is over for this link even if the
+//! peer has not settled it.
+
+use super::txn_work::{Pending, TransactedDelivery};
+use super::{Broker, Consumer, DeliveryId, TxnWork};
+use bytes::Bytes;
+use packhorse_engine::error::{Error, ErrorKind};
+use packhorse_engine::io::Level;
+use packhorse_engine::mail::{Receipt, Request, TxnHandle};
+use packhorse_model::{Outcome, SortedMap, TxnId};
+use packhorse_queue::DeliveryKey;
+use packhorse_txn::{Cause, Control, Part};
+
+/// Begins the detail of a rejection that the broker has made in place of a consumer.
+pub(crate) const UNCONVERTIBLE: &str = "cannot be converted";
+/// Returns a delivery that the client may have seen to its queue, unchanged.
+pub const RETURN_SEEN: Outcome = Outcome::ReturnSeen {
+    undeliverable_here: false,
+    annotations: Bytes::new(),
+};
+
+/// The peer's decision on one delivery.
+#[derive(Debug)]
+pub struct Settlement {
+    /// The delivery to settle.
+    pub delivery: DeliveryId,
+    /// `None` means the consumer's default outcome.
+    pub outcome: Option<Outcome>,
+    /// The front end's tag, if the peer keeps the delivery until the broker has settled it.
+    pub confirm: Option<u64>,
+    /// The transaction that the outcome belongs to.
+    pub txn: Option<TxnHandle>,
+}
+
+/// What the front end owes the peer after a settlement.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Settling {
+    /// Nothing, or nothing before the transaction ends.
+    Silent,
+    /// Confirm this tag now.
+    Confirm(u64),
+    /// `Answer::Settled` follows.
+    Pending,
+}
+
+/// An unsettled delivery's role in a transaction.
+#[derive(Clone, Copy, Debug)]
+struct Enlisted {
+    txn: TxnHandle,
+    /// The index of its outcome among the transaction's deliveries, or `None` if it was only
+    /// acquired there.
+    outcome: Option<usize>,
+}
+
+/// The unsettled deliveries of one consumer.
+#[derive(Debug, Default)]
+pub(super) struct Unsettled {
+    keys: slab::Slab<DeliveryKey>,
+    enlisted: SortedMap<DeliveryId, Enlisted>,
+}
+
+impl Unsettled {
+    pub(super) fn len(&self) -> usize {
+        self.keys.len()
+    }
+
+    pub(super) fn get(&self, id: DeliveryId) -> Option<DeliveryKey> {
+        self.keys.get(id.0).copied()
+    }
+
+    pub(super) fn take_all(&mut self) -> impl Iterator<Item = (DeliveryId, DeliveryKey)> + use<> {
+        std::mem::take(self)
+            .keys
+            .into_iter()
+            .map(|(index, key)| (DeliveryId(index), key))
+    }
+
+    #[inline]
+    pub(super) fn insert(&mut self, key: DeliveryKey) -> DeliveryId {
+        DeliveryId(self.keys.insert(key))
+    }
+
+    #[inline]
+    pub(super) fn remove(&mut self, id: DeliveryId) -> Option<DeliveryKey> {
+        if !self.enlisted.is_empty() {
+            self.enlisted.remove(&id);
+        }
+        self.keys.try_remove(id.0)
+    }
+}
+
+impl Consumer {
+    /// Returns the transaction that an unsettled delivery is part of.
+    #[inline]
+    pub fn enlisted_in(&self, delivery: DeliveryId) -> Option<TxnHandle> {
+        self.unsettled
+            .enlisted
+            .get(&delivery)
+            .map(|enlisted| enlisted.txn)
+    }
+
+    /// Records that a delivery is acquired in a transaction. Returns `None` if that takes no more
+    /// work.
+    pub(super) fn acquire_in(
+        &mut self,
+        txns: &mut TxnWork,
+        txn: TxnHandle,
+        id: DeliveryId,
+        key: DeliveryKey,
+    ) -> Option<TxnId> {
+        let txn_id = txns.txn_state(txn).filter(|state| state.is_active)?.txn;
+        let delivery = TransactedDelivery {
+            link: self.link,
+            id,
+            key,
+            confirm: None,
+            pending: Pending::Acquired,
+        };
+        txns.hold(txn, delivery);
+        self.unsettled
+            .enlisted
+            .insert(id, Enlisted { txn, outcome: None });
+        Some(txn_id)
+    }
+
+    /// Applies the peer's decision on a delivery, at once or as part of a transaction.
+    #[inline]
+    pub fn settle(
+        &mut self,
+        broker: &mut Broker<'_>,
+        txns: &mut TxnWork,
+        settlement: Settlement,
+    ) -> Settling {
+        let Settlement {
+            delivery,
+            outcome,
+            confirm,
+            txn,
+        } = settlement;
+        let outcome = outcome.unwrap_or_else(|| self.spec.default_outcome.clone());
+        if let Some(txn) = txn
+            && !self.spec.subscription.browses
+        {
+            self.settle_in(broker, txns, txn, delivery, outcome, confirm);
+            return Settling::Silent;
+        }
+
+        let Some(key) = self.unsettled.remove(delivery) else {
+            return Settling::Silent;
+        };
+        self.settle_key(broker, key, outcome, confirm)
+    }
+
+    #[inline]
+    pub(super) fn settle_key(
+        &self,
+        broker: &mut Broker<'_>,
+        key: DeliveryKey,
+        outcome: Outcome,
+        confirm: Option<u64>,
+    ) -> Settling {
+        if self.spec.subscription.browses {
+            return confirm.map_or(Settling::Silent, Settling::Confirm);
+        }
+
+        let receipt = confirm.map(|tag| Receipt {
+            link: self.link,
+            tag,
+        });
+        let request = Request::Settle {
+            key,
+            outcome,
+            receipt,
+        };
+        broker.request(self.queue, request);
+        if confirm.is_some() {
+            Settling::Pending
+        } else {
+            Settling::Silent
+        }
+    }
+
+    fn settle_in(
+        &mut self,
+        broker: &mut Broker<'_>,
+        txns: &mut TxnWork,
+        handle: TxnHandle,
+        id: DeliveryId,
+        outcome: Outcome,
+        confirm: Option<u64>,
+    ) {
+        match self.unsettled.enlisted.get(&id) {
+            // One delivery cannot be part of two transactions, so neither may commit.
+            Some(&Enlisted { txn: other, .. }) if other != handle => {
+                txns.fail_txn(broker, handle, Cause::OperationFailed);
+                return txns.fail_txn(broker, other, Cause::OperationFailed);
+            }
+            // The first outcome stands, but the peer may have stopped waiting for a confirm.
+            Some(&Enlisted {
+                outcome: Some(index),
+                ..
+            }) => {
+                if confirm.is_none() {
+                    self.unsettled.remove(id);
+                    txns.waive_confirm(handle, index);
+                }
+                return;
+            }
+            _ => {}
+        }
+
+        let key = if confirm.is_none() {
+            self.unsettled.remove(id)
+        } else {
+            self.unsettled.keys.get(id.0).copied()
+        };
+        let Some(key) = key else {
+            return txns.fail_txn(broker, handle, Cause::Stale);
+        };
+
+        let pending = match txns.consume_in(handle) {
+            None => Pending::Late(outcome),
+            Some((txn, control)) => {
+                if self.add_removals(broker, txn, control, 1) {
+                    broker.request(self.queue, Request::StageSettle { txn, key, outcome });
+                } else {
+                    self.settle_key(broker, key, RETURN_SEEN, None);
+                }
+                if confirm.is_none() {
+                    return;
+                }
+                Pending::Staged
+            }
+        };
+
+        let delivery = TransactedDelivery {
+            link: self.link,
+            id,
+            key,
+            confirm,
+            pending,
+        };
+        let outcome = txns.hold(handle, delivery);
+        if confirm.is_some() {
+            let enlisted = Enlisted {
+                txn: handle,
+                outcome,
+            };
+            self.unsettled.enlisted.insert(id, enlisted);
+        }
+    }
+
+    /// Acknowledges leading `deliveries` in a transaction with one request, and without confirms.
+    ///
+    /// Returns how many it took. The next one needs [`Consumer::settle`].
+    pub fn accept_in(
+        &mut self,
+        broker: &mut Broker<'_>,
+        txns: &mut TxnWork,
+        handle: TxnHandle,
+        deliveries: impl Iterator<Item = DeliveryId>,
+    ) -> usize {
+        if self.spec.subscription.browses || !self.unsettled.enlisted.is_empty() {
+            return 0;
+        }
+        let Some((txn, control)) = txns.consume_in(handle) else {
+            return 0;
+        };
+
+        let keys = txns.key_buffer();
+        keys.extend(deliveries.map_while(|id| self.unsettled.keys.try_remove(id.0)));
+        if !keys.is_empty() && self.add_removals(broker, txn, control, keys.len()) {
+            broker.queues.stage_accept(broker.cx, self.queue, txn, keys);
+        } else {
+            for key in keys.iter() {
+                self.settle_key(broker, *key, RETURN_SEEN, None);
+            }
+        }
+        keys.len()
+    }
+
+    /// Acknowledges deliveries in a transaction. They stay unsettled until
+    /// [`Consumer::on_committed`].
+    pub fn accept_retained(
+        &self,
+        broker: &mut Broker<'_>,
+        txns: &mut TxnWork,
+        handle: TxnHandle,
+        deliveries: impl Iterator<Item = DeliveryId>,
+    ) {
+        let Some((txn, control)) = txns.consume_in(handle) else {
+            return;
+        };
+        let keys = txns.key_buffer();
+        keys.extend(deliveries.filter_map(|id| self.unsettled.get(id)));
+        if !keys.is_empty() && self.add_removals(broker, txn, control, keys.len()) {
+            broker.queues.stage_accept(broker.cx, self.queue, txn, keys);
+        }
+    }
+
+    /// Registers settlements with the transaction's home. Returns whether it took them.
+    fn add_removals(
+        &self,
+        broker: &mut Broker<'_>,
+        txn: TxnId,
+        control: Control,
+        count: usize,
+    ) -> bool {
+        let part = Part {
+            removes: count as u64,
+            ..Part::default()
+        };
+        let Err(why) =
+            broker
+                .transactions
+                .add_work(broker.cx, broker.queues, txn, control, self.queue, part)
+        else {
+            return true;
+        };
+
+        let deliveries = if count == 1 {
+            "a delivery".to_string()
+        } else {
+            format!("{count} deliveries")
+        };
+        let text = format!(
+            "the settlement of {deliveries} in transaction {txn} was refused: {}",
+            Error::from(why).text
+        );
+        broker.log(Level::Info, self.link.connection, text);
+        false
+    }
+
+    /// Completes a delivery whose transaction has ended.
+    ///
+    /// Fails, and the link must end, if a rollback takes deliveries back while the link
+    /// `is_sending` one in chunks.
+    pub(crate) fn complete_transacted(
+        &mut self,
+        broker: &mut Broker<'_>,
+        delivery: TransactedDelivery,
+        committed: bool,
+        is_sending: bool,
+    ) -> Result<Settling, Error> {
+        let TransactedDelivery {
+            id,
+            key,
+            confirm,
+            pending,
+            ..
+        } = delivery;
+
+        // The id may have been settled and reused.
+        let is_unsettled = self.unsettled.keys.get(id.0) == Some(&key);
+        let only_acquired = is_unsettled
+            && self
+                .unsettled
+                .enlisted
+                .get(&id)
+                .is_some_and(|enlisted| enlisted.outcome.is_none());
+
+        let outcome = match pending {
+            Pending::Acquired if !only_acquired => return Ok(Settling::Silent),
+            // The delivery stays with the link, outside any transaction.
+            Pending::Acquired if committed => {
+                self.unsettled.enlisted.remove(&id);
+                return Ok(Settling::Silent);
+            }
+            Pending::Acquired if is_sending => {
+                let text =
+                    "a transaction was rolled back during a delivery that was acquired in it";
+                return Err(Error::new(ErrorKind::RolledBack, text));
+            }
+            // The peer may still settle the delivery, so its id stays taken. The queue will ignore
+            // the stale key.
+            Pending::Acquired => {
+                self.unsettled.enlisted.remove(&id);
+                return Ok(self.settle_key(broker, key, RETURN_SEEN, None));
+            }
+            Pending::Late(outcome) if committed => Some(outcome),
+            Pending::Late(_) => Some(RETURN_SEEN),
+            Pending::Staged => None,
+        };
+
+        if is_unsettled {
+            self.unsettled.remove(id);
+        }
+        Ok(match outcome {
+            Some(outcome) => self.settle_key(broker, key, outcome, confirm),
+            None => confirm.map_or(Settling::Silent, Settling::Confirm),
+        })
+    }
+}

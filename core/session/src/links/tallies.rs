@@ -1,0 +1,94 @@
+//! Combines the answers of several queues to one message.
+
+use packhorse_engine::error::{Error, ErrorKind};
+use packhorse_engine::mail::{Answer, LinkRef, ProducerSignal};
+use packhorse_model::SortedMap;
+
+/// The tag of the answers that a producer's credit waits for. No front end uses it.
+pub(super) const CREDIT_TAG: u64 = u64::MAX - 1;
+
+/// The answers to one message so far.
+#[derive(Debug, Default)]
+struct Tally {
+    missing: usize,
+    error: Option<Box<Error>>,
+}
+
+/// The messages that wait for several answers, by link and tag.
+#[derive(Debug, Default)]
+pub struct Tallies(SortedMap<(LinkRef, u64), Tally>);
+
+impl Tallies {
+    pub(super) fn len(&self) -> usize {
+        self.0.len()
+    }
+
+    pub(super) fn expect(&mut self, link: LinkRef, tag: u64, answers: usize) {
+        self.0.entry((link, tag)).or_default().missing += answers;
+    }
+
+    #[inline]
+    pub(super) fn awaits(&self, link: LinkRef, tag: u64) -> bool {
+        !self.0.is_empty() && self.0.contains_key(&(link, tag))
+    }
+
+    /// Returns whether an answer must pass through [`Tallies::combine`].
+    #[inline]
+    pub fn concerns(&self, link: LinkRef, answer: &Answer) -> bool {
+        if self.0.is_empty() {
+            return false;
+        }
+        match *answer {
+            Answer::Confirmed { first, last } => {
+                self.0.range((link, first)..=(link, last)).next().is_some()
+            }
+            Answer::Rejected { tag, .. } => self.awaits(link, tag),
+            _ => false,
+        }
+    }
+
+    /// Returns what the link is to be told.
+    pub fn combine(&mut self, link: LinkRef, answer: Answer) -> Vec<Answer> {
+        match answer {
+            Answer::Confirmed { first, last } => (first..=last)
+                .filter_map(|tag| self.count_one(link, tag, None))
+                .collect(),
+            Answer::Rejected { tag, error } => {
+                Vec::from_iter(self.count_one(link, tag, Some(error.into())))
+            }
+            other => vec![other],
+        }
+    }
+
+    /// Counts one queue's answer. Returns the combined answer if that was the last.
+    fn count_one(&mut self, link: LinkRef, tag: u64, error: Option<Box<Error>>) -> Option<Answer> {
+        if let Some(tally) = self.0.get_mut(&(link, tag))
+            && tally.missing > 1
+        {
+            tally.missing -= 1;
+            tally.error = graver(tally.error.take(), error);
+            return None;
+        }
+
+        let earlier = self.0.remove(&(link, tag)).and_then(|tally| tally.error);
+        if tag == CREDIT_TAG {
+            return Some(Answer::Producer(ProducerSignal::StoreChanged));
+        }
+        Some(match graver(earlier, error) {
+            Some(error) => Answer::Rejected { tag, error: *error },
+            None => Answer::Confirmed {
+                first: tag,
+                last: tag,
+            },
+        })
+    }
+}
+
+/// Chooses the error to report. A publisher to an exchange ignores that a queue was deleted, so
+/// that must not hide another error.
+fn graver(first: Option<Box<Error>>, second: Option<Box<Error>>) -> Option<Box<Error>> {
+    first
+        .into_iter()
+        .chain(second)
+        .min_by_key(|error| matches!(error.kind, ErrorKind::Deleted | ErrorKind::Lapsed))
+}

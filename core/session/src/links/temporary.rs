@@ -1,0 +1,266 @@
+//! Temporary queues and topics. Each ends with the link that created it, and only that link's
+//! connection consumes.
+
+mod feeds;
+mod index;
+mod nodes;
+mod wire;
+
+pub use nodes::TemporaryService;
+
+use super::{Addresses, Broker, TemporaryInfo};
+use index::{Index, home_of};
+use nodes::{Asker, Question, is_joining, missing, possible_homes};
+use packhorse_access::Role;
+use packhorse_engine::error::{Error, ErrorKind};
+use packhorse_engine::mail::{
+    Body, LinkRef, NewTemporary, Principal, QueuesMail, REGISTRY, Receipt,
+};
+use packhorse_model::{Address, BrokerId, ConnectionId, QueueName, ShardId, SortedMap, Temporary};
+use std::sync::Arc;
+
+/// The temporary destinations of this shard's connections, and what the shard knows of all others.
+#[derive(Debug, Default)]
+pub(crate) struct Temporaries {
+    by_creator: SortedMap<LinkRef, OwnTemporary>,
+    owners: SortedMap<QueueName, ConnectionId>,
+    pub(crate) index: Index,
+    feeds: feeds::Feeds,
+    last_question: u64,
+    questions: SortedMap<u64, Question>,
+    /// In a cluster: the latest deletion, which the barrier of the same command waits for.
+    deleted: Option<(ConnectionId, QueueName)>,
+}
+
+/// A temporary destination that a link of this shard has created.
+#[derive(Clone, Debug)]
+struct OwnTemporary {
+    name: QueueName,
+    /// The shard that holds the destination.
+    shard: ShardId,
+    /// The name that the client has chosen for it.
+    alias: Option<Arc<str>>,
+}
+
+impl Temporaries {
+    pub(super) fn insert(
+        &mut self,
+        link: LinkRef,
+        name: QueueName,
+        shard: ShardId,
+        alias: Option<Arc<str>>,
+    ) {
+        let own = OwnTemporary {
+            name: name.clone(),
+            shard,
+            alias,
+        };
+        self.by_creator.insert(link, own);
+        self.owners.insert(name, link.connection);
+    }
+
+    pub(crate) fn is_owner(&self, link: LinkRef) -> bool {
+        self.by_creator.contains_key(&link)
+    }
+
+    pub(super) fn has_owner(&self, name: &QueueName) -> bool {
+        self.owners.contains_key(name)
+    }
+
+    pub(super) fn len(&self) -> usize {
+        self.by_creator.len().max(self.owners.len()) + self.questions.len() + self.feeds.len()
+    }
+}
+
+impl<'a> Addresses<'a> {
+    /// Returns the destination that a temporary name leads to, if that is known to exist on some
+    /// node.
+    pub(super) fn locate_temporary(self, name: &QueueName) -> Option<&'a TemporaryInfo> {
+        let index = &self.temporaries.index;
+        let home = home_of(name)?;
+        // An unreachable home node may have a destination of another user under this name.
+        let is_known = home == self.cx.storage.broker_id()
+            || self.is_reachable(home)
+            || index.get(name).is_some();
+        if is_known { index.current(name) } else { None }
+    }
+
+    fn is_reachable(&self, node: BrokerId) -> bool {
+        self.cx
+            .members
+            .others
+            .get(&node)
+            .is_some_and(|member| member.path.is_some() && !member.is_legacy)
+    }
+
+    /// Returns the address that a temporary name leads to, or `None` for any other name. The proxy
+    /// for a temporary topic of another broker is a queue.
+    #[inline]
+    pub(super) fn temporary_address(&self, name: &QueueName) -> Option<Address> {
+        let mut parts = Temporary::parse(name.as_str())?;
+        let mut name = name;
+        if !self.cx.members.others.is_empty()
+            && !self.temporaries.owners.contains_key(name)
+            && let Some(found) = self.locate_temporary(name)
+        {
+            name = &found.name;
+            parts = Temporary::parse(name.as_str())?;
+        }
+
+        let is_topic = parts.is_topic && parts.home == self.cx.storage.broker_id();
+        Some(if is_topic {
+            Address::Topic(name.clone())
+        } else {
+            Address::Queue(name.clone())
+        })
+    }
+
+    /// Returns whether no other broker need be asked about a temporary name that has no queue here.
+    pub(super) fn has_temporary_ended(&self, name: &QueueName) -> bool {
+        let is_alone = !is_joining(self.cx) && possible_homes(self.cx, name).next().is_none();
+        if is_alone && home_of(name) == Some(self.cx.storage.broker_id()) {
+            return true;
+        }
+        self.temporaries.index.has_ended(name) && self.locate_temporary(name).is_none()
+    }
+
+    /// Fails if `name` is a temporary destination of another user, unless `user` is an
+    /// administrator.
+    pub(super) fn check_temporary_creator(
+        &self,
+        user: &Principal,
+        name: &QueueName,
+    ) -> Result<(), Error> {
+        if self.temporaries.index.get(name).is_some()
+            && let Some(home) = home_of(name).and_then(|home| self.cx.members.others.get(&home))
+        {
+            let text = format!(
+                "the temporary destination \"{name}\" can be deleted only on node \"{}\"",
+                home.name
+            );
+            return Err(Error::new(ErrorKind::Unauthorized, text));
+        }
+
+        if !name.is_temporary() {
+            return Ok(());
+        }
+        let Some(id) = self.topology.temporary(name) else {
+            return Ok(());
+        };
+
+        let is_creator = self
+            .topology
+            .creator(id)
+            .is_some_and(|creator| Some(creator) == user.user());
+        if is_creator || self.cx.access.role(user) == Some(Role::Admin) {
+            return Ok(());
+        }
+        let text = format!(
+            "\"{name}\" is a temporary destination; only its creator and administrators can delete it"
+        );
+        Err(Error::new(ErrorKind::Unauthorized, text))
+    }
+}
+
+impl Broker<'_> {
+    /// Names a new temporary destination, which is created when `link` opens with that address.
+    /// If the open fails, even at once, call [`Broker::cancel_open`].
+    pub fn name_temporary(&mut self, link: LinkRef, is_topic: bool) -> QueueName {
+        let nonce = u128::from_be_bytes(self.nonce());
+        let name = Temporary::name(is_topic, self.cx.storage.broker_id(), nonce);
+        let shard = if is_topic { REGISTRY } else { link.shard };
+        self.links
+            .temporaries
+            .insert(link, name.clone(), shard, None);
+        name
+    }
+
+    /// Begins to create the destination that was named for `link`. Returns whether there is one.
+    pub(super) fn create_temporary(&mut self, link: LinkRef, user: &Principal) -> bool {
+        let Some(OwnTemporary { name, shard, alias }) =
+            self.links.temporaries.by_creator.get(&link).cloned()
+        else {
+            return false;
+        };
+
+        let mail = QueuesMail::CreateTemporary(NewTemporary {
+            name,
+            alias,
+            creator: link,
+            user: user.user().cloned(),
+        });
+        self.cx.outbox.send(shard, Body::Queues(mail));
+        true
+    }
+
+    /// Continues to open the link that has created a destination, once the other nodes know of
+    /// that.
+    pub(super) fn announce_temporary(&mut self, link: LinkRef) {
+        if let Some(own) = self.links.temporaries.by_creator.get(&link)
+            && !self.cx.members.others.is_empty()
+        {
+            let name = own.name.clone();
+            TemporaryService(self).when_announced(name, Asker::Creator(link));
+        } else {
+            self.claim_name(link);
+        }
+    }
+
+    /// Answers when the other nodes know what the connection has just deleted. Returns whether
+    /// there is anything.
+    pub(super) fn await_deleted_temporaries(&mut self, receipt: Receipt) -> bool {
+        let deleted = self
+            .links
+            .temporaries
+            .deleted
+            .take_if(|(by, _)| *by == receipt.link.connection);
+        let Some((_, name)) = deleted else {
+            return false;
+        };
+        TemporaryService(self).when_announced(name, Asker::Barrier(receipt));
+        true
+    }
+
+    /// Deletes the destination that `link` has created, if there is one.
+    pub(super) fn delete_temporary(&mut self, link: LinkRef) {
+        if let Some(OwnTemporary { name, shard, .. }) =
+            self.links.temporaries.by_creator.remove(&link)
+        {
+            self.links.temporaries.owners.remove(&name);
+            if !self.cx.members.others.is_empty() {
+                self.links.temporaries.deleted = Some((link.connection, name.clone()));
+            }
+            self.cx.outbox.send(
+                shard,
+                Body::Queues(QueuesMail::DeleteTemporary(name, Some(link))),
+            );
+        }
+    }
+
+    /// Fails if `name` is a temporary destination of another connection.
+    pub(super) fn check_temporary_consumer(
+        &self,
+        link: LinkRef,
+        name: &QueueName,
+    ) -> Result<(), Error> {
+        if !name.is_temporary() || self.links.temporaries.owners.get(name) == Some(&link.connection)
+        {
+            return Ok(());
+        }
+
+        let addresses = self.addresses();
+        if self.topology.temporary(name).is_none() && addresses.locate_temporary(name).is_none() {
+            let doubt = if addresses.has_temporary_ended(name) {
+                None
+            } else {
+                possible_homes(self.cx, name).find(|node| !addresses.is_reachable(*node))
+            };
+            return Err(missing(self.cx, name, doubt));
+        }
+
+        let text = format!(
+            "only the connection that created the temporary destination \"{name}\" may consume from it"
+        );
+        Err(Error::new(ErrorKind::Unauthorized, text))
+    }
+}

@@ -1,0 +1,376 @@
+//! Temporary destinations in a cluster: takes in what other nodes announce, and asks them about
+//! unknown names.
+//!
+//! An announcement may be late, so only the possible homes can tell that a destination does not
+//! exist.
+
+use super::feeds::{self, FEED};
+use super::index::home_of;
+use super::wire::{Details, Request, Update};
+use crate::links::{Broker, DirectoryEvent, Event, TemporaryInfo};
+use bytes::Bytes;
+use packhorse_engine::context::Context;
+use packhorse_engine::error::{Error, ErrorKind};
+use packhorse_engine::mail::{
+    Answer, Body, Caller, LinkRef, LinksMail, OpenStep, Principal, QueuesMail, REGISTRY, Receipt,
+    Service, ServiceEvent,
+};
+use packhorse_engine::topology::Waiter;
+use packhorse_lane::wire::Wire;
+use packhorse_model::{Address, BrokerId, ConnectionId, QueueName, ShardId, Temporary};
+
+const FIND_TIMEOUT_MS: u64 = 10_000;
+
+/// What continues when the nodes have answered.
+#[derive(Clone, Copy, Debug)]
+pub(in crate::links) enum Asker {
+    /// An opening link that has created the destination.
+    Creator(LinkRef),
+    /// A barrier that follows its deletion.
+    Barrier(Receipt),
+    /// An opening link that wants to use it.
+    Link(LinkRef),
+    /// The first backlogged message of a producer without an address.
+    Relay(LinkRef),
+}
+
+#[derive(Debug)]
+pub(crate) struct Question {
+    name: QueueName,
+    asker: Asker,
+    unanswered: usize,
+    /// A node that has not denied having the destination.
+    doubt: Option<BrokerId>,
+}
+
+/// Returns the nodes that may have a destination. A name that a client has chosen seems to have
+/// this node as its home.
+pub(super) fn possible_homes(cx: &Context, name: &QueueName) -> impl Iterator<Item = BrokerId> {
+    let home = home_of(name);
+    let own = cx.storage.broker_id();
+    let current = cx
+        .members
+        .others
+        .iter()
+        .filter(|(_, member)| !member.is_legacy)
+        .map(|(node, _)| *node);
+    current.filter(move |node| home == Some(own) || home == Some(*node))
+}
+
+/// The view that shares temporary destinations with the other nodes.
+pub struct TemporaryService<'a, 'b>(pub &'a mut Broker<'b>);
+
+impl TemporaryService<'_, '_> {
+    /// Begins to create a missing queue, topic or proxy for a link, unless other nodes must be
+    /// asked first.
+    pub(in crate::links) fn require(
+        self,
+        user: &Principal,
+        address: Address,
+        link: LinkRef,
+        is_relay: bool,
+    ) {
+        let (asker, waiter) = if is_relay {
+            (Asker::Relay(link), Waiter::Relay(link))
+        } else {
+            (Asker::Link(link), Waiter::Link(link))
+        };
+        let Broker {
+            cx,
+            topology,
+            links,
+            ..
+        } = &mut *self.0;
+        let name = address.name();
+        let homes = Vec::from_iter(possible_homes(cx, name));
+
+        if links.temporaries.index.get(name).is_some() {
+            // The proxy holds the replies of all users, so it does not belong to the first of them.
+            topology.require_address(cx, &Principal::System, address, waiter);
+        } else if !homes.is_empty() {
+            self.ask(&homes, name.clone(), asker);
+        } else if name.is_temporary() && is_joining(cx) {
+            self.conclude(Question {
+                name: name.clone(),
+                asker,
+                unanswered: 0,
+                doubt: None,
+            });
+        } else {
+            topology.require_address(cx, user, address, waiter);
+        }
+    }
+
+    /// Continues when the reachable nodes know of this node's changes so far.
+    pub(in crate::links) fn when_announced(self, name: QueueName, asker: Asker) {
+        let own = self.0.cx.storage.broker_id();
+        self.ask(&[own], name, asker);
+    }
+
+    fn ask(self, nodes: &[BrokerId], name: QueueName, asker: Asker) {
+        let state = &mut self.0.links.temporaries;
+        let request = Request::Find(name.clone());
+        state.last_question += 1;
+        let question = Question {
+            name,
+            asker,
+            unanswered: nodes.len(),
+            doubt: None,
+        };
+        state.questions.insert(state.last_question, question);
+        for node in nodes {
+            self.0.cx.call(
+                *node,
+                Service::Temporary,
+                state.last_question,
+                FIND_TIMEOUT_MS,
+                request.encode(),
+            );
+        }
+    }
+
+    fn conclude(self, question: Question) {
+        let Question {
+            name, asker, doubt, ..
+        } = question;
+        let error = match self.0.addresses().locate_temporary(&name) {
+            Some(_) => None,
+            None => Some(missing(self.0.cx, &name, doubt)),
+        };
+
+        let outbox = &mut self.0.cx.outbox;
+        match (asker, error) {
+            (Asker::Creator(link), _) => self.0.claim_name(link),
+            (Asker::Barrier(Receipt { link, tag }), _) => {
+                outbox.answer(link, Answer::Settled { tag })
+            }
+            (Asker::Link(link), None) => outbox.post(OpenStep::Resolve.of(link)),
+            (Asker::Link(link), Some(error)) => outbox.answer(link, Answer::Ended(error)),
+            (Asker::Relay(link), error) => outbox.post(Body::Links(LinksMail::DestinationCreated(
+                link,
+                error.map(Box::new),
+            ))),
+        }
+    }
+
+    /// `deliver` passes an event to a connection's front end.
+    pub fn on_event(
+        mut self,
+        event: ServiceEvent,
+        mut deliver: impl FnMut(&mut Broker<'_>, ConnectionId, Event),
+    ) {
+        let cx = &mut *self.0.cx;
+        let state = &mut self.0.links.temporaries;
+        let mut events = Vec::new();
+
+        match event {
+            ServiceEvent::Request(caller, payload) => self.on_request(caller, payload, &mut events),
+            ServiceEvent::Response {
+                token: FEED,
+                from,
+                result,
+            } => state.feeds.on_response(cx, from, result.is_ok()),
+            ServiceEvent::Response {
+                token,
+                from,
+                result,
+            } => {
+                let Some(mut question) = state.questions.remove(&token) else {
+                    return;
+                };
+                question.unanswered -= 1;
+                if !result.is_ok_and(|response| bool::decode(&response) == Ok(false)) {
+                    question.doubt = Some(from);
+                }
+                if question.unanswered == 0 || state.index.current(&question.name).is_some() {
+                    return self.conclude(question);
+                }
+                state.questions.insert(token, question);
+            }
+            ServiceEvent::Timer(_) => state.feeds.run(cx, &state.index),
+            ServiceEvent::MembersChanged(before) => {
+                if cx.shard() == REGISTRY {
+                    feeds::schedule(cx, 0);
+                }
+                let has_left = |node: &&BrokerId| {
+                    cx.members
+                        .others
+                        .get(*node)
+                        .is_none_or(|member| member.is_legacy)
+                };
+                let departed = before.others.keys().filter(has_left);
+                let names: Vec<_> = departed
+                    .flat_map(|node| state.index.forget(*node))
+                    .collect();
+                for name in names {
+                    events.extend(self.remove(&name));
+                }
+            }
+            ServiceEvent::Started | ServiceEvent::Defined(..) => {}
+        }
+
+        for event in events {
+            self.0.announce(Some(event), &mut deliver);
+        }
+    }
+
+    fn on_request(&mut self, caller: Caller, payload: Bytes, events: &mut Vec<DirectoryEvent>) {
+        let cx = &mut *self.0.cx;
+        let state = &mut self.0.links.temporaries;
+        let own = cx.storage.broker_id();
+        match Request::decode(&payload) {
+            Ok(Request::Find(name)) => {
+                let exists = state
+                    .index
+                    .namesakes(&name)
+                    .any(|info| home_of(&info.name) == Some(own));
+                if exists || caller.node == own {
+                    state.feeds.respond_when_sent(cx, caller, exists);
+                } else {
+                    cx.respond(caller, false.encode());
+                }
+            }
+            Ok(Request::Update(update)) if caller.node != own && state.index.admit(caller) => {
+                // The update visits each shard in turn.
+                match cx.shard().0 + 1 {
+                    next if next == cx.config.shards => cx.respond(caller, Vec::new()),
+                    next => cx.outbox.send(
+                        ShardId(next),
+                        Service::Temporary.event(ServiceEvent::Request(caller, payload)),
+                    ),
+                }
+                self.apply(caller.node, update, events);
+            }
+            _ => cx.respond(caller, Vec::new()),
+        }
+    }
+
+    fn apply(&mut self, node: BrokerId, update: Update, events: &mut Vec<DirectoryEvent>) {
+        let index = &mut self.0.links.temporaries.index;
+        let earlier = index.unconfirmed.remove(&node).unwrap_or_default();
+        let mut unconfirmed = if update.is_first {
+            index.names_at(node)
+        } else {
+            earlier
+        };
+
+        for (name, details) in update
+            .changes
+            .into_iter()
+            .filter(|(name, _)| home_of(name) == Some(node))
+        {
+            unconfirmed.remove(&name);
+            events.extend(match details {
+                Some(details) => self.insert(name, details),
+                None => self.remove(&name),
+            });
+        }
+
+        if update.is_last {
+            events.extend(unconfirmed.iter().filter_map(|name| self.remove(name)));
+        } else {
+            self.0
+                .links
+                .temporaries
+                .index
+                .unconfirmed
+                .insert(node, unconfirmed);
+        }
+    }
+
+    fn insert(&mut self, name: QueueName, details: Details) -> Option<DirectoryEvent> {
+        let Broker {
+            cx, queues, links, ..
+        } = &mut *self.0;
+        if links.temporaries.index.is_full() {
+            return None;
+        }
+
+        let about = TemporaryInfo {
+            is_topic: Temporary::parse(name.as_str())?.is_topic,
+            alias: details.alias.into(),
+            name,
+            creator: details.creator.map(Into::into),
+            created_ms: details.created_ms,
+        };
+        if cx.shard() == REGISTRY && *about.alias != *about.name.as_str() {
+            queues.reserve_alias(cx, &about.alias, about.creator.as_ref());
+        }
+
+        let is_new = links.temporaries.index.insert(about.clone());
+        self.end_replaced_proxies(&about.name);
+        is_new.then_some(DirectoryEvent::Temporary {
+            about,
+            exists: true,
+        })
+    }
+
+    fn remove(&mut self, name: &QueueName) -> Option<DirectoryEvent> {
+        end_proxy(self.0.cx, name);
+        let index = &mut self.0.links.temporaries.index;
+        index.note_ended(name);
+        let about = index.remove(name)?;
+        let has_moved = index
+            .namesakes(name)
+            .any(|other| other.creator == about.creator);
+        (!has_moved).then_some(DirectoryEvent::Temporary {
+            about,
+            exists: false,
+        })
+    }
+
+    /// Detaches the producers from a destination whose client has created it again on another node.
+    fn end_replaced_proxies(&mut self, name: &QueueName) {
+        let index = &self.0.links.temporaries.index;
+        let is_replaced = |old: &&TemporaryInfo| {
+            index
+                .current(&old.name)
+                .is_some_and(|new| new.name != old.name)
+        };
+        for old in index.namesakes(name).filter(is_replaced) {
+            end_proxy(self.0.cx, &old.name);
+        }
+    }
+
+    /// Handles the creation or the end of one of this node's destinations, which the index already
+    /// shows.
+    pub(in crate::links) fn on_changed(mut self, name: &QueueName) {
+        let cx = &mut *self.0.cx;
+        let state = &mut self.0.links.temporaries;
+        if cx.network.cluster.is_none() {
+            return;
+        }
+        if state.index.get(name).is_none() {
+            state.index.note_ended(name);
+        }
+        if cx.shard() == REGISTRY {
+            state.feeds.on_changed(cx, name);
+            self.end_replaced_proxies(name);
+        }
+    }
+}
+
+fn end_proxy(cx: &mut Context, name: &QueueName) {
+    if cx.shard() == REGISTRY && home_of(name) != Some(cx.storage.broker_id()) {
+        cx.outbox.post(Body::Queues(QueuesMail::DeleteTemporary(
+            name.clone(),
+            None,
+        )));
+    }
+}
+
+/// Returns whether this node does not know the other nodes yet.
+pub(super) fn is_joining(cx: &Context) -> bool {
+    cx.network.cluster.is_some() && !cx.members.is_complete
+}
+
+/// Returns the error for a destination that was not found, and that node `doubt` may have.
+pub(super) fn missing(cx: &Context, name: &QueueName, doubt: Option<BrokerId>) -> Error {
+    let why = match doubt.and_then(|node| cx.members.others.get(&node)) {
+        Some(member) => format!("node \"{}\" may have it and is unreachable", member.name),
+        None if is_joining(cx) => "this node has not joined its cluster yet".into(),
+        None => return Error::temporary_missing(name),
+    };
+    let text = format!("cannot look up the temporary destination \"{name}\": {why}; retry later");
+    Error::new(ErrorKind::NotJoined, text)
+}

@@ -1,0 +1,171 @@
+//! Who may act on a transaction. Its owner is part of its client name, so the checks keep no state.
+
+use super::Branches;
+use packhorse_access::{Access, Right, Role, split_client};
+use packhorse_engine::error::{Error, ErrorKind};
+use packhorse_engine::mail::{
+    Body, HomeInput, LinksMail, Principal, REGISTRY, TransactionsMail, TxnAnswer,
+};
+use packhorse_model::{ConnectionId, QueueId, Xid};
+use packhorse_txn::{Cause, Input, Page, Part, Reply, Scan, View};
+
+/// Branches read from the home at a time.
+const SCAN_CHUNK: usize = 256;
+
+impl Branches<'_> {
+    /// Sends an XA request of a user who is no administrator to the registry, which knows the branches.
+    pub(super) fn submit_restricted(
+        &mut self,
+        connection: ConnectionId,
+        user: Principal,
+        input: HomeInput,
+    ) {
+        self.transactions
+            .prepare_request(self.cx, self.queues, connection);
+        if self.cx.shard() == REGISTRY {
+            self.on_restricted(&user, input);
+        } else {
+            self.cx.outbox.send(
+                REGISTRY,
+                Body::Links(LinksMail::Restricted {
+                    user,
+                    input: Box::new(input),
+                }),
+            );
+        }
+    }
+
+    pub(crate) fn on_restricted(&mut self, user: &Principal, input: HomeInput) {
+        let answer = match &input {
+            Input::Recover {
+                to,
+                scan: Scan::After(after),
+                max,
+            } => TxnAnswer::Reply {
+                to: *to,
+                reply: Reply::Xids(Box::new(self.recoverable(user, after.clone(), *max))),
+            },
+            // Any XA code would tell a transaction manager with the wrong login that the branch is finished.
+            Input::Xa { to, xid, .. } if self.is_foreign(user, xid) => TxnAnswer::Denied {
+                to: *to,
+                error: not_owner(user, xid),
+            },
+            _ => {
+                return self.transactions.on_mail(
+                    self.cx,
+                    self.queues,
+                    TransactionsMail::Home(input),
+                );
+            }
+        };
+        self.cx.outbox.answer_txn(answer);
+    }
+
+    /// Returns whether the branch exists and `user` may not decide it.
+    pub(crate) fn is_foreign(&self, user: &Principal, xid: &Xid) -> bool {
+        self.transactions
+            .home()
+            .branch(xid, self.cx.broker_ms())
+            .is_some_and(|branch| !self.may_decide(user, &branch))
+    }
+
+    pub(crate) fn recoverable(&self, user: &Principal, mut after: Option<Xid>, max: u32) -> Page {
+        let chunks = std::iter::from_fn(|| {
+            let chunk =
+                self.transactions
+                    .home()
+                    .branches(after.as_ref(), SCAN_CHUNK, self.cx.broker_ms());
+            after = chunk.last()?.xid.clone();
+            Some(chunk)
+        });
+        let is_admin = self.cx.access.role(user) == Some(Role::Admin);
+        let mut listed = chunks
+            .flatten()
+            .filter(|branch| branch.state.listed() && (is_admin || self.may_decide(user, branch)))
+            .fuse();
+        let xids = listed
+            .by_ref()
+            .filter_map(|branch| branch.xid)
+            .take(max.max(1) as usize)
+            .collect();
+        Page {
+            xids,
+            more: listed.next().is_some(),
+        }
+    }
+
+    fn may_decide(&self, user: &Principal, branch: &View) -> bool {
+        let (owner, _) = split_client(&branch.client);
+        let has_owners_name = owner == user.user().map(|name| &**name);
+        if has_owners_name && !user.is_other_account(&branch.client) {
+            return true;
+        }
+
+        // Somebody must be able to recover a branch from before users were configured, or one whose
+        // account was created anew. That takes the rights to do its work.
+        let may_adopt = owner.is_none() || has_owners_name;
+        let may_decide_part = |(queue, part): &(QueueId, Part)| {
+            let has = |right| self.has_right(&self.cx.access, user, right, *queue);
+            has(Right::Manage) || (may_adopt && rights_for(part).all(has))
+        };
+        !branch.parts.is_empty() && branch.parts.iter().all(may_decide_part)
+    }
+
+    fn has_right(&self, access: &Access, user: &Principal, right: Right, queue: QueueId) -> bool {
+        let queue = self.topology.directory().by_id(queue);
+        queue.is_some_and(|queue| access.rights(user, queue.address()).contains(right))
+    }
+
+    /// Marks transactions rollback-only if their owner has lost a right that they used. Prepared ones are unaffected.
+    pub(super) fn fail_revoked_work(&mut self, before: &Access) {
+        let (home, now_ms) = (self.transactions.home(), self.cx.broker_ms());
+        for txn in home
+            .locals(None, usize::MAX, now_ms)
+            .into_iter()
+            .chain(home.branches(None, usize::MAX, now_ms))
+        {
+            let Some(owner) = split_client(&txn.client)
+                .0
+                .and_then(|name| before.principal(name))
+            else {
+                continue;
+            };
+            let is_revoked = |right, queue| {
+                self.has_right(before, &owner, right, queue)
+                    && !self.has_right(&self.cx.access, &owner, right, queue)
+            };
+            if txn
+                .parts
+                .iter()
+                .any(|(queue, part)| rights_for(part).any(|right| is_revoked(right, *queue)))
+            {
+                self.transactions.submit(
+                    self.cx,
+                    self.queues,
+                    Input::Failed {
+                        txn: txn.txn,
+                        cause: Cause::OperationFailed,
+                    },
+                );
+            }
+        }
+    }
+}
+
+pub(crate) fn not_owner(user: &Principal, xid: &Xid) -> Error {
+    let text = format!(
+        "branch {xid} does not belong to user {:?}; this needs its owner, an administrator, or the manage permission \
+         on all its queues (`packhorse permission grant`)",
+        user.name()
+    );
+    Error::new(ErrorKind::Unauthorized, text)
+}
+
+fn rights_for(part: &Part) -> impl Iterator<Item = Right> {
+    [
+        (part.adds > 0).then_some(Right::Send),
+        (part.removes > 0).then_some(Right::Receive),
+    ]
+    .into_iter()
+    .flatten()
+}

@@ -1,0 +1,336 @@
+//! One connection's work in transactions. The transactions themselves are at their homes.
+
+use super::received_letters::ReceivedLetters;
+use super::transact::Question;
+use super::{DeliveryId, XaMode};
+use packhorse_access::Permit;
+use packhorse_engine::mail::{LinkRef, Principal, TxnHandle};
+use packhorse_model::{ClientSession, Outcome, QueueId, SortedMap, SortedSet, TxnId, Xid};
+use packhorse_queue::{DeliveryKey, OpenWork};
+use packhorse_txn::Control;
+use std::sync::Arc;
+
+/// A delivery that waits for the end of a transaction.
+#[derive(Debug)]
+pub(crate) struct TransactedDelivery {
+    pub(crate) link: LinkRef,
+    pub(super) id: DeliveryId,
+    pub(super) key: DeliveryKey,
+    pub(super) confirm: Option<u64>,
+    pub(super) pending: Pending,
+}
+
+#[derive(Debug)]
+pub(super) enum Pending {
+    /// The queue has staged the outcome, or has taken the message back because the transaction
+    /// cannot commit.
+    Staged,
+    /// The outcome came after the transaction stopped taking work. It applies after a commit.
+    Late(Outcome),
+    /// The delivery was acquired in the transaction. A later outcome supersedes this record.
+    Acquired,
+}
+
+/// A connection's part in one transaction or XA branch.
+#[derive(Debug)]
+struct Association {
+    txn: TxnId,
+    control: Control,
+    xid: Option<Xid>,
+    /// False once the end of the work was requested.
+    active: bool,
+    /// The transaction has committed, although its answer may be withheld.
+    committed: bool,
+    has_work: bool,
+    has_consumed: bool,
+    /// Messages of the transaction that wait in producers' backlogs.
+    backlog: isize,
+    /// Queues with limits that the transaction has sent to without credit.
+    limited: SortedSet<QueueId>,
+    /// Consumers whose credit is for the transaction.
+    acquirers: SortedSet<LinkRef>,
+    deliveries: Vec<TransactedDelivery>,
+}
+
+/// What a front end may know about one of its connection's transactions.
+#[derive(Clone, Copy, Debug)]
+pub struct TxnState {
+    pub txn: TxnId,
+    /// The transaction still takes work.
+    pub is_active: bool,
+    /// It is an XA branch.
+    pub is_branch: bool,
+}
+
+/// One connection's state in the link layer: its transactions, its user and its pacing.
+#[derive(Debug, Default)]
+pub struct TxnWork {
+    pub(crate) user: Principal,
+    /// The connection's share of its user's limit.
+    pub(super) permit: Option<Permit>,
+    pub(super) xa_mode: XaMode,
+    client_name: Option<Arc<str>>,
+    associations: SortedMap<TxnHandle, Association>,
+    last_handle: u64,
+    /// Unanswered requests, by question number.
+    pub(crate) questions: SortedMap<u32, Question>,
+    pub(super) last_question: u32,
+    pub(super) client_session: Option<ClientSession>,
+    /// What the connection has mailed to other shards without credit since they last caught up.
+    pub(super) forwarded_bytes: u32,
+    /// The connection has published without credit to a queue with limits, which may withhold its
+    /// answers.
+    pub(super) may_be_blocked: bool,
+    /// The messages that the connection has published, and those that were delivered to it.
+    pub(crate) published: u64,
+    pub(crate) delivered: u64,
+    pub(crate) received_letters: ReceivedLetters,
+    keys: Vec<DeliveryKey>,
+}
+
+impl TxnWork {
+    /// Prepares for a new login on the same socket. Late answers for the previous one are ignored.
+    pub(crate) fn reset(&mut self) {
+        *self = TxnWork {
+            last_handle: self.last_handle,
+            last_question: self.last_question,
+            ..TxnWork::default()
+        };
+    }
+
+    /// Returns the name under which homes know this connection's client and user.
+    pub(super) fn client_name(&mut self, client_id: &Arc<str>) -> Arc<str> {
+        self.client_name
+            .get_or_insert_with(|| self.user.client_name_with_account(client_id))
+            .clone()
+    }
+
+    /// Returns the id under which the broker knows a client session of this user.
+    pub(crate) fn scoped(&self, session: ClientSession) -> ClientSession {
+        ClientSession(self.user.scope(session.0))
+    }
+
+    /// Returns a new handle under which the connection works in a transaction.
+    pub fn associate(&mut self, txn: TxnId, control: Control, xid: Option<Xid>) -> TxnHandle {
+        self.last_handle += 1;
+        let association = Association {
+            txn,
+            control,
+            xid,
+            active: true,
+            committed: false,
+            has_work: false,
+            has_consumed: false,
+            backlog: 0,
+            limited: SortedSet::new(),
+            acquirers: SortedSet::new(),
+            deliveries: Vec::new(),
+        };
+        self.associations
+            .insert(TxnHandle(self.last_handle), association);
+        TxnHandle(self.last_handle)
+    }
+
+    /// Stops taking work under `handle`. Returns whether deliveries wait for the outcome.
+    pub fn deactivate(&mut self, handle: TxnHandle) -> bool {
+        let Some(association) = self.associations.get_mut(&handle) else {
+            return false;
+        };
+        association.active = false;
+        !association.deliveries.is_empty()
+    }
+
+    pub(super) fn remove(&mut self, handle: TxnHandle) -> Vec<TransactedDelivery> {
+        self.associations
+            .remove(&handle)
+            .map(|association| association.deliveries)
+            .unwrap_or_default()
+    }
+
+    /// Returns the state of one of the connection's transactions.
+    #[inline]
+    pub fn txn_state(&self, handle: TxnHandle) -> Option<TxnState> {
+        let Association {
+            txn, active, xid, ..
+        } = self.associations.get(&handle)?;
+        Some(TxnState {
+            txn: *txn,
+            is_active: *active,
+            is_branch: xid.is_some(),
+        })
+    }
+
+    /// Returns the transaction and the control link that began the association.
+    pub(crate) fn get(&self, handle: TxnHandle) -> Option<(TxnId, Control)> {
+        self.associations
+            .get(&handle)
+            .map(|association| (association.txn, association.control))
+    }
+
+    /// Notes work in the transaction, if it still takes work.
+    #[inline]
+    pub(super) fn work_in(&mut self, handle: TxnHandle) -> Option<(TxnId, Control)> {
+        let association = self
+            .associations
+            .get_mut(&handle)
+            .filter(|association| association.active)?;
+        association.has_work = true;
+        Some((association.txn, association.control))
+    }
+
+    /// Like [`TxnWork::work_in`], for the settlement of deliveries.
+    #[inline]
+    pub(super) fn consume_in(&mut self, handle: TxnHandle) -> Option<(TxnId, Control)> {
+        let association = self
+            .associations
+            .get_mut(&handle)
+            .filter(|association| association.active)?;
+        association.has_work = true;
+        association.has_consumed = true;
+        Some((association.txn, association.control))
+    }
+
+    /// Returns whether this connection, by waiting for a queue occupied by `work`, may be part of a
+    /// deadlock.
+    pub(super) fn may_deadlock(&self, work: OpenWork) -> bool {
+        self.associations
+            .values()
+            .any(|other| other.active && (work.fills || (work.consumes && other.has_consumed)))
+    }
+
+    pub(super) fn works_in_any(&self, sorted: &[TxnId]) -> bool {
+        self.associations
+            .values()
+            .any(|association| association.active && sorted.binary_search(&association.txn).is_ok())
+    }
+
+    pub(super) fn active(&self) -> impl Iterator<Item = TxnHandle> {
+        self.associations
+            .iter()
+            .filter(|(_, association)| association.active)
+            .map(|(handle, _)| *handle)
+    }
+
+    /// Returns the active associations that `control` began.
+    pub(crate) fn begun_by(&self, control: Control) -> impl Iterator<Item = TxnHandle> {
+        self.active()
+            .filter(move |handle| self.associations[handle].control == control)
+    }
+
+    pub(super) fn xid(&self, handle: TxnHandle) -> Option<&Xid> {
+        self.associations.get(&handle)?.xid.as_ref()
+    }
+
+    pub(super) fn has_local_work(&self, control: Control) -> bool {
+        self.associations
+            .values()
+            .any(|other| other.control == control && other.xid.is_none() && other.has_work)
+    }
+
+    /// Returns whether a message of the transaction has not reached its queue. Its work must not
+    /// end before that.
+    pub(crate) fn has_backlog(&self, handle: TxnHandle) -> bool {
+        self.associations
+            .get(&handle)
+            .is_some_and(|association| association.backlog > 0)
+    }
+
+    pub(super) fn count_backlog(&mut self, handle: Option<TxnHandle>, change: isize) {
+        if let Some(association) = handle.and_then(|handle| self.associations.get_mut(&handle)) {
+            association.backlog += change;
+        }
+    }
+
+    pub(super) fn note_limited(&mut self, handle: TxnHandle, queue: QueueId) {
+        if let Some(association) = self.associations.get_mut(&handle) {
+            association.limited.insert(queue);
+        }
+    }
+
+    /// Takes a queue that may delay the commit's answer. A consumer is never delayed, because it
+    /// may be what frees space.
+    pub(super) fn pop_limited(&mut self, handle: TxnHandle) -> Option<QueueId> {
+        let association = self
+            .associations
+            .get_mut(&handle)
+            .filter(|association| !association.has_consumed)?;
+        association.committed = true;
+        association.limited.pop_first()
+    }
+
+    /// Returns whether a local transaction has its outcome, even if a full queue withholds the
+    /// answer.
+    pub fn is_decided(&self, handle: TxnHandle) -> bool {
+        self.associations
+            .get(&handle)
+            .is_none_or(|association| association.committed)
+    }
+
+    /// Takes the consumers that need `Consumer::stop_acquiring` before the work in the transaction
+    /// ends.
+    pub(crate) fn take_acquirers(&mut self, handle: TxnHandle) -> SortedSet<LinkRef> {
+        self.acquirers(handle)
+            .map(std::mem::take)
+            .unwrap_or_default()
+    }
+
+    /// Returns the consumers whose credit is for the transaction.
+    pub(super) fn acquirers(&mut self, handle: TxnHandle) -> Option<&mut SortedSet<LinkRef>> {
+        Some(&mut self.associations.get_mut(&handle)?.acquirers)
+    }
+
+    /// Keeps a delivery until the transaction ends. Returns its index.
+    pub(super) fn hold(
+        &mut self,
+        handle: TxnHandle,
+        delivery: TransactedDelivery,
+    ) -> Option<usize> {
+        let deliveries = &mut self.associations.get_mut(&handle)?.deliveries;
+        deliveries.push(delivery);
+        Some(deliveries.len() - 1)
+    }
+
+    pub(super) fn waive_confirm(&mut self, handle: TxnHandle, index: usize) {
+        if let Some(association) = self.associations.get_mut(&handle) {
+            association.deliveries[index].confirm = None;
+        }
+    }
+
+    /// Returns an empty, reused buffer.
+    pub(super) fn key_buffer(&mut self) -> &mut Vec<DeliveryKey> {
+        self.keys.clear();
+        &mut self.keys
+    }
+
+    /// Returns the number of associations and unanswered requests.
+    pub fn count_open(&self) -> usize {
+        self.associations.len() + self.questions.len()
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use packhorse_model::{ConnectionId, ShardId};
+
+    #[test]
+    fn a_closing_link_rolls_back_only_its_own_active_transactions() {
+        let txn = |number| TxnId {
+            run: 3,
+            number,
+            home: ShardId(1),
+        };
+        let control = |number| Control {
+            connection: ConnectionId(1),
+            number,
+            shard: ShardId(0),
+        };
+        let mut txns = TxnWork::default();
+        let mine = txns.associate(txn(5), control(1), None);
+        let ending = txns.associate(txn(6), control(1), None);
+        let other = txns.associate(txn(7), control(2), None);
+        txns.deactivate(ending);
+        assert_eq!(txns.begun_by(control(1)).collect::<Vec<_>>(), [mine]);
+        assert_eq!(txns.begun_by(control(2)).collect::<Vec<_>>(), [other]);
+    }
+}

@@ -1,0 +1,311 @@
+//! Chooses the queues of a dead letter by the route that it got when it died, and records its
+//! death.
+
+use crate::links::relay::Addressee;
+use crate::links::{Broker, Producer, UNCONVERTIBLE};
+use bytes::Bytes;
+use packhorse_amqp091::Table;
+use packhorse_catalog::stable_hash;
+use packhorse_content::amqp091::{
+    Buffers, Death, Envelope, Mark, deaths, describe, routing_headers, routing_keys,
+};
+use packhorse_content::is_standard;
+use packhorse_content::stomp::Outgoing;
+use packhorse_engine::error::{Error, ErrorKind};
+use packhorse_engine::topology::arguments::DEAD_LETTER_STRATEGY;
+use packhorse_engine::topology::{DeadLetterMark, DeadLetterRoute, Search};
+use packhorse_lane::wire::Wire;
+use packhorse_model::{
+    Address, Head, HeadFlags, Overlay, PRIVATE_DEAD_LETTER_QUEUE, QueueName, Reason, split_host,
+};
+
+/// A letter that goes to more queues than this continues its history in any queue.
+const MAX_RECIPIENTS: usize = 64;
+
+/// Where and why a message has died.
+struct Origin<'a> {
+    prefix: &'a str,
+    /// The name of the queue within its virtual host.
+    queue: &'a str,
+    reason: Reason,
+    route: DeadLetterRoute,
+    is_exclusive: bool,
+}
+
+fn read_mark(overlay: &Overlay) -> Option<DeadLetterMark> {
+    DeadLetterMark::decode(Mark::DeadLetterRoute.read_overlay(overlay)?).ok()
+}
+
+/// Returns whether the virtual host in which a letter died was deleted since.
+pub(super) fn has_lost_host(broker: &Broker<'_>, overlay: &Overlay) -> bool {
+    let Some(letter) = &overlay.dead_letter else {
+        return false;
+    };
+    let generation = read_mark(overlay).map_or(0, |mark| mark.host_generation);
+    broker
+        .topology
+        .hosts()
+        .has_ended(broker.cx, letter.address.as_str(), generation)
+}
+
+fn find_origin<'a>(broker: &Broker<'_>, overlay: Option<&'a Overlay>) -> Origin<'a> {
+    let Some(letter) = overlay.and_then(|overlay| overlay.dead_letter.as_ref()) else {
+        return Origin {
+            prefix: "",
+            queue: "",
+            reason: Reason::Refused,
+            route: DeadLetterRoute::Unknown,
+            is_exclusive: false,
+        };
+    };
+
+    let is_for_operators = matches!(letter.reason, Reason::BrokerCrash | Reason::Refused)
+        || letter.detail.starts_with(UNCONVERTIBLE);
+    let mark = overlay.and_then(read_mark);
+    let is_exclusive = match &mark {
+        Some(mark) => mark.is_exclusive,
+        None => broker
+            .topology
+            .exchanges()
+            .is_exclusive(letter.address.as_str()),
+    };
+
+    // A JMS client that gives up states a cause, and expects the letter to be kept.
+    let is_given_up = letter.reason == Reason::Rejected && !letter.detail.is_empty();
+
+    let route = match mark.map(|mark| mark.route) {
+        _ if is_for_operators => DeadLetterRoute::Unknown,
+        Some(DeadLetterRoute::Discard) if is_given_up => DeadLetterRoute::Unknown,
+        // Earlier releases stored no route with the letter.
+        None | Some(DeadLetterRoute::Unknown) => broker
+            .topology
+            .dead_letter_route(&broker.cx.access, letter.address.as_str()),
+        Some(route) => route,
+    };
+
+    let (prefix, queue) = split_host(letter.address.as_str());
+    Origin {
+        prefix,
+        queue,
+        reason: letter.reason,
+        route,
+        is_exclusive,
+    }
+}
+
+/// Sets the destinations of the producer's next message, and returns the start of the letter's new
+/// content.
+pub(super) fn address(
+    broker: &mut Broker<'_>,
+    producer: &mut Producer,
+    overlay: Option<&Overlay>,
+    head: &mut Head,
+    start: Bytes,
+) -> Result<Bytes, Error> {
+    let origin = find_origin(broker, overlay);
+    head.ttl_ms = 0;
+    head.flags = head
+        .flags
+        .without(HeadFlags::ABSOLUTE_EXPIRY.with(HeadFlags::TTL_IMPLIED));
+    head.flags = head.flags.without(HeadFlags::TTL_IN_SECONDS);
+
+    let stored_head = *head;
+    let mut buffers = Buffers::default();
+    let message @ (from, properties) = describe(
+        &Outgoing::fields(&stored_head, &start),
+        origin.queue,
+        &mut buffers,
+    );
+    let (exchange, key) = match &origin.route {
+        DeadLetterRoute::Exchange { exchange, key } => (exchange.as_str(), key.as_deref()),
+        DeadLetterRoute::ByRoutingKey(_) => ("", None),
+        DeadLetterRoute::Unknown | DeadLetterRoute::Discard | DeadLetterRoute::Denied => {
+            (from.exchange, None)
+        }
+    };
+    let to = Envelope {
+        exchange,
+        key: key.unwrap_or(from.key),
+    };
+
+    if !is_standard(head) {
+        choose_queues(broker, producer, &origin, to, Table::default())?;
+        return Ok(start);
+    }
+
+    let death = Death {
+        queue: origin.queue,
+        reason: origin.reason,
+        message,
+        wall_ms: broker.cx.wall_ms(),
+        continues_history: was_sent_here(&start, origin.queue),
+        keeps_routing_keys: key.is_none(),
+    };
+    let content = death.record(&start, to);
+
+    let mut new_buffers = Buffers::default();
+    let (_, recorded) = describe(
+        &Outgoing::fields(&stored_head, &content),
+        origin.queue,
+        &mut new_buffers,
+    );
+    let headers = routing_headers(&content, recorded.headers.unwrap_or_default());
+    choose_queues(broker, producer, &origin, to, Table(&headers))?;
+
+    // The queue may have scaled or ignored the priority.
+    head.priority = properties.priority.unwrap_or(4);
+    head.flags = match properties.priority {
+        Some(_) => head.flags.with(HeadFlags::PRIORITY_SAID),
+        None => head.flags.without(HeadFlags::PRIORITY_SAID),
+    };
+
+    let recipients = list_recipients(broker, producer);
+    Ok(Mark::Recipients.replace(&content, Some(&recipients)).into())
+}
+
+fn choose_queues(
+    broker: &mut Broker<'_>,
+    producer: &mut Producer,
+    origin: &Origin<'_>,
+    to: Envelope<'_>,
+    headers: Table<'_>,
+) -> Result<(), Error> {
+    let is_allowed = match &origin.route {
+        DeadLetterRoute::Discard => {
+            broker.cx.record_unrouted(
+                origin.queue,
+                "there is no dead-letter exchange for the queue",
+            );
+            producer.address_next(Addressee::Routed(Vec::new()));
+            return Ok(());
+        }
+        DeadLetterRoute::Unknown | DeadLetterRoute::Denied => false,
+        DeadLetterRoute::Exchange { .. } => true,
+        DeadLetterRoute::ByRoutingKey(declarers) => {
+            routing_keys(headers).chain([to.key]).all(|key| {
+                let queue = [origin.prefix, key].concat();
+                declarers
+                    .iter()
+                    .any(|declarer| declarer.may_send_to(&broker.cx.access, &queue))
+            })
+        }
+    };
+
+    if is_allowed {
+        if is_at_least_once(broker, origin) && !has_route(broker, origin.prefix, to, headers) {
+            let text = format!(
+                "queue '{}{}' dead-letters at least once, and exchange {:?} has no route for key {:?}",
+                origin.prefix, origin.queue, to.exchange, to.key
+            );
+            return Err(Error::new(ErrorKind::NotFound, text));
+        }
+
+        match producer.address_exchange(
+            broker,
+            (origin.prefix, to),
+            headers,
+            &queues_in_cycle(origin, headers),
+        ) {
+            Ok(routing) if routing.copies > 0 => return Ok(()),
+            Err(error) if error.kind == ErrorKind::NotJoined => return Err(error),
+            _ => {}
+        }
+    }
+
+    // What RabbitMQ would drop by accident goes to the broker's dead-letter queue instead.
+    let default = [origin.prefix, &broker.cx.config.dead_letter_queue].concat();
+    let is_private = origin.is_exclusive && !broker.cx.access.is_open();
+    let is_taken = broker
+        .topology
+        .is_taken_by_application(&broker.cx.config, &default);
+    let fallback = if is_private || is_taken {
+        QueueName::new(PRIVATE_DEAD_LETTER_QUEUE)?
+    } else {
+        QueueName::new(&default)?
+    };
+    producer.address_next(Addressee::Several(vec![Address::Queue(fallback)]));
+    Ok(())
+}
+
+/// Returns whether a letter without a route must wait for one. The wait ends with its queue.
+fn is_at_least_once(broker: &Broker<'_>, origin: &Origin<'_>) -> bool {
+    let name = [origin.prefix, origin.queue].concat();
+    let Some(declared) = broker.topology.exchanges().queues().get(&name) else {
+        return false;
+    };
+
+    declared.effective(DEAD_LETTER_STRATEGY) == Some("at-least-once")
+        && declared.effective("x-queue-type") == Some("quorum")
+        && declared.effective("x-overflow") == Some("reject-publish")
+}
+
+/// Returns whether a letter's exchange leads it to any queue, even one that would close a cycle.
+fn has_route(broker: &Broker<'_>, prefix: &str, to: Envelope<'_>, headers: Table<'_>) -> bool {
+    let keys = Vec::from_iter(routing_keys(headers).chain([to.key]));
+    let exists = |queue: &str| broker.topology.directory().by_name(queue).is_some();
+    if to.exchange.is_empty() {
+        return keys.iter().any(|key| exists(&[prefix, key].concat()));
+    }
+
+    let mut is_routed = false;
+    broker.topology.exchanges().route(
+        &[prefix, to.exchange].concat(),
+        &keys,
+        Some(headers),
+        &mut Search::default(),
+        |queue| is_routed |= exists(queue),
+    );
+    is_routed
+}
+
+/// Returns the queues in which a letter has died since it was last rejected. A return to them would
+/// never end.
+fn queues_in_cycle<'a>(origin: &Origin<'a>, headers: Table<'a>) -> Vec<&'a str> {
+    let unattended = deaths(headers).take_while(|(_, reason, _)| *reason != "rejected");
+    let mut queues = Vec::from_iter(unattended.map(|(queue, ..)| queue));
+    if origin.reason != Reason::Rejected {
+        queues.push(origin.queue);
+    }
+    queues
+}
+
+fn digest(queue: &str) -> [u8; 8] {
+    stable_hash(queue.as_bytes()).to_be_bytes()
+}
+
+/// Returns the digests of the queues that the producer's next message can reach, or none if they
+/// are not known.
+fn list_recipients(broker: &Broker<'_>, producer: &Producer) -> Vec<u8> {
+    let sources = match producer
+        .relay
+        .as_ref()
+        .and_then(|relay| relay.next.as_ref())
+    {
+        Some(to @ (Addressee::One(_) | Addressee::Several(_) | Addressee::Routed(_))) => {
+            broker.addresses_of(to)
+        }
+        _ => Vec::new(),
+    };
+    if sources.is_empty() {
+        return Vec::new();
+    }
+
+    let recipients = broker.topology.forwarding().expand(&sources, |_| None);
+    if recipients.len() > MAX_RECIPIENTS {
+        return Vec::new();
+    }
+    Vec::from_iter(
+        recipients
+            .iter()
+            .flat_map(|address| digest(split_host(address.name().as_str()).1)),
+    )
+}
+
+/// Returns whether the broker has sent a message to `queue` as a dead letter. If a client has
+/// published it there, any `x-death` in it is only a header that the client has copied.
+fn was_sent_here(content: &[u8], queue: &str) -> bool {
+    let Some(recipients) = Mark::Recipients.read(content) else {
+        return false;
+    };
+    recipients.is_empty() || recipients.as_chunks().0.contains(&digest(queue))
+}

@@ -1,0 +1,61 @@
+//! Routes a message of a delayed exchange when it is due.
+
+use crate::links::relay::Addressee;
+use crate::links::{Broker, Producer};
+use bytes::Bytes;
+use packhorse_content::amqp091::{Buffers, Incoming, describe, end_delay};
+use packhorse_content::stomp::Outgoing;
+use packhorse_engine::error::Error;
+use packhorse_engine::topology::DelayedRoute;
+use packhorse_model::Head;
+
+/// Returns whether the virtual host of a waiting message was deleted.
+pub(super) fn has_lost_host(broker: &Broker<'_>, start: &[u8]) -> bool {
+    DelayedRoute::read(start).is_some_and(|route| {
+        let hosts = broker.topology.hosts();
+        route
+            .exchanges
+            .iter()
+            .any(|exchange| hosts.has_ended(broker.cx, exchange, route.host_generation))
+    })
+}
+
+/// Sets the destinations of the producer's next message, and returns the start of the message's new
+/// content.
+pub(super) fn address(
+    broker: &mut Broker<'_>,
+    producer: &mut Producer,
+    head: &mut Head,
+    start: Bytes,
+) -> Result<Bytes, Error> {
+    let Some(route) = DelayedRoute::read(&start) else {
+        broker.cx.record_unrouted(
+            packhorse_model::DELAY_QUEUE,
+            "a message names no exchange in the queue",
+        );
+        producer.address_next(Addressee::Routed(Vec::new()));
+        return Ok(start);
+    };
+
+    let content = end_delay(&start, route.delay_ms);
+
+    let stored_head = *head;
+    let mut buffers = Buffers::default();
+    let (_, properties) = describe(&Outgoing::fields(&stored_head, &content), "", &mut buffers);
+    producer.address_due(broker, &route, properties.headers.unwrap_or_default())?;
+
+    // A message that has waited beyond its time to live, as during an outage, has lost that in the
+    // system queue.
+    let expiration = properties
+        .expiration
+        .and_then(|text| str::from_utf8(text).ok()?.parse::<u64>().ok());
+    if let (Some(ttl_ms), None) = (expiration, head.expires_ms()) {
+        let ttl_ms = if ttl_ms == 0 {
+            Incoming::IMMEDIATE_MS
+        } else {
+            ttl_ms
+        };
+        head.expire_at(head.arrived_ms.saturating_add(ttl_ms));
+    }
+    Ok(content.into())
+}

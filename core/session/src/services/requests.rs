@@ -1,0 +1,404 @@
+//! Requests to the scheduler and for statistics. The node that gets one calls every node, itself
+//! included, and the request is confirmed when all have done their part. A node does one part at a
+//! time.
+
+use super::job_search::{self, JobSearch};
+use super::{REPLY_LINK, Scheduler, Sender, statistics};
+use crate::links::relay::Recipient;
+use crate::links::{Broker, Publish};
+use packhorse_content::MessageFields;
+use packhorse_content::classic::reply_address;
+use packhorse_content::schedule::JOB_ID;
+use packhorse_engine::command::Reply;
+use packhorse_engine::error::{Error, ErrorKind};
+use packhorse_engine::mail::{
+    AgentMail, Body, Caller, Inventory, LinkRef, LinksMail, MAX_CALL_BYTES, Principal, Query, Row,
+    Service, ServiceEvent, ServiceRequest,
+};
+use packhorse_engine::topology::{ServiceName, Waiter};
+use packhorse_lane::wire::Wire;
+use packhorse_model::{Address, QueueKind, QueueName, ShardId, SortedMap};
+use packhorse_selector::{Field, Fields, Value};
+use std::collections::VecDeque;
+
+const TIMEOUT_MS: u64 = 60_000;
+/// Maximum parts that wait on one node.
+const MAX_WAITING: usize = 1024;
+const MAX_REQUEST_BYTES: usize = 64 << 10;
+const ACTION: &str = "AMQ_SCHEDULER_ACTION";
+const END_MARK: &str = "ActiveMQ.Statistics.Destination.List.End.With.Null";
+const RESET: &str = "ActiveMQ.Statistics.Broker.Reset";
+
+/// A node's rows, and why it has failed.
+type Response = (Vec<Row>, Option<String>);
+
+fn failure(text: impl Into<String>) -> Response {
+    (Vec::new(), Some(text.into()))
+}
+
+fn invalid(text: String) -> Error {
+    Error::new(ErrorKind::Invalid, text)
+}
+
+pub(crate) fn parse_request(
+    broker: &mut Broker<'_>,
+    user: &Principal,
+    to: &Address,
+    message: &Publish<'_>,
+) -> Result<ServiceRequest, Error> {
+    let length = message.payload.length();
+    let content = message
+        .payload
+        .bytes()
+        .filter(|bytes| bytes.len() <= MAX_REQUEST_BYTES);
+    let content = content.ok_or_else(|| {
+        invalid(format!(
+            "a request must have at most {MAX_REQUEST_BYTES} bytes, got {length}"
+        ))
+    })?;
+
+    let fields = MessageFields::new(&message.head, content, length);
+    let text = |field| match fields.get(field) {
+        Value::Null => None,
+        Value::Text(text) => Some(text.into_owned()),
+        Value::Integer(number) => Some(number.to_string()),
+        other => Some(format!("{other:?}")),
+    };
+    let query = parse_query(to, |name| text(Field::Property(name)))?;
+
+    let mut reply_to = String::new();
+    if !matches!(query, Query::RemoveJobs { .. }) {
+        let missing = || invalid(format!("a request to {} must have a reply-to", to.name()));
+        reply_to = reply_address(&message.head, content).ok_or_else(missing)?;
+        if let Recipient::Missing(address) =
+            broker.addresses().find_recipient(user, &reply_to, false)?
+            && !address.name().is_temporary()
+        {
+            // The replies would create it outside the user's limit.
+            broker.topology.check_creation(
+                broker.cx,
+                user.user(),
+                address.kind(),
+                address.name(),
+            )?;
+            broker
+                .topology
+                .require_address(broker.cx, user, address, Waiter::Nobody);
+        }
+    }
+
+    Ok(ServiceRequest {
+        query,
+        user: user.for_other_node(),
+        reply_to,
+        correlation_id: text(Field::CorrelationId),
+    })
+}
+
+fn parse_query(
+    to: &Address,
+    property: impl Fn(&'static str) -> Option<String>,
+) -> Result<Query, Error> {
+    let time = |name, default| {
+        let Some(text) = property(name) else {
+            return Ok(default);
+        };
+        text.trim().parse().map_err(|_| {
+            invalid(format!(
+                "{name} must be milliseconds since 1970, got \"{text:.60}\""
+            ))
+        })
+    };
+
+    let service = ServiceName::parse(to.name().as_str()).expect("the address names a service");
+    Ok(match service {
+        ServiceName::Scheduler => {
+            let due = (
+                time("ACTION_START_TIME", 0)?,
+                time("ACTION_END_TIME", u64::MAX)?,
+            );
+            match (&*property(ACTION).unwrap_or_default(), property(JOB_ID)) {
+                ("BROWSE", _) => Query::BrowseJobs { due },
+                ("REMOVEALL", _) => Query::RemoveJobs { due, id: None },
+                ("REMOVE", None) => {
+                    return Err(invalid(format!(
+                        "the action REMOVE needs the property {JOB_ID}"
+                    )));
+                }
+                ("REMOVE", id) => Query::RemoveJobs {
+                    due: (0, u64::MAX),
+                    id,
+                },
+                (other, _) => {
+                    return Err(invalid(format!(
+                        "a request to {} must have {ACTION} BROWSE, REMOVE or REMOVEALL, got \"{other:.60}\"",
+                        to.name()
+                    )));
+                }
+            }
+        }
+        ServiceName::BrokerStatistics if property(RESET).is_some() => {
+            let text =
+                format!("{RESET} is not supported; totals count from the start of the broker");
+            return Err(Error::new(ErrorKind::NotImplemented, text));
+        }
+        ServiceName::BrokerStatistics => Query::Broker,
+        ServiceName::SubscriptionStatistics => Query::Subscriptions,
+        ServiceName::DestinationStatistics(name) => Query::Destinations {
+            pattern: QueueName::new(&name.replace(END_MARK, ""))?,
+            is_topic: to.kind() == QueueKind::Topic,
+            marks_end: name.contains(END_MARK) || property(END_MARK).is_some(),
+        },
+    })
+}
+
+/// A request that waits for the nodes.
+struct Call {
+    link: LinkRef,
+    request: ServiceRequest,
+    unanswered: usize,
+    rows: Vec<Row>,
+    error: Option<Error>,
+}
+
+enum Step {
+    Idle,
+    Surveying,
+    Searching(Box<JobSearch>),
+}
+
+pub(super) struct Requests {
+    calls: SortedMap<u64, Call>,
+    last_call: u64,
+    /// The requests in which this node has yet to do its part. `step` belongs to the first.
+    parts: VecDeque<(Caller, ServiceRequest)>,
+    step: Step,
+    pub(super) replies: Sender,
+}
+
+impl Default for Requests {
+    fn default() -> Requests {
+        Requests {
+            calls: SortedMap::new(),
+            last_call: 0,
+            parts: VecDeque::new(),
+            step: Step::Idle,
+            replies: Sender::new(REPLY_LINK),
+        }
+    }
+}
+
+impl Requests {
+    pub(super) fn len(&self) -> usize {
+        self.calls.len() + self.parts.len()
+    }
+
+    pub(super) fn call_nodes(
+        &mut self,
+        broker: &mut Broker<'_>,
+        link: LinkRef,
+        request: ServiceRequest,
+    ) {
+        self.last_call += 1;
+        let nodes = Vec::from_iter(
+            broker
+                .cx
+                .members
+                .others
+                .keys()
+                .copied()
+                .chain([broker.cx.storage.broker_id()]),
+        );
+        for node in nodes.iter() {
+            broker.cx.call(
+                *node,
+                Service::Requests,
+                self.last_call,
+                TIMEOUT_MS,
+                request.encode(),
+            )
+        }
+
+        let call = Call {
+            link,
+            request,
+            unanswered: nodes.len(),
+            rows: Vec::new(),
+            error: None,
+        };
+        self.calls.insert(self.last_call, call);
+    }
+
+    pub(super) fn stop(&mut self, broker: &mut Broker<'_>) {
+        for call in std::mem::take(&mut self.calls).into_values() {
+            let error = Some(Error::new(
+                ErrorKind::NotJoined,
+                "the broker is stopping; repeat the request",
+            ));
+            self.conclude(broker, Call { error, ..call });
+        }
+    }
+
+    pub(super) fn serve(&mut self, broker: &mut Broker<'_>, event: ServiceEvent) {
+        match event {
+            ServiceEvent::Request(caller, payload) => match ServiceRequest::get(&mut &*payload) {
+                Ok(request) if self.parts.len() < MAX_WAITING => {
+                    self.parts.push_back((caller, request))
+                }
+                Ok(_) => {
+                    let text = format!("{MAX_WAITING} other requests are waiting");
+                    respond(broker, caller, failure(text))
+                }
+                Err(_) => respond(broker, caller, failure("a node does not know this request")),
+            },
+            ServiceEvent::Response {
+                token,
+                from,
+                result,
+            } if let Some(call) = self.calls.get_mut(&token) => {
+                match result
+                    .ok()
+                    .and_then(|payload| Response::get(&mut &*payload).ok())
+                {
+                    Some((rows, None)) => call.rows.extend(rows),
+                    Some((_, Some(text))) => call.error = Some(invalid(text)),
+                    // Statistics cover the nodes that are running.
+                    None if !is_about_jobs(&call.request.query) => {}
+                    None => {
+                        let name = broker
+                            .cx
+                            .members
+                            .others
+                            .get(&from)
+                            .map_or(&broker.cx.config.broker_name, |member| &member.name);
+                        let text = format!(
+                            "node \"{name}\" has not answered, and may have scheduled messages; repeat the request"
+                        );
+                        call.error = Some(Error::new(ErrorKind::NotJoined, text));
+                    }
+                }
+
+                call.unanswered -= 1;
+                if call.unanswered == 0
+                    && let Some(call) = self.calls.remove(&token)
+                {
+                    self.conclude(broker, call);
+                }
+            }
+            _ => {}
+        }
+    }
+
+    fn conclude(&mut self, broker: &mut Broker<'_>, call: Call) {
+        if call.error.is_none() {
+            statistics::reply(broker, &mut self.replies, &call.request, call.rows);
+        }
+
+        let served = LinksMail::Served(call.link, call.error.map(Box::new));
+        broker.cx.outbox.send(call.link.shard, Body::Links(served));
+    }
+
+    /// Passes an inventory from shard to shard. Each shard gets it twice: first to wait until what
+    /// was sent before the request is durable, and then to add its own part.
+    pub(super) fn on_inventory(&mut self, broker: &mut Broker<'_>, mut inventory: Inventory) {
+        let shards = broker.cx.config.shards;
+        let is_search = is_about_jobs(&inventory.query);
+        if inventory.visited < 2 * shards {
+            inventory.visited += 1;
+            let next = ShardId(inventory.visited / 2 % shards);
+            match (inventory.visited % 2, is_search) {
+                (1, _) => {
+                    return broker
+                        .cx
+                        .send_when_durable(next, AgentMail::Inventory(inventory).into());
+                }
+                (_, true) => job_search::add_queues(broker, &mut inventory),
+                (_, false) => statistics::add_rows(broker, &mut inventory),
+            }
+            broker
+                .cx
+                .outbox
+                .send(next, AgentMail::Inventory(inventory).into());
+        } else if is_search {
+            self.step = Step::Searching(Box::new(JobSearch::new(
+                inventory,
+                self.parts[0].1.reply_to.clone(),
+            )));
+        } else {
+            self.finish_part(broker, (inventory.rows.into_iter().collect(), None));
+        }
+    }
+
+    pub(super) fn on_reply(&mut self, broker: &mut Broker<'_>, reply: Reply) {
+        if let Step::Searching(search) = &mut self.step {
+            search.on_reply(broker, &mut self.replies, reply);
+        }
+    }
+
+    /// Takes the next steps, up to one that waits.
+    pub(super) fn advance(&mut self, broker: &mut Broker<'_>, scheduler: &mut Scheduler) {
+        while let Some((_, ServiceRequest { query, user, .. })) = self.parts.front() {
+            match &mut self.step {
+                Step::Idle => {
+                    let user = match user {
+                        Some(user) => broker.cx.access.principal_from_node(user),
+                        None => Some(Principal::Guest(None)),
+                    };
+                    let Some(user) = user else {
+                        self.finish_part(broker, failure("a node does not know the user"));
+                        continue;
+                    };
+
+                    let inventory = Inventory {
+                        query: query.clone(),
+                        user,
+                        visited: 0,
+                        scheduled: Vec::new(),
+                        rows: SortedMap::new(),
+                    };
+                    self.step = Step::Surveying;
+                    self.on_inventory(broker, inventory);
+                }
+                Step::Searching(search) if !search.is_waiting && !self.replies.has_backlog() => {
+                    match search.next_queue() {
+                        Some(true) if !scheduler.halt(broker) => return,
+                        Some(true) => search.scan(broker, true),
+                        Some(false) => {
+                            scheduler.resume(broker);
+                            search.scan(broker, false);
+                        }
+                        None => {
+                            scheduler.resume(broker);
+                            let failure = search.failure.take();
+                            self.finish_part(broker, (Vec::new(), failure));
+                        }
+                    }
+                }
+                Step::Surveying | Step::Searching(_) => return,
+            }
+        }
+    }
+
+    fn finish_part(&mut self, broker: &mut Broker<'_>, response: Response) {
+        self.step = Step::Idle;
+        let (caller, _) = self.parts.pop_front().expect("a part is running");
+        respond(broker, caller, response);
+    }
+}
+
+fn is_about_jobs(query: &Query) -> bool {
+    matches!(query, Query::BrowseJobs { .. } | Query::RemoveJobs { .. })
+}
+
+fn respond(broker: &mut Broker<'_>, caller: Caller, response: Response) {
+    let payload = response.encode();
+    if payload.len() <= MAX_CALL_BYTES {
+        return broker.cx.respond(caller, payload);
+    }
+
+    let text = format!(
+        "the statistics must have at most {MAX_CALL_BYTES} bytes, got {}; use a narrower pattern",
+        payload.len()
+    );
+    respond(broker, caller, failure(text));
+}

@@ -1,0 +1,374 @@
+//! Consumes the jobs that are due. One transaction removes a job, sends its message and stores its
+//! successor, so each delivery happens exactly once whatever crashes.
+
+use super::{Job, SCHEDULER_LINK, Sender};
+use crate::links::relay::Addressee;
+use crate::links::{Broker, RETURN_SEEN};
+use packhorse_access::Right;
+use packhorse_engine::error::{Error, ErrorKind, Throttle};
+use packhorse_engine::mail::{
+    Answer, CloseReason, Deliver, Principal, ProducerSignal, REGISTRY, Request, Subscription,
+    TxnHandle,
+};
+use packhorse_model::{Address, Content, Outcome, QueueId};
+use packhorse_queue::{ConsumerId, DeliveryKey};
+use packhorse_txn::{Cause, Part};
+
+/// Whether the scheduler takes jobs. A search halts it, so that all jobs are in their queue.
+#[derive(Clone, Copy, PartialEq)]
+enum Gate {
+    Open,
+    Halting,
+    Halted,
+}
+
+/// A due job whose transaction is in progress.
+struct Firing {
+    queue: QueueId,
+    key: DeliveryKey,
+    /// `None` once the commit is requested.
+    txn: Option<TxnHandle>,
+    has_failed: bool,
+}
+
+pub(super) struct Scheduler {
+    /// The queue of jobs, and the consumer once that is attached.
+    source: Option<(QueueId, Option<ConsumerId>)>,
+    received: u64,
+    gate: Gate,
+    is_stopped: bool,
+    firing: Option<Firing>,
+    sender: Sender,
+    logged: Throttle,
+}
+
+impl Default for Scheduler {
+    fn default() -> Scheduler {
+        let sender = Sender::new(SCHEDULER_LINK);
+        let logged = Throttle::default();
+        Scheduler {
+            source: None,
+            received: 0,
+            gate: Gate::Open,
+            is_stopped: false,
+            firing: None,
+            sender,
+            logged,
+        }
+    }
+}
+
+impl Scheduler {
+    pub(super) fn start(&mut self, broker: &mut Broker<'_>) {
+        if let Some(queue) = broker
+            .topology
+            .directory()
+            .by_address(&Job::queue())
+            .map(|queue| queue.id)
+            && self.source.is_none_or(|(current, _)| current != queue)
+            && broker.cx.shard() == REGISTRY
+        {
+            self.source = Some((queue, None));
+            let subscription = Subscription {
+                pre_settled: false,
+                browses: false,
+                bridges: false,
+            };
+            let request = Request::Subscribe {
+                from: SCHEDULER_LINK,
+                subscription,
+                options: Box::default(),
+            };
+            broker.request(queue, request);
+        }
+    }
+
+    pub(super) fn on_subscribed(
+        &mut self,
+        broker: &mut Broker<'_>,
+        queue: QueueId,
+        consumer: ConsumerId,
+    ) {
+        self.source = Some((queue, Some(consumer)));
+        self.received = 0;
+        self.ask_for_next(broker);
+    }
+
+    pub(super) fn stop(&mut self, broker: &mut Broker<'_>) {
+        self.is_stopped = true;
+        self.ask_for_next(broker);
+    }
+
+    fn ask_for_next(&mut self, broker: &mut Broker<'_>) {
+        let (Some((queue, Some(consumer))), None) = (self.source, &self.firing) else {
+            return;
+        };
+        if self.is_stopped {
+            self.source = Some((queue, None));
+            let request = Request::Unsubscribe {
+                consumer,
+                reason: CloseReason::Shutdown,
+            };
+            broker.request(queue, request);
+        } else if self.gate == Gate::Open {
+            let request = Request::Credit {
+                consumer,
+                limit: self.received + 1,
+                further: 0,
+                drain: false,
+            };
+            broker.request(queue, request);
+        }
+    }
+
+    /// Takes no further job until [`Scheduler::resume`]. Returns whether all jobs are in their
+    /// queue.
+    pub(super) fn halt(&mut self, broker: &mut Broker<'_>) -> bool {
+        match (self.gate, self.source) {
+            (Gate::Open, Some((queue, Some(consumer)))) => {
+                self.gate = Gate::Halting;
+                let request = Request::Halt {
+                    consumer,
+                    answer_to: SCHEDULER_LINK,
+                };
+                broker.request(queue, request);
+            }
+            (Gate::Open, _) => self.gate = Gate::Halted,
+            _ => {}
+        }
+        self.gate == Gate::Halted && self.firing.is_none()
+    }
+
+    pub(super) fn resume(&mut self, broker: &mut Broker<'_>) {
+        if self.gate == Gate::Halted {
+            self.gate = Gate::Open;
+            self.ask_for_next(broker);
+        }
+    }
+
+    pub(super) fn on_answer(&mut self, broker: &mut Broker<'_>, answer: Answer) {
+        let result = match answer {
+            Answer::Deliver(deliver)
+                if let (Some((queue, _)), false) = (self.source, self.is_stopped) =>
+            {
+                self.received += 1;
+                self.fire(broker, queue, &deliver)
+            }
+            Answer::Producer(ProducerSignal::Committed(error)) => {
+                self.firing = None;
+                error.map_or(Ok(()), |error| Err(*error))
+            }
+            Answer::Producer(signal) => self.sender.resume(broker, signal),
+            Answer::Halted => {
+                self.gate = Gate::Halted;
+                return;
+            }
+            _ => return,
+        };
+
+        if let Err(error) = result {
+            if let Some(firing) = &mut self.firing {
+                firing.has_failed = true;
+            }
+            if self.logged.admit(error.kind, broker.mono_ms()) {
+                broker.cx.outbox.warn(format!(
+                    "a scheduled message is due and will be tried again: {}",
+                    error.text
+                ));
+            }
+        }
+
+        self.commit_when_sent(broker);
+        self.ask_for_next(broker);
+    }
+
+    /// Begins the transaction of a due job, and sends the job's message and its successor in it.
+    fn fire(
+        &mut self,
+        broker: &mut Broker<'_>,
+        queue: QueueId,
+        deliver: &Deliver,
+    ) -> Result<(), Error> {
+        let key = deliver.key;
+        let settle = |broker: &mut Broker<'_>, outcome| {
+            let request = Request::Settle {
+                key,
+                outcome,
+                receipt: None,
+            };
+            broker.request(queue, request)
+        };
+
+        let job = read_job(broker, deliver);
+        let Some((message, mut job)) = job.and_then(|job| Some((job.delivery(broker.cx)?, job)))
+        else {
+            let outcome = Outcome::Reject {
+                detail: "the message is not a schedule".into(),
+            };
+            settle(broker, outcome);
+            return Ok(());
+        };
+
+        let owner = if broker.cx.access.is_open() {
+            Some(Principal::System)
+        } else {
+            job.owner(&broker.cx.access)
+        };
+        let mut kept = Vec::new();
+        let mut reachable = Vec::new();
+        for address in job.live_destinations(broker) {
+            match examine(broker, owner.as_ref(), &address) {
+                Destination::Ended => continue,
+                Destination::Reachable => reachable.push(address.qualified()),
+                Destination::Missing => {}
+            }
+            kept.push(address);
+        }
+
+        let Some(first) = kept.first() else {
+            broker
+                .cx
+                .record_unrouted(&job.id, "no destination is left for the schedule");
+            settle(broker, Outcome::Acknowledge);
+            return Ok(());
+        };
+        if reachable.is_empty() {
+            settle(broker, RETURN_SEEN);
+            let text = format!(
+                "there is no {} \"{}\", and its sender may not create it",
+                first.kind(),
+                first.name()
+            );
+            return Err(Error::new(ErrorKind::NotFound, text));
+        }
+
+        job.keep_destinations(broker, &kept);
+
+        let txn = match broker.begin_own(&mut self.sender.txns, "packhorse.scheduler") {
+            Ok(handle) => Some(handle),
+            Err(error) => {
+                settle(broker, RETURN_SEEN);
+                return Err(error);
+            }
+        };
+        self.firing = Some(Firing {
+            queue,
+            key,
+            txn,
+            has_failed: false,
+        });
+
+        let producer = &mut self.sender.producer;
+        producer.user = Principal::System;
+        broker.address_composite(producer, &reachable)?;
+        // A missing destination counts against the owner's limit.
+        producer.user = owner.unwrap_or(Principal::System);
+        self.sender.send(broker, message, txn)?;
+
+        let Some(next) = job.successor(broker.cx.wall_ms()) else {
+            return Ok(());
+        };
+        if let Some(relay) = &mut self.sender.producer.relay {
+            relay.next = Some(Addressee::Several(vec![Job::queue()]));
+        }
+        self.sender.send(broker, next.entry(broker.cx), txn)
+    }
+
+    /// Adds the job's removal to its transaction and commits that, once no message waits to be
+    /// sent.
+    fn commit_when_sent(&mut self, broker: &mut Broker<'_>) {
+        if self.sender.has_backlog() {
+            return;
+        }
+        let Some(firing) = &mut self.firing else {
+            return;
+        };
+        let Some(handle) = firing.txn.take() else {
+            return;
+        };
+        let Some((txn, control)) = self.sender.txns.get(handle) else {
+            return;
+        };
+
+        let Firing { queue, key, .. } = *firing;
+        let part = Part {
+            removes: 1,
+            ..Part::default()
+        };
+        if firing.has_failed
+            || broker
+                .transactions
+                .add_work(broker.cx, broker.queues, txn, control, queue, part)
+                .is_err()
+        {
+            self.sender
+                .txns
+                .fail_txn(broker, handle, Cause::OperationFailed);
+            let request = Request::Settle {
+                key,
+                outcome: RETURN_SEEN,
+                receipt: None,
+            };
+            broker.request(queue, request);
+        } else {
+            broker.queues.stage_accept(broker.cx, queue, txn, &[key]);
+        }
+        broker.commit_own(&mut self.sender.txns, handle, SCHEDULER_LINK);
+    }
+}
+
+fn read_job(broker: &Broker<'_>, deliver: &Deliver) -> Option<Job> {
+    // A dead letter can arrive without anybody's right to this queue.
+    if let Some(overlay) = &deliver.overlay
+        && overlay.dead_letter.is_some()
+    {
+        return None;
+    }
+
+    match deliver.content {
+        Content::Body(place) => Job::read(
+            deliver
+                .body
+                .as_deref()
+                .unwrap_or_else(|| broker.body(place)),
+        ),
+        Content::Large { .. } => None,
+    }
+}
+
+/// What a job can do with one of its destinations.
+enum Destination {
+    /// It exists, or the job's owner may create it.
+    Reachable,
+    /// The owner may send there as soon as somebody else creates it.
+    Missing,
+    /// It is gone, and the job has no claim on a later one of that name.
+    Ended,
+}
+
+fn examine(broker: &Broker<'_>, owner: Option<&Principal>, address: &Address) -> Destination {
+    if address.name().is_temporary() {
+        let found =
+            broker
+                .addresses()
+                .find_recipient(&Principal::System, &address.qualified(), false);
+        let is_gone = found.is_err_and(|error| error.kind == ErrorKind::NotFound);
+        return if is_gone {
+            Destination::Ended
+        } else {
+            Destination::Reachable
+        };
+    }
+    if broker.topology.id_of(address).is_some() {
+        return Destination::Reachable;
+    }
+
+    let rights = owner
+        .map(|user| broker.cx.access.rights(user, address.name().as_str()))
+        .unwrap_or_default();
+    match (rights.contains(Right::Send), rights.contains(Right::Create)) {
+        (true, true) => Destination::Reachable,
+        (true, false) => Destination::Missing,
+        (false, _) => Destination::Ended,
+    }
+}

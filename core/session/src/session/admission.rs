@@ -1,0 +1,319 @@
+//! From an accepted socket to an admitted client: the login, the user's connection limit and client
+//! ids.
+
+use super::login::refusal;
+use super::{LoginStep, Notice, PeerLogin, Session, clip, earliest};
+use crate::links::{Broker, XaMode};
+use packhorse_access::Verdict;
+use packhorse_engine::error::{Error, ErrorKind};
+use packhorse_engine::mail::{ClientIdEvent, Exclusivity, Principal};
+use packhorse_model::ClientSession;
+use packhorse_sasl::Mechanism;
+use std::sync::Arc;
+
+/// How long a connection waits for a client id in use, whose holder may have just closed or lost
+/// its socket.
+const GRACE_MS: u64 = 500;
+/// How soon a connection hears again that its token has expired, since it may have been in the
+/// middle of its handshake.
+const EXPIRY_REPEAT_MS: u64 = 100;
+/// A token that lasts longer ends its connection after this time.
+const MAX_TOKEN_LIFE_MS: i64 = 10 * 365 * 86_400_000;
+
+/// What a client presents in one step of a login.
+pub enum Credentials<'a> {
+    /// For a protocol without SASL. A client that gives no password may be known by its
+    /// certificate.
+    Password {
+        /// The user name, if the client has sent one.
+        user: Option<&'a str>,
+        /// The password, if the client has sent one.
+        password: Option<&'a str>,
+    },
+    /// A SASL mechanism, with the client's first message if it has sent one.
+    Sasl(Mechanism, Option<&'a [u8]>),
+    /// The response to a challenge.
+    Response(&'a [u8]),
+    /// The first message of another node of the cluster.
+    NodeIntroduction(&'a mut PeerLogin, &'a [u8]),
+    /// That node's response to the challenge. The result is throttled like that of a password.
+    NodeProof(&'a mut PeerLogin, &'a [u8]),
+}
+
+/// What a client states about itself after its login.
+#[derive(Default)]
+pub struct Introduction {
+    /// The client session to join, and the number of its next commit.
+    pub client_session: Option<(ClientSession, u64)>,
+    /// Whether to claim [`super::Peer::client_id`].
+    pub claims_id: bool,
+    /// Set if no other connection may have the same client id.
+    pub exclusivity: Option<Exclusivity>,
+}
+
+/// What the connection waits for before it may work.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Wait {
+    Nothing,
+    Handshake,
+    /// The shell is checking a password, so the handshake's deadline is suspended.
+    Verdict,
+    ClientId,
+}
+
+pub(super) struct Admission {
+    wait: Wait,
+    /// The monotonic time at which the wait fails.
+    deadline_ms: Option<u64>,
+    /// The monotonic time at which the token of the login expires.
+    expires_ms: Option<u64>,
+    /// The ids that the connection holds or waits for, oldest first.
+    claims: Vec<Arc<str>>,
+    is_logged_out: bool,
+}
+
+impl Admission {
+    pub(super) fn new(deadline_ms: Option<u64>) -> Admission {
+        Admission {
+            wait: Wait::Handshake,
+            deadline_ms,
+            expires_ms: None,
+            claims: Vec::new(),
+            is_logged_out: false,
+        }
+    }
+
+    pub(super) fn deadline_ms(&self) -> Option<u64> {
+        if self.wait == Wait::Verdict {
+            return self.expires_ms;
+        }
+        earliest(self.deadline_ms, self.expires_ms)
+    }
+
+    pub(super) fn end_handshake(&mut self) {
+        self.wait = Wait::Nothing;
+        self.deadline_ms = None;
+    }
+
+    pub(super) fn poll_timeout(&mut self, now_ms: u64) -> Option<Notice> {
+        if now_ms < self.deadline_ms()? {
+            return None;
+        }
+
+        if self.expires_ms.is_some_and(|at_ms| at_ms <= now_ms) {
+            self.expires_ms = Some(now_ms + EXPIRY_REPEAT_MS);
+            return Some(Notice::Revoked(expired()));
+        }
+
+        self.deadline_ms = None;
+        Some(if self.wait == Wait::ClientId {
+            Notice::ClientIdInUse
+        } else {
+            Notice::LoginTimeout
+        })
+    }
+
+    pub(super) fn on_client_id(&mut self, event: ClientIdEvent, now_ms: u64) -> Option<Notice> {
+        match event {
+            _ if self.claims.is_empty() => None,
+            ClientIdEvent::Contested => Some(Notice::HeartbeatDue),
+            ClientIdEvent::Evicted => Some(Notice::Evicted),
+            ClientIdEvent::Unavailable => {
+                let text = format!(
+                    "the client id \"{}\" may be held on a cluster node that is unreachable; retry later or at another node",
+                    clip(self.claims.last()?)
+                );
+                Some(Notice::ClientIdUnavailable(Error::new(
+                    ErrorKind::NotJoined,
+                    text,
+                )))
+            }
+            _ if self.wait != Wait::ClientId => None,
+            ClientIdEvent::Granted => {
+                self.end_handshake();
+                Some(Notice::ClientIdGranted)
+            }
+            ClientIdEvent::InUse => {
+                self.deadline_ms.get_or_insert(now_ms + GRACE_MS);
+                None
+            }
+        }
+    }
+}
+
+fn expired() -> Error {
+    refusal("the token has expired; connect again with a new one")
+}
+
+impl Session {
+    /// Returns the SASL mechanisms to offer, strongest first.
+    pub fn sasl_mechanisms(&self, broker: &Broker<'_>) -> Vec<Mechanism> {
+        Mechanism::SUPPORTED
+            .iter()
+            .copied()
+            .filter(|mechanism| broker.access().offers(*mechanism, &self.login.channel))
+            .collect()
+    }
+
+    /// Takes one step of a login. If that is pending, [`Notice::Login`] follows. An error of kind
+    /// `Limit` is temporary.
+    pub fn log_in(
+        &mut self,
+        broker: &mut Broker<'_>,
+        credentials: Credentials<'_>,
+    ) -> Result<LoginStep, Error> {
+        let login = &mut self.login;
+        let step = match credentials {
+            Credentials::Password { user, password } => {
+                login.authenticate_password(broker, user, password)
+            }
+            Credentials::Sasl(mechanism, response) => {
+                login.authenticate(broker, mechanism, response)
+            }
+            Credentials::Response(response) => login.continue_login(broker, response),
+            Credentials::NodeIntroduction(node, introduction) => {
+                node.challenge_node(broker, introduction)
+            }
+            Credentials::NodeProof(node, proof) => {
+                Ok(login.throttle_node_login(broker, node.check_node(proof)))
+            }
+        };
+
+        if std::mem::take(&mut self.admission.is_logged_out) {
+            self.txns.reset();
+        }
+        self.advance_login(step)
+    }
+
+    pub(super) fn on_verdict(
+        &mut self,
+        broker: &mut Broker<'_>,
+        verdict: Verdict,
+    ) -> Option<Notice> {
+        if self.admission.wait != Wait::Verdict {
+            return None;
+        }
+
+        let step = self.login.finish_login(broker, verdict);
+        Some(Notice::Login(self.advance_login(step)))
+    }
+
+    fn advance_login(&mut self, step: Result<LoginStep, Error>) -> Result<LoginStep, Error> {
+        self.admission.wait = if let Ok(LoginStep::Pending) = step {
+            Wait::Verdict
+        } else {
+            Wait::Handshake
+        };
+        if let Ok(LoginStep::Accepted(user, _)) = &step {
+            self.peer.user = user.clone();
+        }
+        step
+    }
+
+    /// Checks that the login is still valid, and counts the connection against its user's limit
+    /// until it logs out.
+    ///
+    /// After an error, [`Notice::LoginTimeout`] follows unless the connection is admitted or closed
+    /// before that.
+    pub fn admit(&mut self, broker: &mut Broker<'_>, xa_mode: XaMode) -> Result<(), Error> {
+        let token_life_ms = self
+            .peer
+            .user
+            .expires_ms()
+            .map(|at| (at - broker.env().wall_ms).clamp(0, MAX_TOKEN_LIFE_MS));
+        let result = if token_life_ms == Some(0) {
+            Err(expired())
+        } else {
+            self.txns.admit(broker, &self.peer.user, xa_mode)
+        };
+
+        self.admission.expires_ms = token_life_ms.map(|ms| broker.mono_ms() + ms as u64);
+        self.peer.is_authenticated |= result.is_ok();
+
+        // AMQP states the client id after the login, and is then admitted again.
+        if result.is_ok() && self.peer.user != Principal::System && !self.peer.client_id.is_empty()
+        {
+            let super::Peer {
+                origin,
+                client_id,
+                address,
+                user,
+                ..
+            } = &self.peer;
+            broker.add_client(
+                origin.connection,
+                client_id.clone(),
+                address.clone(),
+                user.clone(),
+            );
+        }
+
+        self.admission.deadline_ms = match result {
+            Ok(()) => None,
+            Err(_) => Some(broker.mono_ms() + u64::from(broker.config().sasl_timeout_ms)),
+        };
+        result
+    }
+
+    /// As [`Session::admit`] with explicit XA, and then acts on what the client has stated.
+    pub fn admit_client(
+        &mut self,
+        broker: &mut Broker<'_>,
+        client: Introduction,
+    ) -> Result<(), Error> {
+        self.admit(broker, XaMode::Explicit)?;
+        if let Some((session, next)) = client.client_session {
+            self.txns
+                .join_session(broker, self.peer.origin.connection, session, next);
+        }
+        if client.claims_id {
+            self.claim_client_id(broker, self.peer.client_id.clone(), client.exclusivity);
+        }
+        Ok(())
+    }
+
+    /// Asks the registry for an id. [`Notice::ClientIdGranted`] or [`Notice::ClientIdInUse`]
+    /// follows.
+    pub fn claim_client_id(
+        &mut self,
+        broker: &mut Broker<'_>,
+        id: Arc<str>,
+        exclusivity: Option<Exclusivity>,
+    ) {
+        broker.claim_client_id(
+            self.peer.origin.connection,
+            id.clone(),
+            &self.peer.user,
+            exclusivity,
+        );
+        self.admission.wait = Wait::ClientId;
+        self.admission.deadline_ms = None;
+        self.admission.claims.push(id);
+    }
+
+    /// Withdraws all claims, granted or not, and ends any wait. Call it after the connection's
+    /// links were closed.
+    ///
+    /// The newest claim is released first, so that its id is free by the time a successor gets an
+    /// older one.
+    pub fn release_client_ids(&mut self, broker: &mut Broker<'_>) {
+        let connection = self.peer.origin.connection;
+        for id in self.admission.claims.drain(..).rev() {
+            broker.release_client_id(connection, id);
+        }
+        self.admission.end_handshake();
+    }
+
+    /// Rolls back unprepared work, and then releases the client ids, for which a successor may be
+    /// waiting.
+    ///
+    /// The connection's links must be closed. The socket may log in again.
+    pub fn log_out(&mut self, broker: &mut Broker<'_>) {
+        self.admission.expires_ms = None;
+        if !std::mem::replace(&mut self.admission.is_logged_out, true) {
+            self.txns
+                .close_connection(broker, self.peer.origin.connection);
+        }
+        self.release_client_ids(broker);
+    }
+}

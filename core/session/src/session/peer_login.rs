@@ -1,0 +1,173 @@
+//! Logins between brokers: a bridge's SASL client, and both sides of the login between cluster
+//! nodes.
+
+use super::login::refusal;
+use super::{LoginStep, NodeLogin};
+use crate::links::Broker;
+use packhorse_engine::command::Stall;
+use packhorse_engine::error::Error;
+use packhorse_engine::mail::{DialPlan, Principal};
+use packhorse_engine::options::{Bridge, BridgeProtocol};
+use packhorse_model::BrokerId;
+use packhorse_sasl::{Credentials, Negotiator};
+
+/// The most SCRAM iterations that a peer may ask for. They run on the shard's thread.
+const MAX_ITERATIONS: u32 = 100_000;
+
+/// What a broker that this one has dialed says during the login.
+pub enum DialStep<'a> {
+    /// The peer has offered these SASL mechanisms.
+    Mechanisms(&'a DialPlan, Vec<&'a str>),
+    /// The peer has sent a SASL challenge.
+    Challenge(&'a [u8]),
+    /// The login has succeeded, with the mechanism's final data.
+    Accepted(Option<&'a [u8]>),
+    /// The peer has refused the login.
+    Refused,
+    /// The peer cannot check logins now.
+    Unavailable,
+}
+
+/// What to send to a dialed broker next.
+pub enum DialReply {
+    /// A mechanism and its initial response.
+    Begin(&'static str, Vec<u8>),
+    /// Answers a SASL challenge.
+    Response(Vec<u8>),
+    /// The login is complete, and the connection is to be opened under this client id.
+    Open(String),
+}
+
+/// The login of one connection between brokers.
+#[derive(Default)]
+pub struct PeerLogin {
+    node: Option<NodeLogin>,
+    bridge: Option<Negotiator>,
+    /// The node that has proved that it knows the cluster's secret.
+    pub member: Option<BrokerId>,
+}
+
+impl PeerLogin {
+    /// Takes one step of the login at a broker that this one has dialed.
+    pub fn log_in_at_peer(
+        &mut self,
+        broker: &mut Broker<'_>,
+        step: DialStep<'_>,
+    ) -> Result<DialReply, Stall> {
+        match (step, &mut self.node) {
+            (DialStep::Mechanisms(DialPlan::Bridge(bridge), offered), _) => {
+                let started = Negotiator::start(
+                    &credentials(bridge),
+                    offered.iter().copied(),
+                    broker.nonce(),
+                );
+                let (negotiator, response) = started.map_err(login_refused)?;
+                let mechanism = negotiator.mechanism().name();
+                self.bridge = Some(negotiator);
+                Ok(DialReply::Begin(mechanism, response))
+            }
+            (DialStep::Mechanisms(DialPlan::Node(..), offered), node) => {
+                let login = match NodeLogin::new(broker, true) {
+                    Some(login) if offered.contains(&NodeLogin::MECHANISM) => login,
+                    _ => {
+                        let text = "the peer is in no cluster; start it with --cluster";
+                        return Err(Stall::new("wrong-cluster", text));
+                    }
+                };
+
+                let introduction = login.introduction();
+                *node = Some(login);
+                Ok(DialReply::Begin(NodeLogin::MECHANISM, introduction))
+            }
+            (DialStep::Challenge(challenge), Some(login)) => {
+                login.on_introduction(challenge);
+                Ok(DialReply::Response(login.proof()?.into()))
+            }
+            (DialStep::Challenge(challenge), None) => self
+                .negotiator()?
+                .respond(challenge)
+                .map(DialReply::Response)
+                .map_err(login_refused),
+            (DialStep::Accepted(data), node) => {
+                match node.take() {
+                    Some(login) => self.member = Some(login.verify(data.unwrap_or_default())?),
+                    None => self.negotiator()?.finish(data).map_err(login_refused)?,
+                }
+
+                // Some brokers refuse a second connection with the same client id, even while the
+                // first is half-open.
+                let unique = u128::from_be_bytes(broker.nonce()) as u32;
+                let node = &broker.env().config.broker_name;
+                Ok(DialReply::Open(format!(
+                    "{}-bridge-{unique:08x}",
+                    &node[..node.floor_char_boundary(100)]
+                )))
+            }
+            (DialStep::Refused, Some(_)) => Err(NodeLogin::wrong_secret()),
+            (DialStep::Refused, None) => Err(login_refused(
+                "the peer refused the login; check the user and password",
+            )),
+            (DialStep::Unavailable, _) => Err(login_refused("the peer cannot check logins now")),
+        }
+    }
+
+    fn negotiator(&mut self) -> Result<&mut Negotiator, Stall> {
+        self.bridge
+            .as_mut()
+            .ok_or_else(|| login_refused("the peer offered no mechanism"))
+    }
+
+    /// Takes the introduction of a node that has dialed this one, and returns the challenge.
+    pub(super) fn challenge_node(
+        &mut self,
+        broker: &mut Broker<'_>,
+        introduction: &[u8],
+    ) -> Result<LoginStep, Error> {
+        let mut login =
+            NodeLogin::new(broker, false).ok_or_else(|| refusal("this broker is in no cluster"))?;
+        // Even an unsuitable node gets the challenge, from which it can tell its operator what is
+        // wrong.
+        login.on_introduction(introduction);
+
+        let challenge = login.introduction();
+        self.node = Some(login);
+        Ok(LoginStep::Challenge(challenge))
+    }
+
+    /// Checks a node's response to the challenge.
+    pub(super) fn check_node(&mut self, proof: &[u8]) -> Result<LoginStep, Error> {
+        let login = self
+            .node
+            .take()
+            .ok_or_else(|| refusal("a response without a challenge"))?;
+        self.member = Some(login.verify(proof).map_err(|why| refusal(why.text))?);
+
+        let own_proof = login.proof().map_err(|why| refusal(why.text))?;
+        Ok(LoginStep::Accepted(
+            Principal::System,
+            Some(own_proof.into()),
+        ))
+    }
+}
+
+fn login_refused(why: impl std::fmt::Display) -> Stall {
+    Stall::new("login-refused", format!("authentication failed: {why}"))
+}
+
+/// Many brokers offer only PLAIN, so a bridge without TLS falls back to it, unless its peer must be
+/// Packhorse.
+fn credentials(bridge: &Bridge) -> Credentials {
+    let mut credentials = Credentials::default();
+    let password = bridge
+        .password
+        .as_ref()
+        .map_or("", |password| password.expose());
+    credentials.password = bridge.user.clone().map(|user| (user, password.into()));
+    credentials.certificate = bridge
+        .tls
+        .as_ref()
+        .is_some_and(|tls| tls.cert_file.is_some());
+    credentials.allow_plain = bridge.tls.is_some() || bridge.protocol != BridgeProtocol::Lanes;
+    credentials.max_iterations = MAX_ITERATIONS;
+    credentials
+}

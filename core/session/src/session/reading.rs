@@ -1,0 +1,63 @@
+//! Decides whether a connection's socket is read.
+
+use super::{Pause, Turn};
+use crate::links::{Broker, Producer};
+use packhorse_engine::mail::LinkRef;
+use packhorse_model::{ConnectionId, SortedSet};
+
+/// How often a paused connection checks whether there is memory again for unflushed messages.
+const MEMORY_RETRY_MS: u64 = 5;
+
+#[derive(Debug, Default)]
+pub(super) struct Reading {
+    /// The generations of the producers that buffer too much.
+    congested: SortedSet<u32>,
+    credited_producers: u32,
+    /// The connection has published without credit, so only a pause can slow it down.
+    is_uncredited: bool,
+}
+
+impl Reading {
+    pub(super) fn add_credited_producer(&mut self) {
+        self.credited_producers += 1;
+    }
+
+    pub(super) fn remove_producer(&mut self, link: LinkRef, was_credited: bool) {
+        self.congested.remove(&link.generation);
+        self.credited_producers -= u32::from(was_credited);
+    }
+
+    /// Notes whether a producer now buffers so much that reading must pause.
+    #[inline]
+    pub(super) fn observe(&mut self, producer: &Producer, uses_credit: bool) {
+        self.is_uncredited |= !uses_credit;
+        let link = producer.producer_state().link.generation;
+        let was_congested = !self.congested.is_empty() && self.congested.remove(&link);
+        if producer.pauses_reading(was_congested) {
+            self.congested.insert(link);
+        }
+    }
+
+    /// Returns the pause, and when to decide again if no event will say so.
+    pub(super) fn decide(
+        &mut self,
+        broker: &mut Broker<'_>,
+        connection: ConnectionId,
+        turn: &Turn,
+    ) -> (Option<Pause>, Option<u64>) {
+        let lacks_memory = self.is_uncredited && broker.pressure().withholds_credit;
+        let by_broker = lacks_memory
+            || broker.is_spooling_behind(connection)
+            || !self.congested.is_empty()
+            || self.credited_producers > 0 && broker.pressure().pauses_reading
+            || self.is_uncredited && broker.pauses_connection(connection);
+
+        let pause = if by_broker {
+            Some(Pause::Broker)
+        } else {
+            turn.pause
+        };
+        let retry_ms = lacks_memory.then(|| broker.mono_ms() + MEMORY_RETRY_MS);
+        (pause, retry_ms)
+    }
+}
