@@ -408,6 +408,10 @@ impl Index {
             self.apply_record(record, &mut batch, &mut slice, unlinks)?;
         }
 
+        // A later record may share a file that had lost its last reference. That happens if the
+        // first copy of a message is for a deleted queue.
+        unlinks.retain(|file| !self.references.contains_key(file));
+
         self.pager.sources.clear();
         Ok(())
     }

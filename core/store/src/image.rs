@@ -189,8 +189,23 @@ impl Image {
 
     /// Applies one batch.
     pub(crate) fn apply(&mut self, ops: &[Op], pieces: &[Bytes]) {
+        // The copies of a message share its file, and the first of them may be for a deleted queue.
+        // An extra reference keeps each file until the batch has ended.
+        let mut files = Vec::new();
+        for op in ops {
+            if let Op::Enqueue { content, .. } = op
+                && matches!(content, Stored::Large { .. })
+            {
+                files.push(self.payload(*content, pieces));
+            }
+        }
+
         for op in ops {
             self.apply_one(op, pieces);
+        }
+
+        for file in &files {
+            self.drop_content(file);
         }
     }
 

@@ -31,7 +31,8 @@ pub fn shared_content_lasts_as_long_as_any_entry<S: StoreUnderTest>(make: Make<'
         (0, Stored::Body(build.0.copy_body(b"body"))),
         (1, Stored::Large { id, length: 4 }),
     ] {
-        for queue in queues {
+        // The first copy is for a queue that is gone.
+        for queue in [QueueId(20)].into_iter().chain(queues) {
             build.0.push(Op::Enqueue {
                 queue,
                 sequence,
