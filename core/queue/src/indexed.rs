@@ -367,12 +367,22 @@ impl IndexedEntries {
         event: Event,
         turn: &mut Turn<'_>,
     ) {
+        if event == Event::Abandon {
+            self.base.unstage_copy(level, sequence, turn);
+        }
+
+        // A copy becomes ready behind the entries before it, and any other reserved entry at once.
         // The caller must not pass an entry that waits for its own flush, which is staged too.
-        if let Some(place) = self.base.find(level, sequence)
+        let waits_in_line = self.base.release_copy(level, sequence);
+        if !waits_in_line
+            && let Some(place) = self.base.find(level, sequence)
             && self.base.slot(level, place).packed.state() == State::Staged
         {
             self.transition_or_panic(level, place, event, turn);
         }
+
+        let durable = self.base.durable();
+        self.show_staged(|ticket| ticket <= durable, turn);
     }
 
     // Consumers.

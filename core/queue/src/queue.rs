@@ -460,6 +460,7 @@ impl Queue {
                     .entries
                     .base
                     .reserve(head, content, stored, 0, overlay, turn);
+                self.entries.base.stage_copy(&head, sequence);
                 if head.persistent() && head.due_ms().is_none() {
                     self.marks.on_stored(&self.entries, sequence, turn);
                 }
@@ -1608,6 +1609,11 @@ impl Queue {
     #[inline]
     pub fn next_sequence(&self) -> Sequence {
         self.entries.base.next_sequence()
+    }
+
+    /// Returns whether consumers wait for the end of an [`Input::ReserveCopy`].
+    pub fn awaits_copy(&self) -> bool {
+        self.entries.base.awaits_copy()
     }
 
     /// Returns whether an entry waits for a flush.

@@ -1,5 +1,6 @@
 //! Adds new, reserved and recovered entries, and assigns their sequence numbers.
 
+use super::durability::{NO_BATCH, RECORDED_ELSEWHERE};
 use super::{DEFAULT_LEVEL, Entries, Reservation};
 use crate::entry::State;
 use crate::history::NONE;
@@ -99,6 +100,8 @@ impl Entries {
             .map(|(ticket, _)| *ticket);
         let until = if persistent {
             Some(turn.ticket)
+        } else if before == Some(RECORDED_ELSEWHERE) {
+            reservation.or(Some(NO_BATCH))
         } else {
             before.max(reservation)
         };

@@ -4,10 +4,85 @@ use super::{Entries, Hold};
 use crate::input::Turn;
 use crate::list::Place;
 use crate::slot::Flag;
-use packhorse_model::Sequence;
-use packhorse_store::Ticket;
+use packhorse_model::{Head, Sequence};
+use packhorse_store::{Op, Ticket};
+
+/// The ticket of a copy that another shard records. No batch of this shard ever has it, so the copy
+/// and all entries behind it stay staged until the reservation ends.
+pub(super) const RECORDED_ELSEWHERE: Ticket = Ticket(u64::MAX);
+
+/// The ticket of a staged entry that waits only for those before it.
+pub(super) const NO_BATCH: Ticket = Ticket(0);
 
 impl Entries {
+    /// Makes the newest entry, which is a reserved copy, hold back all later entries of its level.
+    pub(crate) fn stage_copy(&mut self, head: &Head, sequence: Sequence) {
+        if head.due_ms().is_some() {
+            self.counts_mut().unflushed_delayed += 1;
+        }
+        self.level_mut(head.level())
+            .staged
+            .push_back((RECORDED_ELSEWHERE, sequence));
+    }
+
+    /// Lets a reserved copy become ready in its turn. Returns `false` if the entry is no such copy.
+    pub(crate) fn release_copy(&mut self, level: u8, sequence: Sequence) -> bool {
+        let Some(index) = self.find_copy(level, sequence) else {
+            return false;
+        };
+        self.level_mut(level).staged[index] = (NO_BATCH, sequence);
+        true
+    }
+
+    /// Stops tracking an entry that is about to be abandoned, if it is a reserved copy.
+    pub(crate) fn unstage_copy(&mut self, level: u8, sequence: Sequence, turn: &mut Turn<'_>) {
+        let Some(index) = self.find_copy(level, sequence) else {
+            return;
+        };
+        self.level_mut(level).staged.remove(index);
+
+        let place = self
+            .find(level, sequence)
+            .expect("a staged entry is in its list");
+        let packed = self.slot(level, place).packed;
+        if packed.head().due_ms().is_some() {
+            let delayed = &mut self.counts_mut().unflushed_delayed;
+            *delayed = delayed.saturating_sub(1);
+        }
+
+        // A body that was spilled meanwhile must leave the store, or paging would bring it back.
+        if packed.has(Flag::Stored) && !packed.persistent() {
+            turn.batch.push(Op::Acknowledge {
+                queue: self.id,
+                first: sequence,
+                last: sequence,
+            });
+        }
+    }
+
+    /// Returns the index of a reserved copy among the staged entries of its level.
+    fn find_copy(&self, level: u8, sequence: Sequence) -> Option<usize> {
+        let staged = &self.levels[usize::from(level)].as_ref()?.staged;
+
+        // Nearly all reservations end in the order in which they began.
+        if staged.front() == Some(&(RECORDED_ELSEWHERE, sequence)) {
+            return Some(0);
+        }
+
+        let index = staged
+            .binary_search_by_key(&sequence, |(_, staged)| *staged)
+            .ok()?;
+        let (ticket, _) = staged[index];
+        (ticket == RECORDED_ELSEWHERE).then_some(index)
+    }
+
+    /// Returns whether the first staged entry of any level is a reserved copy.
+    pub(crate) fn awaits_copy(&self) -> bool {
+        self.used_levels()
+            .filter_map(|level| level.staged.front())
+            .any(|(ticket, _)| *ticket == RECORDED_ELSEWHERE)
+    }
+
     /// Returns whether an entry waits for a flush.
     #[inline]
     pub fn has_unflushed(&self) -> bool {
