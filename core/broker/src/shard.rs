@@ -370,6 +370,7 @@ impl<S: Store> Shard<S> {
         if self.phase == Phase::Flushing
             && !queues.has_ready()
             && cx.storage.is_all_durable()
+            && !queues.rounds().has_routed()
             && !links.has_orphans()
         {
             self.phase = Phase::Stopped;
@@ -505,6 +506,7 @@ impl<S: Store> Shard<S> {
             &queues.table_sizes(),
             &topology.table_sizes(),
             &cx.storage.table_sizes(),
+            &[("delayed confirms", cx.tallies.table_size())],
         ]
         .concat()
     }

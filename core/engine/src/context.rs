@@ -4,9 +4,11 @@ mod advisories;
 mod cluster;
 mod homes;
 mod notices;
+mod tallies;
 
 pub(crate) use notices::Notice;
 pub use notices::Notices;
+pub use tallies::{CREDIT_TAG, Tallies};
 
 use crate::command::Spans;
 use crate::config::Config;
@@ -41,6 +43,8 @@ pub struct Context {
     pub has_peers: bool,
     /// The queues whose home is another node.
     pub remote_homes: homes::RemoteHomes,
+    /// The confirms of this shard's producers that wait for several queues.
+    pub tallies: Tallies,
     /// Identifies this run to other brokers. It is the same on all shards.
     pub incarnation: u64,
     /// The key of [`Context::random`], and how often that was called.

@@ -14,7 +14,7 @@ pub mod mail;
 pub mod options;
 pub mod outbox;
 mod per_slot;
-mod publish;
+pub mod publish;
 pub mod queues;
 pub mod storage;
 pub mod topology;

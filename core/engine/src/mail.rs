@@ -17,6 +17,7 @@ mod definitions;
 mod link;
 mod network;
 mod queue;
+mod rounds;
 mod targets;
 mod topics;
 mod xa;
@@ -50,8 +51,13 @@ pub use queue::{
     Claim, CloseReason, Completion, Message, Numbering, OnDuplicate, Pacing, Payload, Receipt,
     Request, Subscription,
 };
+pub(crate) use rounds::{
+    CopySource, CopyVerdict, Offer, Position, RoundContents, RoundCopy, RoundId, RoundMail,
+    RoundMessage, Vote,
+};
+pub use rounds::{OnRefusal, RoutedSend, head_of_copy};
 pub use targets::TargetMail;
-pub(crate) use targets::{Fill, Position, Report, Round, RoundCopy, RoundMessage};
+pub(crate) use targets::{Fill, Report};
 pub use topics::{
     Binding, ClientKey, Definer, Join, MAX_MEMBERS, Origin, SubscriptionKey, TopicsMail,
 };
@@ -187,6 +193,7 @@ pub enum TopologyMail {
 pub enum QueuesMail {
     Topics(TopicsMail),
     Target(TargetMail),
+    Round(RoundMail),
     Request {
         queue: QueueId,
         request: Request,
@@ -289,8 +296,8 @@ pub enum LinksMail {
         link: LinkRef,
         step: OpenStep,
     },
-    /// The result of an operation on a producer's file.
-    LargeFile {
+    /// A signal for a producer's backlog, which gets it even if the connection has ended.
+    Backlog {
         link: LinkRef,
         signal: ProducerSignal,
     },

@@ -1,33 +1,44 @@
-//! Takes one publish to queues on any shard, with one record and one confirm
-//! (`docs/decisions/0021-topics.md`).
+//! Stores one message in several queues, with one body, one record and one confirm
+//! (`docs/decisions/0056-one-publish-path.md`).
 //!
-//! A copy for a queue of the publishing shard is enqueued at once and never gets here. The others
-//! take four steps:
+//! The targets are already resolved. They are the subscriptions of a topic, or the queues of a
+//! *routed* message, which an exchange, a forwarding rule or a composite destination has chosen.
+//! A topic has checked the message for all of its targets. The targets of a routed message each
+//! check it themselves, and an `Outcome` combines their verdicts.
 //!
-//! 1. The publishing shard puts a placeholder for each persistent copy into its batch, and holds
-//!    the batch back. At the end of the turn, [`Rounds`] mails each target shard its copies as one
-//!    *round*.
-//! 2. [`Intake`] on that shard reserves a position for each of those copies, where no consumer sees
-//!    it, and reports the sequence numbers.
-//! 3. When all shards have reported, the batch is complete and goes to the store. It has the body
-//!    once, and every copy. A crash keeps all of it or none.
-//! 4. When the batch is durable, the target shards release their positions, and the producer gets
-//!    its confirm.
+//! If all targets are on the publishing shard, the copies go straight into the turn's batch, around
+//! a `SharedBody`. Otherwise the messages of one turn form a *round*, which takes four steps:
 //!
-//! A report never waits for the disk, so a batch is held for one exchange of mail. A copy that
-//! needs no record is enqueued in step 2, unless it would overtake a reserved one.
+//! 1. At the end of the turn, [`Rounds`] offers each target shard its copies.
+//! 2. Each queue reserves a position for its copy, where no consumer sees it, and votes. The
+//!    `Reservations` of its shard remember that.
+//! 3. With the last vote, the publishing shard has the sequence numbers for the record. A crash
+//!    keeps all of that record or none.
+//! 4. When the record is durable, the target shards release the positions, and the producers get
+//!    their answers.
+//!
+//! The queues' side of these steps is in `queues/copies.rs`.
 
-mod intake;
+mod body;
+mod draft;
+mod outcome;
+mod record;
+mod reservations;
 mod rounds;
 
-pub(crate) use intake::{Intake, Targets};
-pub(crate) use rounds::{RemoteCopy, RemoteQueue, Rounds};
+pub(crate) use body::SharedBody;
+pub(crate) use outcome::Outcome;
+pub(crate) use record::{annotate, overlay_of};
+pub(crate) use reservations::{Reservation, Reservations, ReservedRound};
+pub(crate) use rounds::TopicCopy;
+pub use rounds::{LastRound, Rounds};
 
+use crate::mail::Payload;
 use packhorse_model::Head;
 
 /// Returns whether the publishing shard records a copy. A file is always recorded, because the
 /// store counts its users.
 #[inline]
-fn is_recorded(head: &Head, is_large: bool) -> bool {
-    head.persistent() || is_large
+pub(crate) fn is_recorded(head: &Head, payload: &Payload<'_>) -> bool {
+    head.persistent() || payload.file().is_some()
 }

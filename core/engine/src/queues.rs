@@ -9,6 +9,7 @@ mod backpressure;
 mod capacity;
 mod clock;
 mod contents;
+mod copies;
 mod deletions;
 mod driver;
 mod duplicates;
@@ -44,10 +45,12 @@ use crate::mail::{
     QueueDefinition, QueuesMail, REGISTRY, Request, TopologyMail,
 };
 use crate::options::Options;
+use crate::publish::{Reservations, Rounds};
 use crate::topology::{FIRST_RESERVE, Topology};
 use auto_delete::AutoDelete;
 use backpressure::Backpressure;
 use clock::ClockWatch;
+use copies::{CheckedTarget, Copier};
 use deletions::PostponedDeletions;
 use driver::{Action, Driver};
 use duplicates::IdBudget;
@@ -90,6 +93,9 @@ pub struct QueueSet {
     driver: Driver,
     backpressure: Backpressure,
     id_budget: IdBudget,
+    reservations: Reservations,
+    /// The buffer of a [`Copier`].
+    checked_targets: Vec<CheckedTarget>,
     topics: Topics,
     watches: Watches,
     auto_delete: AutoDelete,
@@ -141,6 +147,7 @@ impl QueueSet {
             backpressure,
             topics,
             auto_delete,
+            reservations,
             ..
         } = self;
         Publisher {
@@ -149,7 +156,36 @@ impl QueueSet {
             backpressure,
             topics,
             auto_delete,
+            reservations,
         }
+    }
+
+    /// Returns the view that publishes one message to several queues.
+    #[inline]
+    pub fn copier(&mut self) -> Copier<'_> {
+        let publisher = Publisher {
+            driver: &mut self.driver,
+            id_budget: &mut self.id_budget,
+            backpressure: &mut self.backpressure,
+            topics: &mut self.topics,
+            auto_delete: &mut self.auto_delete,
+            reservations: &mut self.reservations,
+        };
+        Copier {
+            publisher,
+            checked: &mut self.checked_targets,
+        }
+    }
+
+    /// Returns the copies that this shard is sending to others.
+    #[inline]
+    pub fn rounds(&self) -> &Rounds {
+        &self.driver.rounds
+    }
+
+    /// As [`QueueSet::rounds`], for mail that must wait for them.
+    pub fn rounds_mut(&mut self) -> &mut Rounds {
+        &mut self.driver.rounds
     }
 
     /// Borrows what serving consumers needs.
@@ -650,6 +686,7 @@ impl QueueSet {
             QueuesMail::Request { queue, request } => self.request(cx, queue, request),
             QueuesMail::Topics(mail) => self.subscriptions(cx, topology).on_topics_mail(mail),
             QueuesMail::Target(mail) => self.subscriptions(cx, topology).on_target_mail(mail),
+            QueuesMail::Round(mail) => self.copier().on_mail(cx, mail),
             QueuesMail::Create(queue) => self.create(cx, topology, queue),
             QueuesMail::CreateTemporary(new) => self.create_temporary(cx, topology, new),
             QueuesMail::DeleteTemporary(_, Some(creator))
@@ -916,10 +953,12 @@ impl QueueSet {
         self.driver.slots.has_ready()
     }
 
-    /// Mails the turn's copies of topic messages, and the reports on those received. The batch must
-    /// be submitted next.
+    /// Mails the turn's offers, votes and reports. The batch must be submitted next.
     pub fn send_to_shards(&mut self, cx: &mut Context) {
         if cx.config.shards > 1 {
+            self.driver.rounds.send_offers(cx);
+            self.reservations.send_votes(cx);
+
             let QueueSet {
                 topics,
                 driver,
@@ -933,7 +972,9 @@ impl QueueSet {
 
     /// Returns whether [`QueueSet::send_to_shards`] has work.
     pub fn has_unsent(&self) -> bool {
-        self.topics.has_unsent()
+        self.driver.rounds.has_draft()
+            || self.reservations.has_unsent_votes()
+            || self.topics.has_unsent()
     }
 
     /// Tells the waiting queues that all tickets through `up_to` are durable.
@@ -1050,8 +1091,12 @@ impl QueueSet {
     }
 
     /// Returns the name and size of each table, for finding leaks.
-    pub fn table_sizes(&self) -> [(&'static str, usize); 4] {
+    pub fn table_sizes(&self) -> [(&'static str, usize); 5] {
         [
+            (
+                "rounds",
+                self.driver.rounds.table_size() + self.reservations.table_size(),
+            ),
             (
                 "subscribers",
                 self.driver.subscribers.len()

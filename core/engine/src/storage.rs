@@ -181,7 +181,17 @@ impl Storage {
 
     pub(crate) fn is_batch_full(&self) -> bool {
         let bytes = self.batch.content_bytes() + self.batch.ops().len() * OP_BYTES;
-        bytes as u64 > FULL_BATCH_BYTES.min(self.capacity.unflushed_bytes / 2)
+        bytes as u64 > self.full_batch_bytes()
+    }
+
+    /// Returns the size of a batch from which work that can wait is left to a later one.
+    pub(crate) fn full_batch_bytes(&self) -> u64 {
+        FULL_BATCH_BYTES.min(self.capacity.unflushed_bytes / 2)
+    }
+
+    /// Returns whether the next [`Storage::submit`] may keep a batch from the store.
+    pub(crate) fn holds_batches(&self) -> bool {
+        !self.held.is_empty()
     }
 
     /// Sets or deletes a keyed value.

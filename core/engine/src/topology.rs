@@ -23,7 +23,7 @@ mod virtual_hosts;
 pub use dead_letter_routes::{DeadLetterMark, DeadLetterRoute, StoredUser};
 pub use exchange_changes::{ExchangeEditor, check_equivalent, located, missing};
 pub use exchanges::{DelayedRoute, Search, exchange_address};
-pub use forwarding::Rule;
+pub use forwarding::{Expansion, Rule};
 pub use names::{ServiceName, check_new_name, check_not_service};
 pub use records::{Record, is_uniform};
 pub use routing::{Route, check_publishable, virtual_topic_of};

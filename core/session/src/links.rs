@@ -27,7 +27,6 @@ mod reports;
 mod settle;
 mod spool;
 mod subscribe;
-mod tallies;
 mod temporary;
 mod transact;
 pub(crate) mod txn_access;
@@ -46,6 +45,7 @@ pub use packhorse_engine::topology::{
     ServiceName, arguments, check_not_service, exchange_address, located, virtual_topic_of,
 };
 pub use peer::PeerReport;
+pub(crate) use producer::Files;
 pub use producer::{LARGE_FROM_BYTES, Producer, Publish, Published, Resumed};
 pub(crate) use settle::UNCONVERTIBLE;
 pub use settle::{RETURN_SEEN, Settlement, Settling};
@@ -63,7 +63,7 @@ use open::Opening;
 use pacing::Pauses;
 use packhorse_access::Verdict;
 use packhorse_engine::config::Config;
-use packhorse_engine::context::Context;
+use packhorse_engine::context::{Context, Tallies};
 use packhorse_engine::delivery_marker::DeliveryMarker;
 use packhorse_engine::error::Error;
 use packhorse_engine::io::{Effect, Level};
@@ -128,7 +128,7 @@ pub struct Links {
     pauses: Pauses,
     pub(crate) presence: presence::Presence,
     own_txns: own_txns::OwnTxns,
-    tallies: tallies::Tallies,
+    plan_buffers: producer::PlanBuffers,
     /// Producers that lost their connection while complete messages waited for a file to be synced.
     orphans: SortedMap<LinkRef, Producer>,
     directory: DirectoryWatch,
@@ -216,10 +216,7 @@ impl Links {
                 "directory watches",
                 self.directory.len() + self.presence.len(),
             ),
-            (
-                "forwarded messages",
-                self.own_txns.len() + self.tallies.len(),
-            ),
+            ("forwarded messages", self.own_txns.len()),
             ("large frames", self.whole_reads.len()),
             ("XA requests across nodes", self.searches.len()),
             ("client ids", self.client_ids.len()),
@@ -361,8 +358,8 @@ impl<'a> Broker<'a> {
 
     /// Returns the table that combines the answers of several queues to one message.
     #[inline]
-    pub fn tallies(&mut self) -> &mut tallies::Tallies {
-        &mut self.links.tallies
+    pub fn tallies(&mut self) -> &mut Tallies {
+        &mut self.cx.tallies
     }
 
     /// Returns the broker's settings.
@@ -445,7 +442,7 @@ impl<'a> Broker<'a> {
                     deliver(self, link.connection, event);
                 }
             }
-            LinksMail::LargeFile { link, signal } => self.resume_backlog(link, signal, deliver),
+            LinksMail::Backlog { link, signal } => self.resume_backlog(link, signal, deliver),
             LinksMail::DestinationCreated(link, error) => {
                 self.resume_backlog(link, ProducerSignal::DestinationCreated(error), deliver)
             }

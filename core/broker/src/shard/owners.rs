@@ -51,6 +51,7 @@ impl Owners {
             closure: None,
             has_peers: false,
             remote_homes: Default::default(),
+            tallies: Default::default(),
             incarnation: seed.hash_one((store.broker(), store.run())).max(1),
             entropy: (seed, 0),
             javax_exceptions: false,

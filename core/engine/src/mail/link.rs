@@ -138,6 +138,17 @@ pub enum Answer {
     Ended(Error),
 }
 
+impl Answer {
+    /// Returns the confirm of a single message.
+    #[inline]
+    pub(crate) fn confirmed(tag: u64) -> Answer {
+        Answer::Confirmed {
+            first: tag,
+            last: tag,
+        }
+    }
+}
+
 /// A change in a producer's flow control.
 #[derive(Debug)]
 pub enum ProducerSignal {
@@ -158,7 +169,7 @@ pub enum ProducerSignal {
     LargeSynced(LargeId),
     /// A chunk of a spooled body, or `None` if its file is unreadable.
     SpoolRead(Option<Bytes>),
-    /// A message has been backlogged, because its destination must be created.
+    /// The first backlogged message may be able to take its next step.
     Backlogged,
     /// The destination of the first backlogged message has been created, unless there is an error.
     DestinationCreated(Option<Box<Error>>),

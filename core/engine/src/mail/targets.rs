@@ -2,8 +2,7 @@
 //! report back.
 
 use super::{Body, Join, QueueDefinition, QueuesMail};
-use bytes::Bytes;
-use packhorse_model::{BrokerId, Content, Head, QueueId, Sequence, ShardId, SortedSet};
+use packhorse_model::{BrokerId, QueueId, ShardId, SortedSet};
 use packhorse_queue::DiscardReason;
 
 /// Mail about the queues that receive copies of a publish from another shard.
@@ -22,9 +21,6 @@ pub enum TargetMail {
     Subscribe(QueueId, Box<Join>),
     /// Ends the consumers, and deletes the queue once its work in progress is over.
     End(QueueId, DiscardReason),
-    Round(Box<Round>),
-    /// The record of the oldest round that awaits a release is durable.
-    Release,
     /// Answers [`super::TopicsMail::Poll`].
     Polled(QueueId),
     /// Reports how many producers of `source` wait because `target` is full.
@@ -43,62 +39,11 @@ impl From<TargetMail> for Body {
     }
 }
 
-/// The copies that one turn has made for the queues of one other shard, in order.
-#[derive(Debug, Default)]
-pub struct Round {
-    pub bodies: Vec<u8>,
-    pub messages: Vec<RoundMessage>,
-    pub copies: Vec<RoundCopy>,
-    /// A batch waits for the report, and [`TargetMail::Release`] follows.
-    pub awaits_release: bool,
-}
-
-#[derive(Debug)]
-pub struct RoundMessage {
-    pub(crate) head: Head,
-    /// A range of [`Round::bodies`], or a file.
-    pub(crate) content: Content,
-    /// Whether a target's default delay and time to live apply.
-    pub(crate) applies_defaults: bool,
-    /// The topic's name, for wildcard subscriptions.
-    pub(crate) annotations: Option<Bytes>,
-}
-
-#[derive(Debug)]
-pub struct RoundCopy {
-    pub(crate) to: QueueId,
-    /// An index into [`Round::messages`].
-    pub(crate) message: u32,
-    pub(crate) is_annotated: bool,
-}
-
-/// What a target shard has done in one turn.
+/// The queues of one shard whose occupancy has changed in one turn.
 #[derive(Debug)]
 pub struct Report {
     pub(crate) from: ShardId,
-    /// The number of rounds that it has taken in.
-    pub(crate) rounds: usize,
-    /// One for each recorded copy of those rounds.
-    pub(crate) positions: Vec<Position>,
     pub(crate) fills: Vec<(QueueId, Fill)>,
-}
-
-impl Report {
-    pub(crate) fn new(from: ShardId) -> Report {
-        Report {
-            from,
-            rounds: 0,
-            positions: Vec::new(),
-            fills: Vec::new(),
-        }
-    }
-}
-
-/// The entry that a copy has become.
-#[derive(Clone, Copy, Debug)]
-pub(crate) struct Position {
-    pub(crate) sequence: Sequence,
-    pub(crate) head: Head,
 }
 
 /// How full a queue is.

@@ -1,24 +1,27 @@
-//! The publishing shard's side: the copies that are on their way, and how full their queues are.
+//! The rounds that this shard has begun, from their first copy to their release.
+//!
+//! The copies of topics and the routed messages of one turn form separate rounds, because their
+//! records are in different batches.
 
-use super::is_recorded;
+use super::draft::{Draft, Offered};
+use super::record::{Placeholders, write_routed};
+use super::{SharedBody, is_recorded};
 use crate::context::Context;
-use crate::mail::{Fill, Payload, Position, Report, Round, RoundCopy, RoundMessage, TargetMail};
+use crate::mail::{Body, CopySource, Due, Payload, RoundId, RoutedSend, Vote};
 use bytes::Bytes;
-use packhorse_model::{
-    Content, EntryKey, Head, Overlay, QueueId, Resident, ShardId, SortedMap, SortedSet,
-};
-use packhorse_store::{Op, Stored, Ticket};
+use packhorse_model::{DuplicateId, Head, QueueId, ShardId, SortedMap, SortedSet};
 use std::collections::VecDeque;
 
-/// Memory of unanswered rounds above which no further message fans out.
-const WINDOW_BYTES: usize = 8 << 20;
+/// Memory of the topics' unanswered rounds above which no further message fans out.
+const TOPIC_WINDOW_BYTES: u64 = 8 << 20;
 
-/// A handle on a queue of another shard, valid until [`Rounds::remove_queue`].
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) struct RemoteQueue(usize);
+/// The latest round that has a message of some producer. The default is no round.
+#[derive(Clone, Copy, Debug, Default)]
+pub struct LastRound(u64);
 
-/// One copy of a message, for a queue of another shard.
-pub(crate) struct RemoteCopy<'a> {
+/// One copy of a topic's message, for a queue of another shard.
+pub(crate) struct TopicCopy<'a> {
+    pub(crate) to: QueueId,
     /// Identifies the message, so that consecutive copies of it share one body in the round.
     pub(crate) serial: u64,
     /// The head of the message, before the target's settings apply.
@@ -29,318 +32,302 @@ pub(crate) struct RemoteCopy<'a> {
     pub(crate) annotations: Option<&'a Bytes>,
 }
 
-/// What the publishing shard knows about a queue of another shard.
 #[derive(Debug)]
-struct Mirror {
-    id: QueueId,
-    shard: ShardId,
-    reported: Fill,
-    /// The number and the total size of all copies so far.
-    sent_messages: u64,
-    sent_bytes: u64,
+struct TopicDraft {
+    draft: Draft,
+    placeholders: Placeholders,
+    /// The serial number of the latest message.
+    last_serial: Option<u64>,
 }
 
-/// A round whose target shard has not reported yet.
-#[derive(Debug, Default)]
-struct Unanswered {
-    copies: u64,
-    bytes: usize,
-    /// The batch that waits for the report.
-    held: Option<Ticket>,
-    /// The index of each placeholder in that batch.
-    placeholders: Vec<usize>,
+#[derive(Debug)]
+struct TopicRound {
+    offered: Offered,
+    placeholders: Placeholders,
 }
 
-#[derive(Debug, Default)]
-struct Destination {
-    /// This turn's round.
-    open: Option<(Round, Unanswered)>,
-    /// The serial number of the last message in that round.
-    last_message: Option<u64>,
-    sent: VecDeque<Unanswered>,
+#[derive(Debug)]
+struct RoutedRound {
+    offered: Offered,
+    votes: Vec<Vote>,
 }
 
+/// The publishing shard's side of all rounds.
 #[derive(Debug, Default)]
-pub(crate) struct Rounds {
-    queues: slab::Slab<Mirror>,
-    by_id: SortedMap<QueueId, RemoteQueue>,
-    /// Indexed by shard number.
-    destinations: Vec<Destination>,
-    has_open_round: bool,
-    unanswered_bytes: usize,
-    /// Shards that have not yet reported on their recovered queues.
-    silent: SortedSet<ShardId>,
-    is_stopping: bool,
+pub struct Rounds {
+    /// The number of rounds so far.
+    count: u64,
+
+    topic_draft: Option<TopicDraft>,
+    /// The topics' rounds that lack votes, and their memory.
+    topic_rounds: SortedMap<RoundId, TopicRound>,
+    topic_bytes: u64,
+
+    routed_draft: Option<Draft>,
+    /// The routed rounds that are not written yet, oldest first. They are written in this order, so
+    /// that a crash leaves no gap among a producer's messages.
+    voting: VecDeque<RoutedRound>,
+    /// The routed rounds whose record is not durable yet, oldest first.
+    written: VecDeque<Offered>,
+    /// The memory of `voting` and `written`.
+    routed_bytes: u64,
+    /// The duplicate ids in all unfinished routed rounds.
+    routed_ids: SortedSet<DuplicateId>,
+    /// The numbers of the latest routed round that has begun, and of the latest that has finished.
+    last_begun: u64,
+    last_finished: u64,
+    /// Mail that waits for the routed round with this number to finish.
+    waiters: VecDeque<(u64, Due)>,
 }
 
 impl Rounds {
-    pub(crate) fn add_queue(&mut self, id: QueueId, shard: ShardId) -> RemoteQueue {
-        let queue = RemoteQueue(self.queues.insert(Mirror {
-            id,
-            shard,
-            reported: Fill::default(),
-            sent_messages: 0,
-            sent_bytes: 0,
-        }));
-        self.by_id.insert(id, queue);
-        queue
-    }
-
-    pub(crate) fn remove_queue(&mut self, queue: RemoteQueue) {
-        let mirror = self.queues.remove(queue.0);
-        self.by_id.remove(&mirror.id);
-    }
-
-    /// Notes that the occupancy of this shard's queues is unknown until its first report.
-    pub(crate) fn expect_report(&mut self, shard: ShardId) {
-        self.silent.insert(shard);
-    }
-
-    /// Returns a shard whose first report is missing.
-    pub(crate) fn silent_shard(&self) -> Option<ShardId> {
-        self.silent.first().copied()
-    }
-
-    /// Returns the messages and bytes in a queue. Every copy counts at once, and a removal once it
-    /// is reported.
-    pub(crate) fn occupancy(&self, queue: RemoteQueue) -> (u64, u64) {
-        let mirror = &self.queues[queue.0];
-        let (message_offset, byte_offset) = mirror.reported.offset;
-        (
-            mirror.sent_messages.wrapping_add(message_offset),
-            mirror.sent_bytes.wrapping_add(byte_offset),
-        )
-    }
-
-    pub(crate) fn drops_oldest(&self, queue: RemoteQueue) -> bool {
-        self.queues[queue.0].reported.drops_oldest
-    }
-
-    /// Returns whether another message may fan out now.
+    /// Returns whether a topic may fan out another message now.
     #[inline]
-    pub(crate) fn has_capacity(&self) -> bool {
-        self.unanswered_bytes < WINDOW_BYTES && !self.is_stopping
+    pub(crate) fn accepts_topic_copies(&self) -> bool {
+        let open = self.topic_draft.as_ref();
+        self.topic_bytes + open.map_or(0, |open| open.draft.bytes()) < TOPIC_WINDOW_BYTES
     }
 
-    /// Starts no further round, because the other shards may exit before they answer it.
-    pub(crate) fn stop(&mut self) {
-        self.is_stopping = !self.queues.is_empty();
-    }
-
-    /// Adds a copy to the round for its queue's shard. `keep` puts the body into the batch, if the
-    /// copy is recorded.
-    pub(crate) fn add(
+    pub(crate) fn add_topic_copy(
         &mut self,
         cx: &mut Context,
-        to: RemoteQueue,
-        copy: &RemoteCopy<'_>,
-        keep: impl FnOnce(&mut Context) -> Stored,
+        copy: &TopicCopy<'_>,
+        body: &mut SharedBody,
     ) {
-        let RemoteCopy {
-            serial,
-            head,
-            payload,
-            applies_defaults,
-            annotations,
-        } = *copy;
-        let mirror = &mut self.queues[to.0];
-        mirror.sent_messages += 1;
-        mirror.sent_bytes += payload.length();
-        let Mirror { id, shard, .. } = *mirror;
+        let TopicDraft {
+            draft,
+            placeholders,
+            last_serial,
+        } = self.open_topic_draft(cx);
 
-        let destination = self.destination(shard);
-        let (round, unanswered) = destination.open.get_or_insert_default();
-        let mut bytes = size_of::<RoundCopy>();
-        if destination.last_message.replace(serial) != Some(serial) {
-            let content = match *payload {
-                Payload::Large { id, length } => Content::Large { id, length },
-                _ => Content::Body(Resident {
-                    buffer: 0,
-                    offset: round.bodies.len() as u32,
-                    length: payload.length() as u32,
-                }),
-            };
-            round
-                .bodies
-                .extend_from_slice(payload.bytes().unwrap_or_default());
-            round.messages.push(RoundMessage {
-                head,
-                content,
-                applies_defaults,
+        if *last_serial != Some(copy.serial) {
+            *last_serial = Some(copy.serial);
+            let source = CopySource::Topic {
+                applies_defaults: copy.applies_defaults,
                 annotations: None,
-            });
-            bytes += size_of::<RoundMessage>() + payload.bytes_in_memory() as usize;
+            };
+            draft.add_message(copy.head, copy.payload, source);
         }
+        draft.add_copy(cx.outbox.owner(copy.to), copy.to, copy.annotations);
 
-        let message = round.messages.len() - 1;
-        if let Some(annotations) = annotations {
-            round.messages[message]
-                .annotations
-                .get_or_insert_with(|| annotations.clone());
+        let head = copy.head.for_queue(copy.to);
+        if is_recorded(&head, copy.payload) {
+            let (_, stored) = body.keep(&mut cx.storage, copy.payload, true);
+            let content = stored.expect("the body is in the batch");
+            placeholders.add(cx, draft.id(), copy.to, head, content, copy.annotations);
         }
-        round.copies.push(RoundCopy {
-            to: id,
-            message: message as u32,
-            is_annotated: annotations.is_some(),
-        });
-        unanswered.copies += 1;
-        unanswered.bytes += bytes;
-
-        let head = head.for_queue(id);
-        if is_recorded(&head, payload.file().is_some()) {
-            let content = keep(cx);
-            let batch = cx.storage.batch();
-            unanswered.placeholders.push(batch.ops().len());
-            batch.push(Op::Enqueue {
-                queue: id,
-                sequence: 0,
-                head,
-                content,
-                volatile: !head.persistent(),
-            });
-            if head.persistent()
-                && let Some(annotations) = annotations.cloned()
-            {
-                let entry = EntryKey {
-                    queue: id,
-                    sequence: 0,
-                };
-                let overlay = Overlay {
-                    annotations,
-                    dead_letter: None,
-                };
-                batch.push(Op::Redeliver {
-                    entry,
-                    deliveries: 0,
-                    attempts: 0,
-                    overlay: Some(Box::new(overlay)),
-                });
-            }
-            hold(cx, shard, round, unanswered);
-        }
-        self.unanswered_bytes += bytes;
     }
 
     /// Holds this turn's batch, which must not be empty, until `shard` has stored what earlier mail
     /// makes it write.
     pub(crate) fn write_after(&mut self, cx: &mut Context, shard: ShardId) {
-        let (round, unanswered) = self.destination(shard).open.get_or_insert_default();
-        hold(cx, shard, round, unanswered);
+        let open = self.open_topic_draft(cx);
+        open.draft.add_shard(shard);
+        open.placeholders.await_shard(cx, open.draft.id(), shard);
     }
 
-    fn destination(&mut self, shard: ShardId) -> &mut Destination {
-        let index = usize::from(shard.0);
-        if self.destinations.len() <= index {
-            self.destinations
-                .resize_with(index + 1, Destination::default);
+    fn open_topic_draft(&mut self, cx: &Context) -> &mut TopicDraft {
+        self.topic_draft.get_or_insert_with(|| TopicDraft {
+            draft: next_draft(&mut self.count, cx),
+            placeholders: Placeholders::default(),
+            last_serial: None,
+        })
+    }
+
+    /// Returns whether a routed message may be published now. If not, try again after
+    /// [`Rounds::send_when_stored`].
+    #[inline]
+    pub fn accepts_routed(&self, cx: &Context, duplicate_id: Option<DuplicateId>) -> bool {
+        if cx.storage.is_batch_full() {
+            return false;
         }
-        self.has_open_round = true;
-        &mut self.destinations[index]
+        if !self.has_routed() {
+            return true;
+        }
+
+        // Whether a resend is a duplicate depends on the outcome of its original.
+        if duplicate_id.is_some_and(|id| self.routed_ids.contains(&id)) {
+            return false;
+        }
+
+        // All unfinished rounds may end up in one batch.
+        let bytes = self.routed_bytes + self.routed_draft.as_ref().map_or(0, Draft::bytes);
+        bytes < cx.storage.full_batch_bytes() && cx.storage.can_store(bytes)
     }
 
-    pub(crate) fn has_open_round(&self) -> bool {
-        self.has_open_round
+    /// Adds a routed message, which must have at least one target.
+    pub(crate) fn add_routed(
+        &mut self,
+        cx: &Context,
+        send: &RoutedSend,
+        head: Head,
+        payload: &Payload<'_>,
+        targets: impl Iterator<Item = QueueId>,
+    ) -> LastRound {
+        let draft = self
+            .routed_draft
+            .get_or_insert_with(|| next_draft(&mut self.count, cx));
+        draft.add_message(head, payload, CopySource::Producer(*send));
+        for queue in targets {
+            draft.add_copy(cx.outbox.owner(queue), queue, None);
+        }
+
+        if let Some(id) = send.duplicate_id {
+            self.routed_ids.insert(id);
+        }
+        self.last_begun = draft.id().number;
+        LastRound(self.last_begun)
     }
 
-    /// Mails this turn's rounds.
-    pub(crate) fn send(&mut self, cx: &mut Context) {
-        if !std::mem::take(&mut self.has_open_round) {
+    /// Returns whether a message that bypassed the rounds could overtake one in `round`.
+    #[inline]
+    pub fn is_unfinished(&self, round: LastRound) -> bool {
+        round.0 > self.last_finished
+    }
+
+    /// Returns whether any round of routed messages is unfinished.
+    #[inline]
+    pub fn has_routed(&self) -> bool {
+        self.last_begun > self.last_finished
+    }
+
+    /// Returns whether this turn has routed messages that no queue has seen yet.
+    #[inline]
+    pub(crate) fn has_routed_draft(&self) -> bool {
+        self.routed_draft.is_some()
+    }
+
+    /// Sends mail to all shards, behind the releases of all routed messages so far.
+    pub fn broadcast_behind(&mut self, cx: &mut Context, body: impl Fn() -> Body) {
+        if !self.has_routed() {
+            return cx.outbox.send_to_all(body);
+        }
+        for shard in (0..cx.config.shards).map(ShardId) {
+            self.waiters
+                .push_back((self.last_begun, Due::mail(shard, body())));
+        }
+    }
+
+    /// Sends mail to this shard when the unfinished routed rounds have finished. If there are none,
+    /// it waits for the turn's batch instead.
+    pub fn send_when_stored(&mut self, cx: &mut Context, body: Body) {
+        let due = Due::mail(cx.shard(), body);
+        if self.has_routed() {
+            self.waiters.push_back((self.last_begun, due));
+        } else {
+            cx.when_durable(due);
+        }
+    }
+
+    /// Returns whether [`Rounds::send_offers`] has work.
+    pub(crate) fn has_draft(&self) -> bool {
+        self.topic_draft.is_some() || self.routed_draft.is_some()
+    }
+
+    /// Offers this turn's rounds.
+    pub(crate) fn send_offers(&mut self, cx: &mut Context) {
+        if let Some(open) = self.topic_draft.take() {
+            let round = TopicRound {
+                offered: open.draft.offer(&mut cx.outbox),
+                placeholders: open.placeholders,
+            };
+            self.topic_bytes += round.offered.bytes;
+            self.topic_rounds.insert(round.offered.id, round);
+        }
+
+        if let Some(draft) = self.routed_draft.take() {
+            let round = RoutedRound {
+                offered: draft.offer(&mut cx.outbox),
+                votes: Vec::new(),
+            };
+            self.routed_bytes += round.offered.bytes;
+            self.voting.push_back(round);
+        }
+    }
+
+    /// Takes in the votes of one shard, and completes the records that have waited for them.
+    pub(crate) fn on_votes(
+        &mut self,
+        cx: &mut Context,
+        id: RoundId,
+        from: ShardId,
+        mut votes: Vec<Vote>,
+    ) {
+        if let Some(round) = self.topic_rounds.get_mut(&id) {
+            round.placeholders.complete(cx, from, &votes);
+            round.offered.silent_shards -= 1;
+            if round.offered.silent_shards == 0 {
+                self.topic_bytes -= round.offered.bytes;
+                self.topic_rounds.remove(&id);
+            }
             return;
         }
 
-        for (destination, shard) in self.destinations.iter_mut().zip(0..) {
-            let Some((round, unanswered)) = destination.open.take() else {
-                continue;
-            };
-            destination.last_message = None;
-            destination.sent.push_back(unanswered);
-            cx.outbox
-                .send(ShardId(shard), TargetMail::Round(Box::new(round)).into());
+        let index = self
+            .voting
+            .binary_search_by_key(&id, |round| round.offered.id)
+            .expect("votes answer an offer");
+        let round = &mut self.voting[index];
+        round.votes.append(&mut votes);
+        round.offered.silent_shards -= 1;
+
+        while let Some(round) = self
+            .voting
+            .pop_front_if(|round| round.offered.silent_shards == 0)
+        {
+            write_routed(cx, &round.offered, round.votes);
+            self.written.push_back(round.offered);
         }
     }
 
-    /// Completes the batches that have waited for a report.
-    pub(crate) fn on_report(&mut self, cx: &mut Context, report: &Report) {
-        let mut positions = report.positions.iter().copied();
-        for _ in 0..report.rounds {
-            let sent = self.destinations[usize::from(report.from.0)]
-                .sent
-                .pop_front();
-            let Unanswered {
-                bytes,
-                held,
-                placeholders,
-                ..
-            } = sent.expect("a report answers a round");
-            self.unanswered_bytes -= bytes;
+    /// Forgets the oldest routed round, whose releases have been sent.
+    pub(crate) fn on_finished(&mut self, cx: &mut Context) {
+        let round = self.written.pop_front().expect("a round was written");
+        self.last_finished = round.id.number;
+        self.routed_bytes -= round.bytes;
 
-            if let Some(ticket) = held {
-                let ops = cx.storage.complete_held(ticket);
-                for at in placeholders {
-                    place(
-                        &mut ops[at..],
-                        positions.next().expect("each recorded copy has a position"),
-                    );
-                }
+        for message in &round.contents.messages {
+            if let CopySource::Producer(send) = &message.source
+                && let Some(id) = send.duplicate_id
+            {
+                self.routed_ids.remove(&id);
             }
         }
 
-        self.silent.remove(&report.from);
-        for &(id, fill) in &report.fills {
-            if let Some(queue) = self.by_id.get(&id) {
-                self.queues[queue.0].reported = fill;
-            }
+        while let Some((_, due)) = self
+            .waiters
+            .pop_front_if(|(awaited, _)| *awaited <= round.id.number)
+        {
+            due.send(&mut cx.outbox);
         }
     }
 
-    pub(crate) fn copies_in_transit(&self) -> u64 {
-        let rounds = self
-            .destinations
-            .iter()
-            .flat_map(|to| to.sent.iter().chain(to.open.iter().map(|(_, open)| open)));
-        rounds.map(|round| round.copies).sum()
+    /// Counts the copies that may not have reached their queues yet.
+    pub fn copies_in_transit(&self) -> u64 {
+        let mut copies = self.routed_draft.as_ref().map_or(0, Draft::copies);
+        if let Some(open) = &self.topic_draft {
+            copies += open.draft.copies();
+        }
+        for round in self.topic_rounds.values() {
+            copies += round.offered.copies;
+        }
+        for round in &self.voting {
+            copies += round.offered.copies;
+        }
+        copies
     }
 
-    /// Counts the rounds that have not been answered.
-    pub(crate) fn len(&self) -> usize {
-        self.destinations
-            .iter()
-            .map(|to| to.sent.len() + usize::from(to.open.is_some()))
-            .sum()
-    }
-}
-
-#[inline]
-fn hold(cx: &mut Context, shard: ShardId, round: &mut Round, unanswered: &mut Unanswered) {
-    if unanswered.held.is_none() {
-        unanswered.held = Some(cx.storage.hold_batch());
-        round.awaits_release = true;
-        // This waiter precedes the confirms of the round's messages.
-        cx.send_when_durable(shard, TargetMail::Release.into());
+    /// Counts the entries of all tables, for leak checks.
+    pub(crate) fn table_size(&self) -> usize {
+        let rounds = self.topic_rounds.len() + self.voting.len() + self.written.len();
+        rounds + usize::from(self.has_draft()) + self.routed_ids.len() + self.waiters.len()
     }
 }
 
-/// Fills in the placeholder at the start of `ops`, and the overlay that may follow it.
-fn place(ops: &mut [Op], position: Position) {
-    let [
-        Op::Enqueue {
-            queue,
-            sequence,
-            head,
-            ..
-        },
-        rest @ ..,
-    ] = ops
-    else {
-        unreachable!("not a placeholder")
-    };
-    *sequence = position.sequence;
-    *head = position.head;
-
-    if let Some(Op::Redeliver { entry, .. }) = rest.first_mut()
-        && entry.queue == *queue
-        && entry.sequence == 0
-    {
-        entry.sequence = position.sequence;
-    }
+fn next_draft(count: &mut u64, cx: &Context) -> Draft {
+    *count += 1;
+    Draft::new(RoundId {
+        publisher: cx.shard(),
+        number: *count,
+    })
 }

@@ -12,6 +12,7 @@ use crate::context::Context;
 use crate::io::Level;
 use crate::mail::CommandStep;
 use crate::per_slot::PerSlot;
+use crate::publish::Rounds;
 use packhorse_model::{QueueId, Seed};
 use packhorse_queue::{Answer, Contents, Effect, Input, Queue, Turn};
 
@@ -30,6 +31,8 @@ pub(super) struct Driver {
     pub(super) staged: Staged,
     /// The queues that fan out. They note the publisher of each part that is handed over.
     pub(super) sources: PerSlot<Source>,
+    /// The copies that are on their way to other shards.
+    pub(super) rounds: Rounds,
     /// Read by the queues that look at the fields of large messages.
     pub(super) prefixes: Prefixes,
     /// Set if the store is paged.

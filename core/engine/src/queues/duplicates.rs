@@ -169,6 +169,27 @@ impl Publisher<'_> {
         identity: &Identity,
         message: &Message<'_>,
     ) -> bool {
+        match self.is_duplicate(cx, slot, identity, message) {
+            Ok(false) => return true,
+            Ok(true) => self.drop_duplicate(cx, slot, identity, message),
+            Err(rejection) => {
+                let id = self.driver.slots[slot].id();
+                rejection.send(cx, self.driver, id, message);
+            }
+        }
+        false
+    }
+
+    /// Returns whether the queue has stored the message before, and logs it if so. Fails if the
+    /// queue cannot tell, or if a duplicate must fail its transaction.
+    #[inline]
+    pub(super) fn is_duplicate(
+        &mut self,
+        cx: &mut Context,
+        slot: usize,
+        identity: &Identity,
+        message: &Message<'_>,
+    ) -> Result<bool, Rejection> {
         let txn = if let Completion::Stage(txn) = message.completion {
             Some(txn)
         } else {
@@ -183,21 +204,44 @@ impl Publisher<'_> {
         };
 
         let (kind, cause, problem) = match known {
+            Known::New
+                if let Identity::Id(id) = *identity
+                    && self
+                        .reservations
+                        .is_claimed(self.driver.slots[slot].id(), id) =>
+            {
+                let problem =
+                    "another producer's message with that id is being stored; send it again";
+                (
+                    ErrorKind::DuplicateUndecided,
+                    Cause::NumberUndecided,
+                    problem.to_string(),
+                )
+            }
             Known::New => {
                 if let Identity::Id(_) = identity {
                     self.id_budget.enforce(cx, &mut self.driver.slots, slot);
                 }
-                return true;
+                return Ok(false);
             }
-            Known::Stored if txn.is_none() && planted(Planted::StoreAgain) => return true,
+            Known::Stored if txn.is_none() && planted(Planted::StoreAgain) => return Ok(false),
             Known::Stored if message.on_duplicate == OnDuplicate::FailTransaction => (
                 ErrorKind::Duplicate,
                 Cause::DuplicateId,
                 "the queue has seen its id before".to_string(),
             ),
             Known::Stored => {
-                self.drop_duplicate(cx, slot, identity, message);
-                return false;
+                cx.record_notice(
+                    Some(self.driver.slots[slot].name()),
+                    Notice::Duplicate,
+                    || match identity {
+                        Identity::Number(_) => {
+                            "the producer sent the same message number before".into()
+                        }
+                        Identity::Id(_) => "the queue has seen the same duplicate id before".into(),
+                    },
+                );
+                return Ok(true);
             }
             Known::Lost => {
                 let problem = "the queue no longer remembers whether it was stored before; \
@@ -225,9 +269,7 @@ impl Publisher<'_> {
             Identity::Id(_) => "the message with this duplicate id".to_string(),
         };
         let error = Error::new(kind, format!("{subject} was not stored: {problem}"));
-        let id = self.driver.slots[slot].id();
-        Rejection { error, cause }.send(cx, self.driver, id, message);
-        false
+        Err(Rejection { error, cause })
     }
 
     /// Completes the publish of a duplicate without storing it. The confirm waits until the
@@ -241,14 +283,6 @@ impl Publisher<'_> {
         message: &Message<'_>,
     ) {
         cx.storage.discard(&message.payload);
-        cx.record_notice(
-            Some(self.driver.slots[slot].name()),
-            Notice::Duplicate,
-            || match identity {
-                Identity::Number(_) => "the producer sent the same message number before".into(),
-                Identity::Id(_) => "the queue has seen the same duplicate id before".into(),
-            },
-        );
 
         match message.completion {
             Completion::Enqueue {

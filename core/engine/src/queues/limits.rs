@@ -6,7 +6,7 @@ use crate::context::{Context, Notice};
 use crate::error::{Error, ErrorKind};
 use crate::mail::{Answer, Completion, HomeInput, Message, Pacing, Payload};
 use packhorse_content::stomp::{Delivery, Outgoing};
-use packhorse_model::{Head, QueueId, QueueKind};
+use packhorse_model::{Head, QueueId, QueueKind, QueueName};
 use packhorse_queue::{Input, Limit, Queue};
 use packhorse_txn::Cause;
 
@@ -26,6 +26,42 @@ impl Rejection {
         }
     }
 
+    /// Logs the rejection, if an operator should know of it.
+    #[cold]
+    pub(super) fn record(
+        &self,
+        cx: &mut Context,
+        queue: Option<&QueueName>,
+        message: &Message<'_>,
+    ) {
+        let error = &self.error;
+        if let Completion::Enqueue { confirm: None, .. } = message.completion {
+            cx.record_notice(queue, Notice::Dropped, || error.text.clone());
+        } else if matches!(
+            error.kind,
+            ErrorKind::Full | ErrorKind::DiskFull | ErrorKind::NotJoined
+        ) {
+            cx.record_notice(queue, Notice::Rejected, || error.text.clone());
+        }
+    }
+
+    /// Returns the rejection of a message that would take a queue above twice its limits.
+    #[cold]
+    pub(super) fn at_ceiling(queue: &Queue, length: u64) -> Rejection {
+        let text = match queue.settings().limits.max_bytes {
+            Some(max) if queue.never_fits(length) => format!(
+                "a message of {length} bytes is too large for queue \"{}\", which takes at most {max} bytes",
+                queue.name()
+            ),
+            Some(_) => describe_full(queue, queue.full().unwrap_or(Limit::Bytes)),
+            None => describe_full(queue, Limit::Messages),
+        };
+        Rejection {
+            error: Error::new(ErrorKind::Full, text),
+            cause: Cause::Full,
+        }
+    }
+
     /// Drops a message for queue `id`, and tells its producer or its transaction's home.
     #[cold]
     pub(super) fn send(
@@ -35,19 +71,10 @@ impl Rejection {
         id: QueueId,
         message: &Message<'_>,
     ) {
-        let Rejection { error, cause } = self;
         cx.storage.discard(&message.payload);
+        self.record(cx, driver.slots.get(id).map(Queue::name), message);
 
-        let name = driver.slots.get(id).map(Queue::name);
-        if let Completion::Enqueue { confirm: None, .. } = message.completion {
-            cx.record_notice(name, Notice::Dropped, || error.text.clone());
-        } else if matches!(
-            error.kind,
-            ErrorKind::Full | ErrorKind::DiskFull | ErrorKind::NotJoined
-        ) {
-            cx.record_notice(name, Notice::Rejected, || error.text.clone());
-        }
-
+        let Rejection { error, cause } = self;
         match message.completion {
             Completion::Enqueue {
                 from,

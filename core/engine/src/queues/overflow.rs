@@ -9,7 +9,7 @@ use super::slots::Slots;
 use crate::command::{Alarm, ClientId};
 use crate::context::{Context, Notice};
 use crate::error::{Error, ErrorKind};
-use crate::mail::{Body, Completion, LinkRef, LinksMail, Message, Pacing, Pause, TxnAnswer};
+use crate::mail::{Body, Completion, LinkRef, LinksMail, Pacing, Pause, TxnAnswer};
 use crate::per_slot::PerSlot;
 use packhorse_model::{ConnectionId, QueueId, SortedMap, SortedSet};
 use packhorse_queue::{Limit, Queue};
@@ -135,35 +135,51 @@ impl Overflows {
         self.allowance = bytes;
     }
 
-    /// Charges a message to the allowance, and takes over its confirm.
+    /// Fails if a full queue has used up its allowance, and the producer would learn of a refusal.
+    #[cold]
+    pub(super) fn check_allowance(
+        &mut self,
+        slots: &mut Slots,
+        slot: usize,
+        pacing: Pacing,
+    ) -> Result<(), Rejection> {
+        slots.wake(slot);
+        let queue = &slots[slot];
+        let overflow = self.queues.get_or_default(slot);
+        if overflow.used_bytes(queue) < self.allowance {
+            return Ok(());
+        }
+
+        overflow.is_exhausted = true;
+        if pacing.is_unrefusable() {
+            return Ok(());
+        }
+        Err(Rejection {
+            error: Error::new(ErrorKind::Full, describe_exhausted(queue, self.allowance)),
+            cause: Cause::Full,
+        })
+    }
+
+    /// Charges a message of `length` bytes to the allowance. If the queue withholds the confirm, it
+    /// takes the tag out of `completion`.
     #[cold]
     pub(super) fn add_excess(
         &mut self,
         cx: &mut Context,
         slots: &mut Slots,
         slot: usize,
-        message: &mut Message<'_>,
-    ) -> Result<(), Rejection> {
+        length: u64,
+        pacing: Pacing,
+        completion: &mut Completion,
+    ) {
         slots.wake(slot);
         let queue = &slots[slot];
         let overflow = self.queues.get_or_default(slot);
-        let allowance = self.allowance;
-
         let used = overflow.used_bytes(queue);
-        if used >= allowance {
-            overflow.is_exhausted = true;
-            if !message.pacing.is_unrefusable() {
-                let error = Error::new(ErrorKind::Full, describe_exhausted(queue, allowance));
-                return Err(Rejection {
-                    error,
-                    cause: Cause::Full,
-                });
-            }
-        }
 
-        if let Completion::Enqueue { from, confirm } = &mut message.completion
-            && (!matches!(message.pacing, Pacing::Bridged | Pacing::Windowed)
-                || used >= allowance / 2)
+        let withholds_late = matches!(pacing, Pacing::Bridged | Pacing::Windowed);
+        if let Completion::Enqueue { from, confirm } = completion
+            && (!withholds_late || used >= self.allowance / 2)
             && let Some(tag) = confirm.take()
         {
             overflow
@@ -172,15 +188,15 @@ impl Overflows {
         }
 
         overflow.total.messages += 1;
-        overflow.total.bytes += message.payload.length();
+        overflow.total.bytes += length;
         cx.record_notice(Some(queue.name()), Notice::Overflowed, || describe(queue));
 
-        if let Completion::Enqueue { from, .. } = message.completion
-            && used >= allowance
+        if let Completion::Enqueue { from, .. } = *completion
+            && pacing.is_unrefusable()
+            && used >= self.allowance
         {
             self.pause_if_exhausted(cx, slot, queue, from);
         }
-        Ok(())
     }
 
     pub(super) fn pause_if_exhausted(

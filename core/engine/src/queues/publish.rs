@@ -1,5 +1,5 @@
-//! The one publish path: route, check duplicates, check limits, keep the body, enqueue or stage,
-//! confirm.
+//! A message's way into one queue: check duplicates, check limits, keep the body, enqueue or
+//! stage, confirm. The copies of a routed message pass the same checks.
 
 use super::auto_delete::AutoDelete;
 use super::backpressure::Backpressure;
@@ -10,9 +10,13 @@ use super::overflow::blocks;
 use super::topics::{Topics, TopicsMut};
 use super::{DISPATCH_RUN, forward};
 use crate::context::Context;
-use crate::mail::{AdvisoryKind, Answer, Completion, Message, Pacing, Request, STORE_OUTBOX};
+use crate::mail::{
+    AdvisoryKind, Answer, ClientKey, Completion, CopyVerdict, Message, Pacing, Request,
+    STORE_OUTBOX,
+};
+use crate::publish::{Reservations, SharedBody};
 use packhorse_model::{EntryKey, OnFull, Planted, QueueId, QueueKind, planted};
-use packhorse_queue::{Enqueue, Input};
+use packhorse_queue::{Enqueue, Input, Queue};
 
 /// Takes messages through the owners that may hold them back or refuse them.
 pub struct Publisher<'a> {
@@ -21,6 +25,7 @@ pub struct Publisher<'a> {
     pub(super) backpressure: &'a mut Backpressure,
     pub(super) topics: &'a mut Topics,
     pub(super) auto_delete: &'a mut AutoDelete,
+    pub(super) reservations: &'a mut Reservations,
 }
 
 impl Publisher<'_> {
@@ -132,41 +137,98 @@ impl Publisher<'_> {
     fn admit_without_credit(&mut self, cx: &mut Context, slot: usize, mut message: Message<'_>) {
         let queue = &self.driver.slots[slot];
         let id = queue.id();
-        let is_full = blocks(queue);
-        if matches!(message.pacing, Pacing::Refusable | Pacing::Windowed)
-            && queue.on_full() == OnFull::Block
-            && queue.never_fits(message.payload.length())
-        {
+        if is_oversized(queue, &message) {
             return self
                 .backpressure
                 .waiting
                 .reject_at_ceiling(cx, self.driver, slot, &message);
         }
 
-        let mut checked = check_limits(cx, queue, &message);
-        if is_full && checked.is_ok() {
-            checked = self.backpressure.overflows.add_excess(
+        let is_excess = blocks(queue);
+        if let Err(rejection) = self.check_without_credit(cx, slot, &message, is_excess) {
+            return rejection.send(cx, self.driver, id, &message);
+        }
+
+        if is_excess {
+            self.backpressure.overflows.add_excess(
                 cx,
                 &mut self.driver.slots,
                 slot,
-                &mut message,
+                message.payload.length(),
+                message.pacing,
+                &mut message.completion,
             );
         }
+        self.accept(cx, slot, message);
+    }
 
-        match checked {
-            Ok(()) => self.accept(cx, slot, message),
-            Err(rejection) => {
-                self.backpressure
-                    .refusals
-                    .on_rejected(slot, &self.driver.slots[slot], &message);
-                rejection.send(cx, self.driver, id, &message);
-            }
+    /// Checks the limits for a message whose producer has no credit from this queue. `is_excess`
+    /// says that the queue is full, so that the message needs the overflow allowance.
+    #[inline(always)]
+    fn check_without_credit(
+        &mut self,
+        cx: &Context,
+        slot: usize,
+        message: &Message<'_>,
+        is_excess: bool,
+    ) -> Result<(), Rejection> {
+        let slots = &mut self.driver.slots;
+        let Backpressure {
+            overflows,
+            refusals,
+            ..
+        } = self.backpressure;
+
+        if let Err(rejection) = check_limits(cx, &slots[slot], message) {
+            refusals.on_rejected(slot, &slots[slot], message);
+            return Err(rejection);
+        }
+        if is_excess {
+            overflows.check_allowance(slots, slot, message.pacing)?;
+        }
+        Ok(())
+    }
+
+    /// Runs all checks on the copy of a routed message. Nothing is stored or answered, because the
+    /// other targets have a say too.
+    pub(super) fn check_routed(
+        &mut self,
+        cx: &mut Context,
+        slot: usize,
+        copy: &Message<'_>,
+    ) -> Result<CopyVerdict, Rejection> {
+        let id = self.driver.slots[slot].id();
+        if self.topics.awaits_routes(id) {
+            self.topics
+                .check_unrouted_copy(self.driver.slots[slot].name(), copy)?;
+        }
+
+        if let Some(identity) = &copy.identity
+            && self.is_duplicate(cx, slot, identity, copy)?
+        {
+            return Ok(CopyVerdict::Duplicate);
+        }
+
+        let queue = &self.driver.slots[slot];
+        if is_oversized(queue, copy) {
+            return Err(Rejection::at_ceiling(queue, copy.payload.length()));
+        }
+        let is_excess = blocks(queue);
+        self.check_without_credit(cx, slot, copy, is_excess)?;
+
+        if is_excess {
+            Ok(CopyVerdict::AcceptedAsExcess)
+        } else if cx.remote_homes.contains(id) {
+            Ok(CopyVerdict::AcceptedForHome)
+        } else {
+            Ok(CopyVerdict::Accepted)
         }
     }
 
-    /// Stages a message that has passed all checks, or enqueues and confirms it.
+    /// Applies the queue's defaults to a message that is about to become its next entry, and tells
+    /// the observers.
     #[inline(always)]
-    fn accept(&mut self, cx: &mut Context, slot: usize, mut message: Message<'_>) {
+    pub(super) fn prepare(&mut self, cx: &mut Context, slot: usize, message: &mut Message<'_>) {
         if self.driver.slots[slot].limits_bodies() {
             let headers = header_bytes(&message.head, &message.payload);
             self.driver.slots[slot].measure_header(headers);
@@ -179,19 +241,48 @@ impl Publisher<'_> {
         {
             cx.advise_no_consumer(queue, message.head, message.payload.bytes());
         }
+    }
+
+    /// Gives a topic a message that has passed all checks, outside a transaction.
+    pub(super) fn publish_to_topic(
+        &mut self,
+        cx: &mut Context,
+        slot: usize,
+        message: &Message<'_>,
+        body: &mut SharedBody,
+    ) {
+        self.auto_delete.mark_used(slot);
+        self.topics_mut().publish_to_topic(cx, slot, message, body);
+    }
+
+    /// Tells a topic that the next entry of its queue is a message of this client.
+    pub(super) fn expect_topic_entry(&mut self, cx: &mut Context, slot: usize, client: ClientKey) {
+        self.auto_delete.mark_used(slot);
+        self.topics_mut().note_next_publisher(cx, slot, client);
+    }
+
+    fn topics_mut(&mut self) -> TopicsMut<'_> {
+        TopicsMut {
+            topics: self.topics,
+            driver: self.driver,
+        }
+    }
+
+    /// Stages a message that has passed all checks, or enqueues and confirms it.
+    #[inline(always)]
+    fn accept(&mut self, cx: &mut Context, slot: usize, mut message: Message<'_>) {
+        self.prepare(cx, slot, &mut message);
 
         match message.completion {
             Completion::Stage(txn) => self.driver.stage(cx, slot, txn, message),
             Completion::Enqueue { from, confirm } => {
-                let id = queue.id();
+                let id = self.driver.slots[slot].id();
                 let must_wait = match id.kind() {
                     QueueKind::Topic => {
-                        self.auto_delete.mark_used(slot);
-                        let mut topics = TopicsMut {
-                            topics: self.topics,
-                            driver: self.driver,
-                        };
-                        topics.publish_to_topic(cx, slot, message)
+                        let mut body = SharedBody::default();
+                        self.publish_to_topic(cx, slot, &message, &mut body);
+                        body.discard_if_unused(&mut cx.storage, &message.payload);
+                        message.head.persistent()
                     }
                     _ => enqueue(cx, self.driver, slot, message),
                 };
@@ -204,13 +295,7 @@ impl Publisher<'_> {
                         cx.remote_homes.confirm(id, from, tag)
                     }
                     Some(tag) if must_wait => cx.storage.confirm(from, tag, &mut cx.outbox),
-                    Some(tag) => cx.outbox.answer(
-                        from,
-                        Answer::Confirmed {
-                            first: tag,
-                            last: tag,
-                        },
-                    ),
+                    Some(tag) => cx.outbox.answer(from, Answer::confirmed(tag)),
                     None => {}
                 }
             }
@@ -218,14 +303,17 @@ impl Publisher<'_> {
     }
 }
 
+/// Returns whether a message without credit must be refused because the queue could never hold it.
+#[inline]
+fn is_oversized(queue: &Queue, message: &Message<'_>) -> bool {
+    !message.pacing.is_unrefusable()
+        && queue.on_full() == OnFull::Block
+        && queue.never_fits(message.payload.length())
+}
+
 /// Keeps the body and adds the entry. Returns whether the confirm must wait for durability.
 #[inline(always)]
-pub(super) fn enqueue(
-    cx: &mut Context,
-    driver: &mut Driver,
-    mut slot: usize,
-    message: Message<'_>,
-) -> bool {
+fn enqueue(cx: &mut Context, driver: &mut Driver, mut slot: usize, message: Message<'_>) -> bool {
     let Message {
         head,
         payload,

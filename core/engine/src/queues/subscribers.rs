@@ -381,7 +381,10 @@ impl Consumers<'_> {
             } = self.driver.subscribers.by_id[&consumer];
             let queue = &self.driver.slots[slot];
 
-            let is_held = (self.watches.holds_drains(slot) || self.topics().awaits_fan_out(slot))
+            let expects_messages = self.watches.holds_drains(slot)
+                || queue.awaits_copy()
+                || self.topics().awaits_fan_out(slot);
+            let is_held = expects_messages
                 && !subscription.browses
                 && self.cx.now.mono_ms() < since_ms + POLL_WAIT_MS;
             // A matching queue may stay busy with other consumers' messages.

@@ -13,6 +13,7 @@ mod fan_out;
 mod hosted;
 mod ids;
 mod limits;
+mod occupancy;
 mod overlaps;
 mod publishers;
 mod retained;
@@ -24,12 +25,12 @@ use super::driver::Driver;
 use crate::command::TopicReport;
 use crate::context::Context;
 use crate::mail::{Binding, Body, ClientKey, LanesMail, REGISTRY, SubscriptionKey, TopicsMail};
-use crate::publish::{RemoteQueue, Rounds};
 use crate::topology::{Topology, virtual_topic_of};
 use cluster::RemoteSubscriptions;
 use deferred::Deferred;
 use hosted::Hosted;
 use limits::LimitedSources;
+use occupancy::{Mirrors, RemoteQueue};
 use packhorse_lane::wire::Audience;
 use packhorse_model::{
     Pattern, QueueId, QueueKind, QueueName, Sequence, ShardId, SortedMap, SortedSet,
@@ -72,7 +73,9 @@ pub(super) struct Topics {
     detours: SortedMap<SubscriptionKey, Vec<TopicsMail>>,
     limited: LimitedSources,
     retained: retained::Retained,
-    rounds: Rounds,
+    mirrors: Mirrors,
+    /// The broker is shutting down, and topics keep the messages that may need another shard.
+    is_stopping: bool,
     hosted: Hosted,
     /// Targets that messages have been offered to in this turn.
     work: usize,
@@ -156,24 +159,25 @@ impl Topics {
 
     /// Returns whether [`TopicsMut::send_to_shards`] has work.
     pub(super) fn has_unsent(&self) -> bool {
-        self.rounds.has_open_round() || self.hosted.intake.has_report()
+        self.hosted.reporter.has_report()
+    }
+
+    /// Counts a copy that the registry has sent to a queue of this shard.
+    pub(super) fn on_copy_received(&mut self, slot: usize, length: u64) {
+        self.hosted.reporter.on_copy_received(slot, length);
     }
 
     /// Holds a consumer's drain until the registry has sent what it has accepted for the queue.
     pub(super) fn on_drain(&mut self, cx: &mut Context, slot: usize, id: QueueId) {
         if is_bindable(id) && cx.shard() != REGISTRY {
-            self.hosted.intake.poll(cx, slot, id);
+            self.hosted.reporter.poll(cx, slot, id);
         }
     }
 
     /// Counts the table entries that must be gone when all clients have left, to detect leaks.
     pub(super) fn transient_len(&self) -> usize {
         let transient = self.bound.range(QueueId::FIRST_TRANSIENT..).count();
-        transient
-            + self.detours.len()
-            + self.polls.len()
-            + self.rounds.len()
-            + self.hosted.transient_len()
+        transient + self.detours.len() + self.polls.len() + self.hosted.transient_len()
     }
 }
 
@@ -266,7 +270,7 @@ impl TopicsMut<'_> {
 
         let place = match self.driver.slots.find(id) {
             Some(slot) => Place::Slot(slot),
-            None => Place::Remote(self.topics.rounds.add_queue(id, cx.outbox.owner(id))),
+            None => Place::Remote(self.topics.mirrors.add_queue(id)),
         };
 
         self.topics.by_pattern.insert(&pattern, id);
@@ -379,7 +383,7 @@ impl TopicsMut<'_> {
         self.topics.by_pattern.remove(&binding.topic, id);
         self.topics.by_name.remove(&(name, id));
         if let Place::Remote(queue) = place {
-            self.topics.rounds.remove_queue(queue);
+            self.topics.mirrors.remove_queue(queue);
         }
 
         announce(cx, binding.topic.clone());
@@ -564,15 +568,9 @@ impl<'a> TopicView<'a> {
             .map(|queue| (&queue.name, self.occupancy(queue.place)))
     }
 
-    /// Counts the copies that have left their topic, and may not have reached the shard of their
-    /// queue.
-    pub fn copies_in_transit(self) -> u64 {
-        self.topics.rounds.copies_in_transit()
-    }
-
     /// Returns a shard that has not yet said how many messages its recovered subscriptions have.
     pub fn silent_shard(self) -> Option<ShardId> {
-        self.topics.rounds.silent_shard()
+        self.topics.mirrors.silent_shard()
     }
 
     fn binding(self, id: QueueId) -> Option<&'a Binding> {

@@ -8,16 +8,14 @@
 //! the limits already, and only for a while.
 
 use super::driver::Driver;
-use super::limits::{Rejection, describe_full};
+use super::limits::Rejection;
 use super::overflow::blocks;
 use crate::context::Context;
-use crate::error::{Error, ErrorKind};
 use crate::mail::{Answer, Completion, LinkRef, Message};
 use crate::per_slot::PerSlot;
 use crate::topology::Topology;
 use packhorse_model::{OnFull, QueueId, Reason, SortedMap, SortedSet, TxnId};
-use packhorse_queue::{Empty, Limit, Queue};
-use packhorse_txn::Cause;
+use packhorse_queue::{Empty, Queue};
 use std::collections::VecDeque;
 
 /// How long a transaction waits without progress if it looks deadlocked.
@@ -477,16 +475,7 @@ impl WaitingMessages {
     ) {
         let queue = &driver.slots[slot];
         let id = queue.id();
-        let length = message.payload.length();
-        let text = match queue.settings().limits.max_bytes {
-            Some(max) if queue.never_fits(length) => format!(
-                "a message of {length} bytes is too large for queue \"{}\", which takes at most {max} bytes",
-                queue.name()
-            ),
-            Some(_) => describe_full(queue, queue.full().unwrap_or(Limit::Bytes)),
-            None => describe_full(queue, Limit::Messages),
-        };
-        let error = Error::new(ErrorKind::Full, text);
+        let rejection = Rejection::at_ceiling(queue, message.payload.length());
 
         match message.completion {
             Completion::Stage(txn) => {
@@ -497,12 +486,13 @@ impl WaitingMessages {
             Completion::Enqueue {
                 from,
                 confirm: None,
-            } => cx.outbox.answer(from, Answer::Ended(error.clone())),
+            } => cx
+                .outbox
+                .answer(from, Answer::Ended(rejection.error.clone())),
             Completion::Enqueue { .. } => {}
         }
 
         driver.slots.wake(slot);
-        let cause = Cause::Full;
-        Rejection { error, cause }.send(cx, driver, id, message);
+        rejection.send(cx, driver, id, message);
     }
 }

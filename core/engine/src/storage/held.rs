@@ -28,10 +28,16 @@ impl HeldBatches {
         self.awaited += 1;
     }
 
+    /// Returns whether neither the batch of this turn nor an earlier one is held.
+    #[inline]
+    pub(super) fn is_empty(&self) -> bool {
+        self.awaited == 0 && self.batches.is_empty()
+    }
+
     /// Takes in the batch of this turn. Returns it if it can be submitted at once.
     #[inline]
     pub(super) fn pass(&mut self, ticket: Ticket, batch: Batch) -> Option<Batch> {
-        if self.awaited == 0 && self.batches.is_empty() {
+        if self.is_empty() {
             return Some(batch);
         }
 

@@ -42,7 +42,7 @@ impl Client {
 
 /// Sends a signal that reaches a producer's backlog even if its connection has ended.
 fn signal_backlog(link: LinkRef, signal: ProducerSignal, outbox: &mut Outbox) {
-    outbox.post(Body::Links(LinksMail::LargeFile { link, signal }));
+    outbox.post(Body::Links(LinksMail::Backlog { link, signal }));
 }
 
 impl From<LinkRef> for Client {

@@ -235,40 +235,57 @@ impl Rules {
 
     /// Returns the distinct addresses that keep a message for `sources`, of which there is at least
     /// one. `matches` evaluates a selector, or returns `None` to allow for both results.
-    pub fn expand(
+    pub fn expand<'a>(
         &self,
         sources: &[Address],
         matches: impl Fn(&Selector) -> Option<bool>,
-    ) -> Vec<Address> {
-        let mut open = Vec::from_iter(sources);
-        let mut seen = SortedSet::new();
-        let mut keepers = Vec::new();
+        expansion: &'a mut Expansion,
+    ) -> &'a [Address] {
+        let Expansion {
+            open,
+            seen,
+            keepers,
+        } = expansion;
+        seen.clear();
+        keepers.clear();
+        open.extend_from_slice(sources);
+
         while let Some(address) = open.pop() {
-            if !seen.insert(address) {
+            let Err(index) = seen.binary_search(&address) else {
                 continue;
-            }
+            };
 
             let mut is_redirected = false;
-            for (_, rule) in self.of(address) {
+            for (_, rule) in self.of(&address) {
                 let result = rule.selector.as_ref().map_or(Some(true), &matches);
                 if result != Some(false) {
-                    open.extend(&rule.to);
+                    open.extend_from_slice(&rule.to);
                 }
                 is_redirected |= rule.redirects && result == Some(true);
             }
             if !is_redirected {
                 keepers.push(address.clone());
             }
+            seen.insert(index, address);
         }
 
         // Only a loop of redirects leaves no address. Two nodes can create one by each defining a
         // part of it at the same time.
         if keepers.is_empty() {
-            sources[..1].to_vec()
-        } else {
-            keepers
+            keepers.push(sources[0].clone());
         }
+        keepers
     }
+}
+
+/// Reusable memory for applying the forwarding rules to a message.
+#[derive(Debug, Default)]
+pub struct Expansion {
+    /// The addresses whose rules have yet to be applied.
+    open: Vec<Address>,
+    /// The addresses whose rules have been applied, sorted.
+    seen: Vec<Address>,
+    keepers: Vec<Address>,
 }
 
 #[cfg(test)]

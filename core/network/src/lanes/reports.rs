@@ -470,7 +470,7 @@ impl Lanes {
             return self.list(cx, queues, &filter.clone(), survey);
         }
 
-        survey.messages += queues.topics().copies_in_transit();
+        survey.messages += queues.rounds().copies_in_transit();
         for queue in queues.iter() {
             let stats = queue.stats();
             survey.messages += stats.depth + stats.staged;

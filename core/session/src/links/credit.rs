@@ -3,9 +3,9 @@
 //!
 //! `credit` is always the peer's unused credit, and a returned value replaces it.
 
-use super::tallies::CREDIT_TAG;
 use super::{Broker, Producer, TxnWork};
 use packhorse_engine::config::Config;
+use packhorse_engine::context::CREDIT_TAG;
 use packhorse_engine::mail::{Claim, Overdraft, Request};
 
 /// Credit per overdraft for a transaction that has failed. The peer learns of the failure only when
@@ -88,7 +88,7 @@ impl Producer {
             return if revokes { Some(0) } else { None };
         }
 
-        if broker.links.tallies.awaits(self.link, CREDIT_TAG) {
+        if broker.cx.tallies.awaits(self.link, CREDIT_TAG) {
             return None;
         }
         if self.route.limited {

@@ -148,9 +148,9 @@ impl Broker<'_> {
     /// Waits until all that this shard has asked of any queue is durable. Returns how many answers
     /// follow.
     pub fn barrier(&mut self, receipt: Receipt) -> u32 {
-        self.cx
-            .outbox
-            .send_to_all(|| Body::Links(LinksMail::Barrier(receipt)));
+        self.queues
+            .rounds_mut()
+            .broadcast_behind(self.cx, || Body::Links(LinksMail::Barrier(receipt)));
         u32::from(self.config().shards) + u32::from(self.await_deleted_temporaries(receipt))
     }
 }

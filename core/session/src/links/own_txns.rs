@@ -1,4 +1,5 @@
-//! Transactions that the broker runs by itself, so that a message reaches several queues or none.
+//! Transactions that the broker runs by itself, so that a schedule sends its message and
+//! advances in one step.
 
 use super::transact::failure;
 use super::{Broker, Event, TxnWork};
@@ -21,14 +22,6 @@ pub(super) struct OwnTxns {
 impl OwnTxns {
     pub(super) fn len(&self) -> usize {
         self.ending.len()
-    }
-}
-
-impl TxnWork {
-    /// Returns whether the transaction was begun by [`Broker::begin_own`], and not by the client.
-    pub(super) fn is_brokers_own(&self, handle: TxnHandle) -> bool {
-        self.get(handle)
-            .is_some_and(|(_, control)| control.connection.0 >= FIRST_CONNECTION)
     }
 }
 

@@ -98,10 +98,9 @@ impl TxnWork {
             .extract_if(all_of(connection), |_, _| true)
             .for_each(drop);
         if std::mem::take(&mut self.may_be_blocked) {
-            broker
-                .cx
-                .outbox
-                .send_to_all(|| Body::Queues(QueuesMail::ConnectionClosed(connection)));
+            broker.queues.rounds_mut().broadcast_behind(broker.cx, || {
+                Body::Queues(QueuesMail::ConnectionClosed(connection))
+            });
         }
     }
 

@@ -6,8 +6,12 @@
 
 mod copies;
 mod import;
+mod plan;
 mod routed;
 mod upload;
+
+pub(super) use plan::PlanBuffers;
+pub(crate) use upload::Files;
 
 use super::credit::CreditPolicy;
 use super::relay::{Addressee, Recipient, Relay};
@@ -16,15 +20,17 @@ use copies::Copies;
 use import::Import;
 use packhorse_engine::error::{Error, ErrorKind};
 use packhorse_engine::mail::{
-    AgentMail, Answer, ClientKey, CloseReason, Completion, LinkRef, Message, OnDuplicate, Pacing,
-    Payload, Principal, ProducerSignal, REGISTRY, ServiceRequest, TxnHandle,
+    AgentMail, Answer, Body, ClientKey, CloseReason, Completion, LinkRef, LinksMail, Message,
+    OnDuplicate, Pacing, Payload, Principal, ProducerSignal, REGISTRY, ServiceRequest, TxnHandle,
 };
+use packhorse_engine::publish::LastRound;
 use packhorse_engine::topology::Route;
 use packhorse_model::{
     Address, ConnectionId, DuplicateId, Head, Identity, LargeId, Numbered, ProducerId, QueueId,
     TxnId,
 };
 use packhorse_txn::{Cause, Part};
+use plan::Planner;
 use std::collections::VecDeque;
 use std::task::Poll;
 use upload::Upload;
@@ -49,6 +55,33 @@ pub struct Publish<'a> {
     pub txn: Option<TxnHandle>,
     /// How the sender is slowed down when the queue is full.
     pub pacing: Pacing,
+}
+
+impl Publish<'_> {
+    fn duplicate_id(&self) -> Option<DuplicateId> {
+        match self.identity {
+            Some(Identity::Id(id)) => Some(id),
+            Some(Identity::Number(_)) | None => None,
+        }
+    }
+
+    fn files(&self) -> Files {
+        match self.txn {
+            Some(_) => Files::PerCopy,
+            None => Files::Shared,
+        }
+    }
+
+    fn into_owned(self) -> Publish<'static> {
+        Publish {
+            head: self.head,
+            payload: self.payload.into_owned(),
+            confirm: self.confirm,
+            identity: self.identity,
+            txn: self.txn,
+            pacing: self.pacing,
+        }
+    }
 }
 
 /// The immediate result of a publish.
@@ -79,7 +112,7 @@ enum Plan {
     /// The message's spooled body is being imported. Its destination is decided afterwards.
     Import(Box<Import>),
     Direct(Recipient),
-    Copies(Box<Copies>),
+    Copies(Copies),
     /// A request for the agent. It is `None` once it has been sent there.
     Request(Option<Box<ServiceRequest>>),
     /// The agent has answered the request.
@@ -123,6 +156,7 @@ pub struct Producer {
     upload: Option<Box<Upload>>,
     backlog: VecDeque<Backlogged>,
     backlog_bytes: u64,
+    last_round: LastRound,
     uses_credit: bool,
     closed: bool,
 }
@@ -149,6 +183,7 @@ impl Producer {
             upload: None,
             backlog: VecDeque::new(),
             backlog_bytes: 0,
+            last_round: LastRound::default(),
             uses_credit: true,
             closed: false,
         }
@@ -243,8 +278,6 @@ impl Producer {
                     && matches!(first.to, Plan::Request(_))
                 {
                     first.to = Plan::Served(error.map_or(Ok(()), |error| Err(*error)));
-                } else {
-                    copies::on_committed(&mut self.backlog, error);
                 }
             }
             _ => {}
@@ -354,6 +387,7 @@ impl Broker<'_> {
             && !self.topology.is_forwarded(route.queue)
             && message.head.due_ms().is_none()
             && self.may_publish_now(from, &message)
+            && !self.follows_round(from)
         {
             return self.publish_now(from, route, txns, message);
         }
@@ -363,6 +397,25 @@ impl Broker<'_> {
     #[inline]
     fn may_publish_now(&self, from: &Producer, message: &Publish<'_>) -> bool {
         message.payload.file().is_none() && !self.awaits_space(message) && from.backlog.is_empty()
+    }
+
+    /// Returns whether copies of the producer's earlier messages are still on their way.
+    #[inline]
+    fn follows_round(&self, from: &Producer) -> bool {
+        self.queues.rounds().is_unfinished(from.last_round)
+    }
+
+    /// Returns whether a message must wait until this shard has stored earlier ones: so as not to
+    /// overtake them, or because too many are on their way.
+    fn awaits_earlier(&self, from: &Producer, plan: &Plan, message: &Publish<'_>) -> bool {
+        match plan {
+            Plan::Copies(_) if message.txn.is_none() => !self
+                .queues
+                .rounds()
+                .accepts_routed(self.cx, message.duplicate_id()),
+            Plan::Copies(_) | Plan::Direct(_) | Plan::Request(_) => self.follows_round(from),
+            Plan::Import(_) | Plan::Served(_) => false,
+        }
     }
 
     /// Publishes a message that may have to wait, or that may go elsewhere than it says.
@@ -375,25 +428,25 @@ impl Broker<'_> {
         mut message: Publish<'_>,
     ) -> Published {
         let planned = match from.resolve_exchange(self, to, &mut message) {
-            Ok(Addressee::Routed(routes)) if from.may_fan_out(self, &routes, &message) => {
-                return from.fan_out(self, routes, txns, &message);
+            Ok(Addressee::Routed(routes)) if routes.is_empty() => {
+                self.abort_large(from);
+                self.cx.storage.discard(&message.payload);
+                return self.complete(from.link, txns, &message);
             }
-            Ok(to) => from.plan(self, to, &mut message),
+            Ok(to) => {
+                let planner = Planner {
+                    broker: self,
+                    producer: from,
+                    message: &mut message,
+                };
+                planner.plan(to)
+            }
             Err(error) => Err(error),
         };
         // The plan has taken the files that it needs.
         self.abort_large(from);
 
-        let mut unsynced = Vec::from_iter(message.payload.file());
-        let to = match planned {
-            Ok(Plan::Direct(Recipient::Found(route))) if self.may_publish_now(from, &message) => {
-                return self.publish_now(from, route, txns, message);
-            }
-            Ok(Plan::Copies(mut copies))
-                if copies.are_ready(&message) && self.may_publish_now(from, &message) =>
-            {
-                return from.publish_copies(self, &mut copies, txns, &message);
-            }
+        let plan = match planned {
             Ok(plan) => plan,
             Err(error) => {
                 self.discard(txns, &message);
@@ -401,44 +454,53 @@ impl Broker<'_> {
             }
         };
 
+        let is_due =
+            self.may_publish_now(from, &message) && !self.awaits_earlier(from, &plan, &message);
+        match plan {
+            Plan::Direct(Recipient::Found(route)) if is_due => {
+                self.publish_now(from, route, txns, message)
+            }
+            Plan::Copies(copies) if is_due && copies.missing.is_empty() => {
+                copies.publish(self, from, txns, &message)
+            }
+            plan => {
+                self.add_to_backlog(from, txns, plan, message);
+                Published::Pending
+            }
+        }
+    }
+
+    fn add_to_backlog(
+        &mut self,
+        from: &mut Producer,
+        txns: &mut TxnWork,
+        to: Plan,
+        message: Publish<'_>,
+    ) {
+        let mut unsynced = Vec::from_iter(message.payload.file());
         if let Plan::Copies(copies) = &to {
             unsynced.extend(&copies.files);
         }
-        if !matches!(to, Plan::Direct(Recipient::Found(_))) && from.backlog.is_empty() {
+
+        // The first message needs a signal to take its next step. A file sends one when it is synced.
+        if from.backlog.is_empty() && unsynced.is_empty() {
             self.cx
                 .outbox
                 .answer(from.link, Answer::Producer(ProducerSignal::Backlogged));
         }
 
-        let Publish {
-            head,
-            payload,
-            confirm,
-            identity,
-            txn,
-            pacing,
-        } = message;
-        txns.count_backlog(txn, 1);
-        from.backlog_bytes += payload.bytes_in_memory();
-        let message = Publish {
-            head,
-            payload: payload.into_owned(),
-            confirm,
-            identity,
-            txn,
-            pacing,
-        };
+        txns.count_backlog(message.txn, 1);
+        from.backlog_bytes += message.payload.bytes_in_memory();
         from.backlog.push_back(Backlogged {
-            message,
+            message: message.into_owned(),
             to,
             unsynced,
         });
-        Published::Pending
     }
 
     /// Publishes the next message of the backlog, if it is ready.
     pub fn publish_backlog(&mut self, from: &mut Producer, txns: &mut TxnWork) -> Option<Resumed> {
-        let first = from.backlog.front_mut()?;
+        let first = from.backlog.front()?;
         if !first.unsynced.is_empty() {
             return None;
         }
@@ -446,23 +508,23 @@ impl Broker<'_> {
             self.links.starved.insert(from.link);
             return None;
         }
+        if self.awaits_earlier(from, &first.to, &first.message) {
+            let retry = LinksMail::Backlog {
+                link: from.link,
+                signal: ProducerSignal::Backlogged,
+            };
+            self.queues
+                .rounds_mut()
+                .send_when_stored(self.cx, Body::Links(retry));
+            return None;
+        }
 
-        let progress = match &mut first.to {
+        let progress = match &mut from.backlog.front_mut()?.to {
             Plan::Import(_) => return self.continue_import(from, txns),
             Plan::Direct(to) => self
                 .poll_recipient(from.link, &from.user, to)
                 .map_ok(|route| *to = Recipient::Found(route)),
-            // If the copies fail, no queue has the message. The error must then not read as the
-            // deletion of one destination, which some publishers ignore.
-            Plan::Copies(_) => from
-                .poll_copies(self, txns)
-                .map_err(|error| match error.kind {
-                    ErrorKind::Deleted | ErrorKind::Lapsed => Error {
-                        kind: ErrorKind::RolledBack,
-                        ..error
-                    },
-                    _ => error,
-                }),
+            Plan::Copies(copies) => copies.poll_missing(self, from.link, &from.user),
             Plan::Request(request) => {
                 if let Some(request) = request.take() {
                     let mail = AgentMail::Request(from.link, *request);
@@ -483,14 +545,13 @@ impl Broker<'_> {
         let txn = message.txn;
 
         let result = match to {
-            Plan::Copies(copies) if copies.are_stored() => self.complete(from.link, txns, &message),
             to if let Err(error) =
                 progress.and_then(|()| self.check_space_after_close(from.link, &message)) =>
             {
                 self.discard_planned(txns, &message, to);
-                self.refuse_copies(from.link, confirm, error)
+                Published::Refused(error)
             }
-            Plan::Copies(mut copies) => from.publish_copies(self, &mut copies, txns, &message),
+            Plan::Copies(copies) => copies.publish(self, from, txns, &message),
             Plan::Direct(Recipient::Found(route)) => self.publish_now(from, route, txns, message),
             Plan::Served(_) => self.complete(from.link, txns, &message),
             Plan::Import(_) | Plan::Direct(_) | Plan::Request(_) => {
@@ -582,10 +643,8 @@ impl Broker<'_> {
         };
 
         let on_duplicate = match txn {
-            Some(handle) if identity.is_some() && !txns.is_brokers_own(handle) => {
-                from.transacted_duplicates
-            }
-            _ => OnDuplicate::Skip,
+            Some(_) => from.transacted_duplicates,
+            None => OnDuplicate::Skip,
         };
 
         let message = Message {

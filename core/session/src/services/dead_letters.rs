@@ -13,7 +13,7 @@ use packhorse_content::is_standard;
 use packhorse_content::stomp::Outgoing;
 use packhorse_engine::error::{Error, ErrorKind};
 use packhorse_engine::topology::arguments::DEAD_LETTER_STRATEGY;
-use packhorse_engine::topology::{DeadLetterMark, DeadLetterRoute, Search};
+use packhorse_engine::topology::{DeadLetterMark, DeadLetterRoute, Expansion, Search};
 use packhorse_lane::wire::Wire;
 use packhorse_model::{
     Address, Head, HeadFlags, Overlay, PRIVATE_DEAD_LETTER_QUEUE, QueueName, Reason, split_host,
@@ -290,7 +290,11 @@ fn list_recipients(broker: &Broker<'_>, producer: &Producer) -> Vec<u8> {
         return Vec::new();
     }
 
-    let recipients = broker.topology.forwarding().expand(&sources, |_| None);
+    let mut expansion = Expansion::default();
+    let recipients = broker
+        .topology
+        .forwarding()
+        .expand(&sources, |_| None, &mut expansion);
     if recipients.len() > MAX_RECIPIENTS {
         return Vec::new();
     }

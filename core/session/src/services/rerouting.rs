@@ -6,7 +6,7 @@
 
 use super::{DELAY_LINK, REROUTING_LINK, Sender, dead_letters, delayed};
 use crate::links::relay::Addressee;
-use crate::links::{Broker, LARGE_FROM_BYTES, Publish, Published, RETURN_SEEN};
+use crate::links::{Broker, Files, LARGE_FROM_BYTES, Publish, Published, RETURN_SEEN};
 use bytes::Bytes;
 use packhorse_content::{needs_conversion, to_amqp10};
 use packhorse_engine::error::{Error, Throttle};
@@ -278,7 +278,7 @@ impl Rerouter {
         let mut payload = Payload::Slice(&part);
         if !is_first || !is_last || part.len() > LARGE_FROM_BYTES {
             for chunk in part.chunks(LARGE_FROM_BYTES) {
-                broker.write_large(producer, part.slice_ref(chunk))?;
+                broker.write_large(producer, part.slice_ref(chunk), Files::Shared)?;
             }
             if !is_last {
                 return Ok(None);

@@ -2,7 +2,9 @@
 //! spool.
 
 use super::Session;
-use crate::links::{Broker, LARGE_FROM_BYTES, Producer, Publish, Published, Resumed, SpoolReader};
+use crate::links::{
+    Broker, Files, LARGE_FROM_BYTES, Producer, Publish, Published, Resumed, SpoolReader,
+};
 use bytes::Bytes;
 use packhorse_content::stream::Importer;
 use packhorse_engine::error::Error;
@@ -68,13 +70,14 @@ impl Session {
         producer: &mut Producer,
         step: Upload,
     ) -> Result<(), Error> {
+        let files = Files::for_connection(&self.txns);
         let written = match &step {
             Upload::Append(bytes) if bytes.len() <= LARGE_FROM_BYTES => {
-                broker.write_large(producer, bytes.clone())
+                broker.write_large(producer, bytes.clone(), files)
             }
             Upload::Append(bytes) => bytes
                 .chunks(LARGE_FROM_BYTES)
-                .try_for_each(|chunk| broker.write_large(producer, bytes.slice_ref(chunk))),
+                .try_for_each(|chunk| broker.write_large(producer, bytes.slice_ref(chunk), files)),
             Upload::Abort => Ok(()),
         };
 

@@ -8,6 +8,7 @@ use super::fan_out::Publication;
 use super::{TopicView, Topics, TopicsMut};
 use crate::context::Context;
 use crate::mail::{Payload, REGISTRY, Report, TargetMail};
+use crate::publish::SharedBody;
 use crate::queues::POLL_WAIT_MS;
 use packhorse_model::{Content, EntryKey, QueueId, QueueKind};
 
@@ -24,7 +25,7 @@ impl TopicsMut<'_> {
             if cx.shard() == REGISTRY {
                 self.wake_limited_sources(queue.id());
             } else {
-                self.topics.hosted.intake.observe(cx, slot, queue);
+                self.topics.hosted.reporter.observe(cx, slot, queue);
             }
             return None;
         }
@@ -92,12 +93,12 @@ impl TopicsMut<'_> {
         let publisher = self.source_mut(slot).publishers.of(sequence);
         let publication = Publication {
             head,
-            payload,
+            payload: &payload,
             prefix: &prefix,
             publisher,
             sequence,
         };
-        self.fan_out(cx, slot, &publication);
+        self.fan_out(cx, slot, &publication, &mut SharedBody::default());
 
         self.driver.lend(cx, slot, |queue, turn, _| {
             queue.remove_passed_on(head.level(), sequence, turn)
@@ -105,14 +106,13 @@ impl TopicsMut<'_> {
         Some(())
     }
 
-    /// Mails the copies and reports of this turn. The turn's batch must be submitted next.
+    /// Mails the reports of this turn, and answers polls. The turn's offers must have been sent.
     pub(in crate::queues) fn send_to_shards(
         &mut self,
         cx: &mut Context,
         count_blocked: impl Fn(usize) -> u64,
     ) {
-        self.topics.rounds.send(cx);
-        self.topics.hosted.intake.send_report(cx);
+        self.topics.hosted.reporter.send_report(cx);
         self.report_blocked(cx, count_blocked);
 
         for (id, since_ms) in std::mem::take(&mut self.topics.polls) {
@@ -125,8 +125,8 @@ impl TopicsMut<'_> {
         }
     }
 
-    pub(super) fn on_report(&mut self, cx: &mut Context, report: Report) {
-        self.topics.rounds.on_report(cx, &report);
+    pub(super) fn on_report(&mut self, report: Report) {
+        self.topics.mirrors.on_report(&report);
         for (id, _) in &report.fills {
             self.wake_limited_sources(*id);
         }
@@ -149,6 +149,6 @@ impl TopicView<'_> {
         super::is_bindable(queue.id())
             && (queue.has_unflushed()
                 || self.topics.has_backlog_for(queue.id())
-                || self.topics.hosted.intake.awaits_copies(slot))
+                || self.topics.hosted.reporter.is_polling(slot))
     }
 }

@@ -50,6 +50,31 @@ impl Topics {
         id.kind() == QueueKind::Topic
             && (*routing != Routing::Open && !id.is_transient() || without_forwarder.contains(&id))
     }
+
+    /// Decides on the copy of a routed message for a topic that awaits its routes. The copy cannot
+    /// wait in memory, because the other targets depend on it. Where another message would wait,
+    /// the topic's queue stores the copy instead.
+    #[cold]
+    pub(in crate::queues) fn check_unrouted_copy(
+        &self,
+        topic: &QueueName,
+        copy: &Message<'_>,
+    ) -> Result<(), Rejection> {
+        let Completion::Enqueue { from, confirm } = copy.completion else {
+            unreachable!("a copy in a transaction is staged like any other message")
+        };
+        let routing = self.deferred.routing;
+
+        let may_refuse = confirm.is_some() && !copy.pacing.is_unrefusable();
+        let would_overtake = self.deferred.links.contains(&from);
+        if may_refuse && (routing != Routing::Deferred || would_overtake) {
+            return Err(Rejection {
+                error: describe(routing, topic),
+                cause: Cause::OperationFailed,
+            });
+        }
+        Ok(())
+    }
 }
 
 impl TopicView<'_> {
@@ -97,7 +122,7 @@ impl Publisher<'_> {
     /// Prepares for a shutdown: refuses the deferred messages, and keeps later ones in their
     /// topic's queue if they need another shard.
     pub(in crate::queues) fn stop_routing(&mut self, cx: &mut Context) {
-        self.topics.rounds.stop();
+        self.topics.is_stopping = !self.topics.mirrors.is_empty();
         self.refuse_deferred(cx);
     }
 

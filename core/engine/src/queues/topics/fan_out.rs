@@ -5,13 +5,11 @@ use super::publishers::Messages;
 use super::{Place, Source, Target, TopicsMut};
 use crate::context::Context;
 use crate::mail::{AdvisoryKind, ClientKey, Message, Payload};
-use crate::publish::RemoteCopy;
-use crate::queues::publish::enqueue;
+use crate::publish::{SharedBody, TopicCopy};
+use crate::queues::copies::{enqueue_copy, remember_identity};
 use packhorse_content::{Location, MessageFields, topic_annotation};
 use packhorse_lane::wire::Audience;
-use packhorse_model::{EntryKey, Head, Overlay, Sequence};
-use packhorse_queue::{Enqueue, Input};
-use packhorse_store::Op;
+use packhorse_model::{EntryKey, Head, Sequence};
 use std::cell::LazyCell;
 
 /// Maximum pairs of a message and a target per turn. Further messages wait in their topic's queue.
@@ -20,7 +18,7 @@ const WORK_PER_TURN: usize = 1 << 16;
 /// A message on its way from a source to the targets.
 pub(super) struct Publication<'a> {
     pub(super) head: Head,
-    pub(super) payload: Payload<'a>,
+    pub(super) payload: &'a Payload<'a>,
     /// The start of a large message, if a selector needs it.
     pub(super) prefix: &'a [u8],
     pub(super) publisher: ClientKey,
@@ -36,22 +34,20 @@ impl Source {
 }
 
 impl TopicsMut<'_> {
-    /// Publishes to a topic outside a transaction. Returns whether the confirm must wait for
-    /// durability.
+    /// Publishes to a topic outside a transaction.
     pub(in crate::queues) fn publish_to_topic(
         &mut self,
         cx: &mut Context,
         slot: usize,
-        message: Message<'_>,
-    ) -> bool {
+        message: &Message<'_>,
+        body: &mut SharedBody,
+    ) {
         if self.driver.slots[slot].has_backlog() {
             self.pass_on_backlog(cx, slot);
         }
 
-        // An entry in the topic keeps a file while a selector reads it, and while another shard may
-        // delete a target.
-        let needs_entry = message.payload.file().is_some()
-            && (cx.config.shards > 1 || self.source_mut(slot).has_selectors());
+        // An entry in the topic keeps a file while a selector reads it.
+        let needs_entry = message.payload.file().is_some() && self.source_mut(slot).has_selectors();
         let queue = &self.driver.slots[slot];
         let id = queue.id();
         let sequence = queue.next_sequence();
@@ -60,65 +56,71 @@ impl TopicsMut<'_> {
             || !self.may_fan_out(cx)
             || self.topics.awaits_routes(id)
         {
-            let entry = Messages::Entries {
-                first: sequence,
-                end: sequence + 1,
-            };
-            self.source_mut(slot).note(cx, id, entry, message.publisher);
-            return enqueue(cx, self.driver, slot, message);
+            self.note_next_publisher(cx, slot, message.publisher);
+            enqueue_copy(
+                cx,
+                self.driver,
+                slot,
+                message.head,
+                &message.payload,
+                body,
+                None,
+            );
+            return remember_identity(cx, self.driver, slot, message);
         }
 
-        let Message {
-            head,
-            payload,
-            identity,
-            publisher,
-            ..
-        } = message;
         let publication = Publication {
-            head,
-            payload,
+            head: message.head,
+            payload: &message.payload,
             prefix: &[],
-            publisher,
+            publisher: message.publisher,
             sequence,
         };
-        if !self.fan_out(cx, slot, &publication) {
-            cx.storage.discard(&publication.payload);
-        }
+        self.fan_out(cx, slot, &publication, body);
+        remember_identity(cx, self.driver, slot, message);
 
-        if let Some(identity) = identity {
-            let input = Input::Identify {
-                identity,
-                persistent: head.persistent(),
-            };
-            self.driver.apply(cx, slot, input);
-        }
         if self.driver.slots[slot].limited() {
             self.measure_targets(cx, slot);
         }
-        head.persistent()
+    }
+
+    /// Notes who has published the next entry of a topic's queue, for no-local subscriptions.
+    pub(in crate::queues) fn note_next_publisher(
+        &mut self,
+        cx: &mut Context,
+        slot: usize,
+        client: ClientKey,
+    ) {
+        let topic = &self.driver.slots[slot];
+        let id = topic.id();
+        let entry = Messages::Entries {
+            first: topic.next_sequence(),
+            end: topic.next_sequence() + 1,
+        };
+        self.source_mut(slot).note(cx, id, entry, client);
     }
 
     pub(super) fn may_fan_out(&self, cx: &Context) -> bool {
         self.topics.work < WORK_PER_TURN
             && !cx.storage.is_batch_full()
-            && self.topics.rounds.has_capacity()
+            && !self.topics.is_stopping
+            && self.driver.rounds.accepts_topic_copies()
     }
 
-    /// Copies a message to the targets of a source, and retains and counts it. Returns whether any
-    /// target took the message.
+    /// Copies a message to the targets of a source, and retains and counts it.
     pub(super) fn fan_out(
         &mut self,
         cx: &mut Context,
         slot: usize,
         message: &Publication<'_>,
-    ) -> bool {
+        body: &mut SharedBody,
+    ) {
         let mut source = self
             .driver
             .sources
             .remove(slot)
             .expect("the queue fans out");
-        let is_routed = self.copy_to_targets(cx, slot, &source, message);
+        let is_routed = self.copy_to_targets(cx, slot, &source, message, body);
 
         if let limit @ 1.. = self.driver.slots[slot].policy().retroactive_messages
             && !matches!(source.audience, Some(Audience::Subscription { .. }))
@@ -144,9 +146,9 @@ impl TopicsMut<'_> {
 
         self.topics.work += 1 + source.targets.len();
         self.driver.sources.insert(slot, source);
-        is_routed
     }
 
+    /// Gives a copy to each target that the message matches. Returns whether there was any.
     #[inline(always)]
     pub(super) fn copy_to_targets(
         &mut self,
@@ -154,10 +156,11 @@ impl TopicsMut<'_> {
         slot: usize,
         source: &Source,
         message: &Publication<'_>,
+        body: &mut SharedBody,
     ) -> bool {
         let Publication {
             head,
-            ref payload,
+            payload,
             prefix,
             publisher,
             sequence,
@@ -188,9 +191,6 @@ impl TopicsMut<'_> {
 
         // A forwarded message has served its delay at the publisher's broker.
         let applies_defaults = source.audience.is_none();
-        // The body is kept at most once for all persistent copies, and once for all others.
-        let mut in_store = None;
-        let mut in_memory = None;
         let mut is_routed = false;
         self.topics.serial += 1;
 
@@ -201,80 +201,27 @@ impl TopicsMut<'_> {
             } else {
                 None
             };
-            let mut keep = |cx: &mut Context, persistent| {
-                let kept = if persistent {
-                    &mut in_store
-                } else {
-                    &mut in_memory
-                };
-                *kept.get_or_insert_with(|| cx.storage.keep(payload.clone(), persistent))
-            };
 
-            let to = match target.place {
-                Place::Slot(to) => to,
-                Place::Remote(to) => {
-                    let copy = RemoteCopy {
+            match target.place {
+                Place::Slot(to) => {
+                    let mut head = head.for_queue(id);
+                    if applies_defaults {
+                        self.driver.slots[to].apply_default_times(&mut head);
+                    }
+                    enqueue_copy(cx, self.driver, to, head, payload, body, annotations);
+                }
+                Place::Remote(mirror) => {
+                    let copy = TopicCopy {
+                        to: id,
                         serial: self.topics.serial,
                         head,
                         payload,
                         applies_defaults,
                         annotations,
                     };
-                    self.topics.rounds.add(cx, to, &copy, |cx| {
-                        let (_, stored) = keep(cx, true);
-                        stored.expect("the body is in the batch")
-                    });
-                    continue;
+                    self.topics.mirrors.on_copy_sent(mirror, payload.length());
+                    self.driver.rounds.add_topic_copy(cx, &copy, body);
                 }
-            };
-
-            let mut head = head.for_queue(id);
-            if applies_defaults {
-                self.driver.slots[to].apply_default_times(&mut head);
-            }
-            let (content, stored) = keep(cx, head.persistent());
-            let overlay = annotations.cloned().map(|annotations| {
-                Box::new(Overlay {
-                    annotations,
-                    dead_letter: None,
-                })
-            });
-            let to_store = if head.persistent() {
-                overlay.clone()
-            } else {
-                None
-            };
-
-            let input = Input::Enqueue(Enqueue {
-                head,
-                content,
-                stored,
-                overlay,
-            });
-            let entered = self.driver.apply(cx, to, input);
-
-            if to_store.is_some()
-                && let Some(sequence) = entered.sequence()
-            {
-                let entry = EntryKey {
-                    queue: id,
-                    sequence,
-                };
-                cx.storage.batch().push(Op::Redeliver {
-                    entry,
-                    deliveries: 0,
-                    attempts: 0,
-                    overlay: to_store,
-                });
-            }
-            if stored.is_none()
-                && let Some(sequence) = entered.sequence()
-            {
-                let key = EntryKey {
-                    queue: id,
-                    sequence,
-                };
-                cx.storage.register_volatile(content, head.level(), key);
             }
         }
         is_routed

@@ -1,23 +1,22 @@
 //! The subscriptions and virtual-topic queues whose messages are on this shard. The registry
 //! decides when they are created and deleted.
 
+use super::occupancy::Reporter;
 use super::{Subscriptions, Topics, TopicsMut, is_bindable};
 use crate::context::Context;
 use crate::error::Error;
 use crate::mail::{
     Answer, Body, Join, LanesMail, QueueDefinition, REGISTRY, TargetMail, TopologyMail,
 };
-use crate::publish::{Intake, Targets};
-use crate::queues::driver::Driver;
 use crate::topology::FIRST_RESERVE;
 use packhorse_model::{BrokerId, QueueId, QueueKind, SortedMap, SortedSet};
-use packhorse_queue::{DiscardReason, Input, Queue};
+use packhorse_queue::{DiscardReason, Queue};
 use packhorse_store::Op;
 
 #[derive(Debug, Default)]
 pub(in crate::queues) struct Hosted {
-    /// Unused on the registry, which enqueues its own copies directly.
-    pub(in crate::queues) intake: Intake,
+    /// Unused on the registry, which sees its own queues.
+    pub(super) reporter: Reporter,
     /// Subscriptions that have ended, until their work in progress is over.
     ended: SortedMap<QueueId, DiscardReason>,
     /// The subscriptions that have a name and, if durable, a stored definition.
@@ -49,7 +48,7 @@ impl Hosted {
     }
 
     pub(super) fn remove_queue(&mut self, slot: usize, id: QueueId) {
-        self.intake.remove_queue(slot);
+        self.reporter.remove_queue(slot);
         self.ended.remove(&id);
         self.named.remove(&id);
         for differing in self.differing.values_mut() {
@@ -61,7 +60,7 @@ impl Hosted {
     }
 
     pub(super) fn transient_len(&self) -> usize {
-        self.ended.len() + self.intake.len()
+        self.ended.len()
     }
 }
 
@@ -74,25 +73,6 @@ impl Topics {
             .range((id, QueueId(0))..=(id, QueueId(u64::MAX)))
             .map(|(_, producers)| producers)
             .sum()
-    }
-}
-
-impl Targets for Driver {
-    #[inline]
-    fn find(&mut self, id: QueueId) -> Option<(usize, &mut Queue)> {
-        self.slots
-            .find(id)
-            .map(|slot| (slot, &mut self.slots[slot]))
-    }
-
-    #[inline]
-    fn apply(
-        &mut self,
-        cx: &mut Context,
-        slot: usize,
-        input: Input<'_>,
-    ) -> packhorse_queue::Answer {
-        Driver::apply(self, cx, slot, input)
     }
 }
 
@@ -161,11 +141,9 @@ impl Subscriptions<'_> {
                     .subscribe(id, from, subscription, options);
             }
             TargetMail::End(id, reason) => self.end_hosted(id, reason),
-            TargetMail::Round(round) => hosted.intake.on_round(self.cx, driver, *round),
-            TargetMail::Release => hosted.intake.on_release(self.cx, driver),
             TargetMail::Polled(id) => {
                 if let Some(slot) = driver.slots.find(id) {
-                    hosted.intake.on_polled(self.cx, slot, id);
+                    hosted.reporter.on_polled(self.cx, slot, id);
                 }
             }
             TargetMail::Blocked {
@@ -200,8 +178,8 @@ impl Subscriptions<'_> {
                 if is_defined {
                     hosted.named.insert(id);
                 }
-                hosted.intake.report(self.cx);
-                hosted.intake.observe(self.cx, slot, &driver.slots[slot]);
+                hosted.reporter.report(self.cx);
+                hosted.reporter.observe(self.cx, slot, &driver.slots[slot]);
             }
         }
     }

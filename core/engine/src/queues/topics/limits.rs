@@ -59,14 +59,14 @@ impl TopicView<'_> {
     pub(super) fn occupancy(self, place: Place) -> (u64, u64) {
         match place {
             Place::Slot(slot) => self.driver.slots[slot].occupancy(),
-            Place::Remote(queue) => self.topics.rounds.occupancy(queue),
+            Place::Remote(queue) => self.topics.mirrors.occupancy(queue),
         }
     }
 
     fn drops_oldest(self, place: Place) -> bool {
         match place {
             Place::Slot(slot) => self.driver.slots[slot].on_full() == OnFull::DropOldest,
-            Place::Remote(queue) => self.topics.rounds.drops_oldest(queue),
+            Place::Remote(queue) => self.topics.mirrors.drops_oldest(queue),
         }
     }
 

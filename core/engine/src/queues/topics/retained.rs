@@ -5,6 +5,7 @@ use super::fan_out::Publication;
 use super::{Source, TopicsMut};
 use crate::context::Context;
 use crate::mail::{ClientKey, Payload};
+use crate::publish::SharedBody;
 use bytes::Bytes;
 use packhorse_model::{Head, HeadFlags, QueueId, Sequence, SortedMap, sort_by};
 use std::collections::VecDeque;
@@ -130,12 +131,12 @@ impl TopicsMut<'_> {
                 };
                 let message = Publication {
                     head,
-                    payload,
+                    payload: &payload,
                     prefix: &[],
                     publisher,
                     sequence: Sequence::MIN,
                 };
-                self.copy_to_targets(cx, slot, &source, &message);
+                self.copy_to_targets(cx, slot, &source, &message, &mut SharedBody::default());
             }
         }
     }

@@ -168,7 +168,7 @@ impl Subscriptions<'_> {
                 .topics
                 .polls
                 .push((id, self.cx.now.mono_ms())),
-            TopicsMail::Report(report) => self.queues.topics_mut().on_report(self.cx, *report),
+            TopicsMail::Report(report) => self.queues.topics_mut().on_report(*report),
         }
     }
 
@@ -305,7 +305,7 @@ impl Subscriptions<'_> {
                 self.queues
                     .topics_mut()
                     .topics
-                    .rounds
+                    .mirrors
                     .expect_report(self.cx.outbox.owner(id));
             }
         }
@@ -535,11 +535,7 @@ impl Subscriptions<'_> {
             // it before that.
             self.tell_owner(id, TargetMail::Announce(queue.clone()));
             if !self.cx.owns(id) {
-                self.queues
-                    .topics_mut()
-                    .topics
-                    .rounds
-                    .write_after(self.cx, owner);
+                self.queues.rounds_mut().write_after(self.cx, owner);
             }
         }
 

@@ -10,7 +10,7 @@ use crate::links::{Broker, SpoolReader, TxnWork};
 use bytes::Bytes;
 use packhorse_content::stream::{ImportStep, Importer};
 use packhorse_engine::error::{Error, ErrorKind};
-use packhorse_engine::mail::{Answer, LinkRef, Payload, ProducerSignal};
+use packhorse_engine::mail::{LinkRef, Payload};
 use packhorse_model::LargeId;
 use std::task::Poll;
 
@@ -121,7 +121,7 @@ impl Broker<'_> {
         body: SpoolReader,
         importer: Importer,
     ) -> Published {
-        let sending = from.sending(self);
+        let sending = from.sending(message.files());
         let addressee = from.relay.as_mut().and_then(|relay| relay.next.take());
         let import = Import {
             addressee,
@@ -132,17 +132,7 @@ impl Broker<'_> {
             output: Output::Memory(Vec::new()),
         };
 
-        if from.backlog.is_empty() {
-            self.cx
-                .outbox
-                .answer(from.link, Answer::Producer(ProducerSignal::Backlogged));
-        }
-        txns.count_backlog(message.txn, 1);
-        from.backlog.push_back(Backlogged {
-            message,
-            to: Plan::Import(Box::new(import)),
-            unsynced: Vec::new(),
-        });
+        self.add_to_backlog(from, txns, Plan::Import(Box::new(import)), message);
         Published::Pending
     }
 

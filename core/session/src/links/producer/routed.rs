@@ -1,16 +1,12 @@
-//! Messages for exchanges.
-//!
-//! As in RabbitMQ, each queue stores its copy by itself, and the confirm waits for all of them. A
-//! message that needs more than that, such as a large one, takes the path of a composite
-//! destination.
+//! Finds the queues that the exchanges give a message to.
 
 mod delayed;
 
-pub(crate) use delayed::{delay_queue, mark_start, without_delay};
+pub(crate) use delayed::{delay_queue, mark_start};
 
-use super::{Producer, Publish, Published};
+use super::{Producer, Publish};
 use crate::links::relay::{Addressee, Delayed, Recipient, Relay};
-use crate::links::{Addresses, Broker, LARGE_FROM_BYTES, TxnWork};
+use crate::links::{Addresses, Broker, LARGE_FROM_BYTES};
 use packhorse_access::Right;
 use packhorse_amqp091::Table;
 use packhorse_content::amqp091::{Buffers, Envelope, describe, queue_of, readdress, routing_keys};
@@ -24,8 +20,6 @@ use packhorse_model::{
 };
 use std::sync::Arc;
 
-/// The most that the copies of one message add to a batch outside a transaction.
-const MAX_FAN_OUT_BYTES: u64 = 64 << 20;
 /// Maximum routing keys of a message, with those in `CC` and `BCC`.
 const MAX_KEYS: usize = 1024;
 
@@ -393,6 +387,11 @@ impl Producer {
                 "the routes changed while the message arrived; send it again",
             )),
             Addressee::Delayed(delayed) => self.hold_back(broker, delayed, message),
+            Addressee::Routed(mut routes) => {
+                // A queue may have been deleted while the message's body arrived.
+                routes.retain(|route| broker.topology.route(route.queue).is_some());
+                Ok(Addressee::Routed(routes))
+            }
             to => Ok(to),
         }
     }
@@ -447,65 +446,5 @@ impl Producer {
             }
         }
         Ok(routed)
-    }
-
-    /// Returns whether each queue can store its copy at once and by itself.
-    pub(super) fn may_fan_out(
-        &self,
-        broker: &Broker<'_>,
-        routes: &[Route],
-        message: &Publish<'_>,
-    ) -> bool {
-        let are_all_deleted = routes
-            .iter()
-            .all(|route| broker.topology.route(route.queue).is_none());
-        if are_all_deleted {
-            return true;
-        }
-
-        let has_rules = routes
-            .iter()
-            .any(|route| broker.topology.is_forwarded(route.queue));
-        let total_bytes = message.payload.length() * routes.len() as u64;
-        !has_rules && broker.may_publish_now(self, message) && total_bytes <= MAX_FAN_OUT_BYTES
-    }
-
-    /// Publishes a copy to each queue that still exists. The confirm waits for all of them.
-    pub(super) fn fan_out(
-        &mut self,
-        broker: &mut Broker<'_>,
-        mut routes: Vec<Route>,
-        txns: &mut TxnWork,
-        message: &Publish<'_>,
-    ) -> Published {
-        let mut result = Published::Pending;
-        routes.retain(|route| broker.topology.route(route.queue).is_some());
-        if routes.is_empty() {
-            broker.abort_large(self);
-            broker.cx.storage.discard(&message.payload);
-            result = broker.complete(self.link, txns, message);
-        } else if let (Some(tag), None) = (message.confirm, message.txn) {
-            broker.links.tallies.expect(self.link, tag, routes.len());
-        }
-
-        for route in &routes {
-            result = broker.publish_now(
-                self,
-                *route,
-                txns,
-                Publish {
-                    payload: message.payload.clone(),
-                    ..*message
-                },
-            );
-            if let Published::Refused(_) = result {
-                broker.discard(txns, message);
-                break;
-            }
-        }
-
-        // The next message reuses the allocation.
-        self.relay_mut().routes = routes;
-        result
     }
 }

@@ -1,10 +1,9 @@
-//! A large message on its way into its files. Each queue that may get a copy needs a file of its
-//! own.
+//! A large message on its way into its file.
 
 use super::Producer;
 use super::routed::mark_start;
-use crate::links::Broker;
-use crate::links::relay::{Addressee, Delayed};
+use crate::links::relay::{Addressee, Delayed, Recipient};
+use crate::links::{Broker, TxnWork};
 use bytes::Bytes;
 use packhorse_content::fields_length;
 use packhorse_engine::error::Error;
@@ -12,20 +11,39 @@ use packhorse_engine::mail::{LinkRef, Payload, Principal};
 use packhorse_model::LargeId;
 use std::sync::Arc;
 
+/// How many files a large message with several destinations gets.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Files {
+    /// All copies share one file.
+    Shared,
+    /// Each copy has its own. A transaction needs that, because each queue removes the file of a
+    /// staged message that it drops.
+    PerCopy,
+}
+
+impl Files {
+    /// Chooses for a message that has yet to say whether it belongs to one of these transactions.
+    pub(crate) fn for_connection(txns: &TxnWork) -> Files {
+        if txns.active().next().is_some() {
+            Files::PerCopy
+        } else {
+            Files::Shared
+        }
+    }
+}
+
 /// Who sends a large message, and where it may go.
 #[derive(Debug)]
 pub(super) struct Sending {
     link: LinkRef,
     user: Principal,
-    /// `None` if it goes to the queue of its link.
-    to: Option<Addressee>,
-    /// How many queues may get the message, unless an exchange delays it.
-    copies: usize,
+    to: Addressee,
+    files: Files,
 }
 
 impl Producer {
     /// Describes the message that is arriving.
-    pub(super) fn sending(&self, broker: &Broker<'_>) -> Sending {
+    pub(super) fn sending(&self, files: Files) -> Sending {
         let to = self
             .relay
             .as_ref()
@@ -33,8 +51,8 @@ impl Producer {
         Sending {
             link: self.link,
             user: self.user.clone(),
-            to,
-            copies: self.most_copies(broker),
+            to: to.unwrap_or(Addressee::One(Recipient::Found(self.route))),
+            files,
         }
     }
 }
@@ -59,17 +77,14 @@ impl Upload {
         sending: &Sending,
         start: Bytes,
     ) -> (Upload, Bytes) {
-        let (start, delayed) = mark_start(broker, &sending.user, sending.to.as_ref(), start);
-        let copies = match &delayed {
-            Some(delayed) => broker
-                .topology
-                .forwarding()
-                .expand(&delayed.addresses(broker), |_| None)
-                .len(),
-            None => sending.copies,
+        let (start, delayed) = mark_start(broker, &sending.user, &sending.to, start);
+        let count = match (sending.files, &delayed) {
+            (Files::Shared, _) => 1,
+            (Files::PerCopy, Some(delayed)) => broker.most_targets(&delayed.addresses(broker)),
+            (Files::PerCopy, None) => broker.most_targets(&broker.addresses_of(&sending.to)),
         };
 
-        let files = (0..copies)
+        let files = (0..count)
             .map(|_| broker.cx.storage.large().create(sending.link))
             .collect();
         let fields = Bytes::copy_from_slice(&start[..fields_length(&start).unwrap_or(start.len())]);
@@ -124,12 +139,17 @@ impl Upload {
 impl Broker<'_> {
     /// Appends to the producer's large message. The first piece begins it, and must have all of its
     /// fields. After an error, call [`Broker::abort_large`].
-    pub(crate) fn write_large(&mut self, from: &mut Producer, bytes: Bytes) -> Result<(), Error> {
+    pub(crate) fn write_large(
+        &mut self,
+        from: &mut Producer,
+        bytes: Bytes,
+        files: Files,
+    ) -> Result<(), Error> {
         if let Some(upload) = &mut from.upload {
             return upload.append(self, bytes);
         }
 
-        let sending = from.sending(self);
+        let sending = from.sending(files);
         let (upload, start) = Upload::create(self, &sending, bytes);
         from.upload.insert(Box::new(upload)).append(self, start)
     }

@@ -1,7 +1,7 @@
 //! Messages that reach a delayed exchange. They wait in [`DELAY_QUEUE`] with a [`DelayedRoute`] in
 //! their content, and the agent routes them when they are due.
 
-use super::super::{Producer, Publish};
+use super::super::{Files, Producer, Publish};
 use crate::links::relay::{Addressee, Delayed, Relay};
 use crate::links::{Broker, LARGE_FROM_BYTES};
 use bytes::Bytes;
@@ -14,7 +14,7 @@ use packhorse_engine::mail::{Payload, Principal};
 use packhorse_engine::topology::DelayedRoute;
 use packhorse_lane::wire::Wire;
 use packhorse_model::{
-    Address, DELAY_QUEUE, DuplicateId, Head, HeadFlags, Identity, MAX_DURATION_MS, QueueName,
+    Address, DELAY_QUEUE, DuplicateId, HeadFlags, Identity, MAX_DURATION_MS, QueueName,
 };
 use std::sync::Arc;
 
@@ -53,26 +53,17 @@ pub(super) fn requested_delay_ms(headers: Table<'_>) -> u64 {
     u64::try_from(delay_ms).unwrap_or(0).min(MAX_DURATION_MS)
 }
 
-/// Returns the head of a delayed message's copy in a queue that it reaches without a delay.
-pub(crate) fn without_delay(head: Head, now_ms: u64) -> Head {
-    Head {
-        arrived_ms: now_ms,
-        flags: head.flags.without(HeadFlags::DELAYED),
-        ..head
-    }
-}
-
 /// Returns what is stored for the first piece of a large message, and the route if an exchange
 /// delays the message. A file cannot change later, so the piece gets that route now.
 pub(crate) fn mark_start(
     broker: &Broker<'_>,
     user: &Principal,
-    to: Option<&Addressee>,
+    to: &Addressee,
     start: Bytes,
 ) -> (Bytes, Option<Arc<Delayed>>) {
     match to {
-        Some(Addressee::Delayed(delayed)) => (delayed.mark(&start), Some(delayed.clone())),
-        Some(Addressee::Exchange(address))
+        Addressee::Delayed(delayed) => (delayed.mark(&start), Some(delayed.clone())),
+        Addressee::Exchange(address)
             if let Some(delayed) = find_delay(broker, user, address, &start) =>
         {
             let (_, envelope) = super::envelope_of(address);
@@ -123,7 +114,7 @@ impl Producer {
         }
 
         if let Some(content) = message.payload.bytes() {
-            message.payload = self.mark_whole(broker, &delayed, content)?;
+            message.payload = self.mark_whole(broker, &delayed, content, message.files())?;
         }
 
         // As in RabbitMQ's plugin, every waiting message survives a restart, and its time to live
@@ -155,6 +146,7 @@ impl Producer {
         broker: &mut Broker<'_>,
         delayed: &Arc<Delayed>,
         content: &[u8],
+        files: Files,
     ) -> Result<Payload<'static>, Error> {
         let marked = delayed.mark(content);
         if marked.len() <= LARGE_FROM_BYTES {
@@ -162,7 +154,7 @@ impl Producer {
         }
 
         self.address_next(Addressee::Delayed(delayed.clone()));
-        let written = broker.write_large(self, marked);
+        let written = broker.write_large(self, marked, files);
         self.relay_mut().next = None;
         written?;
         Ok(broker.finish_large(self))

@@ -1,11 +1,11 @@
-//! Combines the answers of several queues to one message.
+//! Holds back the confirm of a routed message until each target that delays it has answered.
 
-use packhorse_engine::error::{Error, ErrorKind};
-use packhorse_engine::mail::{Answer, LinkRef, ProducerSignal};
+use crate::error::Error;
+use crate::mail::{Answer, LinkRef, ProducerSignal};
 use packhorse_model::SortedMap;
 
 /// The tag of the answers that a producer's credit waits for. No front end uses it.
-pub(super) const CREDIT_TAG: u64 = u64::MAX - 1;
+pub const CREDIT_TAG: u64 = u64::MAX - 1;
 
 /// The answers to one message so far.
 #[derive(Debug, Default)]
@@ -19,16 +19,19 @@ struct Tally {
 pub struct Tallies(SortedMap<(LinkRef, u64), Tally>);
 
 impl Tallies {
-    pub(super) fn len(&self) -> usize {
+    /// Counts the waiting messages, for leak checks.
+    pub fn table_size(&self) -> usize {
         self.0.len()
     }
 
-    pub(super) fn expect(&mut self, link: LinkRef, tag: u64, answers: usize) {
+    /// Makes the message with this tag wait for so many more answers.
+    pub fn expect(&mut self, link: LinkRef, tag: u64, answers: usize) {
         self.0.entry((link, tag)).or_default().missing += answers;
     }
 
+    /// Returns whether the message with this tag still waits for an answer.
     #[inline]
-    pub(super) fn awaits(&self, link: LinkRef, tag: u64) -> bool {
+    pub fn awaits(&self, link: LinkRef, tag: u64) -> bool {
         !self.0.is_empty() && self.0.contains_key(&(link, tag))
     }
 
@@ -66,7 +69,7 @@ impl Tallies {
             && tally.missing > 1
         {
             tally.missing -= 1;
-            tally.error = graver(tally.error.take(), error);
+            tally.error = tally.error.take().or(error);
             return None;
         }
 
@@ -74,21 +77,9 @@ impl Tallies {
         if tag == CREDIT_TAG {
             return Some(Answer::Producer(ProducerSignal::StoreChanged));
         }
-        Some(match graver(earlier, error) {
+        Some(match earlier.or(error) {
             Some(error) => Answer::Rejected { tag, error: *error },
-            None => Answer::Confirmed {
-                first: tag,
-                last: tag,
-            },
+            None => Answer::confirmed(tag),
         })
     }
-}
-
-/// Chooses the error to report. A publisher to an exchange ignores that a queue was deleted, so
-/// that must not hide another error.
-fn graver(first: Option<Box<Error>>, second: Option<Box<Error>>) -> Option<Box<Error>> {
-    first
-        .into_iter()
-        .chain(second)
-        .min_by_key(|error| matches!(error.kind, ErrorKind::Deleted | ErrorKind::Lapsed))
 }

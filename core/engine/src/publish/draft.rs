@@ -1,0 +1,136 @@
+//! Collects the messages of a round during a turn, and offers them to the target shards.
+
+use crate::mail::{
+    CopySource, Offer, Payload, RoundContents, RoundCopy, RoundId, RoundMail, RoundMessage,
+};
+use crate::outbox::Outbox;
+use bytes::Bytes;
+use packhorse_model::{Content, Head, QueueId, Resident, ShardId, SortedMap};
+use std::sync::Arc;
+
+/// Estimated memory of a copy, with its vote and its operation in the record.
+const COPY_BYTES: u64 = 64;
+
+/// A round that has not been offered yet.
+#[derive(Debug)]
+pub(super) struct Draft {
+    id: RoundId,
+    bodies: Vec<u8>,
+    messages: Vec<RoundMessage>,
+    by_shard: SortedMap<ShardId, Vec<RoundCopy>>,
+    copies: u64,
+}
+
+/// A round whose offers are on their way.
+#[derive(Debug)]
+pub(super) struct Offered {
+    pub(super) id: RoundId,
+    pub(super) contents: Arc<RoundContents>,
+    pub(super) shards: Vec<ShardId>,
+    /// The number of shards that have not voted yet.
+    pub(super) silent_shards: usize,
+    pub(super) copies: u64,
+    /// The round's estimated memory.
+    pub(super) bytes: u64,
+}
+
+impl Draft {
+    pub(super) fn new(id: RoundId) -> Draft {
+        Draft {
+            id,
+            bodies: Vec::new(),
+            messages: Vec::new(),
+            by_shard: SortedMap::new(),
+            copies: 0,
+        }
+    }
+
+    pub(super) fn id(&self) -> RoundId {
+        self.id
+    }
+
+    pub(super) fn copies(&self) -> u64 {
+        self.copies
+    }
+
+    /// Estimates the round's memory.
+    pub(super) fn bytes(&self) -> u64 {
+        let messages = self.bodies.len() + self.messages.len() * size_of::<RoundMessage>();
+        messages as u64 + self.copies * COPY_BYTES
+    }
+
+    pub(super) fn add_message(&mut self, head: Head, payload: &Payload<'_>, source: CopySource) {
+        let content = match *payload {
+            Payload::Large { id, length } => Content::Large { id, length },
+            Payload::Slice(_) | Payload::Shared(_) => Content::Body(Resident {
+                buffer: 0,
+                offset: self.bodies.len() as u32,
+                length: payload.length() as u32,
+            }),
+        };
+
+        self.bodies
+            .extend_from_slice(payload.bytes().unwrap_or_default());
+        self.messages.push(RoundMessage {
+            head,
+            content,
+            source,
+        });
+    }
+
+    /// Adds a copy of the latest message. All annotated copies of a message must have the same
+    /// annotations.
+    #[inline]
+    pub(super) fn add_copy(&mut self, shard: ShardId, to: QueueId, annotations: Option<&Bytes>) {
+        let index = self.messages.len() - 1;
+        if let Some(annotations) = annotations
+            && let CopySource::Topic {
+                annotations: shared,
+                ..
+            } = &mut self.messages[index].source
+        {
+            shared.get_or_insert_with(|| annotations.clone());
+        }
+
+        self.copies += 1;
+        self.by_shard.entry(shard).or_default().push(RoundCopy {
+            to,
+            message: index as u32,
+            is_annotated: annotations.is_some(),
+        });
+    }
+
+    /// Makes a shard vote even if it gets no copy.
+    pub(super) fn add_shard(&mut self, shard: ShardId) {
+        self.by_shard.entry(shard).or_default();
+    }
+
+    /// Mails each shard its copies.
+    pub(super) fn offer(self, outbox: &mut Outbox) -> Offered {
+        let bytes = self.bytes();
+        let contents = Arc::new(RoundContents {
+            bodies: self.bodies.into_boxed_slice().into(),
+            messages: self.messages,
+        });
+
+        let mut shards = Vec::new();
+        for (shard, copies) in self.by_shard {
+            let offer = Offer {
+                round: self.id,
+                contents: contents.clone(),
+                copies,
+            };
+            outbox.send(shard, RoundMail::Offer(Box::new(offer)).into());
+            shards.push(shard);
+        }
+
+        Offered {
+            id: self.id,
+            contents,
+            silent_shards: shards.len(),
+            shards,
+            copies: self.copies,
+            bytes,
+        }
+    }
+}

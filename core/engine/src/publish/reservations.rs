@@ -1,0 +1,85 @@
+//! A target shard's side of the rounds: what its queues have promised, until the release.
+
+use crate::context::Context;
+use crate::mail::{CopyVerdict, RoundContents, RoundId, RoundMail, Vote};
+use packhorse_model::{DuplicateId, QueueId, Sequence, SortedMap, SortedSet};
+use std::sync::Arc;
+
+/// A copy that waits for the release of its round.
+#[derive(Debug)]
+pub(crate) struct Reservation {
+    /// An index into [`RoundContents::messages`].
+    pub(crate) message: u32,
+    pub(crate) queue: QueueId,
+    /// The reserved position. A duplicate has none.
+    pub(crate) sequence: Option<Sequence>,
+    pub(crate) verdict: CopyVerdict,
+}
+
+#[derive(Debug)]
+pub(crate) struct ReservedRound {
+    pub(crate) contents: Arc<RoundContents>,
+    pub(crate) reservations: Vec<Reservation>,
+}
+
+#[derive(Debug, Default)]
+pub(crate) struct Reservations {
+    rounds: SortedMap<RoundId, ReservedRound>,
+    /// The duplicate ids of reserved copies. A queue learns such an id only at the release, because
+    /// the message may still be abandoned.
+    claimed_ids: SortedSet<(QueueId, DuplicateId)>,
+    /// The votes of this turn.
+    unsent: Vec<(RoundId, Vec<Vote>)>,
+}
+
+impl Reservations {
+    pub(crate) fn add_round(&mut self, id: RoundId, round: ReservedRound, votes: Vec<Vote>) {
+        // A topic sends no release for a round that has reserved nothing.
+        if !round.reservations.is_empty() {
+            self.rounds.insert(id, round);
+        }
+        self.unsent.push((id, votes));
+    }
+
+    pub(crate) fn take_round(&mut self, id: RoundId) -> Option<ReservedRound> {
+        self.rounds.remove(&id)
+    }
+
+    pub(crate) fn claim_id(&mut self, queue: QueueId, id: DuplicateId) {
+        self.claimed_ids.insert((queue, id));
+    }
+
+    pub(crate) fn release_id(&mut self, queue: QueueId, id: DuplicateId) {
+        self.claimed_ids.remove(&(queue, id));
+    }
+
+    pub(crate) fn is_claimed(&self, queue: QueueId, id: DuplicateId) -> bool {
+        self.claimed_ids.contains(&(queue, id))
+    }
+
+    pub(crate) fn has_unsent_votes(&self) -> bool {
+        !self.unsent.is_empty()
+    }
+
+    /// Mails this turn's votes. The turn's batch must be submitted before the mail leaves, because
+    /// the record must not overtake what this shard has written about its queues.
+    pub(crate) fn send_votes(&mut self, cx: &mut Context) {
+        let from = cx.shard();
+        for (round, votes) in self.unsent.drain(..) {
+            let mail = RoundMail::Votes { round, from, votes }.into();
+
+            // A held batch is not submitted yet. Waiting for it cannot deadlock: only the shard of
+            // the topics holds batches, so the votes that it needs never wait.
+            if cx.storage.holds_batches() && round.publisher != from {
+                cx.send_when_durable(round.publisher, mail);
+            } else {
+                cx.outbox.send(round.publisher, mail);
+            }
+        }
+    }
+
+    /// Counts the entries of all tables, for leak checks.
+    pub(crate) fn table_size(&self) -> usize {
+        self.rounds.len() + self.claimed_ids.len()
+    }
+}
