@@ -20,13 +20,22 @@ If there are none, it tests the crates that the last commit changed. Tests that 
 /// Files that affect every crate.
 const SHARED: [&str; 3] = ["Cargo.toml", "Cargo.lock", ".cargo/config.toml"];
 
+/// The internal crates of the broker, most of whose tests are in `packhorse-broker`.
+const BROKER_LAYERS: [&str; 5] = [
+    "packhorse-catalog",
+    "packhorse-engine",
+    "packhorse-network",
+    "packhorse-session",
+    "packhorse-frontends",
+];
+
 /// Selects the crates and runs the steps.
 pub(crate) fn run(arguments: &[String]) -> Result<(), String> {
     let mut names = arguments.to_vec();
     let since = command::take(&mut names, "--since")?;
     let root = workspace::root();
     let metadata = Metadata::read(&root)?;
-    let packages = if names.is_empty() {
+    let mut packages = if names.is_empty() {
         changed_packages(&root, &metadata, since.as_deref())?
     } else {
         names
@@ -34,6 +43,10 @@ pub(crate) fn run(arguments: &[String]) -> Result<(), String> {
             .map(|name| package_named(&metadata, name))
             .collect::<Result<_, _>>()?
     };
+    if BROKER_LAYERS.iter().any(|layer| packages.contains(*layer)) {
+        packages.insert("packhorse-broker".into());
+    }
+
     let mut steps = vec!["fmt", "clippy"];
     if packages.is_empty() {
         println!("no crate has changed; name a crate to run its tests");

@@ -51,9 +51,9 @@ const SUBJECTS: [Subject; 3] = [
     },
     Subject {
         name: "confirms",
-        file: "core/broker/src/storage/confirms.rs",
+        file: "core/engine/src/storage/confirms.rs",
         judges: &[
-            &["--package", "packhorse-broker", "--lib", "confirms"],
+            &["--package", "packhorse-engine", "--lib", "confirms"],
             &[
                 "--package",
                 "packhorse-broker",

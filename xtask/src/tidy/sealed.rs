@@ -7,7 +7,7 @@ use super::{Finding, Tree};
 /// Types whose fields only their own file may use, each with that file and the usual name of a variable of the type.
 const SEALED: [(&str, &str, &str); 3] = [
     ("Queue", "core/queue/src/queue.rs", "queue"),
-    ("QueueSet", "core/broker/src/queues.rs", "queues"),
+    ("QueueSet", "core/engine/src/queues.rs", "queues"),
     ("Log", "core/journal/src/log.rs", "log"),
 ];
 
