@@ -10,9 +10,9 @@
 //! - [`Config`] and [`Options`] hold the settings.
 //! - A [`Command`] is an operator's request, and gets one [`Reply`].
 //!
-//! Start reading at [`Shard::handle`] and [`Shard::end_turn`], then follow a message through
-//! `queues/publish.rs`. The crate's `README.md` lists what each module owns, and the functions on
-//! each path.
+//! The layers below the shard are internal crates, whose stable types this one re-exports. Start
+//! reading at [`Shard::handle`] and [`Shard::end_turn`]. The crate's `README.md` lists the layers,
+//! and the functions on each path through them.
 
 mod admin;
 mod cluster;

@@ -2,8 +2,12 @@
 //!
 //! This crate is internal to Packhorse and offers no stable interface.
 //!
-//! Merging is commutative, associative and idempotent, so nodes that have seen the same changes in any order agree.
-//! Each change also gets the next local *position*, by which a peer asks for what it has not seen.
+//! Merging is commutative, associative and idempotent, so nodes that have seen the same changes in
+//! any order agree. Each change also gets the next local *position*, by which a peer asks for what
+//! it has not seen.
+//!
+//! A [`Catalog`] has one record per [`Kind`] and name. Start reading at [`Catalog::draft`] and
+//! [`Catalog::merge`].
 
 mod declarations;
 mod kept_routes;

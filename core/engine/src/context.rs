@@ -49,15 +49,15 @@ pub struct Context {
     pub incarnation: u64,
     /// The key of [`Context::random`], and how often that was called.
     pub entropy: (Seed, u64),
-    /// See [`packhorse_broker::Options::javax_exceptions`].
+    /// See [`crate::options::Options::javax_exceptions`].
     pub javax_exceptions: bool,
-    /// See [`packhorse_broker::Options::populates_user_id`].
+    /// See [`crate::options::Options::populates_user_id`].
     pub populates_user_id: bool,
-    /// See [`packhorse_broker::Options::stomp_rabbitmq_topics`].
+    /// See [`crate::options::Options::stomp_rabbitmq_topics`].
     pub stomp_rabbitmq_topics: bool,
     /// Spans that await export. `None` without tracing.
     pub spans: Option<Spans>,
-    /// See [`packhorse_broker::Options::crashed_queue`].
+    /// See [`crate::options::Options::crashed_queue`].
     pub crashed_queue: Option<QueueId>,
     /// Tells the crash handler which queue is delivering.
     pub delivery_marker: DeliveryMarker,
@@ -136,7 +136,7 @@ impl Context {
         self.when_durable(Due::mail(to, body));
     }
 
-    /// Shorthand for [`Storage::when_durable`].
+    /// Shorthand for `Storage::when_durable`.
     pub fn when_durable(&mut self, due: Due) {
         self.storage.when_durable(due, &mut self.outbox);
     }

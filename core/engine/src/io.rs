@@ -204,7 +204,7 @@ pub enum Level {
 }
 
 /// A request from a shard to the shell. The shell fetches the bytes to write with
-/// [`packhorse_broker::Shard::output`].
+/// `Shard::output`.
 #[derive(Debug)]
 pub enum Effect {
     /// The connection has bytes to write.
@@ -260,7 +260,7 @@ pub enum Effect {
     },
     /// Check a login. This occurs only after [`Mail::set_access`] has configured users.
     CheckLogin(LoginCheck),
-    /// Ask other nodes. This occurs only with [`packhorse_broker::NetworkOptions::shares_database`].
+    /// Ask other nodes. This occurs only with [`crate::options::NetworkOptions::shares_database`].
     Forward(Box<Forward>),
     /// The graceful shutdown is complete, and everything is flushed.
     Stopped,

@@ -1,6 +1,17 @@
 //! A shard's queues, topology, storage and transactions, and the mail between shards.
 //!
 //! This crate is internal to Packhorse and offers no stable interface.
+//!
+//! - [`queues::QueueSet`] owns the queues, [`topology::Topology`] their names and routes, and
+//!   [`transactions::Transactions`] the transactions.
+//! - Every call borrows a [`context::Context`], which has the time, the turn's batch and the
+//!   outbox.
+//! - [`mail::Body`] is what shards send each other, and what lower layers tell higher ones.
+//! - [`command`], [`config`], [`io`] and [`options`] define types that `packhorse-broker` exports.
+//!   Those are stable under that crate's paths.
+//!
+//! Start reading at `queues/publish.rs`, then `storage.rs`. The crate's `README.md` lists what each
+//! module owns.
 
 pub mod command;
 pub mod config;

@@ -1,5 +1,5 @@
-//! Settings beside [`packhorse_broker::Config`]. Callers construct `Config` field by field, so new settings go
-//! here.
+//! Settings beside [`crate::config::Config`]. Callers construct `Config` field by field, so new
+//! settings go here.
 
 mod network;
 
@@ -34,7 +34,7 @@ pub struct Options {
     pub populates_user_id: bool,
     /// Whether STOMP's `/topic/KEY` names a routing key of the exchange `amq.topic`.
     pub stomp_rabbitmq_topics: bool,
-    /// Records spans for [`packhorse_broker::Command::TakeSpans`].
+    /// Records spans for [`crate::command::Command::TakeSpans`].
     pub tracing: bool,
     /// Bridges and the cluster.
     pub network: NetworkOptions,

@@ -1,7 +1,7 @@
 //! The protocol-neutral link layer: producers, consumers and transaction work, on top of the
 //! broker's other owners.
 //!
-//! A connection has a [`Producer`] or [`Consumer`] per link and one [`TxnWork`]. They reach the
+//! A connection has a [`Producer`] or `Consumer` per link and one [`TxnWork`]. They reach the
 //! rest of the shard through [`Broker`]. Results that are not known at once come back as an
 //! [`Event`].
 
@@ -86,7 +86,7 @@ use temporary::Temporaries;
 pub enum Event {
     /// The result of a password check.
     Login(Verdict),
-    /// The users have changed, so [`Broker::check_login`] is due.
+    /// The users have changed, so `Broker::check_login` is due.
     AccessChanged,
     /// A producer has opened. If it numbers its messages, `floor` is the lowest number that the
     /// queue still remembers.
@@ -246,11 +246,11 @@ pub struct Environment<'a> {
     pub broker_ms: u64,
     /// Users are defined.
     pub has_users: bool,
-    /// See [`packhorse_broker::Options::javax_exceptions`].
+    /// See [`packhorse_engine::options::Options::javax_exceptions`].
     pub javax_exceptions: bool,
-    /// See [`packhorse_broker::Options::populates_user_id`].
+    /// See [`packhorse_engine::options::Options::populates_user_id`].
     pub populates_user_id: bool,
-    /// See [`packhorse_broker::Options::stomp_rabbitmq_topics`].
+    /// See [`packhorse_engine::options::Options::stomp_rabbitmq_topics`].
     pub stomp_rabbitmq_topics: bool,
 }
 
@@ -258,22 +258,22 @@ pub struct Environment<'a> {
 /// state of its own.
 ///
 /// What belongs to one link or one connection is a method of its owner, which takes the `Broker` as
-/// an argument: [`Consumer`] has credit, deliveries and settlements, and [`TxnWork`] has
+/// an argument: `Consumer` has credit, deliveries and settlements, and [`TxnWork`] has
 /// transactions. The methods here are of five kinds:
 ///
 /// 1. **Views** that borrow a part of the shard: [`Broker::env`], [`Broker::addresses`] and
 ///    [`Broker::branches`].
 /// 2. **Opening**: [`Broker::open_link`], which ends with an event or with [`Broker::cancel_open`].
 /// 3. **Publishing**, for each message in this order: [`Broker::check_message`],
-///    [`Broker::write_large`] and [`Broker::finish_large`] if it is large, [`Broker::publish`], and
+///    `Broker::write_large` and `Broker::finish_large` if it is large, [`Broker::publish`], and
 ///    [`Broker::renew_credit`]. After [`Broker::on_signal`], call [`Broker::publish_backlog`] until
 ///    it returns `None`.
 /// 4. **Requests that need no link**, such as [`Broker::barrier`], [`Broker::watch_directory`] and
-///    [`Broker::claim_client_id`].
+///    `Broker::claim_client_id`.
 /// 5. **Inputs from the shard**: [`Broker::on_mail`] and [`Broker::set_access`].
 ///
-/// A connection ends in this order: its links close, [`TxnWork::close_connection`] rolls its work
-/// back, and [`Broker::release_client_id`] lets a successor in.
+/// A connection ends in this order: its links close, `TxnWork::close_connection` rolls its work
+/// back, and `Broker::release_client_id` lets a successor in.
 pub struct Broker<'a> {
     pub(crate) cx: &'a mut Context,
     pub(crate) topology: &'a mut Topology,

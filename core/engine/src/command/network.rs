@@ -9,7 +9,7 @@ use packhorse_model::BrokerId;
 pub enum NetworkCommand {
     /// Replaces the settings that come from the configuration. Answered by [`NetworkReply::Done`].
     Configure(Box<NetworkOptions>),
-    /// Runs the text of a [`packhorse_broker::ForwardedRequest`]. Answered by [`NetworkReply::Forwarded`].
+    /// Runs the text of a [`crate::io::ForwardedRequest`]. Answered by [`NetworkReply::Forwarded`].
     Forwarded(String),
     /// Answered by [`NetworkReply::Done`] if clients should connect here, and otherwise refused
     /// with the reason.
@@ -99,7 +99,7 @@ pub struct LaneFilter {
 pub enum NetworkReply {
     /// The command has taken effect.
     Done,
-    /// The text for [`packhorse_broker::ForwardedRequest::answer`].
+    /// The text for [`crate::io::ForwardedRequest::answer`].
     Forwarded(String),
     /// The command has taken effect, and has discarded this many messages.
     Discarded(u64),

@@ -6,14 +6,14 @@ use packhorse_model::{AddressRule, Policy, PolicyPatch};
 #[derive(Clone, Debug, PartialEq, Eq)]
 #[non_exhaustive]
 pub enum SettingsCommand {
-    /// As [`packhorse_broker::Command::QueuePut`], with any setting.
+    /// As [`crate::command::Command::QueuePut`], with any setting.
     Declare {
         /// The queue.
         name: String,
         /// Its own settings.
         own: PolicyPatch,
     },
-    /// Changes a queue's own settings. Answered by [`packhorse_broker::Reply::Changed`] when durable.
+    /// Changes a queue's own settings. Answered by [`crate::command::Reply::Changed`] when durable.
     Update {
         /// The queue.
         name: String,
@@ -23,15 +23,15 @@ pub enum SettingsCommand {
         unset: Vec<String>,
     },
     /// Reports the settings of an address, which need not exist. Answered by
-    /// [`packhorse_broker::Reply::Settings`].
+    /// [`crate::command::Reply::Settings`].
     Show {
         /// The address.
         name: String,
     },
-    /// Lists the address rules. Answered by [`packhorse_broker::Reply::Rules`].
+    /// Lists the address rules. Answered by [`crate::command::Reply::Rules`].
     Rules,
     /// Replaces the address rules until the next start (per shard). Answered by
-    /// [`packhorse_broker::Reply::Rules`].
+    /// [`crate::command::Reply::Rules`].
     SetRules(Vec<AddressRule>),
 }
 

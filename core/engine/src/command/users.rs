@@ -2,12 +2,13 @@
 
 use packhorse_access::Users;
 
-/// A step in sharing users; see [`packhorse_broker::NetworkOptions::shares_users`].
+/// A step in sharing users; see [`crate::options::NetworkOptions::shares_users`].
 #[derive(Clone, Debug, PartialEq, Eq)]
 #[non_exhaustive]
 pub enum UserCommand {
     /// Enters the edits of the stored users in the catalog. `None` means that none are stored.
-    /// Answered by [`packhorse_broker::NetworkReply::Users`], or by `Done` if there is nothing to share.
+    /// Answered by [`crate::command::NetworkReply::Users`], or by `Done` if there is nothing to
+    /// share.
     Exchange(Option<Box<StoredUsers>>),
     /// As `Exchange`, while the stored users are unreadable. The result must not be stored.
     Read,

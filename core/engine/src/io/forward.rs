@@ -35,7 +35,7 @@ pub enum TxnOwner {
     Broker(BrokerId),
 }
 
-/// A request that the owner runs as [`packhorse_broker::NetworkCommand::Forwarded`].
+/// A request that the owner runs as [`crate::command::NetworkCommand::Forwarded`].
 #[derive(Debug)]
 pub struct ForwardedRequest {
     #[doc(hidden)]

@@ -340,16 +340,17 @@ pub struct NetworkOptions {
     /// Bridges of the configuration file. They take precedence over stored bridges of the same
     /// name.
     pub bridges: Vec<Bridge>,
-    /// The cluster that this node belongs to. Its name there is [`packhorse_broker::Config::broker_name`].
+    /// The cluster that this node belongs to. Its name there is
+    /// [`crate::config::Config::broker_name`].
     pub cluster: Option<Cluster>,
     /// Settings of all lanes.
     pub lanes: LaneOptions,
     /// Where clients can connect when this broker is lost, best first.
     pub failover_servers: Vec<FailoverServer>,
     /// Whether a transaction that this node does not know may belong to another node; see
-    /// [`packhorse_broker::Forward`].
+    /// [`crate::io::Forward`].
     pub shares_database: bool,
-    /// Whether the shell follows the users in the catalog; see [`packhorse_broker::UserCommand`].
+    /// Whether the shell follows the users in the catalog; see [`crate::command::UserCommand`].
     pub shares_users: bool,
     /// The other nodes of that database. Messages are kept for their subscriptions, also if they
     /// have never connected.

@@ -334,7 +334,7 @@ impl Topology {
         choosers
     }
 
-    /// As [`Topology::choosers_after`], for an update. A value that it sets is no longer a
+    /// As `Topology::choosers_after`, for an update. A value that it sets is no longer a
     /// protocol's default, unless the update also unsets it, as an import of definitions does with
     /// all settings.
     pub fn choosers_after_update(

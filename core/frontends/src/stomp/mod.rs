@@ -1,5 +1,5 @@
 //! The STOMP front end (`docs/protocols/stomp.md`). It turns frames into the commands of a
-//! [`Channel`](channel::Channel).
+//! `Channel`.
 
 mod channel;
 mod connection;

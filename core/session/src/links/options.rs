@@ -42,7 +42,7 @@ fn pairs(options: &str) -> impl Iterator<Item = (&str, &str)> {
 }
 
 impl AddressOptions {
-    /// Parses the second part of [`Addresses::split_address`].
+    /// Parses the second part of `Addresses::split_address`.
     pub fn from_query(text: &str) -> Result<AddressOptions, Error> {
         let mut options = AddressOptions::default();
         for (key, value) in pairs(text) {

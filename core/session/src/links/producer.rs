@@ -35,7 +35,7 @@ use std::collections::VecDeque;
 use std::task::Poll;
 use upload::Upload;
 
-/// Size above which a front end must stream a message with [`Broker::write_large`].
+/// Size above which a front end must stream a message with `Broker::write_large`.
 pub const LARGE_FROM_BYTES: usize = 1 << 20;
 /// Unwritten and backlogged bytes of one link above which its connection must not be read.
 const BUFFERED_BYTES: u64 = 1 << 20;

@@ -155,7 +155,7 @@ enum QuestionKind {
 impl TxnWork {
     /// Sends a request to the transaction's home. The response comes as `Event::Transaction`.
     ///
-    /// If the request [ends](TxnRequest::ends) an association, that must have no backlog and no
+    /// If the request ends an association, that must have no backlog and no
     /// acquirers left.
     pub fn transact(&mut self, broker: &mut Broker<'_>, asker: Asker, request: TxnRequest) {
         let to = self.record_question(broker, asker, &request);

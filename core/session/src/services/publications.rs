@@ -1,5 +1,5 @@
-//! Publishes the messages of [`Command::Publish`](packhorse_broker::Command::Publish), each through a producer
-//! of its own.
+//! Publishes the messages of [`Command::Publish`](packhorse_engine::command::Command::Publish),
+//! each through a producer of its own.
 
 use super::{SCHEDULER_LINK, Sender, check};
 use crate::links::{Broker, LARGE_FROM_BYTES, Publish};

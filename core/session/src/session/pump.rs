@@ -581,7 +581,7 @@ impl Pump {
             .end_with(broker, key, id, Outcome::Reject { detail });
     }
 
-    /// As [`Consumer::take_back`]. A large message that is taken back is no longer read.
+    /// As `Consumer::take_back`. A large message that is taken back is no longer read.
     pub fn take_back(&mut self, broker: &mut Broker<'_>, was_seen: &dyn Fn(DeliveryId) -> bool) {
         self.consumer.take_back(broker, was_seen);
         self.has_stale_read |= self.drop_streaming(broker);
