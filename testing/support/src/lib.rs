@@ -1,0 +1,19 @@
+//! What the tests of real processes share: the broker launcher, ports, waits and random numbers.
+//! This crate is internal and offers no stable interface.
+//!
+//! Build a command with [`serve`], add flags or variables to it, and run it as a [`BrokerProcess`].
+
+mod command;
+mod log;
+mod ports;
+mod process;
+mod random;
+mod wait;
+
+pub use command::{binary, binary_path, clean_command, serve, serve_with};
+pub use log::{Log, log_tail, read_log};
+pub use ports::{ReservedPort, free_ports};
+pub use process::{BrokerProcess, HANG_TIMEOUT, read_ready_file, wait_for_exit};
+pub use random::Random;
+pub use rustix::process::Signal;
+pub use wait::{Wait, pause, until};
