@@ -1,74 +1,16 @@
-//! Starts a broker process with its own directory and free ports, inspects it, and kills it on drop.
-//!
-//! The binary is `PACKHORSE_BIN` if that is set. Otherwise it is `packhorse` in this executable's directory or in the
-//! parent directory, where `cargo build -p packhorse` puts it.
+//! A broker in a test: inspects its log, memory and HTTP API, and panics if it misbehaves.
 
-use rustix::process::{Pid, Signal, kill_process};
+use packhorse_test_support::{
+    BrokerProcess, HANG_TIMEOUT, Log, Signal, Wait, read_ready_file, serve,
+};
 use serde_json::Value;
-use std::fs::File;
-use std::io::{BufRead, BufReader};
 use std::net::SocketAddr;
-use std::path::{Path, PathBuf};
-use std::process::{Child, Command, Stdio};
-use std::time::{Duration, Instant};
+use std::path::Path;
+use std::process::Command;
+use std::time::Duration;
 
 /// Timeout for anything that must eventually happen.
 const TIMEOUT: Duration = Duration::from_secs(60);
-
-pub(crate) fn binary() -> PathBuf {
-    if let Some(path) = std::env::var_os("PACKHORSE_BIN") {
-        return path.into();
-    }
-    // A program is in the same directory as the broker, and a test is one level below, in `deps`.
-    let program = std::env::current_exe().expect("a process knows its executable");
-    let beside = |up| {
-        program
-            .ancestors()
-            .nth(up)
-            .map(|folder| folder.join("packhorse"))
-    };
-    let beside = beside(1)
-        .filter(|path| path.exists())
-        .or_else(|| beside(2))
-        .expect("it lies in target/…");
-    assert!(
-        beside.exists(),
-        "{}: not there; run `cargo build -p packhorse` first",
-        beside.display()
-    );
-    beside
-}
-
-/// Returns the command `packhorse serve` for `<dir>/data` and free ports, with `flags` added. Inherited `PACKHORSE_*`
-/// variables are removed.
-pub fn serve(dir: &Path, flags: &[&str]) -> Command {
-    serve_with(&binary(), dir, flags)
-}
-
-/// Like [`serve`], with another binary.
-pub(crate) fn serve_with(binary: &Path, dir: &Path, flags: &[&str]) -> Command {
-    let mut command = Command::new(binary);
-    for (name, _) in std::env::vars_os() {
-        if name.to_string_lossy().starts_with("PACKHORSE_") {
-            command.env_remove(name);
-        }
-    }
-    command
-        .env_remove("NOTIFY_SOCKET")
-        .stdin(Stdio::null())
-        .arg("serve");
-    for (flag, value) in [
-        ("--listen", "127.0.0.1:0".into()),
-        ("--http", "127.0.0.1:0".into()),
-        ("--data", dir.join("data")),
-    ] {
-        if !flags.contains(&flag) {
-            command.arg(flag).arg(value);
-        }
-    }
-    command.args(flags);
-    command
-}
 
 /// The result of a broker process that has exited.
 #[derive(Clone, Debug)]
@@ -88,8 +30,7 @@ impl Ended {
 
 /// A broker process, which is killed on drop.
 pub struct Broker {
-    child: Child,
-    log: PathBuf,
+    process: BrokerProcess,
     facts: Value,
 }
 
@@ -106,32 +47,18 @@ impl Broker {
 
     /// Runs a `serve` command, and waits until the broker is ready or exits.
     pub fn from_command(dir: &Path, mut command: Command) -> Result<Broker, Ended> {
-        let ready = dir.join("ready.json");
-        let log = dir.join("broker.log");
-        let stderr = File::options()
-            .create(true)
-            .append(true)
-            .open(&log)
-            .expect("the log can be opened");
-        command
-            .arg("--ready-file")
-            .arg(&ready)
-            .stdout(Stdio::piped())
-            .stderr(stderr);
-        let mut child = command.spawn().expect("the broker's binary can be run");
-        let mut line = String::new();
-        let stdout = child.stdout.take().expect("piped");
-        let _ = BufReader::new(stdout).read_line(&mut line);
+        let ready_file = dir.join("ready.json");
+        command.arg("--ready-file").arg(&ready_file);
         let mut broker = Broker {
-            child,
-            log,
+            process: spawn_in(dir, &mut command),
             facts: Value::Null,
         };
-        if !line.starts_with("ready ") {
+
+        if broker.process.wait_ready(HANG_TIMEOUT).is_err() {
             return Err(broker.end());
         }
-        let facts = std::fs::read(&ready).expect("the ready file is there before the ready line");
-        broker.facts = serde_json::from_slice(&facts).expect("the ready file is JSON");
+
+        broker.facts = read_ready_file(&ready_file).expect("a ready broker has written it");
         Ok(broker)
     }
 
@@ -142,20 +69,8 @@ impl Broker {
         amqp: SocketAddr,
         http: SocketAddr,
     ) -> Broker {
-        let log = dir.join("broker.log");
-        let stderr = File::options()
-            .create(true)
-            .append(true)
-            .open(&log)
-            .expect("the log can be opened");
-        let child = command
-            .stdout(Stdio::null())
-            .stderr(stderr)
-            .spawn()
-            .expect("the broker's binary can be run");
         Broker {
-            child,
-            log,
+            process: spawn_in(dir, command),
             facts: serde_json::json!({ "amqp": [amqp], "http": http }),
         }
     }
@@ -203,7 +118,7 @@ impl Broker {
 
     /// Returns the log of all processes that have run in this directory.
     pub fn log(&self) -> String {
-        std::fs::read_to_string(&self.log).unwrap_or_default()
+        self.process.log()
     }
 
     /// Waits for a log line that contains all of `words`. A separate thread writes the log, so a line can lag behind
@@ -219,18 +134,16 @@ impl Broker {
 
     /// Returns the last lines of the log, for failure messages.
     pub fn log_tail(&self) -> String {
-        let log = self.log();
-        let lines: Vec<&str> = log.lines().collect();
-        lines[lines.len().saturating_sub(20)..].join("\n")
+        self.process.log_tail()
     }
 
     /// Returns whether the process is running. A zombie is not.
     pub fn alive(&mut self) -> bool {
-        matches!(self.child.try_wait(), Ok(None))
+        self.process.exit_status().is_none()
     }
 
     fn proc_file(&self, name: &str) -> String {
-        std::fs::read_to_string(format!("/proc/{}/{name}", self.child.id())).unwrap_or_default()
+        std::fs::read_to_string(format!("/proc/{}/{name}", self.process.pid())).unwrap_or_default()
     }
 
     /// Returns the resident memory in KiB.
@@ -257,36 +170,27 @@ impl Broker {
 
     /// Returns the number of open file descriptors.
     pub fn descriptors(&self) -> usize {
-        std::fs::read_dir(format!("/proc/{}/fd", self.child.id())).map_or(0, Iterator::count)
+        std::fs::read_dir(format!("/proc/{}/fd", self.process.pid())).map_or(0, Iterator::count)
     }
 
     /// Sends a signal.
     pub fn signal(&self, signal: Signal) {
-        let _ = kill_process(Pid::from_child(&self.child), signal);
+        let _ = self.process.signal(signal);
     }
 
     /// Sends `SIGKILL` and reaps the process.
     pub fn kill(mut self) {
-        self.child.kill().expect("it runs");
-        self.child.wait().expect("it was killed");
+        self.process.kill().expect("it runs");
     }
 
     /// Waits for the process to exit.
     pub fn end(mut self) -> Ended {
-        let until = Instant::now() + TIMEOUT;
-        // Poll, because a blocking `wait` cannot time out.
-        while self.alive() {
-            assert!(
-                Instant::now() < until,
-                "the broker does not end; its log: {}",
-                self.log_tail()
-            );
-            pause(Duration::from_millis(5));
-        }
-        let status = self.child.wait().expect("it has ended");
-        Ended {
-            code: status.code(),
-            log: self.log(),
+        match self.process.wait_exit(TIMEOUT) {
+            Ok(status) => Ended {
+                code: status.code(),
+                log: self.log(),
+            },
+            Err(error) => panic!("{error}"),
         }
     }
 
@@ -327,32 +231,18 @@ impl Broker {
 
     /// Polls until `what` returns true. `why` describes the condition if that times out.
     pub fn until(&self, why: &str, mut what: impl FnMut(&Broker) -> bool) {
-        let until = Instant::now() + TIMEOUT;
-        while !what(self) {
-            assert!(
-                Instant::now() < until,
-                "{why}: not after {} s\n{}",
-                TIMEOUT.as_secs(),
-                self.log_tail()
-            );
-            pause(Duration::from_millis(10));
-        }
+        assert!(
+            Wait::up_to(TIMEOUT).until(|| what(self)),
+            "{why}: not after {} s\n{}",
+            TIMEOUT.as_secs(),
+            self.log_tail()
+        );
     }
 }
 
-impl Drop for Broker {
-    fn drop(&mut self) {
-        let _ = self.child.kill();
-        let _ = self.child.wait();
-    }
-}
-
-#[expect(
-    clippy::disallowed_methods,
-    reason = "another process is asked again and again: nothing of it can be waited for"
-)]
-pub(crate) fn pause(time: Duration) {
-    std::thread::sleep(time);
+fn spawn_in(dir: &Path, command: &mut Command) -> BrokerProcess {
+    let log = Log::File(dir.join("broker.log"));
+    BrokerProcess::spawn(command, log).expect("the broker's binary can be run")
 }
 
 /// Returns the setting for each way to flush the journal that this system allows. The first one is io_uring, if any is.

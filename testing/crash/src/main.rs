@@ -341,8 +341,7 @@ fn transformed(dir: &Path, messages: u64, seed: u64) -> Figures {
 /// Returns the paths of this program and of the broker, which is `PACKHORSE_BIN` or `packhorse` next to this program.
 fn programs() -> Result<[PathBuf; 2], String> {
     let program = std::env::current_exe().map_err(|e| format!("where is this program? {e}"))?;
-    let bin = std::env::var_os("PACKHORSE_BIN")
-        .map_or_else(|| program.with_file_name("packhorse"), PathBuf::from);
+    let bin = packhorse_test_support::binary_path();
     Ok([program, bin])
 }
 

@@ -1,9 +1,9 @@
 //! Mutates a valid session at random, to produce what a buggy or malicious client might send.
 
+use crate::Random;
 use crate::peer::{
     OPEN, begin, close, detach, end, flow, frame, log_in, receiver, sender, transfer,
 };
-use crate::random::Random;
 use packhorse_client_core::codec::{DeliveryState, Disposition, Role, Transfer};
 use packhorse_client_core::{Body, Draft};
 

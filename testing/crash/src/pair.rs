@@ -1,9 +1,9 @@
 //! A well-behaved producer and consumer that keep working while a test does something else to the broker.
 
 use crate::books::Books;
-use crate::broker::pause;
 use crate::load::{Consumer, Producer};
 use crate::wire::Broken;
+use packhorse_test_support::pause;
 use std::net::SocketAddr;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};

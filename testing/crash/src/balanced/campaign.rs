@@ -2,10 +2,10 @@
 
 use super::clients::now_us;
 use super::cluster::{Cluster, node, plain_queue};
-use crate::broker::pause;
 use crate::nodes::Node;
 use crate::transact::Figures;
 use packhorse_postgres::Postgres;
+use packhorse_test_support::pause;
 use packhorse_workload::books::host_name;
 use packhorse_workload::client::Role;
 use packhorse_workload::cluster::{self, Change, Rule, WAIT_LIMIT_US};

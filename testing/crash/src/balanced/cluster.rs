@@ -1,10 +1,10 @@
 //! The nodes and clients of a run: starting and ending nodes, waiting, comparing catalogs, and the final check.
 
 use super::clients::{ClientThread, Listeners};
-use crate::broker::pause;
 use crate::nodes::Node;
 use crate::transact::Figures;
 use packhorse_history::{BrokerChange, Definitions, Event, Options, Spread, check_network};
+use packhorse_test_support::Wait;
 use packhorse_workload::books::{host_name, queue_name};
 use packhorse_workload::client::{Consumer, In, Manner, Queue, Role, Stage, Use};
 use packhorse_workload::cluster::{QUEUE, Rule};
@@ -12,7 +12,7 @@ use packhorse_workload::draw::Draw;
 use packhorse_workload::topics::subscription_name;
 use rustix::process::Signal;
 use std::path::Path;
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 /// Longer than the longest back-off of a broker.
 const TIMEOUT: Duration = Duration::from_secs(90);
@@ -104,18 +104,18 @@ impl Cluster {
 
     /// Waits until `obstacle` returns none.
     pub(super) fn until_none(&self, mut obstacle: impl FnMut() -> Option<String>) {
-        let started = Instant::now();
-        while let Some(obstacle) = obstacle() {
-            assert!(
-                started.elapsed() < TIMEOUT,
-                "stuck: {obstacle}\n{}",
-                self.describe()
-            );
-            pause(
-                (started.elapsed() / 10)
-                    .clamp(Duration::from_millis(10), Duration::from_millis(500)),
-            );
-        }
+        let mut last = None;
+        let is_clear = Wait::up_to(TIMEOUT).backing_off_ms(10, 500).until(|| {
+            last = obstacle();
+            last.is_none()
+        });
+
+        assert!(
+            is_clear,
+            "stuck: {}\n{}",
+            last.unwrap_or_default(),
+            self.describe()
+        );
     }
 
     fn describe(&self) -> String {

@@ -1,10 +1,10 @@
 //! Replaces the holder of one node again and again, while Patroni replaces the primary of its database.
 
 use super::cluster::{Cluster, node};
-use crate::broker::binary;
 use crate::transact::Figures;
 use packhorse_history::BrokerChange;
 use packhorse_postgres::Patroni;
+use packhorse_test_support::binary;
 use packhorse_workload::cluster;
 use std::path::Path;
 

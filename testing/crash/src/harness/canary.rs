@@ -3,9 +3,10 @@
 //! (I9). So is a period in which the broker is runnable but gets almost no CPU, which a mostly sleeping thread would
 //! not notice.
 
-use super::clock::{now_ns, pause};
+use super::clock::now_ns;
 use super::history::HistoryWriter;
 use packhorse_history::Event;
+use packhorse_test_support::pause;
 use std::collections::BTreeMap;
 use std::fs::{self, File};
 use std::io;

@@ -1,10 +1,10 @@
 //! Starts, commands, suspends and monitors the client processes of a run.
 
-use super::clock::pause;
 use super::flow::{Board, Progress, Stage};
 use super::orders::Order;
 use super::plan::{CLIENTS, CONSUMERS, PRODUCERS, Plan, TRANSACTORS};
-use super::process::{Setup, tail};
+use super::process::Setup;
+use packhorse_test_support::{log_tail, pause};
 use rustix::process::{Pid, Signal, kill_process};
 use std::fs::File;
 use std::io::Write;
@@ -140,7 +140,11 @@ impl Fleet {
     fn all_alive(&mut self, which: Range<usize>) -> Result<(), String> {
         for one in &mut self.clients[which] {
             if let Ok(Some(status)) = one.child.try_wait() {
-                return Err(format!("{} ended ({status}): {}", one.name, tail(&one.log)));
+                return Err(format!(
+                    "{} ended ({status}): {}",
+                    one.name,
+                    log_tail(&one.log)
+                ));
             }
         }
         Ok(())
@@ -171,8 +175,9 @@ impl Fleet {
             let written = stdin
                 .write_all(format!("{}\n", order.word()).as_bytes())
                 .and_then(|()| stdin.flush());
-            written
-                .map_err(|e| format!("{} takes no orders: {e}: {}", one.name, tail(&one.log)))?;
+            written.map_err(|e| {
+                format!("{} takes no orders: {e}: {}", one.name, log_tail(&one.log))
+            })?;
         }
         Ok(())
     }
@@ -246,7 +251,7 @@ impl ClientProcess {
                     return Err(format!(
                         "{} ended ({status}): {}",
                         self.name,
-                        tail(&self.log)
+                        log_tail(&self.log)
                     ));
                 }
                 Ok(None) if Instant::now() < until => pause(Duration::from_millis(2)),

@@ -31,9 +31,10 @@ pub mod transform;
 
 pub use campaign::{Campaign, Verdict};
 pub use client::run_client;
-pub use clock::{now_ns, pause};
+pub use clock::now_ns;
 pub use network::Hits;
 pub use options::ClientOptions;
+pub use packhorse_test_support::pause;
 pub use plan::{Clients, Plan, is_foreign};
 pub use process::{Broker, Death, KillNine, Setup};
 pub use roles::Kind;

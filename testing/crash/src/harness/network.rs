@@ -3,12 +3,12 @@
 //! This module owns the proxy and the history `network.jsonl`. A fault counts as a hit only if its client had work in
 //! flight when it began, and the proxy reports that it affected the connection.
 
-use super::clock::pause;
 use super::flow::Board;
 use super::history::HistoryWriter;
 use crate::Random;
 use crate::proxy::{Fault, Kind, Proxy};
 use packhorse_history::Event;
+use packhorse_test_support::pause;
 use std::fmt;
 use std::net::SocketAddr;
 use std::path::Path;

@@ -2,16 +2,14 @@
 //!
 //! The [`Death`] trait abstracts how it is killed, so that a power cut can replace `kill -9`.
 
-use super::clock::{now_ns, pause};
+use super::clock::now_ns;
+use packhorse_test_support::{BrokerProcess, HANG_TIMEOUT, Log, Signal, clean_command, free_ports};
 use packhorse_workload::Protocol;
-use rustix::process::{Pid, Signal, kill_process};
 use serde_json::Value;
-use std::fs::File;
-use std::io::{BufRead, BufReader};
-use std::net::{Ipv4Addr, SocketAddr, TcpListener};
-use std::path::{Path, PathBuf};
-use std::process::{Child, Command, ExitStatus, Stdio};
-use std::time::{Duration, Instant};
+use std::net::{Ipv4Addr, SocketAddr};
+use std::path::PathBuf;
+use std::process::{Child, Command, ExitStatus};
+use std::time::Duration;
 
 /// Maximum time for a broker to exit.
 const TIMEOUT: Duration = Duration::from_secs(60);
@@ -89,24 +87,10 @@ pub struct Setup {
 }
 
 impl Setup {
-    /// Finds four free ports below the ephemeral range. There they stay free across restarts, and a client that dials a
-    /// stopped broker cannot be connected to itself.
+    /// Finds four ports that stay free across restarts.
     pub fn free_ports(seed: u64) -> Result<[SocketAddr; 4], String> {
-        const FIRST: u64 = 12_000;
-        const MANY: u64 = 18_000;
-        let mut found = Vec::new();
-        for step in 0..MANY {
-            let port = FIRST
-                + (seed.wrapping_mul(7_919) + u64::from(std::process::id()) * 31 + step) % MANY;
-            let address = SocketAddr::from((Ipv4Addr::LOCALHOST, port as u16));
-            if TcpListener::bind(address).is_ok() {
-                found.push(address);
-            }
-            if let Ok(ports) = found[..].try_into() {
-                return Ok(ports);
-            }
-        }
-        Err("no four free ports between 12000 and 30000".into())
+        let first = free_ports(4, seed)?;
+        Ok([0, 1, 2, 3].map(|offset| SocketAddr::from((Ipv4Addr::LOCALHOST, first + offset))))
     }
 
     /// Returns the address of the listener for a protocol.
@@ -120,15 +104,8 @@ impl Setup {
 
     /// Returns the command that starts the broker.
     fn command(&self) -> Command {
-        let mut command = Command::new(&self.bin);
-        for (name, _) in std::env::vars_os() {
-            if name.to_string_lossy().starts_with("PACKHORSE_") {
-                command.env_remove(name);
-            }
-        }
-        command
-            .env_remove("NOTIFY_SOCKET")
-            .envs(self.environment.iter().map(|(name, value)| (name, value)));
+        let mut command = clean_command(&self.bin);
+        command.envs(self.environment.iter().map(|(name, value)| (name, value)));
         command.arg("serve").arg("--data").arg(&self.data);
         command.args([
             "--listen",
@@ -174,7 +151,7 @@ impl Setup {
 /// A running broker.
 #[derive(Debug)]
 pub struct Broker {
-    child: Child,
+    process: BrokerProcess,
     http: SocketAddr,
     /// Monotonic time at which the broker reported that it was ready.
     pub ready_ns: u64,
@@ -183,86 +160,51 @@ pub struct Broker {
 impl Broker {
     /// Starts the broker and waits until it is ready. On an error, the process is no longer running.
     pub fn start(setup: &Setup, death: &mut dyn Death) -> Result<Broker, String> {
-        Broker::begin(setup, death)?.await_ready(setup)
+        Broker::begin(setup, death)?.await_ready()
     }
 
     /// Waits until a broker from [`Broker::begin`] is ready.
-    pub(super) fn await_ready(self, setup: &Setup) -> Result<Broker, String> {
-        let mut broker = self;
-        let mut line = String::new();
-        let stdout = broker
-            .child
-            .stdout
-            .take()
-            .ok_or("the broker's output is not piped")?;
-        let _ = BufReader::new(stdout).read_line(&mut line);
-        if line.starts_with("ready ") {
-            broker.ready_ns = now_ns();
-            return Ok(broker);
-        }
-        let ended = broker.end();
-        let log = tail(&setup.log());
-        Err(format!(
-            "the broker did not become ready ({}): {log}",
-            ended.map_or_else(|e| e, |how| how.to_string())
-        ))
+    pub(super) fn await_ready(mut self) -> Result<Broker, String> {
+        self.process.wait_ready(HANG_TIMEOUT)?;
+        self.ready_ns = now_ns();
+        Ok(self)
     }
 
     /// Starts the broker without waiting for it.
     pub fn begin(setup: &Setup, death: &mut dyn Death) -> Result<Broker, String> {
-        let log = File::options().create(true).append(true).open(setup.log());
-        let log = log.map_err(|e| format!("cannot write {}: {e}", setup.log().display()))?;
         let mut command = setup.command();
-        command
-            .stdin(Stdio::null())
-            .stdout(Stdio::piped())
-            .stderr(log);
         death.before_start(&mut command)?;
-        let child = command
-            .spawn()
-            .map_err(|e| format!("cannot run {}: {e}", setup.bin.display()))?;
+
         Ok(Broker {
-            child,
+            process: BrokerProcess::spawn(&mut command, Log::File(setup.log()))?,
             http: setup.http,
             ready_ns: 0,
         })
     }
 
     pub(super) fn pid(&self) -> u32 {
-        self.child.id()
+        self.process.pid()
     }
 
     /// Terminates the broker with `death`.
     pub fn kill(mut self, death: &mut dyn Death) -> Result<(), String> {
-        death.kill(&mut self.child)
+        death.kill(self.process.child_mut())
     }
 
     /// Returns the exit status if the process has exited.
     pub fn ended(&mut self) -> Option<ExitStatus> {
-        self.child.try_wait().ok().flatten()
+        self.process.exit_status()
     }
 
     /// Requests a graceful shutdown, and waits for the process to exit.
     pub fn stop(mut self) -> Result<ExitStatus, String> {
-        self.signal(Signal::TERM);
-        self.end()
+        self.process.stop(TIMEOUT)
     }
 
     /// Sends a signal.
     pub fn signal(&self, signal: Signal) {
         // If the process has already exited, the next call of `ended` reports that.
-        let _ = kill_process(Pid::from_child(&self.child), signal);
-    }
-
-    fn end(&mut self) -> Result<ExitStatus, String> {
-        let until = Instant::now() + TIMEOUT;
-        loop {
-            match self.ended() {
-                Some(status) => return Ok(status),
-                None if Instant::now() > until => return Err("it does not end".into()),
-                None => pause(Duration::from_millis(2)),
-            }
-        }
+        let _ = self.process.signal(signal);
     }
 
     /// Returns the broker's report on a queue, or `None` if the queue does not exist.
@@ -277,24 +219,10 @@ impl Broker {
     }
 }
 
-impl Drop for Broker {
-    fn drop(&mut self) {
-        let _ = self.child.kill();
-        let _ = self.child.wait();
-    }
-}
-
-/// Returns the last lines of a log.
-pub(super) fn tail(path: &Path) -> String {
-    let text = std::fs::read(path).unwrap_or_default();
-    let text = String::from_utf8_lossy(&text);
-    let lines: Vec<&str> = text.lines().collect();
-    lines[lines.len().saturating_sub(10)..].join("\n")
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
+    use std::net::TcpListener;
 
     #[test]
     fn ports_are_free_and_below_the_ephemeral_range() {

@@ -3,18 +3,19 @@
 
 use super::canary::Canary;
 use super::checkpoints::Checkpoints;
-use super::clock::{now_ns, pause};
+use super::clock::now_ns;
 use super::dead_letters;
 use super::expiry::ExpiryWatch;
 use super::fleet::{Fleet, Sums, histories};
 use super::history::HistoryWriter;
 use super::network::{Hits, Network};
 use super::plan::{CLIENTS, CONSUMERS, PRODUCERS, Plan};
-use super::process::{Broker, Death, Setup, tail};
+use super::process::{Broker, Death, Setup};
 use super::tally::Tally;
 use super::topics::TopicLoad;
 use crate::Random;
 use packhorse_history::{BrokerChange, Counters, Event, Invariant, Options, Report, check_files};
+use packhorse_test_support::{log_tail, pause};
 use rustix::process::Signal;
 use std::fs::{self, File};
 use std::io::BufReader;
@@ -317,7 +318,7 @@ impl Run<'_> {
             pause(Duration::from_millis(100 + self.random.number() % 500));
             broker.signal(Signal::CONT);
         }
-        let broker = broker.await_ready(&self.setup)?;
+        let broker = broker.await_ready()?;
         if !is_slow {
             self.start_time = begin.elapsed();
         }
@@ -381,7 +382,7 @@ impl Run<'_> {
         self.record_change(BrokerChange::Exit(status.code()))?;
         Err(format!(
             "the broker ended by itself ({status}): {}",
-            tail(&self.setup.log())
+            log_tail(&self.setup.log())
         ))
     }
 
@@ -482,7 +483,7 @@ impl Run<'_> {
         }
         Err(format!(
             "a stop in order ended with {status}: {}",
-            tail(&self.setup.log())
+            log_tail(&self.setup.log())
         ))
     }
 

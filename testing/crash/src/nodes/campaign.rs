@@ -5,14 +5,13 @@
 
 use super::node::TIMEOUT;
 use super::{Node, Running, judge, judge_unordered};
-use crate::broker::pause;
 use crate::proxy::{Fault, Felt, Kind};
 use crate::transact::Figures;
 use crate::{Again, Consumer, Producer, Random, Receipt};
 use packhorse_client_core::Numbering;
+use packhorse_test_support::Wait;
 use std::path::Path;
 use std::sync::mpsc::Receiver;
-use std::time::{Duration, Instant};
 
 /// Queue `n` has its producer on node `n`, and its consumer on the next node.
 const DIRECT: [&str; 5] = ["direct.0", "direct.1", "direct.2", "direct.3", "direct.4"];
@@ -246,16 +245,12 @@ impl Campaign {
     }
 
     fn until(&self, what: &str, interval_ms: u64, holds: impl Fn() -> bool) {
-        let started = Instant::now();
-        while !holds() {
-            let nodes = self.nodes.iter().map(Node::describe);
-            assert!(
-                started.elapsed() < TIMEOUT,
-                "stuck waiting for {what}\n{}",
-                nodes.collect::<String>()
-            );
-            pause(Duration::from_millis(interval_ms));
-        }
+        let wait = Wait::up_to(TIMEOUT).every_ms(interval_ms);
+        assert!(
+            wait.until(holds),
+            "stuck waiting for {what}\n{}",
+            self.nodes.iter().map(Node::describe).collect::<String>()
+        );
     }
 
     fn finish(self) -> Figures {

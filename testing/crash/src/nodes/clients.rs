@@ -1,8 +1,8 @@
 //! Producers and consumers that reconnect to a node until they are done, and the check of what they observed.
 
 use super::Node;
-use crate::broker::pause;
 use crate::{Books, Broken, Consumer, Producer, Receipt};
+use packhorse_test_support::pause;
 use std::net::SocketAddr;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};

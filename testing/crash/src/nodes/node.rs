@@ -1,14 +1,14 @@
 //! A broker over all its restarts. Its ports change each time, so other brokers reach it through a proxy.
 
 use crate::Broker;
-use crate::broker::{binary, pause, serve_with};
 use crate::proxy::Proxy;
+use packhorse_test_support::{Wait, binary, serve_with};
 use serde_json::Value;
 use std::net::SocketAddr;
 use std::path::{Path, PathBuf};
 use std::process::{Command, Output};
 use std::sync::{Arc, Mutex};
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 /// The secret of the clusters that [`Node::member`] forms.
 pub const SECRET: &str = "a-secret-for-tests";
@@ -219,19 +219,13 @@ impl Node {
 
     /// Waits for a condition.
     #[track_caller]
-    pub fn until(&self, what: &str, mut holds: impl FnMut() -> bool) {
-        let started = Instant::now();
-        while !holds() {
-            assert!(
-                started.elapsed() < TIMEOUT,
-                "timed out waiting for {what}\n{}",
-                self.describe()
-            );
-            pause(
-                (started.elapsed() / 10)
-                    .clamp(Duration::from_millis(2), Duration::from_millis(200)),
-            );
-        }
+    pub fn until(&self, what: &str, holds: impl FnMut() -> bool) {
+        let wait = Wait::up_to(TIMEOUT).backing_off_ms(2, 200);
+        assert!(
+            wait.until(holds),
+            "timed out waiting for {what}\n{}",
+            self.describe()
+        );
     }
 
     /// Waits until a queue has this depth.

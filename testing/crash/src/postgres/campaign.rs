@@ -4,10 +4,10 @@
 
 use super::{Jms, Process, await_holder};
 use crate::Random;
-use crate::broker::pause;
 use crate::transact::Figures;
 use crate::transact::failover::Workload;
 use packhorse_postgres::{Postgres, url_at};
+use packhorse_test_support::pause;
 use rustix::process::Signal;
 use std::collections::BTreeMap;
 use std::path::Path;

@@ -1,8 +1,8 @@
 //! A Qpid JMS application that knows only the first holder, and finds the others in `failover-server-list`.
 
-use crate::broker::binary;
 use crate::transact::Figures;
 use crate::{Books, Receipt};
+use packhorse_test_support::binary;
 use std::io::{BufRead, BufReader};
 use std::net::SocketAddr;
 use std::process::{Child, Command, Stdio};

@@ -1,12 +1,11 @@
 //! A holder or standby, which keeps its ports over restarts.
 
-use crate::broker::{binary, pause};
 use crate::transact::Manager;
 use crate::{Broker, Ended, serve};
-use packhorse_postgres::ReservedPort;
+use packhorse_test_support::{ReservedPort, Wait, binary};
 use std::path::{Path, PathBuf};
 use std::process::Command;
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 const TIMEOUT: Duration = Duration::from_secs(180);
 
@@ -168,19 +167,14 @@ pub fn await_holder(processes: &[Process]) -> usize {
 }
 
 fn await_any(processes: &[&Process], state: &str) -> usize {
-    let started = Instant::now();
-    loop {
-        if let Some(index) = processes.iter().position(|process| process.is(state)) {
-            return index;
-        }
-        let logs = processes
+    let wait = Wait::up_to(TIMEOUT).every_ms(25);
+    let found = wait.until_some(|| processes.iter().position(|process| process.is(state)));
+
+    found.unwrap_or_else(|| {
+        let logs: String = processes
             .iter()
-            .filter_map(|process| Some(process.broker.as_ref()?.log_tail() + "\n\n"));
-        assert!(
-            started.elapsed() < TIMEOUT,
-            "no process became {state}\n{}",
-            logs.collect::<String>()
-        );
-        pause(Duration::from_millis(25));
-    }
+            .filter_map(|process| Some(process.broker.as_ref()?.log_tail() + "\n\n"))
+            .collect();
+        panic!("no process became {state}\n{logs}")
+    })
 }

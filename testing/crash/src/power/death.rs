@@ -2,13 +2,14 @@
 
 use super::{Cuts, Fault, Faulty, Layer, Moment, Options, Pages, Side, Traffic};
 use crate::Random;
-use crate::harness::{Death, Setup, pause};
+use crate::harness::{Death, Setup};
+use packhorse_test_support::wait_for_exit;
 use std::fmt;
 use std::fs;
 use std::path::{Path, PathBuf};
-use std::process::{Child, ExitStatus};
+use std::process::Child;
 use std::sync::atomic::{AtomicU32, Ordering};
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 /// Maximum time that a cut waits for its chosen request. Directory changes are rare, so that request may not come.
 const REQUEST_TIMEOUT: Duration = Duration::from_millis(150);
@@ -236,7 +237,8 @@ impl Death for FailedFlush {
             since = layer.until_failed(FAULT_TIMEOUT);
         }
         let since = since.ok_or("nothing was flushed although clients work")?;
-        let status = wait(broker).map_err(|why| format!("{fault:?}: {why}"))?;
+        let status =
+            wait_for_exit(broker, EXIT_TIMEOUT).map_err(|why| format!("{fault:?}: {why}"))?;
         let took = since.elapsed();
         layer.heal();
         self.faults += 1;
@@ -261,23 +263,6 @@ impl Death for FailedFlush {
         self.run
             .take()
             .map_or(Ok(()), |run| run.end(clean).map(drop))
-    }
-}
-
-/// Waits for the broker to exit without being killed.
-fn wait(broker: &mut Child) -> Result<ExitStatus, String> {
-    let until = Instant::now() + EXIT_TIMEOUT;
-    loop {
-        match broker
-            .try_wait()
-            .map_err(|e| format!("cannot wait for the broker: {e}"))?
-        {
-            Some(status) => return Ok(status),
-            None if Instant::now() > until => {
-                return Err(format!("the broker goes on for {EXIT_TIMEOUT:?}"));
-            }
-            None => pause(Duration::from_millis(1)),
-        }
     }
 }
 

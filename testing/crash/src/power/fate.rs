@@ -4,7 +4,7 @@
 //! disks do.
 
 use super::content::{Fate, SECTOR};
-use crate::random::Random;
+use crate::Random;
 use std::fmt;
 use std::ops::AddAssign;
 

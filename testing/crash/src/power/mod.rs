@@ -24,7 +24,7 @@ mod tree;
 pub use death::{FailedFlush, PowerCut};
 pub use fate::Cuts;
 
-use crate::random::Random;
+use crate::Random;
 use fate::Drawn;
 use fuse::Mount;
 use serve::{Shared, State};

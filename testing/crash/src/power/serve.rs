@@ -8,7 +8,7 @@ use super::content::Content;
 use super::fate::Drawn;
 use super::tree::{Body, Node, Refused, Tree};
 use super::{Fault, Faulty, Moment, Options, Pages, STALL_ONE_IN, Side, Traffic};
-use crate::random::Random;
+use crate::Random;
 use fuser::{Errno, FileType};
 use std::collections::BTreeMap;
 use std::sync::{Condvar, Mutex, MutexGuard};

@@ -3,11 +3,12 @@
 
 use super::ledger::Ledger;
 use super::manager::{Answer, Manager};
-use crate::broker::{Broker, Ended, serve};
+use crate::broker::{Broker, Ended};
 use crate::postgres;
 use packhorse_client_core::Verdict;
 use packhorse_client_core::transaction::flags;
 use packhorse_postgres::Postgres;
+use packhorse_test_support::serve;
 use serde_json::{Value, json};
 use std::path::{Path, PathBuf};
 use std::process::Command;

@@ -5,12 +5,12 @@
 //! for duplicates. The sink must commit exactly 0, 1, 2 and so on.
 
 use super::{Bench, Figures};
-use crate::broker::pause;
 use crate::{Broker, Random, books, client};
 use packhorse_client::{
     AckMode, ConnectOptions, Connection, Consumer, Delivery, ErrorKind, ProducerOptions, Session,
     Xid,
 };
+use packhorse_test_support::pause;
 use std::cell::{Cell, RefCell};
 use std::net::SocketAddr;
 use std::path::Path;

@@ -5,11 +5,11 @@
 use super::bench::Bench;
 use super::figures::Figures;
 use super::manager::{Answer, Manager};
-use crate::broker::pause;
-use crate::random::Random;
+use crate::Random;
 use crate::wire::Broken;
 use packhorse_client_core::Commits;
 use packhorse_client_core::transaction::TxOutcome;
+use packhorse_test_support::pause;
 use std::path::Path;
 use std::time::{Duration, Instant};
 

@@ -4,7 +4,7 @@
 use super::bench::Bench;
 use super::figures::Figures;
 use super::manager::{Answer, Manager};
-use crate::random::Random;
+use crate::Random;
 use crate::wire::Broken;
 use packhorse_client_core::transaction::flags;
 use std::collections::BTreeMap;

@@ -22,8 +22,7 @@ fn the_crash_matrix_detects_forgotten_branches_and_released_messages() {
 fn the_transform_run_detects_partial_commits() {
     let dir = tempfile::tempdir().expect("a folder");
     let program = PathBuf::from(env!("CARGO_BIN_EXE_packhorse-crash"));
-    let bin = std::env::var_os("PACKHORSE_BIN")
-        .map_or_else(|| program.with_file_name("packhorse"), PathBuf::from);
+    let bin = packhorse_test_support::binary();
     let environment = vec![("PACKHORSE_PLANTED".to_owned(), "halve-commit:20".to_owned())];
     let dir_of = dir.path().to_owned();
     let plan = transform::Plan {

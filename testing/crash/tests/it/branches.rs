@@ -6,8 +6,8 @@ use packhorse_crash::harness::pause;
 use packhorse_crash::transact::{
     Answer, Bench, Got, QUEUE, X, deaths, fill, flags, pipeline, prepared, settled, worked,
 };
+use packhorse_test_support::{BrokerProcess, Log};
 use serde_json::{Value, json};
-use std::process::Stdio;
 use std::time::Duration;
 
 /// Small sizes, so that checkpoints are frequent and segments are recycled.
@@ -239,12 +239,9 @@ fn the_managers_connection_is_cut_after_and_before_the_prepare() {
 
 /// Starts the bench's broker and kills it after `after`, whether or not it is ready.
 fn kill_starting(bench: &Bench, after: Duration) {
-    let mut command = bench.command();
-    command.stdout(Stdio::null()).stderr(Stdio::null());
-    let mut child = command.spawn().expect("the broker's binary can be run");
+    let mut broker = BrokerProcess::spawn(&mut bench.command(), Log::Discard).unwrap();
     pause(after);
-    let _ = child.kill();
-    child.wait().expect("it was killed");
+    broker.kill().unwrap();
 }
 
 /// Leaves small messages waiting among traffic that is consumed, until compaction has emptied their segments and

@@ -5,9 +5,8 @@ use std::path::{Path, PathBuf};
 
 fn campaign(dir: &Path, seed: u64, kills: u64) -> Campaign {
     let program = PathBuf::from(env!("CARGO_BIN_EXE_packhorse-crash"));
-    let beside = program.with_file_name("packhorse");
     Campaign {
-        bin: std::env::var_os("PACKHORSE_BIN").map_or(beside, PathBuf::from),
+        bin: packhorse_test_support::binary(),
         environment: Vec::new(),
         program,
         foreign: None,

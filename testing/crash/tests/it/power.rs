@@ -6,9 +6,10 @@
 
 use packhorse_crash::power::{Cuts, Fault, Faulty, Layer, Moment, Options, Pages, Side};
 use packhorse_crash::{Books, Broken, Broker, Consumer, Producer, Random, flush_paths, serve};
+use packhorse_test_support::{BrokerProcess, HANG_TIMEOUT, Log};
 use rustix::process::Signal;
 use std::collections::BTreeMap;
-use std::process::{Command, Stdio};
+use std::process::Command;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::thread::JoinHandle;
@@ -259,19 +260,14 @@ fn power_cuts_under_load_lose_nothing_that_was_confirmed() {
 fn cut_start(stage: &mut Stage, random: &mut Random, n: u32) -> bool {
     let moment = *random.pick(&[Moment::Write, Moment::Sync, Moment::Name]);
     let side = *random.pick(&[Side::Before, Side::After]);
-    let mut child = stage
-        .command()
-        .stdout(Stdio::null())
-        .stderr(Stdio::null())
-        .spawn()
-        .unwrap();
+    let mut broker = BrokerProcess::spawn(&mut stage.command(), Log::Discard).unwrap();
     // The trigger is set before the new process reaches the disk. A start is quick, so a short timeout suffices.
     let came = stage
         .layer
         .freeze_at(moment, side, n, Duration::from_millis(500));
-    child.kill().unwrap();
+    broker.signal(Signal::KILL).unwrap();
     stage.layer.cut(random);
-    child.wait().unwrap();
+    broker.wait_exit(HANG_TIMEOUT).unwrap();
     came
 }
 

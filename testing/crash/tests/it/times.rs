@@ -4,20 +4,12 @@
 use packhorse_client::{AckMode, ConnectOptions, Connection, Message};
 use packhorse_crash::harness::pause;
 use packhorse_crash::{Broker, serve};
-use rustix::process::{Pid, Signal, kill_process};
+use packhorse_test_support::{BrokerProcess, HANG_TIMEOUT, Log, Signal, read_ready_file};
 use std::net::SocketAddr;
 use std::time::{Duration, Instant};
 
 pub(crate) const SLOW_START: Duration = Duration::from_millis(1_500);
 const DELAY: Duration = Duration::from_secs(3);
-
-struct KillOnDrop(std::process::Child);
-
-impl Drop for KillOnDrop {
-    fn drop(&mut self) {
-        let _ = self.0.kill().and_then(|()| self.0.wait());
-    }
-}
 
 fn connected<T>(to: SocketAddr, work: impl AsyncFnOnce(Connection) -> T) -> T {
     let runtime = tokio::runtime::Builder::new_current_thread()
@@ -75,25 +67,20 @@ pub(crate) fn assert_not_early(from: SocketAddr, not_before: Instant) {
 fn a_delay_does_not_end_early_after_a_slow_start_and_a_fast_one() {
     let dir = tempfile::tempdir().unwrap();
     let ready = dir.path().join("ready.json");
-    let mut slow = KillOnDrop(
-        serve(dir.path(), &["--ready-file", ready.to_str().unwrap()])
-            .spawn()
-            .unwrap(),
-    );
-    let mut await_file = |path: &std::path::Path| {
-        while !path.exists() {
-            assert_eq!(slow.0.try_wait().unwrap(), None);
-            pause(Duration::from_micros(200));
-        }
-        Pid::from_child(&slow.0)
-    };
+    let mut command = serve(dir.path(), &["--ready-file", ready.to_str().unwrap()]);
+    let mut slow = BrokerProcess::spawn(&mut command, Log::Inherit).unwrap();
+
     // This file is created early in the first recovery.
-    let pid = await_file(&dir.path().join("data/STORE"));
-    kill_process(pid, Signal::STOP).unwrap();
+    while !dir.path().join("data/STORE").exists() {
+        assert_eq!(slow.exit_status(), None);
+        pause(Duration::from_micros(200));
+    }
+    slow.signal(Signal::STOP).unwrap();
     pause(SLOW_START);
-    kill_process(pid, Signal::CONT).unwrap();
-    await_file(&ready);
-    let facts: serde_json::Value = serde_json::from_slice(&std::fs::read(&ready).unwrap()).unwrap();
+    slow.signal(Signal::CONT).unwrap();
+
+    slow.wait_ready(HANG_TIMEOUT).unwrap();
+    let facts = read_ready_file(&ready).unwrap();
     let not_before = send_delayed(facts["amqp"][0].as_str().unwrap().parse().unwrap());
     drop(slow);
 

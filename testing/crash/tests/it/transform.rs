@@ -10,8 +10,7 @@ fn messages_forwarded_in_transactions_arrive_exactly_once_under_kills() {
     let dir = tempfile::tempdir().expect("a folder");
     let (_, seed) = Random::from_environment(100);
     let program = PathBuf::from(env!("CARGO_BIN_EXE_packhorse-crash"));
-    let bin = std::env::var_os("PACKHORSE_BIN")
-        .map_or_else(|| program.with_file_name("packhorse"), PathBuf::from);
+    let bin = packhorse_test_support::binary();
     let (dir_of, environment) = (dir.path().to_owned(), Vec::new());
     let plan = Plan {
         bin,

@@ -1,17 +1,18 @@
 //! One run: kills the broker, the feeder and the transformers at random until all messages are forwarded. Then drains
 //! the output queue, counts the origins and checks the histories.
 
-use super::super::clock::{now_ns, pause};
+use super::super::clock::now_ns;
 use super::super::dead_letters;
 use super::super::fleet::histories;
 use super::super::history::HistoryWriter;
 use super::super::orders::Order;
-use super::super::process::{Broker, KillNine, Setup, tail};
+use super::super::process::{Broker, KillNine, Setup};
 use super::worker::Role;
 use super::{IN, OUT, sink};
 use crate::Random;
 use crate::transact::Figures;
 use packhorse_history::{BrokerChange, Event, Options, Report, Source, check_files};
+use packhorse_test_support::{log_tail, pause};
 use std::fs::{self, File};
 use std::io::{BufReader, Write};
 use std::path::PathBuf;
@@ -205,7 +206,7 @@ impl Run<'_> {
                     break;
                 }
                 if seen.elapsed() > TIMEOUT {
-                    let log = tail(&self.setup.log());
+                    let log = log_tail(&self.setup.log());
                     return Err(format!(
                         "{out} messages are sent on, and no more for {TIMEOUT:?}: {log}"
                     ));
@@ -252,10 +253,10 @@ impl Run<'_> {
                     continue;
                 }
                 let name = format!("{:?}-{}", worker.role, worker.number).to_lowercase();
-                let log = tail(&self.plan.dir.join(format!("{name}.log")));
+                let log = log_tail(&self.plan.dir.join(format!("{name}.log")));
                 return Err(format!(
                     "{name} ended ({status}): {log}; broker: {}",
-                    tail(&self.setup.log())
+                    log_tail(&self.setup.log())
                 ));
             }
         }
