@@ -31,9 +31,9 @@ mod tls;
 mod usage;
 
 use clap::{Parser, Subcommand};
+use packhorse_test_support::pause;
 use rustix::time::{ClockId, clock_gettime};
 use std::process::ExitCode;
-use std::time::Duration;
 
 /// The load generator shares the cores with the broker, so it should take as little of them as it can.
 #[global_allocator]
@@ -102,10 +102,4 @@ fn main() -> ExitCode {
 fn monotonic_ns() -> u64 {
     let at = clock_gettime(ClockId::Monotonic);
     at.tv_sec as u64 * 1_000_000_000 + at.tv_nsec as u64
-}
-
-/// Waits for real: what is measured here happens in other processes.
-fn pause(time: Duration) {
-    #[expect(clippy::disallowed_methods, reason = "a benchmark is about real time")]
-    std::thread::sleep(time);
 }

@@ -2,19 +2,22 @@
 //!
 //! Must not do: load or measure it. What a peer needs to be told is in its script (`testing/bench/peers/README.md`).
 
-use crate::pause;
-use rustix::process::{Pid, Signal, kill_process};
+use packhorse_test_support::{
+    BrokerProcess, HANG_TIMEOUT, Log, free_ports, read_ready_file, serve_with,
+};
 use serde_json::Value;
-use std::net::TcpListener;
 use std::path::{Path, PathBuf};
-use std::process::{Child, Command, Stdio};
-use std::time::{Duration, Instant};
+use std::process::{Command, Stdio};
+use std::time::Duration;
 
 /// What our broker is called among the others.
 pub(crate) const OURS: &str = "packhorse";
 
 /// How long ours may take to be ready, including a take-over.
 const READY: Duration = Duration::from_secs(120);
+
+/// A peer may also listen on the ports that follow its first one.
+const PEER_PORTS: u16 = 10;
 
 /// What can be started.
 #[derive(Clone, Debug)]
@@ -56,8 +59,14 @@ pub(crate) struct Running {
 }
 
 enum End {
-    Ours { child: Child, http: String },
-    Peer { script: PathBuf, data: PathBuf },
+    Ours {
+        process: BrokerProcess,
+        http: String,
+    },
+    Peer {
+        script: PathBuf,
+        data: PathBuf,
+    },
 }
 
 impl System {
@@ -162,7 +171,7 @@ impl System {
                 settings: own,
             } => {
                 let data = dir.join("data");
-                let port = free_ports()?;
+                let port = free_ports(PEER_PORTS, 0)?;
                 let data_name = data.to_string_lossy().into_owned();
                 let told = text(Command::new(script).envs([own, settings].concat()).args([
                     "start",
@@ -193,10 +202,7 @@ impl System {
 
 /// Returns the first address on which Packhorse, started in `dir`, serves a protocol.
 pub(crate) fn listener(dir: &Path, protocol: &str) -> Result<String, String> {
-    let ready =
-        std::fs::read(dir.join("ready.json")).map_err(|error| format!("ready.json: {error}"))?;
-    let ready: Value =
-        serde_json::from_slice(&ready).map_err(|error| format!("ready.json: {error}"))?;
+    let ready = read_ready_file(&dir.join("ready.json"))?;
     Ok(ready[protocol][0]
         .as_str()
         .ok_or(format!("the ready file has no {protocol} address"))?
@@ -232,9 +238,8 @@ impl Running {
     /// Shuts the broker down gracefully and waits for its end.
     pub(crate) fn stop(&mut self) -> Result<(), String> {
         match &mut self.end {
-            End::Ours { child, .. } => {
-                kill_process(Pid::from_child(child), Signal::TERM).map_err(|e| e.to_string())?;
-                let status = child.wait().map_err(|e| e.to_string())?;
+            End::Ours { process, .. } => {
+                let status = process.stop(HANG_TIMEOUT)?;
                 if status.success() {
                     Ok(())
                 } else {
@@ -284,74 +289,36 @@ impl Running {
 
 impl Drop for Running {
     fn drop(&mut self) {
-        // It may have ended already, and its folder goes away with what it kept.
-        match &mut self.end {
-            End::Ours { child, .. } => {
-                let _ = child.kill();
-                let _ = child.wait();
-            }
-            End::Peer { script, data } => {
-                let _ = Command::new(script)
-                    .arg("kill")
-                    .arg(data)
-                    .stderr(Stdio::null())
-                    .status();
-            }
+        // Our own broker is killed when its `BrokerProcess` is dropped.
+        if let End::Peer { script, data } = &self.end {
+            let _ = Command::new(script)
+                .arg("kill")
+                .arg(data)
+                .stderr(Stdio::null())
+                .status();
         }
     }
 }
 
 fn start_ours(binary: &Path, arguments: &[String], dir: &Path) -> Result<Running, String> {
-    let ready = dir.join("ready.json");
-    // That of a run before says nothing of this one.
-    let _ = std::fs::remove_file(&ready);
-    let log = std::fs::File::create(dir.join("log")).map_err(|e| e.to_string())?;
-    let mut command = Command::new(binary);
-    command
-        .args([
-            "serve",
-            "--listen",
-            "127.0.0.1:0",
-            "--http",
-            "127.0.0.1:0",
-            "--data",
-        ])
-        .arg(dir.join("data"));
-    command
-        .arg("--ready-file")
-        .arg(&ready)
-        .args(arguments)
-        .stdout(Stdio::null())
-        .stderr(log);
-    let mut child = command
-        .spawn()
-        .map_err(|e| format!("{}: {e}", binary.display()))?;
-    let deadline = Instant::now() + READY;
-    loop {
-        if let Ok(text) = std::fs::read_to_string(&ready) {
-            let facts: Value = serde_json::from_str(&text).map_err(|e| e.to_string())?;
-            let text = |value: &Value| value.as_str().unwrap_or_default().to_string();
-            let amqp = text(&facts["amqp"][0]);
-            let pid = child.id();
-            return Ok(Running {
-                pid,
-                amqp,
-                login: None,
-                end: End::Ours {
-                    child,
-                    http: text(&facts["http"]),
-                },
-            });
-        }
-        let ended = child.try_wait().map_err(|e| e.to_string())?;
-        if ended.is_some() || Instant::now() > deadline {
-            let _ = child.kill();
-            let _ = child.wait();
-            let log = std::fs::read_to_string(dir.join("log")).unwrap_or_default();
-            return Err(format!("the broker was not ready; it said:\n{log}"));
-        }
-        pause(Duration::from_millis(10));
-    }
+    let ready_file = dir.join("ready.json");
+    let mut command = serve_with(binary, dir, &[]);
+    command.arg("--ready-file").arg(&ready_file).args(arguments);
+
+    let mut process = BrokerProcess::spawn(&mut command, Log::File(dir.join("log")))?;
+    process.wait_ready(READY)?;
+
+    let facts = read_ready_file(&ready_file)?;
+    let text = |value: &Value| value.as_str().unwrap_or_default().to_string();
+    Ok(Running {
+        pid: process.pid(),
+        amqp: text(&facts["amqp"][0]),
+        login: None,
+        end: End::Ours {
+            process,
+            http: text(&facts["http"]),
+        },
+    })
 }
 
 /// Runs a command to its end; what it printed.
@@ -374,17 +341,6 @@ pub(crate) fn text(command: &mut Command) -> Result<String, String> {
         ));
     }
     String::from_utf8(output.stdout).map_err(|_| format!("{name} printed no text"))
-}
-
-/// Returns the first of ten free ports, because a peer may use several. Outgoing connections take higher ones.
-fn free_ports() -> Result<u16, String> {
-    let are_free = |first: &u16| {
-        (*first..first + 10).all(|port| TcpListener::bind(("127.0.0.1", port)).is_ok())
-    };
-    let lowest = 21_000 + (std::process::id() % 800) as u16 * 10;
-    (lowest..30_000).step_by(10).find(are_free).ok_or(format!(
-        "no ten adjacent ports are free from {lowest} to 30000"
-    ))
 }
 
 /// `amqp://NAME:PASSWORD@HOST:PORT` in its parts.

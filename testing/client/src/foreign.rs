@@ -5,7 +5,7 @@ mod jms;
 
 use packhorse_client::{AckMode, ConnectOptions, Result, Session};
 use packhorse_client_tests::numbered;
-use std::net::TcpListener;
+use packhorse_test_support::free_ports;
 use std::ops::Range;
 use std::pin::Pin;
 use std::process::{Command, ExitCode};
@@ -94,16 +94,6 @@ impl Target {
     }
 }
 
-/// Returns the first of three free ports below the range that the system assigns by itself.
-fn free_ports() -> u16 {
-    let are_free = |first: &u16| {
-        (*first..first + 3).all(|port| TcpListener::bind(("127.0.0.1", port)).is_ok())
-    };
-    (21_000 + std::process::id() as u16 % 2000 * 3..30_000)
-        .find(are_free)
-        .expect("three ports are free")
-}
-
 /// Runs all cases against the named brokers, or against both.
 pub(crate) async fn run(names: &[String]) -> ExitCode {
     let (mut passed, mut failed) = (0, 0);
@@ -114,7 +104,9 @@ pub(crate) async fn run(names: &[String]) -> ExitCode {
         let peer = Arc::new(Peer {
             name,
             dir: tempfile::tempdir().expect("a directory"),
-            port: free_ports().to_string(),
+            port: free_ports(3, 0)
+                .expect("a peer needs three ports")
+                .to_string(),
         });
         let cases = [specific, COMMON].concat();
         peer.run("start", &[&peer.port]);

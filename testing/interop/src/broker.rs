@@ -2,16 +2,17 @@
 //! (somebody else's too) can stand in for it; then there may be no counters to read.
 
 use std::{
-    fs,
     net::{SocketAddr, ToSocketAddrs},
-    path::{Path, PathBuf},
-    process::{Child, Command, Stdio},
-    thread,
-    time::{Duration, Instant},
+    path::PathBuf,
+    process::{Command, Stdio},
+    time::Duration,
 };
 
 use crate::cluster::{Cluster, Store};
 use packhorse_certs::Authority;
+use packhorse_test_support::{
+    BrokerProcess, HANG_TIMEOUT, Log, log_tail, read_ready_file, serve_with,
+};
 use serde_json::Value as Json;
 use tempfile::TempDir;
 
@@ -35,7 +36,8 @@ pub(crate) struct Broker {
     source: Source,
     amqp: SocketAddr,
     http: Option<SocketAddr>,
-    process: Option<Child>,
+    /// Declared before `folder`, so that the process is killed before its files are removed.
+    process: Option<BrokerProcess>,
     /// Data directory, log and ready file; removed at the end.
     folder: Option<TempDir>,
     /// Variables that configure the process.
@@ -116,55 +118,29 @@ impl Broker {
         let (Source::Binary(binary), Some(folder)) = (&self.source, &self.folder) else {
             return Ok(());
         };
-        let ready = folder.path().join("ready.json");
-        let _ = fs::remove_file(&ready); // of the run before
-        let log = fs::OpenOptions::new()
-            .create(true)
-            .append(true)
-            .open(folder.path().join("log"))
-            .map_err(|error| error.to_string())?;
+
         let address = |key| {
             self.environment
                 .iter()
                 .find(|(name, _)| *name == key)
                 .map_or("127.0.0.1:0", |(_, to)| to)
         };
-        let mut process = Command::new(binary)
-            .args(["serve", "--listen", address("PACKHORSE_AMQP__LISTEN")])
-            .args(["--http", address("PACKHORSE_HTTP__LISTEN"), "--data"])
-            .arg(folder.path().join("data"))
-            .arg("--ready-file")
-            .arg(&ready)
-            .envs(self.environment.clone())
-            .stdin(Stdio::null())
-            .stdout(Stdio::null())
-            .stderr(log)
-            .spawn()
-            .map_err(|error| format!("cannot start {}: {error}", binary.display()))?;
-        let end = Instant::now() + START_LIMIT;
-        let facts = loop {
-            if let Some(facts) = fs::read_to_string(&ready)
-                .ok()
-                .and_then(|text| serde_json::from_str::<Json>(&text).ok())
-            {
-                break facts;
-            }
-            if let Ok(Some(status)) = process.try_wait() {
-                return Err(format!(
-                    "the broker ended while starting: {status}\n{}",
-                    tail(&folder.path().join("log"))
-                ));
-            }
-            if Instant::now() > end {
-                let _ = process.kill();
-                return Err(format!(
-                    "the broker was not ready after {} s",
-                    START_LIMIT.as_secs()
-                ));
-            }
-            pause(Duration::from_millis(5)); // the ready file has no other sign
-        };
+        let flags = [
+            "--listen",
+            address("PACKHORSE_AMQP__LISTEN"),
+            "--http",
+            address("PACKHORSE_HTTP__LISTEN"),
+        ];
+        let ready_file = folder.path().join("ready.json");
+        let mut command = serve_with(binary, folder.path(), &flags);
+        command.arg("--ready-file").arg(&ready_file);
+        command.envs(self.environment.clone());
+
+        let mut process = BrokerProcess::spawn(&mut command, Log::File(folder.path().join("log")))?;
+        process.wait_ready(START_LIMIT)?;
         self.process = Some(process);
+
+        let facts = read_ready_file(&ready_file)?;
         self.amqp =
             endpoint(&facts["amqp"]).ok_or_else(|| format!("no amqp endpoint in {facts}"))?;
         self.http = endpoint(&facts["http"]);
@@ -218,12 +194,10 @@ impl Broker {
         if let Some(cluster) = &self.cluster {
             return cluster.listener(scheme);
         }
-        let ready = self
+        let facts = self
             .folder
             .as_ref()
-            .and_then(|folder| fs::read(folder.path().join("ready.json")).ok());
-        let facts: Json = ready
-            .and_then(|bytes| serde_json::from_slice(&bytes).ok())
+            .and_then(|folder| read_ready_file(&folder.path().join("ready.json")).ok())
             .unwrap_or_default();
         endpoint(&facts[scheme]).ok_or_else(|| format!("no {scheme} endpoint in {facts}"))
     }
@@ -293,8 +267,7 @@ impl Broker {
             return self.nodes.iter_mut().try_for_each(Broker::stop_and_restart);
         };
 
-        shell(&format!("kill -TERM {}", process.id()))?;
-        let status = process.wait().map_err(|error| error.to_string())?;
+        let status = process.stop(HANG_TIMEOUT)?;
         if !status.success() {
             return Err(format!(
                 "the broker's shutdown ended with {status}\n{}",
@@ -308,10 +281,7 @@ impl Broker {
     /// SIGKILL, and waits for the end. The nodes of a cluster take turns.
     pub(crate) fn kill(&mut self) -> Result<(), String> {
         if let Some(mut process) = self.process.take() {
-            process
-                .kill()
-                .and_then(|()| process.wait())
-                .map_err(|error| error.to_string())?;
+            process.kill()?;
         } else if let Source::Running {
             restart: Some(command),
             ..
@@ -387,7 +357,7 @@ impl Broker {
     /// The last lines of the broker's log, for a failure's report.
     pub(crate) fn log_tail(&self) -> String {
         let folders = self.nodes().iter().filter_map(|node| node.folder.as_ref());
-        Vec::from_iter(folders.map(|folder| tail(&folder.path().join("log")))).join("\n\n")
+        Vec::from_iter(folders.map(|folder| log_tail(&folder.path().join("log")))).join("\n\n")
     }
 
     /// Whether the process still runs; always true for one we did not start.
@@ -396,26 +366,8 @@ impl Broker {
             && self
                 .process
                 .as_mut()
-                .is_none_or(|process| matches!(process.try_wait(), Ok(None)))
+                .is_none_or(|process| process.exit_status().is_none())
     }
-}
-
-impl Drop for Broker {
-    fn drop(&mut self) {
-        if let Some(mut process) = self.process.take() {
-            let _ = process.kill();
-            let _ = process.wait();
-        }
-    }
-}
-
-/// Waits where the other process gives no sign that could be waited for.
-#[expect(
-    clippy::disallowed_methods,
-    reason = "another process's files and counters can only be looked at again"
-)]
-pub(crate) fn pause(time: Duration) {
-    thread::sleep(time);
 }
 
 fn shell(command: &str) -> Result<(), String> {
@@ -439,12 +391,6 @@ fn endpoint(told: &Json) -> Option<SocketAddr> {
     };
     let first = text.split([',', ' ']).next()?;
     first.rsplit("//").next()?.to_socket_addrs().ok()?.next()
-}
-
-fn tail(path: &Path) -> String {
-    let text = fs::read_to_string(path).unwrap_or_default();
-    let lines: Vec<&str> = text.lines().collect();
-    lines[lines.len().saturating_sub(12)..].join("\n")
 }
 
 #[cfg(test)]

@@ -11,7 +11,7 @@ use serde_json::{Value as Json, json};
 use sha2::{Digest, Sha256};
 
 use crate::{
-    broker::{self, Broker},
+    broker::Broker,
     client::{Client, Recipe},
     table::Kind,
 };
@@ -252,7 +252,7 @@ impl Cell<'_> {
                 ));
             }
             // Settlements without a reply show up when the broker has read them; it tells nobody.
-            broker::pause(pause);
+            packhorse_test_support::pause(pause);
             pause = (pause * 2).min(Duration::from_millis(100));
         }
     }
@@ -274,7 +274,7 @@ impl Cell<'_> {
         std::thread::scope(|scope| {
             let killer = scope.spawn(move || {
                 // When the client writes to its socket cannot be seen from here, so callers try several delays.
-                broker::pause(Duration::from_millis(delay_ms));
+                packhorse_test_support::pause(Duration::from_millis(delay_ms));
                 broker.kill()
             });
             let answer = client.call(command);

@@ -1,11 +1,11 @@
 //! Three nodes behind a round-robin balancer for each protocol.
 
 use crate::balancer::Balancer;
-use crate::broker::{Broker, START_LIMIT, Source, pause};
-use packhorse_postgres::{Postgres, ReservedPort};
+use crate::broker::{Broker, START_LIMIT, Source};
+use packhorse_postgres::Postgres;
+use packhorse_test_support::{ReservedPort, Wait};
 use std::net::SocketAddr;
 use std::path::Path;
-use std::time::{Duration, Instant};
 
 const NODES: [&str; 3] = ["a", "b", "c"];
 const LISTENERS: [(&str, &str); 4] = [
@@ -98,23 +98,21 @@ impl Cluster {
 }
 
 fn await_peers(node: &Broker) -> Result<(), String> {
-    let deadline = Instant::now() + START_LIMIT;
-    loop {
-        let (_, status) = node.get("/api/v1/cluster")?.unwrap_or_default();
-        let connected = status["peers"]
-            .as_array()
-            .into_iter()
-            .flatten()
-            .filter(|peer| peer["state"] == "up")
-            .count();
-        if connected == NODES.len() - 1 && matches!(node.get("/readyz")?, Some((200, _))) {
-            return Ok(());
-        } else if Instant::now() > deadline {
-            return Err(format!(
-                "the cluster has not formed: {status}\n{}",
-                node.log_tail()
-            ));
-        }
-        pause(Duration::from_millis(20));
+    let mut status = serde_json::Value::Null;
+    let has_formed = Wait::up_to(START_LIMIT)
+        .every_ms(20)
+        .try_until::<String>(|| {
+            (_, status) = node.get("/api/v1/cluster")?.unwrap_or_default();
+            let peers = status["peers"].as_array().into_iter().flatten();
+            let connected = peers.filter(|peer| peer["state"] == "up").count();
+            Ok(connected == NODES.len() - 1 && matches!(node.get("/readyz")?, Some((200, _))))
+        })?;
+
+    if !has_formed {
+        return Err(format!(
+            "the cluster has not formed: {status}\n{}",
+            node.log_tail()
+        ));
     }
+    Ok(())
 }

@@ -274,9 +274,7 @@ fn source(arguments: &Arguments) -> Result<Source, String> {
     }
     let binary = match &arguments.broker {
         Some(binary) => binary.clone(),
-        None => std::env::current_exe()
-            .map_err(|error| error.to_string())?
-            .with_file_name("packhorse"),
+        None => packhorse_test_support::binary_path(),
     };
     if binary.is_file() {
         Ok(match arguments.cluster {

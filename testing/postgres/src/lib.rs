@@ -7,10 +7,11 @@ mod pgbouncer;
 mod proxy;
 mod sandbox;
 
+pub use packhorse_test_support::ReservedPort;
 pub use patroni::Patroni;
 pub use pgbouncer::PgBouncer;
 pub use proxy::{BLOCK, Proxy, Withheld};
-pub use sandbox::{ReservedPort, find, libfaketime};
+pub use sandbox::{find, libfaketime};
 
 use rustix::process::{Pid, Signal, kill_process};
 use sandbox::Sandbox;

@@ -1,6 +1,7 @@
 //! The machines of `docs/operations/patroni.md`, which run that page's commands. Each has its own loopback address.
 
-use crate::sandbox::{ReservedPort, Sandbox, find};
+use crate::sandbox::{Sandbox, find};
+use packhorse_test_support::ReservedPort;
 use rustix::process::{Pid, Signal, kill_process_group};
 use std::fs::File;
 use std::os::unix::process::CommandExt;

@@ -1,14 +1,13 @@
 //! What a server needs to run privately: a directory, a user and a port.
 
-use socket2::{Domain, Socket, Type};
+use packhorse_test_support::{ReservedPort, Wait, read_log};
 use std::ffi::OsStr;
 use std::fs;
-use std::net::SocketAddr;
 use std::os::unix::fs::{PermissionsExt, chown};
 use std::os::unix::process::CommandExt;
 use std::path::{Path, PathBuf};
 use std::process::Command;
-use std::time::{Duration, Instant};
+use std::time::Duration;
 use tempfile::TempDir;
 
 /// The servers refuse to run as root, so they then run with this user and group id.
@@ -18,26 +17,6 @@ pub(crate) struct Sandbox {
     dir: TempDir,
     owner: Option<u32>,
     port: ReservedPort,
-}
-
-/// A loopback port that is bound but not listening. A server can bind it too, and the system gives it to nobody else.
-pub struct ReservedPort(Socket);
-
-impl ReservedPort {
-    /// Reserves a free port until the result is dropped.
-    pub fn any() -> ReservedPort {
-        let socket = Socket::new(Domain::IPV4, Type::STREAM, None).unwrap();
-        socket.set_reuse_address(true).unwrap();
-        socket
-            .bind(&SocketAddr::from(([127, 0, 0, 1], 0)).into())
-            .unwrap();
-        ReservedPort(socket)
-    }
-
-    /// Returns the address to listen on.
-    pub fn address(&self) -> SocketAddr {
-        self.0.local_addr().unwrap().as_socket().unwrap()
-    }
 }
 
 impl Sandbox {
@@ -72,7 +51,7 @@ impl Sandbox {
     }
 
     pub(crate) fn log(&self) -> String {
-        String::from_utf8_lossy(&fs::read(self.path().join("log")).unwrap_or_default()).into()
+        read_log(&self.path().join("log"))
     }
 
     pub(crate) fn command(&self, program: impl AsRef<OsStr>) -> Command {
@@ -84,17 +63,13 @@ impl Sandbox {
         command
     }
 
-    pub(crate) fn until(&self, what: &str, mut condition: impl FnMut() -> bool) {
-        let started = Instant::now();
-        while !condition() {
-            assert!(
-                started.elapsed() < Duration::from_secs(120),
-                "timed out waiting for: {what}\n{}",
-                self.log()
-            );
-            #[expect(clippy::disallowed_methods, reason = "another process gives no notice")]
-            std::thread::sleep(Duration::from_millis(50));
-        }
+    pub(crate) fn until(&self, what: &str, condition: impl FnMut() -> bool) {
+        let wait = Wait::up_to(Duration::from_secs(120)).every_ms(50);
+        assert!(
+            wait.until(condition),
+            "timed out waiting for: {what}\n{}",
+            self.log()
+        );
     }
 }
 

@@ -1,9 +1,10 @@
 //! A reference broker, run by its script in `testing/bench/peers`.
 
-use std::net::{Ipv4Addr, SocketAddr, TcpListener};
+use std::net::{Ipv4Addr, SocketAddr};
 use std::path::{Path, PathBuf};
 use std::process::{Command, Stdio};
 
+use packhorse_test_support::free_ports;
 use tempfile::TempDir;
 
 use super::Suite;
@@ -11,9 +12,6 @@ use crate::install::{self, Missing};
 
 /// RabbitMQ also listens on the ports that follow its first one.
 const PORT_COUNT: u16 = 5;
-
-/// Lies below the ephemeral ports, so that no client takes the port while the broker restarts.
-const PORTS: std::ops::Range<u16> = 10_000..20_000;
 
 pub(super) struct Peer {
     script: PathBuf,
@@ -43,7 +41,7 @@ impl Peer {
             script: home.join("../bench/peers").join(suite.peer_script),
             environment: suite.peer_environment,
             data: TempDir::with_prefix("packhorse-peer-").map_err(|error| error.to_string())?,
-            port: free_ports()?,
+            port: free_ports(PORT_COUNT, fastrand::u64(..))?,
         };
 
         peer.call("start", &[peer.port.to_string()])?;
@@ -86,19 +84,4 @@ impl Drop for Peer {
             eprintln!("cannot end the reference broker: {error}");
         }
     }
-}
-
-/// Returns the first of `PORT_COUNT` consecutive free ports.
-fn free_ports() -> Result<u16, String> {
-    let is_free = |port| TcpListener::bind((Ipv4Addr::LOCALHOST, port)).is_ok();
-
-    for _ in 0..100 {
-        let first = fastrand::u16(PORTS);
-        if (first..first + PORT_COUNT).all(is_free) {
-            return Ok(first);
-        }
-    }
-    Err(format!(
-        "found no {PORT_COUNT} consecutive free ports in {PORTS:?}"
-    ))
 }

@@ -5,9 +5,10 @@ mod rabbitmq;
 mod spring_xa;
 mod transit;
 
-use crate::broker::{Broker, Source, pause};
+use crate::broker::{Broker, Source};
 use crate::client::Recipe;
 use crate::cluster::Store;
+use packhorse_test_support::Wait;
 use std::error::Error;
 use std::fs::{self, File};
 use std::path::Path;
@@ -257,13 +258,9 @@ impl Drop for Jvm {
     }
 }
 
-fn until(what: &str, mut condition: impl FnMut() -> Result<bool>) -> Result<()> {
-    let deadline = Instant::now() + TIMEOUT;
-    while !condition()? {
-        if Instant::now() > deadline {
-            return Err(format!("waited {} s for {what}", TIMEOUT.as_secs()).into());
-        }
-        pause(Duration::from_millis(200));
+fn until(what: &str, condition: impl FnMut() -> Result<bool>) -> Result<()> {
+    if !Wait::up_to(TIMEOUT).every_ms(200).try_until(condition)? {
+        return Err(format!("waited {} s for {what}", TIMEOUT.as_secs()).into());
     }
     Ok(())
 }

@@ -82,7 +82,7 @@ pub(super) fn run(rig: &Rig<'_>, mode: Mode) -> Outcome {
         let port = &ports[takeovers % 2];
         std::thread::scope(|scope| {
             let standby = scope.spawn(|| start(port));
-            crate::broker::pause(std::time::Duration::from_secs(2));
+            packhorse_test_support::pause(std::time::Duration::from_secs(2));
             broker.kill()?;
             standby
                 .join()

@@ -27,7 +27,7 @@ pub(crate) fn polling(cell: &mut Cell<'_>) -> Check {
             cell.call(json!({"do": "close", "connection": "c"}))?;
             return cell.counters(&[("depth", 0)]);
         }
-        crate::broker::pause(std::time::Duration::from_millis(100));
+        packhorse_test_support::pause(std::time::Duration::from_millis(100));
     }
     Err(format!(
         "{MAX_POLLS} polls did not fetch {MESSAGES} messages\n{}",

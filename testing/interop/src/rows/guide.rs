@@ -8,7 +8,6 @@ use std::{
 };
 
 use crate::{
-    broker,
     cell::{Cell, Check},
     client::Recipe,
     install,
@@ -54,7 +53,7 @@ fn run(recipe: &Recipe, cell: &Cell<'_>) -> Check<String> {
             .spawn()?;
         let deadline = Instant::now() + TIMEOUT;
         while process.try_wait()?.is_none() && Instant::now() < deadline {
-            broker::pause(Duration::from_millis(20));
+            packhorse_test_support::pause(Duration::from_millis(20));
         }
         process.kill()?;
         Ok((process.wait()?, fs::read_to_string(output)?))
