@@ -1,10 +1,25 @@
 //! Faults on purpose are in a build that asks for them, and in no other.
 
-#[expect(dead_code, reason = "the other integration tests use the rest")]
-#[path = "it/common/mod.rs"]
-mod common;
+use packhorse_test_support::{BrokerProcess, HANG_TIMEOUT, Log, clean_command, serve_with};
+use std::path::Path;
+use std::process::Command;
 
-use common::packhorse;
+/// The binary that was built with the same features as this test.
+const BIN: &str = env!("CARGO_BIN_EXE_packhorse");
+
+fn packhorse() -> Command {
+    clean_command(BIN.as_ref())
+}
+
+fn serve(dir: &Path, flags: &[&str]) -> Command {
+    serve_with(BIN.as_ref(), dir, flags)
+}
+
+fn start(command: &mut Command) -> BrokerProcess {
+    let mut broker = BrokerProcess::spawn(command, Log::Inherit).unwrap();
+    broker.wait_ready(HANG_TIMEOUT).unwrap();
+    broker
+}
 
 /// What `packhorse version` and `packhorse --version` say.
 fn versions() -> [String; 2] {
@@ -22,7 +37,7 @@ fn an_ordinary_build_has_no_planted_fault() {
         assert_eq!(said, format!("packhorse {}\n", env!("CARGO_PKG_VERSION")));
     }
     // The names are in a build that can do it (`a_build_for_tests_has_all_names`), so their absence says something.
-    let binary = std::fs::read(common::BIN).unwrap();
+    let binary = std::fs::read(BIN).unwrap();
     for name in [
         &b"drop-last-record"[..],
         b"forget-acknowledgement",
@@ -37,25 +52,34 @@ fn an_ordinary_build_has_no_planted_fault() {
     }
     // And nobody can choose one.
     let dir = tempfile::tempdir().unwrap();
-    let mut command = common::serve(dir.path(), &[]);
+    let mut command = serve(dir.path(), &[]);
     command
         .env("PACKHORSE_PLANTED", "no-such-fault")
         .arg("--ready-file")
         .arg(dir.path().join("ready.json"));
-    common::Broker::spawn(&mut command, &dir.path().join("ready.json")).kill();
+    start(&mut command).kill().unwrap();
 }
 
 #[cfg(feature = "planted")]
 mod with {
     use super::*;
-    use common::{Broker, refused, serve};
+    use packhorse_test_support::read_ready_file;
+
+    /// Runs a command to its end, and returns its exit code and standard error.
+    fn refused(mut command: Command) -> (Option<i32>, String) {
+        let output = command.output().unwrap();
+        (
+            output.status.code(),
+            String::from_utf8(output.stderr).unwrap(),
+        )
+    }
 
     #[test]
     fn a_build_for_tests_has_all_names() {
         for said in versions() {
             assert!(said.contains("PLANTED FAULTS"), "{said}");
         }
-        let binary = std::fs::read(common::BIN).unwrap();
+        let binary = std::fs::read(BIN).unwrap();
         for name in [
             &b"drop-last-record"[..],
             b"forget-acknowledgement",
@@ -141,15 +165,19 @@ mod with {
                 .env("PACKHORSE_PLANTED", fault)
                 .arg("--ready-file")
                 .arg(&ready);
-            let broker = Broker::spawn(&mut command, &ready);
+            let _broker = start(&mut command);
+            let facts = read_ready_file(&ready).unwrap();
+            let url = format!("http://{}", facts["http"].as_str().unwrap());
+
             let folder = dir.path().join("history");
             let words = "bench --count 2000 --json --quiet --history";
-            let output = broker.run(
-                &words
-                    .split(' ')
-                    .chain([folder.to_str().unwrap()])
-                    .collect::<Vec<_>>(),
-            );
+            let output = packhorse()
+                .args(words.split(' '))
+                .arg(&folder)
+                .env("PACKHORSE_URL", url)
+                .env("PACKHORSE_AMQP", facts["amqp"][0].as_str().unwrap())
+                .output()
+                .unwrap();
             assert_eq!(output.status.code(), Some(1), "{fault}");
             let said: serde_json::Value = serde_json::from_slice(&output.stdout).unwrap();
             let counts = &said["history"]["invariants"];

@@ -8,10 +8,8 @@ use packhorse_runtime::{
     Backend, Effective, ExitReason, Flags, OpenContext, Opened, ServeConfig, serve_from,
 };
 use packhorse_store::{Failure, Memory, MemoryStore};
-use rustix::process::{Pid, Signal, kill_process};
-use std::io::{BufRead, BufReader};
-use std::process::{Child, Command, Stdio};
-use std::sync::mpsc::{Receiver, channel};
+use packhorse_test_support::{BrokerProcess, Log, Signal, Wait, clean_command};
+use std::cell::Cell;
 use std::time::Duration;
 
 const CHILD: &str = "SERVE_FROM_TEST_BACKEND";
@@ -82,8 +80,11 @@ impl Backend for TestBackend {
 }
 
 struct Server {
-    child: Child,
-    log: Receiver<String>,
+    process: BrokerProcess,
+    /// Number of log lines that [`Server::logged`] has passed.
+    lines_read: Cell<usize>,
+    /// Lies outside `dir`, which must stay empty.
+    _log: tempfile::NamedTempFile,
     dir: tempfile::TempDir,
 }
 
@@ -107,41 +108,37 @@ impl Server {
         }
 
         let dir = tempfile::tempdir().unwrap();
-        let mut command = Command::new(std::env::current_exe().unwrap());
+        let mut command = clean_command(&std::env::current_exe().unwrap());
         command
             .args(["--exact", std::thread::current().name().unwrap()])
             .env(CHILD, "1")
-            .env_remove("NOTIFY_SOCKET");
-        let mut child = command
-            .current_dir(&dir)
-            .stdout(Stdio::null())
-            .stderr(Stdio::piped())
-            .spawn()
-            .unwrap();
+            .current_dir(&dir);
 
-        let (sender, log) = channel();
-        let stderr = BufReader::new(child.stderr.take().unwrap());
-        std::thread::spawn(move || {
-            stderr
-                .lines()
-                .map_while(Result::ok)
-                .try_for_each(|line| sender.send(line))
-        });
-        Server { child, log, dir }
+        let log = tempfile::NamedTempFile::new().unwrap();
+        Server {
+            process: BrokerProcess::spawn(&mut command, Log::File(log.path().into())).unwrap(),
+            lines_read: Cell::new(0),
+            _log: log,
+            dir,
+        }
     }
 
     /// Waits for `text` in the log and returns the rest of its line.
     fn logged(&self, text: &str) -> String {
-        loop {
-            let line = self
-                .log
-                .recv_timeout(TIMEOUT)
-                .unwrap_or_else(|e| panic!("no line with {text:?}: {e}"));
-            println!("{line}");
-            if let Some((_, rest)) = line.split_once(text) {
-                return rest.into();
+        let found = Wait::up_to(TIMEOUT).every_ms(1).until_some(|| {
+            let log = self.process.log();
+            let (complete_lines, _) = log.rsplit_once('\n')?;
+
+            for line in complete_lines.lines().skip(self.lines_read.get()) {
+                self.lines_read.update(|count| count + 1);
+                println!("{line}");
+                if let Some((_, rest)) = line.split_once(text) {
+                    return Some(rest.to_owned());
+                }
             }
-        }
+            None
+        });
+        found.unwrap_or_else(|| panic!("no line with {text:?}"))
     }
 
     fn terminate_after(&self, text: &str) {
@@ -150,25 +147,18 @@ impl Server {
     }
 
     fn terminate(&self) {
-        kill_process(Pid::from_child(&self.child), Signal::TERM).unwrap();
+        self.process.signal(Signal::TERM).unwrap();
     }
 
     fn assert_stops_with(mut self, text: &str) {
         self.logged(text);
         self.logged("INFO stopped");
-        assert_eq!(self.child.wait().unwrap().code(), Some(0));
+        assert_eq!(self.process.wait_exit(TIMEOUT).unwrap().code(), Some(0));
         assert_eq!(
             std::fs::read_dir(&self.dir).unwrap().count(),
             0,
             "no ready file and no data directory"
         );
-    }
-}
-
-impl Drop for Server {
-    fn drop(&mut self) {
-        let _ = self.child.kill();
-        let _ = self.child.wait();
     }
 }
 

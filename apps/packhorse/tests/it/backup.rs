@@ -1,8 +1,9 @@
 //! `packhorse backup` of a real broker, and the restore.
 
 use crate::common::{Broker, packhorse, refused, serve};
-use crate::journal::{SMALL, damage, journal, wait_until};
+use crate::journal::{SMALL, damage, journal};
 use crate::users::start_with_flags;
+use packhorse_test_support::until;
 use std::fs;
 use std::io::{BufRead, BufReader, Read, Write};
 use std::net::{TcpListener, TcpStream};
@@ -108,7 +109,7 @@ fn a_backup_is_audited_and_has_the_users() {
     assert_eq!(refused(command).0, Some(0));
     let users = |data: &Path| fs::read(data.join("users.toml")).unwrap();
     assert_eq!(users(&target), users(&dir.path().join("data")));
-    wait_until("the backup is audited", || {
+    until("the backup is audited", || {
         let log = fs::read_to_string(dir.path().join("log")).unwrap();
         log.lines()
             .any(|line| line.contains("audit: POST /api/v1/backup") && line.contains("admin"))
@@ -142,7 +143,7 @@ fn a_stalled_backup_blocks_only_other_backups_and_damage_is_reported() {
     };
     assert_eq!(large_files(), 1);
     drop(stalled);
-    wait_until("the purged file is deleted", || large_files() == 0);
+    until("the purged file is deleted", || large_files() == 0);
 
     damage(&dir.path().join("data"), "<order>", 1, b"O");
     let output = backup(&broker, &target).output().unwrap();
@@ -197,7 +198,7 @@ fn an_unfinished_backup_is_removed_or_refused() {
         assert_eq!(fs::read_dir(&dir).unwrap().count(), 0);
     }
     let (mut child, _socket) = backup_from_mock(&target, part);
-    wait_until("the copy has begun", || {
+    until("the copy has begun", || {
         target.join("journal/00000001.seg").exists()
     });
     child.kill().unwrap();
@@ -278,7 +279,7 @@ fn a_restored_backup_runs_no_bridge_until_it_is_started() {
     drill.kill();
 
     let drill = Broker::start(drill_dir.path(), &flags);
-    wait_until("the started bridge is up again", || {
+    until("the started bridge is up again", || {
         bridge_state(&drill, "in") == "up"
     });
     assert_eq!(bridge_state(&drill, "out"), "disabled");
@@ -315,7 +316,7 @@ fn readiness(broker: &Broker) -> String {
 
 fn joined(dir: &Path, node: &str, seed: Option<&Broker>, more: &[&str]) -> Broker {
     let broker = start(dir, node, seed, more);
-    wait_until("the node has joined", || readiness(&broker) == "ready");
+    until("the node has joined", || readiness(&broker) == "ready");
     broker
 }
 

@@ -1,10 +1,10 @@
 //! Any node shows the whole cluster, and a change says on which nodes it was made.
 
 use crate::common::{Broker, get, get_text, packhorse, refused};
+use packhorse_test_support::until;
 use rustix::process::Signal;
 use serde_json::{Value, json};
 use std::path::Path;
-use std::time::{Duration, Instant};
 use tempfile::TempDir;
 
 fn start(dir: &Path, node: &str, seed: Option<&Broker>) -> Broker {
@@ -26,25 +26,13 @@ fn start(dir: &Path, node: &str, seed: Option<&Broker>) -> Broker {
     Broker::start(&dir, &flags)
 }
 
-#[expect(clippy::disallowed_methods, reason = "the API has no notifications")]
-fn until(what: &str, is_done: &dyn Fn() -> bool) {
-    let started = Instant::now();
-    while !is_done() {
-        assert!(
-            started.elapsed() < Duration::from_secs(120),
-            "waiting for {what}"
-        );
-        std::thread::sleep(Duration::from_millis(50));
-    }
-}
-
 fn cluster<const N: usize>() -> (TempDir, [Broker; N]) {
     let (dir, mut nodes) = (tempfile::tempdir().unwrap(), Vec::new());
     for name in &["a", "b", "c"][..N] {
         nodes.push(start(dir.path(), name, nodes.first()));
     }
     let sees_all = |view: &Value| view["complete"] == true && view["nodes"][N - 1].is_object();
-    until("the cluster", &|| {
+    until("the cluster", || {
         nodes
             .iter()
             .all(|node| sees_all(&api(node, "status")["cluster"]))
@@ -131,12 +119,12 @@ fn a_node_shows_the_messages_of_another_and_keeps_its_own_fields() {
     run(&a, "subscription create s --topic prices");
     run(&a, "send topic://prices x --count 3");
     has(&run(&b, "topic list"), "b=0 a=3");
-    until("the copies", &|| {
+    until("the copies", || {
         api(&b, "subscriptions/s")["cluster"]["messages"] == 3
     });
     run(&a, "queue create short --max-messages 1 --full drop-oldest");
     run(&a, "send short x --count 3");
-    until("dead letters", &|| {
+    until("dead letters", || {
         api(&b, "queues/DLQ")["cluster"]["ready"] == 2
     });
     has(&run(&b, "queue dead-letters DLQ"), "overflow short 2");
@@ -203,7 +191,7 @@ fn a_change_acts_on_one_node_unless_it_is_extended() {
         &run(&b, "queue delete old --force --cluster"),
         "deleted with 9 messages",
     );
-    until("the deletion", &|| api(&b, "queues/old")["status"] == 404);
+    until("the deletion", || api(&b, "queues/old")["status"] == 404);
 }
 
 #[test]
@@ -237,7 +225,7 @@ fn deleting_a_queue_removes_it_from_all_nodes_or_from_none() {
         &run(&a, "queue delete orders --force"),
         "deleted with 3 messages",
     );
-    until("the deletion", &|| exists() == [false; 3]);
+    until("the deletion", || exists() == [false; 3]);
 }
 
 #[test]
@@ -277,7 +265,7 @@ fn deleting_a_subscription_counts_its_messages_on_all_nodes() {
         &run(&b, "subscription delete s --force --node c"),
         "deleted with 2 messages on node c only",
     );
-    until("the restoration", &|| {
+    until("the restoration", || {
         api(&b, "subscriptions/s?cluster=false")["messages"] == 0
     });
     assert_eq!(api(&b, "subscriptions/s")["cluster"]["messages"], 7);
@@ -387,7 +375,7 @@ fn branches_and_connections_are_managed_from_any_node() {
         .spawn()
         .unwrap();
     let link = || api(&b, "links?queue=idle")["cluster"]["links"][0].clone();
-    until("the consumer", &|| link()["node"] == "a");
+    until("the consumer", || link()["node"] == "a");
     let id = link()["connection"].as_str().unwrap().to_owned();
     has(&run(&b, "connection list"), &id);
     has(
@@ -458,7 +446,7 @@ fn another_node_applies_its_own_rules_to_the_same_user() {
     };
     has(&say(&a, "root", "send mine x"), "confirmed");
     has(&say(&a, "root", "send secret x"), "confirmed");
-    until("the cluster", &|| {
+    until("the cluster", || {
         say(&b, "app", "queue list").contains("a=1")
     });
     assert!(!say(&b, "app", "queue list").contains("secret"));

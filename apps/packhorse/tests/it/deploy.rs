@@ -1,8 +1,9 @@
 //! Serving a network: the deployment guide, and a client in another network namespace.
 
-use crate::common::{BIN, Broker, serve};
+use crate::common::{Broker, serve};
 use crate::manual::{Block, blocks};
 use packhorse_certs::Authority;
+use packhorse_test_support::binary;
 use std::io::Read;
 use std::path::Path;
 use std::process::{Child, Command, Stdio};
@@ -11,7 +12,7 @@ use std::process::{Child, Command, Stdio};
 fn shell(dir: &Path, script: &str) -> Command {
     let path = format!(
         "{}:{}:/usr/sbin",
-        Path::new(BIN).parent().unwrap().display(),
+        binary().parent().unwrap().display(),
         std::env::var("PATH").unwrap()
     );
     let mut command = Command::new("sh");

@@ -2,6 +2,7 @@
 
 use crate::common::{Broker, packhorse};
 use crate::manual::{Block, blocks, plain, words};
+use packhorse_test_support::pause;
 use rustix::process::Signal;
 use std::collections::BTreeMap;
 use std::path::Path;
@@ -137,11 +138,7 @@ fn walk(page: &str) {
                     && plain(&printed.concat()) != expected
                     && started.elapsed() < Duration::from_secs(50)
                 {
-                    #[expect(
-                        clippy::disallowed_methods,
-                        reason = "polls another process, with a deadline"
-                    )]
-                    std::thread::sleep(Duration::from_millis(50));
+                    pause(Duration::from_millis(50));
                     *printed.last_mut().unwrap() = shell.run(&last);
                 }
                 assert_eq!(plain(&printed.concat()), expected);

@@ -1,10 +1,11 @@
 //! Hostile and broken peers against the real broker: each is refused, bounded or ended, and nobody else notices.
 
-use crate::common::{self, Broker};
+use crate::common::Broker;
 use packhorse_client_core::codec::{
     Attach, Begin, Flow, FrameHeader, FrameKind, Open, PROTOCOL_HEADER, Role, SASL_PROTOCOL_HEADER,
     SaslInit, Source, put_binary, put_descriptor,
 };
+use packhorse_test_support::binary;
 use std::io::{Read, Write};
 use std::net::TcpStream;
 use std::time::{Duration, Instant};
@@ -404,7 +405,7 @@ fn out_of_descriptors_is_survived() {
     // The hard limit too: the broker raises the soft one.
     let script = format!(
         "ulimit -n 60; exec {} serve --data {dir}/data --listen 127.0.0.1:0 --http 127.0.0.1:0 --ready-file {dir}/ready.json",
-        common::BIN,
+        binary().display(),
         dir = dir.path().display()
     );
     let broker = Broker::spawn(

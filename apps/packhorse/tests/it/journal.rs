@@ -2,13 +2,13 @@
 
 use crate::common::{Broker, get, get_text, packhorse, refused, serve};
 use crate::users::start_with_flags;
+use packhorse_test_support::{binary, until};
 use rustix::process::Signal;
 use serde_json::{Value, json};
 use std::collections::BTreeMap;
 use std::fs;
 use std::os::unix::fs::FileExt;
 use std::path::{Path, PathBuf};
-use std::time::{Duration, Instant};
 
 pub(crate) const SMALL: [&str; 2] = ["--set", "data.segment_bytes=1MiB"];
 
@@ -23,21 +23,6 @@ pub(crate) fn journal(dir: &Path, line: &str) -> (i32, String, String) {
     let [out, error] =
         [output.stdout, output.stderr].map(|bytes| String::from_utf8(bytes).unwrap());
     (output.status.code().unwrap(), out, error)
-}
-
-pub(crate) fn wait_until(what: &str, mut holds: impl FnMut() -> bool) {
-    let started = Instant::now();
-    while !holds() {
-        assert!(
-            started.elapsed() < Duration::from_secs(120),
-            "still waiting until {what}"
-        );
-        #[expect(
-            clippy::disallowed_methods,
-            reason = "polls another process, with a deadline"
-        )]
-        std::thread::sleep(Duration::from_millis(20));
-    }
 }
 
 fn files(dir: &Path) -> BTreeMap<PathBuf, Vec<u8>> {
@@ -253,7 +238,8 @@ fn the_scrub_reports_a_damaged_message_until_it_is_deleted() {
         "ready.json",
     ];
     command
-        .args(["-c", r#"exec "$@" 2>>log"#, "sh", crate::common::BIN])
+        .args(["-c", r#"exec "$@" 2>>log"#, "sh"])
+        .arg(binary())
         .args(serve(dir.path(), &flags).get_args());
     let broker = Broker::spawn(
         command.current_dir(&dir).env_clear(),
@@ -264,22 +250,22 @@ fn the_scrub_reports_a_damaged_message_until_it_is_deleted() {
         broker.done(&["send", "orders", body]);
     }
     let status = || get(&url, "/api/v1/status");
-    wait_until("the scrub has read something", || {
+    until("the scrub has read something", || {
         status()["scrub"]["read_bytes"] != 0
     });
     assert_eq!(status()["alarms"], json!([]));
 
     damage(&dir.path().join("data"), "<second>", 1, b"S");
-    wait_until("the alarm is raised", || {
+    until("the alarm is raised", || {
         status()["alarms"][0]["code"] == "disk-damage"
     });
     let passes = status()["scrub"]["passes"].as_u64().unwrap();
-    wait_until("another pass has ended", || {
+    until("another pass has ended", || {
         status()["scrub"]["passes"].as_u64() > Some(passes + 1)
     });
     assert!(get_text(&url, "/metrics").contains("\npackhorse_scrub_damaged_messages 1\n"));
     broker.done(&["message", "delete", "orders", "2"]);
-    wait_until("the alarm has ended", || status()["alarms"] == json!([]));
+    until("the alarm has ended", || status()["alarms"] == json!([]));
     broker.signal(Signal::TERM);
     assert_eq!(broker.wait(), Some(0));
     let log = fs::read_to_string(dir.path().join("log")).unwrap();

@@ -1,6 +1,7 @@
 //! Users, readiness and removal in a cluster of journal nodes.
 
 use crate::common::{Broker, get, packhorse, refused};
+use packhorse_test_support::until;
 use std::io::{BufRead, BufReader, Write};
 use std::net::TcpStream;
 use std::path::Path;
@@ -35,7 +36,7 @@ fn readiness(broker: &Broker) -> String {
 
 fn joined(dir: &Path, node: &str, seed: Option<&Broker>, more: &[&str]) -> Broker {
     let broker = start(dir, node, seed, more);
-    crate::database::until("readiness", || readiness(&broker) == "ready");
+    until("readiness", || readiness(&broker) == "ready");
     broker
 }
 
@@ -78,7 +79,7 @@ fn all_nodes_have_the_same_users_whatever_happens_to_a_file() {
     assert!(admin(&b, "user list").contains("ann"));
     let old = std::fs::read(&file).unwrap();
     offline(dir, "c", "user remove ann");
-    crate::database::until("the removal", || !admin(&b, "user list").contains("ann"));
+    until("the removal", || !admin(&b, "user list").contains("ann"));
     admin(&a, "user add bob --no-password");
     assert!(!admin(&a, "status").contains("ALARM"));
     drop((a, b, c));
@@ -107,7 +108,7 @@ fn users_from_before_the_cluster_stay_on_their_node_until_resolved() {
     offline(dir, "a", "user add ann --no-password");
     let a = joined(dir, "a", None, &ADMIN);
     let b = joined(dir, "b", Some(&a), &ADMIN);
-    crate::database::until("the conflict", || {
+    until("the conflict", || {
         admin(&b, "cluster catalog").contains("ann")
     });
     assert!(
@@ -125,7 +126,7 @@ fn a_broker_whose_administrator_differs_stays_out_until_that_user_is_removed() {
     Broker::start(&dir.join("b"), &["--set", "auth.admin_password=its own"]).kill();
     let a = joined(dir, "a", None, &ADMIN);
     let b = start(dir, "b", Some(&a), &[]);
-    crate::database::until("the outcome", || readiness(&b) != "not-joined");
+    until("the outcome", || readiness(&b) != "not-joined");
 
     assert_eq!(readiness(&b), "definition-conflict");
     assert!(admin(&a, "user list").contains("admin"));
@@ -139,8 +140,8 @@ fn a_broker_whose_administrator_differs_stays_out_until_that_user_is_removed() {
 
     offline(dir, "b", "user add keeper --role admin --no-password");
     offline(dir, "b", "user remove admin");
-    crate::database::until("the join", || readiness(&b) == "ready");
-    crate::database::until("the users", || {
+    until("the join", || readiness(&b) == "ready");
+    until("the users", || {
         let mut list = b.command(&["user", "list"]);
         list.env("PACKHORSE_USER", "admin")
             .env("PACKHORSE_PASSWORD", "secret")
@@ -231,7 +232,7 @@ fn a_revoked_token_gets_no_data_and_changes_nothing_on_a_refused_copy() {
     let _b = joined(dir, "b", Some(&a), &[]);
     admin(&a, "token revoke admin stolen");
     let copy = start(dir, "c", Some(&a), &[]);
-    crate::database::until("the refusal", || readiness(&copy) == "copied-directory");
+    until("the refusal", || readiness(&copy) == "copied-directory");
 
     for line in ["user add eve --no-password", "queue list", "backup stolen"] {
         let mut command = copy.command(&Vec::from_iter(line.split(' ')));

@@ -1,6 +1,7 @@
 //! Starts that succeed and starts that are refused, as real processes: facts, exit codes, sentences.
 
 use crate::common::{self, Broker, packhorse, refused, serve};
+use packhorse_test_support::binary;
 use rustix::process::Signal;
 use serde_json::{Value, json};
 use std::net::{TcpListener, TcpStream};
@@ -144,7 +145,7 @@ fn with_small_files(dir: &std::path::Path, kib: u32) -> std::process::Command {
     command.arg("-c").arg(format!(
         "trap '' XFSZ; ulimit -f {}; exec {} serve --data {dir}/data --listen 127.0.0.1:0 --http 127.0.0.1:0 --ready-file {dir}/ready.json",
         kib * 2,
-        common::BIN
+        binary().display()
     ));
     command
 }

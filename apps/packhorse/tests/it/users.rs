@@ -1,8 +1,9 @@
 //! Users on the real binary: the commands, the file, logins and the audit log.
 
-use crate::common::{BIN, Broker, packhorse, refused, serve};
+use crate::common::{Broker, packhorse, refused, serve};
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
+use packhorse_test_support::{binary, until};
 use rustix::process::{Resource, Rlimit, Signal};
 use serde_json::Value;
 use std::fs;
@@ -11,7 +12,7 @@ use std::net::TcpStream;
 use std::os::unix::fs::MetadataExt;
 use std::path::Path;
 use std::process::{Command, Stdio};
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 const DEADLINE: Duration = Duration::from_secs(120);
 
@@ -27,7 +28,8 @@ pub(crate) fn start_with_flags(dir: &Path, more: &str) -> Broker {
                  --set limits.first_byte_timeout_ms=2m --ready-file ready.json";
     let mut command = Command::new("/bin/sh");
     command
-        .args(["-c", r#"exec "$@" 2>>log"#, "sh", BIN])
+        .args(["-c", r#"exec "$@" 2>>log"#, "sh"])
+        .arg(binary())
         .args(serve(dir, &[]).get_args())
         .args(flags.split(' '));
     command
@@ -114,16 +116,9 @@ fn offline(dir: &Path, line: &str) -> Result<String, String> {
     run(packhorse().current_dir(dir), &format!("{line} --data data"))
 }
 
-pub(crate) fn wait_until(mut condition: impl FnMut() -> bool) {
-    let started = Instant::now();
-    while !condition() {
-        assert!(started.elapsed() < DEADLINE, "the condition never held");
-        #[expect(
-            clippy::disallowed_methods,
-            reason = "polls another process, with a deadline"
-        )]
-        std::thread::sleep(Duration::from_millis(20));
-    }
+#[track_caller]
+pub(crate) fn wait_until(condition: impl FnMut() -> bool) {
+    until("the condition", condition);
 }
 
 /// Sends the SASL header and a `sasl-init`.

@@ -3,9 +3,10 @@
 use crate::common::{Broker, serve};
 use crate::users::wait_until;
 use packhorse_certs::Authority;
+use packhorse_test_support::Log;
 use packhorse_tls::rustls::{ClientConnection, StreamOwned};
 use packhorse_tls::{ClientOptions, server_name};
-use std::fs::{self, File};
+use std::fs;
 use std::io::Write;
 use std::net::TcpStream;
 
@@ -80,7 +81,7 @@ fn check_listeners(in_tls: bool) {
     let broker = Broker::spawn_logging(
         command.arg("--ready-file").arg(&ready),
         &ready,
-        File::create(&log).unwrap(),
+        Log::File(log.clone()),
     );
     for (index, (scheme, _, served)) in
         LISTENERS

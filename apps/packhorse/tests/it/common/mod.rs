@@ -1,26 +1,21 @@
-//! A real broker process for tests: started with free ports in a directory of its own, killed when dropped.
+//! A running broker, and the command line and HTTP requests that are directed at it.
 
+use packhorse_test_support::{
+    BrokerProcess, HANG_TIMEOUT, Log, Signal, binary, clean_command, read_ready_file,
+};
 use serde_json::Value;
-use std::io::{BufRead, BufReader, Read};
 use std::path::{Path, PathBuf};
-use std::process::{Child, Command, Output, Stdio};
+use std::process::{Command, Output, Stdio};
 
-pub(crate) const BIN: &str = env!("CARGO_BIN_EXE_packhorse");
+pub(crate) use packhorse_test_support::serve;
 
 /// A command of the binary without anything from the environment of whoever runs the tests.
 pub(crate) fn packhorse() -> Command {
-    let mut command = Command::new(BIN);
-    for (name, _) in std::env::vars_os() {
-        if name.to_string_lossy().starts_with("PACKHORSE_") {
-            command.env_remove(name);
-        }
-    }
-    command.env_remove("NOTIFY_SOCKET").stdin(Stdio::null());
-    command
+    clean_command(&binary())
 }
 
 pub(crate) struct Broker {
-    child: Child,
+    process: BrokerProcess,
     /// The ready file's content.
     pub(crate) facts: Value,
     /// The line on standard output.
@@ -39,29 +34,17 @@ impl Broker {
 
     /// Starts a command that becomes a broker with this ready file.
     pub(crate) fn spawn(command: &mut Command, ready_file: &Path) -> Broker {
-        Broker::spawn_logging(command, ready_file, Stdio::inherit())
+        Broker::spawn_logging(command, ready_file, Log::Inherit)
     }
 
     /// As [`Broker::spawn`], with another place for the log.
-    pub(crate) fn spawn_logging(
-        command: &mut Command,
-        ready_file: &Path,
-        log: impl Into<Stdio>,
-    ) -> Broker {
-        let mut child = command.stdout(Stdio::piped()).stderr(log).spawn().unwrap();
-        let mut line = String::new();
-        BufReader::new(child.stdout.take().unwrap())
-            .read_line(&mut line)
-            .unwrap();
-        assert!(
-            line.starts_with("ready "),
-            "not ready: {line:?}, {:?}",
-            child.try_wait()
-        );
-        let facts = serde_json::from_slice(&std::fs::read(ready_file).unwrap()).unwrap();
+    pub(crate) fn spawn_logging(command: &mut Command, ready_file: &Path, log: Log) -> Broker {
+        let mut process = BrokerProcess::spawn(command, log).unwrap();
+        let line = process.wait_ready(HANG_TIMEOUT).unwrap();
+
         Broker {
-            child,
-            facts,
+            process,
+            facts: read_ready_file(ready_file).unwrap(),
             line,
             ready_file: ready_file.into(),
         }
@@ -75,20 +58,18 @@ impl Broker {
         self.facts["http"].as_str().unwrap().to_string()
     }
 
-    pub(crate) fn signal(&self, signal: rustix::process::Signal) {
-        let pid = rustix::process::Pid::from_child(&self.child);
-        rustix::process::kill_process(pid, signal).unwrap();
+    pub(crate) fn signal(&self, signal: Signal) {
+        self.process.signal(signal).unwrap();
     }
 
     /// Waits for its end; the exit code, or none if a signal ended it.
     pub(crate) fn wait(mut self) -> Option<i32> {
-        self.child.wait().unwrap().code()
+        self.process.wait_exit(HANG_TIMEOUT).unwrap().code()
     }
 
     /// As `kill -9`.
     pub(crate) fn kill(mut self) {
-        self.child.kill().unwrap();
-        self.child.wait().unwrap();
+        self.process.kill().unwrap();
     }
 
     /// Runs an online verb against this broker.
@@ -124,42 +105,14 @@ impl Broker {
     }
 }
 
-impl Drop for Broker {
-    fn drop(&mut self) {
-        let _ = self.child.kill();
-        let _ = self.child.wait();
-    }
-}
-
-/// `serve` on `<dir>/data` and free ports.
-pub(crate) fn serve(dir: &Path, flags: &[&str]) -> Command {
-    let mut command = packhorse();
-    command.arg("serve").arg("--data").arg(dir.join("data"));
-    if !flags.contains(&"--listen") {
-        command.args(["--listen", "127.0.0.1:0"]);
-    }
-    if !flags.contains(&"--http") {
-        command.args(["--http", "127.0.0.1:0"]);
-    }
-    command.args(flags);
-    command
-}
-
 /// Runs a command to its end: exit code and standard error.
 pub(crate) fn refused(mut command: Command) -> (Option<i32>, String) {
-    let mut child = command
-        .stdout(Stdio::piped())
-        .stderr(Stdio::piped())
-        .spawn()
-        .unwrap();
-    let mut said = String::new();
-    child
-        .stderr
-        .take()
-        .unwrap()
-        .read_to_string(&mut said)
-        .unwrap();
-    (child.wait().unwrap().code(), said)
+    command.stdout(Stdio::piped()).stderr(Stdio::piped());
+    let output = command.output().unwrap();
+    (
+        output.status.code(),
+        String::from_utf8(output.stderr).unwrap(),
+    )
 }
 
 /// Returns the JSON body of the response to a GET.

@@ -15,9 +15,9 @@ mod tls;
 
 use crate::common::{Broker, packhorse};
 use packhorse_postgres::Postgres;
+use packhorse_test_support::until;
 use std::io::{BufRead, BufReader, Write};
 use std::process::{Child, Command, Stdio};
-use std::time::{Duration, Instant};
 use tempfile::TempDir;
 
 /// A database with one node.
@@ -165,21 +165,6 @@ impl Pause<'_> {
         drop(self.lock);
         self.site.end_lease();
         server.query("DROP FUNCTION public.pause CASCADE");
-    }
-}
-
-pub(crate) fn until(what: &str, mut condition: impl FnMut() -> bool) {
-    let started = Instant::now();
-    while !condition() {
-        assert!(
-            started.elapsed() < Duration::from_secs(240),
-            "timed out waiting for {what}"
-        );
-        #[expect(
-            clippy::disallowed_methods,
-            reason = "polls other processes, with a deadline"
-        )]
-        std::thread::sleep(Duration::from_millis(50));
     }
 }
 

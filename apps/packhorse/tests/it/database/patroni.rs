@@ -1,7 +1,7 @@
 //! The recipes for three machines and for disaster recovery.
 
-use crate::common::BIN;
 use packhorse_postgres::Patroni;
+use packhorse_test_support::binary;
 
 const RECOVERY: usize = Patroni::RECOVERY;
 
@@ -18,7 +18,7 @@ fn at_holder(site: &Patroni, machine: usize, command: &str) -> String {
 #[test]
 #[ignore = "needs PostgreSQL, Patroni and etcd"]
 fn messages_survive_the_loss_of_a_machine_and_then_of_the_site() {
-    let mut site = Patroni::start(BIN.as_ref()).expect("needs PostgreSQL, Patroni and etcd");
+    let mut site = Patroni::start(&binary()).expect("needs PostgreSQL, Patroni and etcd");
     let leader = site.await_leader();
     site.spawn(leader, "Start Packhorse");
     at_holder(&site, 0, "send first saddle");

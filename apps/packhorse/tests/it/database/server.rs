@@ -4,6 +4,7 @@ use super::{Site, receive, until, until_alarm};
 use crate::common::{Broker, get, refused};
 use packhorse_client::AckMode;
 use packhorse_postgres::{PASSWORD, url_at};
+use packhorse_test_support::binary;
 use std::net::{TcpListener, TcpStream};
 use std::process::{Command, Stdio};
 
@@ -197,7 +198,12 @@ fn the_connect_timeout_applies_to_each_address_of_a_host_name() {
     });
     let url =
         url_at(&[port]).replace("127.0.0.1", "db.test") + "?sslmode=disable&connect_timeout=8";
-    let (code, error) = refused(with_hosts(&[crate::common::BIN, "store", "upgrade", &url]));
+    let (code, error) = refused(with_hosts(&[
+        binary().to_str().unwrap(),
+        "store",
+        "upgrade",
+        &url,
+    ]));
     assert_eq!(code, Some(0), "{error}");
     silent.set_nonblocking(true).unwrap();
     assert!(

@@ -3,26 +3,23 @@
 use super::{Site, until};
 use crate::common::{get, get_text, packhorse};
 use packhorse_certs::Authority;
-use packhorse_postgres::ReservedPort;
+use packhorse_test_support::{BrokerProcess, Log, ReservedPort};
 use rustix::process::Signal;
 use std::net::TcpStream;
-use std::process::{Child, Command, Stdio};
+use std::process::Command;
 
 /// A second process of node `a`.
 struct Standby {
-    process: Child,
+    _process: BrokerProcess,
     url: String,
 }
 
 impl Standby {
     fn start(mut serve: Command) -> Standby {
         let http = ReservedPort::any();
-        serve
-            .arg("--http")
-            .arg(http.address().to_string())
-            .stdout(Stdio::null());
+        serve.arg("--http").arg(http.address().to_string());
         let standby = Standby {
-            process: serve.spawn().unwrap(),
+            _process: BrokerProcess::spawn(&mut serve, Log::Inherit).unwrap(),
             url: format!("http://{}", http.address()),
         };
         until("the listener", || {
@@ -46,12 +43,6 @@ impl Standby {
             .unwrap();
         assert!(output.status.success(), "{words:?}: {output:?}");
         String::from_utf8(output.stdout).unwrap()
-    }
-}
-
-impl Drop for Standby {
-    fn drop(&mut self) {
-        let _ = self.process.kill().and_then(|()| self.process.wait());
     }
 }
 

@@ -1,6 +1,7 @@
 //! The limits on what commands read whole.
 
 use super::*;
+use packhorse_test_support::binary;
 use std::fs::File;
 
 /// Runs a command with 3 GiB of address space, so that a missing limit cannot exhaust the machine. Returns its error.
@@ -11,7 +12,7 @@ fn refusal(rig: &Rig, line: &str, input: &str) -> String {
             "-c",
             r#"ulimit -v 3145728; ulimit -f 1048576; exec "$@""#,
             "sh",
-            crate::common::BIN,
+            binary().to_str().unwrap(),
         ])
         .args(words(line));
     command
