@@ -47,6 +47,11 @@ pub(crate) fn run(arguments: &[String]) -> Result<(), String> {
         packages.insert("packhorse-broker".into());
     }
 
+    // Most tests of the binary are in a package of their own.
+    if packages.contains("packhorse") {
+        packages.insert("packhorse-system-tests".into());
+    }
+
     let mut steps = vec!["fmt", "clippy"];
     if packages.is_empty() {
         println!("no crate has changed; name a crate to run its tests");

@@ -30,6 +30,7 @@ const PLACES: &[(&str, &str)] = &[
     ("core/history", "checker"),
     ("shell", "shell"),
     ("apps", "command line"),
+    ("testing/system", "command line"),
     ("testing/sim", SIMULATOR),
     ("testing/crash", BINARY),
     ("testing/client", SIMULATOR),

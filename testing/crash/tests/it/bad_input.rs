@@ -4,16 +4,16 @@
 //! | case | where |
 //! |---|---|
 //! | name too long, control characters | here, over AMQP and HTTP |
-//! | message over the limit | here; `packhorse send` in `apps/packhorse/tests/it/verbs.rs` |
+//! | message over the limit | here; `packhorse send` in `testing/system/tests/it/verbs.rs` |
 //! | frame over the limit | here |
 //! | wrong protocol header, TLS to a plain port | here |
 //! | bad SASL | here; every malformed form in `hostile/frames.rs` (`bad_logins`) |
-//! | bad configuration key, flag, environment | `apps/packhorse/tests/it/start.rs` |
-//! | data directory of another version | `apps/packhorse/tests/it/start.rs` |
-//! | data directory in use | `apps/packhorse/tests/it/start.rs` |
+//! | bad configuration key, flag, environment | `testing/system/tests/it/start.rs` |
+//! | data directory of another version | `testing/system/tests/it/start.rs` |
+//! | data directory in use | `testing/system/tests/it/start.rs` |
 //! | data directory damaged, without its STORE | here |
-//! | port in use | `apps/packhorse/tests/it/start.rs` |
-//! | disk full at start | `storage.rs`; an operating system error in `apps/packhorse/tests/it/start.rs` |
+//! | port in use | `testing/system/tests/it/start.rs` |
+//! | disk full at start | `storage.rs`; an operating system error in `testing/system/tests/it/start.rs` |
 //! | features that are not implemented | here |
 
 use packhorse_client_core::codec::{

@@ -1,7 +1,7 @@
 //! Storage that fails or fills up under load. The broker must confirm only durable messages and report the problem, and
 //! the next start must find every confirmed message.
 //!
-//! A write that fails without load and a start without free space are tested in `apps/packhorse/tests/it/start.rs`.
+//! A write that fails without load and a start without free space are tested in `testing/system/tests/it/start.rs`.
 
 use packhorse_crash::{Books, Broken, Broker, Consumer, Producer, serve};
 use rustix::mount::{MountFlags, UnmountFlags, mount, unmount};

@@ -1,4 +1,5 @@
-//! Integration tests of the `packhorse` binary, run as a real process.
+//! Integration tests of the `packhorse` binary, run as a real process. Build it first with
+//! `cargo build`. This crate is internal and offers no stable interface.
 
 mod access_matrix;
 mod addresses;
