@@ -36,6 +36,35 @@ fn a_listener_that_rolls_back_always_gets_the_first_message() {
     });
 }
 
+#[test]
+fn a_rollback_in_a_listener_neither_deadlocks_nor_reorders() {
+    everywhere(async |world| {
+        world.fill(0..3).await?;
+        let session = &world.session(AckMode::Transacted).await?;
+        let consumer = &session.consumer(QUEUE).await?;
+        let seen = &RefCell::new(Vec::new());
+
+        let listener = consumer.listen(|message| async move {
+            seen.borrow_mut().push(number(&message));
+            if number(&message) == 1 && message.delivery_count() <= 2 {
+                session.rollback().await?;
+                return Ok(());
+            }
+
+            session.commit().await?;
+            if number(&message) == 2 {
+                consumer.close().await?;
+            }
+            Ok(())
+        });
+        listener.await?;
+
+        // The prefetched message 2 has not overtaken message 1.
+        assert_eq!(seen.take(), [0, 1, 1, 1, 2]);
+        Ok(())
+    });
+}
+
 /// Fault scenario FS-88.
 #[test]
 fn close_and_stop_from_a_listener_return_or_fail_clearly() {

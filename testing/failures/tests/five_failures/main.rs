@@ -7,11 +7,10 @@
 //!
 //! `docs/reference/fault-scenarios.md` lists the variations that other tests cover.
 
+mod application;
 mod blocked_bridge;
 mod lost_delivery;
 mod lost_prepared_transaction;
 mod rollback_deadlock;
-#[path = "../../../client/src/simulated.rs"]
-mod simulated;
 mod stranded_message;
 mod support;
