@@ -6,6 +6,7 @@
 //! back until the consumers have been served.
 
 use crate::consumers::{Demand, MAX_BLOCKED_CREDIT};
+use crate::entry::State;
 use crate::indexed::IndexedEntries;
 use crate::limits::Limit;
 use crate::transactions::Transactions;
@@ -16,8 +17,6 @@ pub(crate) struct BacklogView<'a> {
     pub(crate) entries: &'a IndexedEntries,
     pub(crate) transactions: &'a Transactions,
     pub(crate) paused: bool,
-    /// The number of entries that can be delivered.
-    pub(crate) ready: u64,
 }
 
 impl BacklogView<'_> {
@@ -99,7 +98,7 @@ impl BacklogView<'_> {
 
     /// Returns the demand for the entries that are still ready after a round of deliveries.
     pub(crate) fn unserved_demand(&self) -> Demand {
-        if self.paused || self.ready == 0 {
+        if self.paused || self.entries.counts().of(State::Available) == 0 {
             return Demand::default();
         }
 

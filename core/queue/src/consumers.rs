@@ -59,6 +59,22 @@ pub(crate) struct Leaving {
     pub(crate) oldest_is_back: bool,
 }
 
+impl Leaving {
+    /// The departure of a lost consumer that no message can have caused. Only the oldest delivery
+    /// would use an attempt, so that one counts as requeued already.
+    pub(crate) const EVICTED: Leaving = Leaving {
+        lost: true,
+        oldest_is_back: true,
+    };
+
+    pub(crate) fn new(lost: bool) -> Leaving {
+        Leaving {
+            lost,
+            oldest_is_back: false,
+        }
+    }
+}
+
 impl Consumer {
     pub(crate) fn credit(&self) -> u64 {
         if self.leaving.is_some() {

@@ -23,6 +23,12 @@ impl<'a, 't> Context<'a, 't> {
         Context { entries, turn, out }
     }
 
+    /// Lends the context to a view, which takes it by value.
+    #[inline(always)]
+    pub(crate) fn reborrow(&mut self) -> Context<'_, 't> {
+        Context::new(self.entries, self.turn, self.out)
+    }
+
     /// Shorthand for [`IndexedEntries::transition_or_panic`].
     #[inline(always)]
     pub(crate) fn transition(&mut self, level: u8, place: Place, event: Event) {

@@ -47,11 +47,24 @@ pub(crate) enum Progress {
 /// Gives ready entries to consumers, once their marks are durable and no probation is in the way.
 pub(crate) struct Dispatcher<'a, 't> {
     pub(crate) cx: Context<'a, 't>,
-    pub(crate) marks: &'a mut Marks,
-    pub(crate) suspects: &'a mut Lazy<Suspects>,
+    marks: &'a mut Marks,
+    suspects: &'a mut Lazy<Suspects>,
 }
 
-impl Dispatcher<'_, '_> {
+impl<'a, 't> Dispatcher<'a, 't> {
+    #[inline(always)]
+    pub(crate) fn new(
+        cx: Context<'a, 't>,
+        marks: &'a mut Marks,
+        suspects: &'a mut Lazy<Suspects>,
+    ) -> Self {
+        Dispatcher {
+            cx,
+            marks,
+            suspects,
+        }
+    }
+
     /// Lets the consumers with credit take turns. Returns whether `work` ran out.
     #[inline(always)]
     pub(crate) fn take_turns(&mut self, mut work: u32) -> bool {

@@ -10,7 +10,7 @@ mod scheduling;
 use crate::consumers::{ConsumerId, Consumers, Leaving};
 use crate::counts::PackedCounts;
 use crate::discard::DiscardReason;
-use crate::entries::{Change, Entries};
+use crate::entries::{Change, Entries, Setting};
 use crate::entry::{Event, State};
 use crate::exclusions::Exclusions;
 use crate::footprint::Lazy;
@@ -25,7 +25,7 @@ use crate::slot::{Flag, Slot};
 use crate::timers::Timers;
 use alloc::vec::Vec;
 use packhorse_model::{Policy, QueueId, Sequence};
-use packhorse_store::{RecoveredEntry, Ticket};
+use packhorse_store::{Op, RecoveredEntry, Ticket};
 
 /// Maximum entries per load of bodies.
 pub(crate) const LOAD_COUNT: u32 = 256;
@@ -496,6 +496,26 @@ impl IndexedEntries {
     }
 
     // Upkeep.
+
+    /// Changes a setting or a role, and adapts the matcher to it.
+    pub(crate) fn configure(&mut self, setting: Setting) {
+        let affects_matching = matches!(setting, Setting::Policy(_) | Setting::DeadLetters(_));
+        self.base.configure(setting);
+        if affects_matching {
+            self.matching.configure(&self.base, &self.consumers);
+        }
+    }
+
+    /// Writes the records that delete the queue, its back-offs and its commit times.
+    pub(crate) fn delete_from_store(&self, turn: &mut Turn<'_>) {
+        let id = self.id();
+        self.timers.delete_backoffs(&self.base, turn);
+        self.timers.commits.delete_all(id, turn.batch);
+
+        if self.base.is_registered() {
+            turn.batch.push(Op::QueueDelete { id });
+        }
+    }
 
     /// Frees the memory that is kept for reuse. Returns whether the queue has no entries and no
     /// pager.

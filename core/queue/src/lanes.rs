@@ -22,8 +22,10 @@ pub use resolve::{Reclaim, Resolved};
 
 use crate::entry::{Event, State};
 use crate::footprint::Empty;
+use crate::history::NONE;
 use crate::indexed::IndexedEntries;
 use crate::input::Turn;
+use crate::slot::Slot;
 use packhorse_model::{LaneId, Sequence, SortedMap};
 use packhorse_store::{Handover, HandoverRun, OriginRun, RecoveredLane, Runs};
 
@@ -55,6 +57,13 @@ impl Lanes {
                 .find_map(|run| run.key_of(sequence))
                 .map(|number| (lane, epoch, number))
         })
+    }
+
+    /// Returns whether a waiting entry was reclaimed in doubt, so that the peer's answer may still
+    /// remove it. Such an entry always has a history, which is cheaper to test.
+    #[inline]
+    pub(crate) fn awaits_answer_for(&self, slot: &Slot) -> bool {
+        slot.packed.history != NONE && self.handover_of(slot.sequence).is_some()
     }
 
     pub(crate) fn handovers(&self, lane: LaneId) -> impl Iterator<Item = (u64, &HandoverRun)> {

@@ -13,13 +13,14 @@
 //! 3. `limits`, `entries` and `indexed`: the three layers of a queue's state.
 //! 4. `queue`: the public methods, which call the owner of each feature
 //!    (`docs/decisions/0044-queue-owners.md`).
-//! 5. `dispatch` and `settle`: the path of a delivery.
+//! 5. `intake`, `round`, `dispatch` and `settle`: the path of a message.
 #![no_std]
 
 extern crate alloc;
 #[cfg(test)]
 extern crate std;
 
+mod activity;
 mod backlog;
 mod browse;
 mod consumers;
@@ -32,12 +33,14 @@ mod dispatch;
 mod duplicates;
 mod entries;
 pub mod entry;
+mod eviction;
 mod exclusions;
 mod footprint;
 mod history;
 mod indexed;
 mod input;
 mod inspect;
+mod intake;
 mod lanes;
 mod latency;
 mod limits;
@@ -52,8 +55,10 @@ mod planted;
 mod queue;
 pub mod relocate;
 mod returns;
+mod round;
 mod settle;
 mod slot;
+mod subscribers;
 pub mod suspects;
 mod timers;
 mod transactions;

@@ -1,13 +1,19 @@
-//! Operators' commands that run in slices: purges and moves.
+//! Operators' commands: purges and moves, which run in slices, and the deletion of one entry.
 
 mod moves;
 mod purge;
 
 pub use moves::MoveKind;
 
-use crate::footprint::Empty;
+use crate::discard::DiscardReason;
+use crate::entry::State;
+use crate::footprint::{Empty, Lazy};
+use crate::indexed::IndexedEntries;
+use crate::input::Turn;
+use crate::relocate::Relocations;
 use alloc::collections::VecDeque;
 use moves::Mover;
+use packhorse_model::Sequence;
 use purge::Purge;
 
 /// The running commands of a queue, each kind in the order of arrival.
@@ -28,4 +34,30 @@ impl Commands {
     pub(crate) fn is_empty(&self) -> bool {
         self.purges.is_empty() && self.moves.is_empty()
     }
+}
+
+/// Deletes an entry, unless a consumer, a transaction, a lane or a move has it. Returns whether the
+/// entry was deleted.
+pub(crate) fn delete_entry(
+    entries: &mut IndexedEntries,
+    relocations: &mut Lazy<Relocations>,
+    sequence: Sequence,
+    turn: &mut Turn<'_>,
+) -> bool {
+    let Some((level, place, state)) = entries.find_live(sequence) else {
+        return false;
+    };
+    if !matches!(state, State::Available | State::Scheduled | State::Damaged) {
+        return false;
+    }
+
+    // Among relocations, only an operator's move has no dead-letter reason.
+    let is_being_moved =
+        relocations.contains(level, sequence) && relocations.reason(level, sequence).is_none();
+    if is_being_moved {
+        return false;
+    }
+
+    relocations.discard(entries, level, place, DiscardReason::MessageDeleted, turn);
+    true
 }

@@ -29,6 +29,7 @@ impl PendingWork<'_, '_> {
     ///
     /// Breaks if consumers must wait, either for the rest of this work or for an answer that wakes
     /// the queue. In both variants, the value says whether more can be done at once.
+    #[cold]
     pub(crate) fn run(&mut self, work: &mut u32, trims_last: bool) -> ControlFlow<bool, bool> {
         if !self.run_timers(work) {
             return ControlFlow::Break(true);
@@ -63,6 +64,7 @@ impl PendingWork<'_, '_> {
 
     /// Applies expiry, last values and limits to the entries that deliveries have left, for which
     /// consumers still have this `demand`. Returns whether more can be done at once.
+    #[cold]
     pub(crate) fn trim_backlog(&mut self, demand: Demand, mut work: u32) -> bool {
         let cx = &mut self.cx;
         if !cx

@@ -1,21 +1,22 @@
-//! The public interface of a queue. It holds the entries and the owner of each feature, and decides
-//! which owner is called when.
+//! The public interface of a queue. [`Queue`] holds the entries and the state of each feature, and
+//! passes every call on to the part that implements it.
 
+use crate::activity::Activity;
 use crate::backlog::BacklogView;
 use crate::browse::Browsers;
 use crate::consumers::{ConsumerId, Leaving};
 use crate::context::Context;
 use crate::counts::Stats;
-use crate::discard::{DiscardReason, Discards};
-use crate::dispatch::Dispatcher;
+use crate::discard::Discards;
 use crate::duplicates::{Duplicates, IdBounds, Known};
 use crate::entries::{Entries, Setting};
 use crate::entry::{Event, State};
+use crate::eviction::Eviction;
 use crate::footprint::Lazy;
-use crate::history::NONE;
 use crate::indexed::IndexedEntries;
-use crate::input::{Answer, DeliveryKey, Effect, Enqueue, Input, Turn};
+use crate::input::{Answer, DeliveryKey, Effect, Input, Turn};
 use crate::inspect::EntryView;
+use crate::intake::{self, Intake};
 use crate::lanes::{
     Arrival, Arrivals, Arrived, Backlog, Departed, Departure, Departures, LaneCursor, Lanes,
     Reclaim, Resolved,
@@ -23,14 +24,15 @@ use crate::lanes::{
 use crate::latency::Latency;
 use crate::limits::{Limit, OpenWork};
 use crate::marks::Marks;
-use crate::matching::{Contents, MatchingStats, Merge, NoContents};
-use crate::operator::{Commands, MoveKind};
+use crate::matching::{Contents, MatchingStats, NoContents};
+use crate::operator::{self, Commands, MoveKind};
 use crate::options::{ConsumerOptions, Passive};
 use crate::paging::Window;
-use crate::pending::PendingWork;
 use crate::relocate::{Cause, Relocations};
+use crate::round::Round;
 use crate::settle::{Past, Settlement};
-use crate::slot::{Flag, Slot};
+use crate::slot::Slot;
+use crate::subscribers::Subscribers;
 use crate::suspects::Suspects;
 use crate::timers::Backoff;
 use crate::transactions::{PartItem, Parts, Transactions};
@@ -39,14 +41,14 @@ use alloc::collections::BTreeMap;
 use alloc::string::String;
 use alloc::sync::Arc;
 use alloc::vec::Vec;
-use core::ops::{ControlFlow, Range};
+use core::ops::Range;
 use packhorse_model::{
     BrokerId, Content, Head, LaneId, OnFull, Origin, Overlay, Planted, Policy, QueueId, QueueName,
     QueueSettings, Reason, Resident, Seed, Sequence, TxnId, planted,
 };
 use packhorse_store::{
-    Batch, HandoverRun, LoadEntries, LoadedEntries, Meta, Op, OriginRun, RecoveredEntry,
-    RecoveredLane, RecoveredPage, Ticket,
+    Batch, HandoverRun, LoadEntries, LoadedEntries, Meta, Op, OriginRun, RecoveredLane,
+    RecoveredPage, Ticket,
 };
 
 /// A queue: a state machine without I/O, owned by one shard.
@@ -109,7 +111,7 @@ pub struct Queue {
     lanes: Lazy<Lanes>,
     /// An operator has paused delivery.
     paused: bool,
-    /// Caches [`Queue::compute_pending_work`], so that a plain dispatch tests one flag.
+    /// Caches [`Activity::has_pending_work`], so that a plain dispatch tests one flag.
     has_pending_work: bool,
 }
 
@@ -222,14 +224,7 @@ impl Queue {
     /// Gives a consumer or browser its options, directly after it has subscribed. A browser uses
     /// only the selector.
     pub fn set_consumer_options(&mut self, id: ConsumerId, options: ConsumerOptions) {
-        if options == ConsumerOptions::default() {
-            return;
-        }
-
-        let Some(index) = self.entries.consumers().index(id) else {
-            return self.browsers.set_options(id, options);
-        };
-        self.entries.set_options(id, index, options);
+        self.subscribers().set_options(id, options);
     }
 
     /// Makes a consumer passive for good, so that no other waits for it. Dispatch afterwards.
@@ -266,13 +261,8 @@ impl Queue {
     }
 
     fn configure(&mut self, setting: Setting) {
-        let affects_matching = matches!(setting, Setting::Policy(_) | Setting::DeadLetters(_));
-        self.entries.base.configure(setting);
-        if affects_matching {
-            let (matching, entries, consumers) = self.entries.split_matching();
-            matching.configure(entries, consumers);
-        }
-        self.has_pending_work = self.compute_pending_work();
+        self.entries.configure(setting);
+        self.has_pending_work = self.activity().has_pending_work();
     }
 
     // Recovery.
@@ -327,31 +317,6 @@ impl Queue {
             .restore_history(sequence, deliveries, overlay, turn);
     }
 
-    fn on_recovered(
-        &mut self,
-        mut entry: RecoveredEntry,
-        turn: &mut Turn<'_>,
-        out: &mut Vec<Effect>,
-    ) {
-        let letter = match &mut entry.overlay {
-            Some(overlay) if overlay.leaves() => overlay.dead_letter.take(),
-            _ => None,
-        };
-        let blame = entry.suspect;
-        let slot = self.entries.recover_entry(entry);
-        if let Some(blame) = blame {
-            self.suspects.recover(&mut self.entries.base, &slot, blame);
-        }
-
-        if let Some(letter) = letter {
-            let cx = &mut Context::new(&mut self.entries, turn, out);
-            self.relocations.resume_dead_letter(cx, &slot, *letter);
-        } else if slot.packed.is_timed() {
-            self.entries
-                .start_timers(slot.packed.level(), slot.sequence, turn);
-        }
-    }
-
     // Inputs.
 
     /// Applies an input. Work that it leaves is done by the next dispatch.
@@ -362,7 +327,7 @@ impl Queue {
         out: &mut Vec<Effect>,
     ) -> Answer {
         match input {
-            Input::Enqueue(message) => return Answer::Entered(self.enqueue(message, turn)),
+            Input::Enqueue(message) => return Answer::Entered(self.intake(turn).enqueue(message)),
             Input::Durable { up_to } => {
                 self.on_durable(up_to, turn);
                 if self.transactions.awaits().is_some() {
@@ -379,34 +344,12 @@ impl Queue {
                 self.browsers.add(consumer);
                 self.has_pending_work = true;
             }
-            Input::Unsubscribe { consumer, lost } => self.unsubscribe(
-                consumer,
-                Leaving {
-                    lost,
-                    oldest_is_back: false,
-                },
-            ),
-            // Only a lost consumer's oldest delivery uses an attempt, so none counts as the oldest
-            // here.
-            Input::Evict { consumer } => self.unsubscribe(
-                consumer,
-                Leaving {
-                    lost: true,
-                    oldest_is_back: true,
-                },
-            ),
-            Input::Credit { consumer, limit } => {
-                let is_browser =
-                    self.browsers.len() > 0 && self.browsers.set_limit(consumer, limit);
-                if !is_browser {
-                    self.entries.consumers_mut().set_limit(consumer, limit);
-                    self.entries.expect_credit(consumer, 0);
-                }
-            }
+            Input::Unsubscribe { consumer, lost } => self.unsubscribe(consumer, Leaving::new(lost)),
+            Input::Evict { consumer } => self.unsubscribe(consumer, Leaving::EVICTED),
+            Input::Credit { consumer, limit } => self.subscribers().set_limit(consumer, limit),
             Input::BlockedCredit { consumer, credit } => {
                 self.entries.consumers_mut().set_blocked(consumer, credit)
             }
-
             Input::MarkExactly { consumer } => {
                 self.entries.consumers_mut().set_marks_exactly(consumer)
             }
@@ -431,7 +374,10 @@ impl Queue {
                 };
                 self.entries.on_loaded(buffer, loaded, skip, turn, out);
             }
-            Input::Recovered(entry) => self.on_recovered(*entry, turn, out),
+            Input::Recovered(entry) => {
+                let cx = &mut Context::new(&mut self.entries, turn, out);
+                intake::recover(cx, &mut self.suspects, &mut self.relocations, *entry);
+            }
 
             // Moves between queues.
             Input::Reserve {
@@ -441,14 +387,10 @@ impl Queue {
                 deliveries,
                 overlay,
             } => {
-                return Answer::Entered(self.entries.base.reserve(
-                    head,
-                    content,
-                    stored,
-                    deliveries,
-                    Some(overlay),
-                    turn,
-                ));
+                let entries = &mut self.entries.base;
+                let sequence =
+                    entries.reserve(head, content, stored, deliveries, Some(overlay), turn);
+                return Answer::Entered(sequence);
             }
             Input::ReserveCopy {
                 head,
@@ -456,14 +398,8 @@ impl Queue {
                 stored,
                 overlay,
             } => {
-                let sequence = self
-                    .entries
-                    .base
-                    .reserve(head, content, stored, 0, overlay, turn);
-                self.entries.base.stage_copy(&head, sequence);
-                if head.persistent() && head.due_ms().is_none() {
-                    self.marks.on_stored(&self.entries, sequence, turn);
-                }
+                let intake = self.intake(turn);
+                let sequence = intake.reserve_copy(head, content, stored, overlay);
                 return Answer::Entered(sequence);
             }
             Input::Arrived { level, sequence } => {
@@ -499,10 +435,9 @@ impl Queue {
                 limit,
                 strip_ttl,
             } => {
-                let below = self.entries.base.next_sequence();
-                let count = limit.min(self.ready());
+                let kind = MoveKind::Plain { strip_ttl };
                 self.commands
-                    .begin_move(token, below, count, MoveKind::Plain { strip_ttl });
+                    .move_oldest(&self.entries.base, token, limit, kind);
                 self.has_pending_work = true;
             }
 
@@ -513,10 +448,8 @@ impl Queue {
                 content,
                 identity,
             } => {
-                return Answer::Settled(
-                    self.parts(turn, out)
-                        .stage_add(txn, head, content, identity),
-                );
+                let mut parts = self.parts(turn, out);
+                return Answer::Settled(parts.stage_add(txn, head, content, identity));
             }
             Input::StageSettle { txn, key, outcome } => {
                 return Answer::Settled(self.parts(turn, out).stage_settle(txn, key, outcome));
@@ -559,13 +492,11 @@ impl Queue {
                 lowest,
                 next,
             } => {
-                return Answer::Floor(self.duplicates.open_producer(
-                    self.entries.id(),
-                    producer,
-                    lowest,
-                    next,
-                    turn,
-                ));
+                let id = self.id();
+                let floor = self
+                    .duplicates
+                    .open_producer(id, producer, lowest, next, turn);
+                return Answer::Floor(floor);
             }
             Input::Look { identity, txn } => {
                 let known = self.duplicates.look_up(&identity, txn, turn.broker_ms);
@@ -585,7 +516,10 @@ impl Queue {
             Input::RecoveredProducer(producer) => self.duplicates.recover_producer(*producer),
 
             // The queue itself.
-            Input::Delete => self.delete(turn, out),
+            Input::Delete => {
+                self.transactions.discard_files(out);
+                self.entries.delete_from_store(turn);
+            }
             Input::Settings(settings) => {
                 self.configure(Setting::Own(settings.clone()));
                 turn.batch.push(Op::QueueChange {
@@ -601,10 +535,7 @@ impl Queue {
     /// used.
     #[inline]
     pub fn expect_credit(&mut self, id: ConsumerId, further: u32) {
-        if self.entries.consumers().len() > 0 {
-            self.entries.consumers_mut().set_further(id, further);
-        }
-        self.entries.expect_credit(id, further);
+        self.subscribers().expect_credit(id, further);
     }
 
     /// Takes the store's answer. Returns how many entries it lacks, which means that the store is
@@ -629,68 +560,24 @@ impl Queue {
         turn: &mut Turn<'_>,
         out: &mut Vec<Effect>,
     ) {
-        if !readable && let Some((level, place, state)) = self.entries.find_live(sequence) {
-            match state {
-                State::Available => self.entries.set_aside(level, place, turn, out),
-                State::Acquired | State::Moving => self.browsers.skip(level, sequence),
-                _ => {}
-            }
-        }
-
-        if let Some(matcher) = self.entries.matching_mut().matcher_mut() {
-            matcher.on_loaded(None);
-        }
-    }
-
-    fn enqueue(&mut self, message: Enqueue, turn: &mut Turn<'_>) -> Sequence {
-        let slot = self.entries.base.append(message, turn);
-        if slot.packed.state() == State::Available {
-            self.entries.index_new(&slot, turn);
-        }
-        if slot.packed.persistent() && slot.packed.head().due_ms().is_none() {
-            self.marks.on_stored(&self.entries, slot.sequence, turn);
-        }
-        slot.sequence
+        let skip = |level| self.browsers.skip(level, sequence);
+        self.entries
+            .on_prefix_loaded(sequence, readable, skip, turn, out);
     }
 
     fn on_durable(&mut self, up_to: Ticket, turn: &mut Turn<'_>) {
-        self.entries.base.set_durable(up_to);
-        self.marks.on_durable(up_to);
-        self.entries.show_staged(|ticket| ticket <= up_to, turn);
-
-        while let Some((level, place)) = self.entries.base.pop_held() {
-            // A held entry is staged if it has come back over a lane to its original position.
-            if self.entries.slot(level, place).packed.state() == State::Staged {
-                self.entries
-                    .transition_or_panic(level, place, Event::Durable, turn);
-            }
-            if self.suspects.any() {
-                self.suspects
-                    .on_hold_ended(&mut self.entries, level, place, turn);
-            }
-        }
-    }
-
-    fn delete(&self, turn: &mut Turn<'_>, out: &mut Vec<Effect>) {
-        let id = self.id();
-        self.transactions.discard_files(out);
-
-        let timers = self.entries.timers();
-        timers.delete_backoffs(&self.entries.base, turn);
-        timers.commits.delete_all(id, turn.batch);
-
-        if self.entries.base.is_registered() {
-            turn.batch.push(Op::QueueDelete { id });
-        }
+        let intake = Intake {
+            entries: &mut self.entries,
+            marks: &mut self.marks,
+            turn,
+        };
+        intake.on_durable(up_to, &self.suspects);
     }
 
     fn unsubscribe(&mut self, consumer: ConsumerId, leaving: Leaving) {
-        if let Some(browsers) = self.browsers.allocated()
-            && browsers.remove(consumer)
-        {
-            self.has_pending_work = self.compute_pending_work();
-        } else {
-            self.entries.unsubscribe(consumer, leaving);
+        let was_browser = self.subscribers().remove(consumer, leaving);
+        if was_browser {
+            self.has_pending_work = self.activity().has_pending_work();
         }
     }
 
@@ -711,125 +598,25 @@ impl Queue {
         budget: u32,
         out: &mut Vec<Effect>,
     ) -> bool {
-        let mut work = budget;
         if planted(Planted::ShowEarly) {
-            // What was handed to the store before this turn counts as durable.
+            // The fault treats every batch before this turn's as durable.
             self.on_durable(Ticket(turn.ticket.0 - 1), turn);
         }
 
-        if self.suspects.any() {
-            self.suspects.before_dispatch(
-                &mut Context::new(&mut self.entries, turn, out),
-                &mut self.relocations,
-            );
-        }
-        if let Some(relocations) = self.relocations.allocated() {
-            relocations.retry_dead_letters(&mut Context::new(&mut self.entries, turn, out));
-        }
-
-        if self.entries.consumers().leaving().is_some()
-            && !self.settlement(turn, out).return_abandoned(&mut work)
-        {
-            return true;
-        }
-
-        let mut more = false;
-        // Waiting consumers get their messages before any is dropped or superseded.
-        let trims_last = self.has_pending_work && self.backlog_view().may_have_demand();
-        let is_due =
-            |deadline: Option<u64>| deadline.is_some_and(|at_us| at_us <= turn.now.mono_us);
-        if self.has_pending_work
-            || is_due(self.entries.timers().next_deadline())
-            || is_due(self.relocations.expiry_queue().next_deadline())
-        {
-            match self.run_pending_work(&mut work, trims_last, contents, turn, out) {
-                ControlFlow::Continue(has_more) => more = has_more,
-                ControlFlow::Break(has_more) => return has_more,
-            }
-        }
-
-        more |= self.deliver(work, contents, turn, out);
-        if trims_last || self.entries.timers().has_deferred() {
-            more |= self.trim_backlog(work, contents, turn, out);
-        }
-        more
-    }
-
-    /// Makes up to `work` deliveries. Returns whether more can be done at once.
-    #[inline(always)]
-    fn deliver(
-        &mut self,
-        work: u32,
-        contents: &mut dyn Contents,
-        turn: &mut Turn<'_>,
-        out: &mut Vec<Effect>,
-    ) -> bool {
-        let mut more = false;
-        if self.entries.matching().has_matcher() {
-            let is_matching = self.entries.is_matching();
-            let is_paused = self.paused;
-            more = self
-                .dispatcher(turn, out)
-                .run_searches(work, is_paused, contents);
-            if is_matching {
-                // The last grouped message may have gone, which leaves the rest to plain dispatch.
-                return more || !self.entries.is_matching();
-            }
-        }
-
-        if !self.paused {
-            more |= self.dispatcher(turn, out).take_turns(work);
-        }
-        more
-    }
-
-    /// Carries out decided transactions, and then the [`PendingWork`]. The result is as for
-    /// [`PendingWork::run`].
-    #[cold]
-    fn run_pending_work(
-        &mut self,
-        work: &mut u32,
-        trims_last: bool,
-        contents: &mut dyn Contents,
-        turn: &mut Turn<'_>,
-        out: &mut Vec<Effect>,
-    ) -> ControlFlow<bool, bool> {
-        if self.transactions.has_decided() && !self.parts(turn, out).end_parts(work) {
-            return ControlFlow::Break(true);
-        }
-
-        let first_drawn = self.transactions.first_drawn();
-        let mut pending = self.pending_work(contents, turn, out);
-        let has_yielded = pending.run(work, trims_last)?;
-        let has_more_to_browse = pending.serve_browsers(first_drawn);
-        self.has_pending_work = self.compute_pending_work();
-
-        if self.commands.move_is_open() {
-            return ControlFlow::Break(has_more_to_browse);
-        }
-        ControlFlow::Continue(has_more_to_browse || has_yielded)
-    }
-
-    #[cold]
-    fn trim_backlog(
-        &mut self,
-        work: u32,
-        contents: &mut dyn Contents,
-        turn: &mut Turn<'_>,
-        out: &mut Vec<Effect>,
-    ) -> bool {
-        let demand = self.backlog_view().unserved_demand();
-        self.pending_work(contents, turn, out)
-            .trim_backlog(demand, work)
-    }
-
-    /// Returns whether a dispatch has work other than deliveries and timers.
-    fn compute_pending_work(&self) -> bool {
-        self.transactions.has_decided()
-            || self.entries.base.capacity.drops()
-            || !self.commands.is_empty()
-            || self.browsers.len() > 0
-            || self.entries.matching().keeps_last_values()
+        let round = Round {
+            cx: Context::new(&mut self.entries, turn, out),
+            contents,
+            marks: &mut self.marks,
+            suspects: &mut self.suspects,
+            transactions: &mut self.transactions,
+            duplicates: &mut self.duplicates,
+            relocations: &mut self.relocations,
+            commands: &mut self.commands,
+            browsers: &mut self.browsers,
+            has_pending_work: &mut self.has_pending_work,
+            paused: self.paused,
+        };
+        round.run(budget)
     }
 
     // Polling.
@@ -965,14 +752,11 @@ impl Queue {
     #[inline(never)]
     fn sweep(&mut self, window: Window, turn: &mut Turn<'_>) -> bool {
         let is_in_use = |entries: &Entries, slot: &Slot| {
-            let Slot {
-                sequence,
-                ref packed,
-            } = *slot;
-            (packed.state() == State::Scheduled
-                && self.relocations.contains(packed.level(), sequence))
-                || self.suspects.is_suspect(entries, sequence, packed.history)
-                || (packed.history != NONE && self.lanes.handover_of(sequence).is_some())
+            self.relocations.has_scheduled(slot)
+                || self
+                    .suspects
+                    .is_suspect(entries, slot.sequence, slot.packed.history)
+                || self.lanes.awaits_answer_for(slot)
         };
         self.entries.paging().sweep(window, &is_in_use, turn)
     }
@@ -1024,21 +808,8 @@ impl Queue {
         turn: &mut Turn<'_>,
         out: &mut Vec<Effect>,
     ) -> Vec<Departed> {
-        let mut departed = Vec::new();
-        let peer = departure.lane.peer;
-        if !self.entries.matching().restricts(peer) {
-            self.leave(departure, cursor, eligible, &mut departed, turn, out);
-            return departed;
-        }
-
-        let merge = Merge::begin(&mut self.entries, peer, cursor, eligible, contents, turn);
-        if let Some(mut merge) = merge {
-            self.departures(turn, out)
-                .leave_each(departure, &mut departed, |entries, _, out| {
-                    merge.next(entries, out)
-                });
-        }
-        departed
+        self.departures(turn, out)
+            .leave_matching(departure, cursor, eligible, contents)
     }
 
     /// As [`Queue::leave`], for entries that are not due yet. Their heads have the due time.
@@ -1086,17 +857,7 @@ impl Queue {
         turn: &Turn<'_>,
         out: &mut Vec<Effect>,
     ) -> Backlog {
-        if !self.entries.matching().restricts(peer) {
-            return self.backlog(cursor, eligible);
-        }
-
-        let merge = Merge::begin(&mut self.entries, peer, cursor, eligible, contents, turn);
-        if let Some(mut merge) = merge
-            && let Err(backlog) = merge.next(&mut self.entries, out)
-        {
-            return backlog;
-        }
-        Backlog::Ready
+        cursor.backlog_matching(&mut self.entries, peer, eligible, contents, turn, out)
     }
 
     /// Removes the entries that the peer has stored under these numbers. Does not force a flush.
@@ -1287,25 +1048,7 @@ impl Queue {
     /// Deletes an entry, unless a consumer, a transaction, a lane or a move has it. Returns whether
     /// it did.
     pub fn delete_entry(&mut self, sequence: Sequence, turn: &mut Turn<'_>) -> bool {
-        let Some((level, place, State::Available | State::Scheduled | State::Damaged)) =
-            self.entries.find_live(sequence)
-        else {
-            return false;
-        };
-        let is_being_moved = self.relocations.contains(level, sequence)
-            && self.relocations.reason(level, sequence).is_none();
-        if is_being_moved {
-            return false;
-        }
-
-        self.relocations.discard(
-            &mut self.entries,
-            level,
-            place,
-            DiscardReason::MessageDeleted,
-            turn,
-        );
-        true
+        operator::delete_entry(&mut self.entries, &mut self.relocations, sequence, turn)
     }
 
     /// As [`crate::Input::Move`], for those of the given entries that are ready. Call
@@ -1318,17 +1061,10 @@ impl Queue {
         turn: &mut Turn<'_>,
         out: &mut Vec<Effect>,
     ) {
-        self.commands.begin_move(token, 0, 0, kind);
-        self.has_pending_work = true;
-
         let cx = &mut Context::new(&mut self.entries, turn, out);
-        for &sequence in sequences {
-            if let Some((level, place, State::Available)) = cx.entries.find_live(sequence) {
-                self.commands.on_offered(token);
-                self.relocations
-                    .divert(cx, level, place, Cause::Move { token, kind });
-            }
-        }
+        self.commands
+            .move_entries(cx, &mut self.relocations, token, sequences, kind);
+        self.has_pending_work = true;
     }
 
     /// Returns how many entries a purge has removed, unless it has ended. With `stop`, it removes
@@ -1492,19 +1228,7 @@ impl Queue {
         sequence: Sequence,
         buffer: u64,
     ) -> Option<(Head, Resident)> {
-        let Some(place) = self.entries.find(level, sequence) else {
-            return self.transactions.spill_ending(sequence, buffer);
-        };
-
-        let packed = &mut self.entries.slot_mut(level, place).packed;
-        let body = packed.only_copy_in(buffer)?;
-        packed.set(Flag::Stored, true);
-        let head = packed.head();
-
-        if let Some(pager) = self.entries.pager_mut() {
-            pager.on_spilled();
-        }
-        Some((head, body))
+        self.eviction(buffer).spill(level, sequence)
     }
 
     /// Replaces an entry's body by a `copy` if `buffer` has the only one. Returns false if the
@@ -1517,19 +1241,7 @@ impl Queue {
         buffer: u64,
         copy: &mut dyn FnMut(Resident) -> Resident,
     ) -> bool {
-        let Some(place) = self.entries.find(level, sequence) else {
-            return !self.transactions.has_decided();
-        };
-        if self.relocations.contains(level, sequence) {
-            return false;
-        }
-
-        let packed = &mut self.entries.slot_mut(level, place).packed;
-        if let Some(body) = packed.only_copy_in(buffer) {
-            let copied = copy(body);
-            packed.place(copied.buffer, copied.offset, copied.length);
-        }
-        true
+        self.eviction(buffer).vacate(level, sequence, copy)
     }
 
     /// Makes sure that the store knows the queue. Call it before handing the store a spilled body.
@@ -1575,15 +1287,7 @@ impl Queue {
 
     /// Returns the queue's statistics.
     pub fn stats(&self) -> Stats {
-        let (prepared_in, prepared_out) = self.transactions.prepared_counts();
-        Stats {
-            prepared_in,
-            prepared_out,
-            consumers: (self.entries.consumers().len() + self.browsers.len()) as u64,
-            credit: self.entries.consumers().credit() + self.browsers.credit(),
-            oldest_arrived_ms: self.entries.oldest_arrived_ms(),
-            ..self.entries.counts().with_totals().stats()
-        }
+        self.activity().stats()
     }
 
     /// Returns the queue's latency histograms.
@@ -1635,31 +1339,19 @@ impl Queue {
 
     /// Returns the lowest sequence number that may still be passed on.
     pub fn backlog_floor(&mut self) -> Sequence {
-        let ready = self.entries.first_ready();
-        let drawn = self.transactions.first_drawn();
-        [ready, drawn, self.entries.base.first_staged()]
-            .into_iter()
-            .flatten()
-            .min()
-            .unwrap_or(self.entries.base.next_sequence())
+        self.entries.backlog_floor(self.transactions.first_drawn())
     }
 
     /// Returns whether the queue has no messages, consumers, browsers, transactions or running
     /// operations.
     pub fn is_unused(&self) -> bool {
-        self.entries.counts().live_count() == 0
-            && self.entries.consumers().len() + self.browsers.len() == 0
-            && self.transactions().next().is_none()
-            && self.commands.is_empty()
+        self.activity().is_unused()
     }
 
     /// Returns whether deleting the queue now would interrupt a transaction, a dead letter or an
     /// operator's command.
     pub fn has_work_in_progress(&self) -> bool {
-        self.entries.counts().of(State::Removing) > 0
-            || self.transactions().next().is_some()
-            || !self.relocations.is_empty()
-            || !self.commands.is_empty()
+        self.activity().has_work_in_progress(&self.relocations)
     }
 
     /// Returns how many duplicate ids are known at this broker time, in milliseconds.
@@ -1681,7 +1373,7 @@ impl Queue {
         if self.waits() != self.awaits().is_some() {
             return Err("whether it waits is not what it waits for");
         }
-        if self.has_pending_work != self.compute_pending_work() {
+        if self.has_pending_work != self.activity().has_pending_work() {
             return Err("what is to be done in a dispatch is not known");
         }
         self.lanes.audit(&self.entries)
@@ -1700,22 +1392,7 @@ impl Queue {
     /// Returns whether a drain is complete: nothing that the consumer could get is ready, or about
     /// to be loaded or returned.
     pub fn quiet_for(&self, consumer: ConsumerId) -> bool {
-        if self.entries.consumers().leaving().is_some()
-            || self.transactions.has_decided()
-            || self.entries.awaits_superseding()
-            || self.entries.has_due_pages()
-        {
-            return false;
-        }
-        if self.ready() == 0 {
-            return true;
-        }
-
-        match self.entries.consumers().index(consumer) {
-            Some(_) if self.paused => true,
-            Some(index) => self.entries.has_nothing_for(consumer, index),
-            None => self.browsers.quiet(consumer),
-        }
+        self.activity().is_drained_for(consumer)
     }
 
     /// Returns the options of a consumer or browser. `None` stands for the defaults.
@@ -1955,15 +1632,40 @@ impl Queue {
     }
 
     #[inline]
-    fn dispatcher<'a, 't>(
-        &'a mut self,
-        turn: &'a mut Turn<'t>,
-        out: &'a mut Vec<Effect>,
-    ) -> Dispatcher<'a, 't> {
-        Dispatcher {
-            cx: Context::new(&mut self.entries, turn, out),
+    fn activity(&self) -> Activity<'_> {
+        Activity {
+            entries: &self.entries,
+            transactions: &self.transactions,
+            commands: &self.commands,
+            browsers: &self.browsers,
+            paused: self.paused,
+        }
+    }
+
+    #[inline]
+    fn intake<'a, 't>(&'a mut self, turn: &'a mut Turn<'t>) -> Intake<'a, 't> {
+        Intake {
+            entries: &mut self.entries,
             marks: &mut self.marks,
-            suspects: &mut self.suspects,
+            turn,
+        }
+    }
+
+    #[inline]
+    fn subscribers(&mut self) -> Subscribers<'_> {
+        Subscribers {
+            entries: &mut self.entries,
+            browsers: &mut self.browsers,
+        }
+    }
+
+    #[inline]
+    fn eviction(&mut self, buffer: u64) -> Eviction<'_> {
+        Eviction {
+            buffer,
+            entries: &mut self.entries,
+            transactions: &mut self.transactions,
+            relocations: &self.relocations,
         }
     }
 
@@ -2001,24 +1703,6 @@ impl Queue {
             entries: &self.entries,
             transactions: &self.transactions,
             paused: self.paused,
-            ready: self.ready(),
-        }
-    }
-
-    #[inline]
-    fn pending_work<'a, 't>(
-        &'a mut self,
-        contents: &'a mut dyn Contents,
-        turn: &'a mut Turn<'t>,
-        out: &'a mut Vec<Effect>,
-    ) -> PendingWork<'a, 't> {
-        PendingWork {
-            cx: Context::new(&mut self.entries, turn, out),
-            contents,
-            marks: &mut self.marks,
-            relocations: &mut self.relocations,
-            commands: &mut self.commands,
-            browsers: &mut self.browsers,
         }
     }
 
@@ -2027,15 +1711,7 @@ impl Queue {
         turn: &'a mut Turn<'t>,
         out: &'a mut Vec<Effect>,
     ) -> Departures<'a, 't> {
-        // Entries that are about to become ready again must not be overtaken, and expired ones must
-        // stay.
-        let is_blocked = self.paused
-            || self.entries.consumers().leaving().is_some()
-            || self.transactions.is_ending_part(&self.entries.base)
-            || self.commands.move_is_open()
-            || self.entries.awaits_superseding()
-            || self.entries.timers().is_due(turn);
-
+        let is_blocked = self.activity().blocks_departures(turn);
         Departures {
             lanes: &mut self.lanes,
             cx: Context::new(&mut self.entries, turn, out),

@@ -319,6 +319,12 @@ impl Relocations {
         self.pending.contains_key(&(level, sequence))
     }
 
+    /// Returns whether an entry is scheduled because it is on its way to another queue.
+    #[inline]
+    pub(crate) fn has_scheduled(&self, slot: &Slot) -> bool {
+        slot.packed.state() == State::Scheduled && self.contains(slot.packed.level(), slot.sequence)
+    }
+
     /// Returns why an entry is on its way to the dead-letter or expiry queue. An operator's move
     /// has no reason.
     pub(crate) fn reason(&self, level: u8, sequence: Sequence) -> Option<Reason> {

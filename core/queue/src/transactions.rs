@@ -352,9 +352,8 @@ pub(crate) struct Parts<'a, 't> {
 impl<'t> Parts<'_, 't> {
     #[inline]
     fn settlement(&mut self) -> Settlement<'_, 't> {
-        let cx = Context::new(self.cx.entries, self.cx.turn, self.cx.out);
         Settlement {
-            cx,
+            cx: self.cx.reborrow(),
             suspects: self.suspects,
             relocations: self.relocations,
         }

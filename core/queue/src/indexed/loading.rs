@@ -223,4 +223,27 @@ impl IndexedEntries {
             on_unreadable(self, place);
         }
     }
+
+    /// Resumes the searches that have waited for the start of a large message. An unreadable entry
+    /// is set aside if it is ready. If a consumer or lane has it, `skip` is called with its level.
+    pub(crate) fn on_prefix_loaded(
+        &mut self,
+        sequence: Sequence,
+        readable: bool,
+        skip: impl FnOnce(u8),
+        turn: &mut Turn<'_>,
+        out: &mut Vec<Effect>,
+    ) {
+        if !readable && let Some((level, place, state)) = self.find_live(sequence) {
+            match state {
+                State::Available => self.set_aside(level, place, turn, out),
+                State::Acquired | State::Moving => skip(level),
+                _ => {}
+            }
+        }
+
+        if let Some(matcher) = self.matching.matcher_mut() {
+            matcher.on_loaded(None);
+        }
+    }
 }

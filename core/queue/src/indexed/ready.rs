@@ -56,6 +56,14 @@ impl IndexedEntries {
             .or(self.first_barrier().map(|(barrier, _)| barrier))
     }
 
+    /// Returns the lowest sequence number that is ready or about to be. `first_drawn` is the lowest
+    /// that a commit in progress may add.
+    pub(crate) fn backlog_floor(&mut self, first_drawn: Option<Sequence>) -> Sequence {
+        let firsts = [self.first_ready(), first_drawn, self.base.first_staged()];
+        let lowest = firsts.into_iter().flatten().min();
+        lowest.unwrap_or(self.base.next_sequence())
+    }
+
     /// Returns the number of ready entries if consumers have refused them all or take only some,
     /// and otherwise 0.
     pub fn unwanted(&self) -> u64 {

@@ -3,11 +3,13 @@
 
 use crate::footprint::Lazy;
 use crate::indexed::IndexedEntries;
+use crate::input::{Effect, Turn};
 use crate::list::{List, Place, Seen};
+use crate::matching::{Contents, Merge};
 use crate::slot::Slot;
 use alloc::collections::VecDeque;
 use alloc::vec::Vec;
-use packhorse_model::{Origin, Sequence, SortedSet};
+use packhorse_model::{BrokerId, Origin, Sequence, SortedSet};
 
 /// Maximum entries that one call skips, which bounds a turn.
 pub(super) const SKIP_BUDGET: u32 = 4096;
@@ -108,6 +110,30 @@ impl LaneCursor {
     ) -> Backlog {
         let mut budget = SKIP_BUDGET;
         match self.next_eligible(entries, &mut budget, &mut eligible) {
+            Ok(_) => Backlog::Ready,
+            Err(backlog) => backlog,
+        }
+    }
+
+    /// Returns whether an `eligible` entry is ready that the peer's selectors and groups allow.
+    pub(crate) fn backlog_matching(
+        &mut self,
+        entries: &mut IndexedEntries,
+        peer: BrokerId,
+        eligible: impl FnMut(Sequence, u64, Option<&Origin>) -> bool,
+        contents: &mut dyn Contents,
+        turn: &Turn<'_>,
+        out: &mut Vec<Effect>,
+    ) -> Backlog {
+        if !entries.matching().restricts(peer) {
+            return self.backlog(entries, eligible);
+        }
+
+        let Some(mut merge) = Merge::begin(entries, peer, self, eligible, contents, turn) else {
+            // Local consumers choose first, and may leave something.
+            return Backlog::Ready;
+        };
+        match merge.next(entries, out) {
             Ok(_) => Backlog::Ready,
             Err(backlog) => backlog,
         }

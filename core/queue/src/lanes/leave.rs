@@ -8,6 +8,7 @@ use crate::footprint::Lazy;
 use crate::indexed::{IndexedEntries, LOAD_BYTES};
 use crate::input::Effect;
 use crate::list::Place;
+use crate::matching::{Contents, Merge};
 use crate::slot::Slot;
 use crate::timers::Timer;
 use alloc::boxed::Box;
@@ -81,9 +82,34 @@ impl Departures<'_, '_> {
         })
     }
 
+    /// Hands over the `eligible` entries that the peer's selectors and groups allow.
+    pub(crate) fn leave_matching(
+        &mut self,
+        departure: Departure,
+        cursor: &mut LaneCursor,
+        eligible: impl FnMut(Sequence, u64, Option<&Origin>) -> bool,
+        contents: &mut dyn Contents,
+    ) -> Vec<Departed> {
+        let mut departed = Vec::new();
+        let peer = departure.lane.peer;
+        if !self.cx.entries.matching().restricts(peer) {
+            self.leave(departure, cursor, eligible, &mut departed);
+            return departed;
+        }
+
+        let cx = &mut self.cx;
+        let merge = Merge::begin(cx.entries, peer, cursor, eligible, contents, cx.turn);
+        if let Some(mut merge) = merge {
+            self.leave_each(departure, &mut departed, |entries, _, out| {
+                merge.next(entries, out)
+            });
+        }
+        departed
+    }
+
     /// As [`Departures::leave`], for the entries that `next` returns. It is called again with each
     /// one that has left.
-    pub(crate) fn leave_each(
+    fn leave_each(
         &mut self,
         departure: Departure,
         departed: &mut Vec<Departed>,

@@ -7,6 +7,8 @@
 use super::Commands;
 use crate::context::Context;
 use crate::dispatch::Progress;
+use crate::entries::Entries;
+use crate::entry::State;
 use crate::footprint::Lazy;
 use crate::input::Effect;
 use crate::marks::Marks;
@@ -49,9 +51,40 @@ pub(super) struct Mover {
 }
 
 impl Commands {
-    /// Begins to move up to `left` ready entries below `below`. The caller may offer others itself.
+    /// Begins to move up to `limit` of the entries that are ready now, oldest first.
     #[cold]
-    pub(crate) fn begin_move(&mut self, token: u64, below: Sequence, left: u64, kind: MoveKind) {
+    pub(crate) fn move_oldest(
+        &mut self,
+        entries: &Entries,
+        token: u64,
+        limit: u64,
+        kind: MoveKind,
+    ) {
+        let count = limit.min(entries.counts().of(State::Available));
+        self.begin_move(token, entries.next_sequence(), count, kind);
+    }
+
+    /// Begins to move those of the given entries that are ready.
+    pub(crate) fn move_entries(
+        &mut self,
+        cx: &mut Context<'_, '_>,
+        relocations: &mut Lazy<Relocations>,
+        token: u64,
+        sequences: &[Sequence],
+        kind: MoveKind,
+    ) {
+        // All offers are made here, so the move selects no entries and only counts the answers.
+        self.begin_move(token, 0, 0, kind);
+
+        for &sequence in sequences {
+            if let Some((level, place, State::Available)) = cx.entries.find_live(sequence) {
+                self.mover(token).in_flight += 1;
+                relocations.divert(cx, level, place, Cause::Move { token, kind });
+            }
+        }
+    }
+
+    fn begin_move(&mut self, token: u64, below: Sequence, left: u64, kind: MoveKind) {
         self.moves.push_back(Mover {
             token,
             below,
@@ -152,9 +185,5 @@ impl Commands {
         } else {
             mover.left = 0;
         }
-    }
-
-    pub(crate) fn on_offered(&mut self, token: u64) {
-        self.mover(token).in_flight += 1;
     }
 }

@@ -131,6 +131,7 @@ impl Transactions {
 
 impl Parts<'_, '_> {
     /// Carries out decided parts. Returns false if `work` ran out.
+    #[inline(never)]
     pub(crate) fn end_parts(&mut self, work: &mut u32) -> bool {
         while let Some(mut ending) = self.transactions.ending.pop_front() {
             if ending.must_wait(&self.cx.entries.base) {

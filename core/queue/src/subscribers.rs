@@ -1,0 +1,58 @@
+//! Consumers and browsers share one space of ids. This module passes a request to whichever of the
+//! two has the id.
+
+use crate::browse::Browsers;
+use crate::consumers::{ConsumerId, Leaving};
+use crate::footprint::Lazy;
+use crate::indexed::IndexedEntries;
+use crate::options::ConsumerOptions;
+
+/// The consumers and the browsers of a queue.
+pub(crate) struct Subscribers<'a> {
+    pub(crate) entries: &'a mut IndexedEntries,
+    pub(crate) browsers: &'a mut Lazy<Browsers>,
+}
+
+impl Subscribers<'_> {
+    pub(crate) fn set_options(self, id: ConsumerId, options: ConsumerOptions) {
+        if options == ConsumerOptions::default() {
+            return;
+        }
+
+        match self.entries.consumers().index(id) {
+            Some(index) => self.entries.set_options(id, index, options),
+            None => self.browsers.set_options(id, options),
+        }
+    }
+
+    /// Sets the total number of deliveries that a consumer or browser allows.
+    #[inline]
+    pub(crate) fn set_limit(self, id: ConsumerId, limit: u64) {
+        let is_browser = self.browsers.len() > 0 && self.browsers.set_limit(id, limit);
+        if !is_browser {
+            self.entries.consumers_mut().set_limit(id, limit);
+            self.entries.expect_credit(id, 0);
+        }
+    }
+
+    /// Sets the credit that a consumer will get as soon as its present credit is used.
+    #[inline]
+    pub(crate) fn expect_credit(self, id: ConsumerId, further: u32) {
+        if self.entries.consumers().len() > 0 {
+            self.entries.consumers_mut().set_further(id, further);
+        }
+        self.entries.expect_credit(id, further);
+    }
+
+    /// Removes a consumer or browser. Returns whether it was a browser.
+    pub(crate) fn remove(self, id: ConsumerId, leaving: Leaving) -> bool {
+        if let Some(browsers) = self.browsers.allocated()
+            && browsers.remove(id)
+        {
+            return true;
+        }
+
+        self.entries.unsubscribe(id, leaving);
+        false
+    }
+}
