@@ -78,7 +78,7 @@ impl Activity<'_> {
 
         match self.entries.consumers().index(consumer) {
             Some(index) => self.paused || self.entries.has_nothing_for(consumer, index),
-            None => self.browsers.quiet(consumer),
+            None => self.browsers.is_caught_up(consumer),
         }
     }
 

@@ -34,6 +34,7 @@ impl BacklogView<'_> {
             return capacity.refuses(length);
         }
 
+        // A delayed message does not join the backlog now.
         if head.due_ms().is_some() {
             return None;
         }
@@ -44,7 +45,8 @@ impl BacklogView<'_> {
             length
         };
         let usage = capacity.ready_and_staged();
-        // Stop here if the message fits even without the deductions below.
+        // The deductions below visit every transaction and consumer, so stop here if the message
+        // fits without them.
         capacity.backlog_refuses(usage, length)?;
 
         // A transaction has no effect on other producers before its commit.
@@ -53,12 +55,14 @@ impl BacklogView<'_> {
         } else {
             self.transactions.uncommitted()
         };
-        let backlog = usage.without(uncommitted + self.entries.counts().unflushed_delayed);
-        capacity.backlog_refuses(backlog.without(self.demand_for_new_message()), length)
+        let soon_ready = usage.without(uncommitted + self.entries.counts().unflushed_delayed);
+        let backlog = soon_ready.without(self.demand_for_new_message());
+        capacity.backlog_refuses(backlog, length)
     }
 
-    /// Returns how many more messages of `mean_bytes` the queue takes, if it rejects by its ready
-    /// messages.
+    /// Returns how many more messages of `mean_bytes` fit, including those that consumers would
+    /// take at once. Returns `None` unless the queue limits only ready messages and rejects the
+    /// excess.
     pub(crate) fn free_for_backlog(&self, mean_bytes: u64) -> Option<u64> {
         let capacity = &self.entries.base.capacity;
         if !capacity.rejects_by_backlog() {
@@ -74,12 +78,13 @@ impl BacklogView<'_> {
         )
     }
 
-    /// Returns how many messages the consumers would take, whatever is in them.
+    /// Returns how many messages the consumers on all nodes would take, regardless of content.
     fn demand_for_new_message(&self) -> u64 {
         self.local_demand()
             .saturating_add(self.entries.base.peer_credit().into())
     }
 
+    /// Returns how many messages this node's consumers would take, regardless of content.
     fn local_demand(&self) -> u64 {
         if self.paused {
             return 0;
@@ -107,7 +112,8 @@ impl BacklogView<'_> {
             .consumers()
             .demand(|id, index| !self.entries.has_nothing_for(id, index));
         if self.entries.base.peer_credit() > 0 {
-            // A lane renews its credit as its messages are confirmed, unless the other node stalls.
+            // A peer renews its credit as its messages are confirmed, so it may take more than it
+            // has asked for. It may also stall, so it counts as one blocked consumer.
             demand.blocked += MAX_BLOCKED_CREDIT;
         }
         demand

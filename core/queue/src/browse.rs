@@ -19,23 +19,24 @@ use alloc::boxed::Box;
 use packhorse_model::{Sequence, SortedMap, SortedSet};
 
 /// Maximum entries that one browser visits per dispatch.
-const STEPS: u32 = 64;
+const STEPS_PER_DISPATCH: u32 = 64;
 
 #[derive(Debug, Default)]
 struct Browser {
     /// The total number of deliveries allowed. See [`crate::Input::Credit`].
     limit: u64,
-    given: u64,
+    /// The total number of entries shown.
+    delivered: u64,
     /// The next sequence number to visit in each priority level.
     from: Box<[Sequence; 10]>,
     /// The latest dispatch found nothing more to show.
-    quiet: bool,
+    is_caught_up: bool,
     options: ConsumerOptions,
 }
 
 impl Browser {
     fn credit(&self) -> u64 {
-        self.limit.saturating_sub(self.given)
+        self.limit.saturating_sub(self.delivered)
     }
 }
 
@@ -77,8 +78,8 @@ impl Browsers {
         self.all.get(&id).map_or(0, Browser::credit)
     }
 
-    /// Moves the browsers that wait for an unreadable entry past it. Only a ready one can be set
-    /// aside as damaged.
+    /// Moves the browsers that wait for an unreadable entry past it. This is for an entry that a
+    /// consumer or lane has, which cannot be set aside as damaged and would block them.
     pub(crate) fn skip(&mut self, level: u8, sequence: Sequence) {
         for browser in self.all.values_mut() {
             let position = &mut browser.from[usize::from(level)];
@@ -89,8 +90,8 @@ impl Browsers {
     }
 
     /// Returns whether a browser has seen everything, or does not exist.
-    pub(crate) fn quiet(&self, id: ConsumerId) -> bool {
-        self.all.get(&id).is_none_or(|browser| browser.quiet)
+    pub(crate) fn is_caught_up(&self, id: ConsumerId) -> bool {
+        self.all.get(&id).is_none_or(|browser| browser.is_caught_up)
     }
 
     #[cold]
@@ -98,7 +99,8 @@ impl Browsers {
         self.all.insert(id, Browser::default());
     }
 
-    /// Returns whether `id` is a browser.
+    /// Sets the total number of deliveries that a browser allows. Returns whether `id` is a
+    /// browser.
     #[cold]
     pub(crate) fn set_limit(&mut self, id: ConsumerId, limit: u64) -> bool {
         let Some(browser) = self.all.get_mut(&id) else {
@@ -109,7 +111,7 @@ impl Browsers {
         true
     }
 
-    /// Returns whether `id` was a browser.
+    /// Removes a browser. Returns whether `id` was one.
     #[cold]
     pub(crate) fn remove(&mut self, id: ConsumerId) -> bool {
         self.with_credit.remove(&id);
@@ -143,26 +145,27 @@ impl Browsing<'_, '_> {
     /// Shows a slice of entries to each browser with credit. Returns whether more can be shown at
     /// once.
     pub(crate) fn show_all(&mut self, browsers: &mut Browsers) -> bool {
-        let mut more = false;
+        let mut has_more = false;
         browsers.with_credit.retain(|&id| {
             let browser = browsers
                 .all
                 .get_mut(&id)
                 .expect("a browser with credit is attached");
-            let mut steps = STEPS;
+            let mut steps = STEPS_PER_DISPATCH;
             while browser.credit() > 0 {
                 let next = self.show(id, browser, &mut steps);
                 if next != Next::Passed {
-                    browser.quiet = next == Next::CaughtUp;
-                    more |= next == Next::OutOfSteps;
+                    browser.is_caught_up = next == Next::CaughtUp;
+                    has_more |= next == Next::OutOfSteps;
                     break;
                 }
             }
             browser.credit() > 0
         });
-        more
+        has_more
     }
 
+    /// Advances a browser by one entry, and delivers that entry if it matches the selector.
     fn show(&mut self, id: ConsumerId, browser: &mut Browser, steps: &mut u32) -> Next {
         // A browser must not pass the positions at which a running commit will insert entries.
         let below = self.first_drawn.unwrap_or(Sequence::MAX);
@@ -172,7 +175,7 @@ impl Browsing<'_, '_> {
             };
 
             let from = &mut browser.from[usize::from(level)];
-            let is_held = |slot: &Slot| match slot.packed.state() {
+            let shows_unsettled = |slot: &Slot| match slot.packed.state() {
                 State::Acquired => {
                     !browser.options.skips_acquired
                         && !self.relocations.contains(level, slot.sequence)
@@ -180,7 +183,7 @@ impl Browsing<'_, '_> {
                 State::Moving => browser.options.sees_moving,
                 _ => false,
             };
-            let (sequence, place) = match list.visible(from, below, steps, is_held) {
+            let (sequence, place) = match list.visible(from, below, steps, shows_unsettled) {
                 Some(Seen::Ready(sequence, place)) => (sequence, place),
                 // A staged entry hides the rest of its level, but not the lower levels.
                 Some(Seen::Waits | Seen::End) => continue,
@@ -191,6 +194,7 @@ impl Browsing<'_, '_> {
                 None => return Next::OutOfSteps,
             };
 
+            // The browser stays at this entry until it is examined, so that it can resume here.
             *from = sequence;
             if *steps == 0 {
                 return Next::OutOfSteps;
@@ -217,7 +221,7 @@ impl Browsing<'_, '_> {
                 return Next::Passed;
             }
 
-            browser.given += 1;
+            browser.delivered += 1;
             self.deliver(id, &slot);
             return Next::Passed;
         }

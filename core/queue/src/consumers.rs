@@ -2,6 +2,9 @@
 //!
 //! Credit is a running total (see [`crate::Input::Credit`]). Only [`Consumers::change`] alters it,
 //! so that the sums over all consumers stay correct.
+//!
+//! A consumer can *refuse* an entry, with the outcome "undeliverable here". An entry that any
+//! consumer has refused is *restricted*.
 
 mod demand;
 
@@ -25,23 +28,24 @@ pub struct ConsumerId(pub u64);
 #[derive(Debug, Default)]
 pub(crate) struct Consumer {
     pub(crate) id: ConsumerId,
+    /// The consumer's deliveries count as acknowledged when they are sent.
     pub(crate) pre_settled: bool,
-    /// A rollback leaves its deliveries with it.
+    /// After a rollback, the consumer keeps its deliveries, and its client redelivers them.
     pub(crate) retains: bool,
-    /// A message that it takes on its own gets its own dispatch mark.
+    /// When the consumer pulls a single message, the dispatch mark covers only that message.
     pub(crate) marks_exactly: bool,
     /// The total number of deliveries allowed since the consumer subscribed.
     limit: u64,
     /// The total number of deliveries made.
-    given: u64,
-    /// Credit that its link passes on as soon as the present credit is used.
+    delivered: u64,
+    /// Credit that the consumer's link will pass on as soon as the present credit is used.
     further: u32,
-    /// Credit that its link passes on when it can send again.
+    /// Credit that the consumer's link will pass on when it can send again.
     blocked: u32,
     /// The unsettled deliveries.
     pub(crate) chain: Chain,
     /// The consumer is in [`Consumers::ring`].
-    queued: bool,
+    is_in_ring: bool,
     /// For each level, the sequence number below which the consumer has refused all restricted
     /// entries. `None` until its first refusal.
     pub(crate) refused_below: Option<Box<[Sequence; 10]>>,
@@ -51,12 +55,13 @@ pub(crate) struct Consumer {
     pub(crate) leaving: Option<Leaving>,
 }
 
+/// How a consumer has left, which decides how its unsettled deliveries are requeued.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Leaving {
     /// The connection broke, so the application may have seen the unsettled deliveries.
     pub(crate) lost: bool,
     /// The oldest delivery, which alone counts as a failed attempt, has been requeued.
-    pub(crate) oldest_is_back: bool,
+    pub(crate) is_oldest_requeued: bool,
 }
 
 impl Leaving {
@@ -64,13 +69,13 @@ impl Leaving {
     /// would use an attempt, so that one counts as requeued already.
     pub(crate) const EVICTED: Leaving = Leaving {
         lost: true,
-        oldest_is_back: true,
+        is_oldest_requeued: true,
     };
 
     pub(crate) fn new(lost: bool) -> Leaving {
         Leaving {
             lost,
-            oldest_is_back: false,
+            is_oldest_requeued: false,
         }
     }
 }
@@ -80,7 +85,7 @@ impl Consumer {
         if self.leaving.is_some() {
             0
         } else {
-            self.limit.saturating_sub(self.given)
+            self.limit.saturating_sub(self.delivered)
         }
     }
 }
@@ -104,6 +109,7 @@ pub(crate) struct Consumers {
     refusing_credit: u64,
     /// The number of consumers that have `refused_below`.
     with_refusals: usize,
+    /// Set while messages from other brokers take turns with the queue's backlog.
     pub(crate) guests: Option<Box<Guests>>,
 }
 
@@ -151,7 +157,7 @@ impl Consumers {
         &mut self.all[index as usize]
     }
 
-    /// Consumers that have not left.
+    /// Returns the number of consumers that have not left.
     pub(crate) fn len(&self) -> usize {
         self.by_id.len()
     }
@@ -160,7 +166,7 @@ impl Consumers {
         self.by_id.values().map(|index| self.get(*index))
     }
 
-    /// Sum of all credit.
+    /// Returns the total credit of all consumers.
     pub(crate) fn credit(&self) -> u64 {
         self.credit
     }
@@ -180,12 +186,13 @@ impl Consumers {
             self.refusing_credit = self.refusing_credit - before + after;
         }
 
-        if after > 0 && !consumer.queued {
-            consumer.queued = true;
+        if after > 0 && !consumer.is_in_ring {
+            consumer.is_in_ring = true;
             self.ring.push_back(index);
         }
     }
 
+    /// Sets the total number of deliveries that a consumer allows.
     pub(crate) fn set_limit(&mut self, id: ConsumerId, limit: u64) {
         if let Some(index) = self.index(id) {
             self.change(index, |consumer| {
@@ -198,7 +205,7 @@ impl Consumers {
     /// Charges a consumer for one delivery.
     pub(crate) fn use_credit(&mut self, index: u32) {
         self.change(index, |consumer| {
-            consumer.given += 1 + u64::from(planted(Planted::LeakCredit))
+            consumer.delivered += 1 + u64::from(planted(Planted::LeakCredit))
         });
     }
 
@@ -209,7 +216,7 @@ impl Consumers {
             if consumer.credit() > 0 {
                 return Some(index);
             }
-            consumer.queued = false;
+            consumer.is_in_ring = false;
             self.ring.pop_front();
         }
         None
@@ -230,7 +237,7 @@ impl Consumers {
             .filter(move |other| *other != index && self.get(*other).credit() > 0)
     }
 
-    /// Consumers that wait for their turn.
+    /// Returns the length of the ring, which may include consumers that have run out of credit.
     pub(crate) fn waiting(&self) -> usize {
         self.ring.len()
     }
@@ -244,7 +251,9 @@ impl Consumers {
         self.change(index, |consumer| consumer.leaving = Some(leaving));
 
         let consumer = &self.all[index as usize];
-        if consumer.chain.first == NONE && consumer.refused_below.is_none() {
+        let has_nothing_to_release =
+            consumer.chain.first == NONE && consumer.refused_below.is_none();
+        if has_nothing_to_release {
             self.remove(index);
         } else {
             self.leaving.push_back(index);
@@ -278,7 +287,7 @@ impl Consumers {
     }
 
     /// Records that no ready entry may go to this consumer.
-    pub(crate) fn found_nothing(&mut self, index: u32) {
+    pub(crate) fn set_refuses_all(&mut self, index: u32) {
         let consumer = &mut self.all[index as usize];
         if consumer.refused_below.is_some() && !consumer.refuses_all {
             consumer.refuses_all = true;
@@ -301,8 +310,9 @@ impl Consumers {
         }
     }
 
-    /// Rewinds the consumers that may get a restricted entry, which has become ready again.
-    pub(crate) fn look_again(
+    /// Handles a restricted entry that is ready again. Each consumer that is not `excluded` from it
+    /// moves its `refused_below` back, so that its next search finds the entry.
+    pub(crate) fn rewind_refusals(
         &mut self,
         level: u8,
         sequence: Sequence,
@@ -327,7 +337,7 @@ impl Consumers {
         }
     }
 
-    /// Checks the sums.
+    /// Checks the sums of credit and the ring, and describes a violation.
     pub(crate) fn audit(&self) -> Result<(), &'static str> {
         let consumers = || self.all.iter().map(|(_, consumer)| consumer);
         if self.credit != consumers().map(Consumer::credit).sum::<u64>() {
@@ -340,8 +350,8 @@ impl Consumers {
         }
 
         for (index, consumer) in &self.all {
-            if consumer.queued != self.ring.contains(&(index as u32))
-                || (consumer.credit() > 0 && !consumer.queued)
+            if consumer.is_in_ring != self.ring.contains(&(index as u32))
+                || (consumer.credit() > 0 && !consumer.is_in_ring)
             {
                 return Err("a consumer with credit does not stand in the ring once");
             }
@@ -365,7 +375,7 @@ impl Consumers {
     /// Notes that the oldest delivery of a consumer that has left is back in the queue.
     pub(crate) fn on_oldest_returned(&mut self, index: u32) {
         if let Some(leaving) = &mut self.get_mut(index).leaving {
-            leaving.oldest_is_back = true;
+            leaving.is_oldest_requeued = true;
         }
     }
 
@@ -399,10 +409,11 @@ impl Consumers {
             Some(below) => list.first_ready(&mut below[usize::from(level)], |sequence| {
                 !exclusions.contains(*id, level, sequence)
             }),
-            None => list.first_ready(&mut 0, |_| true),
+            None => list.oldest_ready(),
         }
     }
 
+    /// Returns the unsettled delivery that began first, among all attached consumers.
     pub(crate) fn oldest_delivery<'a>(&self, histories: &'a Histories) -> Option<&'a History> {
         let firsts = self
             .attached()
@@ -432,7 +443,7 @@ mod tests {
                 id,
                 Leaving {
                     lost: false,
-                    oldest_is_back: false,
+                    is_oldest_requeued: false,
                 },
             );
             scanned += if consumers.ring.len() < before {

@@ -1,4 +1,4 @@
-//! What every owner borrows when it changes entries and asks for effects.
+//! The three borrows that every feature needs to change entries and to request effects.
 
 use crate::entry::Event;
 use crate::indexed::IndexedEntries;

@@ -49,7 +49,7 @@ pub struct Stats {
     pub acknowledged_total: u64,
     /// Deliveries of entries that had been delivered before.
     pub redelivered_total: u64,
-    /// Messages that were confirmed and not stored, because they came before.
+    /// Messages that were confirmed but not stored, because they were duplicates.
     pub duplicates_total: u64,
     /// Entries expired.
     pub expired_total: u64,
@@ -63,6 +63,7 @@ pub struct Stats {
     pub oldest_arrived_ms: Option<u64>,
 }
 
+/// The number of entries in each state, and the totals since the process started.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(crate) struct Counts {
     states: [u64; State::ALL.len()],
@@ -72,7 +73,7 @@ pub(crate) struct Counts {
     staged_bytes: u64,
     /// The staged entries that will be scheduled, not ready, after their flush.
     pub(crate) unflushed_delayed: u64,
-    /// Only for a queue that limits its bodies.
+    /// The sizes of bodies without their headers. Empty unless the queue has a limit on them.
     pub(crate) bodies: BodySizes,
     enqueued: u64,
     recovered: u64,
@@ -80,8 +81,9 @@ pub(crate) struct Counts {
     gone: [u64; REASONS],
     redelivered: u64,
     pub(crate) duplicates: u64,
-    /// Totals of [`crate::MatchingStats`], which outlive the matcher.
+    /// How often the fields of a message were read. Kept here because it outlives the matcher.
     pub(crate) examined: u64,
+    /// Messages that a newer one with the same last-value key has replaced.
     pub(crate) superseded: u64,
     /// Entries discarded since [`crate::Entries::take_discards`].
     pub(crate) unreported: u64,
@@ -197,8 +199,11 @@ impl Counts {
                 && reason != Reason::Abandoned
             {
                 self.gone[reason as usize] += 1;
-                let is_discarded = matches!(reason, Reason::Purged | Reason::Expired);
-                self.unreported += u64::from(is_discarded && transition.record != Record::Relocate);
+
+                // An expired entry that moves to the expiry queue lives on there.
+                let is_discarded = matches!(reason, Reason::Purged | Reason::Expired)
+                    && transition.record != Record::Relocate;
+                self.unreported += u64::from(is_discarded);
             }
             return;
         }
@@ -240,8 +245,7 @@ impl Counts {
             .sum()
     }
 
-    /// Returns the totals of enqueued and acknowledged entries, unless consumers have nothing to
-    /// do.
+    /// Returns the totals `(enqueued, acknowledged)`, or `None` if no entry is ready or unsettled.
     #[inline]
     pub(crate) fn totals_during_backlog(&self) -> Option<(u64, u64)> {
         let backlog =
@@ -249,7 +253,7 @@ impl Counts {
         (backlog > 0).then_some((self.enqueued, self.gone[Reason::Acknowledged as usize]))
     }
 
-    /// The statistics that follow from states.
+    /// Returns the statistics of the entries. Those of consumers and transactions are left at zero.
     pub(crate) fn stats(&self) -> Stats {
         Stats {
             ready: self.of(State::Available),

@@ -1,8 +1,8 @@
 //! Why messages are discarded: removed without an acknowledgement, and without moving to another
 //! queue.
 //!
-//! The counts see every such removal. One that bypasses [`crate::IndexedEntries::discard`] has no
-//! reason, and fails an assertion.
+//! The queue counts these removals twice: at the state transition, and by reason in
+//! [`crate::IndexedEntries::discard`]. It asserts that both agree, so that none goes unreported.
 
 use packhorse_model::SortedMap;
 
@@ -21,7 +21,7 @@ pub enum DiscardReason {
     Unsubscribed,
     /// A client subscribed under the same name with another topic or filter.
     SubscriptionReplaced,
-    /// It expired in a queue with `discard_expired`.
+    /// The message expired in a queue with `discard_expired`.
     Expired,
     /// A newer message with the same key arrived in a last-value queue.
     Superseded,
@@ -29,9 +29,9 @@ pub enum DiscardReason {
     Unrouted,
     /// The last consumer of its non-durable subscription left.
     SubscriberLeft,
-    /// Its temporary destination ended.
+    /// The message was in a temporary destination, which has ended.
     TemporaryEnded,
-    /// It waited for subscriptions at another broker, which no longer exist.
+    /// The message waited for subscriptions at another broker, which no longer exist.
     RemoteUnsubscribed,
     /// The store is damaged and does not have it.
     Missing,

@@ -14,14 +14,14 @@ use crate::history::NONE;
 use crate::input::{Deliver, DeliveryKey, Effect};
 use crate::lanes::{Guests, Verdict};
 use crate::list::Place;
-use crate::marks::Marks;
+use crate::marks::{Marks, SingleMark};
 use crate::planted;
 use crate::slot::{Flag, Slot};
 use crate::suspects::Suspects;
 use packhorse_model::ContentFormat;
 
 /// Maximum entries that a consumer gets in one turn of the rotation.
-const RUN: u64 = 32;
+const MAX_RUN: u64 = 32;
 
 /// The result of trying to deliver to a consumer.
 #[derive(PartialEq, Eq)]
@@ -36,15 +36,16 @@ pub(crate) enum Offer {
 pub(crate) enum Progress {
     /// Nothing is left that can be done.
     Done,
-    /// There is more, and it must precede any delivery.
+    /// Work remains, and must be finished before any delivery.
     OutOfBudget,
-    /// It waits for a mark, a load or another queue's answer, which wakes the queue.
+    /// The work waits for a mark, a load or another queue's answer, which wakes the queue.
     Blocked,
-    /// There is more, after consumers have had their turn.
+    /// Work remains, but consumers have their turn first.
     Yielded,
 }
 
-/// Gives ready entries to consumers, once their marks are durable and no probation is in the way.
+/// Gives ready entries to consumers. An entry waits for its dispatch mark, and while a
+/// [suspect](crate::suspects) is on probation.
 pub(crate) struct Dispatcher<'a, 't> {
     pub(crate) cx: Context<'a, 't>,
     marks: &'a mut Marks,
@@ -68,17 +69,21 @@ impl<'a, 't> Dispatcher<'a, 't> {
     /// Lets the consumers with credit take turns. Returns whether `work` ran out.
     #[inline(always)]
     pub(crate) fn take_turns(&mut self, mut work: u32) -> bool {
-        let mut idle = 0;
-        let mut delivered = false;
-        while idle < self.cx.entries.consumers().waiting() && self.cx.entries.has_deliverable() {
+        // The loop ends when every consumer in the ring has had a turn without a delivery.
+        let mut fruitless_turns = 0;
+        let mut has_delivered = false;
+        while fruitless_turns < self.cx.entries.consumers().waiting()
+            && self.cx.entries.has_deliverable()
+        {
             let Some(index) = self.cx.entries.consumers_mut().next_with_credit() else {
                 break;
             };
 
+            // If every consumer can use all of its credit, runs are as fair as single entries.
             let exceeds_credit = self.cx.entries.counts().of(State::Available)
                 > self.cx.entries.consumers().credit();
             let run = if exceeds_credit {
-                self.cx.entries.consumers().get(index).credit().min(RUN)
+                self.cx.entries.consumers().get(index).credit().min(MAX_RUN)
             } else {
                 1
             };
@@ -102,12 +107,12 @@ impl<'a, 't> Dispatcher<'a, 't> {
             }
 
             self.cx.entries.consumers_mut().rotate();
-            delivered |= given > 0;
+            has_delivered |= given > 0;
             // Skipping consumers is free until something is delivered. Otherwise a round over more
             // consumers than the budget would never finish, and the queue would ask for another
             // call forever.
-            work += u32::from(!delivered);
-            idle = if given > 0 { 0 } else { idle + 1 };
+            work += u32::from(!has_delivered);
+            fruitless_turns = if given > 0 { 0 } else { fruitless_turns + 1 };
         }
         false
     }
@@ -129,6 +134,7 @@ impl<'a, 't> Dispatcher<'a, 't> {
                 let Some(barrier) = self.cx.entries.base.list(level).pages.barrier() else {
                     continue;
                 };
+                // This level's next entry may be paged, and lower levels must not overtake it.
                 self.cx.entries.want_page(level, barrier);
                 return Offer::Nothing;
             };
@@ -140,11 +146,12 @@ impl<'a, 't> Dispatcher<'a, 't> {
             return self.offer_entry(index, level, place);
         }
 
-        self.cx.entries.consumers_mut().found_nothing(index);
+        self.cx.entries.consumers_mut().set_refuses_all(index);
         Offer::Nothing
     }
 
-    /// Keeps a second copy of [`Dispatcher::offer_entry`] out of the hot loop.
+    /// Offers the entry that a quorum queue prefers. This function is cold so that the hot loop
+    /// inlines [`Dispatcher::offer_entry`] only once.
     #[cold]
     fn offer_preferred(&mut self, index: u32, level: u8, place: Place) -> Offer {
         self.offer_entry(index, level, place)
@@ -166,21 +173,22 @@ impl<'a, 't> Dispatcher<'a, 't> {
     pub(crate) fn offer_entry(&mut self, index: u32, level: u8, place: Place) -> Offer {
         let slot = *self.cx.entries.slot(level, place);
         let Slot { sequence, packed } = slot;
-        let persistent = packed.persistent();
-        let resident = packed.resident(self.cx.turn.oldest_resident);
-        let suspect = self
+        let is_persistent = packed.persistent();
+        let is_resident = packed.resident(self.cx.turn.oldest_resident);
+        let is_suspect = self
             .suspects
             .is_suspect(&self.cx.entries.base, sequence, packed.history);
 
         if self.suspects.has_probation()
             && self
                 .suspects
-                .waits_for_probation(&mut self.cx, &slot, suspect)
+                .waits_for_probation(&mut self.cx, &slot, is_suspect)
         {
             return Offer::Nothing;
         }
 
-        // A returned entry waits for its record. A consumer wants it now, so request a flush.
+        // A held entry waits for a record that may not force a flush by itself. A consumer wants
+        // the entry now, so flush if that record may be in this turn's batch.
         if packed.has(Flag::Held) {
             if self.cx.entries.base.last_hold() == Some(self.cx.turn.ticket) {
                 self.cx.turn.batch.require_flush();
@@ -188,41 +196,46 @@ impl<'a, 't> Dispatcher<'a, 't> {
             return Offer::Nothing;
         }
 
-        if !resident {
+        if !is_resident {
             self.cx.entries.load(level, sequence, self.cx.out);
         }
 
-        let marked = if suspect {
+        let is_marked = if is_suspect {
             // A suspect's mark records the time of its delivery, so the body must be loaded first.
-            resident && self.suspects.try_release_suspect(&mut self.cx, &slot)
+            is_resident && self.suspects.try_release_suspect(&mut self.cx, &slot)
         } else {
-            let marked = !persistent || self.marks.covers(sequence);
-            if !marked && let Some(is_ready) = self.marks.mark_single(&mut self.cx, index, &slot) {
-                if !is_ready {
-                    return Offer::Nothing;
+            let is_marked = !is_persistent || self.marks.covers(sequence);
+            if !is_marked {
+                match self.marks.mark_single(&mut self.cx, index, &slot) {
+                    SingleMark::Ready => {
+                        give(&mut self.cx, index, level, place);
+                        return Offer::Given;
+                    }
+                    SingleMark::Pending => return Offer::Nothing,
+                    SingleMark::NotApplicable => {}
                 }
-                give(&mut self.cx, index, level, place);
-                return Offer::Given;
+
+                let is_in_batch = self.marks.mark(self.cx.entries, sequence, self.cx.turn);
+                if is_in_batch {
+                    self.cx.turn.batch.require_flush();
+                }
             }
-            if !marked && self.marks.mark(self.cx.entries, sequence, self.cx.turn) {
-                self.cx.turn.batch.require_flush();
-            }
-            marked
+            is_marked
         };
 
-        if !resident || !marked {
+        if !is_resident || !is_marked {
             return Offer::Nothing;
         }
 
         let is_unsettled = give(&mut self.cx, index, level, place);
-        if suspect && is_unsettled {
+        if is_suspect && is_unsettled {
             self.suspects.begin_probation(&mut self.cx, &slot);
         }
 
         self.cx
             .entries
             .load_ahead(level, sequence, self.cx.turn.oldest_resident, self.cx.out);
-        if persistent && !suspect {
+        if is_persistent && !is_suspect {
             self.marks
                 .mark_ahead(self.cx.entries, sequence, self.cx.turn);
         }
@@ -252,16 +265,16 @@ fn give(cx: &mut Context<'_, '_>, index: u32, level: u8, place: Place) -> bool {
         })
     };
 
-    let mut history = packed.history;
-    // The file of a large message is removed with its entry, so the entry stays until all of it is
-    // sent. A message in any format but the default stays until the link has converted it, which
-    // may fail.
+    let mut history_index = packed.history;
+    // A pre-settled entry is removed at once, with two exceptions. A large message stays until it
+    // is sent, because its file is deleted with the entry. A message in another format than the
+    // default stays until the link has converted it, because that may fail.
     if pre_settled && !packed.has(Flag::Large) && packed.head().format == ContentFormat::default() {
         let mut deliveries = 0;
-        if history != NONE {
-            let past = cx.entries.history_mut(history);
-            deliveries = past.deliveries;
-            if let Some(overlay) = past.overlay.take() {
+        if history_index != NONE {
+            let history = cx.entries.history_mut(history_index);
+            deliveries = history.deliveries;
+            if let Some(overlay) = history.overlay.take() {
                 cx.out.push(Effect::Overlay(overlay));
             }
         }
@@ -270,19 +283,19 @@ fn give(cx: &mut Context<'_, '_>, index: u32, level: u8, place: Place) -> bool {
         return false;
     }
 
-    if history == NONE {
-        history = cx.entries.base.histories_mut().add(level, sequence);
-        cx.entries.slot_mut(level, place).packed.history = history;
+    if history_index == NONE {
+        history_index = cx.entries.base.histories_mut().add(level, sequence);
+        cx.entries.slot_mut(level, place).packed.history = history_index;
     }
 
-    let past = cx.entries.history_mut(history);
-    past.epoch = epoch;
-    past.acquired_ms = cx.turn.broker_ms;
+    let history = cx.entries.history_mut(history_index);
+    history.epoch = epoch;
+    history.acquired_ms = cx.turn.broker_ms;
     cx.out
-        .push(deliver(planted::hide_redelivery(past.deliveries)));
+        .push(deliver(planted::hide_redelivery(history.deliveries)));
 
     let (consumers, histories) = cx.entries.split_consumers();
-    consumers.attach(histories, index, history);
+    consumers.attach(histories, index, history_index);
     true
 }
 

@@ -17,6 +17,7 @@ use packhorse_model::{
 use packhorse_store::{Op, RecoveredProducer, Ticket};
 use producers::Producers;
 
+/// The producers' numbers and the duplicate ids that a queue has seen.
 #[derive(Debug, Default)]
 pub(crate) struct Duplicates {
     producers: Producers,
@@ -74,14 +75,14 @@ impl KnownIds<'_> {
     /// Stores an id for the rest of its retention time, unless it is known or a transaction claims
     /// it.
     pub fn import(&mut self, id: DuplicateId, age_ms: u64, turn: &mut Turn<'_>) {
-        if age_ms < self.duplicates.ids.bounds().keep_ms
-            && self
-                .duplicates
-                .look_up(&Identity::Id(id), None, turn.broker_ms)
-                == Known::New
-        {
-            self.duplicates
-                .store_id(self.queue, id, turn.broker_ms.saturating_sub(age_ms), turn);
+        if age_ms >= self.duplicates.ids.bounds().keep_ms {
+            return;
+        }
+
+        let now_ms = turn.broker_ms;
+        if self.duplicates.look_up(&Identity::Id(id), None, now_ms) == Known::New {
+            let arrived_ms = now_ms.saturating_sub(age_ms);
+            self.duplicates.store_id(self.queue, id, arrived_ms, turn);
         }
     }
 }
@@ -95,7 +96,8 @@ impl Duplicates {
         self.claims.insert(identity.key(), txn);
     }
 
-    /// Handles [`crate::Input::OpenProducer`]. Returns the producer's floor.
+    /// Registers a producer that numbers its messages, and stores it if it is new. Returns its
+    /// floor: the number below which the queue cannot recognize duplicates.
     #[cold]
     pub(crate) fn open_producer(
         &mut self,
@@ -106,8 +108,8 @@ impl Duplicates {
         turn: &mut Turn<'_>,
     ) -> u64 {
         let at_ms = turn.broker_ms;
-        let (floor, new) = self.producers.open(producer, lowest, next, at_ms);
-        if new {
+        let (floor, is_new) = self.producers.open(producer, lowest, next, at_ms);
+        if is_new {
             turn.batch.push(Op::Producer {
                 queue,
                 producer,
@@ -119,6 +121,8 @@ impl Duplicates {
         floor
     }
 
+    /// Returns whether a message with this identity has arrived before. `txn` is the transaction
+    /// that sends it now.
     #[cold]
     pub(crate) fn look_up(
         &mut self,
@@ -127,7 +131,7 @@ impl Duplicates {
         now_ms: u64,
     ) -> Known {
         match (self.claims.get(&identity.key()), identity) {
-            // Both messages commit or roll back together.
+            // The original is in the same transaction, so both commit or roll back together.
             (Some(claimed), _) if txn == Some(*claimed) => Known::Stored,
             (Some(claimed), _) => Known::Undecided(*claimed),
             (None, Identity::Number(numbered)) => self.producers.look_up(numbered, now_ms),
@@ -183,8 +187,8 @@ impl Duplicates {
         }
     }
 
-    /// Claims a new identity for a transaction. Returns the identity as the transaction's record
-    /// must have it.
+    /// Claims a new identity for a transaction. Returns the identity for the transaction's record,
+    /// in which a numbered one carries its producer's current floor.
     pub(crate) fn claim(
         &mut self,
         queue: QueueId,
@@ -201,34 +205,35 @@ impl Duplicates {
     }
 
     /// Ends a claim, because its transaction is committed or rolled back.
-    pub(crate) fn end_claim(&mut self, identity: &Identity, commit: bool, at_ms: u64) {
+    pub(crate) fn end_claim(&mut self, identity: &Identity, is_commit: bool, at_ms: u64) {
         self.claims.remove(&identity.key());
         match identity {
-            Identity::Number(numbered) if commit => {
+            Identity::Number(numbered) if is_commit => {
                 self.producers.expire(at_ms);
                 self.producers.record(numbered, at_ms);
             }
-            Identity::Id(id) if commit => self.ids.record(*id, self.ids.stamp(at_ms)),
+            Identity::Id(id) if is_commit => self.ids.record(*id, self.ids.stamp(at_ms)),
             _ => {}
         }
     }
 
     /// Returns the ticket after which the message with this identity is durable.
-    pub(crate) fn safe_after(&self, identity: &Identity) -> Ticket {
+    pub(crate) fn durable_by(&self, identity: &Identity) -> Ticket {
         match identity {
             Identity::Number(numbered) => self.producers.last_ticket(numbered.producer),
             Identity::Id(_) => self.ids_stored_by,
         }
     }
 
-    /// Returns whether these are exactly the claims.
+    /// Returns whether `all` lists exactly the current claims, for an audit.
     pub(crate) fn are_claimed<'a>(&self, all: impl Iterator<Item = (&'a Identity, TxnId)>) -> bool {
         let mut claims = SortedMap::new();
         claims.extend(all.map(|(identity, txn)| (identity.key(), txn)));
         claims == self.claims
     }
 
-    /// Reopens a producer that was forgotten. Its new number is the highest that it has sent.
+    /// Registers a producer again if it was forgotten. Nothing is known about its earlier messages,
+    /// so this message's number becomes its floor.
     fn ensure_known(&mut self, queue: QueueId, numbered: &Numbered, turn: &mut Turn<'_>) {
         if !self.producers.knows(numbered.producer) {
             self.open_producer(

@@ -59,7 +59,7 @@ struct Reservation {
 #[derive(Debug, Default)]
 struct Level {
     list: List,
-    /// Entries that become visible when these tickets are durable; both ascend.
+    /// The entries that wait for a flush, each with the ticket that makes it ready, in order.
     staged: VecDeque<(Ticket, Sequence)>,
     /// The load of bodies that is in flight.
     loading: Option<Load>,
@@ -77,6 +77,7 @@ impl Empty for Levels {
 struct Rare {
     /// Returned and suspect entries that wait for their record to be durable, by ascending ticket.
     held: VecDeque<Hold>,
+    /// The level and the sequence number of each entry whose body cannot be read.
     damaged: SortedSet<(u8, Sequence)>,
     /// Discards that the queue's owner has not taken yet.
     discards: Discards,
@@ -96,7 +97,8 @@ impl Empty for Rare {
 }
 
 impl Rare {
-    /// An empty queue has only outdated returns, so those do not count.
+    /// Returns whether the allocation can be freed. In an empty queue, `return_order` names only
+    /// entries that are gone, and so does not count.
     fn is_unused(&self, is_queue_empty: bool) -> bool {
         let Rare {
             held,
@@ -119,7 +121,9 @@ pub(crate) struct Change {
     pub(crate) to: State,
     pub(crate) sequence: Sequence,
     pub(crate) flags: HeadFlags,
+    /// Some consumer has refused the entry.
     pub(crate) is_restricted: bool,
+    /// The entry has a time to live or a delay.
     pub(crate) is_timed: bool,
     /// The entry now waits for its `Redeliver` record.
     pub(crate) is_held: bool,
@@ -161,13 +165,13 @@ pub struct Entries {
     id: QueueId,
     name: QueueName,
     policy: Arc<Policy>,
-    /// It is some queue's dead-letter queue.
+    /// This queue is the dead-letter queue of another.
     dead_letters: bool,
-    /// It passes its messages on to subscriptions.
+    /// This queue passes its messages on to subscriptions.
     fans_out: bool,
-    /// See [`Entries::set_feeds_quorum_queue`].
+    /// One of those subscriptions is a quorum queue, so all messages are persisted.
     feeds_quorum_queue: bool,
-    /// See [`Entries::set_peer_credit`].
+    /// How many messages consumers on other nodes have asked for.
     peer_credit: u32,
     pub(crate) capacity: Capacity,
     levels: Lazy<Levels>,
@@ -175,8 +179,9 @@ pub struct Entries {
     used: u16,
     histories: Lazy<Histories>,
     rare: Lazy<Rare>,
+    /// The sequence number of the next entry.
     next: Sequence,
-    /// Numbers below this one are durably reserved.
+    /// Sequence numbers below this one are durably reserved, so no later start assigns them.
     reserved: Sequence,
     /// A reservation that is not durable yet.
     reserving: Option<Reservation>,
@@ -186,6 +191,7 @@ pub struct Entries {
     registered: bool,
     /// The ticket of the latest batch that stored a non-persistent body.
     volatile: Ticket,
+    /// The highest ticket that the queue knows to be durable.
     durable: Ticket,
 }
 
@@ -230,18 +236,18 @@ impl Entries {
         &self.name
     }
 
-    /// Says how many messages consumers on other nodes have asked for. Dispatch again after setting
-    /// it to 0.
+    /// Sets how many messages consumers on other nodes have asked for. Dispatch after setting it to
+    /// 0, because limits and expiry then apply to the messages that were kept for them.
     pub fn set_peer_credit(&mut self, credit: u32) {
         self.peer_credit = credit;
     }
 
-    /// Returns what [`Entries::set_peer_credit`] has set.
+    /// Returns how many messages consumers on other nodes have asked for.
     pub fn peer_credit(&self) -> u32 {
         self.peer_credit
     }
 
-    /// Notes that an entry has just returned from a consumer.
+    /// Appends an entry that a consumer has just returned to a quorum queue's redelivery order.
     pub(crate) fn record_return(&mut self, level: u8, place: Place) {
         if self.policy.queue_type != Some(QueueType::Quorum) {
             return;
@@ -291,7 +297,8 @@ impl Entries {
         }
         self.registered = true;
 
-        // The real name may be used again before the deletion of this queue is stored.
+        // The stored name is made from the id, because a new queue may take the real name before
+        // the deletion of this one is stored.
         let name = QueueName::new(&alloc::format!("$transient.{}", self.id))
             .expect("the name is short and printable");
         batch.push(Op::QueueCreate {
@@ -330,14 +337,15 @@ impl Entries {
         discards
     }
 
-    /// What was added to an entry since it was stored.
+    /// Returns the annotations and the dead-letter record that an entry has got since it was
+    /// stored.
     pub fn overlay(&self, level: u8, sequence: Sequence) -> Option<&Overlay> {
         self.history_of(self.slot_at(level, sequence)?)?
             .overlay
             .as_deref()
     }
 
-    /// Returns the past of a delivery, or the default if the entry has left the queue.
+    /// Returns how the earlier deliveries of an entry ended, or the default if the entry is gone.
     #[cold]
     pub fn past(&self, key: DeliveryKey) -> Past {
         let Some(history) = self
@@ -411,6 +419,7 @@ impl Entries {
         let mut left = self.used;
         core::iter::from_fn(move || {
             let level = left.trailing_zeros() as usize;
+            // Clear the lowest set bit.
             left &= left.wrapping_sub(1);
             self.levels.get(level)?.as_deref()
         })
@@ -424,7 +433,7 @@ impl Entries {
         at.get_or_insert_default()
     }
 
-    /// The list of a level that holds an entry.
+    /// Returns a level's list. Panics if the level does not exist.
     pub(crate) fn list(&self, level: u8) -> &List {
         &self.levels[usize::from(level)]
             .as_ref()
@@ -432,7 +441,7 @@ impl Entries {
             .list
     }
 
-    /// The list of a level that holds an entry.
+    /// Returns a level's list. Panics if the level does not exist.
     pub(crate) fn list_mut(&mut self, level: u8) -> &mut List {
         &mut self.levels[usize::from(level)]
             .as_mut()
@@ -440,6 +449,7 @@ impl Entries {
             .list
     }
 
+    /// Returns the place of a resident entry, or of its tombstone.
     pub(crate) fn find(&self, level: u8, sequence: Sequence) -> Option<Place> {
         self.levels
             .get(usize::from(level))?
@@ -510,7 +520,7 @@ impl Entries {
         }
     }
 
-    /// Returns a reader, and the total of messages whose fields were read.
+    /// Returns a reader, and the counter to increase for each message whose fields are read.
     pub(crate) fn counting_reader(&mut self) -> (Reader<'_>, &mut u64) {
         let reader = Reader {
             levels: &self.levels,
@@ -621,8 +631,8 @@ impl Entries {
         self.levels.release_if(|_| self.used == 0);
     }
 
-    /// Checks the lists, the histories and the counts. `counted` and `bytes` are those of the
-    /// entries that have no slot.
+    /// Checks the lists, the histories and the counts. The caller passes the entries that have no
+    /// slot: their number per state in `counted`, and their total length in `bytes`.
     pub(crate) fn audit_counts(
         &self,
         mut counted: [u64; State::ALL.len()],

@@ -8,7 +8,7 @@
 pub enum Reason {
     /// A consumer acknowledged it.
     Acknowledged,
-    /// It lives on in the dead-letter queue.
+    /// The entry lives on in the dead-letter queue.
     DeadLettered,
     /// An operator purged it.
     Purged,
@@ -17,7 +17,7 @@ pub enum Reason {
     /// The operation that was to add it failed or was rolled back. Its sequence number stays
     /// unused.
     Abandoned,
-    /// Its time to live ran out.
+    /// The entry's time to live ran out.
     Expired,
 }
 
@@ -33,11 +33,11 @@ pub enum State {
     Scheduled = 2,
     /// Given to one consumer and not settled, or on its way to the dead-letter queue.
     Acquired = 3,
-    /// Its delivery has ended inside an undecided transaction.
+    /// The entry's delivery has ended inside an undecided transaction.
     Removing = 4,
     /// Handed to a peer.
     Moving = 5,
-    /// Its body failed its checksum or could not be read.
+    /// The entry's body failed its checksum or could not be read.
     Damaged = 6,
     /// Removed. Its slot may remain as a tombstone.
     Gone = 7,
@@ -50,65 +50,65 @@ pub enum Event {
     Durable,
     /// The operation that was to add it has failed.
     Abandon,
-    /// It is given to a consumer.
+    /// The entry is given to a consumer.
     Dispatch,
     /// The consumer has acknowledged it.
     Acknowledge,
-    /// It comes back; the application did not see it.
+    /// The entry comes back; the application did not see it.
     ReturnUnseen,
-    /// It comes back unseen, with annotations added, or free of suspicion.
+    /// The entry comes back unseen, but needs a record: it has new annotations, or is no longer a
+    /// [suspect](crate::suspects).
     ReturnModified,
-    /// It comes back; the application saw it.
+    /// The entry comes back; the application saw it.
     ReturnSeen,
-    /// Its delivery or transaction was interrupted. The application may have seen it, but has not
-    /// failed on it.
+    /// The delivery or its transaction was interrupted. The application may have seen the message,
+    /// but has not failed on it.
     ReturnLost,
-    /// It starts moving to another queue while no consumer holds it. The causes are repeated broker
-    /// crashes, overflow, expiry, an operator's move, and a transaction that rejects it or uses its
-    /// last attempt.
+    /// The entry starts moving to another queue while no consumer holds it. The causes are repeated
+    /// broker crashes, overflow, expiry, an operator's move, and a transaction that rejects it or
+    /// uses its last attempt.
     Divert,
-    /// It was to be moved by an operator, and the other queue cannot take it.
+    /// The target of an operator's move has refused the entry.
     Stay,
-    /// It must be dead-lettered, but the dead-letter queue is full.
+    /// The entry must be dead-lettered, but the dead-letter queue is full.
     Postpone,
     /// The record that moves it to the dead-letter queue is written.
     DeadLetter,
     /// The record that moves it to an operator's queue is written.
     Move,
-    /// Its body turned out to be unreadable.
+    /// The entry's body turned out to be unreadable.
     Damage,
-    /// It is discarded, for example by an operator's purge.
+    /// The entry is discarded, for example by an operator's purge.
     Purge,
-    /// Its delivery ends in a transaction, or a start finds that it did in a branch in doubt.
+    /// The delivery is settled in a transaction, or recovery finds it in a prepared branch.
     Remove,
-    /// The transaction that adds or has acknowledged it is committed.
+    /// The transaction that has sent or acknowledged the entry commits.
     Commit,
-    /// The transaction that gave it back is committed; the application did not see it.
+    /// The transaction that has returned the entry as unseen commits.
     CommitUnseen,
-    /// The transaction that gave it back is committed; the application saw it.
+    /// The transaction that has returned the entry as seen commits.
     CommitSeen,
-    /// The transaction that adds it, or in which its delivery ended, is rolled back, without a
-    /// record.
+    /// The transaction that has sent or settled the entry rolls back before it was prepared.
     Rollback,
-    /// The branch in which its delivery ended was in doubt, and is rolled back.
+    /// The prepared branch that has settled the entry rolls back.
     DecideRollback,
-    /// It is handed to a lane, or a start finds that it was.
+    /// The entry is handed to a lane, or recovery finds it in one.
     Leave,
     /// The peer has stored it.
     Left,
-    /// It is taken back from a lane, and the peer does not have it.
+    /// The entry is taken back from a lane, and the peer does not have it.
     Reclaim,
-    /// It is taken back from a lane, although the peer may have it.
+    /// The entry is taken back from a lane, although the peer may have it.
     ReclaimInDoubt,
-    /// It has become ready before the end of its delivery delay or redelivery back-off.
+    /// The entry has become ready before the end of its delivery delay or redelivery back-off.
     Delay,
-    /// Its delay or back-off has ended.
+    /// The entry's delay or back-off has ended.
     Due,
     /// The record that moves it to the expiry queue is written.
     Expire,
-    /// It has expired in a queue that discards such messages.
+    /// The entry has expired in a queue that discards such messages.
     Discard,
-    /// Its consumer keeps it and redelivers it, possibly after a rollback.
+    /// The consumer keeps the entry and redelivers it by itself, possibly after a rollback.
     Retain,
     /// As `Retain`, after the rollback of a prepared branch.
     DecideRetain,
@@ -119,7 +119,7 @@ pub enum Event {
 pub enum Record {
     /// Nothing durable changes.
     None,
-    /// `Acknowledge`.
+    /// An `Acknowledge` record, which deletes the entry from the store.
     Acknowledge,
     /// `Redeliver`, durable before the next dispatch of the entry.
     Redeliver,
@@ -138,9 +138,10 @@ pub struct Transition {
     pub to: State,
     /// Why, when the state after is [`State::Gone`].
     pub reason: Option<Reason>,
-    /// Added to `deliveries`. Without an attempt, only while those do not exceed the attempts.
+    /// Added to the entry's delivery count. An interruption, which adds no attempt, is counted only
+    /// while the deliveries do not exceed the attempts. So repeated interruptions count once.
     pub deliveries: u32,
-    /// Added to `attempts`.
+    /// Added to the entry's failed attempts, which count toward the delivery limit.
     pub attempts: u32,
     /// Record to write.
     pub record: Record,
@@ -248,7 +249,7 @@ static TABLE: [[Option<Transition>; Event::VARIANTS.len()]; State::ALL.len()] = 
     table
 };
 
-/// See [`transition`]; `None` is illegal.
+/// Returns what `event` does to an entry in `state`, or `None` if the event is illegal there.
 const fn decide(state: State, event: Event) -> Option<Transition> {
     use Event as E;
     use State as S;
@@ -269,8 +270,8 @@ const fn decide(state: State, event: Event) -> Option<Transition> {
         (S::Acquired | S::Scheduled, E::DeadLetter) => {
             gone(state, Reason::DeadLettered, Record::Relocate)
         }
-        // A load finds damage in a ready entry, and a consumer in a large one that it streams. An
-        // entry on its way to another queue is not read until it is there.
+        // Damage is found when a ready entry is loaded, or when a large message is streamed to its
+        // consumer. A relocation does not read the body, and so finds none.
         (S::Available | S::Acquired, E::Damage) => to(state, S::Damaged),
         (S::Available | S::Scheduled | S::Damaged, E::Purge) => {
             gone(state, Reason::Purged, Record::Acknowledge)
@@ -323,6 +324,7 @@ const fn decide(state: State, event: Event) -> Option<Transition> {
     })
 }
 
+/// Returns a transition that changes only the state, and writes no record.
 const fn to(from: State, to: State) -> Transition {
     Transition {
         from,
@@ -334,6 +336,7 @@ const fn to(from: State, to: State) -> Transition {
     }
 }
 
+/// Returns a transition that removes the entry.
 const fn gone(from: State, reason: Reason, record: Record) -> Transition {
     Transition {
         reason: Some(reason),
@@ -342,6 +345,7 @@ const fn gone(from: State, reason: Reason, record: Record) -> Transition {
     }
 }
 
+/// Returns a transition that requeues the entry, adds to its counts and stores them.
 const fn back(from: State, deliveries: u32, attempts: u32) -> Transition {
     Transition {
         deliveries,

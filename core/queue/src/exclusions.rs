@@ -1,5 +1,5 @@
-//! Which consumer must not get which entry again (the outcome "undeliverable here"). Few entries
-//! have one.
+//! Which consumer must not get which entry again (the outcome "undeliverable here"). Each such
+//! pair is an *exclusion*.
 //!
 //! Exclusions are indexed both ways, so that they can be removed with their entry or with their
 //! consumer.
@@ -8,6 +8,7 @@ use crate::ConsumerId;
 use crate::footprint::Empty;
 use packhorse_model::{Sequence, SortedSet};
 
+/// An entry's priority level and sequence number.
 type Entry = (u8, Sequence);
 
 #[derive(Debug, Default)]

@@ -12,6 +12,7 @@ use alloc::vec::Vec;
 use packhorse_model::{Overlay, Sequence};
 use packhorse_store::after_interruption;
 
+/// Histories per chunk.
 const CHUNK: usize = 1 << 10;
 /// A table of more chunks is released when its last history is removed; a smaller one is kept for
 /// reuse.
@@ -22,17 +23,21 @@ pub(crate) const NONE: u32 = 0;
 /// The index that stands for no consumer.
 pub(crate) const NOBODY: u32 = u32::MAX;
 
+/// The delivery counts, the overlay and the current delivery of one entry.
 #[derive(Debug, Default)]
 pub(crate) struct History {
     pub(crate) sequence: Sequence,
+    /// The number of earlier deliveries, as consumers see it.
     pub(crate) deliveries: u32,
+    /// The failed deliveries, which count toward the delivery limit.
     pub(crate) attempts: u32,
-    /// The delivery under way, if the entry is acquired.
+    /// The [`crate::DeliveryKey::epoch`] of the entry's latest delivery.
     pub(crate) epoch: u32,
     /// Index of the consumer that holds the entry, or [`NOBODY`].
     pub(crate) consumer: u32,
     /// When that consumer got it, in milliseconds of broker time.
     pub(crate) acquired_ms: u64,
+    /// `previous` and `next` link the deliveries of one consumer's [`Chain`].
     previous: u32,
     next: u32,
     pub(crate) level: u8,
@@ -41,10 +46,10 @@ pub(crate) struct History {
     pub(crate) crashes: u8,
     /// For a suspect, the broker crashes after it had passed its probation.
     pub(crate) passed: u8,
-    /// When its mark became durable, in wrapping seconds.
+    /// For a suspect, when its mark became durable, in wrapping seconds.
     pub(crate) marked_s: u16,
-    /// It has failed while its consumer retained it, so the redelivery delay starts when it
-    /// returns.
+    /// A delivery has failed, so the redelivery delay starts when the entry is ready again. For a
+    /// consumer that retains the entry, that can be much later.
     pub(crate) owes_backoff: bool,
     /// The counts are as the store had them: no delivery has ended since the broker started.
     pub(crate) is_recovered: bool,
@@ -52,11 +57,14 @@ pub(crate) struct History {
 }
 
 impl History {
-    /// Counts the end of a delivery, which also clears a suspect.
+    /// Counts the end of a delivery. The broker has survived it, so the entry is no longer a
+    /// suspect.
     pub(crate) fn count(&mut self, transition: &Transition) {
-        self.deliveries = match (transition.deliveries, transition.attempts) {
-            (1, 0) => after_interruption(self.deliveries, self.attempts),
-            (added, _) => self.deliveries.saturating_add(added),
+        let is_interruption = transition.deliveries == 1 && transition.attempts == 0;
+        self.deliveries = if is_interruption {
+            after_interruption(self.deliveries, self.attempts)
+        } else {
+            self.deliveries.saturating_add(transition.deliveries)
         };
         self.attempts = self.attempts.saturating_add(transition.attempts);
 
@@ -172,7 +180,7 @@ impl Histories {
         self.live
     }
 
-    /// Appends to a chain.
+    /// Appends a history to a chain.
     #[inline]
     pub(crate) fn link(&mut self, chain: &mut Chain, index: u32) {
         let last = chain.last;
@@ -185,7 +193,7 @@ impl Histories {
         chain.last = index;
     }
 
-    /// Takes out of a chain.
+    /// Removes a history from its chain.
     #[inline]
     pub(crate) fn unlink(&mut self, chain: &mut Chain, index: u32) {
         let history = self.get_mut(index);

@@ -32,10 +32,11 @@ pub(crate) const LOAD_COUNT: u32 = 256;
 /// Maximum bytes per load of bodies.
 pub(crate) const LOAD_BYTES: u32 = 256 << 10;
 
-/// Estimates of a history with its overlay, and of an entry's share of timers and of a matcher's
-/// indexes.
+/// The estimated memory of a history with its overlay.
 const HISTORY_BYTES: u64 = 192;
+/// The estimated memory of a timer.
 const TIMER_BYTES: u64 = 48;
+/// The estimated memory of one entry in a matcher's indexes.
 const MATCHER_BYTES: u64 = 96;
 
 /// The [`Entries`] of a queue with everything that finds them: by consumer, by time, by selector
@@ -64,13 +65,13 @@ impl IndexedEntries {
         }
     }
 
-    /// Returns whether a group has an owner or a ready message.
+    /// Returns whether any message group has an owner or a ready message.
     pub fn has_groups(&self) -> bool {
         self.matching.has_groups()
     }
 
-    /// Returns whether consumers are matched with messages, rather than taking turns for the first
-    /// one.
+    /// Returns whether each consumer searches for its next message, as selectors, groups and
+    /// consumer priorities require. Otherwise consumers take turns for the first message.
     #[inline]
     pub fn is_matching(&self) -> bool {
         self.matching.is_matching(&self.exclusions)
@@ -157,12 +158,14 @@ impl IndexedEntries {
         (self.consumers.len() as u64, self.consumers.credit())
     }
 
-    /// Makes the entries of earlier batches ready without waiting for their flush. That is safe
-    /// because their persistent copies wait for a later one, and it lets a busy topic catch up with
-    /// its publishers.
+    /// Makes the entries of earlier batches ready without waiting for their flush, so that a busy
+    /// topic catches up with its publishers.
+    ///
+    /// No consumer sees a persistent message too early: its copies in the subscriptions are written
+    /// in a later batch, and wait for that flush.
     pub fn release_submitted(&mut self, turn: &mut Turn<'_>) {
         let current = turn.ticket;
-        self.show_staged(|ticket| ticket < current, turn);
+        self.release_staged(|ticket| ticket < current, turn);
     }
 
     /// Estimates the memory of the entries and their indexes, without bodies.
@@ -173,6 +176,7 @@ impl IndexedEntries {
             entry_bytes += MATCHER_BYTES;
         }
 
+        // A paged entry is estimated at half a byte.
         let (paged, _) = self.paged();
         (self.base.counts().live_count() - paged) * entry_bytes
             + paged / 2
@@ -248,6 +252,7 @@ impl IndexedEntries {
         let Change {
             sequence, flags, ..
         } = change;
+        // A consumer may want the entry, which cannot be delivered until its record is durable.
         if change.is_held && self.consumers.credit() > 0 {
             turn.batch.require_flush();
         }
@@ -263,7 +268,7 @@ impl IndexedEntries {
                 self.matching
                     .on_ready(&self.base, &self.consumers, level, sequence, flags);
                 if change.is_restricted {
-                    self.consumers.look_again(level, sequence, |id| {
+                    self.consumers.rewind_refusals(level, sequence, |id| {
                         self.exclusions.contains(id, level, sequence)
                     });
                 }
@@ -300,13 +305,13 @@ impl IndexedEntries {
         }
     }
 
-    /// Makes the entries ready that wait for a ticket which `is_due`.
+    /// Makes the staged entries ready whose ticket `is_due` accepts.
     #[inline(always)]
-    pub(crate) fn show_staged(&mut self, is_due: impl Fn(Ticket) -> bool, turn: &mut Turn<'_>) {
-        let mut rest = self.base.level_bits();
-        while rest != 0 {
-            let level = rest.trailing_zeros() as u8;
-            rest &= rest - 1;
+    pub(crate) fn release_staged(&mut self, is_due: impl Fn(Ticket) -> bool, turn: &mut Turn<'_>) {
+        let mut remaining_levels = self.base.level_bits();
+        while remaining_levels != 0 {
+            let level = remaining_levels.trailing_zeros() as u8;
+            remaining_levels &= remaining_levels - 1;
             while let Some(place) = self.base.pop_staged(level, &is_due) {
                 self.transition_or_panic(level, place, Event::Durable, turn);
             }
@@ -346,7 +351,8 @@ impl IndexedEntries {
         out.push(Effect::Damaged { level, sequence });
     }
 
-    /// Adds an entry from before this start. The caller starts its timers, or sends it on its way.
+    /// Adds an entry from before this start. The caller starts its timers or resumes its
+    /// relocation.
     pub(crate) fn recover_entry(&mut self, entry: RecoveredEntry) -> Slot {
         let slot @ Slot { sequence, packed } = self.base.recover(entry);
         self.matching.on_ready(
@@ -382,7 +388,7 @@ impl IndexedEntries {
         }
 
         let durable = self.base.durable();
-        self.show_staged(|ticket| ticket <= durable, turn);
+        self.release_staged(|ticket| ticket <= durable, turn);
     }
 
     // Consumers.
@@ -449,12 +455,13 @@ impl IndexedEntries {
         &mut self.matching
     }
 
+    /// Borrows the matching state mutably, with the entries and consumers that it reads.
     pub(crate) fn split_matching(&mut self) -> (&mut Matching, &Entries, &Consumers) {
         (&mut self.matching, &self.base, &self.consumers)
     }
 
-    /// Returns whether consumers on other nodes were waiting before the ready values arrived, and
-    /// so get all of them.
+    /// Returns whether consumers on other nodes get every ready message of a last-value queue, even
+    /// a superseded one, because they were waiting before it arrived.
     pub(crate) fn passes_values_to_peers(&self) -> bool {
         self.base.peer_credit() > 0 && self.matching().passes_values()
     }
@@ -464,6 +471,8 @@ impl IndexedEntries {
         self.matching().may_supersede() && !self.passes_values_to_peers()
     }
 
+    /// Borrows the matcher, if there is one, with a reader of message fields that is limited to
+    /// `steps`.
     pub(crate) fn scan<'a>(
         &'a mut self,
         contents: &'a mut dyn Contents,
@@ -537,8 +546,8 @@ impl IndexedEntries {
         is_empty
     }
 
-    /// Checks the entries and every index. Transactions have `staged` entries that are in no list
-    /// yet, and `relocating` entries are scheduled without a timer.
+    /// Checks the entries and every index. `staged` counts the messages of transactions, which are
+    /// in no list yet. `relocating` counts the entries that are scheduled without a timer.
     pub(crate) fn audit_indexes(&self, staged: u64, relocating: usize) -> Result<(), &'static str> {
         self.pager.audit(&self.base)?;
         let (paged, bytes) = self.paged();

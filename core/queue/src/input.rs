@@ -26,7 +26,7 @@ pub struct Turn<'a> {
     pub ticket: Ticket,
     /// The turn's operations. The queue appends its own.
     pub batch: &'a mut Batch,
-    /// Number of the oldest buffer of bodies still in memory. Ascends.
+    /// The number of the oldest buffer in the body cache. Bodies in older buffers must be loaded.
     pub oldest_resident: u64,
     /// Memory for the bodies in open transactions is short, so they are written ahead sooner.
     pub short: bool,
@@ -35,13 +35,14 @@ pub struct Turn<'a> {
 /// A message for a queue.
 #[derive(Clone, Debug, PartialEq)]
 pub struct Enqueue {
-    /// Its head; decides level and persistence.
+    /// The message's head, which decides its priority level and persistence.
     pub head: Head,
-    /// Where its body is now, or its file.
+    /// The location of the body in the cache, or the file of a large message.
     pub content: Content,
-    /// The content's location in the turn's batch, which a persistent message must have. With it, a
-    /// non-persistent body is stored as volatile so that its buffer can be evicted. Without it, the
-    /// buffer must stay in memory.
+    /// The content's location in the turn's batch. A persistent message must have one.
+    ///
+    /// A non-persistent body that has one is stored until the next start, so that its buffer can be
+    /// evicted. Otherwise the buffer must stay in memory.
     pub stored: Option<Stored>,
     /// Annotations from a previous queue. They are kept only in memory, so this is for
     /// non-persistent messages.
@@ -53,7 +54,7 @@ pub struct Enqueue {
 pub struct DeliveryKey {
     /// The entry's sequence number.
     pub sequence: Sequence,
-    /// Which delivery of this queue it is; wraps after 2^32.
+    /// The serial number of the delivery in this queue. It wraps after 2^32.
     pub epoch: u32,
     /// The entry's priority level.
     pub level: u8,
@@ -74,15 +75,15 @@ pub enum Input<'a> {
     Subscribe {
         /// The consumer.
         consumer: ConsumerId,
-        /// Its deliveries are acknowledged in the dispatching turn; those of large messages and of
-        /// OpenWire messages, which have yet to be read or converted, by [`Input::Settle`].
+        /// Deliveries are acknowledged as they are dispatched. Large messages and OpenWire messages
+        /// still need [`Input::Settle`], because reading or converting them may fail.
         pre_settled: bool,
     },
     /// Adds a browser without credit. It sees each ready or acquired entry once, in order, and
     /// acquires none, so its outcomes must not be passed on. [`Input::Credit`] and
     /// [`Input::Unsubscribe`] apply to it too.
     Browse {
-        /// Its id, as a consumer's.
+        /// The browser's id, which no consumer may have.
         consumer: ConsumerId,
     },
     /// Removes a consumer. [`crate::Queue::dispatch`] requeues its deliveries in slices, and
@@ -126,8 +127,8 @@ pub enum Input<'a> {
         /// The outcome.
         outcome: Outcome,
     },
-    /// The content of this delivery cannot be read: a large message is read while it is sent. It is
-    /// set aside ([`Effect::Damaged`]), and nobody gets it any more. Answer: [`Answer::Settled`].
+    /// Reports that a large message could not be read while it was being sent. The entry is set
+    /// aside ([`Effect::Damaged`]) and not delivered again. Answer: [`Answer::Settled`].
     Unreadable {
         /// The delivery.
         key: DeliveryKey,
@@ -146,9 +147,9 @@ pub enum Input<'a> {
     Reserve {
         /// The head that the entry gets.
         head: Head,
-        /// Its content.
+        /// The location of the message's content.
         content: Content,
-        /// Whether the store has it.
+        /// Whether the store has the content.
         stored: bool,
         /// The delivery count that it starts with.
         deliveries: u32,
@@ -157,9 +158,9 @@ pub enum Input<'a> {
     },
     /// As [`Input::Reserve`], for a new message whose record another shard writes.
     ReserveCopy {
-        /// Its head.
+        /// The message's head.
         head: Head,
-        /// Its content.
+        /// The location of the message's content.
         content: Content,
         /// Whether the store will have it.
         stored: bool,
@@ -168,16 +169,16 @@ pub enum Input<'a> {
     },
     /// Makes a reserved entry ready, because its record is durable.
     Arrived {
-        /// Its level.
+        /// The entry's priority level.
         level: u8,
-        /// Its sequence number.
+        /// The entry's sequence number.
         sequence: Sequence,
     },
     /// Cancels a reservation.
     Abandon {
-        /// Its level.
+        /// The entry's priority level.
         level: u8,
-        /// Its sequence number.
+        /// The entry's sequence number.
         sequence: Sequence,
     },
     /// Records the move of an entry for which the target has handled [`Input::Reserve`], and
@@ -198,19 +199,20 @@ pub enum Input<'a> {
         /// The delivery.
         key: DeliveryKey,
     },
-    /// An operator empties the queue of all that nobody holds. Answered by [`Effect::Purged`].
+    /// Removes all entries that no consumer, transaction or lane holds. Answered by
+    /// [`Effect::Purged`].
     Purge {
         /// Echoed in the answer.
         token: u64,
     },
-    /// An operator moves what is ready to another queue, oldest first: [`Effect::Relocate`] comes
-    /// for each. Answered by [`Effect::Moved`].
+    /// Moves ready entries to another queue, oldest first, with one [`Effect::Relocate`] each.
+    /// Answered by [`Effect::Moved`].
     Move {
         /// Echoed in the answer, and in each [`Relocation`].
         token: u64,
         /// The maximum number of entries.
         limit: u64,
-        /// The time to live ends at the move: the other queue is a dead-letter queue.
+        /// The messages lose their time to live, because the target is a dead-letter queue.
         strip_ttl: bool,
     },
     /// Adds a message to a transaction. It is invisible and has no sequence number until the
@@ -219,10 +221,10 @@ pub enum Input<'a> {
     StageEnqueue {
         /// The transaction.
         txn: TxnId,
-        /// Its head.
+        /// The message's head.
         head: Head,
-        /// Its content: `buffer` names a piece of the transaction's bodies, which the caller keeps;
-        /// see [`Effect::Ahead`] and [`Input::Apply`].
+        /// The location of the content. `buffer` names a *piece*: one of the buffers in which the
+        /// caller keeps a transaction's bodies until [`Effect::Ahead`] or [`Input::Apply`].
         content: Content,
         /// The message's identity, if it has one. It must be [`crate::Known::New`].
         identity: Option<&'a Identity>,
@@ -253,7 +255,7 @@ pub enum Input<'a> {
         /// The delivery.
         key: DeliveryKey,
     },
-    /// Counts an operation of a transaction that was refused.
+    /// Counts a refused operation, so that [`Input::Gather`] does not wait for it.
     StageRefused {
         /// The transaction.
         txn: TxnId,
@@ -268,8 +270,9 @@ pub enum Input<'a> {
         /// Length of the message's content.
         bytes: u64,
     },
-    /// Requests a transaction's part for its home shard, and closes it. [`Effect::Gathered`]
-    /// follows once all operations have arrived and those that were written ahead are durable.
+    /// Closes a transaction's part, and requests it for the record that the home shard writes.
+    /// [`Effect::Gathered`] follows once all operations have arrived, and those that were written
+    /// ahead are durable.
     Gather {
         /// The transaction.
         txn: TxnId,
@@ -300,8 +303,9 @@ pub enum Input<'a> {
         buffers: &'a [u64],
     },
     /// Drops operations that the transaction's home shard has refused, including those in flight.
-    /// An open part has no others and is rolled back, while a closed part is unchanged. Answer:
-    /// [`Answer::Settled`], which says whether a part was rolled back.
+    ///
+    /// A part that is still open consists only of such operations, and is rolled back. A closed
+    /// part is unchanged. Answer: [`Answer::Settled`], which says whether a part was rolled back.
     DropRefused {
         /// The transaction.
         txn: TxnId,
@@ -347,8 +351,8 @@ pub enum Input<'a> {
         /// The consumer.
         consumer: ConsumerId,
     },
-    /// From now on, a crash flags no neighbor of a message that this consumer takes on its own, at
-    /// a low rate.
+    /// From now on, a message that this consumer pulls singly gets a dispatch mark of its own, so
+    /// that a crash does not flag its neighbors as redelivered. The rate of such marks is limited.
     MarkExactly {
         /// The consumer.
         consumer: ConsumerId,
@@ -429,8 +433,8 @@ impl Deliver {
         self.packed.content()
     }
 
-    /// Whether [`crate::Queue::overlay`] has something for it. For a pre-settled consumer the
-    /// overlay is gone with the entry; it is in [`Effect::Overlay`], which comes just before.
+    /// Returns whether the message has an overlay, which [`crate::Queue::overlay`] returns. A
+    /// pre-settled entry is already gone, so its overlay is in the preceding [`Effect::Overlay`].
     pub fn has_overlay(&self) -> bool {
         self.packed.has(Flag::Overlay)
     }
@@ -439,16 +443,15 @@ impl Deliver {
 /// An entry on its way to another queue.
 #[derive(Clone, Debug, PartialEq)]
 pub struct Relocation {
-    /// Names it in [`Input::Relocate`].
+    /// The key to pass back in [`Input::Relocate`] or [`Input::RelocateFailed`].
     pub key: DeliveryKey,
-    /// The operator's move that takes it; `None`: it goes to the dead-letter queue.
+    /// The token of the operator's move, or `None` for a dead letter or an expired message.
     pub token: Option<u64>,
     /// Its head in the target queue. A dead letter has no time to live.
     pub head: Head,
-    /// Its content.
+    /// The location of the message's content.
     pub content: Content,
-    /// Whether the store has it: if not there is no record to wait for, and [`Input::Relocate`]
-    /// writes none.
+    /// Whether the store has the entry. If not, [`Input::Relocate`] writes no record.
     pub stored: bool,
     /// Its delivery count in the target queue, which is 0 for a dead letter.
     pub deliveries: u32,
@@ -461,11 +464,12 @@ pub struct Relocation {
 pub struct Gathered {
     /// The transaction.
     pub txn: TxnId,
-    /// Its operations, but with [`Purpose::Decide`] only the numbers.
+    /// The part's operations and sequence numbers. For [`Purpose::Decide`] it has only the numbers,
+    /// because the prepare has stored the operations.
     pub part: TxnPart,
-    /// Whether anything in it must survive a crash.
+    /// Whether any operation of the part must survive a crash.
     pub persistent: bool,
-    /// Messages in it, added or removed, that do not survive one.
+    /// The number of non-persistent messages that the part adds or removes.
     pub volatile: u64,
 }
 
@@ -483,14 +487,14 @@ pub enum Effect {
     Relocate(Box<Relocation>),
     /// A purge is complete.
     Purged {
-        /// As in the input.
+        /// The token of the request.
         token: u64,
         /// Entries that it removed.
         count: u64,
     },
     /// A move is complete, or cannot go on.
     Moved {
-        /// As in the input.
+        /// The token of the request.
         token: u64,
         /// Entries that it moved.
         count: u64,
@@ -504,9 +508,9 @@ pub enum Effect {
     Discard(LargeId),
     /// An entry's body cannot be read. The next entry is delivered.
     Damaged {
-        /// Its level.
+        /// The entry's priority level.
         level: u8,
-        /// Its sequence number.
+        /// The entry's sequence number.
         sequence: Sequence,
     },
 }

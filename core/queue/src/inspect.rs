@@ -11,13 +11,13 @@ use packhorse_model::{Content, Head, Overlay, Sequence};
 #[derive(Clone, Copy, Debug)]
 #[non_exhaustive]
 pub struct EntryView<'a> {
-    /// Its sequence number.
+    /// The entry's sequence number.
     pub sequence: Sequence,
-    /// Its state.
+    /// The entry's state.
     pub state: State,
-    /// Its head.
+    /// The entry's head.
     pub head: Head,
-    /// Its content, which may not be resident.
+    /// The entry's content, which may not be resident.
     pub content: Content,
     /// Earlier deliveries.
     pub deliveries: u32,
@@ -30,11 +30,8 @@ pub struct EntryView<'a> {
 }
 
 impl<'a> EntryView<'a> {
-    pub(crate) fn new(
-        entries: &'a Entries,
-        consumers: &Consumers,
-        slot @ Slot { sequence, packed }: &Slot,
-    ) -> EntryView<'a> {
+    pub(crate) fn new(entries: &'a Entries, consumers: &Consumers, slot: &Slot) -> EntryView<'a> {
+        let Slot { sequence, packed } = slot;
         let history = entries.history_of(slot);
         EntryView {
             sequence: *sequence,

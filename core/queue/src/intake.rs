@@ -59,7 +59,7 @@ impl Intake<'_, '_> {
         let entries = self.entries;
         entries.base.set_durable(up_to);
         self.marks.on_durable(up_to);
-        entries.show_staged(|ticket| ticket <= up_to, self.turn);
+        entries.release_staged(|ticket| ticket <= up_to, self.turn);
 
         while let Some((level, place)) = entries.base.pop_held() {
             // A held entry is staged if it has come back over a lane to its original position.

@@ -3,6 +3,13 @@
 //!
 //! The lane protocol is the caller's job: it opens and closes epochs, numbers the handovers and
 //! detects repeated transfers.
+//!
+//! - A *handover* is the move of one entry. It has a number within an *epoch*, which is one attach
+//!   of the lane, and lasts until the peer has answered.
+//! - An epoch's *floor* is the lowest number that the receiver still accepts.
+//! - An entry is *reclaimed* when it is taken back from a lane. That happens *in doubt* if the peer
+//!   may have the message too.
+//! - A message *comes home* when it returns to the queue in which it was published.
 
 mod arrive;
 mod cursor;
@@ -71,6 +78,8 @@ impl Lanes {
         epochs.flat_map(|((_, epoch), runs)| runs.iter_from(0).map(|run| (*epoch, run)))
     }
 
+    /// Returns the lane over which an entry is moving. Without a `sequence`, returns any lane that
+    /// has a moving entry.
     pub(crate) fn lane_of(&self, sequence: Option<Sequence>) -> Option<LaneId> {
         let is_match = |run: &HandoverRun| {
             run.tag == Handover::Moving && sequence.is_none_or(|at| run.key_of(at).is_some())
@@ -88,6 +97,7 @@ impl Lanes {
             .sum()
     }
 
+    /// Restores a lane's handovers, and makes their entries `Moving` again.
     pub(crate) fn recover_lane(
         &mut self,
         entries: &mut IndexedEntries,
@@ -97,6 +107,7 @@ impl Lanes {
         for open in &lane.open {
             for run in &open.handovers {
                 self.add_handover(lane.id, open.epoch, run.clone());
+                // The peer's answer must find these entries in memory.
                 if let Some(pager) = entries.pager_mut() {
                     for sequence in sequences(run) {
                         pager.need(sequence);

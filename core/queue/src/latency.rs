@@ -89,7 +89,8 @@ impl Latency {
 }
 
 impl Lazy<Latency> {
-    /// Notes a change of state. `deliveries` counts the entry's earlier deliveries.
+    /// Records the entry's age if this transition is its first delivery or its acknowledgement.
+    /// `deliveries` counts the entry's earlier deliveries.
     #[inline]
     pub(crate) fn observe(
         &mut self,

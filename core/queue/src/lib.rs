@@ -14,6 +14,28 @@
 //! 4. `queue`: the public methods, which call the owner of each feature
 //!    (`docs/decisions/0044-queue-owners.md`).
 //! 5. `intake`, `round`, `dispatch` and `settle`: the path of a message.
+//!
+//! # Terms
+//!
+//! | term | meaning |
+//! |---|---|
+//! | entry | One message in this queue, named by its *sequence* number |
+//! | head | The fields of a message that the queue reads: arrival, time to live, priority, flags |
+//! | overlay | What was added to a message after it was stored: annotations, a dead-letter record |
+//! | level | A priority from 0 to 9. Each level has its own list of entries |
+//! | slot, place | An entry's fixed-size data in that list, and the slot's current index |
+//! | ready | In the state `Available`, so that a consumer may get the entry |
+//! | resident | In memory. An entry that only the store has is *paged* |
+//! | deliveries, attempts | An entry's delivery count, and the failures that count to its limit |
+//! | ticket | The number of a turn's batch. The store reports tickets durable in order |
+//! | mark | A record that entries may have been delivered, which flags them after a crash |
+//! | hold | A wait for a ticket, during which an entry must not be delivered |
+//! | draw | To assign sequence numbers |
+//! | part | What one transaction adds to and removes from this queue |
+//! | relocation | The move of an entry to another queue of this broker |
+//! | lane, peer | The path to a queue on another broker, and that broker |
+//! | `work` | How many more entries the current dispatch may touch |
+//! | `index` | Of a consumer: its position in the table of consumers, as opposed to its id |
 #![no_std]
 
 extern crate alloc;

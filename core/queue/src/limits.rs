@@ -34,21 +34,22 @@ impl Limit {
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct OpenWork {
-    /// The messages that they sent fill the queue by themselves, so consumers cannot make room.
+    /// The messages that open transactions have sent fill the queue by themselves, so consumers
+    /// cannot free any capacity.
     pub fills: bool,
-    /// At least one of them has consumed from the queue.
+    /// At least one open transaction has consumed from the queue.
     pub consumes: bool,
 }
 
 /// Messages, and their bytes as they count against a limit.
-#[derive(Clone, Copy, Debug)]
+#[derive(Clone, Copy, Debug, Default)]
 pub(crate) struct Usage {
     pub(crate) messages: u64,
     pub(crate) bytes: u64,
 }
 
 impl Usage {
-    /// Returns the usage that remains without so many messages, taking all to be of the same size.
+    /// Returns the usage after removing `messages` messages of average size.
     pub(crate) fn without(self, messages: u64) -> Usage {
         let messages = self.messages.saturating_sub(messages);
         let bytes =
@@ -70,7 +71,7 @@ struct Limits {
     messages: u64,
     bytes: u64,
     on_full: OnFull,
-    /// See [`packhorse_model::Policy::limit_ready_only`].
+    /// Only ready messages count, and only their bodies, as in RabbitMQ.
     is_ready_only: bool,
     /// The queue rejects only once it is over a limit, as a quorum queue of RabbitMQ does.
     overshoots: bool,
@@ -110,6 +111,7 @@ impl Limits {
         }
     }
 
+    /// Returns how many messages and bytes fit beside the given ones. `None` means no limit.
     fn remaining(&self, (messages, bytes): (u64, u64)) -> (Option<u64>, Option<u64>) {
         let free = |limit: u64, used| (limit != u64::MAX).then(|| limit.saturating_sub(used));
         (free(self.messages, messages), free(self.bytes, bytes))
@@ -122,7 +124,7 @@ pub struct Capacity {
     counts: PackedCounts,
     limits: Limits,
     /// The messages and bytes of the fullest subscription, if the queue fans out.
-    downstream: (u64, u64),
+    downstream: Usage,
 }
 
 impl Capacity {
@@ -155,6 +157,7 @@ impl Capacity {
         }
     }
 
+    /// Returns whether the queue limits only its ready messages, and rejects the excess.
     pub(crate) fn rejects_by_backlog(&self) -> bool {
         self.limits.is_ready_only && self.limits.on_full == OnFull::Reject
     }
@@ -183,13 +186,13 @@ impl Capacity {
         }
     }
 
-    /// The policy in force, which differs from the settings in a dead-letter queue.
+    /// Returns what the queue does when it is full. A dead-letter queue blocks instead of dropping.
     pub fn on_full(&self) -> OnFull {
         self.limits.on_full
     }
 
-    /// Returns the limit that a message of `length` bytes would exceed by more than a factor of
-    /// two.
+    /// Returns the limit whose *ceiling*, which is twice the limit, the queue would exceed with one
+    /// more message of `length` bytes.
     pub fn exceeds_ceiling(&self, length: u64) -> Option<Limit> {
         self.limits.ceiling().exceeded_by(self.occupancy(), length)
     }
@@ -226,7 +229,7 @@ impl Capacity {
         )
     }
 
-    /// Returns whether the queue would still be full with so many fewer messages and bytes.
+    /// Returns whether the queue would still be full after `messages` and `bytes` were removed.
     pub fn is_full_without(&self, messages: u64, bytes: u64) -> bool {
         let (held_messages, held_bytes) = self.occupancy();
         let remaining = (
@@ -251,39 +254,43 @@ impl Capacity {
         self.limits.is_ready_only && self.limits.bytes != u64::MAX
     }
 
-    /// Takes in how many bytes the next message has besides its body.
+    /// Records the header size of the next message, which a limit on bodies does not count.
     pub fn measure_header(&mut self, bytes: u64) {
         self.counts.bodies.measure_next(bytes);
     }
 
-    /// Whether an entry of this length may come from another queue.
+    /// Returns whether the queue accepts an entry of `length` bytes from another queue.
     pub fn takes(&self, length: u64) -> bool {
         self.limits.on_full == OnFull::DropOldest || self.full_for(length).is_none()
     }
 
-    /// Sets the messages and bytes of the fullest target, which count against this queue's limits.
+    /// Sets the `(messages, bytes)` of the fullest subscription that this queue fans out to. They
+    /// count against this queue's limits.
     pub fn set_downstream(&mut self, occupancy: (u64, u64)) {
-        self.downstream = occupancy;
+        let (messages, bytes) = occupancy;
+        self.downstream = Usage { messages, bytes };
     }
 
     /// Returns the messages and bytes that count against the limits.
     pub fn occupancy(&self) -> (u64, u64) {
         let (messages, bytes) = self.counts.live();
-        (messages + self.downstream.0, bytes + self.downstream.1)
+        (
+            messages + self.downstream.messages,
+            bytes + self.downstream.bytes,
+        )
     }
 
-    /// Returns whether this queue is full and a target with these messages and bytes is its
-    /// fullest.
+    /// Returns whether this queue is full because of a subscription with these `(messages, bytes)`:
+    /// no other subscription has more of whichever has reached its limit.
     pub fn is_filled_by(&self, (messages, bytes): (u64, u64)) -> bool {
         match self.full() {
-            Some(Limit::Messages) => messages >= self.downstream.0,
-            Some(Limit::Bytes) => bytes >= self.downstream.1,
+            Some(Limit::Messages) => messages >= self.downstream.messages,
+            Some(Limit::Bytes) => bytes >= self.downstream.bytes,
             None => false,
         }
     }
 
-    /// Returns the totals of enqueued and acknowledged messages, unless consumers have nothing to
-    /// do.
+    /// Returns the totals `(enqueued, acknowledged)`, or `None` if no entry is ready or unsettled.
     #[inline]
     pub fn totals_during_backlog(&self) -> Option<(u64, u64)> {
         self.counts.totals_during_backlog()
@@ -315,6 +322,7 @@ impl Capacity {
     pub(crate) fn set_limits(&mut self, policy: &Policy, dead_letters: bool, fans_out: bool) {
         let mut configured = policy.queue.limits;
         let drops = configured.on_full == OnFull::DropOldest;
+        // A queue that fans out leaves dropping to its subscriptions.
         if fans_out && drops {
             configured.max_messages = None;
             configured.max_bytes = None;
@@ -346,10 +354,10 @@ impl Capacity {
         self.limited() && self.limits.on_full == OnFull::DropOldest
     }
 
-    /// Returns whether the queue must drop an entry, although so many messages and bytes are
-    /// already leaving. A limit on ready messages does not count the `awaited` ones, for which
-    /// consumers have credit.
-    pub(crate) fn overflows(&self, leaving: (u64, u64), awaited: u64) -> bool {
+    /// Returns whether the queue must drop an entry. The entries that are already `leaving` for
+    /// other queues do not count. A limit on ready messages also ignores the `awaited` ones, for
+    /// which consumers have credit.
+    pub(crate) fn overflows(&self, leaving: Usage, awaited: u64) -> bool {
         if !self.drops() {
             return false;
         }
@@ -363,20 +371,21 @@ impl Capacity {
         } else {
             let (messages, bytes) = self.counts.live();
             Usage {
-                messages: messages - leaving.0,
-                bytes: bytes - leaving.1,
+                messages: messages - leaving.messages,
+                bytes: bytes - leaving.bytes,
             }
         };
         usage.messages > self.limits.messages || usage.bytes > self.limits.bytes
     }
 
-    /// Returns whether a message of `length` bytes would not fit beside so many messages and bytes.
+    /// Returns whether a message of `length` bytes would exceed a limit, if the queue `held` these
+    /// messages and bytes.
     pub(crate) fn is_filled_with(&self, held: (u64, u64), length: u64) -> bool {
         self.limits.exceeded_by(held, length).is_some()
     }
 
-    /// See [`crate::Queue::share`]. `is_target_full` says that dropped or expired entries cannot
-    /// leave.
+    /// Divides the free capacity among `producers`, and returns the credit of each. Returns `None`
+    /// while they must wait. `is_target_full` says that dropped or expired entries cannot leave.
     pub(crate) fn credit_share(
         &self,
         producers: u64,

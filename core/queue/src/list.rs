@@ -25,7 +25,7 @@ const WELL_FILLED: usize = CHUNK * 3 / 4;
 /// An idle list with at most this many chunks drops its tombstones and spare capacity.
 const SHORT_CHUNKS: usize = 4;
 
-/// Where an entry is, until the list changes.
+/// The index of a slot in its list. Inserting or removing any entry may invalidate it.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(crate) struct Place {
     chunk: usize,
@@ -36,7 +36,7 @@ pub(crate) struct Place {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Seen {
     Ready(Sequence, Place),
-    /// The next entry is not visible yet.
+    /// The next entry is staged, or a commit in progress may still insert one here.
     Waits,
     /// The page at this position must be loaded first.
     Paged(Sequence),
@@ -47,7 +47,7 @@ pub(crate) enum Seen {
 struct Chunk {
     slots: Vec<Slot>,
     /// The number of tombstones in `slots`.
-    dead: usize,
+    tombstones: usize,
 }
 
 impl Chunk {
@@ -56,9 +56,10 @@ impl Chunk {
     }
 
     fn live(&self) -> usize {
-        self.slots.len() - self.dead
+        self.slots.len() - self.tombstones
     }
 
+    /// Returns the index of the first slot at or above `sequence`.
     fn lower_bound(&self, sequence: Sequence) -> usize {
         // Without gaps, the difference of the sequence numbers is the index.
         let distance = sequence.saturating_sub(self.first());
@@ -79,19 +80,20 @@ pub(crate) struct List {
     ready: u64,
     /// Where the walk for ready entries resumes.
     fresh: Sequence,
-    /// Where `fresh` probably is.
+    /// The probable place of `fresh`, which saves a search. It is checked before use.
     hint: Place,
     /// Ready entries below `fresh` that anyone may get.
     returned: Lazy<SortedSet<Sequence>>,
     /// Ready entries below `fresh` that some consumer must not get.
     restricted: Lazy<SortedSet<Sequence>>,
+    /// The highest sequence number that the list has had.
     last: Option<Sequence>,
     pub(crate) returns: Returns,
     pub(crate) pages: Pages,
 }
 
 impl List {
-    /// Appends an entry, above all others.
+    /// Appends an entry, whose sequence number must be higher than all others.
     pub(crate) fn push(&mut self, slot: Slot) {
         assert!(
             self.last.is_none_or(|last| last < slot.sequence),
@@ -149,7 +151,7 @@ impl List {
             State::Gone,
             "only a tombstone is replaced"
         );
-        self.chunks[place.chunk].dead -= 1;
+        self.chunks[place.chunk].tombstones -= 1;
     }
 
     /// Drops the slot of a ready or scheduled entry that no consumer has refused.
@@ -164,8 +166,8 @@ impl List {
         self.make_tombstone(place);
     }
 
-    /// Undoes [`List::page_out`]. Cursors have seen the entry or wait for it, so it does not count
-    /// as a return.
+    /// Undoes [`List::page_out`]. The cursors of lanes are not told, because each has either
+    /// examined the entry before or stopped at its page.
     pub(crate) fn page_in(&mut self, slot: Slot) {
         if self.find(slot.sequence).is_some() {
             self.reinsert(slot);
@@ -211,7 +213,7 @@ impl List {
         let slots = &mut self.chunks[chunk].slots;
         if slots.len() >= CHUNK {
             slots.retain(Slot::is_live);
-            self.chunks[chunk].dead = 0;
+            self.chunks[chunk].tombstones = 0;
         }
 
         let at = self.chunks[chunk]
@@ -221,6 +223,7 @@ impl List {
             return Place { chunk, slot: at };
         }
 
+        // The entry follows a full chunk, so it goes to the front of the next one.
         if at == CHUNK {
             if self
                 .chunks
@@ -243,8 +246,8 @@ impl List {
         self.chunks[chunk + 1].slots = upper;
 
         // The two halves are too large to merge again, but each may merge with its other neighbor.
-        self.join(chunk + 1, upper_len);
-        self.join(chunk, at);
+        self.merge_with_neighbor(chunk + 1, upper_len);
+        self.merge_with_neighbor(chunk, at);
         self.place_for(sequence)
     }
 
@@ -256,11 +259,14 @@ impl List {
 
         if self.chunks.len() <= SHORT_CHUNKS {
             for chunk in &mut self.chunks {
-                // A copy, because the allocator may ignore a request to shrink by half.
+                // Copy the slots, because the allocator may ignore a request to shrink in place.
                 if chunk.slots.capacity() > chunk.live() {
                     let mut slots = Vec::with_capacity(chunk.live());
                     slots.extend(chunk.slots.iter().filter(|slot| slot.is_live()));
-                    *chunk = Chunk { slots, dead: 0 };
+                    *chunk = Chunk {
+                        slots,
+                        tombstones: 0,
+                    };
                 }
             }
         }
@@ -271,10 +277,16 @@ impl List {
             // The first chunk grows on demand, because most queues are short.
             Vec::with_capacity(if self.chunks.is_empty() { 4 } else { CHUNK })
         });
-        self.chunks.insert(at, Chunk { slots, dead: 0 });
+        self.chunks.insert(
+            at,
+            Chunk {
+                slots,
+                tombstones: 0,
+            },
+        );
     }
 
-    /// The place of the entry with this number, gone or not.
+    /// Returns the place of the slot with this sequence number, which may be a tombstone.
     pub(crate) fn find(&self, sequence: Sequence) -> Option<Place> {
         let place = self.lower_bound(sequence);
         let slot = self.chunks.get(place.chunk)?.slots.get(place.slot)?;
@@ -289,13 +301,13 @@ impl List {
         &mut self.chunks[place.chunk].slots[place.slot]
     }
 
-    /// The first entry above `sequence`, gone or not.
+    /// Returns the first slot above `sequence`, which may be a tombstone.
     pub(crate) fn after(&self, sequence: Sequence) -> Option<&Slot> {
         let place = self.lower_bound(sequence.checked_add(1)?);
         self.chunks.get(place.chunk)?.slots.get(place.slot)
     }
 
-    /// The entries at and above `sequence`, gone or not, in order.
+    /// Returns the slots from `sequence` on, including tombstones.
     pub(crate) fn from(&self, sequence: Sequence) -> impl Iterator<Item = &Slot> {
         let Place { chunk, slot } = self.lower_bound(sequence);
         self.chunks
@@ -304,9 +316,10 @@ impl List {
             .skip(slot)
     }
 
-    /// Returns the first entry at or above `*from` that is ready, `also_shown` or still to come.
-    /// Moves `*from` past the others, at one of `steps` each, and returns `None` if those run out.
-    /// From `below` on, entries may still be inserted.
+    /// Advances `*from` to the next entry that is ready or `also_shown`, and returns what is there.
+    ///
+    /// The walk stops early at a staged entry, at a page, and at `below`, from where a commit may
+    /// still insert entries. Each skipped slot uses one of `steps`. `None` means that they ran out.
     pub(crate) fn visible(
         &self,
         from: &mut Sequence,
@@ -470,6 +483,12 @@ impl List {
         Some((sequence, place))
     }
 
+    /// Returns the first ready entry, restricted or not, unless a page may have an earlier one.
+    #[inline(always)]
+    pub(crate) fn oldest_ready(&mut self) -> Option<(Sequence, Place)> {
+        self.first_ready(&mut 0, |_| true)
+    }
+
     /// Whether there is a ready entry that anyone may get.
     pub(crate) fn unrestricted_ready(&self) -> bool {
         self.ready > self.restricted.len() as u64 || self.pages.barrier().is_some()
@@ -482,16 +501,17 @@ impl List {
 
     /// Advances `fresh` to the next ready entry, unless a page may have an earlier one.
     fn next_fresh(&mut self) -> Option<(Sequence, Place)> {
-        if self.ready == (self.returned.len() + self.restricted.len()) as u64 {
+        let ready_behind_cursor = self.returned.len() + self.restricted.len();
+        if self.ready == ready_behind_cursor as u64 {
             return None;
         }
 
         let mut place = self.hint;
-        let known = self
+        let hinted = self
             .chunks
             .get(place.chunk)
             .and_then(|chunk| chunk.slots.get(place.slot));
-        if known.is_none_or(|slot| slot.sequence != self.fresh) {
+        if hinted.is_none_or(|slot| slot.sequence != self.fresh) {
             place = self.lower_bound(self.fresh);
         }
 
@@ -528,12 +548,12 @@ impl List {
             "only what is gone is buried"
         );
 
-        chunk.dead += 1;
+        chunk.tombstones += 1;
         let live = chunk.live();
         if live == 0 {
             self.remove_chunk(place.chunk);
         } else if live <= CHUNK / 2 {
-            self.join(place.chunk, live);
+            self.merge_with_neighbor(place.chunk, live);
         }
     }
 
@@ -550,10 +570,10 @@ impl List {
         }
     }
 
-    /// Merges a chunk with a neighbor if their live entries fit well into one. The last chunk still
-    /// grows, and is left alone. So chunks are on average over a third full, in whatever order
-    /// entries are removed.
-    fn join(&mut self, at: usize, live: usize) {
+    /// Merges the chunk `at`, which has `live` entries, with a neighbor if together they have at
+    /// most [`WELL_FILLED`]. This keeps chunks over a third full on average, in whatever order
+    /// entries are removed. The last chunk still grows, and is never merged.
+    fn merge_with_neighbor(&mut self, at: usize, live: usize) {
         let last = self.chunks.len() - 1;
         if at == last {
             return;
@@ -572,13 +592,14 @@ impl List {
         let chunk = &mut self.chunks[left];
         chunk.slots.retain(Slot::is_live);
         chunk.slots.extend(right.drain(..).filter(Slot::is_live));
-        chunk.dead = 0;
+        chunk.tombstones = 0;
 
+        // Put the emptied vector back, so that its allocation becomes a spare chunk.
         self.chunks[left + 1].slots = right;
         self.remove_chunk(left + 1);
     }
 
-    /// The first entry at or above `sequence`, gone or not; past the end if there is none.
+    /// Returns the place of the first slot at or above `sequence`, or one past the end.
     fn lower_bound(&self, sequence: Sequence) -> Place {
         let Some(at) = self.chunk_of(sequence) else {
             return Place::default();
@@ -644,8 +665,8 @@ impl List {
             if chunk.slots.is_empty() {
                 return Err("a chunk is empty");
             }
-            let tombstones = chunk.slots.iter().filter(|slot| !slot.is_live()).count();
-            if chunk.dead != tombstones {
+            let counted = chunk.slots.iter().filter(|slot| !slot.is_live()).count();
+            if chunk.tombstones != counted {
                 return Err("a chunk miscounts its tombstones");
             }
 

@@ -8,6 +8,8 @@
 
 mod single;
 
+pub(crate) use single::SingleMark;
+
 use crate::entries::Entries;
 use crate::entry::State;
 use crate::footprint::{Empty, Lazy};
@@ -31,24 +33,30 @@ const RANGES_AT_ONCE: u64 = 16;
 
 /// The interval over which the rate of dispatch is measured.
 const PACE_INTERVAL_US: u64 = 100_000;
-/// What a late mark adds to the lateness, which loses 1 per interval.
+/// What a late mark adds to [`Pace::lateness`], which drops by 1 per interval.
 const LATENESS_STEP: u8 = 4;
 const MAX_LATENESS: u8 = 24;
 
-/// Counts the ranges dispatched in the current interval and in the one before.
+/// Measures how fast ranges are dispatched, to decide how far to mark ahead.
 #[derive(Debug, Default)]
 struct Pace {
+    /// The number of the current interval of [`PACE_INTERVAL_US`].
     interval: u32,
+    /// The ranges dispatched in the current interval.
     current: u16,
+    /// The ranges dispatched in the interval before.
     previous: u16,
     /// Grows with each range whose mark came too late, and shrinks with time.
     lateness: u8,
+    /// A consumer has had to wait for a mark since the last range was counted.
     is_late: bool,
 }
 
 impl Pace {
-    /// Counts a range. Returns how many more to mark: those of a quarter of an interval, which
-    /// outlasts most flushes, or more while marks are late.
+    /// Counts a dispatched range, and returns how many further ranges to mark ahead.
+    ///
+    /// Most flushes take less than a quarter of an interval, so the result is a quarter of the
+    /// ranges per interval. It is higher while marks come late.
     fn observe(&mut self, now_us: u64) -> u64 {
         let interval = (now_us / PACE_INTERVAL_US) as u32;
         if interval != self.interval {
@@ -81,10 +89,11 @@ struct PendingMark {
     ranges: Range<u64>,
 }
 
+/// The marked ranges. Range `n` has the sequence numbers from `n * RANGE` on.
 #[derive(Debug, Default)]
 struct Ranges {
-    /// Durably marked ranges, by number / 256, as runs from a first range to an exclusive end. Runs
-    /// keep the table small while one old entry stays in a busy queue.
+    /// The durably marked ranges, as runs from a first range to an exclusive end. Runs keep the
+    /// table small when one old entry prevents the ranges after it from being forgotten.
     durable: SortedMap<u64, u64>,
     pending: VecDeque<PendingMark>,
     /// Caches the durable range that was found last.
@@ -124,14 +133,14 @@ impl Ranges {
         false
     }
 
-    /// Marks the range of `sequence` unless it has a mark, with further ranges for `soon` more
+    /// Marks the range of `sequence` unless it has a mark, with further ranges for `upcoming` more
     /// entries. Forgets the ranges below `floor`, which have no entries. Returns whether the mark
     /// is in this turn's batch.
     fn write(
         &mut self,
         queue: QueueId,
         sequence: Sequence,
-        soon: u64,
+        upcoming: u64,
         floor: Sequence,
         turn: &mut Turn<'_>,
     ) -> bool {
@@ -149,7 +158,7 @@ impl Ranges {
             self.durable.pop_first();
         }
 
-        let count = (soon / RANGE + 1).min(RANGES_AT_ONCE);
+        let count = (upcoming / RANGE + 1).min(RANGES_AT_ONCE);
         let marked = if planted(Planted::LoseMark) {
             0
         } else {
@@ -179,16 +188,18 @@ impl Ranges {
         previous != Some(range)
     }
 
-    /// Call this once per range. Returns the next number to mark, and how many after it will be
-    /// needed soon. `end` is the first number without an entry.
+    /// Returns the next sequence number to mark, and how many numbers after it the mark should
+    /// cover too. `end` is the queue's next sequence number.
+    ///
+    /// Call this once per range, because it also measures the pace.
     #[cold]
     fn look_ahead(&mut self, sequence: Sequence, end: Sequence, now_us: u64) -> (Sequence, u64) {
         let next = sequence / RANGE + 1;
         let lead = self.pace.observe(now_us);
 
-        let mut soon = next..=(next + lead).min(end / RANGE);
-        let unmarked =
-            soon.find(|range| !self.is_durable(*range) && self.pending_in(*range).is_none());
+        let mut upcoming_ranges = next..=(next + lead).min(end / RANGE);
+        let unmarked = upcoming_ranges
+            .find(|range| !self.is_durable(*range) && self.pending_in(*range).is_none());
         let first = unmarked.unwrap_or(next) * RANGE;
         (first, (lead * RANGE).min(end.saturating_sub(first)))
     }
@@ -210,6 +221,7 @@ impl Ranges {
         }
     }
 
+    /// Returns the ticket of the mark that covers a range and is not durable yet.
     fn pending_in(&self, range: u64) -> Option<Ticket> {
         self.pending
             .iter()
@@ -224,7 +236,7 @@ impl Ranges {
             .is_some_and(|(_, end)| range < *end)
     }
 
-    /// The lowest ticket waited for.
+    /// Returns the ticket of the oldest mark that is not durable yet.
     fn awaits(&self) -> Option<Ticket> {
         self.pending.front().map(|mark| mark.ticket)
     }
@@ -244,7 +256,7 @@ impl Marks {
         self.ranges.covers(sequence)
     }
 
-    /// The lowest ticket waited for.
+    /// Returns the ticket of the oldest range mark that is not durable yet.
     #[inline]
     pub(crate) fn awaits(&self) -> Option<Ticket> {
         self.ranges.awaits()
@@ -270,7 +282,7 @@ impl Marks {
         }
     }
 
-    /// Follows the return of a persistent entry to its old position.
+    /// Renews the mark of a persistent entry that has come back over a lane to its old position.
     pub(crate) fn on_reinserted(
         &mut self,
         queue: QueueId,
@@ -302,14 +314,14 @@ impl Marks {
         }
 
         let end = entries.base.next_sequence();
-        let (next, soon) = self.ranges.look_ahead(sequence, end, turn.now.mono_us);
+        let (next, upcoming) = self.ranges.look_ahead(sequence, end, turn.now.mono_us);
         let ready = entries.counts().of(State::Available);
         if ready == 0 || self.covers(next) {
             return;
         }
 
-        let soon = soon.max(entries.consumers().credit());
-        let is_in_batch = self.mark_many(entries, next, soon, turn);
+        let upcoming = upcoming.max(entries.consumers().credit());
+        let is_in_batch = self.mark_many(entries, next, upcoming, turn);
         if is_in_batch && ready >= next - sequence {
             // The backlog reaches into that range, and there may be no producer whose flush would
             // carry the mark.
@@ -329,11 +341,13 @@ impl Marks {
         self.mark_many(entries, sequence, entries.consumers().credit(), turn)
     }
 
+    /// Marks the range of `sequence`, and further ranges for up to `upcoming` ready entries.
+    /// Returns whether the mark is in this turn's batch.
     fn mark_many(
         &mut self,
         entries: &IndexedEntries,
         sequence: Sequence,
-        soon: u64,
+        upcoming: u64,
         turn: &mut Turn<'_>,
     ) -> bool {
         let floor = entries
@@ -342,19 +356,21 @@ impl Marks {
             .filter_map(List::floor)
             .min()
             .unwrap_or(sequence);
-        let soon = entries.counts().of(State::Available).min(soon);
-        self.ranges.write(entries.id(), sequence, soon, floor, turn)
+        let upcoming = entries.counts().of(State::Available).min(upcoming);
+        self.ranges
+            .write(entries.id(), sequence, upcoming, floor, turn)
     }
 
-    /// Returns whether an operator or an overflow may remove a ready entry now. A crash can undo
-    /// the removal after later entries were delivered, so the entry needs a mark like a delivered
-    /// one. If it has none, marks its range, and further ones for the entries that will follow
-    /// `soon`.
+    /// Returns whether an operator or an overflow may remove a ready entry now. If not, marks the
+    /// entry and the `upcoming` ones after it.
+    ///
+    /// A crash can undo the removal after later entries were delivered. The entry then arrives out
+    /// of order, so it must be flagged as redelivered, which takes a durable mark.
     pub(crate) fn may_leave(
         &mut self,
         entries: &IndexedEntries,
         slot: &Slot,
-        soon: u64,
+        upcoming: u64,
         turn: &mut Turn<'_>,
     ) -> bool {
         let was_delivered = entries
@@ -365,7 +381,7 @@ impl Marks {
             return true;
         }
 
-        if self.mark_many(entries, slot.sequence, soon, turn) {
+        if self.mark_many(entries, slot.sequence, upcoming, turn) {
             turn.batch.require_flush();
         }
         false
@@ -398,7 +414,8 @@ impl Marks {
         {
             let is_unrecorded = match slot.packed.state() {
                 State::Acquired | State::Removing => true,
-                // It is on its way to another queue, and a start returns it to this one.
+                // A restart undoes the relocation, so the entry needs a mark if it may have been
+                // delivered before.
                 State::Scheduled if relocations.contains(slot.packed.level(), slot.sequence) => {
                     slot.packed.history != NONE || marks.covers(slot.sequence)
                 }
@@ -414,6 +431,8 @@ impl Marks {
         }
     }
 
+    /// Applies [`Marks::may_leave`] to each of these entries that is ready. Returns whether all of
+    /// them may be removed now.
     pub(crate) fn prepare_removal(
         &mut self,
         entries: &IndexedEntries,

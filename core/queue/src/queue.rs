@@ -187,8 +187,8 @@ impl Queue {
         self.entries.base.dead_letters()
     }
 
-    /// Replaces the settings in force, without writing a record. Messages keep the times that they
-    /// have.
+    /// Replaces the settings in force, without writing a record. The delay and time to live of
+    /// queued messages do not change.
     pub fn set_policy(&mut self, policy: Arc<Policy>) {
         self.configure(Setting::Policy(policy));
     }
@@ -198,8 +198,8 @@ impl Queue {
         self.configure(Setting::DeadLetters(dead_letters));
     }
 
-    /// Makes the queue one that fans out, or an ordinary one. Delays, expiry and overflow are then
-    /// left to its targets.
+    /// Sets whether the queue passes its messages on to subscriptions. If so, it leaves delays,
+    /// expiry and overflow to them.
     pub fn set_fans_out(&mut self, fans_out: bool) {
         self.configure(Setting::FansOut(fans_out));
     }
@@ -240,8 +240,8 @@ impl Queue {
         self.entries.set_seed(seed);
     }
 
-    /// Says whether the queue fans out to a quorum queue, and so must persist all of its messages
-    /// too.
+    /// Sets whether the queue fans out to a quorum queue. If so, it persists all of its messages,
+    /// as the quorum queue does.
     #[inline]
     pub fn set_feeds_quorum_queue(&mut self, feeds_quorum_queue: bool) {
         self.entries.base.set_feeds_quorum_queue(feeds_quorum_queue);
@@ -253,8 +253,8 @@ impl Queue {
         self.entries.base.apply_durability(head);
     }
 
-    /// Gives a newly published message the queue's delay and time to live, where it has none of its
-    /// own.
+    /// Applies the queue's settings to a newly published message: the range of priorities, the
+    /// default delay, and the default and maximum time to live.
     #[inline]
     pub fn apply_default_times(&self, head: &mut Head) {
         self.entries.base.apply_default_times(head);
@@ -278,8 +278,8 @@ impl Queue {
         self.entries.recover_page(page, turn);
     }
 
-    /// As [`Self::recover_page`], but joins pages without timers that have at most `joined` entries
-    /// together.
+    /// As [`Self::recover_page`], but merges the page with the preceding one if neither has a timer
+    /// and together they have at most `joined` entries.
     #[inline]
     pub fn recover_joined_page(&mut self, page: RecoveredPage, joined: u64, turn: &Turn<'_>) {
         self.entries.recover_joined_page(page, joined, turn);
@@ -291,7 +291,8 @@ impl Queue {
         self.entries.base.recover_origins(run);
     }
 
-    /// Restores a keyed value of the kind `CommitTime`, after all entries.
+    /// Restores the stored time of a commit, from which its messages' time to live counts. Call it
+    /// after all entries are recovered.
     #[inline]
     pub fn recover_commit_time(&mut self, meta: &Meta, turn: &Turn<'_>) {
         self.entries.recover_commit_time(meta, turn);
@@ -531,15 +532,15 @@ impl Queue {
         Answer::Nothing
     }
 
-    /// Says, after [`crate::Input::Credit`], how much more credit will follow as soon as that is
-    /// used.
+    /// Sets the credit that a consumer will get as soon as its present credit is used. Call it
+    /// after [`Input::Credit`], which resets it.
     #[inline]
     pub fn expect_credit(&mut self, id: ConsumerId, further: u32) {
         self.subscribers().expect_credit(id, further);
     }
 
-    /// Takes the store's answer. Returns how many entries it lacks, which means that the store is
-    /// damaged.
+    /// Restores the entries that [`Queue::take_page_load`] has requested. Returns how many of them
+    /// the store has lost, which is 0 unless it is damaged.
     pub fn on_page_loaded(&mut self, loaded: LoadedEntries, turn: &mut Turn<'_>) -> u64 {
         let Some(missing) = self.entries.paging().on_loaded(loaded, turn) else {
             return 0;
@@ -633,8 +634,8 @@ impl Queue {
         .min()
     }
 
-    /// Returns whether [`Queue::awaits`] has a ticket. It is cheaper, because it is called after
-    /// each message.
+    /// Returns whether the queue waits for a ticket. This is cheaper than [`Queue::awaits`], and
+    /// can be called after each message.
     #[inline]
     pub fn waits(&self) -> bool {
         self.entries.base.awaits_any_ticket()
@@ -721,9 +722,10 @@ impl Queue {
         self.entries.is_loading_pins()
     }
 
-    /// Returns the next load, which the caller passes to the store when the ticket is durable.
+    /// Returns the next request for paged entries. Pass it to the store once the returned ticket is
+    /// durable, because the store may not have the entries earlier.
     ///
-    /// Call it after each dispatch, and after every other call that searches or pins entries.
+    /// Call this after each dispatch, and after every other call that searches or pins entries.
     #[inline]
     pub fn take_page_load(&mut self, window: Window) -> Option<(LoadEntries, Ticket)> {
         if self.entries.has_pager() {
@@ -745,8 +747,8 @@ impl Queue {
     /// Call it after the effects of each dispatch have run, and only with a paged store.
     #[inline]
     pub fn page_out(&mut self, window: Window, turn: &mut Turn<'_>) -> bool {
-        (self.entries.has_pager() || self.resident() > window.threshold())
-            && self.sweep(window, turn)
+        let may_need_sweep = self.entries.has_pager() || self.resident() > window.threshold();
+        may_need_sweep && self.sweep(window, turn)
     }
 
     #[inline(never)]
@@ -778,12 +780,12 @@ impl Queue {
         arrivals.arrive(arrival)
     }
 
-    /// Makes `eligible` entries `Moving` in queue order, appends them to `departed` and writes
-    /// [`packhorse_store::LaneOp::Leave`].
+    /// Hands `eligible` entries to a lane, in queue order. They become `Moving`, are appended to
+    /// `departed`, and are recorded by a [`packhorse_store::LaneOp::Leave`].
     ///
-    /// Returns what is left. [`Backlog::Ready`] with an unused allowance means that the next entry
-    /// waits for its body or for unfinished work of [`Queue::dispatch`]; call again after the next
-    /// dispatch.
+    /// Returns whether more are left. If that is [`Backlog::Ready`] although the limits of
+    /// `departure` were not reached, the next entry waits for its body or for unfinished work. Then
+    /// call again after the next dispatch.
     pub fn leave(
         &mut self,
         departure: Departure,
@@ -846,8 +848,8 @@ impl Queue {
         cursor.backlog(&mut self.entries, eligible)
     }
 
-    /// As [`Queue::backlog`], within the peer's demand. [`Backlog::Ready`] may also mean that the
-    /// next dispatch will tell.
+    /// As [`Queue::backlog`], for the entries that the peer's selectors and groups allow. Also
+    /// returns [`Backlog::Ready`] if the answer is unknown until the next dispatch.
     pub fn backlog_matching(
         &mut self,
         peer: BrokerId,
@@ -892,7 +894,8 @@ impl Queue {
         self.lanes.handovers(lane)
     }
 
-    /// Returns the lane over which this entry is moving, or with `None`, over which any is.
+    /// Returns the lane over which an entry is moving. Without a `sequence`, returns any lane that
+    /// has a moving entry.
     pub fn lane_of(&self, sequence: Option<Sequence>) -> Option<LaneId> {
         self.lanes.lane_of(sequence)
     }
@@ -914,7 +917,7 @@ impl Queue {
             .selector_demand(&self.entries, prefetches)
     }
 
-    /// Returns whether [`Queue::selector_demand`] has an answer.
+    /// Returns whether [`Queue::selector_demand`] would return `Some`.
     pub fn has_selector_demand(&self) -> bool {
         !self.paused && self.entries.matching().has_selector_demand()
     }
@@ -925,14 +928,14 @@ impl Queue {
         self.entries.base.origin_of(sequence)
     }
 
-    /// Says how many messages consumers on other nodes have asked for. Dispatch again after setting
-    /// it to 0.
+    /// Sets how many messages consumers on other nodes have asked for. Dispatch after setting it to
+    /// 0, because limits and expiry then apply to the messages that were kept for them.
     #[inline]
     pub fn set_peer_credit(&mut self, credit: u32) {
         self.entries.base.set_peer_credit(credit);
     }
 
-    /// Returns what [`Queue::set_peer_credit`] has set.
+    /// Returns how many messages consumers on other nodes have asked for.
     #[inline]
     pub fn peer_credit(&self) -> u32 {
         self.entries.base.peer_credit()
@@ -992,9 +995,11 @@ impl Queue {
 
     // Fan-out to subscriptions.
 
-    /// Makes the entries of earlier batches ready without waiting for their flush. That is safe
-    /// because their persistent copies wait for a later one, and it lets a busy topic catch up with
-    /// its publishers.
+    /// Makes the entries of earlier batches ready without waiting for their flush, so that a busy
+    /// topic catches up with its publishers.
+    ///
+    /// No consumer sees a persistent message too early: its copies in the subscriptions are written
+    /// in a later batch, and wait for that flush.
     #[inline]
     pub fn release_submitted(&mut self, turn: &mut Turn<'_>) {
         self.entries.release_submitted(turn);
@@ -1018,14 +1023,15 @@ impl Queue {
         self.entries.remove_passed_on(level, sequence, turn);
     }
 
-    /// Sets the messages and bytes of the fullest target, which count against this queue's limits.
+    /// Sets the `(messages, bytes)` of the fullest subscription that this queue fans out to. They
+    /// count against this queue's limits.
     #[inline]
     pub fn set_downstream(&mut self, occupancy: (u64, u64)) {
         self.entries.base.capacity.set_downstream(occupancy);
     }
 
-    /// Returns whether this queue is full and a target with these messages and bytes is its
-    /// fullest.
+    /// Returns whether this queue is full because of a subscription with these `(messages, bytes)`:
+    /// no other subscription has more of whichever has reached its limit.
     #[inline]
     pub fn is_filled_by(&self, occupancy: (u64, u64)) -> bool {
         self.entries.base.capacity.is_filled_by(occupancy)
@@ -1036,9 +1042,9 @@ impl Queue {
     /// Returns whether these entries may be deleted or moved now. If not, ask again when the turn's
     /// batch is durable.
     ///
-    /// A crash can undo a removal after later entries were delivered, so the entries need a
-    /// dispatch mark first. A mark also flags their neighbors as redelivered after a restart, so a
-    /// queue that delivers nothing gets none.
+    /// A crash can undo a removal after later entries were delivered. The restored entries are then
+    /// out of order, so they need a dispatch mark that flags them as redelivered. A mark flags
+    /// their neighbors too, so none is written while the queue delivers nothing.
     pub fn prepare_removal(&mut self, sequences: &[Sequence], turn: &mut Turn<'_>) -> bool {
         self.paused
             || self.entries.consumers().len() == 0
@@ -1067,8 +1073,8 @@ impl Queue {
         self.has_pending_work = true;
     }
 
-    /// Returns how many entries a purge has removed, unless it has ended. With `stop`, it removes
-    /// no more.
+    /// Returns how many entries a running purge has removed, or `None` if it has ended. With
+    /// `stop`, the purge removes no more.
     pub fn purge_progress(&mut self, token: u64, stop: bool) -> Option<u64> {
         self.commands.allocated()?.purge_progress(token, stop)
     }
@@ -1107,14 +1113,14 @@ impl Queue {
         self.entries.base.capacity.full()
     }
 
-    /// The policy in force, which differs from the settings in a dead-letter queue.
+    /// Returns what the queue does when it is full. A dead-letter queue blocks instead of dropping.
     #[inline]
     pub fn on_full(&self) -> OnFull {
         self.entries.base.capacity.on_full()
     }
 
-    /// Returns the limit that a message of `length` bytes would exceed by more than a factor of
-    /// two.
+    /// Returns the limit whose *ceiling*, which is twice the limit, the queue would exceed with one
+    /// more message of `length` bytes.
     #[inline]
     pub fn exceeds_ceiling(&self, length: u64) -> Option<Limit> {
         self.entries.base.capacity.exceeds_ceiling(length)
@@ -1152,7 +1158,7 @@ impl Queue {
         self.entries.base.capacity.excess()
     }
 
-    /// Returns whether the queue would still be full with so many fewer messages and bytes.
+    /// Returns whether the queue would still be full after `messages` and `bytes` were removed.
     #[inline]
     pub fn is_full_without(&self, messages: u64, bytes: u64) -> bool {
         self.entries.base.capacity.is_full_without(messages, bytes)
@@ -1170,13 +1176,13 @@ impl Queue {
         self.entries.base.capacity.limits_bodies()
     }
 
-    /// Takes in how many bytes the next message has besides its body.
+    /// Records the header size of the next message, which a limit on bodies does not count.
     #[inline]
     pub fn measure_header(&mut self, bytes: u64) {
         self.entries.base.capacity.measure_header(bytes);
     }
 
-    /// Whether an entry of this length may come from another queue.
+    /// Returns whether the queue accepts an entry of `length` bytes from another queue.
     #[inline]
     pub fn takes(&self, length: u64) -> bool {
         self.entries.base.capacity.takes(length)
@@ -1201,14 +1207,15 @@ impl Queue {
             .refuses_publish(head, length, body_length, is_transacted)
     }
 
-    /// Returns how many more messages of `mean_bytes` the queue takes, if it rejects by its ready
-    /// messages.
+    /// Returns how many more messages of `mean_bytes` fit, including those that consumers would
+    /// take at once. Returns `None` unless the queue limits only ready messages and rejects the
+    /// excess.
     pub fn free_for_backlog(&self, mean_bytes: u64) -> Option<u64> {
         self.backlog_view().free_for_backlog(mean_bytes)
     }
 
-    /// Returns the credit of each of `producers`, whose messages average `mean_bytes`. It is at
-    /// least one, or `None` until the queue has capacity.
+    /// Divides the free capacity among `producers`, whose messages average `mean_bytes`. Returns
+    /// the credit of each, which is at least one, or `None` while they must wait.
     pub fn share(&self, producers: u64, mean_bytes: u64) -> Option<u64> {
         self.entries.base.capacity.credit_share(
             producers,
@@ -1302,8 +1309,7 @@ impl Queue {
         self.entries.matching_stats()
     }
 
-    /// Returns the totals of enqueued and acknowledged messages, unless consumers have nothing to
-    /// do.
+    /// Returns the totals `(enqueued, acknowledged)`, or `None` if no entry is ready or unsettled.
     #[inline]
     pub fn totals_during_backlog(&self) -> Option<(u64, u64)> {
         self.entries.base.capacity.totals_during_backlog()
@@ -1337,7 +1343,7 @@ impl Queue {
         self.ready() > 0 || self.entries.base.has_unflushed() || self.transactions.has_decided()
     }
 
-    /// Returns the lowest sequence number that may still be passed on.
+    /// Returns the lowest sequence number that is ready, staged or yet to be assigned.
     pub fn backlog_floor(&mut self) -> Sequence {
         self.entries.backlog_floor(self.transactions.first_drawn())
     }
@@ -1426,14 +1432,14 @@ impl Queue {
         self.entries.group_owner(group)
     }
 
-    /// Returns whether a group has an owner or a ready message.
+    /// Returns whether any message group has an owner or a ready message.
     #[inline]
     pub fn has_groups(&self) -> bool {
         self.entries.has_groups()
     }
 
-    /// Returns whether consumers are matched with messages, rather than taking turns for the first
-    /// one.
+    /// Returns whether each consumer searches for its next message, as selectors, groups and
+    /// consumer priorities require. Otherwise consumers take turns for the first message.
     #[inline]
     pub fn is_matching(&self) -> bool {
         self.entries.is_matching()
@@ -1445,8 +1451,8 @@ impl Queue {
         self.entries.has_refused(consumer, entry)
     }
 
-    /// Returns the number of ready entries if consumers have refused them all or take only some,
-    /// and otherwise 0.
+    /// Returns the number of ready entries that may never use the consumers' credit. That is all of
+    /// them if the consumers are selective or have refused every one, and otherwise 0.
     #[inline]
     pub fn unwanted(&self) -> u64 {
         self.entries.unwanted()
@@ -1473,13 +1479,14 @@ impl Queue {
         self.entries.first_ready()
     }
 
-    /// What was added to an entry since it was stored.
+    /// Returns the annotations and the dead-letter record that an entry has got since it was
+    /// stored.
     #[inline]
     pub fn overlay(&self, level: u8, sequence: Sequence) -> Option<&Overlay> {
         self.entries.base.overlay(level, sequence)
     }
 
-    /// Returns the past of a delivery, or the default if the entry has left the queue.
+    /// Returns how the earlier deliveries of an entry ended, or the default if the entry is gone.
     #[inline]
     pub fn past(&self, key: DeliveryKey) -> Past {
         self.entries.base.past(key)
@@ -1537,13 +1544,13 @@ impl Queue {
     /// Returns whether deleting the queue now could lose a dead letter whose sequence number is
     /// below `below`. Letters that wait for a full target do not count.
     pub fn has_dead_letters_below(&self, below: Sequence) -> bool {
-        // A committed transaction may have rejected entries.
+        // A transaction that is being carried out may still dead-letter the entries that it
+        // settled.
         self.transactions.is_ending_part(&self.entries.base)
             || self.relocations.has_dead_letters_below(below)
     }
 
-    /// Sets the annotations of the overlay that an entry on its way to another queue is stored with
-    /// there.
+    /// Replaces the annotations that a relocating entry will have in its target queue.
     pub fn annotate_relocation(&mut self, key: DeliveryKey, annotations: bytes::Bytes) {
         if let Some(relocations) = self.relocations.allocated() {
             relocations.annotate(key, annotations);
@@ -1567,12 +1574,12 @@ impl Queue {
         self.transactions.undecided()
     }
 
-    /// Returns the prepared transactions, which are in doubt. No record names a part in a transient
-    /// queue.
+    /// Returns the prepared transactions, which are in doubt. A transient queue reports none,
+    /// because its parts are not stored.
     pub fn prepared(&self) -> impl Iterator<Item = TxnId> + '_ {
         self.transactions
             .prepared()
-            .filter(|_| !self.entries.id().is_transient())
+            .filter(|_| !self.id().is_transient())
     }
 
     /// Returns whether a transaction is in doubt here, so that the queue must not be deleted or
@@ -1607,8 +1614,8 @@ impl Queue {
         self.transactions.settled_in(sequence)
     }
 
-    /// Sums up the open transactions, as seen by a message of `length` bytes. Visits every
-    /// undecided transaction.
+    /// Returns whether open transactions alone leave no capacity for a message of `length` bytes,
+    /// and whether any has consumed here. Visits every undecided transaction.
     pub fn open_work(&self, length: u64) -> OpenWork {
         self.transactions
             .open_work(&self.entries.base.capacity, length)

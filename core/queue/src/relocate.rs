@@ -20,6 +20,7 @@ use crate::entry::{Event, State};
 use crate::footprint::Empty;
 use crate::indexed::IndexedEntries;
 use crate::input::{DeliveryKey, Effect, Relocation, Turn};
+use crate::limits::Usage;
 use crate::list::Place;
 use crate::marks::Marks;
 use crate::operator::MoveKind;
@@ -352,7 +353,10 @@ impl Relocations {
     /// Returns whether the queue must drop an entry, and can. Consumers have credit for `awaited`
     /// entries.
     pub(crate) fn may_drop(&self, entries: &Entries, awaited: u64) -> bool {
-        let leaving = (self.pending.len() as u64, self.bytes);
+        let leaving = Usage {
+            messages: self.pending.len() as u64,
+            bytes: self.bytes,
+        };
         entries.capacity.overflows(leaving, awaited) && !self.is_target_full()
     }
 

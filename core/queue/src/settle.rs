@@ -372,7 +372,7 @@ impl Settlement<'_, '_> {
                     epoch: history.epoch,
                     level: history.level,
                 };
-                let event = match (leaving.lost, leaving.oldest_is_back) {
+                let event = match (leaving.lost, leaving.is_oldest_requeued) {
                     (false, _) => Event::ReturnUnseen,
                     (true, false) => Event::ReturnSeen,
                     (true, true) => Event::ReturnLost,

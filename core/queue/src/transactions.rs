@@ -516,7 +516,7 @@ impl<'t> Parts<'_, 't> {
 
         // The transaction's record implies that the original is stored. It may be in another
         // shard's batch, so it must wait until that is true.
-        let safe = self.duplicates.safe_after(identity);
+        let safe = self.duplicates.durable_by(identity);
         if safe > self.cx.entries.base.durable() {
             self.transactions.wait(txn, safe);
         }

@@ -1,5 +1,5 @@
-//! How many more messages the consumers of a queue would take. What they have credit for is no
-//! backlog.
+//! How many more messages the consumers of a queue would take. Messages for which they have credit
+//! do not count against a limit on the backlog.
 
 use super::{Consumer, ConsumerId, Consumers};
 
@@ -10,9 +10,9 @@ pub(crate) const MAX_BLOCKED_CREDIT: u64 = 2_000;
 /// Numbers of messages that consumers have asked for.
 #[derive(Clone, Copy, Debug, Default)]
 pub(crate) struct Demand {
-    /// These can be delivered without any help from a client.
+    /// Messages that can be delivered without any action by a client.
     pub(crate) active: u64,
-    /// These must wait until a link has sent what it holds, which a client can prevent.
+    /// Messages for links whose output is full. A client that stops reading delays them forever.
     pub(crate) blocked: u64,
 }
 
@@ -54,8 +54,8 @@ impl Consumers {
         self.credit.saturating_add(self.promised)
     }
 
-    /// Returns the demand of the consumers for whose id and index `counts` is true.
-    pub(crate) fn demand(&self, counts: impl Fn(ConsumerId, u32) -> bool) -> Demand {
+    /// Returns the demand of the consumers that `includes` selects by id and index.
+    pub(crate) fn demand(&self, includes: impl Fn(ConsumerId, u32) -> bool) -> Demand {
         let mut demand = Demand::default();
         if self.max_demand() == 0 {
             return demand;
@@ -63,7 +63,7 @@ impl Consumers {
 
         for (id, index) in self.indexes() {
             let consumer = self.get(index);
-            if (consumer.credit() > 0 || consumer.promised() > 0) && counts(id, index) {
+            if (consumer.credit() > 0 || consumer.promised() > 0) && includes(id, index) {
                 demand.active = demand
                     .active
                     .saturating_add(consumer.credit())

@@ -45,13 +45,14 @@ struct SameLength {
     bytes: ByState,
 }
 
+/// Lower bounds for the body bytes of a queue's staged and ready messages.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(crate) struct BodySizes {
     by_length: SortedMap<u64, SameLength>,
     bytes: ByState,
     /// The header bytes of the message that was measured last.
     latest_header: Option<u64>,
-    /// That message has yet to be added.
+    /// The message that was measured last has no entry yet.
     awaits_entry: bool,
 }
 
@@ -63,7 +64,7 @@ impl BodySizes {
         awaits_entry: false,
     };
 
-    /// Takes in the header bytes of the next entry that is added.
+    /// Records the header size of the message that will be added next.
     pub(crate) fn measure_next(&mut self, header_bytes: u64) {
         self.latest_header = Some(header_bytes);
         self.awaits_entry = true;
@@ -116,6 +117,7 @@ impl BodySizes {
         *self.bytes.of(state) += body;
     }
 
+    /// Moves one message of this total length from the sums of one state to those of another.
     #[cold]
     fn move_measured(&mut self, from: State, to: State, length: u64) {
         let Some(group) = self.by_length.get_mut(&length) else {
@@ -129,7 +131,8 @@ impl BodySizes {
         let others = *group.messages.of(from);
         let total = *group.bytes.of(from);
 
-        // The least that the other bodies can have together, and the least that this one can have.
+        // Which message of the group moves is unknown, and both sums must stay lower bounds. So
+        // `remaining` assumes that the largest body moves, and `moved` that the largest ones stay.
         let remaining = total
             .saturating_sub(group.largest_body)
             .max(others * group.smallest_body);

@@ -22,7 +22,7 @@ impl Default for PackedCounts {
 }
 
 impl PackedCounts {
-    /// Does nothing unless the queue is empty.
+    /// Replaces the counts by their packed totals, if the queue is empty.
     pub(crate) fn pack(&mut self) {
         let PackedCounts::Unpacked(counts) = self else {
             return;
@@ -43,6 +43,7 @@ impl PackedCounts {
         *self = PackedCounts::Packed(bytes.as_slice().into());
     }
 
+    /// Returns a copy of the counts that includes the totals, whether or not they are packed.
     pub(crate) fn with_totals(&self) -> Counts {
         let mut bytes = match self {
             PackedCounts::Unpacked(counts) => return (**counts).clone(),

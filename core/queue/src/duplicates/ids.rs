@@ -83,8 +83,8 @@ impl Ids {
         self.keep_newest(self.bounds.max as usize);
     }
 
-    /// Returns the time to record for an id that comes at `at_ms`, which may be the millisecond of
-    /// a `forget_before`.
+    /// Returns the time to record for an id that arrives at `at_ms`. The floor can be a millisecond
+    /// ahead of the clock, and a new id below the floor would be forgotten at once.
     pub(super) fn stamp(&self, at_ms: u64) -> u64 {
         at_ms.max(self.floor_ms)
     }
@@ -128,8 +128,8 @@ impl Ids {
         self.keep_newest(self.bounds.max as usize);
     }
 
-    fn keep_newest(&mut self, most: usize) {
-        while self.known.len() > most {
+    fn keep_newest(&mut self, max: usize) {
+        while self.known.len() > max {
             let Some((_, oldest)) = self.by_age.pop_first() else {
                 return;
             };

@@ -42,6 +42,7 @@ struct Producer {
 #[derive(Debug, Default)]
 pub(super) struct Producers {
     known: SortedMap<ProducerId, Producer>,
+    /// The producers by the time of their latest use, in milliseconds.
     by_use: SortedSet<(u64, ProducerId)>,
 }
 
@@ -72,13 +73,13 @@ impl Producers {
         now_ms: u64,
     ) -> (u64, bool) {
         self.expire(now_ms);
-        let known = self.known.contains_key(&id);
+        let is_new = !self.known.contains_key(&id);
         let producer = self.touch(id, next, now_ms);
         producer.raise_floor(lowest);
         let floor = producer.floor;
 
         self.evict_excess();
-        (floor, !known)
+        (floor, is_new)
     }
 
     pub(super) fn look_up(&mut self, numbered: &Numbered, now_ms: u64) -> Known {
@@ -105,7 +106,7 @@ impl Producers {
         Some(producer.floor)
     }
 
-    /// The producer's floor.
+    /// Returns the floor that the producer will have once this message is recorded.
     pub(super) fn floor(&self, numbered: &Numbered) -> u64 {
         self.known
             .get(&numbered.producer)
@@ -188,6 +189,7 @@ impl Producer {
             .is_some_and(|(first, _)| *first <= number)
     }
 
+    /// Forgets the numbers below `floor`.
     fn raise_floor(&mut self, floor: u64) {
         if floor <= self.floor {
             return;
@@ -200,6 +202,7 @@ impl Producer {
         }
     }
 
+    /// Adds an accepted number, and merges the runs that it connects.
     fn add(&mut self, number: u64) {
         if number < self.floor || self.has(number) {
             return;

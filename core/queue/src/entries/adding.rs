@@ -19,11 +19,12 @@ impl Entries {
         let first = self.next;
         self.next += count;
 
-        let enough = match self.reserving {
+        // Renew the reservation when half of it is used, so that entries rarely wait for it.
+        let is_reserved = match self.reserving {
             None => self.next + RESERVE / 2 < self.reserved,
             Some(pending) => self.next <= pending.up_to.get(),
         };
-        if !enough {
+        if !is_reserved {
             let up_to = self.reserved.max(self.next) + RESERVE;
             turn.batch.push(Op::Reserve {
                 queue: self.id,
@@ -41,7 +42,7 @@ impl Entries {
         }
     }
 
-    /// The lowest number that waits for a flush.
+    /// Returns the lowest sequence number among the entries that wait for a flush.
     pub(crate) fn first_staged(&self) -> Option<Sequence> {
         self.levels
             .iter()
@@ -93,20 +94,20 @@ impl Entries {
         let level = head.level();
         // A non-persistent entry does not overtake a persistent one that waits for its flush
         // (invariant 4).
-        let before = self
+        let last_staged = self
             .level_mut(level)
             .staged
             .back()
             .map(|(ticket, _)| *ticket);
-        let until = if persistent {
+        let ready_after = if persistent {
             Some(turn.ticket)
-        } else if before == Some(RECORDED_ELSEWHERE) {
+        } else if last_staged == Some(RECORDED_ELSEWHERE) {
             reservation.or(Some(NO_BATCH))
         } else {
-            before.max(reservation)
+            last_staged.max(reservation)
         };
 
-        let state = State::birth(until.is_some());
+        let state = State::birth(ready_after.is_some());
         let mut slot = Slot {
             sequence,
             packed: Packed::new(head, content, state),
@@ -118,19 +119,20 @@ impl Entries {
         self.init_history(&mut slot, 0, 0, overlay);
 
         self.counts_mut().on_added(state, slot.packed.length());
-        if head.due_ms().is_some() && until.is_some() {
+        if head.due_ms().is_some() && ready_after.is_some() {
             self.counts_mut().unflushed_delayed += 1;
         }
 
         let level = self.level_mut(level);
         level.list.push(slot);
-        if let Some(ticket) = until {
+        if let Some(ticket) = ready_after {
             level.staged.push_back((ticket, sequence));
         }
         slot
     }
 
-    /// Handles [`crate::Input::Reserve`].
+    /// Adds a staged entry whose record another queue or shard writes, and returns its sequence
+    /// number. [`crate::Input::Arrived`] makes the entry ready.
     pub(crate) fn reserve(
         &mut self,
         head: Head,
@@ -140,8 +142,9 @@ impl Entries {
         overlay: Option<Box<Overlay>>,
         turn: &mut Turn<'_>,
     ) -> Sequence {
+        let (sequence, _) = self.draw(1, turn);
         let mut slot = Slot {
-            sequence: self.draw(1, turn).0,
+            sequence,
             packed: Packed::new(head, content, State::Staged),
         };
         slot.packed.set(Flag::Stored, stored);
@@ -155,7 +158,7 @@ impl Entries {
         slot.sequence
     }
 
-    /// Converts a stored entry, and registers its history.
+    /// Builds the slot and the history of an entry from the store. The caller puts it in its list.
     pub(crate) fn unpack(&mut self, entry: RecoveredEntry, state: State) -> Slot {
         let RecoveredEntry {
             key,

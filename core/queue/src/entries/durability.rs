@@ -127,8 +127,7 @@ impl Entries {
             .push_back((turn.ticket, sequence));
     }
 
-    /// Returns the first entry of a level that waits for a flush, and stops tracking it, if its
-    /// ticket `is_due`.
+    /// Takes a level's oldest staged entry off the waiting list, if `is_due` accepts its ticket.
     #[inline(always)]
     pub(crate) fn pop_staged(
         &mut self,
@@ -149,8 +148,8 @@ impl Entries {
         Some(place)
     }
 
-    /// Keeps an entry that is ready, or has come home, from consumers until this turn's batch is
-    /// durable.
+    /// Keeps an entry from consumers until this turn's batch is durable. The entry is ready, or has
+    /// just come back over a lane to its original position.
     pub(crate) fn hold(&mut self, level: u8, sequence: Sequence, turn: &Turn<'_>) {
         let place = self
             .find(level, sequence)

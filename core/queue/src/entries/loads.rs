@@ -14,7 +14,9 @@ impl Entries {
         self.level_mut(load.level).loading = Some(load);
     }
 
-    pub(crate) fn end_load(&mut self, Loaded { load, bodies, .. }: &Loaded) {
+    /// Ends a level's load, and notes at which delivery the next one should begin.
+    pub(crate) fn end_load(&mut self, loaded: &Loaded) {
+        let Loaded { load, bodies, .. } = loaded;
         let level = self.level_mut(load.level);
         if level.loading == Some(*load) {
             level.loading = None;
@@ -31,7 +33,7 @@ impl Entries {
     pub(crate) fn take_read_ahead(
         &mut self,
         level: u8,
-        given: Sequence,
+        delivered: Sequence,
         oldest_resident: u64,
     ) -> Option<Sequence> {
         let Level {
@@ -41,18 +43,22 @@ impl Entries {
             ..
         } = self.level_mut(level);
         let ReadAhead { middle, last } = (*ahead)?;
-        if given < middle || loading.is_some() {
+        if delivered < middle || loading.is_some() {
             return None;
         }
         *ahead = None;
 
         let slot = list.after(last)?;
-        let is_needed = slot.packed.state() == State::Available
-            && !slot.packed.resident(oldest_resident)
-            && list
-                .pages
-                .barrier_from(last)
-                .is_none_or(|barrier| barrier > slot.sequence);
-        is_needed.then_some(slot.sequence)
+        if slot.packed.state() != State::Available || slot.packed.resident(oldest_resident) {
+            return None;
+        }
+
+        // A paged entry may come before this one, and its page must be loaded first.
+        if let Some(barrier) = list.pages.barrier_from(last)
+            && barrier <= slot.sequence
+        {
+            return None;
+        }
+        Some(slot.sequence)
     }
 }

@@ -20,8 +20,8 @@ impl Entries {
         self.dead_letters
     }
 
-    /// Says whether the queue fans out to a quorum queue, and so must persist all of its messages
-    /// too.
+    /// Sets whether the queue fans out to a quorum queue. If so, it persists all of its messages,
+    /// as the quorum queue does.
     pub fn set_feeds_quorum_queue(&mut self, feeds_quorum_queue: bool) {
         self.feeds_quorum_queue = feeds_quorum_queue;
     }
@@ -42,8 +42,8 @@ impl Entries {
             && (head.flags.has(HeadFlags::TTL_IMPLIED) || self.policy.queue_type.is_some())
     }
 
-    /// Gives a newly published message the queue's delay and time to live, where it has none of its
-    /// own.
+    /// Applies the queue's settings to a newly published message: the range of priorities, the
+    /// default delay, and the default and maximum time to live.
     #[inline]
     pub fn apply_default_times(&self, head: &mut Head) {
         let Policy {
@@ -63,6 +63,7 @@ impl Entries {
             head.reduce_to_two_levels();
         }
 
+        // Dead letters never expire.
         if self.dead_letters {
             head.ttl_ms = 0;
             return;
@@ -101,8 +102,10 @@ impl Entries {
             .set_limits(&self.policy, self.dead_letters, self.fans_out);
     }
 
-    /// Returns whether delays and expiry apply here. A topic leaves them to its subscriptions,
-    /// unless it is transient: then it may feed a lane, which carries no delay.
+    /// Returns whether delays and expiry apply in this queue.
+    ///
+    /// A queue or topic that fans out leaves them to its subscriptions. A transient topic may feed
+    /// a lane instead, which carries no delay, so it runs its own timers.
     pub(crate) fn runs_timers(&self) -> bool {
         !self.fans_out && (self.id.kind() != QueueKind::Topic || self.id.is_transient())
     }

@@ -13,9 +13,8 @@ use packhorse_model::{EntryKey, Planted, QueueId, Sequence, planted};
 use packhorse_store::{Op, Summary};
 
 impl Entries {
-    /// Applies `event` to an entry, with its counts, its place among the ready entries and its
-    /// record. Nothing else changes the state of an entry in a list. The entry's timer stops first,
-    /// because that may write a record too.
+    /// Applies `event` to an entry: changes its state, updates the counts, writes its record and
+    /// updates its list. Nothing else changes the state of an entry in a list.
     ///
     /// Panics if the event is illegal in the entry's state.
     #[inline(always)]
@@ -38,6 +37,7 @@ impl Entries {
             Err(illegal) => panic!("queue {}: {illegal}", self.name),
         };
         let Transition { from, to, .. } = transition;
+        // Stopping a timer may write a record too, which goes before that of the transition.
         let is_timed = slot.packed.is_timed();
         if is_timed {
             timers.stop(self.id, slot, from, turn);
@@ -110,7 +110,8 @@ impl Entries {
                 }
             }
             State::Gone => {
-                // Lookups still find the tombstone, whereas its history is freed or reused.
+                // Lookups still find the tombstone, so it must not refer to a history that another
+                // entry may reuse.
                 list.slot_mut(place).packed.history = NONE;
                 list.make_tombstone(place);
                 if let Some(rare) = self.rare.allocated()

@@ -63,8 +63,8 @@ impl IndexedEntries {
         self.recover_joined_page(page, 0, turn);
     }
 
-    /// As [`Self::recover_page`], but joins pages without timers that have at most `joined` entries
-    /// together.
+    /// As [`Self::recover_page`], but merges the page with the preceding one if neither has a timer
+    /// and together they have at most `joined` entries.
     pub fn recover_joined_page(&mut self, page: RecoveredPage, joined: u64, turn: &Turn<'_>) {
         self.paging().recover_page(page, joined, turn);
     }
@@ -117,7 +117,8 @@ impl IndexedEntries {
         self.pager.allocated()
     }
 
-    /// Asks for the bodies from a ready or acquired entry on, or first for its page.
+    /// Requests the bodies from the entry `from` on, unless the level has a load in flight. If that
+    /// entry is paged, requests its page instead.
     pub(crate) fn load(&mut self, level: u8, from: Sequence, out: &mut Vec<Effect>) {
         if self.base.is_loading(level) {
             return;
@@ -148,17 +149,17 @@ impl IndexedEntries {
     pub(crate) fn load_ahead(
         &mut self,
         level: u8,
-        given: Sequence,
+        delivered: Sequence,
         oldest_resident: u64,
         out: &mut Vec<Effect>,
     ) {
-        if let Some(from) = self.base.take_read_ahead(level, given, oldest_resident) {
+        if let Some(from) = self.base.take_read_ahead(level, delivered, oldest_resident) {
             self.load(level, from, out);
         }
     }
 
-    /// Handles [`crate::Input::Loaded`]. Calls `skip` with each acquired entry whose body cannot be
-    /// read.
+    /// Tells entries where their loaded bodies are in `buffer`, and sets the unreadable ones aside.
+    /// Calls `skip` with each unreadable entry that a consumer or lane has.
     pub(crate) fn on_loaded(
         &mut self,
         buffer: u64,
@@ -185,6 +186,7 @@ impl IndexedEntries {
             match slot.packed.state() {
                 _ if slot.packed.resident(oldest_resident) => {}
                 State::Available => entries.set_aside(level, place, turn, out),
+                // A lane has requested this delayed entry, which must be ready to be set aside.
                 State::Scheduled
                     if slot.sequence == from && entries.due_ms(level, from).is_some() =>
                 {
@@ -212,14 +214,13 @@ impl IndexedEntries {
             }
         }
 
-        if loaded
-            .bodies
-            .first()
-            .is_none_or(|body| body.sequence != from)
+        // If the answer lacks the requested entry, the store has lost it, unless it is a
+        // non-persistent body that is still being written.
+        let first_loaded = loaded.bodies.first().map(|body| body.sequence);
+        if first_loaded != Some(from)
             && let Some(place) = self.base.find(level, from)
             && !self.base.volatile_pending()
         {
-            // The store does not have the requested entry.
             on_unreadable(self, place);
         }
     }

@@ -15,8 +15,8 @@ const HIGH_LEVEL: u8 = 9;
 const PRIORITY_CYCLE: u64 = 3;
 
 impl IndexedEntries {
-    /// Returns the priority level and the place of the ready entry that a quorum queue prefers to
-    /// its oldest of the highest priority: the first that returned, or a normal one in its turn.
+    /// Returns the level and place of the entry that a quorum queue delivers out of priority order.
+    /// Returned entries come first, and then a normal priority gets every third delivery.
     #[inline]
     pub(crate) fn preferred_entry(&mut self) -> Option<(u8, Place)> {
         if self.base.policy().queue_type != Some(QueueType::Quorum) {
@@ -27,22 +27,24 @@ impl IndexedEntries {
             .or_else(|| self.overtaken_in_turn())
     }
 
-    /// Returns the oldest normal entry, if it is its turn and a high one would overtake it.
+    /// Returns the oldest entry of normal priority, if this delivery is that priority's turn and
+    /// the entry is older than the first of high priority.
     #[inline(never)]
     fn overtaken_in_turn(&mut self) -> Option<(u8, Place)> {
         let high_list = self.base.try_list_mut(HIGH_LEVEL)?;
-        let (high, _) = high_list.first_ready(&mut 0, |_| true)?;
+        let (high, _) = high_list.oldest_ready()?;
 
         let normal_list = self.base.try_list_mut(NORMAL_LEVEL)?;
-        let Some((normal, place)) = normal_list.first_ready(&mut 0, |_| true) else {
-            // High priorities do not wait for this page, whose entries get later turns.
+        let Some((normal, place)) = normal_list.oldest_ready() else {
+            // Load the next page of normal entries for a later turn, and deliver high ones
+            // meanwhile.
             let barrier = normal_list.pages.barrier()?;
             self.pager.want(NORMAL_LEVEL, barrier);
             return None;
         };
 
-        let is_last_turn = self.counts().dequeued() % PRIORITY_CYCLE == PRIORITY_CYCLE - 1;
-        if !is_last_turn || high < normal {
+        let is_normal_turn = self.counts().dequeued() % PRIORITY_CYCLE == PRIORITY_CYCLE - 1;
+        if !is_normal_turn || high < normal {
             return None;
         }
         Some((NORMAL_LEVEL, place))
@@ -64,8 +66,8 @@ impl IndexedEntries {
         lowest.unwrap_or(self.base.next_sequence())
     }
 
-    /// Returns the number of ready entries if consumers have refused them all or take only some,
-    /// and otherwise 0.
+    /// Returns the number of ready entries that may never use the consumers' credit. That is all of
+    /// them if the consumers are selective or have refused every one, and otherwise 0.
     pub fn unwanted(&self) -> u64 {
         if self.matching.is_selective(&self.exclusions)
             || (self.consumers.credit() > 0 && !self.has_deliverable())
@@ -102,19 +104,20 @@ impl IndexedEntries {
             .find(level, sequence)
             .expect("a ready entry is in its list");
         self.transition_or_panic(level, place, Event::Purge, turn);
-        // The message lives on in its copies. The caller reports one that has none.
+        // `Purge` has counted a discard, but the message lives on in its copies. If there are none,
+        // the caller reports the discard.
         self.base.counts_mut().unreported -= 1;
     }
 
-    /// The ready entry with the lowest number, of whatever level. If it may be paged, asks for the
-    /// page and returns `None`.
+    /// Returns the level, sequence number and place of the oldest ready entry. If an older one may
+    /// be paged, requests that page and returns `None`.
     pub(crate) fn oldest_ready(&mut self) -> Option<(u8, Sequence, Place)> {
         let mut oldest: Option<(u8, Sequence, Place)> = None;
         for level in 0..10u8 {
             let first = self
                 .base
                 .try_list_mut(level)
-                .and_then(|list| list.first_ready(&mut 0, |_| true));
+                .and_then(|list| list.oldest_ready());
             if let Some((sequence, place)) = first
                 && oldest.is_none_or(|(_, before, _)| sequence < before)
             {
@@ -146,7 +149,7 @@ impl IndexedEntries {
             let Some(list) = self.base.try_list_mut(level) else {
                 continue;
             };
-            if let Some((_, place)) = list.first_ready(&mut 0, |_| true) {
+            if let Some((_, place)) = list.oldest_ready() {
                 return Some((level, place));
             }
             if let Some(barrier) = list.pages.barrier() {
@@ -189,6 +192,8 @@ impl IndexedEntries {
         if self.is_matching() {
             return self.matching.is_quiet_for(id);
         }
+
+        // Without matching, only a consumer's own refusals keep ready entries from it.
         let Some(below) = &self.consumers.get(index).refused_below else {
             return false;
         };

@@ -81,8 +81,8 @@ impl IndexedEntries {
         self.timers.watch_expiry(&mut self.base, level, place, turn);
     }
 
-    /// As [`IndexedEntries::start_timers`], for a new entry. It does not expire while a consumer is
-    /// waiting for it.
+    /// Starts the timers of a new entry. If its time to live counts from now and a consumer is
+    /// waiting for it, its expiry is deferred, so that even the shortest one allows a delivery.
     #[inline(never)]
     pub(super) fn start_first_timers(
         &mut self,
@@ -108,7 +108,8 @@ impl IndexedEntries {
         }
     }
 
-    /// See [`Timers::start_deferred`].
+    /// Starts the deferred expiry timers, except for the `awaited` entries for which consumers have
+    /// credit. Returns false if `work` ran out.
     pub(crate) fn start_deferred_expiry(
         &mut self,
         awaited: u64,
@@ -122,8 +123,8 @@ impl IndexedEntries {
             .start_deferred(&mut self.base, awaited, work, turn)
     }
 
-    /// Stores the time of a commit in this turn's batch. No running commit has drawn numbers below
-    /// `first_drawn`.
+    /// Stores the time of a commit in this turn's batch, and deletes the times that no entry needs.
+    /// `first_drawn` is the lowest sequence number that a commit in progress may still add.
     pub(crate) fn store_commit_time(
         &mut self,
         commit: Commit,
@@ -140,13 +141,15 @@ impl IndexedEntries {
             .store(self.base.id(), commit, floor, turn.batch);
     }
 
-    /// Restores a keyed value of the kind `CommitTime`, after all entries.
+    /// Restores the stored time of a commit, from which its messages' time to live counts. Call it
+    /// after all entries are recovered.
     pub fn recover_commit_time(&mut self, meta: &Meta, turn: &Turn<'_>) {
         if let Some(commit) = Commit::decode(meta) {
             self.timers.recover_commit(&mut self.base, commit, turn);
         }
     }
 
+    /// Hides a ready entry until `timer` runs out.
     fn schedule(&mut self, timer: Timer, place: Place, turn: &mut Turn<'_>) {
         let level = timer.level;
         self.base.slot_mut(level, place).packed.set_delayed(true);
@@ -154,8 +157,10 @@ impl IndexedEntries {
         self.timers.add_delay(timer, turn);
     }
 
-    /// Ends the delay of a recovered entry that a branch or lane holds. It was due before, whatever
-    /// the clock says now.
+    /// Makes an entry ready now if it waits for a delay or back-off.
+    ///
+    /// Recovery needs this for an entry that a branch or lane has taken. That entry was due before
+    /// the restart, whatever the clock says now.
     pub(crate) fn end_delay(&mut self, sequence: Sequence, turn: &mut Turn<'_>) {
         if let Some((level, place, _)) = self.base.find_live(sequence)
             && self.due_ms(level, sequence).is_some()

@@ -12,8 +12,8 @@ use alloc::vec::Vec;
 use packhorse_model::{EntryKey, LaneId, Origin, Sequence};
 use packhorse_store::{Handover, LaneOp, Op, Run};
 
-/// How much older than its entry a message that comes home may seem, because brokers' clocks differ
-/// in speed.
+/// How much earlier than its own entry a returning message may seem to have arrived. Brokers'
+/// clocks differ in speed, so the time of arrival drifts on the way.
 const CLOCK_TOLERANCE_MS: u64 = 100;
 
 /// A message from a lane. The caller has checked that its number is the next one of the current
@@ -32,7 +32,8 @@ pub struct Arrival {
     pub deliveries: u32,
     /// Attempts so far.
     pub attempts: u32,
-    /// Kept as long as the entry, so the route should not share a large buffer.
+    /// Where the message comes from. The queue keeps this as long as the entry, so the route should
+    /// not be a slice of a large buffer.
     pub origin: Origin,
     /// This is the message's first queue, so it returns to the sequence number in `origin`.
     pub home: bool,
@@ -66,6 +67,7 @@ pub(crate) struct Arrivals<'a, 't> {
 }
 
 impl Arrivals<'_, '_> {
+    /// Stores a message, and raises its epoch's floor in the same batch.
     pub(crate) fn arrive(&mut self, arrival: Arrival) -> Arrived {
         let Arrival {
             lane,
@@ -130,10 +132,11 @@ impl Arrivals<'_, '_> {
         })
     }
 
-    /// Makes room for a message that comes home. Returns `None` if its entry is still here.
+    /// Frees the original position of a message that comes home, and returns where to store the
+    /// message. Returns `None` for a duplicate of an entry that was reclaimed in doubt.
     ///
-    /// The sequence number is the peer's claim. If it cannot be right, the message goes to the tail
-    /// and replaces nothing.
+    /// `sequence` comes from the peer. If it cannot be right, the message goes to the tail and
+    /// replaces nothing.
     fn vacate_home(
         &mut self,
         sequence: Sequence,
@@ -143,7 +146,7 @@ impl Arrivals<'_, '_> {
         let occupant = self.entries.find_live(sequence);
         let is_other_message = occupant.is_some_and(|(level, place, _)| {
             let packed = &self.entries.slot(level, place).packed;
-            // A broker that was restored from a backup has given the number to a newer message.
+            // After a restore from a backup, a newer message may have the same sequence number.
             message.head.arrived_ms.saturating_add(CLOCK_TOLERANCE_MS) < packed.arrived_ms
                 || level != message.head.level()
                 || packed.length() != message.content.length()
@@ -158,8 +161,8 @@ impl Arrivals<'_, '_> {
             return Some(Position::Tail);
         }
 
-        // A late answer to any handover of this entry must not remove what may now be the only
-        // copy.
+        // End all handovers of this entry. Otherwise a late answer to one of them would remove the
+        // message that has just come back, which may be the only copy.
         let mut was_in_doubt = false;
         while let Some((lane, epoch, number)) = self.lanes.handover_of(sequence) {
             let released = self
@@ -171,6 +174,8 @@ impl Arrivals<'_, '_> {
         *deliveries = deliveries.saturating_add(u32::from(was_in_doubt));
 
         match occupant {
+            // The message could only come back if the peer had stored it, so the old entry has
+            // left.
             Some((level, place, State::Moving)) => {
                 self.entries
                     .transition_or_panic(level, place, Event::Left, self.turn)
@@ -231,6 +236,7 @@ impl Arrivals<'_, '_> {
             None => {}
         }
 
+        // Recovery would dead-letter an entry whose record says `leaving`.
         if let Some(overlay) = &mut overlay
             && let Some(letter) = &mut overlay.dead_letter
         {

@@ -16,8 +16,9 @@ pub(super) const SKIP_BUDGET: u32 = 4096;
 /// Entries that a search for arrivals skips before it jumps to the next one.
 const JUMP_BUDGET: u32 = 64;
 
-/// How many returned entries are tracked in a list with so many ready ones. Beyond that a cursor
-/// starts over, at a cost that is proportional to the returns.
+/// Returns how many returned entries are remembered for a list with `ready` ready entries. A cursor
+/// that misses more rescans the list. The limit grows with the list, so that rescans cost a
+/// constant amount per return.
 fn tracking_limit(ready: u64) -> usize {
     (ready as usize / 8).max(64)
 }
@@ -28,6 +29,7 @@ pub(crate) struct Returns {
     /// No cursor has passed this sequence number.
     horizon: Sequence,
     latest: Lazy<VecDeque<Sequence>>,
+    /// The number of returns ever added to `latest`.
     total: u64,
 }
 
@@ -53,8 +55,8 @@ impl Returns {
     }
 }
 
-/// A lane's position in one queue. Replace it with a new one when entries that were refused may
-/// have become eligible.
+/// A lane's position in one queue. A cursor does not look at an ineligible entry again, so replace
+/// it when the rule for eligibility changes.
 #[derive(Clone, Debug, Default)]
 pub struct LaneCursor {
     levels: Vec<LevelCursor>,
@@ -67,7 +69,9 @@ struct LevelCursor {
     level: u8,
     /// Ready entries below this one are ineligible or in `revisit`.
     from: Sequence,
+    /// Entries below `from` that have become ready since the cursor passed them.
     revisit: SortedSet<Sequence>,
+    /// [`Returns::total`] when the cursor last caught up.
     returns_seen: u64,
 }
 
@@ -139,8 +143,8 @@ impl LaneCursor {
         }
     }
 
-    /// Returns the first ready entry of a level whose origin is `eligible`. It jumps over the
-    /// entries without one.
+    /// Returns the first ready entry of a level whose origin is `eligible`. Entries that were
+    /// published here have no origin, and are skipped in whole runs.
     pub(super) fn next_arrival(
         &mut self,
         entries: &mut IndexedEntries,
@@ -151,7 +155,7 @@ impl LaneCursor {
         let reader = entries.base.reader();
         let list = entries.base.list(level);
         let mut found = Err(Backlog::Searching);
-        let mut wanted = None;
+        let mut wanted_page = None;
         cursor.catch_up(list);
 
         for _ in 0..SKIP_BUDGET / JUMP_BUDGET {
@@ -162,18 +166,17 @@ impl LaneCursor {
             let mut budget = JUMP_BUDGET;
             let is_eligible = |slot: &Slot| eligible(reader.origin(slot.sequence).as_ref());
             found = cursor.seek(list, &mut budget, is_eligible, |sequence| {
-                wanted = Some(sequence)
+                wanted_page = Some(sequence)
             });
             if found != Err(Backlog::Searching) {
                 break;
             }
         }
 
-        if let Some(sequence) = wanted {
+        if let Some(sequence) = wanted_page {
             entries.want_page(level, sequence);
         }
-        let horizon = &mut entries.base.list_mut(level).returns.horizon;
-        *horizon = (*horizon).max(cursor.from + u64::from(found.is_ok()));
+        cursor.watch_returns(entries.base.list_mut(level), found.is_ok());
         found
     }
 
@@ -198,17 +201,15 @@ impl LaneCursor {
                     reader.origin(slot.sequence).as_ref(),
                 )
             };
-            let mut wanted = None;
+            let mut wanted_page = None;
             let found = cursor.seek(list, budget, is_eligible, |sequence| {
-                wanted = Some(sequence)
+                wanted_page = Some(sequence)
             });
 
-            if let Some(sequence) = wanted {
+            if let Some(sequence) = wanted_page {
                 entries.want_page(level, sequence);
             }
-            // The caller may advance past the entry that was found.
-            let horizon = &mut entries.base.list_mut(level).returns.horizon;
-            *horizon = (*horizon).max(cursor.from + u64::from(found.is_ok()));
+            cursor.watch_returns(entries.base.list_mut(level), found.is_ok());
             if found != Err(Backlog::Empty) {
                 return found.map(|place| (level, place));
             }
@@ -238,6 +239,14 @@ impl LevelCursor {
         }
     }
 
+    /// Makes the list record the entries that become ready behind this cursor. That includes an
+    /// entry that was just found, because the caller may advance past it.
+    #[inline]
+    fn watch_returns(&self, list: &mut List, has_found: bool) {
+        let passed = self.from + u64::from(has_found);
+        list.returns.horizon = list.returns.horizon.max(passed);
+    }
+
     /// Returns the first eligible entry, or why there is none. Calls `want` with a position that
     /// must be loaded.
     fn seek(
@@ -249,6 +258,7 @@ impl LevelCursor {
     ) -> Result<Place, Backlog> {
         self.catch_up(list);
 
+        // Returned entries are older than those ahead of the cursor, so they come first.
         while let Some(&sequence) = self.revisit.first() {
             match list.ready_at(sequence) {
                 Some(place) if eligible(list.slot(place)) => return Ok(place),

@@ -1,5 +1,7 @@
-//! *Guests* are the entries from brokers that have no consumer for them. Within a priority they
-//! take turns with the queue's other entries, so that its backlog does not delay them.
+//! *Guests* are entries from brokers that have no consumer for them. Within a priority, deliveries
+//! alternate between guests and other entries, so that a local backlog does not starve the guests.
+//!
+//! The *appetite* of a selector is how many guests its consumers request beyond their credit.
 
 use super::{Backlog, LaneCursor};
 use crate::indexed::IndexedEntries;
@@ -12,7 +14,7 @@ use packhorse_model::{BrokerId, Origin, Sequence, SortedMap};
 
 /// The fewest guests that the consumers of one selector ask for at a time.
 const MIN_APPETITE: u64 = 8;
-/// The most guests that they ask for at a time.
+/// The most guests that the consumers of one selector ask for at a time.
 const MAX_APPETITE: u64 = 128;
 /// Beyond this many selectors, all rotations are reset.
 const MAX_SELECTORS: usize = 4096;
@@ -21,28 +23,31 @@ const MAX_PASSED: usize = 64;
 
 #[derive(Debug, Default)]
 pub(crate) struct Guests {
+    /// The brokers whose messages are guests.
     brokers: Vec<BrokerId>,
     by_selector: SortedMap<String, Rotation>,
 }
 
+/// The alternation between guests and other entries, for the consumers with one selector.
 #[derive(Debug, Default)]
 struct Rotation {
     cursor: LaneCursor,
     guest_was_last: bool,
-    /// Deliveries since the latest arrival for which no guest was ready.
+    /// How often it was a guest's turn and none was ready, since guests last arrived.
     missed: u64,
 }
 
 /// What a consumer can do with a guest.
 pub(crate) enum Verdict {
     Take,
-    /// It keeps its turn for another consumer, or until it is loaded.
+    /// The guest stays next in line, for another consumer or until its body is loaded.
     Leave,
-    /// No consumer with this selector wants it.
+    /// No consumer with this selector wants the guest, so the search moves on.
     Pass,
 }
 
-/// A route begins with the id of its first broker.
+/// Returns whether a message was published at one of `brokers`. A route begins with the id of the
+/// publishing broker.
 fn is_from(origin: Option<&Origin>, brokers: &[BrokerId]) -> bool {
     origin.is_some_and(|origin| {
         brokers
@@ -52,16 +57,19 @@ fn is_from(origin: Option<&Origin>, brokers: &[BrokerId]) -> bool {
 }
 
 impl Guests {
-    /// Returns whether the queue has to take turns for a broker's messages, because the oldest
-    /// ready one is another's.
+    /// Returns whether a broker's messages would wait behind a backlog, because the oldest ready
+    /// entry comes from elsewhere.
     pub(crate) fn would_wait(entries: &mut IndexedEntries, broker: BrokerId) -> bool {
         entries
             .first_ready()
             .is_some_and(|first| !is_from(entries.base.origin_of(first).as_ref(), &[broker]))
     }
 
-    /// Returns whether an earlier entry has come by another route than the guest `sequence`. A loan
-    /// changes the route, so that entry may be of the guest's group.
+    /// Returns whether an earlier entry may have come by another route than the guest `sequence`.
+    ///
+    /// Lending a message to another node changes its route. So that entry may belong to the guest's
+    /// group, and must not be overtaken. After [`MAX_PASSED`] runs, the search assumes that one
+    /// exists.
     pub(crate) fn follows_other_route(entries: &IndexedEntries, sequence: Sequence) -> bool {
         let Some(guest) = entries.base.origin_of(sequence) else {
             return false;
@@ -82,6 +90,7 @@ impl Guests {
         }
     }
 
+    /// Returns how many guests to request for a selector: about twice the turns that they missed.
     pub(crate) fn appetite(&self, selector: &str) -> u64 {
         let missed = self
             .by_selector
@@ -115,7 +124,7 @@ impl Guests {
         chosen
     }
 
-    /// Ends a turn with a delivery.
+    /// Records whether a delivery was of a guest, which decides whose turn is next.
     #[cold]
     pub(crate) fn on_delivered(entries: &mut IndexedEntries, selector: &str, was_guest: bool) {
         if let Some(guests) = &mut entries.consumers_mut().guests
@@ -125,6 +134,7 @@ impl Guests {
         }
     }
 
+    /// Returns the first guest of a level that `judge` takes, unless the last delivery was a guest.
     fn search(
         &mut self,
         entries: &mut IndexedEntries,
@@ -193,8 +203,8 @@ impl Interleaving<'_> {
         }
     }
 
-    /// Returns how many such messages the consumers with this selector would take beyond their
-    /// credit.
+    /// Returns how many messages of invited brokers the consumers with this selector would take
+    /// beyond their credit.
     pub fn appetite(queue: &Queue, selector: &str) -> u64 {
         queue
             .indexed()
@@ -204,7 +214,7 @@ impl Interleaving<'_> {
             .map_or(0, |guests| guests.appetite(selector))
     }
 
-    /// Notes that messages are arriving, which uses up that appetite.
+    /// Resets [`Interleaving::appetite`], because the requested messages are arriving.
     pub fn on_arrival(&mut self) {
         if let Some(guests) = &mut self.0.indexed_mut().consumers_mut().guests {
             guests.on_arrival();

@@ -39,13 +39,13 @@ pub struct Departure {
 #[derive(Clone, Debug, PartialEq)]
 #[non_exhaustive]
 pub struct Departed {
-    /// Its number in the epoch.
+    /// The entry's number in the epoch.
     pub number: u64,
-    /// Its sequence number in this queue.
+    /// The entry's sequence number in this queue.
     pub sequence: Sequence,
-    /// Its head.
+    /// The entry's head.
     pub head: Head,
-    /// Its content. A body is resident in this turn.
+    /// The entry's content. A body is resident in this turn.
     pub content: Content,
     /// Earlier deliveries.
     pub deliveries: u32,
@@ -53,7 +53,7 @@ pub struct Departed {
     pub attempts: u32,
     /// What was added to the message since it was stored.
     pub overlay: Option<Box<Overlay>>,
-    /// Its origin, if it arrived over a lane.
+    /// The entry's origin, if it arrived over a lane.
     pub origin: Option<Origin>,
 }
 
@@ -66,6 +66,7 @@ pub(crate) struct Departures<'a, 't> {
 }
 
 impl Departures<'_, '_> {
+    /// Hands over the `eligible` entries in queue order. Returns whether more are left.
     pub(crate) fn leave(
         &mut self,
         departure: Departure,
@@ -107,8 +108,8 @@ impl Departures<'_, '_> {
         departed
     }
 
-    /// As [`Departures::leave`], for the entries that `next` returns. It is called again with each
-    /// one that has left.
+    /// Hands over the entries that `next` finds, up to the limits of `departure`. `next` gets the
+    /// level and sequence number of the entry that has just left, so that it can move past it.
     fn leave_each(
         &mut self,
         departure: Departure,
@@ -167,6 +168,7 @@ impl Departures<'_, '_> {
             bytes += slot.packed.length();
         };
 
+        // Only persistent entries survive a restart, so only their handovers are stored.
         if number > first_number {
             for run in persistent.iter().cloned().chain(volatile) {
                 self.lanes.add_handover(lane, epoch, run);

@@ -22,17 +22,17 @@ use packhorse_store::{Handover, HandoverRun, LaneOp, Op, Run};
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 #[non_exhaustive]
 pub enum Reclaim<'a> {
-    /// The peer does not have them and will never accept these numbers. Also forgets handovers that
-    /// are in doubt.
+    /// The peer does not have the messages, and will never accept these numbers. Handovers that
+    /// were in doubt are forgotten too.
     Plain,
-    /// The peer may have them. They are flagged as redelivered, and the handovers of persistent
-    /// entries are kept as [`Handover::InDoubt`], so that [`crate::Queue::left`] can still remove
-    /// the second copy.
+    /// The peer may have the messages, so they are flagged as redelivered. The handovers of
+    /// persistent entries are kept as [`Handover::InDoubt`], so that [`crate::Queue::left`] can
+    /// still remove the local copy.
     InDoubt,
     /// The peer refused them, for this reason. They are dead-lettered, or become ready if this is a
     /// dead-letter queue.
     Refused(&'a str),
-    /// Their content cannot be read. They become `Damaged`.
+    /// The content cannot be read, so the entries become `Damaged`.
     Unreadable,
 }
 
@@ -50,6 +50,7 @@ pub struct Resolved {
 }
 
 impl Lanes {
+    /// Removes the entries that the peer has stored under these handover numbers.
     pub(crate) fn left(
         &mut self,
         entries: &mut IndexedEntries,
@@ -67,6 +68,7 @@ impl Lanes {
 
                 let (level, place) = match (run.tag, entries.find_live(sequence)) {
                     (Handover::Moving, _) => find_moving(&entries.base, sequence),
+                    // The reclaimed copy is still ready, so removing it avoids a duplicate.
                     (Handover::InDoubt, Some((level, place, State::Available))) => {
                         entries.transition_or_panic(level, place, Event::Leave, turn);
                         (level, place)
@@ -85,6 +87,7 @@ impl Lanes {
         resolved
     }
 
+    /// Takes the entries with these handover numbers back, and returns their sequence numbers.
     pub(crate) fn reclaim(
         &mut self,
         cx: &mut Context<'_, '_>,
@@ -114,6 +117,7 @@ impl Lanes {
             }
         }
 
+        // All handovers were released above. Restore those that the peer may still answer.
         if how == Reclaim::InDoubt && !in_doubt.is_empty() {
             for run in &in_doubt {
                 self.add_handover(lane, epoch, run.clone());

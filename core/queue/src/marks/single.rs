@@ -22,41 +22,54 @@ pub(super) struct SingleMarks {
     /// durable.
     marked: Option<Sequence>,
     /// When a whole burst is available again, in monotonic microseconds.
-    rested_at_us: u64,
+    refilled_at_us: u64,
+}
+
+/// The result of [`Marks::mark_single`].
+pub(crate) enum SingleMark {
+    /// The entry's own mark is durable and its body is resident, so it may be delivered.
+    Ready,
+    /// The entry waits for its own mark, or for its body.
+    Pending,
+    /// The entry gets no mark of its own, so the caller must mark its range.
+    NotApplicable,
 }
 
 impl Marks {
-    /// Takes an entry that is not held and that no range covers. Returns whether it may go to the
-    /// consumer now, or `None` if its range must be marked.
+    /// Gives an entry a mark of its own, if the consumer needs that and has asked for only one
+    /// message. The entry must be neither held nor covered by a range.
     #[cold]
     pub(crate) fn mark_single(
         &mut self,
         cx: &mut Context<'_, '_>,
         consumer: u32,
         slot: &Slot,
-    ) -> Option<bool> {
+    ) -> SingleMark {
         let consumer = cx.entries.consumers().get(consumer);
-        if !(consumer.retains || consumer.marks_exactly) || consumer.credit() != 1 {
-            return None;
+        let needs_exact_marks = consumer.retains || consumer.marks_exactly;
+        if !needs_exact_marks || consumer.credit() != 1 {
+            return SingleMark::NotApplicable;
         }
 
         let marks = self.single.get_or_insert_default();
         let sequence = slot.sequence;
         if marks.marked == Some(sequence) {
-            let is_resident = slot.packed.resident(cx.turn.oldest_resident);
-            if is_resident {
-                marks.marked = None;
+            // The entry is no longer held, so its mark is durable.
+            if !slot.packed.resident(cx.turn.oldest_resident) {
+                return SingleMark::Pending;
             }
-            return Some(is_resident);
+            marks.marked = None;
+            return SingleMark::Ready;
         }
 
-        let rested_at_us = marks.rested_at_us.max(cx.turn.now.mono_us) + INTERVAL_US;
-        if rested_at_us > cx.turn.now.mono_us + BURST * INTERVAL_US {
-            return None;
+        // The rate limit is a token bucket of `BURST` marks, which gains one per interval.
+        let refilled_at_us = marks.refilled_at_us.max(cx.turn.now.mono_us) + INTERVAL_US;
+        if refilled_at_us > cx.turn.now.mono_us + BURST * INTERVAL_US {
+            return SingleMark::NotApplicable;
         }
         **marks = SingleMarks {
             marked: Some(sequence),
-            rested_at_us,
+            refilled_at_us,
         };
 
         cx.turn.batch.push(Op::DispatchMark {
@@ -66,6 +79,6 @@ impl Marks {
         });
         cx.turn.batch.require_flush();
         cx.entries.base.hold(slot.packed.level(), sequence, cx.turn);
-        Some(false)
+        SingleMark::Pending
     }
 }
