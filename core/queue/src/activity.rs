@@ -89,7 +89,7 @@ impl Activity<'_> {
         self.paused
             || self.entries.consumers().leaving().is_some()
             || self.transactions.is_ending_part(&self.entries.base)
-            || self.commands.move_is_open()
+            || self.commands.has_unanswered_move()
             || self.entries.awaits_superseding()
             || self.entries.timers().is_due(turn)
     }

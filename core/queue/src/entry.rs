@@ -88,7 +88,8 @@ pub enum Event {
     CommitUnseen,
     /// The transaction that has returned the entry as seen commits.
     CommitSeen,
-    /// The transaction that has sent or settled the entry rolls back before it was prepared.
+    /// The transaction that has sent the entry rolls back, or an unprepared one that has settled
+    /// it.
     Rollback,
     /// The prepared branch that has settled the entry rolls back.
     DecideRollback,

@@ -153,7 +153,7 @@ pub enum Input<'a> {
         stored: bool,
         /// The delivery count that it starts with.
         deliveries: u32,
-        /// Its overlay, which may be empty.
+        /// The message's overlay, which may be empty.
         overlay: Box<Overlay>,
     },
     /// As [`Input::Reserve`], for a new message whose record another shard writes.
@@ -164,7 +164,7 @@ pub enum Input<'a> {
         content: Content,
         /// Whether the store will have it.
         stored: bool,
-        /// Its annotations, if it has any.
+        /// The message's annotations, if it has any.
         overlay: Option<Box<Overlay>>,
     },
     /// Makes a reserved entry ready, because its record is durable.
@@ -317,9 +317,9 @@ pub enum Input<'a> {
     OpenProducer {
         /// The producer.
         producer: ProducerId,
-        /// Its lowest unconfirmed number.
+        /// The producer's lowest unconfirmed number.
         lowest: u64,
-        /// Its lowest number that was never sent.
+        /// The producer's lowest number that was never sent.
         next: u64,
     },
     /// Checks whether a message is a duplicate. Answer: [`Answer::Known`].
@@ -447,15 +447,15 @@ pub struct Relocation {
     pub key: DeliveryKey,
     /// The token of the operator's move, or `None` for a dead letter or an expired message.
     pub token: Option<u64>,
-    /// Its head in the target queue. A dead letter has no time to live.
+    /// The message's head in the target queue. A dead letter has no time to live.
     pub head: Head,
     /// The location of the message's content.
     pub content: Content,
     /// Whether the store has the entry. If not, [`Input::Relocate`] writes no record.
     pub stored: bool,
-    /// Its delivery count in the target queue, which is 0 for a dead letter.
+    /// The message's delivery count in the target queue, which is 0 for a dead letter.
     pub deliveries: u32,
-    /// Its overlay in the target queue. A dead letter's also says where it came from.
+    /// The message's overlay in the target queue. A dead letter's also says where it came from.
     pub overlay: Box<Overlay>,
 }
 

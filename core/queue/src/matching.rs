@@ -3,6 +3,11 @@
 //!
 //! A queue has a [`Matcher`] only while it uses one of these. Nothing here is stored: all of it
 //! follows from the ready entries and the attached consumers.
+//!
+//! - A *member* is a consumer, as the matcher sees it (`members`).
+//! - A *search* is a selector with a cursor over the ready entries (`searches`).
+//! - A *scan* reads the fields of messages, within a budget of *steps* (`scan`).
+//! - A *gate* restricts a node's deliveries in a cluster (`gate`).
 
 mod cursor;
 mod dispatch;
@@ -41,7 +46,8 @@ use packhorse_store::Load;
 use peers::Peer;
 use searches::Searches;
 
-/// Stands for a value or a group id. It is seeded and wide enough that collisions do not occur.
+/// The 128-bit hash of a field's value or a group id. It is seeded, and wide enough that equal
+/// digests can be taken for equal values.
 type Digest = (u64, u64);
 
 /// The searches, indexes and groups with which a queue finds each consumer's next entry.
@@ -57,7 +63,7 @@ pub(crate) struct Matcher {
     /// Resident, ready entries that belong to a group.
     grouped: u64,
     /// Entries became ready, or searches began, since the last dispatch.
-    has_news: bool,
+    needs_wakeup: bool,
     /// A lane has changed something that the next dispatch must act on.
     wants_dispatch: bool,
     /// Since when nothing has needed the matcher, in monotonic milliseconds.
@@ -83,12 +89,14 @@ impl Matcher {
         self.gate.as_deref().is_some_and(Gate::restricts)
     }
 
-    /// Makes searches look at an entry, also those that have passed it.
+    /// Makes all searches examine an entry, even those that have passed it. `depth` is the number
+    /// of entries in the queue.
     fn announce(&mut self, position: Position, depth: u64) {
         self.log.push(position, depth);
-        self.has_news = true;
+        self.needs_wakeup = true;
     }
 
+    /// Removes an entry that is no longer ready from the indexes and groups.
     #[inline(never)]
     pub(crate) fn on_unready(&mut self, level: u8, sequence: Sequence, flags: HeadFlags) {
         let position = Position::new(level, sequence);
@@ -126,10 +134,11 @@ impl Matcher {
 
     pub(crate) fn on_page_loaded(&mut self) {
         self.members.resume_stalled();
-        self.has_news = true;
+        self.needs_wakeup = true;
     }
 
-    /// Bodies have arrived, or with `None` the start of a large one.
+    /// Resumes the consumers and indexes that have waited for a load of bodies. `None` means that
+    /// the start of a large message was read instead.
     pub(crate) fn on_loaded(&mut self, load: Option<Load>) {
         self.members.resume_stalled();
         for index in self.searches.indexes_mut() {
@@ -159,7 +168,7 @@ impl Matching {
         self.matcher.as_deref_mut()
     }
 
-    /// The matcher, where the caller has seen that it exists.
+    /// Returns the matcher. Panics if there is none.
     fn active(&mut self) -> &mut Matcher {
         self.matcher_mut().expect("a search has a matcher")
     }
@@ -172,6 +181,7 @@ impl Matching {
         Some(&self.matcher.as_ref()?.members.get(id)?.options)
     }
 
+    /// Returns whether no ready entry is left for a consumer.
     pub(crate) fn is_quiet_for(&self, id: ConsumerId) -> bool {
         self.matcher
             .as_ref()
@@ -188,12 +198,14 @@ impl Matching {
             .is_some_and(|matcher| matcher.grouped > 0 || matcher.groups.len() > 0)
     }
 
+    /// Returns whether deliveries must go through searches instead of plain dispatch.
     #[inline]
     pub(crate) fn is_matching(&self, exclusions: &Exclusions) -> bool {
-        // Plain dispatch knows only of refusals among the entries that it has passed itself.
+        // Exclusions count too. Plain dispatch checks them only behind its own cursor, and a search
+        // may have delivered a refused entry from ahead of that cursor.
         self.matcher.as_ref().is_some_and(|matcher| {
             matcher.grouped > 0
-                || !matcher.members.are_alike()
+                || !matcher.members.are_interchangeable()
                 || matcher.is_gated()
                 || !exclusions.is_empty()
         })
@@ -254,7 +266,7 @@ impl Matching {
         }
     }
 
-    /// Follows a change of the settings.
+    /// Creates or updates the matcher after the queue's settings have changed.
     pub(crate) fn configure(&mut self, entries: &Entries, consumers: &Consumers) {
         self.configure_last_values(entries, consumers);
         if entries.policy().exclusive {
@@ -276,7 +288,7 @@ impl Matching {
 
         let search = matcher.searches.share(options.selector.as_ref(), self.seed);
         matcher.members.add(id, index, options, search);
-        matcher.has_news = true;
+        matcher.needs_wakeup = true;
         self.elect_exclusive(entries);
     }
 
@@ -353,7 +365,8 @@ impl IndexedEntries {
         }
     }
 
-    /// Makes a consumer passive for good, so that no other waits for it. Dispatch afterwards.
+    /// Marks a consumer as passive, so that other consumers do not wait for it as the exclusive
+    /// one. This cannot be undone. Dispatch afterwards.
     pub fn set_passive(&mut self, id: ConsumerId, passive: Passive) {
         let (matching, entries, _) = self.split_matching();
         if let Some(matcher) = matching.matcher_mut() {
@@ -362,7 +375,7 @@ impl IndexedEntries {
         }
     }
 
-    /// Returns the consumer that all others wait for.
+    /// Returns the active exclusive consumer, if there is one.
     pub fn exclusive_consumer(&self) -> Option<ConsumerId> {
         self.matching().matcher.as_ref()?.members.exclusive()
     }

@@ -23,8 +23,8 @@ pub struct ConsumerOptions {
 /// Why a consumer stays attached although no client has subscribed through it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Passive {
-    /// It polls for one message, and may take that beside an exclusive consumer.
+    /// The consumer polls for one message, and may take that beside an exclusive consumer.
     Polling,
-    /// It only holds unsettled messages.
+    /// The consumer only holds unsettled messages.
     Idle,
 }

@@ -3,6 +3,9 @@
 //! A *paged* entry is ready or delayed, has no slot, and is counted in a [`Page`] of its level. A
 //! reader that reaches a page which may have a ready entry asks for it and waits, so no entry is
 //! overtaken.
+//!
+//! A *reader* is a consumer, browser, lane or search. The position at which it must wait is a
+//! *barrier*.
 
 mod page_in;
 mod page_out;
@@ -53,13 +56,15 @@ impl Window {
         self.entries.max(self.page_entries / 128)
     }
 
-    /// The entries kept for each of the head, the tail and the next timers.
-    fn part(self) -> u64 {
+    /// Returns how many entries stay in memory in each of three regions: the queue's head, its
+    /// tail, and the entries whose timers run out next.
+    fn kept_per_region(self) -> u64 {
         self.entries.div_ceil(8)
     }
 
+    /// Returns how many entries are loaded for a reader at a time.
     fn load_entries(self) -> u64 {
-        self.part()
+        self.kept_per_region()
             .clamp(self.page_entries.div_ceil(8), self.page_entries)
     }
 }
@@ -82,11 +87,12 @@ impl OverduePage {
     }
 }
 
-/// Exists while a queue exceeds its window, or has paged or pinned entries.
+/// Tracks paged entries and requests for them. It is allocated only while a queue exceeds its
+/// window, or has paged or pinned entries.
 #[derive(Debug, Default)]
 pub(crate) struct Pager {
-    /// The paged entries of all levels. The store may also return resident entries and ones that
-    /// are gone.
+    /// The paged entries of all levels. A load is filtered by this set, because the store may also
+    /// return entries that are resident or gone.
     paged: SequenceSet,
     count: u64,
     bytes: u64,
@@ -99,11 +105,13 @@ pub(crate) struct Pager {
     /// Entries that stay in memory, by the token of the operation that uses them.
     pins: Lazy<SortedMap<u64, SequenceSet>>,
     sweep: Option<Box<Sweep>>,
-    /// The resident entries that the last sweep had to leave, and the window that it used.
-    left: u64,
+    /// The number of entries that the last sweep had to leave in memory.
+    unpageable: u64,
+    /// The size of the window that the last sweep used.
     swept_for: u64,
-    /// The size of the current window, and that of a reader's load.
+    /// The size of the current window.
     window_entries: u64,
+    /// [`Window::load_entries`] of the current window.
     load_entries: u64,
 }
 
@@ -118,7 +126,7 @@ impl Empty for Pager {
         loading: None,
         pins: Lazy::NEW,
         sweep: None,
-        left: 0,
+        unpageable: 0,
         swept_for: 0,
         window_entries: 0,
         load_entries: 0,
@@ -134,9 +142,9 @@ impl Pager {
         }
     }
 
-    /// The store now has an entry that the last sweep may have had to leave.
+    /// Notes that a non-persistent entry is now in the store, so that a sweep can page it out.
     pub(crate) fn on_spilled(&mut self) {
-        self.left = self.left.saturating_sub(1);
+        self.unpageable = self.unpageable.saturating_sub(1);
     }
 
     /// The number of paged entries, and the length of their contents.
@@ -182,7 +190,7 @@ impl Pager {
 
     pub(crate) fn unpin(&mut self, token: u64) {
         if let Some(pinned) = self.pins.remove(&token) {
-            self.left = self.left.saturating_sub(pinned.len());
+            self.unpageable = self.unpageable.saturating_sub(pinned.len());
         }
     }
 
@@ -252,13 +260,15 @@ pub(crate) struct Paging<'a> {
 }
 
 impl Paging<'_> {
-    /// Follows the end of the first delay or time to live in a page.
+    /// Marks a page as overdue, so that it is loaded. Its first delay or time to live has ended.
     pub(crate) fn on_page_timer(&mut self, level: u8, last: Sequence, turn: &Turn<'_>) {
         let mut page = self.take_page(level, last);
         page.is_overdue = true;
         self.put_page(page, turn);
     }
 
+    /// Removes the page that ends at `last` from its list, the timers and the totals. To change a
+    /// page, take it and [put it back](Self::put_page).
     fn take_page(&mut self, level: u8, last: Sequence) -> Page {
         let page = self.entries.list_mut(level).pages.remove(last);
         if let Some(timer) = page.timer() {
@@ -272,6 +282,7 @@ impl Paging<'_> {
         page
     }
 
+    /// Adds a page to its list, the timers and the totals.
     fn put_page(&mut self, page: Page, turn: &Turn<'_>) {
         let summary = page.summary;
         let pager = &mut **self.pager;
@@ -285,6 +296,8 @@ impl Paging<'_> {
         if let Some(timer) = page.timer() {
             self.timers.add_page(timer, turn);
         } else if summary.delayed > 0 {
+            // The page is overdue, so cursors that skipped it as delayed may now find ready
+            // entries.
             self.recall_cursors(summary.level, summary.first);
         }
     }

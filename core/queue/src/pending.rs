@@ -78,11 +78,13 @@ impl PendingWork<'_, '_> {
         if cx.entries.timers().is_due(cx.turn) {
             return true;
         }
+        // Consumers are about to take more, so it is too early to tell what the backlog is.
         if demand.active > 0 {
             return false;
         }
 
         let ready_before = cx.entries.counts().of(State::Available);
+        // Superseded values stay while waiting consumers on other nodes can take all of them.
         let keeps_values = cx.entries.passes_values_to_peers() && ready_before <= demand.blocked;
         if !keeps_values {
             let progress = supersede(cx, self.contents);
@@ -126,8 +128,8 @@ impl PendingWork<'_, '_> {
         true
     }
 
-    /// Removes superseded values, unless consumers were waiting before those arrived. Breaks as
-    /// [`PendingWork::run`] does.
+    /// Removes superseded values, unless consumers were waiting before those arrived. Breaks if
+    /// that is unfinished, with whether it can continue at once.
     fn remove_superseded(&mut self, trims_last: bool) -> ControlFlow<bool> {
         let cx = &mut self.cx;
         if trims_last && cx.entries.matching().passes_values() {

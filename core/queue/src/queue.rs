@@ -227,7 +227,8 @@ impl Queue {
         self.subscribers().set_options(id, options);
     }
 
-    /// Makes a consumer passive for good, so that no other waits for it. Dispatch afterwards.
+    /// Marks a consumer as passive, so that other consumers do not wait for it as the exclusive
+    /// one. This cannot be undone. Dispatch afterwards.
     #[inline]
     pub fn set_passive(&mut self, id: ConsumerId, passive: Passive) {
         self.entries.set_passive(id, passive);
@@ -905,9 +906,10 @@ impl Queue {
         self.lanes.moving_on(lane)
     }
 
-    /// Returns the credit of the consumers by selector, where the empty selector matches all.
-    /// `None` means that any message can use any credit. With `prefetches`, a selector that no
-    /// ready message matches has at least one.
+    /// Returns the consumers' credit by selector, where the empty selector matches every message.
+    /// Returns `None` if any message can use any credit.
+    ///
+    /// With `prefetches`, a consumer that has no ready match counts with a credit of at least one.
     pub fn selector_demand(&self, prefetches: bool) -> Option<BTreeMap<&str, u64>> {
         if !self.has_selector_demand() {
             return None;
@@ -941,9 +943,12 @@ impl Queue {
         self.entries.base.peer_credit()
     }
 
-    /// Restricts what [`Queue::leave_matching`] gives a peer to these selectors, each up to its
-    /// credit, and to groups that nobody else owns. An empty list lifts that. `is_confirmed` says
-    /// that nothing is on its way to the peer.
+    /// Sets a peer's selectors, each with its credit. [`crate::Queue::leave_matching`] then gives
+    /// the peer only matching messages, of groups that nobody else owns. An empty list lifts both
+    /// restrictions.
+    ///
+    /// `is_confirmed` says that no message is on its way to the peer, so none is deducted from the
+    /// credit.
     #[inline]
     pub fn set_peer_demand(
         &mut self,
@@ -1420,7 +1425,7 @@ impl Queue {
         self.entries.consumer_demand()
     }
 
-    /// Returns the consumer that all others wait for.
+    /// Returns the active exclusive consumer, if there is one.
     #[inline]
     pub fn exclusive_consumer(&self) -> Option<ConsumerId> {
         self.entries.exclusive_consumer()

@@ -42,18 +42,19 @@ pub(crate) const CRASH_DETAIL: &str =
 /// Why an entry leaves for another queue.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) enum Cause {
-    /// For the dead-letter queue.
-    Letter { reason: Reason, detail: String },
-    /// For the queue that an operator named.
+    /// The entry goes to the dead-letter queue, or to the expiry queue if it has expired.
+    DeadLetter { reason: Reason, detail: String },
+    /// The entry goes to the queue that an operator has named.
     Move { token: u64, kind: MoveKind },
 }
 
 /// An entry on its way to another queue.
 #[derive(Debug)]
 struct PendingRelocation {
+    /// The epoch in the key with which the target must answer.
     epoch: u32,
     cause: Cause,
-    /// What replaces the annotations of its overlay in the other queue.
+    /// Annotations that replace the entry's own in the target queue.
     annotations: Option<Bytes>,
 }
 
@@ -61,7 +62,7 @@ struct PendingRelocation {
 #[derive(Debug, Default)]
 pub(crate) struct Relocations {
     pending: SortedMap<(u8, Sequence), PendingRelocation>,
-    /// The length of their contents.
+    /// The total content length of the pending entries.
     bytes: u64,
     /// Each target has its own retry schedule, so that neither blocks the other.
     dead_letters: Target,
@@ -111,7 +112,7 @@ impl Relocations {
             .expect("it was just put in");
         cx.entries.slot_mut(level, place).packed.set_delayed(false);
 
-        let cause = Cause::Letter {
+        let cause = Cause::DeadLetter {
             reason: letter.reason,
             detail: letter.detail,
         };
@@ -186,8 +187,10 @@ impl Relocations {
         entries.find(key.level, key.sequence)
     }
 
-    /// Handles [`crate::Input::Relocate`]. Returns why the entry has left, or `None` if it was not
-    /// on its way.
+    /// Writes the record that moves an entry to its reserved position `to`, and removes the entry.
+    /// `stored` is whether the store had the body when the target made that reservation.
+    ///
+    /// Returns why the entry has left, or `None` if the key is stale.
     pub(crate) fn relocate(
         &mut self,
         cx: &mut Context<'_, '_>,
@@ -226,17 +229,18 @@ impl Relocations {
         }
 
         match cause {
-            Cause::Letter {
+            Cause::DeadLetter {
                 reason: Reason::Expired,
                 ..
             } => {
                 self.expired.is_full = false;
                 cx.transition(key.level, place, Event::Expire);
             }
-            Cause::Letter { .. } => {
+            Cause::DeadLetter { .. } => {
                 self.dead_letters.is_full = false;
-                let held = cx.entries.slot(key.level, place).packed.state() == State::Acquired;
-                let event = if held && planted(Planted::KeepSource) {
+                let is_acquired =
+                    cx.entries.slot(key.level, place).packed.state() == State::Acquired;
+                let event = if is_acquired && planted(Planted::KeepSource) {
                     Event::ReturnSeen
                 } else {
                     Event::DeadLetter
@@ -248,8 +252,8 @@ impl Relocations {
         Some(cause)
     }
 
-    /// Handles [`crate::Input::RelocateFailed`]. Returns the token of the move that fails with it,
-    /// if there is one.
+    /// Handles the target's refusal of an entry. A dead letter is scheduled for another offer. The
+    /// entry of an operator's move becomes ready again, and the move's token is returned.
     pub(crate) fn postpone(&mut self, cx: &mut Context<'_, '_>, key: DeliveryKey) -> Option<u64> {
         let place = self.pending_place(&cx.entries.base, key)?;
         if let Cause::Move { token, .. } = self.pending[&(key.level, key.sequence)].cause {
@@ -304,11 +308,11 @@ impl Relocations {
     /// is not full.
     pub(crate) fn has_dead_letters_below(&self, below: Sequence) -> bool {
         let can_leave = |cause: &Cause| match cause {
-            Cause::Letter {
+            Cause::DeadLetter {
                 reason: Reason::Expired,
                 ..
             } => !self.expired.is_full,
-            Cause::Letter { .. } => !self.dead_letters.is_full,
+            Cause::DeadLetter { .. } => !self.dead_letters.is_full,
             Cause::Move { .. } => false,
         };
         self.pending
@@ -329,7 +333,7 @@ impl Relocations {
     /// Returns why an entry is on its way to the dead-letter or expiry queue. An operator's move
     /// has no reason.
     pub(crate) fn reason(&self, level: u8, sequence: Sequence) -> Option<Reason> {
-        if let Cause::Letter { reason, .. } = self.pending.get(&(level, sequence))?.cause {
+        if let Cause::DeadLetter { reason, .. } = self.pending.get(&(level, sequence))?.cause {
             Some(reason)
         } else {
             None
@@ -367,7 +371,7 @@ impl Relocations {
             .find_map(|target| target.waiting_below(below))
     }
 
-    /// Returns whether nothing is left to remember. An empty queue forgets that its expiry queue
+    /// Returns whether this state can be freed. An empty queue first forgets that its expiry queue
     /// was full.
     pub(crate) fn prepare_release(&mut self, is_queue_empty: bool) -> bool {
         if is_queue_empty {
@@ -427,7 +431,7 @@ impl Relocations {
             }
             *work -= 1;
 
-            let cause = Cause::Letter {
+            let cause = Cause::DeadLetter {
                 reason: Reason::Overflow,
                 detail: String::new(),
             };
@@ -450,7 +454,7 @@ fn relocation(entries: &Entries, key: DeliveryKey, place: Place, cause: &Cause) 
     let mut token = None;
 
     match cause {
-        Cause::Letter { reason, detail } => {
+        Cause::DeadLetter { reason, detail } => {
             // Count the delivery that has just failed. Recovery has counted one that ended in a
             // crash, and the other reasons involve no delivery.
             let ends_delivery = !matches!(

@@ -9,7 +9,7 @@ use crate::input::DeliveryKey;
 use crate::list::Place;
 use alloc::collections::VecDeque;
 
-/// Outdated returns that may stay listed, however few entries are ready.
+/// Outdated returns are removed when the list exceeds twice the ready entries by this number.
 const SLACK: u64 = 64;
 
 /// The deliveries that have returned, earliest first. One is outdated once its entry has been

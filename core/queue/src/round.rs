@@ -106,7 +106,7 @@ impl<'t> Round<'_, 't> {
         let has_more_to_browse = pending.serve_browsers(first_drawn);
         *self.has_pending_work = self.activity().has_pending_work();
 
-        if self.commands.move_is_open() {
+        if self.commands.has_unanswered_move() {
             return ControlFlow::Break(has_more_to_browse);
         }
         ControlFlow::Continue(has_more_to_browse || has_yielded)

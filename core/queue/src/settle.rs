@@ -46,11 +46,11 @@ impl Return {
 enum Verdict {
     Acknowledged,
     Back(Return),
-    /// To the dead-letter queue, with this detail.
+    /// The entry goes to the dead-letter queue, with this detail.
     Rejected(String),
 }
 
-/// Ends deliveries. An entry that returns may end a probation, or go on to the dead-letter queue.
+/// Ends deliveries: removes their entries, requeues them, or sends them to the dead-letter queue.
 pub(crate) struct Settlement<'a, 't> {
     pub(crate) cx: Context<'a, 't>,
     pub(crate) suspects: &'a mut Lazy<Suspects>,
@@ -73,7 +73,7 @@ impl Settlement<'_, '_> {
             Verdict::Back(back) => self.return_delivery(key, place, back),
             Verdict::Rejected(detail) => {
                 self.release_delivery(key.level, place);
-                let cause = Cause::Letter {
+                let cause = Cause::DeadLetter {
                     reason: Reason::Rejected,
                     detail,
                 };
@@ -114,10 +114,12 @@ impl Settlement<'_, '_> {
                     ..Return::plain(event)
                 }
             }
+            // A queue with a redelivery delay retries a failed message instead of rejecting it.
             Outcome::Fail { detail, is_charged }
                 if self.cx.entries.policy().redelivery_delay_ms > 0
                     && !self.cx.entries.base.dead_letters() =>
             {
+                // An attempt that has already been counted must not be counted again.
                 let event = if is_charged {
                     Event::ReturnUnseen
                 } else {
@@ -152,10 +154,10 @@ impl Settlement<'_, '_> {
         place: Place,
         outcome: Outcome,
     ) -> Option<Box<OnCommit>> {
-        let index = self.cx.entries.slot(key.level, place).packed.history;
-        let history = self.cx.entries.history(index);
+        let history_index = self.cx.entries.slot(key.level, place).packed.history;
+        let history = self.cx.entries.history(history_index);
         let letter = |reason, detail, overlay| OnCommit {
-            destination: Destination::Letter { reason, detail },
+            destination: Destination::DeadLetter { reason, detail },
             overlay,
             refused_by: None,
         };
@@ -176,7 +178,7 @@ impl Settlement<'_, '_> {
         }
 
         let is_seen = !matches!(back.event, Event::ReturnUnseen | Event::ReturnModified);
-        if is_seen && self.is_exhausted(index) {
+        if is_seen && self.is_last_attempt(history_index) {
             return Some(Box::new(letter(
                 Reason::DeliveryLimit,
                 back.detail,
@@ -217,8 +219,8 @@ impl Settlement<'_, '_> {
         }
 
         let event = match destination {
-            Destination::Letter { reason, detail } => {
-                let cause = Cause::Letter { reason, detail };
+            Destination::DeadLetter { reason, detail } => {
+                let cause = Cause::DeadLetter { reason, detail };
                 self.relocations.divert(&mut self.cx, level, place, cause);
                 return;
             }
@@ -284,20 +286,20 @@ impl Settlement<'_, '_> {
     /// Requeues an entry, or dead-letters it if it has reached the delivery limit.
     fn return_delivery(&mut self, key: DeliveryKey, place: Place, back: Return) {
         let level = key.level;
-        let index = self.cx.entries.slot(level, place).packed.history;
-        let consumer = self.cx.entries.history(index).consumer;
+        let history_index = self.cx.entries.slot(level, place).packed.history;
+        let consumer = self.cx.entries.history(history_index).consumer;
         self.release_delivery(level, place);
 
         let has_annotations = !back.annotations.is_empty();
         if has_annotations {
-            let history = self.cx.entries.history_mut(index);
+            let history = self.cx.entries.history_mut(history_index);
             history.overlay.get_or_insert_default().annotations = back.annotations;
         }
 
-        if (back.event == Event::ReturnSeen && self.is_exhausted(index))
-            || self.is_spent(consumer, index)
-        {
-            let cause = Cause::Letter {
+        let has_failed_last_attempt =
+            back.event == Event::ReturnSeen && self.is_last_attempt(history_index);
+        if has_failed_last_attempt || self.is_over_delivery_limit(consumer, history_index) {
+            let cause = Cause::DeadLetter {
                 reason: Reason::DeliveryLimit,
                 detail: back.detail,
             };
@@ -310,14 +312,14 @@ impl Settlement<'_, '_> {
             self.cx.entries.exclude(consumer, level, place);
         }
         let needs_history =
-            back.event != Event::ReturnUnseen || self.cx.entries.history(index).is_needed();
+            back.event != Event::ReturnUnseen || self.cx.entries.history(history_index).is_needed();
 
         // The return of a suspect needs a record, or it would be blamed for the next crash.
         let mut event = back.event;
         if event == Event::ReturnUnseen
             && self
                 .suspects
-                .is_suspect(&self.cx.entries.base, key.sequence, index)
+                .is_suspect(&self.cx.entries.base, key.sequence, history_index)
         {
             event = Event::ReturnModified;
         }
@@ -335,7 +337,7 @@ impl Settlement<'_, '_> {
     }
 
     /// Returns whether one more failed attempt reaches the delivery limit.
-    pub(crate) fn is_exhausted(&self, history: u32) -> bool {
+    pub(crate) fn is_last_attempt(&self, history: u32) -> bool {
         let limit = self.cx.entries.base.settings().delivery_limit;
         limit > 0
             && self.cx.entries.history(history).attempts.saturating_add(1) >= limit
@@ -357,6 +359,7 @@ impl Settlement<'_, '_> {
                     return false;
                 }
 
+                // Once all deliveries are requeued, only the consumer's exclusions are left.
                 if consumer.chain.first == NONE {
                     if !self.cx.entries.forget_exclusion(id) {
                         break;
@@ -372,10 +375,12 @@ impl Settlement<'_, '_> {
                     epoch: history.epoch,
                     level: history.level,
                 };
-                let event = match (leaving.lost, leaving.is_oldest_requeued) {
-                    (false, _) => Event::ReturnUnseen,
-                    (true, false) => Event::ReturnSeen,
-                    (true, true) => Event::ReturnLost,
+                let event = if !leaving.lost {
+                    Event::ReturnUnseen
+                } else if leaving.is_oldest_requeued {
+                    Event::ReturnLost
+                } else {
+                    Event::ReturnSeen
                 };
 
                 let place = self

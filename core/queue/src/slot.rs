@@ -39,9 +39,9 @@ pub(crate) enum Flag {
     Large = 1 << 4,
     /// The entry must not be delivered until its latest record is durable.
     Held = 1 << 5,
-    /// Some consumer must not get it again.
+    /// Some consumer has refused the entry, and must not get it again.
     Restricted = 1 << 6,
-    /// It has an overlay.
+    /// The entry's history has an overlay.
     Overlay = 1 << 7,
 }
 
@@ -111,7 +111,8 @@ impl Packed {
         }
     }
 
-    /// Whether the content can be sent now.
+    /// Returns whether the content can be sent without a load: it is a file, or its buffer is still
+    /// cached. Buffer 0 stands for a body that only the store has.
     pub(crate) fn resident(&self, oldest_resident: u64) -> bool {
         self.has(Flag::Large) || (self.place != 0 && self.place >= oldest_resident)
     }

@@ -5,9 +5,12 @@
 //! deliveries has ended, it is delivered only under a durable mark that names it. From these marks,
 //! the store decides which entries to *blame* for the next crash.
 //!
-//! Entries that were blamed once are delivered in small groups, each on *probation* while all other
-//! entries wait. An entry that was blamed twice is delivered alone. So the second crash is blamed
-//! on a few entries, and the third on one.
+//! Each crash narrows the search:
+//!
+//! 1. Entries that were blamed once are delivered in small groups. A group is on *probation*: all
+//!    other entries wait until it is settled, or has *passed* by outlasting a timeout.
+//! 2. So the second crash is blamed on one group, whose entries are then delivered one at a time.
+//! 3. So the third crash is blamed on one entry, which is dead-lettered.
 
 use crate::context::Context;
 use crate::entries::Entries;
@@ -35,8 +38,8 @@ pub const PROBATION_US: u64 = 100_000;
 pub const LONG_PROBATION_US: u64 = 400_000;
 
 /// The time that the probations of all consumers with credit share, in microseconds. Each consumer
-/// thus gets its turn even if all others are unresponsive. The rest of the one second that I9
-/// allows is for flushes.
+/// thus gets its turn even if all others are unresponsive. Invariant I9 allows one second, and the
+/// rest of that is left for flushes.
 pub const ROUND_US: u64 = 600_000;
 
 /// A suspect that had passed before this many consecutive crashes passes no more. Any crash within
@@ -57,13 +60,20 @@ const WINDOW: u64 = 4096;
 /// Whether an entry is a suspect, and whether it has its mark.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(crate) enum Doubt {
-    /// It is no suspect.
+    /// The entry is not a suspect.
     #[default]
     No,
-    /// It must be marked first.
+    /// The suspect needs a mark of its own before it is delivered.
     Suspect,
-    /// It has a mark of its own; until that is durable the entry is held.
+    /// The suspect has its mark, and is held until that is durable.
     Marked,
+}
+
+/// The counts from a suspect's history that decide how it is delivered.
+#[derive(Clone, Copy, PartialEq, Eq)]
+struct CrashRecord {
+    crashes: u8,
+    passed: u8,
 }
 
 /// An unsettled suspect that has not passed its probation.
@@ -86,10 +96,10 @@ pub(crate) struct Suspects {
     group: Vec<(u8, Sequence)>,
     /// The members of that group that are on probation now.
     probations: Vec<Probation>,
-    /// When their probation ends, in monotonic microseconds.
+    /// When the current probation times out, in monotonic microseconds.
     until_us: u64,
-    /// That time has come. They pass only when another entry is about to be delivered, because
-    /// until then no other can be blamed.
+    /// `until_us` has come. The suspects pass only when another entry is about to be delivered,
+    /// because until then no other entry could cause a crash.
     has_timed_out: bool,
 }
 
@@ -158,9 +168,9 @@ impl Suspects {
         }
     }
 
-    /// Precedes each dispatch of a queue that has or had suspects. Dead-letters those that have
-    /// killed the process too often. In a dead-letter queue they stay: there is nowhere further to
-    /// go, and its consumers know what it holds.
+    /// Checks the probation's timeout, and dead-letters the suspects that were blamed for
+    /// [`CRASHES`] crashes. In a dead-letter queue they stay, because there is nowhere further to
+    /// go.
     #[cold]
     pub(crate) fn before_dispatch(
         &mut self,
@@ -179,7 +189,7 @@ impl Suspects {
                 continue;
             }
 
-            let cause = Cause::Letter {
+            let cause = Cause::DeadLetter {
                 reason: Reason::BrokerCrash,
                 detail: CRASH_DETAIL.into(),
             };
@@ -231,9 +241,9 @@ impl Suspects {
     #[cold]
     pub(crate) fn try_release_suspect(&mut self, cx: &mut Context<'_, '_>, slot: &Slot) -> bool {
         let history = cx.entries.history(slot.packed.history);
-        let fresh = history.doubt == Doubt::Marked
+        let has_fresh_mark = history.doubt == Doubt::Marked
             && seconds(cx.turn).wrapping_sub(history.marked_s) <= FRESH_S;
-        if fresh && (history.crashes == 0 || self.is_in_group(slot)) {
+        if has_fresh_mark && (history.crashes == 0 || self.is_in_group(slot)) {
             return true;
         }
 
@@ -258,8 +268,10 @@ impl Suspects {
         slots.any(|slot| slot.packed.has(Flag::Held) && slot.is_live())
     }
 
-    /// Marks the suspects from this one on, as many as there is credit for: those that were never
-    /// blamed, or a group of those that were blamed once, or one that was blamed more often.
+    /// Marks the suspects from `from` on that can be delivered together, as far as there is credit.
+    ///
+    /// They must have the same record of crashes. There may be any number that were never blamed, a
+    /// [`GROUP`] that were blamed once, or one that was blamed more often.
     fn mark_suspects(
         &mut self,
         entries: &mut IndexedEntries,
@@ -269,7 +281,7 @@ impl Suspects {
     ) {
         let window = entries.consumers().credit().clamp(1, WINDOW) as usize;
         let mut chosen = Vec::new();
-        let mut chosen_kind = None;
+        let mut chosen_record = None;
         let ready = entries
             .base
             .list(level)
@@ -283,27 +295,27 @@ impl Suspects {
             }
 
             let history = entries.history(slot.packed.history);
-            let kind = (
-                history.crashes,
-                if history.crashes > 0 {
+            let record = CrashRecord {
+                crashes: history.crashes,
+                passed: if history.crashes > 0 {
                     history.passed
                 } else {
                     0
                 },
-            );
+            };
             let max_chosen = match history.crashes {
                 0 => window,
                 1 => GROUP,
                 _ => 1,
             };
-            let first_kind = *chosen_kind.get_or_insert(kind);
-            if kind != first_kind || chosen.len() == max_chosen {
+            let first_record = *chosen_record.get_or_insert(record);
+            if record != first_record || chosen.len() == max_chosen {
                 break;
             }
             chosen.push((slot.sequence, turn.broker_ms));
         }
 
-        if chosen_kind.is_some_and(|(crashes, _)| crashes > 0) {
+        if chosen_record.is_some_and(|record| record.crashes > 0) {
             self.group.clear();
             self.group
                 .extend(chosen.iter().map(|(sequence, _)| (level, *sequence)));

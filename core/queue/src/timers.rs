@@ -65,7 +65,7 @@ pub(crate) struct Timers {
     /// expiry timer yet.
     deferred: VecDeque<(u8, Sequence)>,
     pub(crate) commits: Commits,
-    /// Pages by the first timer of their entries, with their last sequence number.
+    /// One timer per page, for its first delay or expiry. It names the page's last sequence number.
     pages: SortedSet<Timer>,
     /// Monotonic time minus broker time.
     offset_ms: i64,
@@ -144,6 +144,7 @@ impl Timers {
         self.now_ms = turn.broker_ms;
     }
 
+    /// Returns the broker time at which an entry's back-off or delivery delay ends.
     fn delay_end(&self, slot: &Slot) -> Option<u64> {
         let from_head = slot.packed.head().due_ms()?;
         let backoff = self.backoffs.get(&slot.sequence).copied();
@@ -241,8 +242,8 @@ impl Timers {
         true
     }
 
-    /// Returns the time from which an entry's time to live counts, if `stored`, its head in the
-    /// store, lacks that.
+    /// Returns the time of the commit from which an entry's time to live counts, if the `stored`
+    /// head was written before that commit and must be corrected.
     pub(crate) fn commit_time(
         &self,
         entries: &Entries,
@@ -283,8 +284,9 @@ impl Timers {
         }
     }
 
-    /// Returns a timer that has run out, given that there is one. A delay and a page's timer stay
-    /// until the caller has handled them.
+    /// Returns a timer that has run out. Call it only if [`Timers::is_due`].
+    ///
+    /// An expiry timer is removed here. The others are removed when their entry or page changes.
     pub(crate) fn take_due(&mut self, turn: &Turn<'_>) -> Option<(TimerKind, Timer)> {
         let due = |timers: &SortedSet<Timer>| {
             timers
@@ -318,8 +320,9 @@ impl Timers {
         self.delay_end(slot)
     }
 
-    /// Returns how many bodies to load at `from`, up to `max`. Entries that become due in random
-    /// order would otherwise cost a full load each.
+    /// Returns how many bodies to load at `from`, up to `max`: the longest run that stays within
+    /// [`MAX_READ_AMPLIFICATION`]. Entries that become due in random order would otherwise cost a
+    /// full load each.
     pub(crate) fn useful_load(
         &self,
         entries: &Entries,
@@ -348,7 +351,8 @@ impl Timers {
         useful
     }
 
-    /// `relocating` counts the scheduled entries that are on their way to other queues.
+    /// Checks the timers against the entries. `relocating` counts the entries that are scheduled
+    /// without a timer, because they are on their way to other queues.
     pub(crate) fn audit(
         &self,
         entries: &Entries,

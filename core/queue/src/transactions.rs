@@ -3,6 +3,14 @@
 //!
 //! A sent message counts as staged at once, but enters its list only at the commit. A settled entry
 //! stays in its list. `ending` carries out commits and rollbacks.
+//!
+//! A part goes through these steps:
+//!
+//! 1. It is *open*, and collects *adds* (sends) and *removes* (settlements). A large part is
+//!    *written ahead* to the store, which frees its bodies.
+//! 2. The home shard *gathers* it for the transaction's record, which *closes* it.
+//! 3. In XA it is *prepared*, and later gathered again for the decision.
+//! 4. It is *decided*, and waits as an `Ending` until dispatches have carried it out.
 
 mod ending;
 mod part;
@@ -37,16 +45,16 @@ use part::{GatherRequest, Part, PartSize, Remove};
 pub enum PartItem {
     /// A message that the transaction has sent.
     Add {
-        /// Its head.
+        /// The message's head.
         head: Head,
         /// Length of its content, bytes.
         length: u64,
     },
     /// An entry that the transaction has settled.
     Remove {
-        /// Its sequence number.
+        /// The message's sequence number.
         sequence: Sequence,
-        /// Its head.
+        /// The message's head.
         head: Head,
         /// Length of its content, bytes.
         length: u64,
@@ -62,9 +70,9 @@ pub(crate) struct Transactions {
     parts: Recent<TxnId, Part>,
     /// The decided parts, in the order in which they are carried out.
     ending: VecDeque<Ending>,
-    /// The number of rolled-back or refused operations that have yet to arrive, and will be
-    /// dropped. It is negative if they arrived before their refusal. A transaction listed here has
-    /// no open part.
+    /// For each transaction, the number of rolled-back or refused operations that are still in
+    /// flight, and are dropped when they arrive. It is negative if they arrived before their
+    /// refusal. A transaction listed here has no open part.
     to_drop: SortedMap<TxnId, i64>,
     /// The ticket that each part waits for before it is gathered.
     waits: SortedSet<(Ticket, TxnId)>,
@@ -72,7 +80,7 @@ pub(crate) struct Transactions {
     drawn: SortedSet<Sequence>,
     /// The size of the latest decided part, which the next part preallocates.
     last_size: PartSize,
-    /// The broker is stopping, so a rollback is no message's fault.
+    /// The broker is stopping, so rollbacks do not count as failed attempts.
     is_stopping: bool,
 }
 
@@ -112,7 +120,7 @@ impl Transactions {
             return None;
         }
 
-        // Among many open transactions, most may be small.
+        // Preallocate for a part like the last one, unless many are open and would waste memory.
         let size = if self.parts.len() < PREALLOCATED_PARTS {
             self.last_size
         } else {
@@ -286,8 +294,8 @@ impl Transactions {
         let undecided = self
             .parts
             .values()
-            .flat_map(|part| part.adds.iter().filter_map(|add| part.unknown_file(add)));
-        let ending = self.ending.iter().flat_map(Ending::unknown_files);
+            .flat_map(|part| part.adds.iter().filter_map(|add| part.unrecorded_file(add)));
+        let ending = self.ending.iter().flat_map(Ending::unrecorded_files);
         out.extend(undecided.chain(ending).map(Effect::Discard));
     }
 
@@ -300,10 +308,10 @@ impl Transactions {
     ) -> Result<u64, &'static str> {
         let mut staged = 0;
         let mut removing = 0;
-        let mut firsts = SortedSet::new();
+        let mut drawn = SortedSet::new();
         for (part, size) in self.unfinished() {
             if let Some(numbers) = part.numbers {
-                firsts.insert(numbers.first);
+                drawn.insert(numbers.first);
             }
             staged += size.adds as u64;
 
@@ -328,7 +336,7 @@ impl Transactions {
         if !duplicates.are_claimed(claims) {
             return Err("what transactions claim is not what their messages are");
         }
-        if firsts != self.drawn {
+        if drawn != self.drawn {
             return Err("the numbers drawn for parts are not those that they have");
         }
         Ok(staged)
@@ -359,6 +367,7 @@ impl<'t> Parts<'_, 't> {
         }
     }
 
+    /// Adds a sent message to a transaction's part. Returns false if the part takes no more.
     pub(crate) fn stage_add(
         &mut self,
         txn: TxnId,
@@ -374,7 +383,7 @@ impl<'t> Parts<'_, 't> {
         };
 
         part.add(head, content);
-        let due = part.is_due(self.cx.turn.short);
+        let is_due = part.is_due(self.cx.turn.short);
         self.cx
             .entries
             .counts_mut()
@@ -389,12 +398,14 @@ impl<'t> Parts<'_, 't> {
                 .identify(identity, head.persistent());
         }
 
-        if due || identity.is_some() {
+        if is_due || identity.is_some() {
             self.advance_part(txn);
         }
         true
     }
 
+    /// Adds a settlement to a transaction's part. Returns false if the key is stale, or if the part
+    /// takes no more.
     pub(crate) fn stage_settle(&mut self, txn: TxnId, key: DeliveryKey, outcome: Outcome) -> bool {
         if self.transactions.open(txn, 1).is_none() {
             return false;
@@ -411,14 +422,16 @@ impl<'t> Parts<'_, 't> {
             return false;
         }
 
-        let mut held = true;
+        let mut are_all_held = true;
         for key in keys {
-            held &= self.stage_delivery(txn, *key, Outcome::Acknowledge);
+            are_all_held &= self.stage_delivery(txn, *key, Outcome::Acknowledge);
         }
         self.advance_if_due(txn);
-        held
+        are_all_held
     }
 
+    /// Requeues a delivery whose settlement came after its transaction had ended, as the rollback
+    /// would have done.
     #[cold]
     pub(crate) fn return_unstaged(&mut self, key: DeliveryKey) {
         let Some(place) = self.settlement().delivery(key) else {
@@ -455,8 +468,8 @@ impl<'t> Parts<'_, 't> {
         self.cx.transition(level, place, Event::Remove);
 
         let history = self.cx.entries.history(packed.history);
-        // The transaction's record may be in another shard's batch, and must not overtake the last
-        // `Redeliver`.
+        // A retained delivery can be settled again before its last `Redeliver` record is durable.
+        // The transaction's record may be in another shard's batch, and must not overtake that one.
         if holder.is_some()
             && history.deliveries > 0
             && let Some(ticket) = self.cx.entries.base.last_hold()
@@ -516,9 +529,9 @@ impl<'t> Parts<'_, 't> {
 
         // The transaction's record implies that the original is stored. It may be in another
         // shard's batch, so it must wait until that is true.
-        let safe = self.duplicates.durable_by(identity);
-        if safe > self.cx.entries.base.durable() {
-            self.transactions.wait(txn, safe);
+        let original_ticket = self.duplicates.durable_by(identity);
+        if original_ticket > self.cx.entries.base.durable() {
+            self.transactions.wait(txn, original_ticket);
         }
         self.advance_part(txn);
     }
@@ -539,6 +552,7 @@ impl<'t> Parts<'_, 't> {
         self.try_gather(txn);
     }
 
+    /// Registers the home shard's request for a part, and answers it if the part is complete.
     #[cold]
     pub(crate) fn gather(&mut self, txn: TxnId, operations: u64, purpose: Purpose) {
         if purpose == Purpose::Decide && !self.transactions.parts.contains_key(&txn) {
@@ -648,6 +662,7 @@ impl<'t> Parts<'_, 't> {
         }
     }
 
+    /// Marks a part as prepared, or queues its commit or rollback for the next dispatch.
     #[cold]
     pub(crate) fn apply(
         &mut self,
@@ -669,7 +684,8 @@ impl<'t> Parts<'_, 't> {
 
         let part = transactions.parts.remove(&txn);
         if resolution == Resolution::Rollback {
-            // A prepared part is complete, although a recovered one has counted no operations.
+            // Operations that are still in flight must be dropped when they arrive. A prepared part
+            // has received all of them, although its counter is 0 after a restart.
             let received = match &part {
                 Some(part) if part.prepared => operations,
                 Some(part) => part.received,
@@ -680,8 +696,8 @@ impl<'t> Parts<'_, 't> {
 
         let Some(mut part) = part else { return };
         transactions.last_size = part.size();
-        let commit = resolution == Resolution::Commit;
-        if commit {
+        let is_commit = resolution == Resolution::Commit;
+        if is_commit {
             self.cx.entries.counts_mut().duplicates += part.duplicates.adds;
         } else {
             self.restore_retained(&mut part);
@@ -689,10 +705,10 @@ impl<'t> Parts<'_, 't> {
 
         for identity in core::mem::take(&mut part.identities) {
             self.duplicates
-                .end_claim(&identity, commit, self.cx.turn.broker_ms);
+                .end_claim(&identity, is_commit, self.cx.turn.broker_ms);
         }
 
-        if !commit && part.leaves_ahead() {
+        if !is_commit && part.must_drop_ahead() {
             self.cx.turn.batch.push(Op::TxDrop {
                 txn,
                 queue: self.cx.entries.id(),
@@ -702,12 +718,12 @@ impl<'t> Parts<'_, 't> {
             self.transactions.waits.remove(&(ticket, txn));
         }
 
-        if commit {
+        if is_commit {
             part.commit(buffers);
         }
         self.transactions
             .ending
-            .push_back(Ending::new(part, commit));
+            .push_back(Ending::new(part, is_commit));
     }
 
     /// Handles [`crate::Input::DropRefused`]. Returns whether a part was rolled back.
@@ -720,9 +736,9 @@ impl<'t> Parts<'_, 't> {
             return false;
         }
 
-        let was_there = self.transactions.parts.contains_key(&txn);
+        let had_part = self.transactions.parts.contains_key(&txn);
         self.apply(txn, operations, Resolution::Rollback, &[]);
-        was_there
+        had_part
     }
 
     /// Restores one operation of a branch in doubt.

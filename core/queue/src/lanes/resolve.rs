@@ -181,7 +181,7 @@ fn reclaim_entry(
 
     match how {
         Reclaim::Refused(detail) if !cx.entries.base.dead_letters() => {
-            let cause = Cause::Letter {
+            let cause = Cause::DeadLetter {
                 reason: Reason::Refused,
                 detail: detail.into(),
             };

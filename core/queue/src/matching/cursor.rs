@@ -53,13 +53,15 @@ impl Position {
     }
 }
 
-/// What has become ready. Cursors read it when they are used, so an idle cursor costs nothing.
+/// Records which entries have become ready. A cursor catches up with the log only when it is used,
+/// so an idle cursor costs nothing.
 #[derive(Debug, Default)]
 pub(super) struct ReadyLog {
     /// Per level, no entry from this one on has been ready yet.
     end: [Sequence; 10],
-    /// The latest entries that became ready below `end`, and the count of all of them.
+    /// The latest entries that became ready below `end`, where cursors may have passed them.
     returns: VecDeque<Position>,
+    /// The number of entries ever added to `returns`.
     total: u64,
     /// A cursor with more returns than this to visit starts over. The limit grows with the queue,
     /// which keeps that cost proportional to the returns.
@@ -74,6 +76,7 @@ impl ReadyLog {
         }
     }
 
+    /// Records that an entry has become ready, in a queue of `depth` entries.
     pub(super) fn push(&mut self, position: Position, depth: u64) {
         self.limit = (depth as usize / 4).clamp(64, MAX_RETURNS);
 
@@ -89,11 +92,14 @@ impl ReadyLog {
     }
 }
 
+/// How far a search or an index has examined the ready entries.
 #[derive(Clone, Debug, Default)]
 pub(super) struct Cursor {
     /// Per level, the ready entries below this one were passed or are in `revisit`.
     from: [Sequence; 10],
+    /// Entries that have become ready behind the cursor.
     revisit: SortedSet<Position>,
+    /// How many of the log's returns the cursor has taken in.
     returns_seen: u64,
 }
 
@@ -102,13 +108,14 @@ impl Cursor {
         self.from != [0; 10]
     }
 
-    /// Moves past the entry that was returned last.
+    /// Moves past the entry that the latest peek has found.
     pub(super) fn pass(&mut self, position: Position) {
         if !self.revisit.remove(&position) {
             self.from[usize::from(position.level())] = position.sequence() + 1;
         }
     }
 
+    /// Makes the cursor visit a position again. With too many of those, the cursor starts over.
     pub(super) fn reconsider(&mut self, position: Position, log: &ReadyLog) {
         if self.revisit.len() > log.limit {
             *self = Cursor::default();
@@ -155,8 +162,8 @@ impl Cursor {
         Ok(returned)
     }
 
-    /// Returns the next entry of a subset, whose additions the caller passes to
-    /// [`Cursor::reconsider`].
+    /// Returns the next of the entries that an index finds through `probe`. This does not read the
+    /// log, so the caller must pass each entry that the index gains to [`Cursor::reconsider`].
     pub(super) fn peek_among(
         &mut self,
         probe: impl Fn(Position) -> Option<Probe>,
@@ -173,6 +180,7 @@ impl Cursor {
                     self.from[usize::from(next.level())] = next.sequence();
                     scan.spend(1)?;
                 }
+                // The cursor has already passed this result, so probe again from the cursor.
                 _ => from = start,
             }
         };
@@ -203,6 +211,7 @@ impl Cursor {
         Ok(())
     }
 
+    /// Returns the first position to revisit, after dropping those that are no longer ready.
     fn first_returned(&mut self, scan: &mut Scan<'_>) -> Result<Option<Position>, Pause> {
         while let Some(&position) = self.revisit.first()
             && !scan.may_be_ready(position)

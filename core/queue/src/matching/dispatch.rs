@@ -32,7 +32,7 @@ pub(super) struct Found {
 #[derive(Clone, Copy)]
 struct Taker {
     id: ConsumerId,
-    /// Its index among the queue's consumers.
+    /// The consumer's index in the queue's table of consumers.
     index: u32,
     search: SearchId,
 }
@@ -40,7 +40,7 @@ struct Taker {
 /// How a consumer's turn ended.
 enum Served {
     Delivered,
-    /// It is the next consumer's turn.
+    /// The consumer got nothing, and the next one has its turn.
     Passed,
     /// The budget is used up.
     Yielded,
@@ -67,7 +67,7 @@ impl Matcher {
             return true;
         }
 
-        if core::mem::take(&mut self.has_news) {
+        if core::mem::take(&mut self.needs_wakeup) {
             self.searches.wake_sleeping();
         }
         let has_more = self.searches.update_indexes(&self.log, scan, out);
@@ -82,8 +82,8 @@ impl Matcher {
         has_more
     }
 
-    /// Returns the first entry that matches a search, is `eligible`, and is not in a group of
-    /// another than `taker`.
+    /// Returns the first entry that matches a search, is `eligible`, and is in no group that
+    /// belongs to someone other than `taker`.
     pub(super) fn find(
         &mut self,
         search: SearchId,
@@ -93,12 +93,13 @@ impl Matcher {
     ) -> Result<Option<Found>, Pause> {
         while !self.groups.is_releasing() {
             let next = self.searches.peek(search, &self.log, scan)?;
-            let pending = taker
+            let parked_for_taker = taker
                 .consumer()
                 .and_then(|id| self.groups.first_pending(id));
-            let Some(position) = earlier(next, pending) else {
+            let Some(position) = earlier(next, parked_for_taker) else {
                 return Ok(None);
             };
+            // The index has not come this far, and may still find an earlier match.
             if let Some(frontier) = self.searches.frontier(search)
                 && frontier < position
             {
@@ -107,9 +108,7 @@ impl Matcher {
 
             let slot = scan.ready(position).ok_or(Pause::Body(position))?;
             if eligible(slot)
-                && self.gate.as_ref().is_none_or(|gate| {
-                    taker.peer().is_some() || gate.admits(scan.entries.origin(slot.sequence))
-                })
+                && self.gate_admits(taker, slot, scan)
                 && let Some(found) = self.examine(search, slot, scan)?
                 && self.may_take(found, taker, search, scan)?
             {
@@ -124,6 +123,15 @@ impl Matcher {
             scan.spend(cost(search.selector.as_deref()))?;
         }
         Err(Pause::Yield)
+    }
+
+    /// Returns whether the gate lets `taker` have an entry. This restricts only local consumers.
+    #[inline]
+    fn gate_admits(&self, taker: Owner, slot: &Slot, scan: &Scan<'_>) -> bool {
+        let Some(gate) = &self.gate else {
+            return true;
+        };
+        taker.peer().is_some() || gate.admits(scan.entries.origin(slot.sequence))
     }
 
     /// Returns the entry with its group if it matches the search's selector.
@@ -185,6 +193,7 @@ impl Matcher {
         }
 
         if self.groups.parked() > scan.parking_limit() {
+            // The owner may share this search, and would then never see the skipped entry.
             if self.searches.get_mut(search).is_shared {
                 return Err(Pause::Shared);
             }
@@ -208,7 +217,7 @@ impl Matcher {
         }
 
         let is_complete = |member: &Member| self.searches.is_complete(member.search);
-        let is_current = !self.has_news && !self.groups.is_releasing();
+        let is_current = !self.needs_wakeup && !self.groups.is_releasing();
         is_current
             && self.groups.first_pending(id).is_none()
             && self.members.get(id).is_none_or(is_complete)
@@ -227,6 +236,7 @@ impl Matching {
                 .is_some_and(|member| member.options.selector.is_none())
     }
 
+    /// Records that `owner` has got an entry, and so owns the entry's group if there is one.
     pub(super) fn claim_group(&mut self, entries: &Entries, found: Found, owner: Owner) {
         let (Some(membership), Some(matcher)) = (found.membership, &mut self.matcher) else {
             return;
@@ -266,6 +276,7 @@ impl Matching {
             let consumer = consumers.get(index);
             if consumer.credit() == 0 || members.is_standby(id) {
                 members.withdraw(index);
+                // More credit is about to arrive, so lower priorities must wait for it.
                 if further > 0 && !members.is_standby(id) {
                     members.stall(index);
                 }
@@ -281,6 +292,8 @@ impl Matching {
         None
     }
 
+    /// Frees a matcher that nothing needs: at once in an empty queue, otherwise after
+    /// [`RETAIN_MS`].
     fn drop_unused_matcher(&mut self, entries: &Entries, is_matching: bool, now_ms: u64) {
         let is_used = is_matching
             || self.has_groups()
@@ -304,8 +317,8 @@ impl Matching {
 
 /// Dispatch by searches, for a queue whose consumers cannot all get every message.
 impl Dispatcher<'_, '_> {
-    /// Makes up to `work` deliveries if the queue [is
-    /// matching](crate::IndexedEntries::is_matching). Returns whether more can be done.
+    /// Updates the indexes, and makes up to `work` deliveries if consumers need searches. Returns
+    /// whether more can be done at once.
     #[inline(never)]
     pub(crate) fn run_searches(
         &mut self,

@@ -1,7 +1,8 @@
-//! The part of an index for entries that were paged out: four bytes each within a budget, and one
-//! bit beyond it.
+//! The part of an index that covers paged entries.
 //!
-//! It yields candidates, on which the search still evaluates its selector.
+//! A *fingerprint* is a few bits of an entry's value, stored with its position in four bytes.
+//! Beyond a budget, an entry gets only one bit, and is a candidate for every value. Either way
+//! there are false positives, so a search still evaluates its selector on each candidate.
 
 use super::Digest;
 use super::cursor::Position;
@@ -12,13 +13,17 @@ use packhorse_model::SortedMap;
 /// The entries of one level in [`SPAN`] sequence numbers.
 #[derive(Debug, Default)]
 struct Block {
+    /// The offsets of the paged entries in the block.
     members: Bitmap,
+    /// One past the highest offset that was ever a member.
     end: u64,
-    /// Sorted [`key`]s, also of former members. If there are none, every member is a candidate.
+    /// The sorted fingerprints, which stay when a member is removed. Empty for a block beyond the
+    /// budget, in which every member is a candidate.
     keys: Vec<u32>,
 }
 
-/// Combines some bits of a value with an offset in a block.
+/// Returns a fingerprint: bits of the value above the offset in the block. So the fingerprints of
+/// one value are adjacent, in queue order.
 fn key(value: Digest, offset: u64) -> u32 {
     (value.0.wrapping_mul(SPAN) + offset) as u32
 }
@@ -33,6 +38,7 @@ fn lower_bound(keys: &[u32], key: u32) -> usize {
         let start = guess.saturating_sub(radius);
         let end = keys.len().min(guess + radius);
         let at = start + keys[start..end].partition_point(|other| *other < key);
+        // A result at the edge of the window may really lie outside it.
         if (at > start || start == 0) && (at < end || end == keys.len()) {
             return at;
         }
@@ -70,7 +76,8 @@ pub(super) struct Fingerprints {
 }
 
 impl Fingerprints {
-    /// A block that begins after `max_keys` is reached gets no keys.
+    /// Adds a paged entry. A new block gets fingerprints only while there are fewer than
+    /// `max_keys`.
     pub(super) fn insert(&mut self, position: Position, value: Digest, max_keys: u64) {
         let (start, offset) = split(position);
         let block = self.blocks.entry(start).or_default();

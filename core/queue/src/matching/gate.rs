@@ -1,5 +1,9 @@
 //! What a node of a cluster may deliver when another node decides the order, or holds earlier
 //! messages.
+//!
+//! A queue that needs one order across the cluster has a *home* node, through which all its
+//! messages pass. A node *lends* messages to another node's consumers, and gets back those that are
+//! not consumed. The route of a lent message names its *lender*.
 
 use super::groups::Owner;
 use crate::entry::State;
@@ -15,9 +19,9 @@ pub enum Serving {
     All,
     /// Only an exclusive one.
     Exclusive,
-    /// None for now. They keep their groups.
+    /// No consumer for now, but the consumers keep their groups.
     Paused,
-    /// None, and they lose their groups.
+    /// No consumer, and the consumers lose their groups.
     Standby,
 }
 
@@ -43,9 +47,9 @@ pub struct Gate {
     pub home: Option<BrokerId>,
     /// Which consumers get messages.
     pub serving: Serving,
-    /// They get only those that this node or the home has lent.
+    /// If set, consumers get only the messages that the named node or the home has lent.
     pub only_from: Option<BrokerId>,
-    /// They get none that these nodes have lent.
+    /// Consumers get no messages that these nodes have lent, because those are being returned.
     pub returning_to: Vec<BrokerId>,
     /// Who may take a group that has no owner.
     pub claimant: Claimant,
@@ -93,7 +97,7 @@ impl Gate {
         } else {
             Some(self.into())
         };
-        matcher.has_news = true;
+        matcher.needs_wakeup = true;
     }
 
     /// Returns whether a queue's gate keeps an entry from all of its consumers.
@@ -111,14 +115,17 @@ impl Gate {
             || self.claimant != Claimant::Anyone
     }
 
+    /// Returns whether local consumers may get an entry with this origin.
     pub(super) fn admits(&self, origin: Option<Origin>) -> bool {
         let lender = origin.and_then(|origin| Origin::lender(&origin.route));
-        (self.only_from.is_none() || self.has_passed_home(lender))
-            && lender.is_none_or(|node| !self.returning_to.contains(&node))
+        if self.only_from.is_some() && !self.has_passed_home(lender) {
+            return false;
+        }
+        lender.is_none_or(|node| !self.returning_to.contains(&node))
     }
 
-    /// A new home lends what it has inherited, so such an entry can come back under the home's own
-    /// name.
+    /// Returns whether an entry was lent by `only_from` or by the home. The home counts because a
+    /// new home lends the entries that it has inherited, which can come back under its own name.
     fn has_passed_home(&self, lender: Option<BrokerId>) -> bool {
         lender.is_some()
             && self.only_from.is_some()
@@ -142,8 +149,8 @@ impl Gate {
 pub struct Borrowed<'a>(pub &'a Queue);
 
 impl Borrowed<'_> {
-    /// Returns the lender of each run of such entries. Damaged ones never leave, so no lender may
-    /// wait for them.
+    /// Returns the lender of each run of borrowed entries. A run of only damaged entries is left
+    /// out, because it is never returned and its lender would wait forever.
     pub fn lenders(self) -> impl Iterator<Item = BrokerId> {
         let entries = self.0.indexed();
         let has_damage = self.0.any_damaged().is_some();
@@ -176,6 +183,7 @@ impl Borrowed<'_> {
 
         for sequence in runs.flat_map(|run| run.keys()) {
             let Some((level, place, state)) = entries.find_live(sequence) else {
+                // The entry is paged, so it is waiting, but its flags are unknown.
                 return Some((sequence, false));
             };
             let waits = matches!(state, State::Staged | State::Available | State::Moving)

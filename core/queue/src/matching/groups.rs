@@ -4,8 +4,8 @@
 //! A search that meets a message of another owner *parks* it and moves on. The owner finds it among
 //! its parked messages, and when the group is released, all searches see it again.
 //!
-//! A paged queue parks only so many. Beyond that a search *skips* the message, and the release
-//! restarts all searches.
+//! A paged queue limits its parked messages, to save memory. Beyond the limit a search *skips* the
+//! message without recording it, so releasing its group must restart all searches.
 
 use super::Digest;
 use super::cursor::Position;
@@ -25,7 +25,8 @@ pub(super) enum Owner {
 }
 
 impl Owner {
-    /// A peer decides for itself which of its consumers gets a group.
+    /// Returns whether `other` may get this owner's groups. All selectors of a peer count as one
+    /// owner, because the peer decides which of its consumers gets a group.
     pub(super) fn includes(self, other: Owner) -> bool {
         self == other || self.peer().is_some_and(|peer| other.peer() == Some(peer))
     }
@@ -51,6 +52,7 @@ impl Owner {
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Membership {
     pub(super) group: Digest,
+    /// The message is the last of its group: its group sequence is -1.
     closes: bool,
 }
 
@@ -77,7 +79,9 @@ struct Group {
     latest: Position,
     /// The latest message that a search has skipped.
     skipped: Option<Position>,
+    /// [`Groups::clock`] when the owner got the group.
     claimed_at: u64,
+    /// [`Groups::clock`] when the group was last used.
     used_at: u64,
 }
 
@@ -92,9 +96,10 @@ pub(super) struct Groups {
     pending: SortedSet<(ConsumerId, Position)>,
     /// When entries arrived from other brokers.
     arrivals: SortedMap<Position, u64>,
-    /// Owners and groups that are being released, in slices. Nothing is dispatched meanwhile, which
-    /// keeps the order.
+    /// Owners whose groups are being released, in slices. Nothing is dispatched meanwhile, so that
+    /// no message overtakes a parked one.
     leaving: Vec<Owner>,
+    /// Closed groups whose parked entries are being released.
     closing: Vec<Digest>,
     /// A group with skipped messages was released.
     needs_restart: bool,
@@ -109,6 +114,7 @@ impl Groups {
         self.all.len()
     }
 
+    /// Returns whether a search has parked or skipped any message.
     pub(super) fn has_parked(&self) -> bool {
         !self.parked.is_empty() || self.skipping > 0
     }
@@ -161,7 +167,8 @@ impl Groups {
         }
     }
 
-    /// Returns the consumer to wake, if the entry is new to it.
+    /// Sets an entry aside for the owner of its group. Returns the consumer to wake, if the entry
+    /// is new to it.
     pub(super) fn park(
         &mut self,
         position: Position,
@@ -211,8 +218,8 @@ impl Groups {
         }
 
         if !self.all.contains_key(&membership.group) {
-            // Two for each new one, so that the table shrinks again after many groups were in
-            // progress.
+            // Groups in progress can push the table over its limit. Forgetting two groups for each
+            // new one shrinks it again.
             self.forget_oldest(&is_live);
             self.forget_oldest(&is_live);
             self.by_owner.insert((owner, membership.group));
@@ -251,12 +258,14 @@ impl Groups {
         let Group {
             latest, skipped, ..
         } = *self.touch(oldest);
-        if !is_live(latest) && !skipped.is_some_and(is_live) && self.first_parked(oldest).is_none()
-        {
+        let is_in_progress =
+            is_live(latest) || skipped.is_some_and(is_live) || self.first_parked(oldest).is_some();
+        if !is_in_progress {
             self.close(oldest);
         }
     }
 
+    /// Ends a group's ownership, and starts releasing its parked entries.
     pub(super) fn close(&mut self, id: Digest) {
         if let Some(group) = self.all.remove(&id) {
             self.by_owner.remove(&(group.owner, id));

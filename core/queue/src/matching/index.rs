@@ -32,8 +32,8 @@ impl ByValue for SetsByDigest<Position> {
     }
 }
 
-/// For millions of values with one entry each: the first 32 bits of the value and the position, in
-/// 12 bytes. Unlike a hash table, it never needs a second copy in order to grow.
+/// A compact table for millions of values with one entry each. An element takes 12 bytes: 32 bits
+/// of the value's digest, and the position. Unlike a hash table, it grows without a second copy.
 #[derive(Debug, Default)]
 pub(super) struct Prefixes(SortedSet<(u32, (u32, u32))>);
 
@@ -47,6 +47,7 @@ impl ByValue for Prefixes {
     }
 }
 
+/// Maps values to ready entries. It is built in slices, by a cursor that reads each message once.
 #[derive(Debug, Default)]
 pub(super) struct Index<V = SetsByDigest<Position>> {
     by_value: V,
@@ -55,7 +56,8 @@ pub(super) struct Index<V = SetsByDigest<Position>> {
     cursor: Cursor,
     /// Ready entries from here on may be missing. `None` if the index is complete.
     frontier: Option<Position>,
-    /// An index loads for itself, so that it and the consumers do not starve each other.
+    /// The index's own load of bodies. Sharing the level's load would let the index and the
+    /// consumers starve each other.
     loading: Option<Load>,
 }
 
@@ -98,6 +100,7 @@ impl<V: ByValue> Index<V> {
         self.frontier
     }
 
+    /// Marks the index as incomplete until it has advanced again. Its contents stay.
     pub(super) fn invalidate(&mut self) {
         self.frontier = Some(Position::FIRST);
     }
@@ -107,6 +110,7 @@ impl<V: ByValue> Index<V> {
         self.paged.remove(position);
     }
 
+    /// Removes a resident entry, and returns its value.
     pub(super) fn take(&mut self, position: Position) -> Option<Digest> {
         let value = self.by_entry.remove(&position)?;
         self.by_value.remove(value, position);

@@ -20,8 +20,8 @@ pub(super) struct LastValues {
     key: String,
     pub(super) index: Index<Prefixes>,
     paged: PagedKeys,
-    /// No superseded message was ready when the consumers began to wait, so they get each value
-    /// that arrives.
+    /// Waiting consumers get every arriving message, even one that a later one supersedes. This is
+    /// set only if no superseded message was ready when they began to wait.
     passes_values: bool,
 }
 
@@ -33,8 +33,8 @@ impl LastValues {
     }
 }
 
-/// Returns whether the entry of a paged key is still ready and unchanged. One that has returned is
-/// indexed again.
+/// Returns whether a paged key still describes its entry: the entry is ready, and has not been
+/// redelivered. A redelivery can change the key, so such an entry is indexed anew.
 fn is_unchanged(scan: &Scan<'_>, position: Position) -> bool {
     match scan.ready(position) {
         Some(slot) => slot.packed.history == NONE,
@@ -42,7 +42,8 @@ fn is_unchanged(scan: &Scan<'_>, position: Position) -> bool {
     }
 }
 
-/// Unlike the keys of a selector's index, these are exact, because equal ones delete a message.
+/// Hashes a last-value key together with its type. A selector's index may treat different values as
+/// equal, but here that would delete a message.
 fn digest(seed: Seed, value: Value<'_>) -> Option<Digest> {
     Some(match value {
         Value::Text(text) => seed.digest((0, text)),
@@ -170,6 +171,8 @@ pub(crate) fn supersede(cx: &mut Context<'_, '_>, contents: &mut dyn Contents) -
             continue;
         };
 
+        // In a cluster, an entry that has passed another home is the older one. Otherwise the
+        // sequence number decides.
         let precedes = |at: Position| {
             gate.as_ref()
                 .is_some_and(|gate| gate.precedes(scan.entries.origin(at.sequence())))

@@ -14,6 +14,7 @@ use alloc::vec::Vec;
 use core::cmp::Reverse;
 use packhorse_model::{SortedMap, SortedSet};
 
+/// Sorts consumers in the order of their turns.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 struct Rank {
     priority: Reverse<i32>,
@@ -24,7 +25,7 @@ struct Rank {
 
 #[derive(Debug)]
 pub(super) struct Member {
-    /// Its index among the queue's consumers.
+    /// The consumer's index in the queue's table of consumers.
     pub(super) index: u32,
     pub(super) options: ConsumerOptions,
     pub(super) search: SearchId,
@@ -53,10 +54,10 @@ impl Member {
 
 #[derive(Debug, Default)]
 pub(super) struct Members {
-    /// By their index among the queue's consumers, which the methods of a turn take.
+    /// The members by consumer index.
     all: Vec<Option<Member>>,
     indexes: SortedMap<ConsumerId, u32>,
-    /// The order in which they become the exclusive consumer. Passive ones are left out.
+    /// The order in which members become the exclusive consumer. Passive ones are left out.
     by_seniority: SortedSet<Seniority>,
     /// The members that are [`Passive::Polling`].
     polling: SortedSet<ConsumerId>,
@@ -71,6 +72,7 @@ pub(super) struct Members {
     serving: Serving,
     with_selector: u64,
     with_priority: u64,
+    /// Counts turns, as the clock for [`Rank::last_turn`].
     turns: u64,
 }
 
@@ -101,6 +103,7 @@ impl Members {
         self.exclusive
     }
 
+    /// Returns whether the gate or an exclusive consumer keeps all messages from this consumer.
     pub(super) fn is_standby(&self, id: ConsumerId) -> bool {
         match self.serving {
             Serving::All => {
@@ -122,7 +125,8 @@ impl Members {
         self.with_selector
     }
 
-    pub(super) fn are_alike(&self) -> bool {
+    /// Returns whether no consumer has a selector, a priority or the exclusive role.
+    pub(super) fn are_interchangeable(&self) -> bool {
         self.with_selector == 0 && self.with_priority == 0 && self.exclusive.is_none()
     }
 
@@ -160,7 +164,7 @@ impl Members {
         self.wake_at(index);
     }
 
-    /// Returns the search that the consumer used.
+    /// Removes a consumer, and returns the search that it used.
     pub(super) fn remove(&mut self, id: ConsumerId) -> Option<SearchId> {
         let index = self.indexes.remove(&id)?;
         self.withdraw(index);
@@ -185,6 +189,7 @@ impl Members {
         };
     }
 
+    /// Returns who should be the exclusive consumer: the current one, or else the most senior.
     fn candidate(&self, is_exclusive_queue: bool) -> Option<ConsumerId> {
         let is_eligible = |member: &Member| {
             (is_exclusive_queue || member.options.exclusive)
@@ -198,8 +203,8 @@ impl Members {
             }
         }
 
-        // In a cluster, an exclusive queue sends its messages only to a node that has an exclusive
-        // consumer.
+        // Fall back to a polling consumer. In a cluster it would otherwise get nothing, because an
+        // exclusive queue sends its messages only to a node that has an exclusive consumer.
         if is_exclusive_queue {
             self.polling.first().copied()
         } else {
@@ -239,8 +244,8 @@ impl Members {
         }
     }
 
-    /// Returns whose turn it is. While an index is incomplete, a higher priority may yet want any
-    /// message.
+    /// Returns the consumer whose turn it is, unless it must wait for a higher priority. That is
+    /// one that is stalled, or any while an index is incomplete and may still find a match for it.
     pub(super) fn next(&self, is_indexing: bool) -> Option<(ConsumerId, &Member)> {
         let awaited = if is_indexing
             && self.exclusive.is_none()
@@ -252,6 +257,7 @@ impl Members {
         };
 
         let next = self.awake.first()?;
+        // Priorities are reversed, so the greater one is the lower.
         if awaited.is_some_and(|awaited| next.priority > awaited) {
             return None;
         }
@@ -271,6 +277,7 @@ impl Members {
         self.awake.insert(rank);
     }
 
+    /// Wakes the first member that uses a search, unless that member is stalled.
     pub(super) fn wake_search(&mut self, search: SearchId) {
         if let Some(first) = self.by_search.get(search).and_then(SmallSet::first)
             && !self.stalled.contains(&first)

@@ -16,10 +16,17 @@ const SLICE: usize = 1024;
 /// Memory per key, including the free space in the map.
 const KEY_BYTES: u64 = 36;
 
+#[derive(Debug)]
+struct PagedEntry {
+    /// The entry's position, as [`Position::halves`].
+    position: (u32, u32),
+    /// The length of the entry's content.
+    length: u32,
+}
+
 #[derive(Debug, Default)]
 pub(super) struct PagedKeys {
-    /// The position of each entry, and the length of its content.
-    entries: SortedMap<Key, ((u32, u32), u32)>,
+    entries: SortedMap<Key, PagedEntry>,
     /// Where the current collection continues.
     collecting: Option<Key>,
 }
@@ -30,20 +37,23 @@ fn key(value: Digest) -> Key {
 
 impl PagedKeys {
     pub(super) fn insert(&mut self, value: Digest, position: Position, length: u32) {
-        self.entries.insert(key(value), (position.halves(), length));
+        let position = position.halves();
+        self.entries
+            .insert(key(value), PagedEntry { position, length });
     }
 
+    /// Returns the position and the content length of the entry that was paged out with this key.
     pub(super) fn get(&self, value: Digest) -> Option<(Position, u32)> {
-        self.entries
-            .get(&key(value))
-            .map(|&(position, length)| (Position::from_halves(position), length))
+        let entry = self.entries.get(&key(value))?;
+        Some((Position::from_halves(entry.position), entry.length))
     }
 
     pub(super) fn memory_bytes(&self) -> u64 {
         self.entries.len() as u64 * KEY_BYTES
     }
 
-    /// Takes one step of a collection, if one is due in a queue with `depth` entries.
+    /// Removes one slice of stale keys. A pass begins when there are more than twice as many keys
+    /// as the queue has entries, which is `depth`.
     pub(super) fn collect(&mut self, depth: u64, is_current: impl Fn(Position) -> bool) {
         if depth == 0 {
             *self = PagedKeys::default();
@@ -59,7 +69,9 @@ impl PagedKeys {
         self.collecting = self.entries.range(from..).nth(SLICE).map(|(key, _)| *key);
         let slice = from..=self.collecting.unwrap_or([u32::MAX; 3]);
         self.entries
-            .extract_if(slice, |_, (at, _)| !is_current(Position::from_halves(*at)))
+            .extract_if(slice, |_, entry| {
+                !is_current(Position::from_halves(entry.position))
+            })
             .for_each(drop);
     }
 }

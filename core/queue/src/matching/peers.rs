@@ -21,11 +21,13 @@ use alloc::vec::Vec;
 use packhorse_model::{BrokerId, HeadFlags, Origin, Sequence, SortedMap, SortedSet};
 use packhorse_selector::Selector;
 
-/// A lane is served once per turn, whereas consumers are served in many rounds.
+/// The budget of a lane's scan. It exceeds that of consumers, because a lane is served only once
+/// per turn.
 const LANE_STEPS: u32 = 32 * SCAN_STEPS;
 
 #[derive(Debug, Default)]
 pub(super) struct Peer {
+    /// The peer's selectors with their credit. The empty selector matches every message.
     demand: Vec<(String, u64)>,
     searches: SortedMap<String, SearchId>,
     credit: SortedMap<SearchId, u64>,
@@ -33,11 +35,12 @@ pub(super) struct Peer {
     sent: SortedMap<SearchId, u64>,
     /// Searches that are not exhausted.
     awake: SortedSet<SearchId>,
-    /// The selectors for which groups have moved to it.
+    /// The selectors for which groups have moved to the peer.
     claims: SortedSet<String>,
-    /// Since when one of those has had no consumer, in monotonic milliseconds.
+    /// Since when a selector in `claims` has had no consumer, in monotonic milliseconds. Its groups
+    /// are then *orphaned*.
     orphaned_ms: Option<u64>,
-    /// Its groups are lent to it, so it passes none on.
+    /// The peer only borrows the messages of its groups, and so passes no group on.
     borrows: bool,
 }
 
@@ -63,6 +66,7 @@ pub(crate) struct Merge<'a, F> {
     peer: BrokerId,
     /// Each search with credit, keyed by a lower bound of its next match.
     heads: SortedSet<(Position, SearchId)>,
+    /// The latest result of [`Merge::next`], which the following call charges to its search.
     found: Option<(Found, SearchId)>,
     eligible: F,
     contents: &'a mut dyn Contents,
@@ -71,7 +75,7 @@ pub(crate) struct Merge<'a, F> {
 }
 
 impl<'a, F: FnMut(Sequence, u64, Option<&Origin>) -> bool> Merge<'a, F> {
-    /// Returns `None` until the local consumers have had their turn.
+    /// Starts a merge for a peer. Returns `None` until the local consumers have had their turn.
     pub(crate) fn begin(
         entries: &mut IndexedEntries,
         id: BrokerId,
@@ -82,7 +86,7 @@ impl<'a, F: FnMut(Sequence, u64, Option<&Origin>) -> bool> Merge<'a, F> {
     ) -> Option<Self> {
         let is_serving = entries.is_matching() && entries.counts().of(State::Available) > 0;
         let matcher = entries.matching_mut().matcher_mut()?;
-        if matcher.has_news
+        if matcher.needs_wakeup
             || matcher.groups.is_releasing()
             || (is_serving && matcher.members.any_awake())
         {
@@ -116,7 +120,8 @@ impl<'a, F: FnMut(Sequence, u64, Option<&Origin>) -> bool> Merge<'a, F> {
         })
     }
 
-    /// Returns the next entry. The one before it must have left.
+    /// Returns the level and place of the next entry. The previous result must have been handed
+    /// over, because this call uses up credit for it and claims its group.
     pub(crate) fn next(
         &mut self,
         entries: &mut IndexedEntries,
@@ -149,6 +154,7 @@ impl<'a, F: FnMut(Sequence, u64, Option<&Origin>) -> bool> Merge<'a, F> {
         }
     }
 
+    /// Advances the earliest search until its match precedes the lower bounds of all others.
     fn seek(&mut self, entries: &mut IndexedEntries) -> Result<Option<Position>, Pause> {
         let (Some(matcher), mut scan) =
             entries.scan(self.contents, self.oldest_resident, &mut self.steps)
@@ -199,9 +205,10 @@ impl Matcher {
         self.peers.entry(id).or_default()
     }
 
-    /// Returns whether a peer that still has consumers has passed a group on. Its messages would
-    /// circle if they kept following it. Orphaned groups are instead released together, once all
-    /// messages are back.
+    /// Returns whether a peer has given up a group that it owns, which shows in a message of the
+    /// group arriving from there. The group must then be released, or its messages would circle.
+    ///
+    /// This excludes orphaned groups, which are released together once all their messages are back.
     pub(super) fn was_given_back(
         &self,
         peer: BrokerId,
@@ -235,6 +242,10 @@ impl Matcher {
 }
 
 impl Matching {
+    /// Returns the consumers' credit by selector, where the empty selector matches every message.
+    /// Returns `None` if any message can use any credit.
+    ///
+    /// With `prefetches`, a consumer that has no ready match counts with a credit of at least one.
     pub(crate) fn selector_demand(
         &self,
         entries: &IndexedEntries,
@@ -262,6 +273,8 @@ impl Matching {
         })
     }
 
+    /// Gives an entry's group to a peer, under the selector that found it. If the peer has a
+    /// consumer without a selector, the group is claimed under the empty one.
     fn claim_for_peer(&mut self, entries: &Entries, found: Found, id: BrokerId, search: SearchId) {
         if found.membership.is_none() {
             return;
@@ -284,6 +297,7 @@ impl Matching {
         self.claim_group(entries, found, owner);
     }
 
+    /// Returns whether a peer gets only what its selectors and groups allow.
     pub(crate) fn restricts(&self, peer: BrokerId) -> bool {
         self.matcher
             .as_ref()
@@ -357,9 +371,12 @@ impl IndexedEntries {
             .is_some_and(|matcher| core::mem::take(&mut matcher.wants_dispatch))
     }
 
-    /// Restricts what [`crate::Queue::leave_matching`] gives a peer to these selectors, each up to
-    /// its credit, and to groups that nobody else owns. An empty list lifts that. `is_confirmed`
-    /// says that nothing is on its way to the peer.
+    /// Sets a peer's selectors, each with its credit. [`crate::Queue::leave_matching`] then gives
+    /// the peer only matching messages, of groups that nobody else owns. An empty list lifts both
+    /// restrictions.
+    ///
+    /// `is_confirmed` says that no message is on its way to the peer, so none is deducted from the
+    /// credit.
     pub fn set_peer_demand(
         &mut self,
         id: BrokerId,
@@ -378,10 +395,10 @@ impl IndexedEntries {
             return;
         }
 
-        let mut before = core::mem::take(&mut peer.searches);
+        let mut old_searches = core::mem::take(&mut peer.searches);
         peer.demand = demand.into();
         for (text, credit) in demand {
-            let existing = before
+            let existing = old_searches
                 .remove(text)
                 .or_else(|| peer.searches.get(text).copied());
             let search = if let Some(search) = existing {
@@ -395,7 +412,7 @@ impl IndexedEntries {
                     continue;
                 };
 
-                matcher.has_news = true;
+                matcher.needs_wakeup = true;
                 matcher.wants_dispatch = true;
                 let search = matcher.searches.begin(selector, Some(id), seed);
                 peer.wake(search);
@@ -407,7 +424,7 @@ impl IndexedEntries {
         }
 
         // The remaining selectors are no longer wanted.
-        for search in before.into_values() {
+        for search in old_searches.into_values() {
             peer.credit.remove(&search);
             peer.sent.remove(&search);
             peer.awake.remove(&search);

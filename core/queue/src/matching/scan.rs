@@ -11,11 +11,12 @@ use packhorse_selector::{Field, Fields, Selector, Value};
 
 /// The budget of one scan. Passing an entry without reading its message takes one step.
 pub(super) const SCAN_STEPS: u32 = 1024;
-/// Steps for reading a message, and the length of selector text that takes one more.
+/// The steps that reading a message takes.
 const READ_STEPS: u32 = 8;
+/// Evaluating a selector takes one step for this many bytes of its text.
 const SELECTOR_BYTES_PER_STEP: usize = 8;
 
-/// Decodes what is opaque to a queue.
+/// Decodes messages and routes, whose formats the queue does not know.
 pub trait Contents {
     /// Calls `read` with the fields of a message. For a large message it may instead begin to read
     /// the file, and call [`crate::Queue::on_prefix_loaded`] later.
@@ -29,11 +30,11 @@ pub trait Contents {
 #[derive(Clone, Copy, Debug)]
 #[non_exhaustive]
 pub struct Inspected<'a> {
-    /// Its entry.
+    /// The message's entry.
     pub key: EntryKey,
-    /// Its head.
+    /// The message's head.
     pub head: Head,
-    /// Its content. A body is resident.
+    /// The message's content. A body is resident.
     pub content: Content,
     /// Earlier deliveries.
     pub deliveries: u32,
@@ -63,18 +64,19 @@ impl Contents for NoContents {
 /// Why a search has no result yet.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Pause {
-    /// It can continue in the next dispatch.
+    /// The budget is used up, and the search continues in the next dispatch.
     Yield,
     /// This entry's body must be loaded, or the page at this position.
     Body(Position),
     /// The start of a large message is being read.
     Prefix,
-    /// Its index may yet find an earlier entry.
+    /// The search's index is incomplete, and may still find an earlier entry.
     Index,
-    /// It must pass an entry that others who share it may take.
+    /// The search must skip an entry that its other users may take, so this user needs a copy.
     Shared,
 }
 
+/// What a search borrows to read entries and messages, with its remaining budget in `steps`.
 pub(crate) struct Scan<'a> {
     pub(crate) queue: QueueId,
     pub(crate) seed: Seed,
@@ -88,10 +90,12 @@ pub(crate) struct Scan<'a> {
 }
 
 impl<'a> Scan<'a> {
-    /// Evaluates a browser's selector for a resident entry. `None` means that its file is being
-    /// read. A browser's steps count entries, and a long selector takes further ones.
+    /// Returns whether a resident entry matches a browser's selector, or `None` while the file of a
+    /// large message is being read.
     pub(crate) fn evaluate(&mut self, selector: &Selector, slot: &Slot) -> Option<bool> {
         let is_match = self.read(slot, |fields| matches(selector, fields)).ok()?;
+        // A browser's budget counts entries, and it has paid for this one. A long selector costs as
+        // much as further entries.
         *self.steps = self
             .steps
             .saturating_sub(cost(Some(selector)) / READ_STEPS - 1);
@@ -123,7 +127,8 @@ impl<'a> Scan<'a> {
             .map_or(u64::MAX, |pager| pager.window_entries() / 2)
     }
 
-    /// Charges for work that is done, so that every scan makes progress.
+    /// Deducts steps from the budget, and yields when that is used up. Callers pay after the work,
+    /// so that even the smallest budget makes progress.
     pub(super) fn spend(&mut self, steps: u32) -> Result<(), Pause> {
         *self.steps = self.steps.saturating_sub(steps);
         if *self.steps == 0 {
@@ -133,6 +138,7 @@ impl<'a> Scan<'a> {
         }
     }
 
+    /// Calls `read` with the fields of an entry's message, or returns what must be loaded first.
     pub(super) fn read<R>(
         &mut self,
         slot: &Slot,

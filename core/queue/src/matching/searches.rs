@@ -18,7 +18,7 @@ use packhorse_model::{BrokerId, Seed, SortedMap, SortedSet};
 use packhorse_selector::{Field, Fields, Selector};
 use slab::Slab;
 
-/// Fields that one queue indexes. Selectors on further fields scan.
+/// Maximum fields that one queue indexes. A selector on any other field examines every entry.
 const MAX_INDEXES: usize = 4;
 /// Searches that are kept without a consumer.
 const MAX_UNUSED: usize = 64;
@@ -29,19 +29,19 @@ pub(super) type SearchId = usize;
 pub(super) struct Search {
     pub(super) selector: Option<Arc<Selector>>,
     pub(super) cursor: Cursor,
-    /// The broker whose consumers it serves, if they are not local.
+    /// The broker whose consumers use the search, or `None` for local ones.
     pub(super) peer: Option<BrokerId>,
     /// The index, and the value to look up in it.
     lookup: Option<(usize, Digest)>,
     users: usize,
     pub(super) is_shared: bool,
-    /// It has found nothing, and nothing has become ready for it since.
+    /// The search has reached its end, and no entry has become ready for it since.
     is_exhausted: bool,
 }
 
 #[derive(Debug)]
 struct FieldIndex {
-    /// A selector with an equality on the field.
+    /// Any selector with an equality on the field. It is kept because it owns the field's name.
     example: Arc<Selector>,
     index: Index,
     /// The searches for each value.
@@ -57,6 +57,7 @@ fn indexed_field(example: &Selector) -> Field<'_> {
     field
 }
 
+/// Returns a selector's text, which is empty for no selector.
 pub(super) fn text(selector: Option<&Arc<Selector>>) -> &str {
     selector.map_or("", |selector| selector.text())
 }
@@ -91,6 +92,7 @@ impl Searches {
         id
     }
 
+    /// Creates a search with one user, and with an index if the selector allows that.
     pub(super) fn begin(
         &mut self,
         selector: Option<Arc<Selector>>,
@@ -128,6 +130,8 @@ impl Searches {
         Some(copy)
     }
 
+    /// Removes one user from a search. An unused, shared search is kept for later consumers if it
+    /// has made progress.
     pub(super) fn release(&mut self, id: SearchId) {
         let search = &mut self.all[id];
         search.users -= 1;
@@ -254,6 +258,7 @@ impl Searches {
             .any(|field| field.users > 0 && field.index.frontier().is_some())
     }
 
+    /// Returns the position from which a search's index is incomplete, if it is.
     pub(super) fn frontier(&self, id: SearchId) -> Option<Position> {
         let (at, _) = self.all[id].lookup?;
         self.indexes[at].index.frontier()

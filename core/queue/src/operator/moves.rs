@@ -22,14 +22,14 @@ const WINDOW: u64 = 256;
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 #[non_exhaustive]
 pub enum MoveKind {
-    /// They keep their age, delivery count and overlay.
+    /// The entries keep their age, delivery count and overlay.
     Plain {
-        /// They lose their time to live, because the target is a dead-letter queue.
+        /// The entries lose their time to live, because the target is a dead-letter queue.
         strip_ttl: bool,
     },
-    /// They lose their delivery count and dead-letter record.
+    /// The entries lose their delivery count and dead-letter record.
     Retry {
-        /// Their new time of arrival, in milliseconds of broker time.
+        /// The entries' new time of arrival, in milliseconds of broker time.
         at_ms: u64,
     },
 }
@@ -41,7 +41,7 @@ pub(super) struct Mover {
     /// Entries from this sequence number on arrived after the request, and stay.
     below: Sequence,
     /// The number of entries still to offer.
-    left: u64,
+    remaining: u64,
     /// The number of offers left before consumers are served.
     window: u64,
     /// The number of unanswered offers.
@@ -84,12 +84,12 @@ impl Commands {
         }
     }
 
-    fn begin_move(&mut self, token: u64, below: Sequence, left: u64, kind: MoveKind) {
+    fn begin_move(&mut self, token: u64, below: Sequence, remaining: u64, kind: MoveKind) {
         self.moves.push_back(Mover {
             token,
             below,
-            left,
-            window: left.min(WINDOW),
+            remaining,
+            window: remaining.min(WINDOW),
             in_flight: 0,
             moved: 0,
             kind,
@@ -108,7 +108,7 @@ impl Commands {
             let Mover {
                 token,
                 below,
-                left,
+                remaining,
                 window,
                 in_flight,
                 moved,
@@ -118,16 +118,17 @@ impl Commands {
             let oldest = cx
                 .entries
                 .oldest_ready()
-                .filter(|(_, sequence, _)| left > 0 && *sequence < below);
+                .filter(|(_, sequence, _)| remaining > 0 && *sequence < below);
             let Some((level, sequence, place)) = oldest else {
-                if left > 0
+                // No resident entry is left to move, but a page that is being loaded may have one.
+                if remaining > 0
                     && let Some((barrier, _)) = cx.entries.first_barrier()
                     && barrier < below
                 {
                     return Progress::Blocked;
                 }
                 if in_flight > 0 {
-                    mover.left = 0;
+                    mover.remaining = 0;
                     return Progress::Blocked;
                 }
 
@@ -143,12 +144,12 @@ impl Commands {
                 if in_flight > 0 {
                     return Progress::Blocked;
                 }
-                mover.window = left.min(WINDOW);
+                mover.window = remaining.min(WINDOW);
                 return Progress::Yielded;
             }
 
             let slot = cx.entries.slot(level, place);
-            if !marks.may_leave(cx.entries, slot, left.min(below - sequence), cx.turn) {
+            if !marks.may_leave(cx.entries, slot, remaining.min(below - sequence), cx.turn) {
                 return Progress::Blocked;
             }
             if *work == 0 {
@@ -156,7 +157,7 @@ impl Commands {
             }
 
             *work -= 1;
-            mover.left = left - 1;
+            mover.remaining = remaining - 1;
             mover.window = window - 1;
             mover.in_flight = in_flight + 1;
             relocations.divert(cx, level, place, Cause::Move { token, kind });
@@ -165,7 +166,7 @@ impl Commands {
     }
 
     /// Returns whether a move has offered an entry that may still be refused.
-    pub(crate) fn move_is_open(&self) -> bool {
+    pub(crate) fn has_unanswered_move(&self) -> bool {
         self.moves.iter().any(|mover| mover.in_flight > 0)
     }
 
@@ -177,13 +178,13 @@ impl Commands {
     }
 
     /// Counts the target's answer to an offer. A refusal ends the move.
-    pub(crate) fn move_answered(&mut self, token: u64, moved: bool) {
+    pub(crate) fn move_answered(&mut self, token: u64, is_accepted: bool) {
         let mover = self.mover(token);
         mover.in_flight -= 1;
-        if moved {
+        if is_accepted {
             mover.moved += 1;
         } else {
-            mover.left = 0;
+            mover.remaining = 0;
         }
     }
 }

@@ -25,7 +25,8 @@ pub(super) struct Purge {
     /// Entries from this sequence number on arrived after the request, and stay.
     below: Sequence,
     count: u64,
-    /// Delayed entries before this timer were purged or came later.
+    /// The purge's cursor in the delay timers. The entries of earlier timers are purged, or arrived
+    /// after the request.
     delayed: Timer,
 }
 
@@ -104,7 +105,7 @@ impl Commands {
         Progress::Done
     }
 
-    /// Follows the loading of entries whose timers a purge may have passed.
+    /// Rewinds the running purge after a page was loaded, whose timers may be behind its cursor.
     pub(crate) fn restart_purge_of_delayed(&mut self) {
         if let Some(purge) = self.purges.front_mut() {
             purge.delayed = Timer::default();
@@ -118,6 +119,7 @@ impl Commands {
     pub(crate) fn purge_progress(&mut self, token: u64, stop: bool) -> Option<u64> {
         let purge = self.purges.iter_mut().find(|purge| purge.token == token)?;
         if stop {
+            // No entry is below 0, so the next dispatch completes the purge.
             purge.below = 0;
         }
         Some(purge.count)

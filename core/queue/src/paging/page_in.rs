@@ -21,8 +21,9 @@ impl Paging<'_> {
             return None;
         }
 
-        // Expired entries stay in memory until the expiry queue has them, and are loaded faster
-        // than it takes them.
+        // Expired entries stay in memory until the expiry queue has them, and loads are faster than
+        // that queue. So pause while it catches up. If it is full, it may never do so: then only
+        // the pages that would be loaded just to expire must wait.
         let expiry_lags = expiry_queue.waiting() > window.load_entries();
         if expiry_lags && !expiry_queue.is_full() {
             return None;
@@ -83,13 +84,10 @@ impl Paging<'_> {
             .any(|list| list.pages.covering(sequence).is_some())
     }
 
-    /// Takes the store's answer. Returns how many entries it lacks, or `None` if no such load is in
-    /// flight.
-    pub(crate) fn on_loaded(
-        &mut self,
-        LoadedEntries { load, entries }: LoadedEntries,
-        turn: &mut Turn<'_>,
-    ) -> Option<u64> {
+    /// Restores the entries of a loaded page. Returns how many the store has lost, or `None` if no
+    /// such load is in flight.
+    pub(crate) fn on_loaded(&mut self, loaded: LoadedEntries, turn: &mut Turn<'_>) -> Option<u64> {
+        let LoadedEntries { load, entries } = loaded;
         self.pager.loading.take_if(|loading| *loading == load)?;
 
         let mut page = self.take_page(load.level, load.last);
@@ -121,6 +119,7 @@ impl Paging<'_> {
                 self.put_page(page, turn);
                 Some(0)
             }
+            // The page still counts entries, but nothing of its range is left to load.
             _ => Some(self.write_off(&page.summary)),
         }
     }
@@ -192,8 +191,8 @@ impl Paging<'_> {
             .due_ms()
             .is_some_and(|due_ms| due_ms >= page.first_due_ms);
 
-        // A recovered summary may count too many entries as delayed. The last ones then make up for
-        // it.
+        // A recovered summary may count too many entries as delayed. Once all remaining entries
+        // count as delayed, each is deducted as such, so that both counts reach zero together.
         let counts_as_delayed = page.delayed == page.count || (page.delayed > 0 && was_delayed);
         page.delayed -= u64::from(counts_as_delayed);
         page.count -= 1;

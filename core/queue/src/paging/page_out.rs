@@ -18,20 +18,21 @@ use packhorse_store::{Op, Summary, Ticket};
 /// Slots that one call visits.
 const SLICE: usize = 1024;
 
+/// The position of a sweep between two slices.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Sweep {
     level: u8,
     from: Sequence,
-    /// Ready entries at the head of this level that were left so far.
+    /// How many ready entries the sweep has kept at the head of this level.
     head: u64,
-    /// Where the tail begins.
+    /// The first sequence number of the tail, which stays in memory.
     tail: Sequence,
     horizon: Horizon,
 }
 
 impl Paging<'_> {
-    /// Drops entries that exceed `window`, except those that `is_in_use`. Returns whether more can
-    /// be done at once.
+    /// Pages out one slice of the entries that exceed `window`, except those for which `is_in_use`
+    /// is true. Returns whether more can be done at once.
     pub(crate) fn sweep(
         &mut self,
         window: Window,
@@ -41,13 +42,14 @@ impl Paging<'_> {
         let resident = self.pager.resident(self.entries);
         let kept = self.kept(window);
         let pager = &mut **self.pager;
-        pager.left = pager.left.min(resident);
+        pager.unpageable = pager.unpageable.min(resident);
         pager.window_entries = window.entries;
         pager.load_entries = window.load_entries();
 
-        // The margin keeps the cost of sweeps proportional to new entries, however many must stay.
+        // A sweep also visits the entries that must stay. Waiting until there are a quarter more
+        // keeps its cost proportional to the new entries.
         let is_worthwhile =
-            resident > pager.left + pager.left / 4 || window.entries < pager.swept_for;
+            resident > pager.unpageable + pager.unpageable / 4 || window.entries < pager.swept_for;
         let mut sweep = match pager.sweep.take() {
             Some(sweep) if resident > 0 => sweep,
             _ if resident > kept.entries && is_worthwhile => Box::new(self.begin_sweep(window)),
@@ -59,12 +61,13 @@ impl Paging<'_> {
             }
         };
 
-        if !self.sweep_slice(&mut sweep, window, is_in_use, turn) {
-            let higher = self.entries.level_bits() >> (sweep.level + 1);
-            if higher == 0 {
+        let level_has_more = self.sweep_slice(&mut sweep, window, is_in_use, turn);
+        if !level_has_more {
+            let higher_levels = self.entries.level_bits() >> (sweep.level + 1);
+            if higher_levels == 0 {
                 return true;
             }
-            sweep.level += 1 + higher.trailing_zeros() as u8;
+            sweep.level += 1 + higher_levels.trailing_zeros() as u8;
             sweep.from = 0;
             sweep.head = 0;
         }
@@ -73,22 +76,23 @@ impl Paging<'_> {
         true
     }
 
-    /// Under the smallest windows there are very many queues, and one without consumers keeps
-    /// neither head nor tail.
+    /// Returns the window that this queue may keep in memory. A tiny window means that very many
+    /// queues share the memory, and then a queue without consumers keeps nothing.
     fn kept(&self, window: Window) -> Window {
-        let is_bare = window.entries < window.threshold() && self.consumers.len() == 0;
+        let keeps_nothing = window.entries < window.threshold() && self.consumers.len() == 0;
         Window {
-            entries: if is_bare { 0 } else { window.entries },
+            entries: if keeps_nothing { 0 } else { window.entries },
             ..window
         }
     }
 
     fn begin_sweep(&mut self, window: Window) -> Sweep {
-        self.pager.left = self.pager.resident(self.entries);
+        self.pager.unpageable = self.pager.resident(self.entries);
         let has_shrunk = self.pager.swept_for > window.entries;
         self.pager.swept_for = window.entries;
 
-        let ranges = 2 * window.part()
+        // Recently read ranges stay in memory too. The levels share two regions' worth of them.
+        let ranges = 2 * window.kept_per_region()
             / window.load_entries()
             / u64::from(self.entries.level_bits().count_ones());
         for level in 0..10 {
@@ -105,8 +109,8 @@ impl Paging<'_> {
         let tail = self
             .entries
             .next_sequence()
-            .saturating_sub(self.kept(window).part());
-        let horizon = self.timers.horizon(window.part());
+            .saturating_sub(self.kept(window).kept_per_region());
+        let horizon = self.timers.horizon(window.kept_per_region());
         Sweep {
             level: self.entries.level_bits().trailing_zeros() as u8,
             from: 0,
@@ -116,7 +120,8 @@ impl Paging<'_> {
         }
     }
 
-    /// Returns whether the level has more to visit.
+    /// Pages out what can go among the next [`SLICE`] slots. Returns whether the level may have
+    /// more.
     fn sweep_slice(
         &mut self,
         sweep: &mut Sweep,
@@ -127,11 +132,11 @@ impl Paging<'_> {
         let list = self.entries.list(sweep.level);
         let head = self
             .kept(window)
-            .part()
+            .kept_per_region()
             .div_ceil(self.entries.level_bits().count_ones().into());
 
         let mut victims = Vec::new();
-        let mut recent = 0;
+        let mut next_recent = 0;
         let start = sweep.from;
         for slot in list
             .from(start)
@@ -139,12 +144,12 @@ impl Paging<'_> {
             .take_while(|slot| slot.sequence < sweep.tail)
         {
             sweep.from = slot.sequence + 1;
-            if recent <= slot.sequence {
-                recent = list.pages.recent_from(slot.sequence);
+            if next_recent <= slot.sequence {
+                next_recent = list.pages.recent_from(slot.sequence);
             }
             if slot.packed.state() == State::Available && sweep.head < head {
                 sweep.head += 1;
-            } else if slot.sequence < recent
+            } else if slot.sequence < next_recent
                 && self.may_page(slot)
                 && !is_in_use(self.entries, slot)
                 && !self.timers.is_near(slot, sweep.horizon, turn)
@@ -193,7 +198,8 @@ impl Paging<'_> {
                 .any(|pinned| pinned.contains(sequence))
     }
 
-    /// Moves the first of `victims` into one page. Returns how many it has dealt with.
+    /// Moves as many leading `victims` as fit into one page. Returns how many it has moved, or has
+    /// skipped because their page is about to be loaded.
     fn fill_page(
         &mut self,
         level: u8,
@@ -253,6 +259,7 @@ impl Paging<'_> {
         count
     }
 
+    /// Frees the slot and the history of an entry that has joined a page.
     fn drop_slot(&mut self, slot: &Slot, window: Window, turn: &mut Turn<'_>) {
         let Slot {
             sequence,
@@ -267,7 +274,8 @@ impl Paging<'_> {
             let deliveries = history.deliveries;
             let attempts = history.attempts;
             let overlay = self.entries.histories_mut().remove(packed.history);
-            // The history of a persistent entry is stored whenever it changes.
+            // Only a persistent entry's history is stored whenever it changes, so store any other
+            // now.
             if !packed.persistent() {
                 turn.batch.push(Op::Redeliver {
                     entry,
@@ -287,6 +295,6 @@ impl Paging<'_> {
         self.entries.list_mut(packed.level()).page_out(sequence);
         let pager = &mut **self.pager;
         pager.paged.insert(sequence..sequence + 1);
-        pager.left = pager.left.saturating_sub(1);
+        pager.unpageable = pager.unpageable.saturating_sub(1);
     }
 }

@@ -11,13 +11,14 @@ use packhorse_store::{Summary, Ticket};
 const MIN_RECENT: usize = 4;
 const MAX_RECENT: usize = 32;
 
+/// A range of paged entries, of which only a summary is in memory.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Page {
     /// `delayed` counts the scheduled entries. The others are ready.
     pub(super) summary: Summary,
-    /// The store has the entries as they are once this ticket is durable.
+    /// The page may be loaded once this ticket is durable. Until then the store may be out of date.
     pub(super) stored_by: Ticket,
-    /// Its timer has run out.
+    /// A delay or time to live in the page has ended, so the page must be loaded.
     pub(super) is_overdue: bool,
 }
 
@@ -40,7 +41,7 @@ pub(crate) struct Pages {
     by_last: SortedMap<Sequence, Page>,
     /// The keys of the *open* pages, which may have a ready entry.
     open: SortedSet<Sequence>,
-    /// Where the first of them begins.
+    /// The first sequence number of the first open page.
     barrier: Option<Sequence>,
     /// Ranges that were read, the latest first.
     recent: Lazy<VecDeque<RangeInclusive<Sequence>>>,
@@ -53,7 +54,7 @@ impl Pages {
         self.barrier
     }
 
-    /// Returns the first such position at or above `from`.
+    /// Returns the first position at or above `from` that may be a paged, ready entry.
     #[inline]
     pub(crate) fn barrier_from(&self, from: Sequence) -> Option<Sequence> {
         if self.barrier? >= from {
@@ -125,7 +126,7 @@ impl Pages {
             .expect("a page is named by its last sequence number")
     }
 
-    /// Notes that a range is being read.
+    /// Notes that a range is being read, so that sweeps leave it in memory.
     pub(super) fn touch(&mut self, range: RangeInclusive<Sequence>) {
         let known = self
             .recent

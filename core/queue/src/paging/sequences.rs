@@ -40,7 +40,8 @@ impl Bitmap {
     }
 }
 
-/// A short range, which needs no heap memory, or else bitmaps.
+/// A set of sequence numbers. It is one short range while it can be, which needs no heap memory,
+/// and bitmaps otherwise.
 #[derive(Debug, Default)]
 pub(super) struct SequenceSet {
     range: Range<Sequence>,
@@ -69,6 +70,7 @@ impl SequenceSet {
         }
     }
 
+    /// Converts the range to bitmaps.
     fn expand(&mut self) {
         let range = core::mem::take(&mut self.range);
         self.set_bits(range);

@@ -11,6 +11,7 @@ use packhorse_model::{DELAY_QUEUE, Reason, Sequence};
 const OFFERS_PER_DISPATCH: usize = 32;
 
 impl Relocations {
+    /// Discards a ready entry that has expired, or queues it for the expiry queue.
     pub(crate) fn expire(&mut self, cx: &mut Context<'_, '_>, level: u8, sequence: Sequence) {
         let place = cx
             .entries
@@ -18,14 +19,14 @@ impl Relocations {
             .expect("a ready entry is in its list");
 
         if cx.entries.base.dead_letters() || cx.entries.base.name().as_str() == DELAY_QUEUE {
-            // The entry arrived before the queue got this role, or its time to live is meant for a
-            // later queue.
+            // Nothing expires here. In a dead-letter queue, the entry arrived before the queue got
+            // that role. In the delay queue, the time to live is meant for the final queue.
             cx.entries.slot_mut(level, place).packed.clear_ttl();
         } else if cx.entries.policy().discard_expired {
             cx.entries
                 .discard(level, place, DiscardReason::Expired, cx.turn);
         } else {
-            let cause = Cause::Letter {
+            let cause = Cause::DeadLetter {
                 reason: Reason::Expired,
                 detail: String::new(),
             };
@@ -34,6 +35,7 @@ impl Relocations {
         }
     }
 
+    /// Offers the next few expired entries to the expiry queue.
     pub(crate) fn offer_expired(&mut self, cx: &mut Context<'_, '_>) {
         for _ in 0..OFFERS_PER_DISPATCH {
             let Some((sequence, level)) = self.expired.pop_due(cx.turn.now.mono_us) else {

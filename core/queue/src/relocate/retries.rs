@@ -21,7 +21,7 @@ pub(crate) struct Target {
     active: SortedMap<Entry, Option<u64>>,
     timers: SortedSet<(u64, Entry)>,
     backlog: SortedSet<Entry>,
-    /// It refused the last entry that it was offered.
+    /// The target refused the last entry that it was offered.
     pub(super) is_full: bool,
 }
 

@@ -9,7 +9,8 @@ use crate::input::DeliveryKey;
 use alloc::string::String;
 use packhorse_model::Outcome;
 
-/// What is behind the delivery count of a redelivered entry, for clients that judge messages by it.
+/// How the earlier deliveries of an entry ended. Some clients dead-letter by the delivery count, so
+/// their front end must tell failures from interruptions.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Past {
     /// An attempt was charged. Otherwise the earlier deliveries were only interrupted.
@@ -23,6 +24,7 @@ pub struct Past {
 }
 
 impl Settlement<'_, '_> {
+    /// Counts a failed attempt for a message that the client has redelivered from its own copy.
     #[cold]
     pub(crate) fn count_redelivery(&mut self, key: DeliveryKey) {
         if let Some(place) = self.delivery(key) {
@@ -31,7 +33,7 @@ impl Settlement<'_, '_> {
     }
 
     /// Returns whether a delivery has used up its attempts while its consumer retained it.
-    pub(crate) fn is_spent(&self, consumer: u32, history: u32) -> bool {
+    pub(crate) fn is_over_delivery_limit(&self, consumer: u32, history: u32) -> bool {
         let entries = &*self.cx.entries;
         if !entries.consumers().get(consumer).retains || entries.base.dead_letters() {
             return false;
@@ -55,6 +57,7 @@ impl Settlement<'_, '_> {
             return;
         }
 
+        // Requeue the entry without a back-off, because only a ready entry can expire.
         let history = self.cx.entries.slot(key.level, place).packed.history;
         self.cx.entries.history_mut(history).owes_backoff = false;
         self.settle(key, Outcome::ReturnUnseen);

@@ -40,6 +40,7 @@ impl Backoff {
     }
 }
 
+/// Returns the operation that stores the end of a back-off, or with `None` deletes it.
 pub(super) fn record(queue: QueueId, sequence: Sequence, due_ms: Option<u64>) -> Op {
     let key = Bytes::copy_from_slice([queue.0, sequence].map(u64::to_be_bytes).as_flattened());
     let value = due_ms.map(|due_ms| Bytes::copy_from_slice(&due_ms.to_be_bytes()));
@@ -69,7 +70,8 @@ impl Timers {
             delay_ms += self.backoffs.len() as u64;
         }
 
-        // Part of the current millisecond has passed.
+        // Add a millisecond, because part of the current one has passed. The back-off ends early if
+        // the message expires.
         let due_ms = (turn.broker_ms + 1 + delay_ms)
             .min(slot.packed.head().expires_ms().unwrap_or(u64::MAX));
 

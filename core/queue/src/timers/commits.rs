@@ -70,8 +70,8 @@ impl Commits {
         self.0.insert(commit.first, commit);
     }
 
-    /// Stores a commit, and deletes the oldest ones as far as their messages have expired or are
-    /// below `floor`.
+    /// Stores a commit, and deletes the oldest commits whose messages have all expired or left.
+    /// `floor` is a lower bound of the sequence numbers in the queue.
     pub(crate) fn store(
         &mut self,
         queue: QueueId,

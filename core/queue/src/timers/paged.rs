@@ -7,15 +7,15 @@ use crate::input::Turn;
 use crate::slot::Slot;
 use packhorse_model::{Head, Sequence, SortedSet};
 
-/// Entries with earlier timers stay in memory. Otherwise, times in random order would cost a page
-/// load each.
+/// The last timers whose entries a sweep keeps in memory. Without these entries, timers in random
+/// order would cost a page load each.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Horizon {
     delayed: Option<Timer>,
     expiring: Option<Timer>,
 }
 
-/// Returns the timer that a ready entry may have, or that of a delayed one.
+/// Returns the delay timer of a scheduled entry, or the expiry timer of a ready one.
 fn timer_of(Slot { sequence, packed }: &Slot) -> Option<Timer> {
     let at_ms = if packed.state() == State::Scheduled {
         packed.head().due_ms()
@@ -49,7 +49,8 @@ impl Timers {
         if timers.contains(&timer) {
             Some(timer) <= horizon || timer.at_ms <= turn.broker_ms
         } else {
-            // A consumer may be waiting for the entry, which would expire when it is loaded again.
+            // The entry's expiry may be deferred for a waiting consumer. Paging would forget that,
+            // and the entry would expire when it is loaded.
             self.has_deferred() && slot.packed.state() == State::Available
         }
     }

@@ -50,12 +50,12 @@ impl Ending {
         }
     }
 
-    /// As [`Part::unknown_file`], for the remaining adds. After a commit, the store knows all
+    /// As [`Part::unrecorded_file`], for the remaining adds. After a commit, the store knows all
     /// persistent ones.
-    pub(super) fn unknown_files(&self) -> impl Iterator<Item = LargeId> {
-        let left = self.part.adds.iter().skip(self.done);
-        let left = left.filter(|add| !(self.commit && add.packed.persistent()));
-        left.filter_map(|add| self.part.unknown_file(add))
+    pub(super) fn unrecorded_files(&self) -> impl Iterator<Item = LargeId> {
+        let remaining = self.part.adds.iter().skip(self.done);
+        let remaining = remaining.filter(|add| !(self.commit && add.packed.persistent()));
+        remaining.filter_map(|add| self.part.unrecorded_file(add))
     }
 
     /// Returns the sequence number of a committed message.
@@ -90,7 +90,8 @@ impl Transactions {
             .is_some_and(|ending| !ending.must_wait(entries))
     }
 
-    /// [`crate::Queue::spill`] of a message that was committed and is not in its list yet.
+    /// Spills a message that is committed but not in its list yet. Returns its head and body, and
+    /// counts it as stored, if `buffer` has the only copy.
     #[cold]
     pub(crate) fn spill_ending(
         &mut self,
@@ -156,16 +157,17 @@ impl Parts<'_, '_> {
         true
     }
 
+    /// Carries out the next operation of a decided part.
     fn end_one(&mut self, ending: &Ending) {
         let part = &ending.part;
         let adds = part.adds.len();
-        let prepared = part.prepared;
+
         match part.adds.get(ending.done) {
             Some(add) if ending.commit && !(adds > 1 && planted(Planted::HalveCommit)) => {
                 self.commit_add(add, ending.number(add), part)
             }
             Some(add) => self.roll_back_add(add, part),
-            None => self.end_remove(&part.removes[ending.done - adds], ending.commit, prepared),
+            None => self.end_remove(&part.removes[ending.done - adds], ending),
         }
     }
 
@@ -182,7 +184,7 @@ impl Parts<'_, '_> {
         let counts = self.cx.entries.counts_mut();
         counts.on_transition(&transition, slot.packed.length(), 0);
 
-        if let Some(file) = part.unknown_file(add) {
+        if let Some(file) = part.unrecorded_file(add) {
             self.cx.out.push(Effect::Discard(file));
         }
     }
@@ -224,7 +226,8 @@ impl Parts<'_, '_> {
         self.cx.entries.index_new(&slot, self.cx.turn);
     }
 
-    fn end_remove(&mut self, remove: &Remove, commit: bool, prepared: bool) {
+    /// Commits or rolls back the settlement of one entry.
+    fn end_remove(&mut self, remove: &Remove, ending: &Ending) {
         let level = remove.level;
         let sequence = remove.sequence;
         let place = self
@@ -234,13 +237,26 @@ impl Parts<'_, '_> {
             .expect("what is being removed is in its list");
         let history = self.cx.entries.slot(level, place).packed.history;
 
-        if !commit && !prepared && self.transactions.is_stopping {
+        if ending.commit {
+            match remove.on_commit.as_deref() {
+                Some(on_commit) => {
+                    self.settlement()
+                        .commit_outcome(level, place, on_commit.clone())
+                }
+                None => self.cx.transition(level, place, Event::Commit),
+            }
+            return;
+        }
+
+        // A rollback counts as a failed attempt, unless the broker's shutdown has caused it.
+        let is_prepared = ending.part.prepared;
+        if !is_prepared && self.transactions.is_stopping {
             self.cx.transition(level, place, Event::ReturnLost);
             return;
         }
 
-        if !commit && self.settlement().is_exhausted(history) {
-            let cause = Cause::Letter {
+        if self.settlement().is_last_attempt(history) {
+            let cause = Cause::DeadLetter {
                 reason: Reason::DeliveryLimit,
                 detail: String::new(),
             };
@@ -248,16 +264,10 @@ impl Parts<'_, '_> {
             return;
         }
 
-        if commit && let Some(on_commit) = remove.on_commit.as_deref() {
-            self.settlement()
-                .commit_outcome(level, place, on_commit.clone());
-            return;
-        }
-
-        let event = match (commit, prepared) {
-            (true, _) => Event::Commit,
-            (false, true) => Event::DecideRollback,
-            (false, false) => Event::Rollback,
+        let event = if is_prepared {
+            Event::DecideRollback
+        } else {
+            Event::Rollback
         };
         self.cx.transition(level, place, event);
     }

@@ -3,6 +3,9 @@
 //!
 //! A sent message has only an index. At the commit, its sequence number becomes the part's first
 //! number plus that index.
+//!
+//! Until then, the shard keeps the bodies in buffers called *pieces*. A prepare or a commit moves
+//! the pieces into the body cache, where they get new buffer numbers.
 
 use crate::ConsumerId;
 use crate::entry::{Event, State};
@@ -34,7 +37,7 @@ const OP_BYTES: u64 = 64;
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Add {
     pub(super) index: u32,
-    /// Its buffer number names one of the transaction's pieces. See [`Part::locate`].
+    /// The entry, whose buffer number still names a piece. [`Part::locate`] translates that.
     pub(super) packed: Packed,
 }
 
@@ -45,7 +48,7 @@ pub(super) struct Remove {
     pub(super) sequence: Sequence,
     /// What a commit does with the entry. `None` removes it.
     pub(super) on_commit: Option<Box<OnCommit>>,
-    /// The consumer that gets it back after a rollback.
+    /// The consumer that retains the entry, and gets it back after a rollback.
     pub(super) holder: Option<ConsumerId>,
 }
 
@@ -53,7 +56,7 @@ pub(super) struct Remove {
 #[derive(Clone, Debug)]
 pub(crate) struct OnCommit {
     pub(crate) destination: Destination,
-    /// Its whole overlay, if that changes.
+    /// The entry's whole new overlay, if that changes.
     pub(crate) overlay: Option<Box<Overlay>>,
     /// The consumer that must not get the entry again.
     pub(crate) refused_by: Option<ConsumerId>,
@@ -62,15 +65,15 @@ pub(crate) struct OnCommit {
 /// Where the entry of an [`OnCommit`] goes.
 #[derive(Clone, Debug)]
 pub(crate) enum Destination {
-    /// It is ready again.
+    /// The entry is ready again.
     Back(Event),
-    /// It goes to the dead-letter queue.
-    Letter { reason: Reason, detail: String },
+    /// The entry goes to the dead-letter queue.
+    DeadLetter { reason: Reason, detail: String },
 }
 
 impl OnCommit {
-    /// Returns what the transaction's record says of the entry with this history, in the queue
-    /// `address`.
+    /// Returns the counts and the overlay that the transaction's record stores for the entry.
+    /// `address` is this queue's name, which a dead letter records as its source.
     pub(super) fn to_record(&self, address: &QueueName, history: &History) -> Redelivery {
         let History {
             sequence,
@@ -90,7 +93,7 @@ impl OnCommit {
                 attempts,
                 overlay,
             },
-            Destination::Letter { reason, detail } => {
+            Destination::DeadLetter { reason, detail } => {
                 let mut overlay = overlay
                     .or_else(|| history.overlay.clone())
                     .unwrap_or_default();
@@ -121,7 +124,7 @@ impl OnCommit {
         };
 
         let destination = match letter {
-            Some(letter) => Destination::Letter {
+            Some(letter) => Destination::DeadLetter {
                 reason: letter.reason,
                 detail: letter.detail,
             },
@@ -174,29 +177,32 @@ pub(super) struct Part {
     pub(super) awaits: Option<Ticket>,
     /// The sequence numbers assigned to the adds.
     pub(super) numbers: Option<Numbers>,
+    /// At least one operation must survive a crash.
     pub(super) persistent: bool,
-    /// Messages in it that do not survive a crash.
+    /// The number of non-persistent messages that the part adds or removes.
     pub(super) volatile: u64,
-    /// Identities of what is added.
+    /// The duplicate ids and producer numbers of the added messages.
     pub(super) identities: Vec<Identity>,
-    /// Messages that it does not add, because they are there already.
+    /// Sent messages that are not added, because the queue already has them.
     pub(super) duplicates: Figures,
     /// The next add's index.
     next_index: u32,
     /// The operations that have not been written.
     ops: Vec<TxnOp>,
-    /// Their estimated size.
+    /// The estimated size of `ops`, with their bodies and overlays.
     unwritten_bytes: u64,
-    /// The share of overlays in that size.
+    /// The share of overlays in `unwritten_bytes`.
     overlay_bytes: u64,
+    /// The totals of what was written ahead.
     ahead: Ahead,
     /// The persistent adds below this index were written ahead.
     index_ahead: u32,
-    /// Pieces that the caller keeps, ascending: of persistent messages, and of others.
+    /// The pieces with persistent bodies, ascending.
     pieces: Vec<u64>,
+    /// The pieces with non-persistent bodies, ascending.
     volatile_pieces: Vec<u64>,
     /// The pieces that have moved to the body cache, ascending, each with its buffer number.
-    places: Vec<(u64, u64)>,
+    cached_pieces: Vec<(u64, u64)>,
 }
 
 impl Part {
@@ -359,8 +365,8 @@ impl Part {
         self.index_ahead = self.next_index;
 
         self.ahead.ops += ops.iter().filter(|op| op.counts()).count() as u64;
-        let others = OP_BYTES * ops.len() as u64 + core::mem::take(&mut self.overlay_bytes);
-        self.ahead.bytes += core::mem::take(&mut self.unwritten_bytes) - others;
+        let overhead_bytes = OP_BYTES * ops.len() as u64 + core::mem::take(&mut self.overlay_bytes);
+        self.ahead.bytes += core::mem::take(&mut self.unwritten_bytes) - overhead_bytes;
         self.pieces.clear();
 
         Some(Box::new(TxOps {
@@ -372,13 +378,14 @@ impl Part {
     }
 
     /// Returns whether a rollback must drop operations that were written ahead.
-    pub(super) fn leaves_ahead(&self) -> bool {
+    pub(super) fn must_drop_ahead(&self) -> bool {
         self.ahead.records > 0 && !self.prepared
     }
 
     /// Makes the time to live count from the commit, for the messages that `restarts` selects.
-    /// Returns when the last of them expires, if the store has earlier heads and must therefore be
-    /// told the time of the commit.
+    ///
+    /// If some of them are already stored with their old heads, the caller must store the time of
+    /// the commit. The result is then the time at which the last of them expires.
     pub(super) fn restart_ttls(
         &mut self,
         commit_ms: u64,
@@ -397,7 +404,8 @@ impl Part {
             last_expiry_ms = last_expiry_ms.max(packed.head().expires_ms());
         }
 
-        // The record corrects all heads of the part, so none may be corrected twice.
+        // A stored commit time is applied to every head of the part when it is read. The unwritten
+        // heads must then stay as they are, or they would be corrected twice.
         if needs_record || last_expiry_ms.is_none() {
             return last_expiry_ms;
         }
@@ -437,41 +445,42 @@ impl Part {
     /// `buffers`.
     pub(super) fn prepare(&mut self, buffers: &[u64]) {
         self.prepared = true;
-        self.places = self.pieces.drain(..).zip(buffers.iter().copied()).collect();
+        self.cached_pieces = self.pieces.drain(..).zip(buffers.iter().copied()).collect();
     }
 
     /// Notes that the commit has made all remaining pieces the cache's `buffers`.
     pub(super) fn commit(&mut self, buffers: &[u64]) {
-        let mut left: Vec<u64> = self
+        let mut remaining: Vec<u64> = self
             .pieces
             .drain(..)
             .chain(self.volatile_pieces.drain(..))
             .collect();
-        left.sort_unstable();
+        remaining.sort_unstable();
 
-        self.places
-            .extend(left.into_iter().zip(buffers.iter().copied()));
-        self.places.sort_unstable();
+        self.cached_pieces
+            .extend(remaining.into_iter().zip(buffers.iter().copied()));
+        self.cached_pieces.sort_unstable();
     }
 
     /// Translates the location of an add's body from its piece to the cache. A body that was
     /// written ahead or recovered is only in the store.
     pub(super) fn locate(&self, body: Resident) -> Resident {
         let found = self
-            .places
+            .cached_pieces
             .binary_search_by_key(&body.buffer, |(piece, _)| *piece);
         Resident {
-            buffer: found.map_or(0, |at| self.places[at].1),
+            buffer: found.map_or(0, |at| self.cached_pieces[at].1),
             ..body
         }
     }
 
     /// Returns the file of a large message, unless the store knows it and so deletes it. The store
     /// knows persistent messages that are prepared or written ahead.
-    pub(super) fn unknown_file(&self, add: &Add) -> Option<LargeId> {
-        let known = add.packed.persistent() && (self.prepared || add.index < self.index_ahead);
+    pub(super) fn unrecorded_file(&self, add: &Add) -> Option<LargeId> {
+        let is_recorded =
+            add.packed.persistent() && (self.prepared || add.index < self.index_ahead);
         match add.packed.content() {
-            Content::Large { id, .. } if !known => Some(id),
+            Content::Large { id, .. } if !is_recorded => Some(id),
             _ => None,
         }
     }
