@@ -364,7 +364,6 @@ impl Entries {
         Past {
             has_failed,
             is_recovered: history.is_recovered,
-            has_queue_type: self.policy.queue_type.is_some(),
             delay_ms: delay_ms.try_into().unwrap_or(u32::MAX),
         }
     }

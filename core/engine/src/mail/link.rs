@@ -215,6 +215,9 @@ pub struct Deliver {
     /// Number of earlier deliveries.
     pub deliveries: u32,
     pub past: packhorse_queue::Past,
+    /// This is a redelivery from a queue of AMQP 0-9-1, where a requeue is routine and only the
+    /// queue's own limit applies.
+    pub has_queue_type: bool,
     pub overlay: Option<Box<Overlay>>,
 }
 

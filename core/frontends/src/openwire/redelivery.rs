@@ -105,7 +105,7 @@ pub(super) fn adapt<'a>(
     } = buffers;
 
     // Either the message has never failed, or the queue's settings govern its retries.
-    let queue_governs_retries = deliver.past.delay_ms > 0 || deliver.past.has_queue_type;
+    let queue_governs_retries = deliver.past.delay_ms > 0 || deliver.has_queue_type;
     if deliver.deliveries > 0 && (!deliver.past.has_failed || queue_governs_retries) {
         let mut map = MapWriter::new(properties);
         map.copy_from(message.properties()?, |name| {

@@ -19,8 +19,6 @@ pub struct Past {
     pub is_recovered: bool,
     /// The redelivery delay that follows its latest failure.
     pub delay_ms: u32,
-    /// The queue is one of AMQP 0-9-1, where a requeue is routine and only its own limit applies.
-    pub has_queue_type: bool,
 }
 
 impl Settlement<'_, '_> {

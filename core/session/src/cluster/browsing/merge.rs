@@ -348,6 +348,7 @@ impl Browse {
                 body,
                 deliveries,
                 past,
+                has_queue_type: false,
                 overlay,
             }),
         );
