@@ -6,12 +6,13 @@
 use crate::load::Load;
 use crate::monotonic_ns;
 use crate::probe;
-use crate::stats::Range;
-use crate::system::System;
+use crate::stats::{Range, report};
+use crate::system::{Running, System, text};
 use crate::usage::{self, Snapshot};
 use clap::Args;
 use serde_json::{Value, json};
 use std::path::PathBuf;
+use std::process::Command;
 use std::time::Duration;
 
 #[derive(Args)]
@@ -37,13 +38,28 @@ pub(crate) struct Options {
     /// Print JSON only
     #[arg(long)]
     json: bool,
+    /// Run each round also with a rule that copies every message to a second queue, and compare
+    #[arg(long, conflicts_with = "json")]
+    copying_rule: bool,
+}
+
+/// Where a round's messages go.
+#[derive(Clone, Copy, PartialEq)]
+enum Route {
+    Plain,
+    /// Also to a second queue, which has no consumer, so that the clients do the same work.
+    CopyingRule,
 }
 
 /// Runs the rounds and prints each, then the medians.
 pub(crate) fn run(options: &Options) -> Result<(), String> {
+    if options.copying_rule {
+        return compare_with_rule(options);
+    }
+
     let mut rounds = Vec::new();
     for number in 1..=options.rounds {
-        let round = round(options)?;
+        let round = round(options, Route::Plain)?;
         if !options.json {
             println!("round {number}: {}", line(&round));
         }
@@ -78,6 +94,56 @@ pub(crate) fn run(options: &Options) -> Result<(), String> {
     Ok(())
 }
 
+/// Alternates rounds without and with a copying rule, and prints the medians and their ranges.
+fn compare_with_rule(options: &Options) -> Result<(), String> {
+    if options.rounds == 0 {
+        return Err("--rounds must be at least 1".into());
+    }
+
+    let mut plain = Vec::new();
+    let mut copied = Vec::new();
+    for _ in 0..options.rounds {
+        plain.push(round(options, Route::Plain)?);
+        copied.push(round(options, Route::CopyingRule)?);
+    }
+
+    let figure = |round: &Value, name: &str| round[name].as_f64().unwrap_or(0.0);
+    for (case, rounds) in [("B2", &plain), ("B2 with a copying rule", &copied)] {
+        for (name, unit) in [
+            ("per_second", "messages per second"),
+            ("cpu_us", "broker CPU µs per message"),
+            ("written_bytes", "bytes written per message"),
+        ] {
+            let values = rounds.iter().map(|round| figure(round, name));
+            report(&format!("{case}: {unit}"), values);
+        }
+    }
+
+    let ratios = copied
+        .iter()
+        .zip(&plain)
+        .map(|(copied, plain)| figure(copied, "per_second") / figure(plain, "per_second"));
+    report("ratio of rates, with the rule to without", ratios);
+    Ok(())
+}
+
+fn create_copying_rule(options: &Options, broker: &Running) -> Result<(), String> {
+    let http = broker.http().ok_or("the broker has no management API")?;
+    let mut command = Command::new(&options.broker);
+    command.args(["forward", "create", "copy", "--from=bench", "--to=copies"]);
+    command.arg(format!("--url={http}"));
+    text(&mut command)?;
+    Ok(())
+}
+
+/// Returns a number from a section of the broker's status.
+fn status_number(broker: &Running, section: &str, name: &str) -> Result<u64, String> {
+    let status = broker.status()?.unwrap_or_default();
+    status[section][name]
+        .as_u64()
+        .ok_or_else(|| format!("the status names no {name}: {status}"))
+}
+
 fn line(round: &Value) -> String {
     let figure = |name: &str| round[name].as_f64().unwrap_or(0.0);
     format!(
@@ -92,7 +158,7 @@ fn line(round: &Value) -> String {
     )
 }
 
-fn round(options: &Options) -> Result<Value, String> {
+fn round(options: &Options, route: Route) -> Result<Value, String> {
     let dir = tempfile::Builder::new()
         .prefix("packhorse-bench")
         .tempdir_in(&options.dir)
@@ -104,6 +170,10 @@ fn round(options: &Options) -> Result<Value, String> {
         arguments: Vec::new(),
     };
     let (broker, addresses) = system.start(dir.path(), &["bench".to_string()])?;
+    if route == Route::CopyingRule {
+        create_copying_rule(options, &broker)?;
+    }
+
     let arguments = [
         format!("--count={}", options.count),
         format!("--size={}", options.size),
@@ -114,12 +184,8 @@ fn round(options: &Options) -> Result<Value, String> {
     let load = |who| Load::start(&options.broker, who, &broker, &addresses, &arguments);
     let mut consumer = load("consumer")?;
     let mut producer = load("producer")?;
-    let flushes = || -> Result<u64, String> {
-        let status = broker.status()?.unwrap_or_default();
-        status["store"]["flushes"]
-            .as_u64()
-            .ok_or_else(|| format!("the status names no flushes: {status}"))
-    };
+    let flushes = || status_number(&broker, "store", "flushes");
+    let written_before = status_number(&broker, "store", "written_bytes")?;
     let (flushed, before, start) = (flushes()?, Snapshot::take()?, monotonic_ns());
     consumer.begin(start)?;
     producer.begin(start)?;
@@ -136,12 +202,18 @@ fn round(options: &Options) -> Result<Value, String> {
     if flushed == 0 {
         return Err("the broker confirmed without a single flush: the run is void".into());
     }
+    if route == Route::CopyingRule && status_number(&broker, "totals", "depth")? < options.count {
+        return Err("the rule did not copy every message: the run is void".into());
+    }
+
+    let written = status_number(&broker, "store", "written_bytes")? - written_before;
     let count = options.count as f64;
     let latency = &produced.figures["producer"]["confirm_us"];
     Ok(json!({
         "per_second": count / seconds,
         "cpu_us": after.cpu_us(&before, broker.pid) / count,
         "flushes_per_1000": flushed as f64 * 1000.0 / count,
+        "written_bytes": written as f64 / count,
         "confirm_p50_us": latency["p50"],
         "confirm_p99_us": latency["p99"],
         "raw_flush_us": raw.p50_us,
