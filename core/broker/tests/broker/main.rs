@@ -61,6 +61,7 @@ mod relay;
 mod repair;
 mod restart_counts;
 mod retired;
+mod routes;
 mod sole_connection;
 mod stealing;
 mod stomp;

@@ -2,7 +2,7 @@
 
 mod addressing;
 mod advisories;
-mod client;
+pub(crate) mod client;
 mod cluster;
 mod connections;
 mod consuming;

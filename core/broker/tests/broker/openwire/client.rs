@@ -5,15 +5,15 @@ use packhorse_broker::{Lost, Protocol};
 use packhorse_openwire::*;
 use std::collections::BTreeMap;
 
-pub(super) const OK: &str = "ok";
-pub(super) const PENDING: &str = "pending";
+pub(crate) const OK: &str = "ok";
+pub(crate) const PENDING: &str = "pending";
 pub(super) const ROLLED_BACK: &str = "javax.jms.TransactionRolledBackException";
 pub(super) const NO_DESTINATION: &str = "javax.jms.InvalidDestinationException";
 pub(super) const NO_RESOURCE: &str = "javax.jms.ResourceAllocationException";
 pub(super) const FAILED: &str = "javax.jms.JMSException";
 pub(super) const DENIED: &str = "java.lang.SecurityException";
 
-pub(super) struct Jms {
+pub(crate) struct Jms {
     pub(super) pipe: usize,
     name: &'static str,
     last_command: i32,
@@ -57,7 +57,7 @@ pub(super) fn consumer(value: i64) -> ConsumerId<'static> {
     }
 }
 
-pub(super) fn message(to: &str, number: i64) -> Message<'_> {
+pub(crate) fn message(to: &str, number: i64) -> Message<'_> {
     Message {
         kind: MessageKind::Bytes,
         producer_id: producer(1),
@@ -109,7 +109,7 @@ pub(super) fn login(name: &str) -> ConnectionInfo<'_> {
     }
 }
 
-pub(super) fn local(value: i64) -> Option<TransactionId<'static>> {
+pub(crate) fn local(value: i64) -> Option<TransactionId<'static>> {
     Some(TransactionId::Local(LocalTransactionId {
         value,
         ..LocalTransactionId::default()
@@ -125,7 +125,7 @@ pub(super) fn branch(name: &str) -> Option<TransactionId<'_>> {
     Some(TransactionId::Xa(id))
 }
 
-pub(super) fn txn(
+pub(crate) fn txn(
     operation: TransactionOperation,
     transaction_id: Option<TransactionId<'_>>,
 ) -> TransactionInfo<'_> {
@@ -173,7 +173,7 @@ impl Jms {
         )
     }
 
-    pub(super) fn connect(world: &mut World, name: &'static str) -> Jms {
+    pub(crate) fn connect(world: &mut World, name: &'static str) -> Jms {
         Jms::connect_with(world, name, login(name))
     }
 
@@ -209,7 +209,7 @@ impl Jms {
         Frame::new(command).encode(&mut world.pipes[self.pipe].to_broker);
     }
 
-    pub(super) fn request<'a>(
+    pub(crate) fn request<'a>(
         &mut self,
         world: &mut World,
         command: impl Into<Command<'a>>,
@@ -219,7 +219,7 @@ impl Jms {
         self.last_command
     }
 
-    pub(super) fn result(&mut self, world: &mut World, command: i32) -> &str {
+    pub(crate) fn result(&mut self, world: &mut World, command: i32) -> &str {
         self.read(world);
         self.results.get(&command).map_or(PENDING, String::as_str)
     }
@@ -234,7 +234,7 @@ impl Jms {
     }
 
     #[track_caller]
-    pub(super) fn ok<'a>(&mut self, world: &mut World, command: impl Into<Command<'a>>) {
+    pub(crate) fn ok<'a>(&mut self, world: &mut World, command: impl Into<Command<'a>>) {
         assert_eq!(self.call(world, command), OK, "{}", self.error);
     }
 

@@ -1,5 +1,6 @@
 //! Several worlds whose brokers dial each other. Node 0 is called `a`, node 1 `b`, and so on.
 
+use super::store::SharedStore;
 use super::{Feed, KINDS, World};
 use packhorse_broker::{
     Bridge, Cluster, Command, Config, HostPort, Lost, NetworkCommand, NetworkReply, Options,
@@ -57,6 +58,7 @@ pub(crate) fn mesh(
             kind,
             config,
             memory,
+            SharedStore::default(),
             Now::default(),
             Seed::fixed(node as u64),
         )

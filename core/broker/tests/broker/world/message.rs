@@ -65,7 +65,7 @@ impl Msg {
 }
 
 /// The number, followed by bytes that depend on it and on their position. They repeat after 64 KiB.
-fn body(number: u64, length: usize) -> Vec<u8> {
+pub(crate) fn body(number: u64, length: usize) -> Vec<u8> {
     let period =
         Vec::from_iter((0..length.min(1 << 16) as u64).map(|at| (at ^ number ^ (at >> 8)) as u8));
     let mut body = period.repeat(length.div_ceil(period.len()));

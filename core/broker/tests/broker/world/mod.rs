@@ -5,13 +5,15 @@
 mod client;
 mod mesh;
 mod message;
+mod outbox;
 mod peer;
 mod stomp;
+mod store;
 mod users;
 
 pub(crate) use client::{C, Client, Got, ReceiverTerms, SenderTerms};
 pub(crate) use mesh::{Mesh, address, mesh, meshes};
-pub(crate) use message::{Msg, number, number_of};
+pub(crate) use message::{Msg, body, number, number_of};
 pub(crate) use peer::{P, Peer};
 pub(crate) use stomp::{Received, Stomp};
 
@@ -20,10 +22,11 @@ use packhorse_broker::{
     QueuePatch, QueueReport, Reply, Security, Shard,
 };
 use packhorse_model::{ConnectionId, Now, Seed, ShardId};
-use packhorse_store::{Memory, MemoryStore, Store};
+use packhorse_store::{Memory, Store};
 use std::collections::{BTreeMap, VecDeque};
 use std::ops::{Index, IndexMut};
 use std::sync::Arc;
+use store::{SharedStore, WorldStore};
 
 /// A pipe between the broker and one peer.
 #[derive(Debug)]
@@ -99,13 +102,13 @@ impl Feed {
 /// Who moves the shards.
 enum Driver {
     /// All in one: mail is handed over at once.
-    Node(Node<MemoryStore>),
+    Node(Node<WorldStore>),
     /// One by one: mail waits for the receiver's next turn, as between threads.
-    Shards(Vec<Shard<MemoryStore>>),
+    Shards(Vec<Shard<WorldStore>>),
 }
 
 impl Driver {
-    fn shard(&mut self, index: usize) -> &mut Shard<MemoryStore> {
+    fn shard(&mut self, index: usize) -> &mut Shard<WorldStore> {
         match self {
             Driver::Node(node) => node.shard_mut(ShardId(index as u16)),
             Driver::Shards(shards) => &mut shards[index],
@@ -196,14 +199,12 @@ pub(crate) fn paged(settings: impl Fn(&mut Config), test: impl Fn(&mut World)) {
 
 /// Runs a test on four shards, whose mail waits for the receiver's next turn.
 pub(crate) fn four_shards(test: impl Fn(&mut World)) {
-    run_in(
-        Kind {
-            shards: 4,
-            ..KINDS[4]
-        },
-        &|_| {},
-        &test,
-    );
+    with_shards(4, test);
+}
+
+/// Runs a test on this many shards, whose mail waits for the receiver's next turn.
+pub(crate) fn with_shards(shards: u16, test: impl Fn(&mut World)) {
+    run_in(Kind { shards, ..KINDS[4] }, &|_| {}, &test);
 }
 
 fn with_small_window(mut options: packhorse_broker::Options) -> packhorse_broker::Options {
@@ -238,6 +239,7 @@ pub(crate) struct World {
     /// If set, logins wait here with their shard instead of being checked.
     pub(crate) held_logins: Option<Vec<(usize, LoginCheck)>>,
     pub(crate) memory: Memory,
+    store: SharedStore,
     pub(crate) now: Now,
     pub(crate) pipes: Vec<Pipe>,
     clients: Vec<Client>,
@@ -264,6 +266,7 @@ impl World {
             kind,
             config,
             memory,
+            SharedStore::default(),
             Now {
                 mono_us: 5_000_000,
                 wall_ms: 1_700_000_000_000,
@@ -272,12 +275,19 @@ impl World {
         )
     }
 
-    fn over(kind: Kind, config: Config, memory: Memory, now: Now, seed: Seed) -> World {
+    fn over(
+        kind: Kind,
+        config: Config,
+        memory: Memory,
+        store: SharedStore,
+        now: Now,
+        seed: Seed,
+    ) -> World {
         if kind.paged {
             memory.set_paged(5);
         }
         let stores: Vec<_> = (0..config.shards)
-            .map(|shard| memory.handle(ShardId(shard)))
+            .map(|shard| store.handle(&memory, ShardId(shard)))
             .collect();
         let driver = if kind.node {
             Driver::Node(Node::new(config.clone(), seed, stores, now))
@@ -301,6 +311,7 @@ impl World {
             access: Arc::default(),
             held_logins: None,
             memory,
+            store,
             now,
             pipes: Vec::new(),
             clients: Vec::new(),
@@ -373,6 +384,7 @@ impl World {
             self.kind,
             self.config.clone(),
             memory,
+            self.store.next_run(),
             Now {
                 mono_us: 0,
                 ..self.now
@@ -415,6 +427,13 @@ impl World {
     /// The shard that the next connection goes to.
     pub(crate) fn next_shard(&self) -> usize {
         (self.kind.first + self.connections) % usize::from(self.kind.shards)
+    }
+
+    /// Makes the next connection go to this shard (of those that there are).
+    pub(crate) fn set_next_shard(&mut self, shard: usize) {
+        while self.next_shard() != shard % usize::from(self.kind.shards) {
+            self.connections += 1;
+        }
     }
 
     /// A client, open, with one session.
@@ -613,9 +632,10 @@ impl World {
             self.carry(index);
         }
         busy |= self.feeds.iter().any(|feeds| !feeds.is_empty());
-        let submitted = self.memory.submitted();
+        let submitted = self.store.submitted();
         let effects = self.drive();
-        busy |= self.memory.submitted() > submitted;
+        busy |= self.store.submitted() > submitted;
+        busy |= !self.outbox().events.is_empty();
         if !busy && (self.memory.has_events() || self.next_deadline() == Some(0)) {
             busy = self.kind.paged || self.table_sizes()["large transfers"] > 0;
         }
