@@ -39,6 +39,9 @@ macro_rules! group {
         cells!(
             large_restart,
             large_crash,
+            large_resend,
+            large_rejecting_target,
+            large_transaction,
             large_deleted_target,
             large_stored_once
         );

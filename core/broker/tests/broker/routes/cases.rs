@@ -115,6 +115,21 @@ pub(super) fn resend(route: Route, shards: usize) {
     });
 }
 
+/// Dropping a large duplicate frees its file, and leaves that of the original.
+pub(super) fn large_resend(route: Route, shards: usize) {
+    with_route(route, shards, |rig| {
+        let messages = with_ids(rig.messages(&[LARGE]));
+        rig.send_confirmed(&messages);
+        rig.send_confirmed(&messages);
+
+        rig.world.restart();
+        rig.connect(1);
+        rig.send_confirmed(&messages);
+        assert_eq!(rig.take_all(), in_all(&messages));
+        assert_eq!(rig.world.memory.large_files(), 0);
+    });
+}
+
 /// Whatever a crash has left of a message with a duplicate id, its resend leaves one copy in each
 /// target.
 pub(super) fn resend_after_crash(route: Route, shards: usize) {
@@ -143,6 +158,8 @@ pub(super) fn blocking_target(route: Route, shards: usize) {
             rig.settle();
         }
 
+        let full = rig.world.queue(&route.targets()[MIDDLE].queue());
+        assert!(full.counters.depth >= LIMIT as u64);
         if !route.source.is_deferred() {
             let outcomes = rig.outcomes(&requests);
             for target in OTHERS {
@@ -161,36 +178,45 @@ pub(super) fn blocking_target(route: Route, shards: usize) {
 
 /// A full target that rejects has the effect that the route promises, until it has capacity.
 pub(super) fn rejecting_target(route: Route, shards: usize) {
-    from_each_shard(route, shards, |rig| {
-        route.limit(rig.world, LIMIT as u64, OnFull::Reject);
-        let messages = rig.messages(&[SMALL; LIMIT + 1]);
-        let (fitting, excess) = messages.split_at(LIMIT);
-        rig.send_confirmed(fitting);
-        for target in OTHERS {
-            rig.consume(target);
-        }
+    from_each_shard(route, shards, |rig| reject_at_limit(rig, route, SMALL));
+}
 
-        let requests = rig.send(excess);
-        rig.settle();
-        let (outcome, expected) = match route.on_reject {
-            OnReject::NoneKeeps => (Outcome::Refused, in_all(fitting)),
-            OnReject::OthersKeep => (
-                Outcome::Refused,
-                [&messages[..], fitting, &messages[..]].map(numbers),
-            ),
-            OnReject::Retried => (Outcome::Confirmed, in_all(&messages)),
-        };
-        assert_eq!(rig.outcomes(&requests), [outcome]);
-        let full = rig.world.queue(&route.targets()[MIDDLE].queue());
-        assert_eq!(full.counters.depth, LIMIT as u64);
-
-        consume_until_idle(rig);
-        assert_eq!(take_all_after_retries(rig, route), expected);
-
-        let later = rig.messages(&[SMALL]);
-        rig.send_confirmed(&later);
-        assert_eq!(rig.take_all(), in_all(&later));
+pub(super) fn large_rejecting_target(route: Route, shards: usize) {
+    with_route(route, shards, |rig| {
+        reject_at_limit(rig, route, LARGE);
+        assert_eq!(rig.world.memory.large_files(), 0);
     });
+}
+
+fn reject_at_limit(rig: &mut Rig<'_>, route: Route, length: usize) {
+    route.limit(rig.world, LIMIT as u64, OnFull::Reject);
+    let messages = rig.messages(&[SMALL, SMALL, length]);
+    let (fitting, excess) = messages.split_at(LIMIT);
+    rig.send_confirmed(fitting);
+    for target in OTHERS {
+        rig.consume(target);
+    }
+
+    let requests = rig.send(excess);
+    rig.settle();
+    let (outcome, expected) = match route.on_reject {
+        OnReject::NoneKeeps => (Outcome::Refused, in_all(fitting)),
+        OnReject::OthersKeep => (
+            Outcome::Refused,
+            [&messages[..], fitting, &messages[..]].map(numbers),
+        ),
+        OnReject::Retried => (Outcome::Confirmed, in_all(&messages)),
+    };
+    assert_eq!(rig.outcomes(&requests), [outcome]);
+    let full = rig.world.queue(&route.targets()[MIDDLE].queue());
+    assert_eq!(full.counters.depth, LIMIT as u64);
+
+    consume_until_idle(rig);
+    assert_eq!(take_all_after_retries(rig, route), expected);
+
+    let later = rig.messages(&[SMALL]);
+    rig.send_confirmed(&later);
+    assert_eq!(rig.take_all(), in_all(&later));
 }
 
 /// Whenever a target is deleted, each send is answered, the other targets keep all that is
@@ -249,21 +275,30 @@ pub(super) fn large_restart(route: Route, shards: usize) {
 /// No target gets a transaction's messages before the commit or after a rollback. A commit reaches
 /// all targets.
 pub(super) fn transaction(route: Route, shards: usize) {
-    from_each_shard(route, shards, |rig| {
-        for decision in [Decision::Rollback, Decision::Commit] {
-            let messages = rig.messages(&[SMALL, MEDIUM, SMALL]);
-            rig.begin();
-            rig.send(&messages);
-            rig.settle();
-            assert_eq!(rig.take_all(), in_all(&[]));
+    from_each_shard(route, shards, |rig| roll_back_then_commit(rig, MEDIUM));
+}
 
-            let request = rig.end(decision);
-            rig.expect_confirms(&[request]);
-            if decision == Decision::Commit {
-                assert_eq!(rig.take_all(), in_all(&messages));
-            }
-        }
+pub(super) fn large_transaction(route: Route, shards: usize) {
+    with_route(route, shards, |rig| {
+        roll_back_then_commit(rig, LARGE);
+        assert_eq!(rig.world.memory.large_files(), 0);
     });
+}
+
+fn roll_back_then_commit(rig: &mut Rig<'_>, length: usize) {
+    for decision in [Decision::Rollback, Decision::Commit] {
+        let messages = rig.messages(&[SMALL, length, SMALL]);
+        rig.begin();
+        rig.send(&messages);
+        rig.settle();
+        assert_eq!(rig.take_all(), in_all(&[]));
+
+        let request = rig.end(decision);
+        rig.expect_confirms(&[request]);
+        if decision == Decision::Commit {
+            assert_eq!(rig.take_all(), in_all(&messages));
+        }
+    }
 }
 
 /// After a crash, all messages of a transaction are in all targets, or none is in any.
@@ -311,7 +346,7 @@ pub(super) fn large_stored_once(route: Route, shards: usize) {
         let messages = rig.messages(&[LARGE]);
         let writes = count_body_writes(rig, messages[0]);
         let files = rig.world.memory.large_files();
-        let most = route.source.body_writes();
+        let most = route.source.body_writes() + usize::from(route.source.spools_large_bodies());
         assert!(
             files == 1 && writes <= most,
             "{files} files and {writes} writes, limit {most}"

@@ -51,6 +51,11 @@ impl Source {
         if self == Source::Schedule { 2 } else { 1 }
     }
 
+    /// Returns whether a large body first goes to the spool, because fields follow it on the wire.
+    pub(super) fn spools_large_bodies(self) -> bool {
+        self == Source::OpenWire
+    }
+
     /// Returns how often a body may be written: once for each wait, and once for each fan-out.
     pub(super) fn body_writes(self) -> usize {
         match self {
