@@ -21,7 +21,13 @@ pub struct SortedMap<K, V> {
 impl<K, V> SortedMap<K, V> {
     /// Maximum entries per chunk, about 4 KiB. It is a power of two, so that a growing `Vec`
     /// reaches it exactly.
-    const CHUNK: usize = (2048 / size_of::<(K, V)>() + 9).next_power_of_two();
+    const CHUNK: usize = (2048 / Self::ENTRY_BYTES + 9).next_power_of_two();
+
+    /// At least 1, because it is a divisor.
+    const ENTRY_BYTES: usize = match size_of::<(K, V)>() {
+        0 => 1,
+        bytes => bytes,
+    };
 
     /// Creates an empty map without allocating.
     pub const fn new() -> Self {
@@ -125,7 +131,7 @@ impl<K, V> SortedMap<K, V> {
         if self.chunks.is_empty() {
             self.chunks.reserve_exact(1);
             // Many maps never get a second entry, and a `Vec` would begin with four.
-            let capacity = (16 / size_of::<(K, V)>() + 1).min(2);
+            let capacity = (16 / Self::ENTRY_BYTES + 1).min(2);
             self.chunks.insert(0, Vec::with_capacity(capacity));
         } else if self.chunks[chunk].len() == Self::CHUNK {
             // Ascending keys leave chunks nearly full. Some entries move, so that one removal does
