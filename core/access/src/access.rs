@@ -1,11 +1,10 @@
 //! A snapshot of the users that decides what a principal may do.
 
-use crate::user::is_in_default_host;
 use crate::{
     Error, ErrorKind, PasswordHash, Policy, Principal, Provider, Right, Rights, Role, User, Users,
     shell_word,
 };
-use packhorse_model::{Pattern, host_of, split_host};
+use packhorse_model::{FullName, Host, Pattern};
 use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU32, Ordering};
@@ -188,7 +187,7 @@ impl Access {
                 "an administrator can add it to a [[group]]".into()
             }
             // A narrower grant would take the default permissions away.
-            Some(user) if user.has_default_permissions() && is_in_default_host(address) => {
+            Some(user) if user.has_default_permissions() && Host::of(address).is_default() => {
                 format!("{grant} '#' {},{right}", user.rights(address))
             }
             Some(_) => format!("{grant} {} {right}", shell_word(address)),
@@ -246,10 +245,7 @@ impl Access {
         let mut permissions = account
             .into_iter()
             .flat_map(|user| user.permissions.iter().flatten());
-        let is_in_host = |pattern: &Pattern| {
-            let (pattern_prefix, _) = split_host(pattern.as_str());
-            pattern_prefix == prefix
-        };
+        let is_in_host = |pattern: &Pattern| FullName::parse(pattern.as_str()).is_in(prefix);
         if !self.rights(principal, prefix).is_empty()
             || permissions.any(|(pattern, _)| is_in_host(pattern))
         {
@@ -257,7 +253,7 @@ impl Access {
         }
 
         let name = principal.name();
-        let host = host_of(prefix);
+        let host = Host::of(prefix).name();
         let pattern = shell_word(&format!("{prefix}#"));
         let grant = format!(
             "packhorse permission grant {} {pattern} all",

@@ -1,7 +1,7 @@
 //! One user: credentials, permissions and limits.
 
 use crate::{Error, ErrorKind, Right, Rights, Role};
-use packhorse_model::{NAME_LIMIT_BYTES, Pattern, holds_private_letters, split_host};
+use packhorse_model::{FullName, Host, NAME_LIMIT_BYTES, Pattern, holds_private_letters};
 use packhorse_sasl::scram::{self, Key, Verifier};
 use std::collections::BTreeMap;
 use std::fmt;
@@ -107,10 +107,12 @@ impl User {
             return false;
         };
 
-        let (host_prefix, _) = split_host(address);
-        let default_exchange = (host_prefix, DEFAULT_EXCHANGE);
+        let host = Host::of(address);
         let is_granted = permissions.iter().any(|(pattern, rights)| {
-            rights.contains(Right::Send) && split_host(pattern.as_str()) == default_exchange
+            let granted = FullName::parse(pattern.as_str());
+            rights.contains(Right::Send)
+                && granted.host() == host
+                && granted.local() == DEFAULT_EXCHANGE
         });
         is_granted && !packhorse_model::is_system_queue(address) && !holds_private_letters(address)
     }
@@ -125,7 +127,7 @@ impl User {
         if self.role == Role::User && packhorse_model::is_system_queue(address) {
             return Rights::default();
         }
-        if self.has_default_permissions() && !is_in_default_host(address) {
+        if self.has_default_permissions() && !Host::of(address).is_default() {
             return Rights::default();
         }
 
@@ -223,12 +225,6 @@ impl User {
         self.tokens.insert(name.into(), token);
         Ok(())
     }
-}
-
-/// Returns whether an address belongs to the virtual host `/`, whose names have no prefix.
-pub(crate) fn is_in_default_host(address: &str) -> bool {
-    let (host_prefix, _) = split_host(address);
-    host_prefix.is_empty()
 }
 
 /// Checks that every mechanism can carry the name of a user or token, as `kind` says.

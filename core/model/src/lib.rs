@@ -54,5 +54,5 @@ pub use sorted::{SortedMap, SortedSet, sort_by, sort_by_key};
 pub use temporary::Temporary;
 pub use time::{BrokerClock, Now};
 pub use transaction::{BrokerId, ClientSession, Purpose, Resolution, Token, TxnId};
-pub use virtual_host::{host_of, host_prefix, split_host};
+pub use virtual_host::{FullName, Host, host_of, host_prefix, split_host};
 pub use xid::{PART_LIMIT_BYTES as XID_PART_LIMIT_BYTES, Xid, XidError};

@@ -1,8 +1,8 @@
 //! Address patterns: `.` separates segments, `*` matches one segment and `#` any number of them.
-//! No wildcard reaches into another [virtual host](split_host).
+//! No wildcard reaches into another [virtual host](Host).
 
+use crate::Host;
 use crate::address::{Address, AddressError, QueueName};
-use crate::split_host;
 use alloc::string::String;
 use alloc::vec::Vec;
 use core::fmt;
@@ -119,7 +119,7 @@ impl Pattern {
 
     /// As [`Pattern::matches`], but `*` matches only the segments that satisfy `is_single`.
     fn matches_where(&self, name: &str, is_single: impl Fn(&str) -> bool) -> bool {
-        if split_host(self.as_str()).0 != split_host(name).0 {
+        if Host::of(self.as_str()) != Host::of(name) {
             return false;
         }
 

@@ -13,7 +13,7 @@ use futures_util::future::try_join_all;
 use packhorse_access::Users;
 use packhorse_api::routing::{Vhost, VhostArguments, VhostPage};
 use packhorse_broker::{Command, Reply, RoutingCommand, RoutingReply, VirtualHost};
-use packhorse_model::host_prefix;
+use packhorse_model::{FullName, Host, host_prefix};
 
 /// Deletions in flight on each shard. They share flushes.
 const CONCURRENT: usize = 256;
@@ -133,7 +133,7 @@ pub(crate) async fn delete_vhost(State(app): Shared, request: ApiRequest) -> Sta
     let name = request.name()?;
     let caller = &request.caller;
     let prefix = host_prefix(&name);
-    let is_forced = request.query.flag("force")? && !prefix.is_empty();
+    let is_forced = request.query.flag("force")? && !Host::of(&prefix).is_default();
 
     let mut attempts = 0;
     let answer = loop {
@@ -165,7 +165,7 @@ fn revoke_permissions(users: &mut Users, prefix: &str) -> Result<(), packhorse_a
     let names: Vec<_> = users.iter().map(|(name, _)| name.to_owned()).collect();
     for name in names {
         if let Some(permissions) = &mut users.get_mut(&name)?.permissions {
-            permissions.retain(|pattern, _| !pattern.as_str().starts_with(prefix));
+            permissions.retain(|pattern, _| !FullName::parse(pattern.as_str()).is_in(prefix));
         }
     }
     Ok(())
@@ -186,7 +186,8 @@ async fn check_none_in_doubt(app: &App, prefix: &str) -> Result<(), Problem> {
             let Reply::Queues(mut page) = reply else {
                 return Err(refusal(reply));
             };
-            page.queues.retain(|queue| queue.name.starts_with(prefix));
+            page.queues
+                .retain(|queue| FullName::parse(&queue.name).is_in(prefix));
 
             for queue in &page.queues {
                 if queue.counters.prepared_in + queue.counters.prepared_out > 0 {
@@ -223,7 +224,7 @@ async fn delete_queues(app: &App, caller: &Caller, prefix: &str) -> Result<bool,
             .queues
             .into_iter()
             .map(|queue| queue.name)
-            .filter(|name| name.starts_with(prefix));
+            .filter(|name| FullName::parse(name).is_in(prefix));
 
         for name in names {
             let command = RoutingCommand::QueueDelete {

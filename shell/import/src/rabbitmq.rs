@@ -4,7 +4,7 @@ mod policies;
 mod users;
 
 use crate::{Check, source};
-use packhorse_model::{host_prefix, split_host};
+use packhorse_model::{FullName, host_prefix};
 use policies::Policies;
 use serde_json::{Map, Value, json};
 use std::collections::BTreeSet;
@@ -159,7 +159,7 @@ impl Translator<'_> {
     /// Returns whether the name would put a queue or an exchange into another virtual host, and if
     /// so lists it.
     fn leaves_host(&mut self, kind: &str, item: &Value) -> bool {
-        let leaves = split_host(&full_name(item, "name")).0 != host_prefix(host(item));
+        let leaves = !FullName::parse(&full_name(item, "name")).is_in(&host_prefix(host(item)));
         if leaves {
             self.omit(
                 &describe(kind, item),
@@ -334,7 +334,7 @@ impl Translator<'_> {
 
         for (kind, name) in [("exchange", &source), (kind, &destination)] {
             let is_predefined =
-                kind == "exchange" && users::PREDEFINED.contains(&split_host(name).1);
+                kind == "exchange" && users::PREDEFINED.contains(&FullName::parse(name).local());
             if !is_predefined && !self.defined.contains(&(kind, name.clone())) {
                 return self.omit(&what, &format!("{kind} {name:?} is not imported"));
             }

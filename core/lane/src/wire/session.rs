@@ -5,7 +5,7 @@ use crate::{Lineage, Tag, wire_enum, wire_struct};
 use alloc::boxed::Box;
 use alloc::string::String;
 use alloc::vec::Vec;
-use packhorse_model::{BrokerId, QueueId, QueueName};
+use packhorse_model::{BrokerId, Host, QueueId, QueueName};
 
 wire_enum! {
     /// A frame for the broker as a whole.
@@ -87,7 +87,7 @@ impl Terms {
 
         // A pattern matches only within its own virtual host. `#` is recognized by matching the empty name.
         let is_included = self.include.matches(name)
-            || (is_cluster && has_host_prefix(name) && self.include.matches(""));
+            || (is_cluster && !Host::of(name).is_default() && self.include.matches(""));
         if !is_included || self.exclude.matches(name) {
             return false;
         }
@@ -104,12 +104,6 @@ impl Terms {
             ..self
         }
     }
-}
-
-/// Returns whether a queue belongs to a virtual host other than the default one.
-fn has_host_prefix(queue: &str) -> bool {
-    let (prefix, _) = packhorse_model::split_host(queue);
-    !prefix.is_empty()
 }
 
 wire_struct! {

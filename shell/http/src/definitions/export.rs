@@ -11,7 +11,7 @@ use packhorse_api::routing::VhostArguments;
 use packhorse_broker::{
     Command, NetworkCommand, QueueReport, Reply, SettingsCommand, TopicCommand, TopicReply,
 };
-use packhorse_model::{Address, QueueName, ShardId, SortedMap, is_system_queue, split_host};
+use packhorse_model::{Address, FullName, QueueName, ShardId, SortedMap, is_system_queue};
 use serde_json::{Map, Value, json};
 
 /// Returns everything that outlasts a restart and is not from the configuration file.
@@ -186,7 +186,9 @@ pub(super) fn table(definition: Definition) -> Option<String> {
         {
             return None;
         }
-        Definition::Exchange(exchange) if split_host(&exchange.name).1.starts_with("amq.") => {
+        Definition::Exchange(exchange)
+            if FullName::parse(&exchange.name).local().starts_with("amq.") =>
+        {
             return None;
         }
         Definition::Vhost(host) => ("vhost", host.name.clone(), limits_of(&host)),

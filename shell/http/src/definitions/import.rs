@@ -14,7 +14,7 @@ use packhorse_broker::{
     Command, ForwardingRule, MessageCommand, NetworkCommand, Reply, RoutingCommand,
     SettingsCommand, TopicCommand, TopicReply,
 };
-use packhorse_model::{PolicySetting, SortedMap, SortedSet, host_of, split_host};
+use packhorse_model::{FullName, Host, PolicySetting, SortedMap, SortedSet};
 use serde_json::Map;
 
 /// Returns the settings of a definition that an import can change.
@@ -217,10 +217,16 @@ fn check_references(wanted: &[(usize, Definition)], current: &[Definition]) -> R
             .map(Definition::identity),
     );
 
-    let host =
-        |name: &str| (!split_host(name).0.is_empty()).then(|| format!("vhost {:?}", host_of(name)));
+    let host = |name: &str| {
+        let host = Host::of(name);
+        if host.is_default() {
+            None
+        } else {
+            Some(format!("vhost {:?}", host.name()))
+        }
+    };
     let exchange = |name: &str| {
-        if split_host(name).1.starts_with("amq.") {
+        if FullName::parse(name).local().starts_with("amq.") {
             host(name)
         } else {
             Some(format!("exchange {name:?}"))

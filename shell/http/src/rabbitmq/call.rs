@@ -11,7 +11,7 @@ use crate::service::{self, Client};
 use axum::extract::Request;
 use packhorse_access::Role;
 use packhorse_api::{Page, Response};
-use packhorse_model::{host_prefix, split_host};
+use packhorse_model::{FullName, Host, host_prefix};
 use serde_json::{Map, Value};
 use std::sync::Arc;
 
@@ -90,12 +90,12 @@ impl Call {
     /// user.
     pub(super) async fn qualify(&self, host: &str, name: &str) -> Result<String, Problem> {
         let prefix = host_prefix(host);
-        let full = host_prefix(host) + name;
+        let full = Host::of(&prefix).qualify(name);
         self.app()
             .node
             .access()
             .authorize_host(self.caller.principal(), &prefix)?;
-        if split_host(&full).0 != prefix || !self.has_vhost(host).await? {
+        if !FullName::parse(&full).is_in(&prefix) || !self.has_vhost(host).await? {
             let detail = format!("there is no virtual host {host:?} with the name {name:?}");
             return Err(Problem::not_found("vhost-not-found", detail));
         }

@@ -10,7 +10,7 @@ use packhorse_access::Role;
 use packhorse_api::field;
 use packhorse_api::routing::{Binding, Exchange, ExchangeArguments};
 use packhorse_broker::{BindingDefinition, ExchangeDefinition, RoutingCommand};
-use packhorse_model::{DuplicateId, host_of, host_prefix, split_host};
+use packhorse_model::{DuplicateId, FullName, Host, host_prefix};
 use serde_json::{Value, json};
 
 /// The virtual host, the source, `q` or `e`, and the destination.
@@ -29,15 +29,18 @@ fn show(exchange: &Exchange) -> Value {
 
     let mut arguments = serde_json::Map::new();
     if let Some(alternate) = alternate {
-        arguments.insert("alternate-exchange".into(), split_host(alternate).1.into());
+        arguments.insert(
+            "alternate-exchange".into(),
+            FullName::parse(alternate).local().into(),
+        );
     }
     if *delayed {
         arguments.insert("x-delayed-type".into(), kind.as_str().into());
     }
 
     json!({
-        "name": split_host(name).1,
-        "vhost": host_of(name),
+        "name": FullName::parse(name).local(),
+        "vhost": Host::of(name).name(),
         "type": if *delayed { "x-delayed-message" } else { kind },
         "durable": durable,
         "auto_delete": auto_delete,
@@ -50,7 +53,9 @@ async fn fetch(call: &Call, prefix: Option<&str>) -> Result<Vec<Exchange>, Probl
     let mut all = call
         .list(routes::list_exchanges(), prefix.unwrap_or_default())
         .await?;
-    all.retain(|exchange| prefix.is_none_or(|prefix| prefix == split_host(&exchange.name).0));
+    all.retain(|exchange| {
+        prefix.is_none_or(|prefix| FullName::parse(&exchange.name).is_in(prefix))
+    });
     Ok(all)
 }
 
@@ -124,9 +129,9 @@ fn properties_key(BindingDefinition { key, arguments, .. }: &BindingDefinition) 
 
 pub(super) fn show_binding(binding: &BindingDefinition) -> Value {
     json!({
-        "source": split_host(&binding.source).1,
-        "vhost": host_of(&binding.destination),
-        "destination": split_host(&binding.destination).1,
+        "source": FullName::parse(&binding.source).local(),
+        "vhost": Host::of(&binding.destination).name(),
+        "destination": FullName::parse(&binding.destination).local(),
         "destination_type": if binding.to_exchange { "exchange" } else { "queue" },
         "routing_key": binding.key,
         "arguments": show_arguments(&binding.arguments),
@@ -137,7 +142,7 @@ pub(super) fn show_binding(binding: &BindingDefinition) -> Value {
 /// Returns the binding that every queue has from the default exchange.
 fn implicit_binding(queue: String) -> BindingDefinition {
     let mut binding = BindingDefinition::default();
-    binding.key = split_host(&queue).1.into();
+    binding.key = FullName::parse(&queue).local().into();
     binding.destination = queue;
     binding
 }
@@ -196,7 +201,7 @@ pub(super) async fn between(
         RoutingCommand::BindingsTo(call.qualify(host, to).await?, kind == "e"),
     )
     .await?;
-    all.retain(|binding| split_host(&binding.source).1 == from);
+    all.retain(|binding| FullName::parse(&binding.source).local() == from);
     Ok(all)
 }
 

@@ -10,7 +10,7 @@ use base64::prelude::{BASE64_STANDARD, Engine};
 use packhorse_access::Right;
 use packhorse_api::field;
 use packhorse_api::messages::{Message, MessageFields};
-use packhorse_model::split_host;
+use packhorse_model::FullName;
 use serde_json::{Map, Value, json};
 
 const MAX_COUNT: u64 = 100;
@@ -194,7 +194,7 @@ fn show(request: &Value, queue: &str, message: Message) -> Result<Value, Problem
         "properties": properties,
         "exchange": annotation("x-exchange").unwrap_or_default(),
         "redelivered": is_redelivered,
-        "routing_key": annotation("x-routing-key").unwrap_or(split_host(queue).1),
+        "routing_key": annotation("x-routing-key").unwrap_or(FullName::parse(queue).local()),
     }))
 }
 

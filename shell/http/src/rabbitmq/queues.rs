@@ -9,7 +9,7 @@ use crate::routes;
 use axum::http::StatusCode;
 use packhorse_api::queues::{Counts, Queue};
 use packhorse_broker::{QueueDeclaration, RoutingCommand};
-use packhorse_model::{host_of, is_system_queue, split_host};
+use packhorse_model::{FullName, Host, is_system_queue};
 use serde_json::{Map, Value, json};
 
 /// Returns RabbitMQ's message counts. They omit delayed messages, which RabbitMQ keeps outside the
@@ -35,7 +35,7 @@ pub(super) async fn fetch(call: &Call, prefix: Option<&str>) -> Result<Vec<Queue
         .await?;
     all.retain(|queue| {
         !is_system_queue(&queue.name)
-            && prefix.is_none_or(|prefix| prefix == split_host(&queue.name).0)
+            && prefix.is_none_or(|prefix| FullName::parse(&queue.name).is_in(prefix))
     });
     Ok(all)
 }
@@ -54,8 +54,8 @@ fn show(call: &Call, queue: &Queue, declared: Option<&QueueDeclaration>) -> Valu
         .into_iter()
         .partition(|(name, _)| name.starts_with("x-"));
     let mut shown = json!({
-        "name": split_host(&queue.name).1,
-        "vhost": host_of(&queue.name),
+        "name": FullName::parse(&queue.name).local(),
+        "vhost": Host::of(&queue.name).name(),
         "node": call.app().node.name,
         "type": kind,
         "durable": declared.is_none_or(|declaration| declaration.durable),

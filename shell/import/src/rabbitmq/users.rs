@@ -2,7 +2,7 @@
 //! more.
 
 use super::{Translator, host, list, text};
-use packhorse_model::{Pattern, host_prefix, split_host};
+use packhorse_model::{FullName, Pattern, host_prefix};
 use regex_lite::Regex;
 use serde_json::{Value, json};
 use std::collections::BTreeMap;
@@ -168,12 +168,12 @@ fn grants(translator: &mut Translator<'_>, root: &Value, permission: &Value) -> 
 fn defined_names(translator: &Translator<'_>, prefix: &str) -> Vec<String> {
     let mut names = Vec::from(PREDEFINED.map(String::from));
     for (kind, full_name) in &translator.defined {
-        let (own_prefix, name) = split_host(full_name);
+        let name = FullName::parse(full_name);
         if matches!(*kind, "queue" | "exchange")
-            && own_prefix == prefix
-            && !name.contains(['*', '#'])
+            && name.is_in(prefix)
+            && !name.local().contains(['*', '#'])
         {
-            names.push(name.into());
+            names.push(name.local().into());
         }
     }
     names
