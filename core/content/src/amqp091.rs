@@ -49,7 +49,7 @@ fn extras<'a>(view: &MessageView<'a>) -> Option<Properties<'a>> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::stomp::{Delivery, Outgoing};
+    use crate::view::{Delivery, Outgoing};
     use packhorse_amqp091::{Table, Value};
 
     #[test]

@@ -18,7 +18,7 @@ pub use times::read_times;
 pub(crate) use times::{DELIVERY_TIME, delivery_time, expire_at, has_stale_expiry};
 
 use super::derived::FAILURE_CAUSE;
-use super::stomp::Target;
+use super::view::Target;
 use crate::{Error, ErrorKind};
 use bytes::Bytes;
 use packhorse_amqp10::Limits;

@@ -4,7 +4,7 @@
 use crate::amqp10::{self, DUPLICATE_ID};
 use crate::openwire;
 use crate::schedule::{ANNOTATION_PREFIX, JOB_ID, PREFIX};
-use crate::stomp::Target;
+use crate::view::Target;
 use packhorse_amqp10::codec::{self, Properties, ValueWriter};
 use packhorse_amqp10::message::{self, BodySection, MessageView, Section};
 use packhorse_model::{ContentFormat, Head, HeadFlags};

@@ -2,7 +2,7 @@
 //! them from here.
 
 use super::amqp10::added_annotation;
-use super::stomp::Target;
+use super::view::Target;
 use bytes::Bytes;
 use packhorse_amqp10::codec::{self, ValueWriter};
 use packhorse_amqp10::message::MessageView;

@@ -2,7 +2,7 @@
 
 use super::artemis::{ORIGINAL_ADDRESS, ORIGINAL_QUEUE};
 use super::derived::{self, FAILURE_CAUSE, ORIGINAL_EXPIRATION};
-use super::stomp::Target;
+use super::view::Target;
 use super::{amqp10, openwire};
 use packhorse_amqp10::Limits;
 use packhorse_amqp10::message::MessageView;

@@ -10,6 +10,7 @@
 //! # Main types
 //!
 //! * [`MessageFields`] is a stored message as selectors and message groups see it.
+//! * [`view::Outgoing`] is a stored message as its fields and a flat body, for any protocol.
 //! * [`stream::Converter`] converts a message that is too large to convert in memory.
 //! * [`StoredMessage`] and [`NewMessage`] are the messages that operators read and write.
 //! * [`Error`] says why a message cannot be stored or converted.
@@ -32,7 +33,9 @@ mod operator;
 pub mod schedule;
 pub mod stomp;
 pub mod stream;
+pub mod table;
 mod trace;
+pub mod view;
 
 /// The annotations in an overlay are stored as an AMQP 1.0 map.
 pub use amqp10::{FIELDS_BYTES, merge_annotations};

@@ -20,7 +20,7 @@ pub(crate) use values::{Scalar, body_scalar, display, property, property_text, p
 
 use super::amqp10::{self, DUPLICATE_ID};
 use super::derived::FAILURE_CAUSE;
-use super::stomp::Target;
+use super::view::Target;
 use super::{FIELDS_BYTES, schedule};
 use crate::{Error, ErrorKind};
 use packhorse_model::{

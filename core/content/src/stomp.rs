@@ -4,12 +4,9 @@ mod incoming;
 mod json_map;
 mod outgoing;
 
-pub(crate) use incoming::correlation_id;
-pub use incoming::{Arrival, Body, Incoming};
+pub use crate::view::{Arrival, Delivery, Outgoing, Target};
+pub use incoming::{Body, Incoming};
 pub use json_map::{TRANSFORMATION, check_transformation, transform};
-pub use outgoing::{Delivery, Outgoing};
-
-use packhorse_model::Temporary;
 
 /// Returns whether a header has a meaning of its own, so that it is a property in neither
 /// direction.
@@ -41,65 +38,4 @@ fn is_reserved(name: &str) -> bool {
         "type",
     ];
     RESERVED.contains(&name)
-}
-
-/// A queue or a topic. It displays as a STOMP destination.
-#[derive(Clone, Copy, Debug)]
-pub struct Target<'a> {
-    /// The name without a prefix.
-    pub name: &'a str,
-    /// Whether it names a topic.
-    pub is_topic: bool,
-}
-
-impl<'a> Target<'a> {
-    /// What precedes the name of another connection's temporary queue and topic, as in ActiveMQ
-    /// Classic.
-    const REMOTE: [&'static str; 2] = ["/remote-temp-queue/", "/remote-temp-topic/"];
-    const PREFIXES: [[&'static str; 2]; 4] = [
-        ["/queue/", "/topic/"],
-        ["queue://", "topic://"],
-        ["/queues/", "/topics/"],
-        Target::REMOTE,
-    ];
-
-    /// Parses a destination. A name without a prefix is a topic if `bare_is_topic`.
-    pub fn parse(text: &'a str, bare_is_topic: bool) -> Target<'a> {
-        let strip = |prefix: &str, is_topic| {
-            Some(Target {
-                name: text.strip_prefix(prefix)?,
-                is_topic,
-            })
-        };
-        let prefixed = Target::PREFIXES
-            .iter()
-            .find_map(|[queue, topic]| strip(queue, false).or(strip(topic, true)));
-        prefixed.unwrap_or(Target {
-            name: text,
-            is_topic: bare_is_topic,
-        })
-    }
-
-    /// Returns the destination as an OpenWire client prints it, which is how selectors see it.
-    pub(crate) fn jms_name(self) -> String {
-        const SCHEMES: [&str; 4] = ["queue://", "topic://", "temp-queue://", "temp-topic://"];
-        [SCHEMES[self.jms_kind() as usize], self.name].concat()
-    }
-
-    /// Returns the value of `x-opt-jms-dest` and `x-opt-jms-reply-to`: 0 for a queue, 1 for a
-    /// topic, and 2 and 3 for temporary ones.
-    pub(crate) fn jms_kind(self) -> i8 {
-        match Temporary::parse(self.name) {
-            Some(temporary) => 2 + i8::from(temporary.is_topic),
-            None => i8::from(self.is_topic),
-        }
-    }
-}
-
-impl std::fmt::Display for Target<'_> {
-    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        let prefixes = [Target::PREFIXES[0], Target::REMOTE];
-        let prefix = prefixes.as_flattened()[self.jms_kind() as usize];
-        write!(f, "{prefix}{}", self.name)
-    }
 }

@@ -2,7 +2,7 @@
 
 use super::{Buffers, EXCHANGE, EXTRAS, Envelope, ROUTING_KEY, keys, queue_of};
 use crate::classic::copy_entries;
-use crate::stomp::{Arrival, correlation_id};
+use crate::view::{Arrival, correlation_id};
 use crate::{Error, ErrorKind, amqp10};
 use packhorse_amqp10::Limits;
 use packhorse_amqp10::codec::{self, MessageId, ValueWriter};

@@ -3,7 +3,7 @@
 use super::{DIRECT_REPLY_TO, EXCHANGE, Envelope, ROUTING_KEY, extras};
 use crate::amqp10::{DUPLICATE_ID, jms_correlation_id};
 use crate::openwire::property_text;
-use crate::stomp::Outgoing;
+use crate::view::Outgoing;
 use packhorse_amqp10::codec::{Data, MessageId};
 use packhorse_amqp091::{Properties, Table, Value};
 use packhorse_model::Temporary;

@@ -3,8 +3,8 @@
 use super::body::{self, put_amqp10};
 use super::{Buffers, KINDS, MESSAGE_TYPE, PREFIXES, RAW_KIND};
 use crate::amqp10::{self, JAVA_OBJECT, OCTET_STREAM};
-use crate::stomp::{Arrival, Target, correlation_id};
 use crate::stream::{CHUNK_BYTES, CoreBody, CoreLimits, Importer};
+use crate::view::{Arrival, Target, correlation_id};
 use crate::{Error, ErrorKind};
 use bytes::Bytes;
 use packhorse_amqp10::Limits;

@@ -5,8 +5,8 @@ use super::{Buffers, ORIGINAL_ADDRESS, ORIGINAL_QUEUE, PREFIXES, RAW_KIND, parse
 use crate::amqp10::{self, jms_correlation_id, jms_message_id};
 use crate::derived::{self, FAILURE_CAUSE};
 use crate::openwire::{body_scalar, property as property_scalar};
-use crate::stomp::{Delivery, Target};
 use crate::stream::Outline;
+use crate::view::{Delivery, Target};
 use packhorse_amqp10::Limits;
 use packhorse_amqp10::codec::{self, MessageId};
 use packhorse_amqp10::message::MessageView;

@@ -1,7 +1,7 @@
 //! The fields of a stored OpenWire message, with the values that selectors see on ActiveMQ Classic.
 
 use super::{delivery_time, target, user_id, values};
-use crate::stomp::Target;
+use crate::view::Target;
 use packhorse_openwire::{Map, Message, Primitive, Text};
 use packhorse_selector::{Field, Value};
 

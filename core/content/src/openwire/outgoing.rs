@@ -4,7 +4,7 @@ use super::{Strings, check_destination, from_amqp10, is_temporary, target, tempo
 use crate::Error;
 use crate::derived::{self, FAILURE_CAUSE, ORIGINAL_EXPIRATION};
 use crate::schedule;
-use crate::stomp::Target;
+use crate::view::Target;
 use packhorse_model::{BrokerId, ContentFormat, DeadLetter, EntryKey, Head, Overlay, Temporary};
 use packhorse_openwire::{Destination, DestinationKind, Map, MapWriter, Message, Primitive};
 

@@ -1,13 +1,14 @@
 //! From a `SEND` frame to stored content.
 
+use super::is_reserved;
 use super::json_map::TRANSFORMATION_ERROR;
-use super::{Target, is_reserved};
+use crate::view::{Arrival, Target, correlation_id};
 use crate::{Error, ErrorKind};
 use crate::{amqp10, schedule};
 use packhorse_amqp10::Limits;
 use packhorse_amqp10::codec::{self, MessageId, Properties, ValueWriter};
 use packhorse_amqp10::message::{self, MessageView, Section};
-use packhorse_model::{DuplicateId, Head};
+
 use packhorse_stomp::{Frame, HeaderError};
 
 /// The values of `x-opt-jms-msg-type`.
@@ -39,15 +40,6 @@ impl Body {
             Some(kind) => Err(HeaderError::invalid("amq-msg-type", "text or bytes", kind).into()),
         }
     }
-}
-
-/// What the broker needs to know about a message beside its content.
-#[derive(Clone, Copy, Debug)]
-pub struct Arrival {
-    /// The message's head.
-    pub head: Head,
-    /// The duplicate id that the producer gave it.
-    pub duplicate_id: Option<DuplicateId>,
 }
 
 /// A `SEND` frame, and what its connection adds to it.
@@ -222,15 +214,4 @@ impl Incoming<'_> {
             schedule::Schedule::read("header", |name| self.frame.get(name).map(Into::into))?;
         Ok(schedule.head_delay_ms())
     }
-}
-
-/// Gives an id that is not a string its type back, if the text is exactly how a `MESSAGE` frame
-/// shows that id.
-pub(crate) fn correlation_id<'a>(text: &'a str, binary: &'a mut Vec<u8>) -> MessageId<'a> {
-    let is_exact = |id: &MessageId<'_>| {
-        !matches!(id, MessageId::String(_)) && amqp10::jms_correlation_id(*id) == text
-    };
-    amqp10::typed_id(text, binary)
-        .filter(is_exact)
-        .unwrap_or(MessageId::String(text))
 }
