@@ -1,177 +1,62 @@
-//! A trie of patterns, with one edge per segment.
+//! Finds the patterns that match the name of a queue or topic.
 
-use alloc::borrow::Cow;
-use alloc::collections::{BTreeMap, BTreeSet};
+use crate::path::Path;
+use crate::trie::{Search, Trie};
 use alloc::vec::Vec;
-use packhorse_model::{Pattern, QueueName, split_host};
-
-/// Identifies a node of the trie. Numbers are never reused.
-type Node = u64;
-
-const ROOT: Node = 0;
+use packhorse_model::{Pattern, QueueName, SortedSet};
+use smallvec::SmallVec;
 
 /// Values that are bound to patterns. A pattern may have several values.
 #[derive(Debug)]
 pub struct Bindings<V> {
-    /// All edges in one map, by parent and segment, because most nodes have a single child.
-    edges: BTreeMap<(Node, Cow<'static, str>), Edge>,
-    values: BTreeMap<Node, BTreeSet<V>>,
-    last_node: Node,
-}
-
-#[derive(Debug)]
-struct Edge {
-    child: Node,
-    /// The bindings whose pattern passes through this edge.
-    uses: usize,
+    trie: Trie<SortedSet<V>>,
 }
 
 impl<V> Default for Bindings<V> {
     fn default() -> Self {
         Bindings {
-            edges: BTreeMap::new(),
-            values: BTreeMap::new(),
-            last_node: ROOT,
+            trie: Trie::default(),
         }
     }
 }
 
-impl<V: Copy + Ord> Bindings<V> {
+impl<V: Ord> Bindings<V> {
     /// Binds `value` to `pattern`, unless it is bound to it already.
     pub fn insert(&mut self, pattern: &Pattern, value: V) {
-        let values = self
-            .find(pattern.as_str())
-            .and_then(|node| self.values.get(&node));
-        if values.is_some_and(|values| values.contains(&value)) {
-            return;
-        }
-
-        let mut node = ROOT;
-        for segment in pattern.as_str().split('.') {
-            let edge = self
-                .edges
-                .entry((node, Cow::Owned(segment.into())))
-                .or_insert_with(|| {
-                    self.last_node += 1;
-                    Edge {
-                        child: self.last_node,
-                        uses: 0,
-                    }
-                });
-            edge.uses += 1;
-            node = edge.child;
-        }
-        self.values.entry(node).or_default().insert(value);
+        self.trie.bind(Path::of_name(pattern.as_name()), value);
     }
 
     /// Removes a binding, and the nodes that only it has used.
     pub fn remove(&mut self, pattern: &Pattern, value: V) {
-        let Some(end) = self.find(pattern.as_str()) else {
-            return;
-        };
-        let Some(values) = self.values.get_mut(&end) else {
-            return;
-        };
-        if !values.remove(&value) {
-            return;
-        }
-        if values.is_empty() {
-            self.values.remove(&end);
-        }
-
-        let mut node = ROOT;
-        for segment in pattern.as_str().split('.') {
-            let key = (node, Cow::Owned(segment.into()));
-            let edge = self.edges.get_mut(&key).expect("the pattern was found");
-            edge.uses -= 1;
-            node = edge.child;
-            if edge.uses == 0 {
-                self.edges.remove(&key);
-            }
-        }
+        self.trie.unbind(Path::of_name(pattern.as_name()), &value);
     }
 
+    /// Borrows the values of all patterns that match `name`, in ascending order. It allocates only
+    /// for more than 16 values, or if more than 32 patterns match a part of the name.
+    pub fn iter_matching(&self, name: &QueueName) -> impl Iterator<Item = &V> + use<'_, V> {
+        let path = Path::of_name(name);
+        let mut found = SmallVec::<[&V; 16]>::new();
+        if name.is_temporary() {
+            found.extend(self.trie.bound_to(path));
+        } else {
+            self.trie
+                .visit_matching(path, &mut Search::default(), |values| found.extend(values));
+        }
+
+        found.sort_unstable();
+        found.into_iter()
+    }
+}
+
+impl<V: Copy + Ord> Bindings<V> {
     /// Returns the values of the pattern that is spelled `name`.
     pub fn exact(&self, name: &QueueName) -> impl Iterator<Item = V> + use<'_, V> {
-        self.find(name.as_str())
-            .and_then(|node| self.values.get(&node))
-            .into_iter()
-            .flatten()
-            .copied()
+        self.trie.bound_to(Path::of_name(name)).copied()
     }
 
     /// Returns the values of all patterns that match `name`.
-    ///
-    /// All partial matches advance together, one segment at a time, so that no pattern causes
-    /// backtracking.
     pub fn matching(&self, name: &QueueName) -> Vec<V> {
-        if name.is_temporary() {
-            return self.exact(name).collect();
-        }
-
-        // No wildcard matches the segment that names a virtual host.
-        let (prefix, local_name) = split_host(name.as_str());
-        let host = match prefix.strip_suffix('.') {
-            Some(segment) => self.child(ROOT, segment),
-            None => Some(ROOT),
-        };
-        let Some(host) = host else {
-            return Vec::new();
-        };
-
-        // Each state is a node, and whether a `#` leads to it, which can take any further segment
-        // as well.
-        let mut states = BTreeSet::new();
-        self.enter(host, &mut states);
-        for segment in local_name.split('.') {
-            for (node, repeats) in core::mem::take(&mut states) {
-                if repeats {
-                    states.insert((node, true));
-                }
-                if segment != "#"
-                    && let Some(child) = self.child(node, segment)
-                {
-                    self.enter(child, &mut states);
-                }
-                if let Some(child) = self.child(node, "*") {
-                    self.enter(child, &mut states);
-                }
-            }
-        }
-
-        let mut values: Vec<_> = states
-            .iter()
-            .filter_map(|(node, _)| self.values.get(node))
-            .flatten()
-            .copied()
-            .collect();
-        values.sort_unstable();
-        values
-    }
-
-    /// Adds a node to the states, with the nodes behind it that a `#` reaches without taking a
-    /// segment.
-    fn enter(&self, mut node: Node, states: &mut BTreeSet<(Node, bool)>) {
-        states.insert((node, false));
-        while let Some(child) = self.child(node, "#") {
-            states.insert((child, true));
-            node = child;
-        }
-    }
-
-    fn find(&self, pattern: &str) -> Option<Node> {
-        pattern
-            .split('.')
-            .try_fold(ROOT, |node, segment| self.child(node, segment))
-    }
-
-    fn child(&self, node: Node, segment: &str) -> Option<Node> {
-        // The map is covariant, so a key that borrows its segment can be compared with the stored
-        // ones.
-        let edges: &BTreeMap<(Node, Cow<'_, str>), Edge> = &self.edges;
-        edges
-            .get(&(node, Cow::Borrowed(segment)))
-            .map(|edge| edge.child)
+        self.iter_matching(name).copied().collect()
     }
 }
 
@@ -195,7 +80,7 @@ mod tests {
             .iter()
             .zip(0..)
             .for_each(|(pattern, value)| bindings.remove(pattern, value));
-        assert!(bindings.edges.is_empty() && bindings.values.is_empty());
+        assert!(bindings.trie.has_only_root());
     }
 
     #[test]
@@ -207,6 +92,10 @@ mod tests {
 
         let topic = QueueName::new("vhost:a.x").unwrap();
         assert_eq!(bindings.matching(&topic), ["vhost:a.#"]);
+
+        // Without a dot, this is a name in the default host.
+        let topic = QueueName::new("vhost:a").unwrap();
+        assert_eq!(bindings.matching(&topic), ["#"]);
     }
 
     #[test]

@@ -1,114 +1,44 @@
-//! The binding keys of all exchanges, as a trie in a hash table. A node is the digest of its parent
-//! and its segment, so a step costs the same however many bindings there are.
+//! Finds the bindings of an exchange that match a routing key.
 
-use alloc::vec::Vec;
-use packhorse_model::{Map, Seed, SortedSet};
-
-type NodeId = (u64, u64);
-
-#[derive(Debug)]
-struct Node<V> {
-    /// The bindings that pass through or end here.
-    uses: usize,
-    /// A `*` has followed this node at some time. Otherwise a search need not look for one.
-    has_star: bool,
-    /// As `has_star`, for `#`.
-    has_hash: bool,
-    values: SortedSet<V>,
-}
+use crate::path::Path;
+use crate::trie::{Search, Trie};
+use packhorse_model::{Seed, SortedSet};
 
 /// Values that are bound to an exchange by a key.
 #[derive(Debug)]
 pub struct Keys<V> {
-    seed: Seed,
-    nodes: Map<NodeId, Node<V>>,
+    trie: Trie<SortedSet<V>>,
 }
 
 /// Memory that successive searches share.
 #[derive(Debug, Default)]
-pub struct KeySearch {
-    current: Vec<PartialMatch>,
-    next: Vec<PartialMatch>,
-}
-
-/// A node whose path matches the segments that a search has read so far.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-struct PartialMatch {
-    id: NodeId,
-    /// A `#` leads to the node, so it also matches any further segment.
-    repeats: bool,
-    /// A copy of [`Node::has_star`], which saves a lookup.
-    has_star: bool,
-}
-
-/// The empty key has no segment, so `*` does not match it.
-fn segments(key: &str) -> impl Iterator<Item = &str> {
-    key.split('.').filter(move |_| !key.is_empty())
-}
+pub struct KeySearch(Search);
 
 impl<V: Ord> Keys<V> {
-    /// Returns an empty index.
-    pub fn new(seed: Seed) -> Keys<V> {
+    /// Returns an empty index. The seed has no effect, because the index is no hash table.
+    pub fn new(_seed: Seed) -> Keys<V> {
         Keys {
-            seed,
-            nodes: seed.map(),
+            trie: Trie::default(),
         }
     }
 
     /// Adds a binding that is not there yet.
     pub fn insert(&mut self, exchange: &str, key: &str, value: V) {
-        let mut id = self.seed.digest(exchange);
-        let mut rest = segments(key);
-        loop {
-            let node = self.nodes.entry(id).or_insert_with(|| Node {
-                uses: 0,
-                has_star: false,
-                has_hash: false,
-                values: SortedSet::new(),
-            });
-            node.uses += 1;
-
-            let Some(segment) = rest.next() else {
-                node.values.insert(value);
-                return;
-            };
-            node.has_star |= segment == "*";
-            node.has_hash |= segment == "#";
-            id = self.seed.digest((id, segment));
-        }
+        self.trie.bind(Path::of_key(exchange, key), value);
     }
 
     /// Removes a binding that is there.
     pub fn remove(&mut self, exchange: &str, key: &str, value: &V) {
-        let mut id = self.seed.digest(exchange);
-        let mut rest = segments(key);
-        while let Some(node) = self.nodes.get_mut(&id) {
-            let next = rest.next();
-            node.uses -= 1;
-            if node.uses == 0 {
-                self.nodes.remove(&id);
-            } else if next.is_none() {
-                node.values.remove(value);
-            }
-
-            let Some(segment) = next else { return };
-            id = self.seed.digest((id, segment));
-        }
+        self.trie.unbind(Path::of_key(exchange, key), value);
     }
 
     /// Returns the values whose key equals `key`.
     pub fn exact(&self, exchange: &str, key: &str) -> impl Iterator<Item = &V> + use<'_, V> {
-        let id = segments(key).fold(self.seed.digest(exchange), |id, segment| {
-            self.seed.digest((id, segment))
-        });
-        self.nodes
-            .get(&id)
-            .into_iter()
-            .flat_map(|node| node.values.iter())
+        self.trie.bound_to(Path::of_key(exchange, key))
     }
 
-    /// Visits the values whose key matches `key` as a pattern. All partial matches advance
-    /// together, without backtracking.
+    /// Visits the values whose key matches `key` as a pattern. The patterns come in no particular
+    /// order, and the values of each in ascending order.
     pub fn matching<'k>(
         &'k self,
         exchange: &str,
@@ -116,66 +46,19 @@ impl<V: Ord> Keys<V> {
         search: &mut KeySearch,
         mut visit: impl FnMut(&'k V),
     ) {
-        let KeySearch { current, next } = search;
-        self.enter(self.seed.digest(exchange), current);
-
-        for segment in segments(key) {
-            for partial in current.drain(..) {
-                if partial.repeats {
-                    next.push(partial);
-                }
-                if segment != "#" {
-                    self.enter(self.seed.digest((partial.id, segment)), next);
-                }
-                if partial.has_star {
-                    self.enter(self.seed.digest((partial.id, "*")), next);
-                }
-            }
-
-            next.sort_unstable();
-            next.dedup();
-            core::mem::swap(current, next);
-        }
-
-        for matched in current.drain(..) {
-            for value in &self.nodes[&matched.id].values {
-                visit(value);
-            }
-        }
-    }
-
-    /// Adds a node if it exists, with those that a `#` reaches without taking a segment.
-    fn enter(&self, mut id: NodeId, states: &mut Vec<PartialMatch>) {
-        let mut repeats = false;
-        while let Some(node) = self.nodes.get(&id) {
-            states.push(PartialMatch {
-                id,
-                repeats,
-                has_star: node.has_star,
-            });
-            if !node.has_hash {
-                break;
-            }
-            id = self.seed.digest((id, "#"));
-            repeats = true;
-        }
+        let path = Path::of_key(exchange, key);
+        self.trie.visit_matching(path, &mut search.0, |values| {
+            values.iter().for_each(&mut visit);
+        });
     }
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::properties::{matches, words_of};
     use alloc::string::String;
-
-    fn matches(pattern: &[&str], key: &[&str]) -> bool {
-        match (pattern, key) {
-            (["#", rest @ ..], _) => (0..=key.len()).any(|taken| matches(rest, &key[taken..])),
-            ([first, rest @ ..], [word, words @ ..]) => {
-                (*first == "*" || first == word) && matches(rest, words)
-            }
-            _ => pattern.is_empty() && key.is_empty(),
-        }
-    }
+    use alloc::vec::Vec;
 
     #[test]
     fn searches_agree_with_the_definition_before_and_after_removals() {
@@ -186,7 +69,7 @@ mod tests {
         let all: Vec<String> = (1..=4)
             .flat_map(|length| (0..1 << (2 * length)).map(move |number| key(length, number)))
             .collect();
-        let words = Vec::from_iter(all.iter().map(|key| Vec::from_iter(segments(key))));
+        let words = Vec::from_iter(all.iter().map(|key| words_of(key)));
         let mut keys = Keys::new(Seed::fixed(1));
         all.iter()
             .enumerate()
@@ -214,6 +97,6 @@ mod tests {
             kept.take(all.len() / 2)
                 .for_each(|value| keys.remove("x", &all[value], &value));
         }
-        assert!(keys.nodes.is_empty());
+        assert!(keys.trie.has_only_root());
     }
 }

@@ -1,14 +1,16 @@
-//! Matches names and patterns in both directions, at a cost that does not depend on how many of
-//! them are unrelated.
+//! Matches names and patterns in both directions, without scanning the unrelated ones.
 //!
-//! [`Bindings`] finds the patterns that match a name, for a new topic. [`Names`] finds the names
-//! that a pattern matches, for a new subscription. Both agree with [`subscribes_to`], and return
-//! their values in ascending order. The caller keeps the result, so that a publish looks nothing
-//! up.
+//! One trie serves three indexes:
 //!
-//! [`Keys`] serves exchanges, which look up the routing key of every message.
+//! * [`Bindings`] finds the patterns that match a name: the subscriptions and virtual-topic queues
+//!   of a new topic, and the forwarding rules of an address.
+//! * [`Names`] finds the names that a pattern matches, for a new subscription.
+//! * [`Keys`] serves exchanges, which look up the routing key of every message.
 //!
-//! Start reading at `bindings.rs`.
+//! The first two agree with [`subscribes_to`], and return their values in ascending order. A topic
+//! keeps the result, so that a publish looks nothing up.
+//!
+//! Start reading at `path.rs`, then `trie.rs`.
 #![no_std]
 
 extern crate alloc;
@@ -16,6 +18,10 @@ extern crate alloc;
 mod bindings;
 mod keys;
 mod names;
+mod path;
+#[cfg(test)]
+mod properties;
+mod trie;
 
 pub use bindings::Bindings;
 pub use keys::{KeySearch, Keys};

@@ -1,26 +1,36 @@
-//! Names, indexed by prefix and by segment.
+//! Finds the names that a pattern matches.
 
+use crate::path::{Path, hash, is_wildcard};
 use crate::subscribes_to;
+use crate::trie::Trie;
 use alloc::boxed::Box;
-use alloc::collections::{BTreeMap, BTreeSet};
+use alloc::collections::BTreeSet;
 use alloc::vec::Vec;
-use core::ops::Bound;
-use packhorse_model::{Pattern, QueueName};
+use packhorse_model::{Pattern, QueueName, sort_by};
 use smallvec::SmallVec;
 
 /// Values that have a name. A name may have several values.
 #[derive(Debug)]
 pub struct Names<V> {
-    values: BTreeMap<QueueName, SmallVec<[V; 1]>>,
-    /// Each name under the hash of each of its segments. `None` only serves as the lower bound of a
-    /// range.
-    by_segment: BTreeSet<(u64, Option<QueueName>)>,
+    trie: Trie<Entry<V>>,
+    /// Each name under the hash of each of its segments. A collision only adds a candidate, as a
+    /// shared segment does. `None` only serves as the lower bound of a range.
+    by_segment: BTreeSet<(u32, Option<QueueName>)>,
 }
+
+#[derive(Debug)]
+struct Entry<V> {
+    name: QueueName,
+    /// Sorted, and never empty.
+    values: SmallVec<[V; 1]>,
+}
+
+type Candidates<'a> = Box<dyn Iterator<Item = &'a QueueName> + 'a>;
 
 impl<V> Default for Names<V> {
     fn default() -> Self {
         Names {
-            values: BTreeMap::new(),
+            trie: Trie::default(),
             by_segment: BTreeSet::new(),
         }
     }
@@ -29,18 +39,22 @@ impl<V> Default for Names<V> {
 impl<V: Copy + Ord> Names<V> {
     /// Gives `value` a name, unless it has that name already.
     pub fn insert(&mut self, name: &QueueName, value: V) {
-        let values = self.values.entry(name.clone()).or_insert_with(|| {
+        let entry = self.trie.get_or_insert_with(Path::of_name(name), || {
             self.by_segment.extend(segment_keys(name));
-            SmallVec::new()
+            Entry {
+                name: name.clone(),
+                values: SmallVec::new(),
+            }
         });
-        if let Err(at) = values.binary_search(&value) {
-            values.insert(at, value);
+        if let Err(at) = entry.values.binary_search(&value) {
+            entry.values.insert(at, value);
         }
     }
 
     /// Removes a value. Returns whether it had this name.
     pub fn remove(&mut self, name: &QueueName, value: V) -> bool {
-        let Some(values) = self.values.get_mut(name) else {
+        let path = Path::of_name(name);
+        let Some(Entry { values, .. }) = self.trie.get_mut(path) else {
             return false;
         };
         let Ok(at) = values.binary_search(&value) else {
@@ -49,7 +63,7 @@ impl<V: Copy + Ord> Names<V> {
 
         values.remove(at);
         if values.is_empty() {
-            self.values.remove(name);
+            self.trie.remove(path);
             for key in segment_keys(name) {
                 self.by_segment.remove(&key);
             }
@@ -59,18 +73,22 @@ impl<V: Copy + Ord> Names<V> {
 
     /// Returns the values of one name.
     pub fn named(&self, name: &QueueName) -> &[V] {
-        self.values.get(name).map_or(&[], |values| values)
+        self.trie
+            .get(Path::of_name(name))
+            .map_or(&[], |entry| &entry.values)
     }
 
     /// Returns all values, in the order of their names.
     pub fn values(&self) -> impl Iterator<Item = V> {
-        self.values.values().flatten().copied()
+        let mut entries = Vec::from_iter(self.trie.values());
+        sort_by(&mut entries, |left, right| left.name.cmp(&right.name));
+        entries.into_iter().flat_map(|entry| &entry.values).copied()
     }
 
     /// Returns the values of all names that `pattern` matches.
     pub fn matching(&self, pattern: &Pattern) -> Vec<V> {
         let mut values: Vec<_> = self
-            .names_matching(pattern)
+            .unordered_matches(pattern)
             .flat_map(|name| self.named(name))
             .copied()
             .collect();
@@ -78,8 +96,17 @@ impl<V: Copy + Ord> Names<V> {
         values
     }
 
-    /// Returns the names that `pattern` matches.
+    /// Returns the names that `pattern` matches, in ascending order.
     pub fn names_matching<'a>(
+        &'a self,
+        pattern: &'a Pattern,
+    ) -> impl Iterator<Item = &'a QueueName> {
+        let mut names = Vec::from_iter(self.unordered_matches(pattern));
+        sort_by(&mut names, Ord::cmp);
+        names.into_iter()
+    }
+
+    fn unordered_matches<'a>(
         &'a self,
         pattern: &'a Pattern,
     ) -> impl Iterator<Item = &'a QueueName> {
@@ -88,72 +115,38 @@ impl<V: Copy + Ord> Names<V> {
     }
 
     /// Returns the shortest list that contains every match: the names with the pattern's literal
-    /// prefix, or those with one of its other literal segments. A trie alone would visit every name
-    /// for a pattern such as `*.eu`.
-    fn candidates<'a>(
-        &'a self,
-        pattern: &'a Pattern,
-    ) -> Box<dyn Iterator<Item = &'a QueueName> + 'a> {
-        let text = pattern.as_str();
+    /// prefix, or those with one of its other literal segments. The trie alone would visit every
+    /// name for a pattern such as `*.eu`.
+    fn candidates<'a>(&'a self, pattern: &'a Pattern) -> Candidates<'a> {
+        let path = Path::of_name(pattern.as_name());
+        let name_of = |entry: &'a Entry<V>| &entry.name;
         if !pattern.has_wildcards() {
-            return Box::new(
-                self.values
-                    .get_key_value(text)
-                    .map(|(name, _)| name)
-                    .into_iter(),
-            );
+            return Box::new(self.trie.get(path).map(name_of).into_iter());
         }
 
-        let is_literal = |segment: &&str| !matches!(*segment, "*" | "#");
-        let length: usize = text
-            .split('.')
-            .take_while(is_literal)
-            .map(|segment| segment.len() + 1)
-            .sum();
-        // Without the final dot, because `a.#` matches `a`.
-        let prefix = &text[..length.saturating_sub(1)];
-
         // Each choice is a literal segment after the prefix, or `None` for the prefix itself.
-        let list = move |segment: Option<&str>| match segment {
-            Some(segment) => {
-                Box::new(self.with_segment(segment)) as Box<dyn Iterator<Item = &QueueName>>
+        let list = move |segment: Option<&str>| -> Candidates<'a> {
+            match segment {
+                Some(segment) => Box::new(self.with_segment(segment)),
+                None => Box::new(self.trie.below_literal_prefix(path).map(name_of)),
             }
-            None => Box::new(self.with_prefix(prefix)),
         };
-        let choices: Vec<_> = text[length..]
-            .split('.')
-            .filter(is_literal)
-            .map(Some)
-            .chain([None])
-            .collect();
-        let mut lists: Vec<_> = choices.iter().copied().map(list).collect();
+        let later_literals = path
+            .segments()
+            .skip_while(|segment| !is_wildcard(segment))
+            .filter(|segment| !is_wildcard(segment));
+        let choices: Vec<_> = later_literals.map(Some).chain([None]).collect();
+        if let [only] = choices[..] {
+            return list(only);
+        }
 
         // Advancing all lists together finds the shortest without walking the others to their ends.
+        let mut lists: Vec<_> = choices.iter().copied().map(list).collect();
         loop {
             if let Some(shortest) = lists.iter_mut().position(|list| list.next().is_none()) {
                 return list(choices[shortest]);
             }
         }
-    }
-
-    /// Returns the names that are `prefix`, or continue it with a dot. An empty prefix stands for
-    /// all names.
-    fn with_prefix<'a>(&'a self, prefix: &'a str) -> impl Iterator<Item = &'a QueueName> {
-        let start = if prefix.is_empty() {
-            prefix.into()
-        } else {
-            [prefix, "."].concat()
-        };
-        let longer = self
-            .values
-            .range::<str, _>((Bound::Included(start.as_str()), Bound::Unbounded));
-        let longer = longer.take_while(move |(name, _)| name.as_str().starts_with(&start));
-
-        self.values
-            .get_key_value(prefix)
-            .into_iter()
-            .chain(longer)
-            .map(|(name, _)| name)
     }
 
     fn with_segment(&self, segment: &str) -> impl Iterator<Item = &QueueName> + use<'_, V> {
@@ -166,17 +159,10 @@ impl<V: Copy + Ord> Names<V> {
     }
 }
 
-fn segment_keys(name: &QueueName) -> impl Iterator<Item = (u64, Option<QueueName>)> {
-    name.as_str()
-        .split('.')
+fn segment_keys(name: &QueueName) -> impl Iterator<Item = (u32, Option<QueueName>)> {
+    Path::of_name(name)
+        .segments()
         .map(|segment| (hash(segment), Some(name.clone())))
-}
-
-/// FNV-1a. A collision only adds a candidate, as a shared segment does.
-fn hash(segment: &str) -> u64 {
-    segment.bytes().fold(0xcbf2_9ce4_8422_2325, |hash, byte| {
-        (hash ^ u64::from(byte)).wrapping_mul(0x100_0000_01b3)
-    })
 }
 
 #[cfg(test)]
@@ -207,6 +193,6 @@ mod tests {
             );
         }
         assert!((0..1000).all(|number| names.remove(&name(number), number)));
-        assert!(names.values.is_empty() && names.by_segment.is_empty());
+        assert!(names.trie.has_only_root() && names.by_segment.is_empty());
     }
 }
