@@ -19,7 +19,7 @@ use crate::outbox::Outbox;
 use crate::storage::{Due, Storage};
 use packhorse_access::{Access, Principal, Role};
 use packhorse_catalog::Catalog;
-use packhorse_model::{Now, QueueId, QueueKind, QueueName, Seed, ShardId, split_host};
+use packhorse_model::{Host, Now, QueueId, QueueKind, QueueName, Seed, ShardId};
 use std::hash::BuildHasher;
 use std::sync::Arc;
 
@@ -108,7 +108,7 @@ impl Context {
     /// Returns whether `user` must not learn if a destination exists: it has no right on the name, and that is in a virtual
     /// host other than `/`, or the user has no right in `/` either.
     pub fn hides(&self, user: &Principal, name: &str) -> bool {
-        let is_in_root = split_host(name).0.is_empty();
+        let is_in_root = Host::of(name).is_default();
         self.access.rights(user, name).is_empty()
             && (!is_in_root || self.access.authorize_host(user, "").is_err())
     }

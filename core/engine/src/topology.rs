@@ -43,8 +43,8 @@ use creators::Creators;
 use directory::Directory;
 use packhorse_lane::wire::Advert;
 use packhorse_model::{
-    Address, EntryKey, PolicyPatch, QueueId, QueueKind, QueueName, QueueSettings, Seed, Sequence,
-    SortedMap, SortedSet, split_host,
+    Address, EntryKey, FullName, Host, PolicyPatch, QueueId, QueueKind, QueueName, QueueSettings,
+    Seed, Sequence, SortedMap, SortedSet,
 };
 use packhorse_store::{Meta, Op};
 use policies::{Policies, stored_settings};
@@ -329,7 +329,7 @@ impl Topology {
 
         if kind != QueueKind::Queue || !self.is_dead_letter_queue(&cx.config, name) {
             self.hosts.check_creation(cx, kind, name, || {
-                self.count_in_host(split_host(name.as_str()).0)
+                self.count_in_host(Host::of(name.as_str()).prefix())
             })?;
             if let Some(limit) = self.describe_limit() {
                 return Err(Error::new(
@@ -350,7 +350,7 @@ impl Topology {
         let creating = self
             .creating
             .keys()
-            .filter(|address| split_host(address.name().as_str()).0 == prefix);
+            .filter(|address| FullName::parse(address.name().as_str()).is_in(prefix));
         self.directory.count_in_host(prefix) + creating.count()
     }
 

@@ -14,7 +14,7 @@ use packhorse_engine::mail::{
     AgentMail, CommandStep, ExchangeChange, HostLimits, Principal, QueueAction,
 };
 use packhorse_engine::topology::{ExchangeEditor, Rule, Search, Topology, shapes};
-use packhorse_model::{QueueName, SortedSet, host_prefix, sort_by, split_host};
+use packhorse_model::{Host, QueueName, SortedSet, host_prefix, sort_by};
 use std::sync::Arc;
 
 const MAX_HOSTS: usize = 10_000;
@@ -54,7 +54,7 @@ impl Executor<'_> {
                 if self
                     .topology
                     .hosts()
-                    .defaults_to_quorum(split_host(&name).0)
+                    .defaults_to_quorum(Host::of(&name).prefix())
                 {
                     declaration.default_to_quorum();
                 }

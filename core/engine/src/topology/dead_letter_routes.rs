@@ -12,7 +12,7 @@ use packhorse_access::{Access, Right, Role};
 use packhorse_catalog::{DeclaredQueue, Kind};
 use packhorse_lane::wire::Wire;
 use packhorse_lane::{wire_enum, wire_struct};
-use packhorse_model::{Pattern, QueueId, QueueType, split_host};
+use packhorse_model::{FullName, Host, Pattern, QueueId, QueueType};
 
 /// Maximum declarers per queue. A further user displaces the earliest one.
 const MAX_DECLARERS: usize = 8;
@@ -72,7 +72,7 @@ impl Declarer {
     ) -> Option<Declarer> {
         let is_by_routing_key = declared.dead_letter_route()? == ("", None);
         let targets = if is_by_routing_key {
-            send_patterns(access, user, split_host(queue).0)
+            send_patterns(access, user, Host::of(queue))
         } else {
             Vec::new()
         };
@@ -113,14 +113,14 @@ impl Declarers {
             return self.revoked.contains(user);
         };
 
-        let prefix = split_host(queue).0;
+        let host = Host::of(queue);
         match declared.dead_letter_route() {
             None | Some(("", None)) => false,
             Some(("", Some(target))) => !access
-                .rights(&principal, &[prefix, target].concat())
+                .rights(&principal, &host.qualify(target))
                 .contains(Right::Send),
             Some((exchange, _)) => access
-                .authorize_route(&principal, &[prefix, exchange].concat())
+                .authorize_route(&principal, &host.qualify(exchange))
                 .is_err(),
         }
     }
@@ -144,22 +144,22 @@ impl Declarers {
     }
 }
 
-/// Returns the patterns on which a user may send in the virtual host with this prefix.
-fn send_patterns(access: &Access, user: &Principal, prefix: &str) -> Vec<Pattern> {
+/// Returns the patterns on which a user may send in a virtual host.
+fn send_patterns(access: &Access, user: &Principal, host: Host<'_>) -> Vec<Pattern> {
     let Ok(Some(account)) = access.effective_account(user) else {
         return Vec::new();
     };
     if account.role == Role::Admin {
-        return Vec::from_iter(Pattern::new(&format!("{prefix}#")));
+        return Vec::from_iter(Pattern::new(&host.qualify("#")));
     }
 
     let mut patterns = Vec::new();
     for (pattern, rights) in account.effective_permissions() {
-        let (host, local) = split_host(pattern.as_str());
-        if rights.contains(Right::Send) && host == prefix {
+        let granted = FullName::parse(pattern.as_str());
+        if rights.contains(Right::Send) && granted.host() == host {
             // The default exchange leads to every queue.
-            if local == "amq.default" {
-                return Vec::from_iter(Pattern::new(&format!("{prefix}#")));
+            if granted.local() == "amq.default" {
+                return Vec::from_iter(Pattern::new(&host.qualify("#")));
             }
             patterns.push(pattern);
         }
@@ -268,17 +268,17 @@ impl Topology {
             return true;
         };
 
-        let prefix = split_host(queue).0;
+        let host = Host::of(queue);
         let is_quorum = |name: &str| {
             let target = self.directory.by_name(name);
             target.is_some_and(|target| self.is_quorum_queue(target.id))
         };
         if exchange.is_empty() {
-            return keys.iter().any(|key| is_quorum(&[prefix, key].concat()));
+            return keys.iter().any(|key| is_quorum(&host.qualify(key)));
         }
 
         let mut is_reached = false;
-        let exchange = [prefix, exchange].concat();
+        let exchange = host.qualify(exchange);
         self.exchanges
             .route(&exchange, &keys, None, &mut Search::default(), |name| {
                 is_reached |= is_quorum(name)

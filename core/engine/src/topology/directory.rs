@@ -2,8 +2,7 @@
 
 use crate::mail::QueueDefinition;
 use packhorse_model::{
-    Address, Map, QueueId, QueueKind, QueueName, QueueSettings, Seed, ShardId, SortedMap,
-    split_host,
+    Address, Host, Map, QueueId, QueueKind, QueueName, QueueSettings, Seed, ShardId, SortedMap,
 };
 use std::ops::Bound;
 use std::sync::Arc;
@@ -81,7 +80,7 @@ impl Directory {
 
     fn count(&mut self, id: QueueId, name: &QueueName, change: isize) {
         if id.kind() == QueueKind::Queue && !id.is_transient() {
-            let prefix = split_host(name.as_str()).0;
+            let prefix = Host::of(name.as_str()).prefix();
             let count = self
                 .counts
                 .remove(prefix)

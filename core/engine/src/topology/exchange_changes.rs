@@ -12,7 +12,7 @@ use packhorse_amqp091::Table;
 use packhorse_catalog::{Exchange, ExchangeBinding, ExchangeKind, Kind};
 use packhorse_lane::wire::Wire;
 use packhorse_model::{
-    Address, DuplicateId, QueueKind, QueueName, host_of, is_system_queue, split_host,
+    Address, DuplicateId, FullName, Host, QueueKind, QueueName, is_system_queue,
 };
 use std::sync::Arc;
 
@@ -33,13 +33,13 @@ pub struct ExchangeEditor<'a> {
 pub fn located(name: &str) -> String {
     format!(
         "'{}' in vhost '{}'",
-        split_host(name).1.escape_debug(),
-        host_of(name).escape_debug()
+        FullName::parse(name).local().escape_debug(),
+        Host::of(name).name().escape_debug()
     )
 }
 
 fn check_same_host(from: &str, to: &str) -> Result<(), Error> {
-    if split_host(from).0 == split_host(to).0 {
+    if Host::of(from) == Host::of(to) {
         return Ok(());
     }
     Err(Error::new(
@@ -102,7 +102,7 @@ fn check_redeclaration(name: &str, new: &Exchange, old: &Exchange) -> Result<(),
 }
 
 fn check_not_default(name: &str) -> Result<(), Error> {
-    if split_host(name).1.is_empty() {
+    if FullName::parse(name).local().is_empty() {
         Err(Error::new(
             ErrorKind::Unauthorized,
             "operation not permitted on the default exchange",
@@ -113,7 +113,7 @@ fn check_not_default(name: &str) -> Result<(), Error> {
 }
 
 fn check_not_reserved(name: &str) -> Result<(), Error> {
-    let local = split_host(name).1;
+    let local = FullName::parse(name).local();
     if local.starts_with("amq.") {
         return Err(Error::new(
             ErrorKind::Unauthorized,
@@ -342,13 +342,13 @@ impl ExchangeEditor<'_> {
             .all()
             .range(Arc::<str>::from(prefix)..)
             .map(|(name, _)| name.clone());
-        for name in Vec::from_iter(names.take_while(|name| name.starts_with(prefix))) {
+        for name in Vec::from_iter(names.take_while(|name| FullName::parse(name).is_in(prefix))) {
             let bindings = self.remove(&name);
             self.unbind(bindings);
         }
 
         self.remove_forwarding(prefix);
-        self.erase(Kind::VirtualHost, &host_of(prefix));
+        self.erase(Kind::VirtualHost, &Host::of(prefix).name());
     }
 
     /// Removes the rules whose source is in a virtual host, and that host's addresses from the
@@ -356,7 +356,7 @@ impl ExchangeEditor<'_> {
     fn remove_forwarding(&mut self, prefix: &str) {
         let is_in_host = |text: &str| {
             Address::parse(text)
-                .is_ok_and(|address| split_host(address.name().as_str()).0 == prefix)
+                .is_ok_and(|address| FullName::parse(address.name().as_str()).is_in(prefix))
         };
 
         for mut rule in Vec::from_iter(self.topology.forwarding().definitions()) {

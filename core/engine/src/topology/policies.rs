@@ -18,9 +18,9 @@ use packhorse_access::Right;
 use packhorse_catalog::DeclaredQueue;
 use packhorse_lane::wire::Wire;
 use packhorse_model::{
-    AddressRule, NAME_LIMIT_BYTES, PRIVATE_DEAD_LETTER_QUEUE, PRIVATE_EXPIRY_QUEUE, Policy,
-    PolicyPatch, PolicySetting, QueueId, QueueKind, QueueName, QueueSettings, REROUTING_QUEUE,
-    Reason, SettingKind, SortedMap, SortedSet, holds_private_letters, split_host,
+    AddressRule, FullName, Host, NAME_LIMIT_BYTES, PRIVATE_DEAD_LETTER_QUEUE, PRIVATE_EXPIRY_QUEUE,
+    Policy, PolicyPatch, PolicySetting, QueueId, QueueKind, QueueName, QueueSettings,
+    REROUTING_QUEUE, Reason, SettingKind, SortedMap, SortedSet, holds_private_letters,
 };
 use packhorse_store::{Meta, MetaKind};
 use std::borrow::Cow;
@@ -408,7 +408,7 @@ impl Topology {
 
     /// Returns whether a name is that of the default dead-letter or expiry queue in its host.
     fn is_default_target(&self, config: &Config, name: &str) -> bool {
-        let local = split_host(name).1;
+        let local = FullName::parse(name).local();
         local == config.dead_letter_queue || local == self.policies.expiry_queue.as_str()
     }
 
@@ -434,7 +434,7 @@ impl Topology {
     /// Returns whether any setting names this queue as a dead-letter or expiry queue. The broker's
     /// defaults do not count for a queue that is unfit for their letters.
     pub fn is_dead_letter_queue(&self, config: &Config, name: &QueueName) -> bool {
-        let local = split_host(name.as_str()).1;
+        let local = FullName::parse(name.as_str()).local();
         (self.is_default_target(config, name.as_str()) && !self.is_unfit_for_letters(name.as_str()))
             || holds_private_letters(name.as_str())
             || self.policies.source_of(name).is_some()
@@ -498,22 +498,22 @@ impl Topology {
             }
         }
 
-        let prefix = self
+        let host = self
             .directory
             .by_id(source)
-            .map_or("", |queue| split_host(queue.name.as_str()).0);
+            .map_or(Host::DEFAULT, |queue| Host::of(queue.name.as_str()));
         let Some(named) = named else {
-            return within_host(prefix, default);
+            return within_host(host, default);
         };
 
-        let target = within_host(prefix, named.as_str());
+        let target = within_host(host, named.as_str());
         if named.as_str() != REROUTING_QUEUE
             && self.policies.targets.contains(&(named.clone(), source))
             && let Some(chooser) = self.chooser(source, setting)
             && let Some(user) = cx.access.user(chooser)
             && !user.rights(&target).contains(Right::Send)
         {
-            return within_host(prefix, default);
+            return within_host(host, default);
         }
         target
     }
@@ -535,15 +535,16 @@ impl Topology {
     }
 }
 
-/// Returns the name that a dead-letter or expiry queue has in the virtual host with this prefix.
-fn within_host<'a>(prefix: &str, name: &'a str) -> Cow<'a, str> {
-    let (own_prefix, local) = split_host(name);
-    if own_prefix == prefix || name == REROUTING_QUEUE {
+/// Returns the name that a dead-letter or expiry queue has in a virtual host.
+fn within_host<'a>(host: Host<'_>, name: &'a str) -> Cow<'a, str> {
+    let parsed = FullName::parse(name);
+    if parsed.host() == host || name == REROUTING_QUEUE {
         return Cow::Borrowed(name);
     }
 
-    let length = local.floor_char_boundary(NAME_LIMIT_BYTES - prefix.len());
-    Cow::Owned([prefix, &local[..length]].concat())
+    let local = parsed.local();
+    let length = local.floor_char_boundary(NAME_LIMIT_BYTES - host.prefix().len());
+    Cow::Owned(host.qualify(&local[..length]))
 }
 
 /// Returns the part of a queue's own settings that its record holds.

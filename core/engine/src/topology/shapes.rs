@@ -7,7 +7,7 @@ use crate::command::{
 use crate::mail::HostLimits;
 use packhorse_amqp091::{Array, Table, Value};
 use packhorse_catalog::{DeclaredQueue, Exchange, ExchangeBinding, ExchangeKind};
-use packhorse_model::{PolicyPatch, QueueName, host_of, host_prefix, split_host};
+use packhorse_model::{Host, PolicyPatch, QueueName, host_prefix};
 
 /// Maximum length of a virtual host's prefix, so that a full name has room for the queue's own.
 const MAX_PREFIX_BYTES: usize = 128;
@@ -59,7 +59,7 @@ impl VirtualHost {
     pub fn of(topology: &Topology, prefix: &str, limits: HostLimits) -> VirtualHost {
         let is_quorum = topology.hosts().defaults_to_quorum(prefix);
         VirtualHost {
-            name: host_of(prefix).into(),
+            name: Host::of(prefix).name().into(),
             max_connections: limits.connections,
             max_queues: limits.queues,
             default_queue_type: is_quorum.then(|| "quorum".into()),
@@ -130,7 +130,7 @@ impl ExchangeDefinition {
         let alternate = exchange
             .alternate
             .as_deref()
-            .map(|other| [split_host(name).0, other].concat());
+            .map(|other| Host::of(name).qualify(other));
         let exchange = Exchange {
             durable: true,
             alternate,

@@ -9,9 +9,7 @@ use crate::error::{Error, ErrorKind};
 use crate::mail::HostLimits;
 use packhorse_catalog::Kind;
 use packhorse_lane::wire::Wire;
-use packhorse_model::{
-    QueueKind, QueueName, SortedMap, SortedSet, host_of, host_prefix, split_host,
-};
+use packhorse_model::{FullName, Host, QueueKind, QueueName, SortedMap, SortedSet, host_prefix};
 
 /// The limits and the generation of each virtual host, by its prefix.
 #[derive(Debug)]
@@ -98,7 +96,7 @@ impl VirtualHosts {
 
     /// Returns the generation of the host of a full name.
     pub fn generation(&self, name: &str) -> u64 {
-        self.find_generation(split_host(name).0).unwrap_or(0)
+        self.find_generation(Host::of(name).prefix()).unwrap_or(0)
     }
 
     /// Registry only: returns whether the host of a full name was deleted since it had
@@ -108,15 +106,23 @@ impl VirtualHosts {
             Ok(_) => generation < self.generation(name),
             Err(error) if error.kind == ErrorKind::NotFound => true,
             // A message can come from a node that knows more hosts, so only a tombstone is proof.
-            Err(_) => cx.catalog.get(Kind::VirtualHost, &host_of(name)).is_some(),
+            Err(_) => cx
+                .catalog
+                .get(Kind::VirtualHost, &Host::of(name).name())
+                .is_some(),
         }
     }
 
     /// Fails unless the host of a full name exists.
     pub fn limits_for(&self, cx: &Context, name: &str) -> Result<HostLimits, Error> {
-        let missing = || cx.not_found(format!("vhost {} not found", host_of(name).escape_debug()));
+        let missing = || {
+            cx.not_found(format!(
+                "vhost {} not found",
+                Host::of(name).name().escape_debug()
+            ))
+        };
         self.limits
-            .get(split_host(name).0)
+            .get(Host::of(name).prefix())
             .copied()
             .ok_or_else(missing)
     }
@@ -130,7 +136,7 @@ impl VirtualHosts {
         name: &QueueName,
         count: impl Fn() -> usize,
     ) -> Result<(), Error> {
-        let host = host_of(name.as_str());
+        let host = Host::of(name.as_str()).name();
         let is_queue = kind == QueueKind::Queue;
         match self.limits_for(cx, name.as_str())?.queues {
             // The wildcards of subscriptions know no hosts.
@@ -139,7 +145,7 @@ impl VirtualHosts {
                 format!("cannot create {kind} \"{name}\": only the virtual host / has topics"),
             )),
             Some(limit) if is_queue && !name.is_temporary() && count() >= limit as usize => {
-                let local = split_host(name.as_str()).1;
+                let local = FullName::parse(name.as_str()).local();
                 let text = format!(
                     "cannot declare queue '{local}': queue limit in vhost '{host}' ({limit}) is reached"
                 );

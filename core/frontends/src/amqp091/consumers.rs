@@ -14,7 +14,7 @@ use packhorse_engine::error::ErrorKind;
 use packhorse_engine::mail::{
     Answer, CloseReason, ConsumerRole, Declaration, LinkRef, QueueAction, Subscription, TxnHandle,
 };
-use packhorse_model::{Outcome, QueueName, QueueType, SortedMap, split_host};
+use packhorse_model::{FullName, Outcome, QueueName, QueueType, SortedMap};
 use packhorse_queue::{ConsumerOptions, Passive};
 use packhorse_session::links::arguments::consumer_options;
 use packhorse_session::links::{
@@ -193,7 +193,7 @@ impl Consumers {
             return refuse(NOT_ALLOWED, text);
         }
 
-        if split_host(queue.as_str()).1 == DIRECT_REPLY_TO {
+        if FullName::parse(queue.as_str()).local() == DIRECT_REPLY_TO {
             queue = self.open_replies(broker, shared, no_ack)?;
         } else {
             let census = shared.declare(

@@ -7,7 +7,7 @@ use packhorse_catalog::{DeclaredQueue, Exchange, ExchangeBinding};
 use packhorse_content::amqp091::DIRECT_REPLY_TO;
 use packhorse_engine::error::Error;
 use packhorse_engine::mail::{Declaration, ExchangeChange, QueueAction};
-use packhorse_model::{QueueName, split_host};
+use packhorse_model::{FullName, QueueName};
 use packhorse_session::links::{Broker, arguments};
 
 #[derive(Default)]
@@ -46,7 +46,7 @@ impl Declarer {
         };
         // If a binding names neither queue nor key, the key is the name of the latest queue.
         let key = if to.is_empty() && key.is_empty() {
-            split_host(&destination).1.into()
+            FullName::parse(&destination).local().into()
         } else {
             key.into()
         };
@@ -210,7 +210,8 @@ impl Declarer {
                 let name = &*self.latest.insert(name);
 
                 let env = broker.env();
-                let (prefix, local) = split_host(name.as_str());
+                let parsed = FullName::parse(name.as_str());
+                let local = parsed.local();
                 let action = if passive {
                     QueueAction::Inspect
                 } else if local.starts_with("amq.") && !queue.is_empty() {
@@ -221,7 +222,7 @@ impl Declarer {
                 } else {
                     let can_be_quorum = durable && !exclusive && !auto_delete;
                     let (arguments, settings) =
-                        if can_be_quorum && broker.defaults_to_quorum(prefix) {
+                        if can_be_quorum && broker.defaults_to_quorum(parsed.host().prefix()) {
                             arguments::queue(name, Table(&arguments::default_to_quorum(arguments)))?
                         } else {
                             arguments::queue(name, arguments)?

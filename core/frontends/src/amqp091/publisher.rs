@@ -12,7 +12,7 @@ use packhorse_engine::error::{Error, ErrorKind};
 use packhorse_engine::mail::{
     Answer, CloseReason, LinkRef, Pacing, Payload, ProducerSignal, TxnHandle,
 };
-use packhorse_model::{Identity, QueueName, split_host};
+use packhorse_model::{Host, Identity, QueueName};
 use packhorse_session::links::{Broker, LARGE_FROM_BYTES, LinkSpec, Producer, Published, Spool};
 use packhorse_session::session::{Body, Link, Message, Upload};
 
@@ -131,7 +131,7 @@ impl Publisher {
         }
 
         // This only checks that the name does not reach into another virtual host.
-        if !split_host(exchange).0.is_empty() {
+        if !Host::of(exchange).is_default() {
             shared.qualify(exchange)?;
         }
 

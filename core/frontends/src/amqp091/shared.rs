@@ -7,7 +7,7 @@ use packhorse_content::amqp091::Buffers;
 use packhorse_engine::error::{Error, Throttle};
 use packhorse_engine::io::Level;
 use packhorse_engine::mail::{Census, CloseReason, Declaration, LinkRef, Receipt};
-use packhorse_model::{QueueName, host_prefix, split_host};
+use packhorse_model::{FullName, Host, QueueName, host_prefix};
 use packhorse_session::links::{Broker, LinkSpec};
 use packhorse_session::session::{Link, Output, Session};
 use std::collections::VecDeque;
@@ -150,8 +150,8 @@ impl Shared {
     /// it.
     pub(super) fn qualify(&self, name: &str) -> Result<String, Stop> {
         let prefix = &*self.session.peer.host_prefix;
-        let full = [prefix, &name.replace(['\r', '\n'], "")].concat();
-        if split_host(&full).0 != prefix {
+        let full = Host::of(prefix).qualify(&name.replace(['\r', '\n'], ""));
+        if !FullName::parse(&full).is_in(prefix) {
             let text = format!(
                 "the name '{}' belongs to another virtual host",
                 full.escape_debug()

@@ -8,7 +8,7 @@ use packhorse_content::amqp091::{Buffers, describe};
 use packhorse_content::stomp::{self, Outgoing};
 use packhorse_content::stream::{Outline, Target};
 use packhorse_engine::mail::{Answer, LinkRef};
-use packhorse_model::{QueueName, split_host};
+use packhorse_model::{FullName, QueueName};
 use packhorse_session::links::{Broker, DeliveryId, Window};
 use packhorse_session::session::{Delivery, Output, Piece, Pump, Sink, Stored, Unsent};
 use std::collections::VecDeque;
@@ -243,8 +243,11 @@ impl Writer<'_> {
             Stored::Whole(content) => Outgoing::whole(history, content),
             Stored::Outline(outline) => Outgoing::streamed(history, outline),
         };
-        let (from, properties) =
-            describe(&message, split_host(terms.queue.as_str()).1, self.buffers);
+        let (from, properties) = describe(
+            &message,
+            FullName::parse(terms.queue.as_str()).local(),
+            self.buffers,
+        );
 
         let tag = self.ledger.last_tag + 1;
         let redelivered = about.deliveries > 0;

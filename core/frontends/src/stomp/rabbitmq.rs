@@ -5,7 +5,7 @@ use packhorse_content::amqp091::Incoming;
 use packhorse_content::stomp::Target;
 use packhorse_engine::error::{Error, ErrorKind};
 use packhorse_engine::mail::SubscriptionKey;
-use packhorse_model::{DuplicateId, QueueName, Temporary, split_host};
+use packhorse_model::{DuplicateId, Host, QueueName, Temporary};
 use packhorse_session::links::{Broker, exchange_address};
 use packhorse_stomp::Frame;
 
@@ -66,7 +66,7 @@ pub(super) fn durable(
     }
 
     if let Some((exchange, key)) = exchange_address(address) {
-        let prefix = split_host(&exchange).0;
+        let prefix = Host::of(&exchange).prefix();
         let name = match frame.get(QUEUE_NAME) {
             Some(name) => format!("{prefix}{name}"),
             None => {

@@ -16,7 +16,7 @@ use packhorse_engine::topology::arguments::DEAD_LETTER_STRATEGY;
 use packhorse_engine::topology::{DeadLetterMark, DeadLetterRoute, Expansion, Search};
 use packhorse_lane::wire::Wire;
 use packhorse_model::{
-    Address, Head, HeadFlags, Overlay, PRIVATE_DEAD_LETTER_QUEUE, QueueName, Reason, split_host,
+    Address, FullName, Head, HeadFlags, Host, Overlay, PRIVATE_DEAD_LETTER_QUEUE, QueueName, Reason,
 };
 
 /// A letter that goes to more queues than this continues its history in any queue.
@@ -24,7 +24,7 @@ const MAX_RECIPIENTS: usize = 64;
 
 /// Where and why a message has died.
 struct Origin<'a> {
-    prefix: &'a str,
+    host: Host<'a>,
     /// The name of the queue within its virtual host.
     queue: &'a str,
     reason: Reason,
@@ -51,7 +51,7 @@ pub(super) fn has_lost_host(broker: &Broker<'_>, overlay: &Overlay) -> bool {
 fn find_origin<'a>(broker: &Broker<'_>, overlay: Option<&'a Overlay>) -> Origin<'a> {
     let Some(letter) = overlay.and_then(|overlay| overlay.dead_letter.as_ref()) else {
         return Origin {
-            prefix: "",
+            host: Host::DEFAULT,
             queue: "",
             reason: Reason::Refused,
             route: DeadLetterRoute::Unknown,
@@ -83,10 +83,10 @@ fn find_origin<'a>(broker: &Broker<'_>, overlay: Option<&'a Overlay>) -> Origin<
         Some(route) => route,
     };
 
-    let (prefix, queue) = split_host(letter.address.as_str());
+    let source = FullName::parse(letter.address.as_str());
     Origin {
-        prefix,
-        queue,
+        host: source.host(),
+        queue: source.local(),
         reason: letter.reason,
         route,
         is_exclusive,
@@ -183,7 +183,7 @@ fn choose_queues(
         DeadLetterRoute::Exchange { .. } => true,
         DeadLetterRoute::ByRoutingKey(declarers) => {
             routing_keys(headers).chain([to.key]).all(|key| {
-                let queue = [origin.prefix, key].concat();
+                let queue = origin.host.qualify(key);
                 declarers
                     .iter()
                     .any(|declarer| declarer.may_send_to(&broker.cx.access, &queue))
@@ -192,17 +192,20 @@ fn choose_queues(
     };
 
     if is_allowed {
-        if is_at_least_once(broker, origin) && !has_route(broker, origin.prefix, to, headers) {
+        if is_at_least_once(broker, origin) && !has_route(broker, origin.host, to, headers) {
             let text = format!(
                 "queue '{}{}' dead-letters at least once, and exchange {:?} has no route for key {:?}",
-                origin.prefix, origin.queue, to.exchange, to.key
+                origin.host.prefix(),
+                origin.queue,
+                to.exchange,
+                to.key
             );
             return Err(Error::new(ErrorKind::NotFound, text));
         }
 
         match producer.address_exchange(
             broker,
-            (origin.prefix, to),
+            (origin.host.prefix(), to),
             headers,
             &queues_in_cycle(origin, headers),
         ) {
@@ -213,7 +216,7 @@ fn choose_queues(
     }
 
     // What RabbitMQ would drop by accident goes to the broker's dead-letter queue instead.
-    let default = [origin.prefix, &broker.cx.config.dead_letter_queue].concat();
+    let default = origin.host.qualify(&broker.cx.config.dead_letter_queue);
     let is_private = origin.is_exclusive && !broker.cx.access.is_open();
     let is_taken = broker
         .topology
@@ -229,7 +232,7 @@ fn choose_queues(
 
 /// Returns whether a letter without a route must wait for one. The wait ends with its queue.
 fn is_at_least_once(broker: &Broker<'_>, origin: &Origin<'_>) -> bool {
-    let name = [origin.prefix, origin.queue].concat();
+    let name = origin.host.qualify(origin.queue);
     let Some(declared) = broker.topology.exchanges().queues().get(&name) else {
         return false;
     };
@@ -240,16 +243,16 @@ fn is_at_least_once(broker: &Broker<'_>, origin: &Origin<'_>) -> bool {
 }
 
 /// Returns whether a letter's exchange leads it to any queue, even one that would close a cycle.
-fn has_route(broker: &Broker<'_>, prefix: &str, to: Envelope<'_>, headers: Table<'_>) -> bool {
+fn has_route(broker: &Broker<'_>, host: Host<'_>, to: Envelope<'_>, headers: Table<'_>) -> bool {
     let keys = Vec::from_iter(routing_keys(headers).chain([to.key]));
     let exists = |queue: &str| broker.topology.directory().by_name(queue).is_some();
     if to.exchange.is_empty() {
-        return keys.iter().any(|key| exists(&[prefix, key].concat()));
+        return keys.iter().any(|key| exists(&host.qualify(key)));
     }
 
     let mut is_routed = false;
     broker.topology.exchanges().route(
-        &[prefix, to.exchange].concat(),
+        &host.qualify(to.exchange),
         &keys,
         Some(headers),
         &mut Search::default(),
@@ -301,7 +304,7 @@ fn list_recipients(broker: &Broker<'_>, producer: &Producer) -> Vec<u8> {
     Vec::from_iter(
         recipients
             .iter()
-            .flat_map(|address| digest(split_host(address.name().as_str()).1)),
+            .flat_map(|address| digest(FullName::parse(address.name().as_str()).local())),
     )
 }
 

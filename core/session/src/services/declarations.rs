@@ -23,8 +23,8 @@ use packhorse_engine::topology::arguments::{CONSUMER_TIMEOUT, DEAD_LETTER_STRATE
 use packhorse_engine::topology::{ExchangeEditor, Waiter, check_equivalent, located, missing};
 use packhorse_lane::wire::Wire;
 use packhorse_model::{
-    Address, PolicyPatch, QueueId, QueueKind, QueueName, ShardId, SortedMap, SortedSet,
-    is_system_queue, split_host,
+    Address, FullName, PolicyPatch, QueueId, QueueKind, QueueName, ShardId, SortedMap, SortedSet,
+    is_system_queue,
 };
 
 /// A node first connects to the others, because they may have messages of its exclusive queues.
@@ -342,19 +342,15 @@ fn authorize_route(
         return Ok(());
     };
 
-    let (prefix, local) = split_host(name);
+    let source = FullName::parse(name);
 
     broker.cx.access.authorize(user, Right::Receive, name)?;
     if exchange.is_empty() {
-        broker
-            .cx
-            .access
-            .authorize(user, Right::Send, &[prefix, key.unwrap_or(local)].concat())?;
+        let target = source.host().qualify(key.unwrap_or(source.local()));
+        broker.cx.access.authorize(user, Right::Send, &target)?;
     } else {
-        broker
-            .cx
-            .access
-            .authorize_route(user, &[prefix, exchange].concat())?;
+        let exchange = source.host().qualify(exchange);
+        broker.cx.access.authorize_route(user, &exchange)?;
     }
     Ok(())
 }

@@ -3,7 +3,7 @@
 use crate::links::Broker;
 use packhorse_engine::error::{Error, ErrorKind};
 use packhorse_engine::mail::{Answer, LinkRef, Principal};
-use packhorse_model::{SortedMap, SortedSet, host_of};
+use packhorse_model::{Host, SortedMap, SortedSet};
 
 /// The connections, by the prefix of their virtual host.
 #[derive(Default)]
@@ -31,7 +31,7 @@ impl HostConnections {
         {
             let text = format!(
                 "access to vhost '{}' refused: connection limit ({limit}) is reached",
-                host_of(&prefix)
+                Host::of(&prefix).name()
             );
             return Err(Error::new(ErrorKind::Limit, text));
         }
@@ -51,7 +51,7 @@ impl HostConnections {
 
     /// Closes the connections of a deleted virtual host.
     pub(super) fn expel(&mut self, broker: &mut Broker<'_>, prefix: &str) {
-        let text = format!("vhost '{}' is deleted", host_of(prefix));
+        let text = format!("vhost '{}' is deleted", Host::of(prefix).name());
         let error = Error::new(ErrorKind::Deleted, text);
         for link in self.0.remove(prefix).into_iter().flatten() {
             broker.cx.outbox.answer(link, Answer::Ended(error.clone()));

@@ -135,7 +135,7 @@ impl Session {
         report.user = clip(peer.user.name()).into();
         report.container = clip(&peer.client_id).into();
         report.properties = peer.properties.0.to_vec();
-        report.virtual_host = packhorse_model::host_of(&peer.host_prefix).into();
+        report.virtual_host = packhorse_model::Host::of(&peer.host_prefix).name().into();
         report.encrypted = self.is_encrypted();
         report.age_ms = broker.mono_ms().saturating_sub(self.began_ms);
         report.sessions = sessions as u64;

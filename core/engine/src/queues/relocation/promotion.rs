@@ -11,7 +11,7 @@ use bytes::Bytes;
 use packhorse_content::amqp091::stored_routing_keys;
 use packhorse_content::is_standard;
 use packhorse_model::{
-    Content, EntryKey, Head, HeadFlags, LargeId, QueueId, REROUTING_QUEUE, split_host,
+    Content, EntryKey, FullName, Head, HeadFlags, LargeId, QueueId, REROUTING_QUEUE,
 };
 use packhorse_queue::Relocation;
 use packhorse_store::{Loaded, Op, Stored};
@@ -73,7 +73,7 @@ pub(super) fn is_needed(
     cx.storage.seal_volatile();
     let cache = cx.storage.cache();
     topology.may_dead_letter_to_quorum_queue(source, || {
-        let queue = split_host(source).1;
+        let queue = FullName::parse(source).local();
         match relocation.content {
             _ if !is_standard(&relocation.head) => Some(vec![queue]),
             Content::Body(place) => Some(stored_routing_keys(cache.look(place)?, queue)),

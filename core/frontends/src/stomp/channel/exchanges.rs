@@ -5,7 +5,7 @@ use super::Durable;
 use packhorse_catalog::{DeclaredQueue, ExchangeBinding};
 use packhorse_engine::error::Error;
 use packhorse_engine::mail::{Declaration, ExchangeChange, LinkRef, QueueAction};
-use packhorse_model::{QueueName, split_host};
+use packhorse_model::{Host, QueueName};
 use packhorse_session::links::{Broker, ConsumerSpec, arguments};
 
 /// A subscription whose queue is not bound yet.
@@ -34,9 +34,9 @@ impl Unbound {
                 broker.env().id,
                 (broker.env().incarnation, origin.connection.0),
             ));
-            let prefix = split_host(&source).0;
+            let host = Host::of(&source);
             let nonce = u128::from_be_bytes(broker.nonce());
-            QueueName::new(&format!("{prefix}stomp-subscription.{nonce:032x}"))?
+            QueueName::new(&host.qualify(&format!("stomp-subscription.{nonce:032x}")))?
         };
 
         let steps = [
