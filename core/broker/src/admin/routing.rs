@@ -2,8 +2,8 @@
 
 use super::{Executor, Step, conflict, invalid, missing};
 use packhorse_access::Role;
-use packhorse_amqp091::Table;
 use packhorse_catalog::Kind;
+use packhorse_content::table::Table;
 use packhorse_engine::command::{
     BindingDefinition, ExchangeDefinition, ForwardingRule, QueueDeclaration, Refusal, RefusalKind,
     Reply, RoutingCommand, RoutingReply, TopicReply, VirtualHost,

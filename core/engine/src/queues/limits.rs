@@ -5,7 +5,7 @@ use super::staged::fail_for_deletion;
 use crate::context::{Context, Notice};
 use crate::error::{Error, ErrorKind};
 use crate::mail::{Answer, Completion, HomeInput, Message, Pacing, Payload};
-use packhorse_content::stomp::{Delivery, Outgoing};
+use packhorse_content::view::{Delivery, Outgoing};
 use packhorse_model::{Head, QueueId, QueueKind, QueueName};
 use packhorse_queue::{Input, Limit, Queue};
 use packhorse_txn::Cause;

@@ -1,9 +1,9 @@
 //! The arguments of queues, exchanges and consumers. As in RabbitMQ, unknown ones are ignored.
 
 use crate::error::{Error, ErrorKind};
-use packhorse_amqp091::{Table, Value};
 use packhorse_catalog::{Exchange, ExchangeKind};
 use packhorse_content::amqp091::Incoming;
+use packhorse_content::table::{Table, Value};
 use packhorse_model::{MAX_DURATION_MS, PolicyPatch, QueueName, REROUTING_QUEUE, SortedMap};
 use packhorse_queue::ConsumerOptions;
 use std::ops::RangeInclusive;

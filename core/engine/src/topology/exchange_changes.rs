@@ -8,8 +8,8 @@ use crate::context::Context;
 use crate::error::{Error, ErrorKind};
 use crate::mail::{ExchangeChange, Principal};
 use packhorse_access::Right;
-use packhorse_amqp091::Table;
 use packhorse_catalog::{Exchange, ExchangeBinding, ExchangeKind, Kind};
+use packhorse_content::table::Table;
 use packhorse_lane::wire::Wire;
 use packhorse_model::{
     Address, DuplicateId, FullName, Host, QueueKind, QueueName, is_system_queue,

@@ -2,9 +2,9 @@
 //! a message's queues.
 
 use super::dead_letter_routes::{Declarers, read_declarers};
-use packhorse_amqp091::{Table, Value};
 use packhorse_catalog::{DeclaredQueue, Exchange, ExchangeBinding, ExchangeKind, Kind};
 use packhorse_content::amqp091::Mark;
+use packhorse_content::table::{Table, Value};
 use packhorse_lane::wire::Wire;
 use packhorse_model::{Map, Seed, SortedMap, SortedSet};
 use packhorse_routing::{KeySearch, Keys};

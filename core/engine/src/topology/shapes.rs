@@ -5,8 +5,8 @@ use crate::command::{
     Argument, Arguments, BindingDefinition, ExchangeDefinition, QueueDeclaration, VirtualHost,
 };
 use crate::mail::HostLimits;
-use packhorse_amqp091::{Array, Table, Value};
 use packhorse_catalog::{DeclaredQueue, Exchange, ExchangeBinding, ExchangeKind};
+use packhorse_content::table::{Array, Table, Value};
 use packhorse_model::{Host, PolicyPatch, QueueName, host_prefix};
 
 /// Maximum length of a virtual host's prefix, so that a full name has room for the queue's own.

@@ -6,8 +6,8 @@ use super::{FRAME_ERROR, NO_ROUTE, PRECONDITION_FAILED, Stop, UNEXPECTED_FRAME, 
 use bytes::Bytes;
 use packhorse_amqp091::{Frame, Method, Properties, Table};
 use packhorse_content::amqp091::{DIRECT_REPLY_TO, Envelope, Incoming};
-use packhorse_content::stomp::Arrival;
 use packhorse_content::stream::CHUNK_BYTES;
+use packhorse_content::view::Arrival;
 use packhorse_engine::error::{Error, ErrorKind};
 use packhorse_engine::mail::{
     Answer, CloseReason, LinkRef, Pacing, Payload, ProducerSignal, TxnHandle,

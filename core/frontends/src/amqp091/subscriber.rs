@@ -5,8 +5,8 @@ use super::shared::Shared;
 use bytes::Bytes;
 use packhorse_amqp091::{Frame, Method};
 use packhorse_content::amqp091::{Buffers, describe};
-use packhorse_content::stomp::{self, Outgoing};
 use packhorse_content::stream::{Outline, Target};
+use packhorse_content::view::{self, Outgoing};
 use packhorse_engine::mail::{Answer, LinkRef};
 use packhorse_model::{FullName, QueueName};
 use packhorse_session::links::{Broker, DeliveryId, Window};
@@ -234,7 +234,7 @@ impl Writer<'_> {
         } else {
             0
         };
-        let history = stomp::Delivery {
+        let history = view::Delivery {
             head: &about.head,
             deliveries,
             overlay: about.overlay.as_deref(),

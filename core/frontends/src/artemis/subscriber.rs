@@ -8,8 +8,8 @@ use super::shared::Shared;
 use bytes::Bytes;
 use packhorse_artemis::{Header, Message, Packet, PropertyWriter, Value, property};
 use packhorse_content::artemis::{Buffers, Outgoing};
-use packhorse_content::stomp;
 use packhorse_content::stream::{Outline, Target};
+use packhorse_content::view;
 use packhorse_engine::mail::{Answer, Deliver, Principal, TxnHandle};
 use packhorse_model::Outcome;
 use packhorse_session::links::{Broker, DeliveryId, Settlement, Window};
@@ -426,13 +426,13 @@ impl Writer<'_> {
         *self.last_delivery += 1;
 
         let outgoing = Outgoing {
-            delivery: stomp::Delivery {
+            delivery: view::Delivery {
                 head,
                 deliveries: *deliveries,
                 overlay: overlay.as_deref(),
             },
             id: *self.last_delivery,
-            source: stomp::Target {
+            source: view::Target {
                 name: &self.source.address,
                 is_topic: self.source.subscription.is_some(),
             },

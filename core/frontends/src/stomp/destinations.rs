@@ -3,7 +3,7 @@
 
 use super::channel::{Command, Temporaries};
 use super::rabbitmq;
-use packhorse_content::stomp::Target;
+use packhorse_content::view::Target;
 use packhorse_engine::error::{Error, ErrorKind};
 use packhorse_engine::mail::MAX_MEMBERS;
 use packhorse_model::{Temporary, split_options};

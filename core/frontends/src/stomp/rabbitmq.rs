@@ -2,7 +2,7 @@
 
 use super::channel::Durable;
 use packhorse_content::amqp091::Incoming;
-use packhorse_content::stomp::Target;
+use packhorse_content::view::Target;
 use packhorse_engine::error::{Error, ErrorKind};
 use packhorse_engine::mail::SubscriptionKey;
 use packhorse_model::{DuplicateId, Host, QueueName, Temporary};

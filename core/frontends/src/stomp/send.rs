@@ -6,10 +6,9 @@ use super::destinations::{destination, members, resolve};
 use super::{Connection, invalid, rabbitmq};
 use bytes::Bytes;
 use packhorse_content::MAX_WHOLE_BYTES;
-use packhorse_content::stomp::{
-    Arrival, Body, Incoming, TRANSFORMATION, check_transformation, transform,
-};
+use packhorse_content::stomp::{Body, Incoming, TRANSFORMATION, check_transformation, transform};
 use packhorse_content::stream::Importer;
+use packhorse_content::view::Arrival;
 use packhorse_engine::error::{Error, ErrorKind};
 use packhorse_engine::mail::Pacing;
 use packhorse_model::Identity;

@@ -5,7 +5,8 @@ use super::channel::{
 };
 use super::destinations::{destination, members};
 use super::{Connection, invalid, rabbitmq};
-use packhorse_content::stomp::{TRANSFORMATION, Target};
+use packhorse_content::stomp::TRANSFORMATION;
+use packhorse_content::view::Target;
 use packhorse_engine::error::{Error, ErrorKind};
 use packhorse_engine::mail::{ClientKey, Subscription, SubscriptionKey};
 use packhorse_model::{Outcome, Pattern, QueueName, split_options};

@@ -4,13 +4,13 @@
 use crate::links::relay::Addressee;
 use crate::links::{Broker, Producer, UNCONVERTIBLE};
 use bytes::Bytes;
-use packhorse_amqp091::Table;
 use packhorse_catalog::stable_hash;
 use packhorse_content::amqp091::{
     Buffers, Death, Envelope, Mark, deaths, describe, routing_headers, routing_keys,
 };
 use packhorse_content::is_standard;
-use packhorse_content::stomp::Outgoing;
+use packhorse_content::table::Table;
+use packhorse_content::view::Outgoing;
 use packhorse_engine::error::{Error, ErrorKind};
 use packhorse_engine::topology::arguments::DEAD_LETTER_STRATEGY;
 use packhorse_engine::topology::{DeadLetterMark, DeadLetterRoute, Expansion, Search};

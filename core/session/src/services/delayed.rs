@@ -4,7 +4,7 @@ use crate::links::relay::Addressee;
 use crate::links::{Broker, Producer};
 use bytes::Bytes;
 use packhorse_content::amqp091::{Buffers, Incoming, describe, end_delay};
-use packhorse_content::stomp::Outgoing;
+use packhorse_content::view::Outgoing;
 use packhorse_engine::error::Error;
 use packhorse_engine::topology::DelayedRoute;
 use packhorse_model::Head;

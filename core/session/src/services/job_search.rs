@@ -6,7 +6,7 @@ use super::{Job, REQUEST_COMMAND, Sender};
 use crate::links::Broker;
 use packhorse_access::Right;
 use packhorse_content::classic::{Purpose, copy_scheduled, states_delay};
-use packhorse_content::stomp::Target;
+use packhorse_content::view::Target;
 use packhorse_content::{FIELDS_BYTES, fields_length};
 use packhorse_engine::command::{
     Command, MessageCommand, MessageReply, MessageReport, RefusalKind, Removal, Reply, Scan, Slice,
