@@ -5,11 +5,10 @@ use crate::command::ForwardingRule;
 use crate::mail::MAX_MEMBERS;
 use packhorse_lane::wire::Wire;
 use packhorse_model::{Address, Pattern, QueueName, SortedMap, SortedSet, is_system_queue};
+use packhorse_routing::Bindings;
 use packhorse_selector::Selector;
 
 const MAX_RULES: usize = 10_000;
-/// Every message is compared with each rule that has wildcards.
-const MAX_WILDCARD_RULES: usize = 100;
 
 /// A forwarding rule in its parsed form.
 #[derive(Clone, Debug)]
@@ -112,6 +111,13 @@ impl Rule {
         .ok()
     }
 
+    fn key(&self, name: &str) -> RuleKey {
+        RuleKey {
+            has_wildcards: self.wildcards.is_some(),
+            name: name.into(),
+        }
+    }
+
     fn applies_to(&self, address: &Address) -> bool {
         let Some(pattern) = &self.wildcards else {
             return self.from == *address;
@@ -137,22 +143,57 @@ impl ForwardingRule {
     /// # Errors
     /// The index of the first one that it would refuse, and why.
     pub fn check_all(all: &[&ForwardingRule]) -> Result<(), (usize, String)> {
+        // A search for a loop from each rule would take quadratic time on a long chain.
+        let loop_free = count_loop_free(all);
+
         let mut rules = Rules::default();
         for (index, definition) in all.iter().enumerate() {
             let with_index = |why| (index, why);
             let rule = Rule::new(definition).map_err(with_index)?;
-            rules.check(&definition.name, &rule).map_err(with_index)?;
+            rules.check_count(&definition.name).map_err(with_index)?;
+            if index >= loop_free {
+                rules
+                    .check_no_loop(&definition.name, &rule)
+                    .map_err(with_index)?;
+            }
             rules.set(&definition.name, Some(rule));
         }
         Ok(())
     }
 }
 
+/// Returns how many of the first definitions form no loop, even if none replaces another.
+fn count_loop_free(all: &[&ForwardingRule]) -> usize {
+    let valid = Vec::from_iter(
+        all.iter()
+            .map_while(|definition| Rule::new(definition).ok()),
+    );
+    let is_loop_free = |count: &usize| {
+        let mut rules = Rules::default();
+        for (index, rule) in valid[..*count].iter().enumerate() {
+            rules.set(&index.to_string(), Some(rule.clone()));
+        }
+        !rules.has_loop()
+    };
+
+    if is_loop_free(&valid.len()) {
+        return valid.len();
+    }
+    Vec::from_iter(1..valid.len()).partition_point(is_loop_free)
+}
+
 #[derive(Debug, Default)]
 pub struct Rules {
     by_name: SortedMap<String, Rule>,
-    /// The names of the rules for each address. Those with wildcards are under `None`.
-    by_source: SortedMap<Option<Address>, SortedSet<String>>,
+    from_queues: Bindings<RuleKey>,
+    from_topics: Bindings<RuleKey>,
+}
+
+/// Names a rule in an index. The rules of an address apply in the order of their keys.
+#[derive(Debug, PartialEq, Eq, PartialOrd, Ord)]
+struct RuleKey {
+    has_wildcards: bool,
+    name: String,
 }
 
 impl Rules {
@@ -172,48 +213,51 @@ impl Rules {
     }
 
     pub(super) fn set(&mut self, name: &str, rule: Option<Rule>) {
-        let source = |rule: &Rule| rule.wildcards.is_none().then(|| rule.from.clone());
-        if let Some(source) = self.by_name.remove(name).as_ref().map(source)
-            && let Some(names) = self.by_source.get_mut(&source)
-            && names.remove(name)
-            && names.is_empty()
-        {
-            self.by_source.remove(&source);
+        if let Some(old) = self.by_name.remove(name) {
+            let pattern = Pattern::of_topic(old.from.name());
+            self.index_mut(&old.from).remove(&pattern, old.key(name));
         }
 
         if let Some(rule) = rule {
-            self.by_source
-                .entry(source(&rule))
-                .or_default()
-                .insert(name.into());
+            let pattern = Pattern::of_topic(rule.from.name());
+            self.index_mut(&rule.from).insert(&pattern, rule.key(name));
             self.by_name.insert(name.into(), rule);
+        }
+    }
+
+    fn index_mut(&mut self, source: &Address) -> &mut Bindings<RuleKey> {
+        match source {
+            Address::Queue(_) => &mut self.from_queues,
+            Address::Topic(_) => &mut self.from_topics,
         }
     }
 
     /// Returns the rules for an address, with their names.
     pub fn of<'a>(&'a self, address: &Address) -> impl Iterator<Item = (&'a String, &'a Rule)> {
-        let names = [Some(address.clone()), None].map(|source| self.by_source.get(&source));
-        let rules = names
-            .into_iter()
-            .flatten()
-            .flat_map(SortedSet::iter)
-            .map(|name| (name, &self.by_name[name]));
-        rules.filter(move |(_, rule)| rule.applies_to(address))
+        let keys = match address {
+            Address::Queue(name) => self.from_queues.iter_matching(name),
+            Address::Topic(name) => self.from_topics.iter_matching(name),
+        };
+
+        keys.filter(|key| !key.has_wildcards || !is_system_queue(address.name().as_str()))
+            .map(|key| (&key.name, &self.by_name[&key.name]))
     }
 
     /// Fails if a rule, in place of any with its name, would close a loop or exceed a limit.
     pub fn check(&self, name: &str, rule: &Rule) -> Result<(), String> {
+        self.check_count(name)?;
+        self.check_no_loop(name, rule)
+    }
+
+    fn check_count(&self, name: &str) -> Result<(), String> {
         if self.by_name.len() >= MAX_RULES && self.get(name).is_none() {
             return Err(format!("there can be at most {MAX_RULES} forwarding rules"));
         }
-        let is_full =
-            |names: &SortedSet<String>| names.len() >= MAX_WILDCARD_RULES && !names.contains(name);
-        if rule.wildcards.is_some() && self.by_source.get(&None).is_some_and(is_full) {
-            return Err(format!(
-                "at most {MAX_WILDCARD_RULES} forwarding rules can have wildcards"
-            ));
-        }
+        Ok(())
+    }
 
+    /// Visits each address that the rule leads to, once.
+    fn check_no_loop(&self, name: &str, rule: &Rule) -> Result<(), String> {
         let mut open = Vec::from_iter(rule.to.iter().map(|to| (to, name)));
         let mut seen = SortedSet::new();
         while let Some((address, by)) = open.pop() {
@@ -231,6 +275,38 @@ impl Rules {
             }
         }
         Ok(())
+    }
+
+    /// Returns whether any rules form a loop, by one depth-first search over all addresses.
+    fn has_loop(&self) -> bool {
+        enum Step<'a> {
+            Enter(&'a Address),
+            Leave(&'a Address),
+        }
+
+        let targets = self.by_name.values().flat_map(|rule| &rule.to);
+        let mut steps = Vec::from_iter(targets.map(Step::Enter));
+        let mut entered = SortedSet::new();
+        let mut finished = SortedSet::new();
+
+        while let Some(step) = steps.pop() {
+            match step {
+                Step::Enter(address) if finished.contains(&address) => {}
+                Step::Enter(address) => {
+                    if !entered.insert(address) {
+                        return true;
+                    }
+                    steps.push(Step::Leave(address));
+                    for (_, rule) in self.of(address) {
+                        steps.extend(rule.to.iter().map(Step::Enter));
+                    }
+                }
+                Step::Leave(address) => {
+                    finished.insert(address);
+                }
+            }
+        }
+        false
     }
 
     /// Returns the distinct addresses that keep a message for `sources`, of which there is at least
@@ -291,6 +367,91 @@ pub struct Expansion {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    fn definition(name: &str, from: &str, to: &str) -> ForwardingRule {
+        ForwardingRule {
+            name: name.into(),
+            from: from.into(),
+            to: vec![to.into()],
+            ..ForwardingRule::default()
+        }
+    }
+
+    fn check_all(all: &[ForwardingRule]) -> Result<(), (usize, String)> {
+        ForwardingRule::check_all(&Vec::from_iter(all))
+    }
+
+    /// Returns rules that overlap, replace each other and sometimes form loops.
+    fn seeded_definitions(seed: u64) -> Vec<ForwardingRule> {
+        const PATTERNS: [&str; 6] = ["#", "a.*", "#.b", "amq.#", "topic://a.>", "vhost:h.#"];
+        let sources = [ADDRESSES, PATTERNS].concat();
+        let seed = packhorse_model::Seed::fixed(seed);
+
+        Vec::from_iter((0..8).map(|index| {
+            let draw = |field: &str, count: usize| seed.digest((index, field)).0 as usize % count;
+            let name = draw("name", 5).to_string();
+            let from = sources[draw("from", sources.len())];
+            definition(&name, from, ADDRESSES[draw("to", ADDRESSES.len())])
+        }))
+    }
+
+    const ADDRESSES: [&str; 6] = ["a", "a.b", "c", "topic://a", "topic://a.b", "vhost:h.a.b"];
+
+    #[test]
+    fn the_index_finds_what_a_scan_finds_with_wildcard_rules_last() {
+        let temporary = format!("$temp.queue.{0:032x}.{0:032x}", 1);
+        let special = [packhorse_model::DELAY_QUEUE, &temporary];
+
+        for seed in 0..200 {
+            let mut rules = Rules::default();
+            for definition in seeded_definitions(seed) {
+                rules.set(&definition.name, Some(Rule::new(&definition).unwrap()));
+            }
+            rules.set("0", None);
+
+            for text in ADDRESSES.iter().chain(&special) {
+                let address = Address::parse(text).unwrap();
+                let mut scan = Vec::from_iter(&rules.by_name);
+                scan.retain(|(_, rule)| rule.applies_to(&address));
+                scan.sort_by_key(|(_, rule)| rule.wildcards.is_some());
+
+                let found = rules.of(&address).map(|(name, _)| name);
+                assert!(
+                    found.eq(scan.iter().map(|(name, _)| *name)),
+                    "seed {seed}: {text}"
+                );
+            }
+        }
+    }
+
+    #[test]
+    fn a_list_is_refused_where_its_rules_would_be_one_by_one() {
+        for seed in 0..500 {
+            let all = seeded_definitions(seed);
+            let mut rules = Rules::default();
+            let expected = all.iter().enumerate().try_for_each(|(index, definition)| {
+                let rule = Rule::new(definition).unwrap();
+                rules
+                    .check(&definition.name, &rule)
+                    .map_err(|why| (index, why))?;
+                rules.set(&definition.name, Some(rule));
+                Ok(())
+            });
+            assert_eq!(check_all(&all), expected, "seed {seed}");
+        }
+    }
+
+    #[test]
+    fn all_rules_up_to_the_limit_may_have_wildcards() {
+        // Each rule leads to all earlier ones, which is the worst order for the search for loops.
+        let chain = Vec::from_iter((0..=MAX_RULES).map(|number| {
+            let from = format!("q{}.#", number + 1);
+            definition(&format!("r{number}"), &from, &format!("q{number}.x"))
+        }));
+
+        let refusal = "there can be at most 10000 forwarding rules".into();
+        assert_eq!(check_all(&chain), Err((MAX_RULES, refusal)));
+    }
 
     #[test]
     fn the_first_stored_format_still_opens() {
