@@ -8,7 +8,7 @@ use crate::{
 };
 use bytes::Bytes;
 use packhorse_lane::wire::{Definition, Wire};
-use packhorse_model::{BrokerId, SortedMap, SortedSet, host_of, split_host};
+use packhorse_model::{BrokerId, FullName, Host, SortedMap, SortedSet};
 use packhorse_store::{Batch, Meta, MetaKind};
 
 /// By the name of the queue.
@@ -183,7 +183,7 @@ impl Catalog {
     pub fn restore_routes(&mut self, batch: &mut Batch, wall_ms: u64, queue: &str) {
         let routes = self.kept_routes.get(queue).cloned().unwrap_or_default();
         if !self
-            .get(Kind::VirtualHost, &host_of(queue))
+            .get(Kind::VirtualHost, &Host::of(queue).name())
             .is_some_and(is_tombstone)
         {
             self.define_routes(batch, wall_ms, routes);
@@ -222,7 +222,7 @@ impl Catalog {
     }
 
     fn has_exchange(&self, name: &str) -> bool {
-        let is_predefined = split_host(name).1.starts_with("amq.");
+        let is_predefined = FullName::parse(name).local().starts_with("amq.");
         is_predefined || self.value(Kind::Exchange, name).is_some()
     }
 }
