@@ -29,7 +29,7 @@ mod rounds;
 pub(crate) use body::SharedBody;
 pub(crate) use outcome::Outcome;
 pub(crate) use record::{annotate, overlay_of};
-pub(crate) use reservations::{Reservation, Reservations, ReservedRound};
+pub(crate) use reservations::{Reservation, Reservations, ReservedEntry, ReservedRound};
 pub(crate) use rounds::TopicCopy;
 pub use rounds::{LastRound, Rounds};
 

@@ -11,9 +11,17 @@ pub(crate) struct Reservation {
     /// An index into [`RoundContents::messages`].
     pub(crate) message: u32,
     pub(crate) queue: QueueId,
-    /// The reserved position. A duplicate has none.
-    pub(crate) sequence: Option<Sequence>,
+    /// `None` for a duplicate.
+    pub(crate) entry: Option<ReservedEntry>,
     pub(crate) verdict: CopyVerdict,
+}
+
+/// Where a queue has put its copy.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct ReservedEntry {
+    /// The priority level, which the queue's settings may have changed from that of the message.
+    pub(crate) level: u8,
+    pub(crate) sequence: Sequence,
 }
 
 #[derive(Debug)]

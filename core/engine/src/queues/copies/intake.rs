@@ -6,11 +6,11 @@ use crate::mail::{
     Answer, CopySource, CopyVerdict, Offer, Position, RoundContents, RoundCopy, RoundId,
     RoutedSend, Vote,
 };
-use crate::publish::{Reservation, ReservedRound, is_recorded, overlay_of};
+use crate::publish::{Reservation, ReservedEntry, ReservedRound, is_recorded, overlay_of};
 use crate::queues::driver::Driver;
 use crate::queues::publish::Publisher;
 use bytes::Bytes;
-use packhorse_model::{Content, EntryKey, Head, Identity, QueueKind, Resident, Sequence};
+use packhorse_model::{Content, EntryKey, Head, Identity, QueueKind, Resident};
 use packhorse_queue::{Enqueue, Input};
 
 /// Takes in the copies of an offer, and prepares the votes on them.
@@ -159,7 +159,12 @@ impl Intake<'_, '_> {
         };
         let key = self.add_entry(slot, copy, input);
         let sequence = key.sequence;
-        self.await_release(copy, verdict.clone(), Some(sequence));
+        let level = head.level();
+        self.await_release(
+            copy,
+            verdict.clone(),
+            Some(ReservedEntry { level, sequence }),
+        );
 
         if is_recorded {
             self.vote(copy, verdict, Some(Position { sequence, head }));
@@ -212,12 +217,12 @@ impl Intake<'_, '_> {
         &mut self,
         copy: &RoundCopy,
         verdict: CopyVerdict,
-        sequence: Option<Sequence>,
+        entry: Option<ReservedEntry>,
     ) {
         self.reservations.push(Reservation {
             message: copy.message,
             queue: copy.to,
-            sequence,
+            entry,
             verdict,
         });
     }
@@ -249,9 +254,8 @@ pub(super) fn release(
         let slot = publisher.driver.slots.find(reservation.queue);
 
         if let Some(slot) = slot
-            && let Some(sequence) = reservation.sequence
+            && let Some(ReservedEntry { level, sequence }) = reservation.entry
         {
-            let level = message.head.level();
             let input = if is_stored {
                 Input::Arrived { level, sequence }
             } else {
@@ -263,7 +267,7 @@ pub(super) fn release(
         let CopySource::Producer(send) = &message.source else {
             continue;
         };
-        if reservation.verdict.is_accepted()
+        if reservation.entry.is_some()
             && let Some(id) = send.duplicate_id
         {
             publisher.reservations.release_id(reservation.queue, id);
