@@ -3,6 +3,7 @@
 use crate::path::Path;
 use crate::trie::{Search, Trie};
 use alloc::vec::Vec;
+use core::cmp::Reverse;
 use packhorse_model::{Pattern, QueueName, SortedSet};
 use smallvec::SmallVec;
 
@@ -31,20 +32,39 @@ impl<V: Ord> Bindings<V> {
         self.trie.unbind(Path::of_name(pattern.as_name()), &value);
     }
 
-    /// Borrows the values of all patterns that match `name`, in ascending order. It allocates only
-    /// for more than 16 values, or if more than 32 patterns match a part of the name.
+    /// Borrows the values of all patterns that match `name`, in ascending order. However many
+    /// values they have, it allocates only if more than 8 patterns match the name, or more than 32
+    /// match a part of it.
     pub fn iter_matching(&self, name: &QueueName) -> impl Iterator<Item = &V> + use<'_, V> {
-        let path = Path::of_name(name);
-        let mut found = SmallVec::<[&V; 16]>::new();
-        if name.is_temporary() {
-            found.extend(self.trie.bound_to(path));
-        } else {
-            self.trie
-                .visit_matching(path, &mut Search::default(), |values| found.extend(values));
-        }
+        // The next value and the later ones of each pattern. The lowest next value is last.
+        let mut cursors = SmallVec::<[_; 8]>::new();
+        self.visit_matching(name, |values| {
+            let mut rest = values.iter();
+            if let Some(first) = rest.next() {
+                cursors.push((first, rest));
+            }
+        });
+        cursors.sort_unstable_by_key(|(next, _)| Reverse(*next));
 
-        found.sort_unstable();
-        found.into_iter()
+        core::iter::from_fn(move || {
+            let (value, mut rest) = cursors.pop()?;
+            if let Some(next) = rest.next() {
+                let at = cursors.partition_point(|(other, _)| *other > next);
+                cursors.insert(at, (next, rest));
+            }
+            Some(value)
+        })
+    }
+
+    /// Visits the values of each matching pattern. No wildcard matches a temporary destination.
+    fn visit_matching<'a>(&'a self, name: &QueueName, mut visit: impl FnMut(&'a SortedSet<V>)) {
+        let path = Path::of_name(name);
+        if !name.is_temporary() {
+            self.trie
+                .visit_matching(path, &mut Search::default(), visit);
+        } else if let Some(values) = self.trie.get(path) {
+            visit(values);
+        }
     }
 }
 
@@ -56,7 +76,10 @@ impl<V: Copy + Ord> Bindings<V> {
 
     /// Returns the values of all patterns that match `name`.
     pub fn matching(&self, name: &QueueName) -> Vec<V> {
-        self.iter_matching(name).copied().collect()
+        let mut found = Vec::new();
+        self.visit_matching(name, |values| found.extend(values.iter().copied()));
+        found.sort_unstable();
+        found
     }
 }
 

@@ -32,7 +32,7 @@ impl<'a> Path<'a> {
         }
     }
 
-    /// Reads a routing key or a binding key. The empty key has no segment, so `*` does not match it.
+    /// Reads a routing or binding key. The empty key has no segment, so `*` does not match it.
     #[inline]
     pub(crate) fn of_key(exchange: &'a str, key: &'a str) -> Path<'a> {
         Path {

@@ -82,6 +82,10 @@ fn bindings_agree_with_a_scan() {
                 .filter(|(pattern, _)| subscribes_to(pattern, &name));
             let expected = sorted(scan.map(|(_, value)| *value));
             assert_eq!(bindings.matching(&name), expected, "seed {seed}: {name}");
+            assert!(
+                bindings.iter_matching(&name).eq(&expected),
+                "seed {seed}: {name}"
+            );
         }
     }
 }

@@ -1,4 +1,4 @@
-//! The trie behind every index of this crate: a map from paths to values, with one edge per segment.
+//! The trie behind every index of this crate: a map from paths to values, with an edge per segment.
 //!
 //! Peers choose the depth of a path, so nodes refer to each other by number. Nothing recurses, not
 //! even a drop.
@@ -273,7 +273,7 @@ impl<T> Trie<T> {
     }
 
     fn child(&self, parent: NodeId, label: &str) -> Option<NodeId> {
-        // The map is covariant, so a key that borrows its label can be compared with the stored ones.
+        // The map is covariant, so a key that borrows its label compares with the stored ones.
         let edges: &BTreeMap<Edge<'_>, NodeId> = &self.edges;
         edges.get(&Edge::borrowed(parent, label)).copied()
     }
