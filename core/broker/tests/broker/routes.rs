@@ -71,7 +71,9 @@ table! {
     // No direct sends: a producer cannot address a subscription.
     topic:              Amqp10,   Topic,          NoneKeeps,  [ids, large, transactions];
 
-    virtual_topic:      Amqp10,   VirtualTopic,   NoneKeeps,  [direct, ids, large, transactions];
+    // No direct sends: they can overtake a message that passes through the topic.
+    virtual_topic:      Amqp10,   VirtualTopic,   NoneKeeps,  [ids, large, transactions];
+
     fanout_exchange:    Amqp091,  FanoutExchange, OthersKeep, [direct, ids, large, transactions];
     topic_exchange:     Amqp091,  TopicExchange,  OthersKeep, [direct, ids, large, transactions];
     exchange_chain:     Amqp091,  ExchangeChain,  OthersKeep, [direct, ids, large, transactions];

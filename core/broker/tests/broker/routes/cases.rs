@@ -329,7 +329,11 @@ pub(super) fn stored_once(route: Route, shards: usize) {
     from_each_shard(route, shards, |rig| {
         let messages = rig.messages(&[MEDIUM]);
         let writes = count_body_writes(rig, messages[0]);
-        let most = route.source.body_writes();
+
+        // In a round or a transaction, a topic among the targets stores the message first.
+        let waits_in_topic = matches!(route.fan_out, super::FanOut::MixedComposite)
+            && (shards > 1 || route.source == Source::OpenWire);
+        let most = route.body_writes() + usize::from(waits_in_topic);
         assert!(
             (1..=most).contains(&writes),
             "{writes} writes, limit {most}"
@@ -346,9 +350,9 @@ pub(super) fn large_stored_once(route: Route, shards: usize) {
         let messages = rig.messages(&[LARGE]);
         let writes = count_body_writes(rig, messages[0]);
         let files = rig.world.memory.large_files();
-        let most = route.source.body_writes() + usize::from(route.source.spools_large_bodies());
+        let most = route.body_writes() + usize::from(route.source.spools_large_bodies());
         assert!(
-            files == 1 && writes <= most,
+            files == route.stored_bodies() && writes <= most,
             "{files} files and {writes} writes, limit {most}"
         );
         assert_eq!(rig.take_all(), in_all(&messages));

@@ -55,16 +55,6 @@ impl Source {
     pub(super) fn spools_large_bodies(self) -> bool {
         self == Source::OpenWire
     }
-
-    /// Returns how often a body may be written: once for each wait, and once for each fan-out.
-    pub(super) fn body_writes(self) -> usize {
-        match self {
-            Source::Schedule | Source::DelayedExchange | Source::DeadLetters => {
-                2 * self.deliveries()
-            }
-            _ => 1,
-        }
-    }
 }
 
 /// How a message reaches the three targets.
@@ -131,6 +121,25 @@ impl Target {
 }
 
 impl Route {
+    /// Returns how many bodies the three targets have between them.
+    pub(super) fn stored_bodies(self) -> usize {
+        match self.source {
+            // These send in a transaction, which stores a body for each target.
+            Source::Schedule | Source::OpenWire => 3,
+            _ => 1,
+        }
+    }
+
+    /// Returns how often a body may be written, including the queues in which it waits.
+    pub(super) fn body_writes(self) -> usize {
+        match self.source {
+            Source::Schedule | Source::DelayedExchange | Source::DeadLetters => {
+                (1 + self.stored_bodies()) * self.source.deliveries()
+            }
+            _ => self.stored_bodies(),
+        }
+    }
+
     pub(super) fn targets(self) -> [Target; 3] {
         match self.fan_out {
             FanOut::Topic => ["a", "b", "c"].map(Target::Subscription),
