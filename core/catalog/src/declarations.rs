@@ -43,7 +43,8 @@ wire_struct! {
         pub kind: ExchangeKind,
         /// The exchange honors the header `x-delay`.
         pub delays: bool,
-        /// Only compared between declarations, because every exchange is stored.
+        /// The client has declared the exchange durable. The flag only has to match in later
+        /// declarations, because every exchange is stored.
         pub durable: bool,
         /// The exchange is deleted with its last binding.
         pub auto_delete: bool,
@@ -81,18 +82,20 @@ wire_struct! {
         pub durable: bool,
         /// The queue is deleted when its last consumer leaves.
         pub auto_delete: bool,
-        /// For an exclusive queue: the node, its run and the connection.
+        /// The owner of an exclusive queue, as `(node, (incarnation, connection))`.
         pub owner: Option<(BrokerId, (u64, u64))>,
         /// The arguments that have an effect, as text. Those without `x-` are from a policy, and
         /// clients do not repeat them.
         pub arguments: Vec<(String, String)>,
-        /// See `Principal::for_other_node` in `core/access`.
+        /// The user who has declared the queue, as `Principal::for_other_node` in `core/access`
+        /// names it.
         pub creator: Option<String>,
     }
 }
 
 impl DeclaredQueue {
-    /// Returns an argument, or else what the policy says.
+    /// Returns the value of an `x-` argument. If the client has not set it, returns the policy's
+    /// value, which has the same name without `x-`.
     pub fn effective(&self, name: &str) -> Option<&str> {
         self.argument(name)
             .or_else(|| self.argument(name.strip_prefix("x-")?))
@@ -111,7 +114,7 @@ impl DeclaredQueue {
         self.effective("x-expires")?.parse().ok()
     }
 
-    /// Returns the exchange for dead letters, and the routing key that replaces theirs.
+    /// Returns the dead-letter exchange, and the routing key for dead letters if one is set.
     pub fn dead_letter_route(&self) -> Option<(&str, Option<&str>)> {
         Some((
             self.effective("x-dead-letter-exchange")?,

@@ -1,7 +1,9 @@
-//! Keeps the declaration and the bindings of a queue that another node has deleted, until the queue goes here too.
+//! Keeps the *routes* of a queue that another node has deleted: its declaration, its bindings, and
+//! the auto-delete exchanges that were deleted with them.
 //!
-//! A node that still uses the queue defines it again, and must then define its routes again as well. They are stored in
-//! the same batch as the tombstones that replace them, so a crash in between loses none.
+//! If this node still uses the queue, it defines the queue again, and needs the routes for that.
+//! They are stored in the same batch as their tombstones, so a crash loses none. They are dropped
+//! when the queue is deleted here too.
 
 use crate::{
     Catalog, Change, DeclaredQueue, Exchange, ExchangeBinding, Kind, is_tombstone, set_meta,
@@ -11,7 +13,7 @@ use packhorse_lane::wire::{Definition, Wire};
 use packhorse_model::{BrokerId, FullName, Host, SortedMap, SortedSet};
 use packhorse_store::{Batch, Meta, MetaKind};
 
-/// By the name of the queue.
+/// Routes, by the name of the destination that they lead to.
 pub(super) type KeptRoutes = SortedMap<String, Vec<Route>>;
 
 /// The last value of a declaration, a binding or an exchange.
@@ -67,30 +69,26 @@ impl Deleted {
                 .or_default()
                 .push(route);
         } else if route.kind == Kind::Exchange
-            && Exchange::decode(&route.value).is_ok_and(|it| it.auto_delete)
+            && Exchange::decode(&route.value).is_ok_and(|exchange| exchange.auto_delete)
         {
             self.exchanges.insert(route.name.clone(), route);
         }
     }
 
-    /// Adds the auto-delete exchanges that have gone with some bindings, and the bindings that led to those.
+    /// Returns the given routes and those that were deleted as a consequence. Deleting a binding
+    /// can delete its source, an auto-delete exchange, and with it the bindings to that exchange.
     fn with_sources(&self, mut pending: Vec<Route>) -> Vec<Route> {
         let mut all = Vec::new();
         let mut visited = SortedSet::new();
         while let Some(route) = pending.pop() {
-            if let Some(exchange) = route
-                .binding()
-                .and_then(|binding| self.exchanges.get(&binding.source))
+            if let Some(binding) = route.binding()
+                && let Some(exchange) = self.exchanges.get(&binding.source)
                 && visited.insert(&exchange.name)
             {
                 all.push(exchange.clone());
-                pending.extend(
-                    self.to_exchanges
-                        .get(&exchange.name)
-                        .into_iter()
-                        .flatten()
-                        .cloned(),
-                );
+                if let Some(bindings) = self.to_exchanges.get(&exchange.name) {
+                    pending.extend(bindings.iter().cloned());
+                }
             }
             all.push(route);
         }
@@ -114,17 +112,18 @@ impl Catalog {
                 deleted_queues.insert(new.name.clone());
             }
 
-            let threatened = self.route_deleted_by(&new);
+            let previous = self.route_deleted_by(&new);
             self.merge(batch, wall_ms, new, Some(from));
-            if let Some(route) =
-                threatened.filter(|route| self.value(route.kind, &route.name).is_none())
+            if let Some(route) = previous
+                && self.value(route.kind, &route.name).is_none()
             {
                 deleted.insert(route);
             }
         }
 
         for (queue, routes) in std::mem::take(&mut deleted.of_queues) {
-            // The owner of an exclusive queue is gone, and nobody else may get what was meant for it.
+            // An exclusive queue never gets its routes back. Its owner is gone, and no other client
+            // may receive the messages that were meant for that owner.
             if routes.iter().any(Route::is_exclusive_queue) {
                 continue;
             }
@@ -132,15 +131,20 @@ impl Catalog {
             if self.get(Kind::Queue, &queue).is_some_and(is_tombstone) {
                 self.keep_routes(batch, &queue, deleted.with_sources(routes));
             } else if deleted_queues.contains(&queue) {
-                // The deletion has lost against a later change of the queue.
+                // The queue's tombstone has lost against a later change, so the queue stays and
+                // needs its routes back at once.
                 self.define_routes(batch, wall_ms, deleted.with_sources(routes));
             }
         }
     }
 
+    /// If `new` is the tombstone of an existing route, returns that route.
     fn route_deleted_by(&self, new: &Definition) -> Option<Route> {
-        let kind =
-            Kind::from_number(new.kind).filter(|kind| kind.is_routing() && is_tombstone(new))?;
+        let kind = Kind::from_number(new.kind)?;
+        if !kind.is_routing() || !is_tombstone(new) {
+            return None;
+        }
+
         Some(Route {
             kind,
             name: new.name.clone(),
@@ -162,7 +166,8 @@ impl Catalog {
             .or_default()
             .extend(routes);
 
-        // The queue may be gone already, and its service then drops the routes.
+        // Have the queue's service look at it again. If the queue is already gone here, the service
+        // drops the routes.
         self.reapply(Kind::Queue, queue);
     }
 
@@ -182,10 +187,10 @@ impl Catalog {
     /// Defines the routes of a queue again, because it stays in the cluster.
     pub fn restore_routes(&mut self, batch: &mut Batch, wall_ms: u64, queue: &str) {
         let routes = self.kept_routes.get(queue).cloned().unwrap_or_default();
-        if !self
+        let is_host_deleted = self
             .get(Kind::VirtualHost, &Host::of(queue).name())
-            .is_some_and(is_tombstone)
-        {
+            .is_some_and(is_tombstone);
+        if !is_host_deleted {
             self.define_routes(batch, wall_ms, routes);
         }
         self.drop_routes(batch, queue);
@@ -198,11 +203,14 @@ impl Catalog {
         }
     }
 
-    /// Leaves out what has been defined anew, and the bindings of exchanges that stay deleted.
+    /// Writes routes to the catalog again. Skips a route that has been defined anew meanwhile, and
+    /// a binding whose source exchange stays deleted.
     fn define_routes(&mut self, batch: &mut Batch, wall_ms: u64, routes: Vec<Route>) {
+        // Exchanges come first, so that their bindings find them.
         let (exchanges, others): (Vec<_>, Vec<_>) = routes
             .into_iter()
             .partition(|route| route.kind == Kind::Exchange);
+
         for route in exchanges.into_iter().chain(others) {
             let has_source = route
                 .binding()

@@ -1,4 +1,5 @@
-//! The definitions that all nodes of a cluster share. Only the registry's copy has any.
+//! The definitions that all nodes of a cluster share. On each node, the registry (shard 0) holds
+//! them, and the catalogs of the other shards are empty.
 //!
 //! This crate is internal to Packhorse and offers no stable interface.
 //!
@@ -6,7 +7,9 @@
 //! any order agree. Each change also gets the next local *position*, by which a peer asks for what
 //! it has not seen.
 //!
-//! A [`Catalog`] has one record per [`Kind`] and name. Start reading at [`Catalog::draft`] and
+//! A [`Catalog`] has one record per [`Kind`] and name. A record without a value is a *tombstone*,
+//! which marks a deletion. Each kind has a *service* in the broker that applies its records, and
+//! the catalog is *in force* when all are applied. Start reading at [`Catalog::draft`] and
 //! [`Catalog::merge`].
 
 mod declarations;
@@ -23,34 +26,40 @@ use packhorse_lane::wire::{Definition, Wire};
 use packhorse_model::{BrokerId, DuplicateId, SortedMap, SortedSet};
 use packhorse_store::{Batch, Meta, MetaKind, Op};
 
-/// An explicit change has its time above these bits of its version. Implicit changes count within them.
+/// The number of low bits of a version that count implicit changes. The bits above them hold the
+/// time of the last explicit change, in milliseconds since 1970.
 const COUNTER_BITS: u32 = 20;
 /// The version of a definition that is older than the catalog. Any explicit change replaces it.
 const IMPORTED: u64 = 1 << (COUNTER_BITS - 1);
-/// Beyond this many tombstones, those of this age are dropped once all nodes have them.
+/// Beyond this many tombstones, the oldest are dropped once all nodes have stored them.
 const MAX_TOMBSTONES: usize = 1024;
+/// The minimum time for which a tombstone is kept.
 const TOMBSTONE_MS: u64 = 600_000;
-/// A page ends when it reaches either of these.
+/// Maximum records in one page.
 const PAGE_DEFINITIONS: usize = 1024;
+/// A page ends with the record that takes it to this size.
 const PAGE_BYTES: usize = 1 << 20;
 
 /// How a change ranks against concurrent ones.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Change {
-    /// Somebody asked for it. The later of two wins.
+    /// A client or an operator has asked for the change. The later of two such changes wins.
     Explicit,
     /// A side effect, such as creation on first use. It loses against a concurrent explicit change.
     Implicit,
-    /// What this node had before it had a catalog. Each node keeps its own value until an explicit change.
+    /// What this node had before it had a catalog. Each node keeps its own value until an explicit
+    /// change.
     Imported,
 }
 
+/// The number of a record's [`Kind`], and its name. A number can also stand for a kind of a later
+/// release.
 type Key = (u8, String);
 
 #[derive(Debug)]
 struct Entry {
     definition: Definition,
-    /// The node that sent it, and so need not be sent it.
+    /// The node that this record came from. It need not be sent back there.
     source: Option<BrokerId>,
 }
 
@@ -70,18 +79,21 @@ pub struct Page {
 pub struct Catalog {
     own: BrokerId,
     positions: SortedMap<Key, u64>,
+    /// The records, by the position of their last change.
     entries: SortedMap<u64, Entry>,
-    /// The positions of the tombstones that clients can cause, which must not stay forever.
+    /// The positions of the tombstones that may be dropped. Clients can cause any number of these.
     tombstones: SortedSet<u64>,
     /// Imported definitions whose values differ.
     conflicts: SortedSet<Key>,
     /// Changes that their service has not been told of.
     unapplied: SortedSet<Key>,
     kept_routes: kept_routes::KeptRoutes,
-    /// Since the start, every account has got a seal for its tokens.
+    /// `seal_accounts` has run since the broker started.
     has_sealed_accounts: bool,
-    /// This broker has yet to compare its definitions with its cluster's, and must merge none of those.
+    /// This broker has yet to compare its definitions with its cluster's, and must merge none of
+    /// those.
     is_apart: bool,
+    /// The calls of [`Catalog::hold`] that have not been released.
     holds: usize,
     has_changed: bool,
     is_stored: bool,
@@ -91,14 +103,13 @@ pub struct Catalog {
 impl Catalog {
     /// Creates an empty catalog for the node `own`.
     pub fn new(own: BrokerId) -> Catalog {
-        let (positions, entries, tombstones, conflicts, unapplied) = Default::default();
         Catalog {
             own,
-            positions,
-            entries,
-            tombstones,
-            conflicts,
-            unapplied,
+            positions: SortedMap::new(),
+            entries: SortedMap::new(),
+            tombstones: SortedSet::new(),
+            conflicts: SortedSet::new(),
+            unapplied: SortedSet::new(),
             kept_routes: Default::default(),
             has_sealed_accounts: false,
             is_apart: false,
@@ -109,7 +120,7 @@ impl Catalog {
         }
     }
 
-    /// Returns whether this broker has ever been in a cluster. Every shard knows that.
+    /// Returns whether this broker has ever been in a cluster. The answer is valid on every shard.
     pub fn is_stored(&self) -> bool {
         self.is_stored
     }
@@ -129,7 +140,7 @@ impl Catalog {
         self.is_apart = is_apart;
     }
 
-    /// Returns whether anything was defined explicitly, or before the catalog.
+    /// Returns whether any record, other than a node's, was imported or changed explicitly.
     pub fn has_deliberate_definitions(&self) -> bool {
         let mut records = self.entries.values().map(|entry| &entry.definition);
         records.any(|record| record.kind != Kind::Node as u8 && record.version >= IMPORTED)
@@ -147,21 +158,22 @@ impl Catalog {
         self.value_of(self.get(kind, name)?)
     }
 
-    /// Of imported values, this node's own applies, or else that of the lowest broker id.
+    /// Returns the value of a record that applies on this node, or `None` for a tombstone.
+    ///
+    /// An imported record has one value per node that imported it. This node uses its own, or else
+    /// that of the lowest broker id.
     pub fn value_of<'a>(&self, Definition { values, .. }: &'a Definition) -> Option<&'a Bytes> {
-        values
-            .iter()
-            .find(|(node, _)| *node == self.own)
-            .or(values.first())?
-            .1
-            .as_ref()
+        let own = values.iter().find(|(node, _)| *node == self.own);
+        let (_, value) = own.or(values.first())?;
+        value.as_ref()
     }
 
     /// Returns the records whose names start with `prefix`, in name order and including tombstones.
     pub fn list<'a>(&'a self, kind: Kind, prefix: &'a str) -> impl Iterator<Item = &'a Definition> {
         let rest = self.positions.range((kind as u8, prefix.to_owned())..);
-        let wanted =
-            rest.take_while(move |((of, name), _)| *of == kind as u8 && name.starts_with(prefix));
+        let wanted = rest.take_while(move |((number, name), _)| {
+            *number == kind as u8 && name.starts_with(prefix)
+        });
         wanted.map(|(_, at)| &self.entries[at].definition)
     }
 
@@ -172,16 +184,18 @@ impl Catalog {
             .map(|key| &self.entries[&self.positions[key]].definition)
     }
 
-    /// Returns the number of definitions, and a hash of them that does not depend on their positions.
+    /// Returns the number of definitions, and a hash of them that does not depend on their
+    /// positions.
     pub fn digest(&self) -> (u64, u64) {
-        let live = self
-            .entries
-            .values()
-            .map(|entry| &entry.definition)
-            .filter(|it| !is_tombstone(it));
-        live.fold((0, 0), |(count, hash), definition| {
-            (count + 1, hash ^ stable_hash(&definition.encode()))
-        })
+        let mut count = 0;
+        let mut hash = 0;
+        for entry in self.entries.values() {
+            if !is_tombstone(&entry.definition) {
+                count += 1;
+                hash ^= stable_hash(&entry.definition.encode());
+            }
+        }
+        (count, hash)
     }
 
     /// Returns the position of the latest change.
@@ -189,8 +203,8 @@ impl Catalog {
         self.entries.keys().next_back().copied().unwrap_or(0)
     }
 
-    /// Returns the changes behind the position `after`. `is_known` tells by its position and its source whether a
-    /// change can be left out.
+    /// Returns the changes that follow the position `after`. `is_known` gets the position and the
+    /// source node of a change, and returns whether the receiver has it already.
     pub fn page(&self, after: u64, is_known: &dyn Fn(u64, BrokerId) -> bool) -> Page {
         let mut definitions = Vec::new();
         let mut through = after;
@@ -214,6 +228,7 @@ impl Catalog {
                 break;
             }
         }
+
         Page {
             definitions,
             through,
@@ -221,7 +236,7 @@ impl Catalog {
         }
     }
 
-    /// Returns the record for a change that this node makes.
+    /// Returns the record for a change that this node makes, for use with [`Catalog::merge`].
     pub fn draft(
         &self,
         wall_ms: u64,
@@ -230,6 +245,7 @@ impl Catalog {
         value: Option<Bytes>,
         change: Change,
     ) -> Definition {
+        // A token's version must also exceed that of its seal, or it would count as revoked.
         let previous = self
             .get(kind, name)
             .into_iter()
@@ -238,9 +254,16 @@ impl Catalog {
             .map(|old| old.version.saturating_add(1))
             .max()
             .unwrap_or(0);
+
         let version = match change {
-            Change::Explicit => (wall_ms.max((next >> COUNTER_BITS) + 1) << COUNTER_BITS).max(next),
-            Change::Implicit => next + u64::from(next == IMPORTED),
+            Change::Explicit => {
+                // The time must advance even if this node's clock is behind the last author's.
+                let time_ms = wall_ms.max((next >> COUNTER_BITS) + 1);
+                (time_ms << COUNTER_BITS).max(next)
+            }
+            // Skip the version that is reserved for imports.
+            Change::Implicit if next == IMPORTED => next + 1,
+            Change::Implicit => next,
             Change::Imported => IMPORTED,
         };
         Definition {
@@ -251,7 +274,10 @@ impl Catalog {
         }
     }
 
-    /// Merges and stores a record. If it comes from elsewhere and changes anything, its service is told.
+    /// Merges a record into the catalog, and stores the result if it differs.
+    ///
+    /// `source` is the node that has sent the record, or `None` for a local change. Only another
+    /// node's change is queued for [`Catalog::pop_unapplied`].
     pub fn merge(
         &mut self,
         batch: &mut Batch,
@@ -265,14 +291,18 @@ impl Catalog {
             .get(&key)
             .map(|at| &self.entries[at].definition);
         let definition = old.map_or_else(|| new.clone(), |old| merged(old, &new));
-        // A node that has forgotten a tombstone starts again at version 0, and must be sent it once more.
+
+        // A node that has dropped a tombstone defines the name again at version 0, which loses
+        // against the tombstone here. Give the tombstone a new position, so that the node gets it
+        // again.
         let is_forgotten = new.version == 0
             && is_tombstone(&definition)
-            && source == new.values.first().map(|it| it.0);
-        if old == Some(&definition) && !is_forgotten || definition.values.is_empty() {
+            && source == new.values.first().map(|(author, _)| *author);
+        if (old == Some(&definition) && !is_forgotten) || definition.values.is_empty() {
             return;
         }
-        // The time keeps positions rising after a restore from a backup.
+
+        // Positions are based on the time, so that they keep rising after a restore from a backup.
         let position = (self.position() + 1).max(wall_ms << COUNTER_BITS);
         if let Some(old) = self.positions.get(&key) {
             self.entries.remove(old);
@@ -285,17 +315,21 @@ impl Catalog {
             position.encode(),
             Some(definition.encode()),
         );
-        self.unapplied.extend(source.map(|_| key));
-        self.insert(
-            position,
-            Entry {
-                source: source.filter(|_| definition == new),
-                definition,
-            },
-        );
+
+        if source.is_some() {
+            self.unapplied.insert(key);
+        }
+        // If the result differs from what the source has sent, the source needs it too.
+        let source = if source.is_some() && definition == new {
+            source
+        } else {
+            None
+        };
+        self.insert(position, Entry { definition, source });
     }
 
-    /// Removes a record without a tombstone.
+    /// Removes a record from this node's catalog. It leaves no tombstone, so other nodes do not
+    /// notice.
     pub fn forget(&mut self, batch: &mut Batch, kind: u8, name: &str) {
         let key = (kind, name.to_owned());
         let Some(position) = self.positions.remove(&key) else {
@@ -307,8 +341,8 @@ impl Catalog {
         set_meta(batch, MetaKind::Catalog, position.encode(), None);
     }
 
-    /// Drops the oldest tombstones beyond the limit. All nodes must have stored the catalog up to `position`, and this
-    /// node must have caught up with them.
+    /// Drops the oldest tombstones beyond the limit. All nodes must have stored the catalog up to
+    /// `position`, and this node must have caught up with them.
     pub fn forget_tombstones(
         &mut self,
         batch: &mut Batch,
@@ -316,6 +350,7 @@ impl Catalog {
         position: u64,
         is_alone: bool,
     ) {
+        // A position contains the time of its change, so an age can be expressed as a position.
         let old_enough = wall_ms.saturating_sub(TOMBSTONE_MS) << COUNTER_BITS;
         if self.tombstones.len() >= MAX_TOMBSTONES && !is_alone && !self.has_sealed_accounts {
             self.has_sealed_accounts = true;
@@ -336,7 +371,10 @@ impl Catalog {
         }
     }
 
-    /// Takes in a stored record, which only the registry keeps. Returns it if it is of a routing kind.
+    /// Recovers a stored record. Every shard sees it, but only the registry keeps it.
+    ///
+    /// Returns the kind, name and value if the record is needed for routing, which every shard
+    /// does.
     pub fn recover(
         &mut self,
         meta: &Meta,
@@ -348,6 +386,7 @@ impl Catalog {
             .ok()
             .zip(definition.ok())
             .expect("the catalog is valid");
+
         let routing = Kind::from_number(definition.kind).filter(|kind| kind.is_routing());
         let route = routing.map(|kind| {
             (
@@ -356,13 +395,16 @@ impl Catalog {
                 self.value_of(&definition).cloned(),
             )
         });
+
+        // A single broker stores routing records too. Any other kind shows that it was in a
+        // cluster.
         self.is_stored |= route.is_none();
+
         if is_registry {
-            self.unapplied.extend(
-                route
-                    .is_none()
-                    .then(|| (definition.kind, definition.name.clone())),
-            );
+            if route.is_none() {
+                self.unapplied
+                    .insert((definition.kind, definition.name.clone()));
+            }
             self.insert(
                 position,
                 Entry {
@@ -374,6 +416,7 @@ impl Catalog {
         route
     }
 
+    /// Adds a record to the tables in memory.
     fn insert(&mut self, position: u64, entry: Entry) {
         let Definition {
             kind, name, values, ..
@@ -384,22 +427,19 @@ impl Catalog {
         } else {
             self.conflicts.remove(&key);
         }
+
+        if may_drop_tombstone(*kind, name) && is_tombstone(&entry.definition) {
+            self.tombstones.insert(position);
+        }
+
         let is_routing = Kind::from_number(*kind).is_some_and(Kind::is_routing);
-        // The tombstone of a virtual host gives the next one of that name its generation.
-        let is_frequent = is_routing && *kind != Kind::VirtualHost as u8
-            || matches!(
-                Kind::from_number(*kind),
-                Some(Kind::Queue | Kind::Topic | Kind::Subscription)
-            )
-            || token_seals::account_of_token(*kind, name).is_some();
-        self.tombstones
-            .extend((is_frequent && is_tombstone(&entry.definition)).then_some(position));
         self.positions.insert(key, position);
         self.entries.insert(position, entry);
-        (self.has_changed, self.is_stored) = (true, self.is_stored || !is_routing);
+        self.has_changed = true;
+        self.is_stored |= !is_routing;
     }
 
-    /// Has a definition's service told of it again.
+    /// Queues a definition for [`Catalog::pop_unapplied`], so that its service applies it again.
     pub fn reapply(&mut self, kind: Kind, name: &str) {
         self.unapplied.insert((kind as u8, name.into()));
         self.has_changed = true;
@@ -412,8 +452,8 @@ impl Catalog {
         Some(key)
     }
 
-    /// Says that a definition takes further steps to come into force. Until [`Catalog::release`] is called as often,
-    /// this node acknowledges no change, and does not count as caught up.
+    /// Records that a service needs more time to apply a definition. Until the matching
+    /// [`Catalog::release`], this node acknowledges no change and does not count as caught up.
     pub fn hold(&mut self) {
         self.holds += 1;
     }
@@ -434,7 +474,7 @@ impl Catalog {
         self.was_in_force
     }
 
-    /// Returns true the first time.
+    /// Records that the catalog has been in force. Returns whether this is the first time.
     pub fn set_was_in_force(&mut self) -> bool {
         !std::mem::replace(&mut self.was_in_force, true)
     }
@@ -453,6 +493,17 @@ impl Catalog {
 /// Returns whether a record says that its definition is deleted.
 pub fn is_tombstone(definition: &Definition) -> bool {
     definition.values.iter().all(|(_, value)| value.is_none())
+}
+
+/// Returns whether the tombstone of a record may be dropped when it is old.
+fn may_drop_tombstone(kind: u8, name: &str) -> bool {
+    match Kind::from_number(kind) {
+        // A later virtual host of the same name takes its generation from the tombstone.
+        Some(Kind::VirtualHost) => false,
+        Some(Kind::Queue | Kind::Topic | Kind::Subscription) => true,
+        Some(kind) if kind.is_routing() => true,
+        _ => token_seals::account_of_token(kind, name).is_some(),
+    }
 }
 
 /// Returns how a record came about.
@@ -479,8 +530,10 @@ fn set_meta(batch: &mut Batch, kind: MetaKind, key: Vec<u8>, value: Option<Vec<u
     batch.push(Op::meta(kind, key.into(), value.map(Into::into)));
 }
 
+/// Merges two records of the same key. The result does not depend on their order.
 fn merged(old: &Definition, new: &Definition) -> Definition {
-    if (old.version, new.version) == (IMPORTED, IMPORTED) {
+    // No import wins over another. The result keeps one value per node.
+    if old.version == IMPORTED && new.version == IMPORTED {
         let all = SortedSet::from_iter(old.values.iter().chain(&new.values).cloned());
         let mut values = Vec::from_iter(all);
         values.dedup_by_key(|(node, _)| *node);
@@ -489,7 +542,10 @@ fn merged(old: &Definition, new: &Definition) -> Definition {
             ..new.clone()
         };
     }
-    let rank = |of: &Definition| (of.version, !is_tombstone(of));
+
+    // The higher version wins. In a tie, a value beats a tombstone, and then the author with the
+    // higher broker id wins.
+    let rank = |record: &Definition| (record.version, !is_tombstone(record));
     if (rank(new), &new.values) > (rank(old), &old.values) {
         new.clone()
     } else {

@@ -1,23 +1,27 @@
-//! Keeps a token revoked after its tombstone is dropped, even if a restored node brings the token's record back.
+//! Keeps a token revoked after its tombstone is dropped, even if a node that was restored from a
+//! backup brings the token's record back.
 //!
-//! An account's *seal* is a record that lists which of its token records are valid, among those that are no newer than
-//! the seal. Its size depends only on the number of valid tokens.
+//! An account's *seal* is a record that lists the account's valid tokens. A token that is no newer
+//! than the seal and is not listed counts as revoked. Unlike tombstones, a seal does not grow with
+//! the number of revocations.
 
 use crate::{Catalog, Kind, is_tombstone, stable_hash};
 use packhorse_lane::wire::{Definition, Wire};
 use packhorse_model::{SortedMap, SortedSet};
 use packhorse_store::Batch;
 
-/// These follow the prefix of an account's amendments.
+/// Follows the [`amendment_prefix`] in the name of a token's record.
 const TOKEN: &str = "token:";
+/// Follows the [`amendment_prefix`] in the name of a seal's record.
 const SEAL: &str = "tokens";
 
-/// Returns how the names of the records begin that amend a user's account.
+/// Returns the prefix of the names of an account's *amendments*: the separate records, such as
+/// tokens, that add to the account or change it.
 pub fn amendment_prefix(user: &str, account: &[u8]) -> String {
     format!("{user}:{:016x}:", stable_hash(account))
 }
 
-/// Returns the [`amendment_prefix`] of a record, if that is a token's.
+/// Returns the [`amendment_prefix`] of a token's record, or `None` for any other record.
 pub(super) fn account_of_token(kind: u8, name: &str) -> Option<&str> {
     if kind != Kind::User as u8 {
         return None;
@@ -32,12 +36,13 @@ fn fingerprint(token: &Definition) -> u64 {
 }
 
 impl Catalog {
-    /// Returns the seal that covers a record, if that is a token's.
+    /// Returns the seal of a token's account. Returns `None` if the record is not a token or the
+    /// account has no seal.
     pub(super) fn seal_of(&self, kind: u8, name: &str) -> Option<&Definition> {
         self.get(Kind::User, &[account_of_token(kind, name)?, SEAL].concat())
     }
 
-    /// Returns whether a record is that of a token whose revocation has left no tombstone.
+    /// Returns whether a record is a token that its account's seal marks as revoked.
     pub fn is_revoked_token(&self, record: &Definition) -> bool {
         let Some(seal) = self.seal_of(record.kind, &record.name) else {
             return false;
@@ -49,7 +54,8 @@ impl Catalog {
         record.version <= seal.version && !valid.contains(&fingerprint(record))
     }
 
-    /// Makes the seals cover those of the tombstones that are of tokens.
+    /// Renews the seal of each account that has a token among `tombstones`, so that those
+    /// tombstones can be dropped.
     pub(super) fn seal_revoked_tokens(
         &mut self,
         batch: &mut Batch,
@@ -69,7 +75,8 @@ impl Catalog {
         }
     }
 
-    /// Seals the accounts that have no seal, because an earlier release may have dropped their tombstones.
+    /// Seals the accounts that have no seal, because an earlier release may have dropped their
+    /// tombstones.
     pub(super) fn seal_accounts(&mut self, batch: &mut Batch, wall_ms: u64, version: u64) {
         let mut prefixes = SortedSet::new();
         for record in self
@@ -90,6 +97,7 @@ impl Catalog {
         }
     }
 
+    /// Writes a new seal for the account with this prefix, with a version of `at_least` or higher.
     fn seal(&mut self, batch: &mut Batch, wall_ms: u64, prefix: &str, at_least: u64) {
         let name = [prefix, SEAL].concat();
         let next = self
