@@ -3,27 +3,28 @@
 use super::send;
 use bytes::Bytes;
 use packhorse_engine::context::Context;
-use packhorse_engine::mail::{
-    Call, CallError, Caller, Member, Path, Service, ServiceEvent, SessionRef,
-};
+use packhorse_engine::mail::{Call, CallError, Caller, Path, Service, ServiceEvent, SessionRef};
 use packhorse_lane::wire::{ClusterFrame, Envelope};
 use packhorse_model::{BrokerId, SortedMap, SortedSet};
 
 /// Beyond this many unanswered calls, further ones fail.
 const MAX_CALLS: usize = 1 << 16;
 
+/// The calls that this node has made and that have no result yet. Each has a unique number.
 #[derive(Debug, Default)]
 pub(super) struct Calls {
     last_number: u64,
     pending: SortedMap<u64, Pending>,
     /// The calls that wait for a node that may be about to connect.
     unsent: SortedSet<u64>,
+    /// The deadline of each call in monotonic milliseconds, with the call's number.
     deadlines: SortedSet<(u64, u64)>,
 }
 
 #[derive(Debug)]
 struct Pending {
     call: Call,
+    /// The path over which the request was sent, if it has left this node.
     path: Option<Path>,
     deadline_ms: u64,
 }
@@ -33,12 +34,12 @@ impl Calls {
         self.pending.len()
     }
 
+    /// Starts a call. `is_connecting` says that nodes may be about to connect. A call to an
+    /// unreachable node then waits instead of failing.
     pub(super) fn begin(&mut self, cx: &mut Context, call: Call, is_connecting: bool) {
         self.last_number += 1;
-        let (number, deadline_ms) = (
-            self.last_number,
-            cx.now.mono_ms().saturating_add(call.timeout_ms),
-        );
+        let number = self.last_number;
+        let deadline_ms = cx.now.mono_ms().saturating_add(call.timeout_ms);
         self.pending.insert(
             number,
             Pending {
@@ -48,11 +49,13 @@ impl Calls {
             },
         );
         self.deadlines.insert((deadline_ms, number));
+
         if self.pending.len() > MAX_CALLS {
             self.finish(cx, number, Err(CallError::Unreachable));
         } else if self.unsent.is_empty() {
             self.try_send(cx, number, is_connecting);
         } else {
+            // Earlier calls are waiting, and this one must not overtake them.
             self.unsent.insert(number);
         }
     }
@@ -61,7 +64,10 @@ impl Calls {
         let Some(Pending { call, path, .. }) = self.pending.get_mut(&number) else {
             return;
         };
-        let (from, to, incarnation) = (cx.storage.broker_id(), call.to, cx.incarnation);
+
+        let from = cx.storage.broker_id();
+        let to = call.to;
+        let incarnation = cx.incarnation;
         let mut envelope = || Envelope {
             from,
             to,
@@ -70,18 +76,22 @@ impl Calls {
             service: call.service as u8,
             payload: std::mem::take(&mut call.payload),
         };
-        match cx.members.others.get(&to) {
-            _ if to == from => on_call(cx, None, envelope()),
-            Some(Member {
-                path: Some(_),
-                is_legacy: true,
-                ..
-            }) => self.finish(cx, number, Err(CallError::Legacy)),
-            Some(&Member {
-                path: Some(way), ..
-            }) => send(cx, path.insert(way).session, ClusterFrame::Call(envelope())),
-            _ if is_connecting => drop(self.unsent.insert(number)),
-            _ => self.finish(cx, number, Err(CallError::Unreachable)),
+        if to == from {
+            return on_call(cx, None, envelope());
+        }
+
+        if let Some(member) = cx.members.others.get(&to)
+            && let Some(current_path) = member.path
+        {
+            if member.is_legacy {
+                return self.finish(cx, number, Err(CallError::Legacy));
+            }
+            *path = Some(current_path);
+            send(cx, current_path.session, ClusterFrame::Call(envelope()));
+        } else if is_connecting {
+            self.unsent.insert(number);
+        } else {
+            self.finish(cx, number, Err(CallError::Unreachable));
         }
     }
 
@@ -100,12 +110,15 @@ impl Calls {
             service: 0,
             payload,
         };
+
         match session {
             Some(session) => send(cx, session, ClusterFrame::Response(response)),
             None => self.on_response(cx, response),
         }
     }
 
+    /// Completes a call, or relays the response if the caller is another node. A response to a call
+    /// from before this node's restart is ignored.
     pub(super) fn on_response(&mut self, cx: &mut Context, response: Envelope) {
         if response.to != cx.storage.broker_id() {
             relay(cx, response.to, ClusterFrame::Response(response));
@@ -114,13 +127,12 @@ impl Calls {
         }
     }
 
-    /// Fails the calls whose path has changed.
+    /// Fails the calls whose path has changed, because the request or the response may be lost.
     pub(super) fn fail_broken(&mut self, cx: &mut Context) {
         let current = |node| cx.members.others.get(node).and_then(|member| member.path);
-        let broken = self
-            .pending
-            .iter()
-            .filter(|(_, it)| it.path.is_some() && it.path != current(&it.call.to));
+        let broken = self.pending.iter().filter(|(_, pending)| {
+            pending.path.is_some() && pending.path != current(&pending.call.to)
+        });
         for number in Vec::from_iter(broken.map(|(number, _)| *number)) {
             self.finish(cx, number, Err(CallError::Unanswered));
         }
@@ -131,6 +143,7 @@ impl Calls {
         for number in std::mem::take(&mut self.unsent) {
             self.try_send(cx, number, is_connecting);
         }
+
         loop {
             let &(at_ms, number) = self.deadlines.first()?;
             if at_ms > cx.now.mono_ms() {
@@ -145,6 +158,7 @@ impl Calls {
         }
     }
 
+    /// Forgets a call, and gives its result to the service that made it.
     fn finish(&mut self, cx: &mut Context, number: u64, result: Result<Bytes, CallError>) {
         let Some(Pending {
             call, deadline_ms, ..
@@ -153,6 +167,7 @@ impl Calls {
             return;
         };
         self.deadlines.remove(&(deadline_ms, number));
+
         let response = ServiceEvent::Response {
             token: call.token,
             from: call.to,
@@ -162,6 +177,8 @@ impl Calls {
     }
 }
 
+/// Gives a request to its service, or relays it if it is for another node. `session` is `None` if
+/// this node has called itself.
 pub(super) fn on_call(cx: &mut Context, session: Option<SessionRef>, call: Envelope) {
     if call.to != cx.storage.broker_id() {
         relay(cx, call.to, ClusterFrame::Call(call));
@@ -180,18 +197,14 @@ pub(super) fn on_call(cx: &mut Context, session: Option<SessionRef>, call: Envel
     }
 }
 
-/// Without a session to the node, the frame is dropped. The caller learns of that from the list of neighbors.
+/// Passes a frame on to a neighbor. If this node has no session to it, the frame is dropped. The
+/// caller then sees from this node's list of neighbors that the path is broken.
 fn relay(cx: &mut Context, to: BrokerId, frame: ClusterFrame) {
-    if let Some(&Member {
-        path: Some(Path {
-            session,
-            relay: None,
-            ..
-        }),
-        is_legacy: false,
-        ..
-    }) = cx.members.others.get(&to)
+    if let Some(member) = cx.members.others.get(&to)
+        && !member.is_legacy
+        && let Some(path) = member.path
+        && path.relay.is_none()
     {
-        send(cx, session, frame);
+        send(cx, path.session, frame);
     }
 }

@@ -1,8 +1,12 @@
-//! A *circuit* carries the session of two nodes through a third one while their own link is broken.
+//! A *circuit* carries the session of two nodes through a third one, the *relay*, while they cannot
+//! connect directly.
 //!
-//! It takes the place of a socket, so the handshake and the lanes run from end to end and the relay stores nothing. A
-//! circuit uses one session on each side of the relay, and ends with either. Its stream therefore has no gaps, and
-//! circuits that run through other circuits form no loop.
+//! The circuit takes the place of a socket. The handshake and the lanes run from end to end, and
+//! the relay stores nothing.
+//!
+//! A circuit uses one session on each side of the relay, and is never rerouted: it ends when either
+//! session ends. Its stream therefore has no gaps. Those sessions may be circuits themselves, but
+//! they are always older ones, so no loop can form.
 
 use super::membership::Membership;
 use super::send;
@@ -16,9 +20,11 @@ use packhorse_lane::wire::{ClusterFrame, Frame, Segment};
 use packhorse_model::{BrokerId, SortedMap};
 use packhorse_network::lanes::node_name;
 
-/// How long two nodes may take to connect directly, as they do after a start.
+/// The wait before a circuit is opened, which gives a node that has just started time to connect
+/// directly.
 const DELAY_MS: u64 = 250;
-/// The wait after a node has refused a circuit. It logs each attempt.
+/// The wait before another attempt after a node has refused a circuit. It is long because that node
+/// logs each attempt.
 const REFUSED_DELAY_MS: u64 = 10_000;
 const SEGMENT_BYTES: usize = 256 << 10;
 
@@ -36,7 +42,8 @@ struct Circuit {
     hop: Hop,
     /// Chosen by the node that has opened the circuit.
     number: u64,
-    /// When to repeat `Ready`, by which the peer measures time in transit.
+    /// When to send the next `Ready` frame. The peer uses its timestamp to measure how long frames
+    /// are in transit.
     heartbeat_ms: Option<u64>,
 }
 
@@ -59,10 +66,8 @@ impl Circuit {
 
     fn send_frames(&self, cx: &mut Context, mut frames: Bytes) {
         while !frames.is_empty() {
-            self.send(
-                cx,
-                Segment::Data(frames.split_to(frames.len().min(SEGMENT_BYTES))),
-            );
+            let length = frames.len().min(SEGMENT_BYTES);
+            self.send(cx, Segment::Data(frames.split_to(length)));
         }
     }
 
@@ -99,7 +104,7 @@ impl Circuits {
         number: u64,
         segment: Segment,
     ) {
-        let known = self.find(|circuit| (circuit.hop, circuit.number) == (hop, number));
+        let known = self.find(|circuit| circuit.hop == hop && circuit.number == number);
         match (segment, known) {
             (Segment::Open, None) => self.insert(cx, nodes, hop, Some(number)),
             (Segment::Data(bytes), Some(session)) => cx
@@ -108,7 +113,7 @@ impl Circuits {
             (Segment::Close { code, text }, Some(session)) => {
                 self.remove(cx, session, Stall::by_peer(&code, &text))
             }
-            // It has crossed this node's `Close`.
+            // The peer sent this segment before it learned that this node has closed the circuit.
             _ => {}
         }
     }
@@ -129,13 +134,12 @@ impl Circuits {
 
     /// Opens the circuits and sends the heartbeats that are due. Returns the time of the next.
     pub(super) fn update(&mut self, cx: &mut Context, nodes: &Membership) -> Option<u64> {
-        let (members, now_ms, due) = (
-            cx.members.clone(),
-            cx.now.mono_ms(),
-            std::mem::take(&mut self.due),
-        );
+        let members = cx.members.clone();
+        let now_ms = cx.now.mono_ms();
+        let due = std::mem::take(&mut self.due);
+
         for (&peer, member) in members.others.iter() {
-            // The lower broker id opens the circuit.
+            // Two nodes need only one circuit, so the one with the lower broker id opens it.
             if let Some(Path {
                 session,
                 relay: Some((_, connection)),
@@ -144,27 +148,25 @@ impl Circuits {
                 && cx.storage.broker_id() < peer
                 && self.find(|circuit| circuit.peer == peer).is_none()
             {
-                match due.get(&peer).copied().unwrap_or(now_ms + DELAY_MS) {
-                    at_ms if at_ms <= now_ms => self.insert(
-                        cx,
-                        nodes,
-                        Hop {
-                            session,
-                            connection,
-                        },
-                        None,
-                    ),
-                    at_ms => drop(self.due.insert(peer, at_ms)),
+                let at_ms = due.get(&peer).copied().unwrap_or(now_ms + DELAY_MS);
+                if at_ms <= now_ms {
+                    let hop = Hop {
+                        session,
+                        connection,
+                    };
+                    self.insert(cx, nodes, hop, None);
+                } else {
+                    self.due.insert(peer, at_ms);
                 }
             }
         }
-        for circuit in self
-            .open
-            .values_mut()
-            .filter(|it| it.heartbeat_ms.is_some_and(|at_ms| at_ms <= now_ms))
-        {
-            circuit.send_ready(cx);
+
+        for circuit in self.open.values_mut() {
+            if circuit.heartbeat_ms.is_some_and(|at_ms| at_ms <= now_ms) {
+                circuit.send_ready(cx);
+            }
         }
+
         self.open
             .values()
             .filter_map(|circuit| circuit.heartbeat_ms)
@@ -179,7 +181,8 @@ impl Circuits {
             .map(|(session, _)| *session)
     }
 
-    /// Accepts the circuit with the peer's number, or else opens one. There is at most one per peer.
+    /// Adds a circuit, which replaces any other to the same peer. `accepted` is the circuit's
+    /// number if the peer has opened it, and `None` if this node opens it.
     fn insert(&mut self, cx: &mut Context, nodes: &Membership, hop: Hop, accepted: Option<u64>) {
         let Some((relay, peer)) = nodes.along(hop) else {
             return;
@@ -187,6 +190,7 @@ impl Circuits {
         if let Some(old) = self.find(|circuit| circuit.peer == peer) {
             self.close(cx, old, Stall::superseded());
         }
+
         self.last_number += 1;
         let session = SessionRef::circuit(self.last_number);
         let circuit = Circuit {
@@ -199,6 +203,8 @@ impl Circuits {
             circuit.send(cx, Segment::Open);
         }
         self.open.insert(session, circuit);
+
+        // The handshake now runs as it would on a new socket.
         let address = format!("by way of node \"{}\"", node_name(cx, relay)).into();
         let opened = Opened {
             session,
@@ -212,6 +218,7 @@ impl Circuits {
             .post(Body::Peers(PeersMail::Opened(Box::new(opened))));
     }
 
+    /// Ends a circuit and tells the peer why.
     fn close(&mut self, cx: &mut Context, session: SessionRef, why: Stall) {
         self.open[&session].send(
             cx,
@@ -223,11 +230,15 @@ impl Circuits {
         self.remove(cx, session, why);
     }
 
+    /// Ends a circuit on this node only.
     fn remove(&mut self, cx: &mut Context, session: SessionRef, why: Stall) {
-        if let Some(circuit) = self.open.remove(&session).filter(|_| why.is_refusal()) {
+        if let Some(circuit) = self.open.remove(&session)
+            && why.is_refusal()
+        {
             self.due
                 .insert(circuit.peer, cx.now.mono_ms() + REFUSED_DELAY_MS);
         }
+
         cx.outbox
             .send_to_all(|| Body::Lanes(LanesMail::Down(session)));
         cx.outbox.post(Body::Peers(PeersMail::Closed {

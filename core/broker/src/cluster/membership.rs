@@ -15,12 +15,24 @@ use std::sync::Arc;
 #[derive(Debug, Default)]
 pub(super) struct Membership {
     pub(super) known: KnownNodes,
-    sessions: SortedMap<SessionRef, (NodeSession, Vec<Neighbor>)>,
+    sessions: SortedMap<SessionRef, ConnectedNode>,
+}
+
+/// The node at the other end of a session.
+#[derive(Debug)]
+struct ConnectedNode {
+    peer: NodeSession,
+    /// The nodes to which this peer has sessions, and can therefore relay.
+    neighbors: Vec<Neighbor>,
 }
 
 impl Membership {
     pub(super) fn insert(&mut self, cx: &mut Context, session: SessionRef, node: NodeSession) {
-        self.sessions.insert(session, (node, Vec::new()));
+        let connected = ConnectedNode {
+            peer: node,
+            neighbors: Vec::new(),
+        };
+        self.sessions.insert(session, connected);
         self.announce(cx);
     }
 
@@ -31,46 +43,48 @@ impl Membership {
     }
 
     pub(super) fn set_neighbors(&mut self, session: SessionRef, nodes: Vec<Neighbor>) {
-        self.sessions
-            .entry(session)
-            .and_modify(|(_, neighbors)| *neighbors = nodes);
+        if let Some(connected) = self.sessions.get_mut(&session) {
+            connected.neighbors = nodes;
+        }
     }
 
-    /// Returns the session that the list of neighbors gives this number.
+    /// Finds a session by the connection number that this node has announced for it.
     pub(super) fn session(&self, connection: u64) -> Option<SessionRef> {
-        let mut current = self
-            .sessions
+        self.relayable_sessions()
+            .map(|(session, _)| session)
+            .find(|session| session.connection.0 == connection)
+    }
+
+    /// Returns the sessions to nodes whose release understands relayed frames.
+    fn relayable_sessions(&self) -> impl Iterator<Item = (SessionRef, NodeSession)> {
+        self.sessions
             .iter()
-            .filter(|(_, (node, _))| !node.is_legacy)
-            .map(|(session, _)| *session);
-        current.find(|session| session.connection.0 == connection)
+            .map(|(session, connected)| (*session, connected.peer))
+            .filter(|(_, peer)| !peer.is_legacy)
     }
 
-    /// Returns the relay and the node behind it, while both sessions last.
+    /// Returns the relay of a hop and the node at its far end, or `None` if the session on either
+    /// side of the relay has ended.
     pub(super) fn along(&self, hop: Hop) -> Option<(BrokerId, BrokerId)> {
-        let (relay, neighbors) = self.sessions.get(&hop.session)?;
-        Some((
-            relay.node,
-            neighbors
-                .iter()
-                .find(|neighbor| neighbor.connection == hop.connection)?
-                .broker,
-        ))
+        let relay = self.sessions.get(&hop.session)?;
+        let far_end = relay
+            .neighbors
+            .iter()
+            .find(|neighbor| neighbor.connection == hop.connection)?;
+        Some((relay.peer.node, far_end.broker))
     }
 
+    /// Tells each neighbor which nodes it can reach through this one.
     fn announce(&self, cx: &mut Context) {
-        let current = || {
-            self.sessions
-                .iter()
-                .filter(|(_, (node, _))| !node.is_legacy)
-        };
-        let nodes = Vec::from_iter(current().map(|(session, (node, _))| Neighbor {
-            broker: node.node,
-            incarnation: node.incarnation,
+        let neighbors = Vec::from_iter(self.relayable_sessions().map(|(session, peer)| Neighbor {
+            broker: peer.node,
+            incarnation: peer.incarnation,
             connection: session.connection.0,
         }));
-        current()
-            .for_each(|(session, _)| send(cx, *session, ClusterFrame::Neighbors(nodes.clone())));
+
+        for (session, _) in self.relayable_sessions() {
+            send(cx, session, ClusterFrame::Neighbors(neighbors.clone()));
+        }
     }
 
     /// Tells all shards if the members have changed, and returns whether they have.
@@ -84,6 +98,7 @@ impl Membership {
         } else {
             Members::default()
         };
+
         let has_changed = *cx.members != members;
         if has_changed {
             let members = Arc::new(members);
@@ -94,7 +109,9 @@ impl Membership {
         has_changed
     }
 
+    /// Computes the members from four sources. Each overrides the ones before it.
     fn derive(&self, cx: &Context, is_synchronizing: &dyn Fn(SessionRef) -> bool) -> Members {
+        // 1. Handshakes. A node that no other source lists runs a release without a catalog.
         let named = |node| Member {
             name: self
                 .known
@@ -107,42 +124,46 @@ impl Membership {
         };
         let mut others =
             SortedMap::from_iter(self.known.names.keys().map(|node| (*node, named(*node))));
+
+        // 2. The catalog, in which a tombstone removes a node.
         for definition in cx.catalog.list(Kind::Node, "") {
             let Some(node) = parse_hex(&definition.name) else {
                 continue;
             };
-            match cx
-                .catalog
-                .value_of(definition)
-                .and_then(|value| String::decode(value).ok())
+            if let Some(value) = cx.catalog.value_of(definition)
+                && let Ok(name) = String::decode(value)
             {
-                Some(name) => others.insert(
-                    node,
-                    Member {
-                        name,
-                        ..Member::default()
-                    },
-                ),
-                None => others.remove(&node),
-            };
+                let member = Member {
+                    name,
+                    ..Member::default()
+                };
+                others.insert(node, member);
+            } else {
+                others.remove(&node);
+            }
         }
-        for (&session, (relay, neighbors)) in self.sessions.iter().rev() {
+
+        // 3. Paths through a relay. The order is reversed so that the first session wins.
+        for (&session, relay) in self.sessions.iter().rev() {
             for &Neighbor {
                 broker,
                 incarnation,
                 connection,
-            } in neighbors
+            } in &relay.neighbors
             {
                 let member = others.entry(broker).or_insert_with(|| named(broker));
                 member.path = Some(Path {
                     session,
-                    relay: Some((relay.node, connection)),
+                    relay: Some((relay.peer.node, connection)),
                     incarnation,
                 });
                 member.is_legacy = false;
             }
         }
-        for (&session, (direct, _)) in self.sessions.iter() {
+
+        // 4. This node's own sessions.
+        for (&session, connected) in self.sessions.iter() {
+            let direct = &connected.peer;
             let member = others
                 .entry(direct.node)
                 .or_insert_with(|| named(direct.node));
@@ -151,9 +172,10 @@ impl Membership {
                 relay: None,
                 incarnation: direct.incarnation,
             });
-            (member.is_legacy, member.is_synchronizing) =
-                (direct.is_legacy, is_synchronizing(session));
+            member.is_legacy = direct.is_legacy;
+            member.is_synchronizing = is_synchronizing(session);
         }
+
         others.remove(&cx.storage.broker_id());
         Members {
             others,
@@ -162,22 +184,26 @@ impl Membership {
     }
 }
 
+/// Replaces this shard's copy of the members, and tells its services.
 pub(super) fn install(cx: &mut Context, members: Arc<Members>) {
     cx.catalog.set_stored();
     let before = std::mem::replace(&mut cx.members, members);
-    Service::ALL.iter().for_each(|service| {
+    for service in Service::ALL {
         cx.outbox
-            .post(service.event(ServiceEvent::MembersChanged(before.clone())))
-    });
+            .post(service.event(ServiceEvent::MembersChanged(before.clone())));
+    }
 }
 
-/// Enters this node in the catalog, also after a change of its name and when it returns after it was abandoned.
+/// Writes this node's record to the catalog if it is missing or has another name. A node that was
+/// abandoned thus becomes a member again, but one that was removed does not.
 pub(super) fn define_own_node(cx: &mut Context) {
-    let (id, value) = (hex(cx.storage.broker_id()), cx.config.broker_name.encode());
+    let id = hex(cx.storage.broker_id());
+    let value = cx.config.broker_name.encode();
     let is_removed = cx
         .catalog
         .value(Kind::Node, &format!("removed:{id}"))
         .is_some();
+
     if !is_removed
         && cx
             .catalog
