@@ -1,8 +1,11 @@
-//! Gives this node the queues, topics and durable subscriptions of the catalog.
+//! Makes this node's queues, topics and durable subscriptions match the catalog.
 //!
-//! The registry compares a record with what exists, takes one step towards it, and compares again when that is done.
-//! A queue that another node has deleted goes only if it is unused here. Otherwise this node defines it again,
-//! with its bindings.
+//! The registry compares a record with the local queue. If they differ, it starts one *step*, such
+//! as creating the queue or checking whether it is in use. When the step is done, it compares
+//! again.
+//!
+//! A queue that another node has deleted is deleted here only if it is unused. Otherwise this node
+//! defines it again, with its bindings.
 
 mod conflicts;
 mod steps;
@@ -24,21 +27,43 @@ use packhorse_model::{
 use packhorse_queue::DiscardReason;
 use packhorse_session::links::Links;
 
-/// How long a deleted queue that is in use here stays deleted elsewhere, so that it can be deleted node by node. Also
-/// how long an idle one waits for another node to object to its automatic deletion.
+/// How long this node waits before it acts on a queue's tombstone, in two cases.
+///
+/// A queue that is in use here is defined again only after this time, so that an operator can
+/// delete it on one node after the other. An idle queue is deleted automatically only after this
+/// time, so that a node that still uses it can object.
 const GRACE_MS: u64 = 3_000;
 
-/// Registry only.
+/// A record that is compared again when a step is done. Each has called `Catalog::hold` once.
+#[derive(Debug)]
+struct WaitingRecord {
+    kind: Kind,
+    name: String,
+    /// The record's version when it began to wait.
+    version: u64,
+}
+
+/// A running wait of [`GRACE_MS`].
+#[derive(Debug)]
+struct GracePeriod {
+    /// The version of the tombstone. Another tombstone starts a new period.
+    version: u64,
+    /// When the period ends, in monotonic milliseconds.
+    ends_ms: u64,
+}
+
+/// The state of reconciliation. It is empty on all shards but the registry.
 #[derive(Debug, Default)]
 pub(crate) struct Definitions {
-    /// The records that wait for a step on a queue, with their versions. Each holds the catalog.
-    steps: SortedMap<QueueId, Vec<(Kind, String, u64)>>,
-    /// For a queue with a tombstone: its version, and when the grace period ends, in monotonic milliseconds.
-    grace: SortedMap<QueueId, (u64, u64)>,
+    /// The records that wait for the running step of each queue.
+    steps: SortedMap<QueueId, Vec<WaitingRecord>>,
+    /// The queues that have a tombstone in the catalog, but still exist here.
+    grace: SortedMap<QueueId, GracePeriod>,
     /// Since when each node has been reachable, in milliseconds since 1970.
     reachable_since_ms: SortedMap<BrokerId, u64>,
 }
 
+/// Borrows the parts of a shard that reconciliation reads and changes.
 pub(crate) struct Reconciler<'a> {
     pub(crate) state: &'a mut Definitions,
     pub(crate) cx: &'a mut Context,
@@ -103,19 +128,19 @@ impl Reconciler<'_> {
         }
     }
 
+    /// Adds the local queues and topics that have no record to the catalog.
     fn import(&mut self) {
         let directory = self.topology.directory();
         for queue in directory.queues().chain(directory.topics(None)) {
-            if self
-                .topology
-                .record_key(self.cx, queue)
-                .is_some_and(|(kind, name)| self.cx.catalog.get(kind, &name).is_none())
+            if let Some((kind, name)) = self.topology.record_key(self.cx, queue)
+                && self.cx.catalog.get(kind, &name).is_none()
             {
                 self.topology.write_record(self.cx, queue, Change::Imported);
             }
         }
     }
 
+    /// Updates the times since which the other nodes have been reachable.
     fn on_members(&mut self, before: &Members) {
         let reaches = |members: &Members, node| {
             members
@@ -123,27 +148,28 @@ impl Reconciler<'_> {
                 .get(&node)
                 .is_some_and(|member| member.path.is_some())
         };
+
         let since = &mut self.state.reachable_since_ms;
         since.retain(|node, _| reaches(&self.cx.members, *node));
-        let new = self
-            .cx
-            .members
-            .others
-            .keys()
-            .filter(|it| reaches(&self.cx.members, **it) && !reaches(before, **it));
-        since.extend(new.map(|node| (*node, self.cx.wall_ms())));
+        for &node in self.cx.members.others.keys() {
+            if reaches(&self.cx.members, node) && !reaches(before, node) {
+                since.insert(node, self.cx.wall_ms());
+            }
+        }
     }
 
-    /// Only the node that defined a queue last proposes its deletion. One that objects takes that role over.
+    /// Proposes the automatic deletion of a queue that is idle here, by writing a tombstone.
+    ///
+    /// If another member wrote the queue's record, the proposal is left to that member. A node that
+    /// still uses the queue objects by writing the record again, and so makes the next proposal.
     fn on_idle(&mut self, id: QueueId) {
         let Some((kind, name)) = self.key_of(id) else {
             return;
         };
-        if let Some((author, Some(_))) = self
-            .cx
-            .catalog
-            .get(kind, &name)
-            .and_then(|definition| definition.values.first())
+
+        if let Some(definition) = self.cx.catalog.get(kind, &name)
+            && let Some((author, value)) = definition.values.first()
+            && value.is_some()
             && !self.cx.members.others.contains_key(author)
         {
             self.cx.define(kind, &name, None, Change::Implicit);
@@ -154,28 +180,38 @@ impl Reconciler<'_> {
     /// Compares the record again when the next step on the queue is done.
     fn wait_for(&mut self, id: QueueId, kind: Kind, definition: &Definition) {
         let waiting = self.state.steps.entry(id).or_default();
-        if !waiting
+        let is_waiting = waiting
             .iter()
-            .any(|(of, name, _)| (*of, name) == (kind, &definition.name))
-        {
-            waiting.push((kind, definition.name.clone(), definition.version));
+            .any(|record| record.kind == kind && record.name == definition.name);
+        if !is_waiting {
+            waiting.push(WaitingRecord {
+                kind,
+                name: definition.name.clone(),
+                version: definition.version,
+            });
             self.cx.catalog.hold();
         }
     }
 
     fn on_step_done(&mut self, id: QueueId, is_used: Option<bool>) {
-        for (kind, name, version) in self.state.steps.remove(&id).unwrap_or_default() {
+        for record in self.state.steps.remove(&id).unwrap_or_default() {
+            // If the record has changed during the step, the step's result no longer applies.
             let is_current = self
                 .cx
                 .catalog
-                .get(kind, &name)
-                .is_some_and(|definition| definition.version == version);
-            self.reconcile(kind, &name, is_used.filter(|_| is_current));
+                .get(record.kind, &record.name)
+                .is_some_and(|definition| definition.version == record.version);
+            let is_used = if is_current { is_used } else { None };
+
+            self.reconcile(record.kind, &record.name, is_used);
             self.cx.catalog.release();
         }
     }
 
-    /// `is_used` is the result of the last step, if that was a check for this version of the record.
+    /// Compares a record with the local queue, and starts the next step if they differ.
+    ///
+    /// `is_used` is the result of a [`UseCheck`], or `None` if none has run for this version of the
+    /// record.
     fn reconcile(&mut self, kind: Kind, name: &str, is_used: Option<bool>) {
         let Some(definition) = self.cx.catalog.get(kind, name).cloned() else {
             return;
@@ -192,6 +228,8 @@ impl Reconciler<'_> {
                 kind.name()
             ));
         };
+
+        // Find the local queue.
         let address = QueueName::new(name).ok().map(if kind == Kind::Topic {
             Address::Topic
         } else {
@@ -207,9 +245,13 @@ impl Reconciler<'_> {
                 .as_ref()
                 .and_then(|address| self.topology.id_of(address)),
         };
+
+        // Deleted bindings are kept only while this node may have to restore their queue.
         if kind == Kind::Queue && (id.is_none() || wanted.is_some()) {
             self.cx.catalog.drop_routes(self.cx.storage.batch(), name);
         }
+
+        // Create a missing queue, unless the record is a tombstone.
         let Some(id) = id else {
             let created = wanted.and_then(|record| match kind {
                 Kind::Subscription => self
@@ -218,52 +260,84 @@ impl Reconciler<'_> {
                     .copy_subscription(&record),
                 _ => Some(self.topology.copy_queue(self.cx, &address?, &record)),
             });
-            return created
-                .into_iter()
-                .for_each(|id| self.wait_for(id, kind, &definition));
+            if let Some(id) = created {
+                self.wait_for(id, kind, &definition);
+            }
+            return;
         };
-        let queue = self
-            .topology
-            .directory()
-            .by_id(id)
-            .filter(|_| !self.state.steps.contains_key(&id));
-        let Some(queue) = queue.cloned() else {
-            return self.wait_for(id, kind, &definition);
-        };
-        let binding = self.topology.subscriptions().by_id(id).cloned();
-        let is_imported = change_of(&definition) == Change::Imported;
-        if let Some(binding) = binding.as_ref().filter(|_| definition.values.len() > 1) {
-            // Other nodes may have to forward messages to it now.
+
+        // A queue takes one step at a time. It enters the directory when its creation is done.
+        if let Some(queue) = self.topology.directory().by_id(id)
+            && !self.state.steps.contains_key(&id)
+        {
+            let queue = queue.clone();
+            self.reconcile_existing(&queue, kind, &definition, wanted, is_used);
+        } else {
+            self.wait_for(id, kind, &definition);
+        }
+    }
+
+    /// Updates or deletes a local queue. `wanted` is the record's value, or `None` for a tombstone.
+    fn reconcile_existing(
+        &mut self,
+        queue: &QueueDefinition,
+        kind: Kind,
+        definition: &Definition,
+        wanted: Option<Record>,
+        is_used: Option<bool>,
+    ) {
+        let binding = self.topology.subscriptions().by_id(queue.id).cloned();
+        if let Some(binding) = &binding
+            && definition.values.len() > 1
+        {
+            // Several nodes have imported this subscription. If their filters differ, they must
+            // forward messages to each other.
             self.cx
                 .outbox
                 .post(Body::Lanes(LanesMail::TopicsChanged(binding.topic.clone())));
         }
-        match (wanted, binding) {
-            _ if self
-                .topology
-                .record_key(self.cx, &queue)
-                .is_none_or(|(actual, _)| actual != kind) => {}
-            _ if is_imported
-                && definition
-                    .values
-                    .iter()
-                    .any(|(node, _)| *node == self.cx.storage.broker_id()) => {}
-            (Some(record), binding)
-                if binding.as_ref().is_none_or(|it| record.has_filters_of(it)) =>
-            {
-                self.update(&queue, kind, &definition, record)
-            }
-            _ if is_imported => {}
-            (None, Some(_)) if change_of(&definition) == Change::Implicit => {
-                self.end_unused_subscription(&queue, &definition, is_used)
-            }
-            (wanted, Some(_)) => {
-                self.end_subscription(&queue, &definition, wanted.is_some(), is_used)
-            }
-            (_, None) => self.delete(&queue, kind, &definition, is_used),
+
+        let describes_queue = self
+            .topology
+            .record_key(self.cx, queue)
+            .is_some_and(|(actual, _)| actual == kind);
+        if !describes_queue {
+            return;
+        }
+
+        // A node keeps what it has imported itself, whatever the others have imported.
+        let change = change_of(definition);
+        let own_node = self.cx.storage.broker_id();
+        if change == Change::Imported && definition.values.iter().any(|(node, _)| *node == own_node)
+        {
+            return;
+        }
+
+        let is_tombstone = wanted.is_none();
+        if let Some(record) = wanted
+            && binding
+                .as_ref()
+                .is_none_or(|binding| record.has_filters_of(binding))
+        {
+            return self.update(queue, kind, definition, record);
+        }
+
+        // The queue was deleted, or the subscription has other filters now. Both can discard
+        // messages, which another node's import must never cause.
+        if change == Change::Imported {
+            return;
+        }
+        if binding.is_none() {
+            self.delete(queue, kind, definition, is_used);
+        } else if is_tombstone && change == Change::Implicit {
+            self.end_unused_subscription(queue, definition, is_used);
+        } else {
+            let is_replaced = !is_tombstone;
+            self.end_subscription(queue, definition, is_replaced, is_used);
         }
     }
 
+    /// Gives a local queue the settings of its record.
     fn update(
         &mut self,
         queue: &QueueDefinition,
@@ -272,25 +346,28 @@ impl Reconciler<'_> {
         record: Record,
     ) {
         self.state.grace.remove(&queue.id);
-        let (wanted, actual) = (
-            record.settings(),
-            self.topology.record(self.cx, queue).settings(),
-        );
+        let wanted = record.settings();
+        let actual = self.topology.record(self.cx, queue).settings();
+
         if let Some(mut binding) = record.binding
             && let Some(current) = self.topology.subscriptions().by_id(queue.id)
         {
+            // A subscription stays shared or unshared while it has consumers here.
             if self.queues.topics().consumers(queue.id) > 0 {
                 binding.shared = current.shared;
             }
             self.topology
                 .define_subscription(self.cx, queue.id, Some(binding.into()));
         }
+
+        // A setting's chooser is the user who has set it.
         let becomes_declared = wanted.is_some() && actual.is_none();
-        let ((own, choosers), (old, old_choosers)) =
-            (wanted.unwrap_or_default(), actual.unwrap_or_default());
+        let (own, choosers) = wanted.unwrap_or_default();
+        let (old, old_choosers) = actual.unwrap_or_default();
         let has_other_chooser = old_choosers
             .iter()
-            .any(|(of, user)| choosers.get(of).is_some_and(|it| it != user));
+            .any(|(setting, old_user)| choosers.get(setting).is_some_and(|user| user != old_user));
+
         if becomes_declared || own != old || has_other_chooser {
             let step = DefinitionsMail::SetSettings(queue.id, own, choosers);
             self.cx
@@ -300,6 +377,7 @@ impl Reconciler<'_> {
         }
     }
 
+    /// Starts a check of whether a queue is in use. Its result comes back to `reconcile`.
     fn check(&mut self, id: QueueId, kind: Kind, definition: &Definition, check: UseCheck) {
         self.cx.outbox.send(
             ShardId(0),
@@ -313,6 +391,8 @@ impl Reconciler<'_> {
         self.wait_for(id, kind, definition);
     }
 
+    /// Applies the tombstone of a queue or topic. The check for use also deletes an unused queue,
+    /// so a result in `is_used` means that the queue still exists.
     fn delete(
         &mut self,
         queue: &QueueDefinition,
@@ -320,40 +400,49 @@ impl Reconciler<'_> {
         definition: &Definition,
         is_used: Option<bool>,
     ) {
-        let (id, is_automatic) = (queue.id, change_of(definition) == Change::Implicit);
-        let is_over = self.cx.now.mono_ms() >= self.grace_end_ms(id, definition);
+        let id = queue.id;
+        let is_automatic = change_of(definition) == Change::Implicit;
+        let is_grace_over = self.cx.now.mono_ms() >= self.grace_end_ms(id, definition);
+
         match is_used {
             None => {
                 self.topology.set_evicting(id, true);
                 let check = if is_automatic {
-                    UseCheck::Idle { deletes: is_over }
+                    UseCheck::Idle {
+                        deletes: is_grace_over,
+                    }
                 } else {
                     UseCheck::DeleteUnused
                 };
                 self.check(id, kind, definition, check);
             }
+            // Object to the automatic deletion by defining the queue again.
             Some(true) if is_automatic => self.write_record(id, Change::Implicit),
-            Some(true) if is_over => self.restore(queue),
+            Some(true) if is_grace_over => self.restore(queue),
             Some(_) => self.await_grace(id, definition),
         }
     }
 
+    /// Returns when the grace period of a tombstone ends, or would end if it began now.
     fn grace_end_ms(&self, id: QueueId, definition: &Definition) -> u64 {
-        let grace = self
-            .state
-            .grace
-            .get(&id)
-            .filter(|(version, _)| *version == definition.version);
-        grace.map_or(self.cx.now.mono_ms() + GRACE_MS, |(_, at_ms)| *at_ms)
+        match self.state.grace.get(&id) {
+            Some(grace) if grace.version == definition.version => grace.ends_ms,
+            _ => self.cx.now.mono_ms() + GRACE_MS,
+        }
     }
 
     fn await_grace(&mut self, id: QueueId, definition: &Definition) {
         let ends_ms = self.grace_end_ms(id, definition);
-        self.state.grace.insert(id, (definition.version, ends_ms));
+        let grace = GracePeriod {
+            version: definition.version,
+            ends_ms,
+        };
+        self.state.grace.insert(id, grace);
         self.cx.set_timer(Service::Definitions, id.0, Some(ends_ms));
     }
 
-    /// An operator has deleted the subscription on another node, which is no reason to lose this node's messages.
+    /// Ends a subscription that an operator has deleted on another node, unless it has messages or
+    /// consumers here. In that case it is defined again after the grace period.
     fn end_unused_subscription(
         &mut self,
         queue: &QueueDefinition,
@@ -379,6 +468,7 @@ impl Reconciler<'_> {
         }
     }
 
+    /// Defines a queue again that another node has deleted, together with its bindings.
     fn restore(&mut self, queue: &QueueDefinition) {
         self.cx.outbox.warn(format!(
             "{} \"{}\" was deleted on another node, but has messages or clients here, so it stays in the cluster",
@@ -395,7 +485,13 @@ impl Reconciler<'_> {
         }
     }
 
-    /// A subscription ends with its messages, unless this node has confirmed some while it could not know of that.
+    /// Ends a subscription that was unsubscribed or replaced on another node, and discards its
+    /// messages.
+    ///
+    /// If this node was cut off at that time, it may have confirmed newer messages, which must not
+    /// be lost. An unsubscribed subscription is then defined again, and a replaced one moves its
+    /// messages to its dead-letter queue. `has_newer` says whether there are such messages, and is
+    /// `None` until that has been checked.
     fn end_subscription(
         &mut self,
         queue: &QueueDefinition,
@@ -403,22 +499,28 @@ impl Reconciler<'_> {
         is_replaced: bool,
         has_newer: Option<bool>,
     ) {
-        let (id, at_ms, author) = (queue.id, time_ms(definition), definition.values[0].0);
-        let is_late = self
+        let id = queue.id;
+        let at_ms = time_ms(definition);
+        let (author, _) = definition.values[0];
+        let was_cut_off = self
             .state
             .reachable_since_ms
             .get(&author)
             .is_none_or(|since_ms| at_ms < *since_ms);
+
         if !is_replaced && (has_newer == Some(true) || self.queues.topics().consumers(id) > 0) {
             return self.restore(queue);
-        } else if is_late && has_newer.is_none() {
+        }
+        if was_cut_off && has_newer.is_none() {
             return self.check(
                 id,
                 Kind::Subscription,
                 definition,
                 UseCheck::ArrivedSince(at_ms),
             );
-        } else if has_newer == Some(true)
+        }
+
+        if has_newer == Some(true)
             && let Ok(name) = QueueName::new(&self.topology.dead_letter_target(
                 self.cx,
                 id,
@@ -434,6 +536,7 @@ impl Reconciler<'_> {
             if self.topology.directory().by_id(to).is_none() {
                 return self.wait_for(to, Kind::Subscription, definition);
             }
+
             self.cx.outbox.warn(format!(
                 "subscription \"{}\" was replaced while this node was cut off; its messages move to queue \"{}\"",
                 queue.name,
@@ -448,6 +551,7 @@ impl Reconciler<'_> {
                 );
             }
         }
+
         let reason = if is_replaced {
             DiscardReason::SubscriptionReplaced
         } else {
@@ -456,6 +560,8 @@ impl Reconciler<'_> {
         self.queues
             .subscriptions(self.cx, self.topology)
             .end_subscription(id, reason);
+
+        // Create the replacement, if there is one.
         self.reconcile(Kind::Subscription, &definition.name, None);
     }
 }
