@@ -50,12 +50,13 @@ pub(crate) struct Admin {
     forced: SortedMap<u64, Forced>,
     readings: SortedMap<u64, Reading>,
     insertions: SortedMap<u64, Insertion>,
-    /// Decisions that the home has not answered, by question number.
+    /// Operators' decisions on XA branches that the transactions' home has yet to answer, by
+    /// question number.
     questions: SortedMap<u32, Question>,
     last_question: u32,
     stopping: bool,
-    /// The running step is the agent's, which also reads and removes the delayed messages of
-    /// topics.
+    /// The running command comes from the agent, the broker's internal client. Unlike an operator,
+    /// the agent may name a topic in place of a queue, to read or remove its delayed messages.
     serves_agent: bool,
     pub(crate) management: management::Management,
 }
@@ -70,6 +71,7 @@ impl Admin {
             .any(|queue| may_delete(queues, queue))
     }
 
+    /// Runs the postponed deletions again whose queues can now be deleted.
     pub(crate) fn resume_deletions(&mut self, cx: &mut Context, queues: &QueueSet) {
         for (id, (_, command)) in self
             .deletions
@@ -86,11 +88,12 @@ impl Admin {
         }
     }
 
-    /// Refuses all running and future long commands.
+    /// Begins a shutdown: refuses the running commands that take several steps, and any later ones.
     pub(crate) fn stop(&mut self, cx: &mut Context, queues: &mut QueueSet) {
         use std::mem::take;
         self.stopping = true;
 
+        // A forced command can have several questions. It gets its one refusal through `forced`.
         let questions = take(&mut self.questions).into_values();
         let decisions = questions
             .filter(|asked| !matches!(asked.act, Act::Force(_)))
@@ -99,6 +102,7 @@ impl Admin {
         let forced = take(&mut self.forced);
         let waiting = deletions.keys().chain(forced.keys()).copied();
 
+        // Stop the purges, and report how far each has come.
         let mut purges = Vec::new();
         for (&id, &queue) in &self.emptying {
             let progress = queues.lend(cx, queue, |queue, _, _| queue.purge_progress(id, true));
@@ -118,6 +122,7 @@ impl Admin {
             );
         }
 
+        // Refuse the remaining commands. A move also reports how far it has come.
         for id in take(&mut self.emptying)
             .keys()
             .copied()
@@ -230,7 +235,9 @@ impl Executor<'_> {
             return Err(stopping(None));
         }
 
-        // The routes of other commands ask all nodes, or say that they have asked only one.
+        // A queue that is missing here may exist on an unreachable node. Only updates need to say
+        // so: for other commands, the HTTP API asks all nodes or reports that it has asked only
+        // one.
         let is_update = matches!(
             command,
             Command::QueueChange { .. } | Command::Settings(SettingsCommand::Update { .. })
@@ -330,6 +337,7 @@ impl Executor<'_> {
         }
     }
 
+    /// Returns the shard that must run a command.
     fn shard_of(&self, command: &Command) -> Result<ShardId, Refusal> {
         let here = self.cx.shard();
         Ok(match command {
@@ -337,6 +345,8 @@ impl Executor<'_> {
             Command::Network(
                 NetworkCommand::ResolveConflicts { .. } | NetworkCommand::Management(_),
             ) => REGISTRY,
+            // Another node may just have deleted the queue, which only the registry's catalog
+            // shows.
             Command::QueueDelete { name, .. }
                 if self.cx.has_catalog() && self.find(name).is_err() =>
             {
@@ -353,7 +363,7 @@ impl Executor<'_> {
             }
             Command::Topics(_) | Command::Publish { .. } => REGISTRY,
             Command::TxPart { queue, .. } => self.cx.outbox.owner(*queue),
-            // Any shard can have the queue created.
+            // An insert creates a missing queue, and any shard can request that.
             Command::Messages {
                 queue,
                 command: MessageCommand::Insert(_),
@@ -388,7 +398,7 @@ impl Executor<'_> {
             .ok_or_else(|| not_found(name.as_str()))
     }
 
-    /// Names a queue in a message, even if it was deleted.
+    /// Names a queue for a log line or an error. A deleted queue is named by its id.
     fn describe(&self, id: QueueId) -> String {
         match self.topology.directory().by_id(id) {
             Some(queue) => format!("queue \"{}\"", queue.name),

@@ -10,14 +10,20 @@ use packhorse_model::{QueueName, Temporary};
 
 impl Executor<'_> {
     pub(super) fn authorize(&self, user: &Principal, command: &Command) -> Result<(), Refusal> {
-        // An operator may have to move or delete the messages that keep a node from leaving.
-        if let (Some(closure), Command::Messages { command, .. }) = (self.cx.closure, command)
-            && (closure != Closure::Leaving || matches!(command, MessageCommand::Insert(_)))
-        {
-            return Err(closure.refusal());
-        }
-        if let (Some(closure), Command::Publish { .. }) = (self.cx.closure, command) {
-            return Err(closure.refusal());
+        // A node that is closed to clients refuses commands on messages. A leaving node refuses
+        // only new messages, because an operator may have to move or delete those that it still
+        // holds.
+        if let Some(closure) = self.cx.closure {
+            let is_refused = match command {
+                Command::Messages { command, .. } => {
+                    closure != Closure::Leaving || matches!(command, MessageCommand::Insert(_))
+                }
+                Command::Publish { .. } => true,
+                _ => false,
+            };
+            if is_refused {
+                return Err(closure.refusal());
+            }
         }
 
         let access = &self.cx.access;
@@ -46,7 +52,7 @@ impl Executor<'_> {
             }
             Command::Settings(command) => self.authorize_settings(user, command),
             Command::QueueDelete { name, by: None, .. } => need(Right::Delete, name),
-            // This may roll back the work of other users' branches.
+            // A deletion with a reason may roll back the work of other users' branches.
             Command::QueueDelete {
                 name, by: Some(_), ..
             } => need(Right::Delete, name).and(need(Right::Manage, name)),
@@ -62,6 +68,7 @@ impl Executor<'_> {
         Ok(checked?)
     }
 
+    /// Checks that a user has a right on the queue at `address`.
     pub(super) fn need(&self, user: &Principal, right: Right, address: &str) -> Result<(), Error> {
         let name = self.topology.queue_name(address)?;
         // The rights on a subscription are those on its topic.
@@ -89,7 +96,8 @@ impl Executor<'_> {
         Ok(self.cx.access.authorize(user, right, name)?)
     }
 
-    /// Returns `None` unless `name` is that of a temporary destination or of a subscription to one.
+    /// Returns whether a user may see a temporary destination, or a subscription to one. Returns
+    /// `None` if `name` is neither.
     fn may_see_temporary(&self, user: &Principal, name: &str) -> Option<bool> {
         let name = name.split_once("::").map_or(name, |(topic, _)| topic);
         Temporary::parse(name)?;

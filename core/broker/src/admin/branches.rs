@@ -1,4 +1,6 @@
 //! Commands about transactions: lists, contents, and heuristic decisions on in-doubt branches.
+//!
+//! The *home* is the component that holds the state of this shard's transactions.
 
 use super::{Executor, Step, missing, queue_missing};
 use packhorse_engine::command::{
@@ -15,7 +17,7 @@ const SCAN_CHUNK: usize = 256;
 /// Maximum chunks per page, which bounds the work when few branches match.
 const SCAN_CHUNKS: usize = 16;
 
-/// What command `id` has asked of the home.
+/// A decision on a branch that the command `id` has submitted, and that awaits the home's answer.
 #[derive(Debug)]
 pub(super) struct Question {
     pub(super) id: u64,
@@ -41,6 +43,7 @@ impl Executor<'_> {
                     .home()
                     .branches(after.as_ref(), SCAN_CHUNK, self.cx.broker_ms());
             let is_last = views.len() < SCAN_CHUNK;
+
             for view in views {
                 let matches = states.is_empty() || states.contains(&view.state);
                 if matches && transactions.len() >= limit {
@@ -54,6 +57,7 @@ impl Executor<'_> {
                     transactions.push(self.transaction_report(view));
                 }
             }
+
             if is_last {
                 return TxPage {
                     transactions,
@@ -100,10 +104,12 @@ impl Executor<'_> {
     }
 
     fn transaction_report(&self, mut view: View) -> TxReport {
-        // Recovery restores no parts of a decided branch, so none are shown before a restart either.
+        // Hide the per-queue work of a branch that an operator has decided. Recovery does not
+        // restore it, and the report should be the same before and after a restart.
         if view.state.heuristic().is_some() {
             view.parts.clear();
         }
+
         let name = |id: QueueId| {
             self.topology
                 .directory()
@@ -124,6 +130,7 @@ impl Executor<'_> {
             },
             wall_ms: lost.wall_ms,
         });
+
         TxReport {
             parts: parts.collect(),
             lost: lost.collect(),
@@ -141,6 +148,7 @@ impl Executor<'_> {
             limit.saturating_add(1),
         );
         let more = items.len() > limit;
+
         let messages = items.into_iter().take(limit).map(|item| {
             let (removes, head, length) = match item {
                 PartItem::Add { head, length } => (None, head, length),
@@ -186,6 +194,7 @@ impl Executor<'_> {
                 act,
             },
         );
+
         let to = ReplyTo {
             control: OPERATORS,
             question: self.admin.last_question,
@@ -206,9 +215,12 @@ impl Executor<'_> {
     pub(super) fn on_decided(&self, xid: &Xid, act: Act, code: Code) -> Step {
         match (code, self.branch(xid)) {
             (Code::Ok, view) => {
-                let branch = view
-                    .filter(|_| act != Act::Forget)
-                    .map(|view| Box::new(self.transaction_report(view)));
+                let branch = match view {
+                    Some(view) if act != Act::Forget => {
+                        Some(Box::new(self.transaction_report(view)))
+                    }
+                    _ => None,
+                };
                 Ok(Some(Reply::Decided { branch }))
             }
             (Code::NotThere, _) | (_, None) => Err(no_branch(xid)),
@@ -226,12 +238,14 @@ impl Executor<'_> {
             "{adds} messages added and {removes} removed in {} queues",
             parts.len()
         );
+
         let action = match audit.act {
             Act::Commit => format!("committed, with {work},"),
             Act::Rollback => format!("rolled back, with {work},"),
             Act::Forget => "forgotten".to_string(),
             Act::Force(queue) => format!("rolled back only in {}", self.describe(queue)),
         };
+
         let text = format!(
             "transaction {} {action} by operator {:?}: {:?}",
             audit.xid, audit.who, audit.reason
@@ -287,6 +301,7 @@ fn not_decided(xid: &Xid, act: Act, code: Code, branch: &View) -> Refusal {
             (RefusalKind::Conflict, "branch-not-in-doubt", problem)
         }
     };
+
     Refusal {
         kind,
         code,

@@ -30,12 +30,13 @@ impl Executor<'_> {
         patch: QueuePatch,
     ) -> Step {
         let limits = patch.limits.unwrap_or_default();
-        // Beside a limit, `block` is only the default, and does not override an address rule.
+        // A request that sets a limit carries `block` by default. That is not the user's choice, so
+        // it must not override the `full` setting of an address rule.
         let chosen = patch
             .limits
             .filter(|limits| limits.on_full != OnFull::Block || !limits.any());
         let dead_letter = match patch.dead_letter {
-            // An address may be longer than a name.
+            // With its prefix, an address may be too long for a queue name, so resolve it first.
             Some(text) if QueueName::new(&text).is_err() => {
                 Some(self.topology.queue_name(&text)?.to_string())
             }
@@ -121,6 +122,8 @@ impl Executor<'_> {
         Ok(None)
     }
 
+    /// Replies to a declaration with the queue's report, or with a conflict if the queue has other
+    /// settings than `own` asks for.
     fn report_declared(
         &mut self,
         id: u64,

@@ -21,13 +21,14 @@ impl Executor<'_> {
             self.queues
                 .lend(self.cx, queue, |queue, _, _| queue.first_ready())?
         });
-        let (from, below) =
-            subject.map_or((0, 0), |sequence| (sequence, sequence.saturating_add(1)));
+        let from = subject.unwrap_or(0);
+        let below = subject.map_or(0, |sequence| sequence.saturating_add(1));
 
-        // The store may be the very thing that has failed, so it is read only if the answer depends
-        // on that.
+        // Read the message's content only if the diagnosis depends on it, because a failing store
+        // may be the reason why the queue is stuck.
         let is_known = sequence.is_none() && cause_for_all(self.local_queue(name)?).is_some();
         let content_bytes = if is_known { 0 } else { FIELDS_BYTES.into() };
+
         let mut scan = Scan::default();
         scan.from = from;
         scan.below = below;
@@ -122,7 +123,7 @@ impl Executor<'_> {
         )
     }
 
-    /// Returns `None` if the message has left the queue since it was read.
+    /// Returns what a message waits for, or `None` if it has left the queue since it was read.
     fn cause_of(&self, queue: &Queue, message: &MessageReport) -> Option<Cause> {
         let entry = queue.entry(message.sequence)?;
         let cause = match entry.state {
@@ -198,20 +199,28 @@ impl Executor<'_> {
 
         candidates.retain(|consumer| queue.credit_of(*consumer) > 0);
         if let Some(exclusive) = queue.exclusive_consumer() {
-            return (!candidates.contains(&exclusive))
-                .then(|| Cause::ExclusiveConsumer(self.link_id(exclusive)));
+            if candidates.contains(&exclusive) {
+                return None;
+            }
+            return Some(Cause::ExclusiveConsumer(self.link_id(exclusive)));
         }
         if let Some(group) = message.stored().group()
             && let Some(owner) = queue.group_owner(&group)
         {
-            return (!candidates.contains(&owner)).then(|| Cause::GroupOwner {
+            if candidates.contains(&owner) {
+                return None;
+            }
+            return Some(Cause::GroupOwner {
                 group,
                 owner: self.link_id(owner),
             });
         }
 
         let oldest = queue.longest_held().and_then(|entry| self.holder(&entry));
-        candidates.is_empty().then(|| Cause::NoCredit {
+        if !candidates.is_empty() {
+            return None;
+        }
+        Some(Cause::NoCredit {
             link: self.link_id(willing),
             oldest,
         })
@@ -224,6 +233,7 @@ impl Executor<'_> {
             .unwrap_or_default()
     }
 
+    /// Returns a cause if messages wait for space in the dead-letter or expiry queue for `reason`.
     fn target_full(&self, queue: &Queue, reason: Reason) -> Option<Cause> {
         let waiting = if reason == Reason::Expired {
             queue.waiting_for_expiry_queue()

@@ -105,8 +105,8 @@ impl Executor<'_> {
             return Ok(None);
         }
 
-        // A branch that was decided meanwhile needs no force. Without any progress, a retry would
-        // loop forever.
+        // Give up if nothing was rolled back, because running the command again would loop forever.
+        // `NotThere` is no failure: that branch was completed meanwhile.
         if !forced.any_rolled_back
             && let Some((xid, code)) = forced.last_failure
             && code != Code::NotThere

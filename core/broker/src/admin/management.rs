@@ -15,9 +15,11 @@ const _: () = assert!(MAX_MANAGEMENT_BYTES <= MAX_CALL_BYTES);
 
 #[derive(Debug, Default)]
 pub(crate) struct Management {
-    /// The command that waits for the next request.
+    /// The id of the `Accept` command with which the local API waits for the next request.
     acceptor: Option<u64>,
+    /// The number and payload of each request that the local API has not taken yet.
     unaccepted: VecDeque<(u64, Bytes)>,
+    /// Where to send the response to each request, by its number.
     callers: SortedMap<u64, Caller>,
     last_number: u64,
 }
@@ -101,6 +103,7 @@ impl Management {
         }
     }
 
+    /// Gives the oldest request to the local API, if that is waiting for one.
     fn hand_over(&mut self, cx: &mut Context) {
         if let Some(id) = self.acceptor
             && let Some((number, payload)) = self.unaccepted.pop_front()
@@ -116,7 +119,8 @@ fn reply(cx: &mut Context, id: u64, reply: ManagementReply) {
         .reply(id, Reply::Network(NetworkReply::Management(reply)));
 }
 
-/// Returns the other nodes by unique names.
+/// Returns the other nodes by name. A node whose name is empty or ambiguous is listed by its broker
+/// id.
 fn nodes(cx: &Context) -> SortedMap<String, BrokerId> {
     if cx.network.cluster.is_none() {
         return SortedMap::new();

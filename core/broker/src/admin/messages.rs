@@ -61,13 +61,15 @@ impl Executor<'_> {
                         removal: removal.clone(),
                     },
                 };
-                if !self
-                    .queues
-                    .pin(self.cx, id, queue, sequences.iter().copied(), retry)
-                {
+                let is_in_memory =
+                    self.queues
+                        .pin(self.cx, id, queue, sequences.iter().copied(), retry);
+                if !is_in_memory {
                     return Ok(None);
                 }
 
+                // The queue may first have to write a dispatch mark. The command then runs again
+                // when that is durable.
                 let is_prepared = self.queues.lend(self.cx, queue, |queue, turn, _| {
                     queue.prepare_removal(&sequences, turn)
                 });
@@ -120,7 +122,8 @@ impl Executor<'_> {
         command: &MessageCommand,
     ) -> Result<(), Error> {
         let need = |right| self.need(user, right, queue);
-        // Ordinary clients have `browse` everywhere, but must not read each other's replies.
+        // Temporary queues hold replies, which other clients must not read. Ordinary clients may
+        // browse every queue, so reading a temporary one also requires `manage`.
         let is_private = self.find(queue).is_ok_and(|id| id.is_transient())
             && self.cx.access.role(user) != Some(Role::Viewer);
 
@@ -170,7 +173,8 @@ impl Executor<'_> {
     }
 
     fn authorize_content(&self, user: &Principal, message: &NewMessage) -> Result<(), Error> {
-        // A retry would take the message to its origin on another user's behalf.
+        // The message claims to be a dead letter. If an operator retries it, it goes to the queue
+        // that it names as its origin, so its author must be allowed to send there.
         if let Some(letter) = &message.dead_letter {
             self.cx
                 .access
@@ -272,8 +276,8 @@ impl Executor<'_> {
         self.finish(id, progress.moved, Some(refusal))
     }
 
-    /// Inserts messages up to the next large one. `file` has the content of the first message, if
-    /// that is large.
+    /// Inserts messages until a large one needs a file. When that file is synced, this function is
+    /// called again with it as `file`, and continues with the same message.
     fn insert(&mut self, id: u64, mut insertion: Insertion, mut file: Option<LargeId>) -> Step {
         while let Some(message) = insertion.messages.pop_front() {
             let (head, content) = message.split(self.cx.broker_ms(), self.cx.now.wall_ms);
@@ -318,6 +322,8 @@ impl Executor<'_> {
         }
     }
 
+    /// Replies when the command's changes are durable. `stopped` says why it ended early, if it
+    /// did.
     fn finish(&mut self, id: u64, messages: u64, stopped: Option<Refusal>) -> Step {
         let reply = Reply::Messages(MessageReply::Done { messages, stopped });
         self.continue_when_durable(CommandStep::Reply(reply).of(id))

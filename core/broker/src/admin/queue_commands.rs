@@ -28,7 +28,8 @@ impl Executor<'_> {
         retry: Command,
     ) -> Step {
         let name = target.as_str();
-        // A queue would take over the plain name of a topic.
+        // Do not create a queue with a topic's name. Clients that use the name without a prefix
+        // would then reach the queue instead of the topic.
         if self.topology.directory().topic(name).is_some() {
             let detail = format!(
                 "\"{name}\" is a topic, and this command needs a queue; name another or create it first"
@@ -78,10 +79,11 @@ impl Executor<'_> {
 
         let stats = queue.stats();
         let messages = stats.depth + stats.staged - queue.rolling_back();
-        // A client's `if-empty` ignores open transactions. Their commits fail, so nothing confirmed
-        // is lost.
+
+        // The agent deletes queues for clients, whose `if-empty` ignores uncommitted messages. The
+        // commits of those messages then fail, so nothing confirmed is lost.
         let is_empty = || {
-            messages == 0 || AGENT_COMMANDS.contains(&id) && messages <= count_uncommitted(queue)
+            messages == 0 || (AGENT_COMMANDS.contains(&id) && messages <= count_uncommitted(queue))
         };
         if !force && (stats.consumers > 0 || !is_empty()) {
             let detail = format!(
@@ -108,6 +110,8 @@ impl Executor<'_> {
         self.continue_when_defined(CommandStep::Reply(Reply::Deleted { messages }).of(id))
     }
 
+    /// Fails the moves and purges that the deletion of their queue has interrupted. `purges` has
+    /// the command id of each purge, and the number of messages that it had removed.
     pub(super) fn on_queue_deleted(&mut self, queue: QueueId, purges: &[(u64, u64)]) {
         let emptying = &mut self.admin.emptying;
         for (interrupted, _) in emptying.extract_if(.., |_, source| *source == queue) {
@@ -277,6 +281,8 @@ fn deletion_reason(id: QueueId) -> DiscardReason {
     }
 }
 
+/// Returns the mail that has the registry deal with a queue's in-doubt branches before `command`
+/// runs again.
 fn in_doubt(id: u64, queue: &Queue, command: Command) -> Body {
     CommandStep::InDoubt(queue.id(), queue.prepared().collect(), command).of(id)
 }

@@ -172,7 +172,7 @@ fn add_queue_to_report(report: &mut ShardReport, queue: &Queue) {
         });
     }
 
-    // Metrics carry these names, and the name of a temporary queue is a secret.
+    // Leave out temporary queues. Their names are secret, and this list appears in the metrics.
     if queue.in_doubt() && !queue.id().is_transient() {
         let stats = queue.stats();
         report.in_doubt.push(QueueInDoubt {
@@ -183,6 +183,7 @@ fn add_queue_to_report(report: &mut ShardReport, queue: &Queue) {
     }
 }
 
+/// Returns whether operators see this queue in lists and counts.
 pub(super) fn is_listed(queue: &Queue) -> bool {
     matches!(
         queue.id().kind(),
@@ -196,7 +197,8 @@ pub(crate) fn totals(queues: &QueueSet) -> Counters {
     for queue in queues.iter() {
         let mut counters = counters(&queue.stats());
         if !is_listed(queue) {
-            // Messages only pass through, and count where they end up.
+            // Messages only pass through an unlisted queue, such as a topic. They are counted in
+            // the queues that they reach.
             counters.enqueued_total = 0;
             counters.purged_total = 0;
             counters.moved_total = 0;

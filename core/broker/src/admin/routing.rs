@@ -93,6 +93,7 @@ impl Executor<'_> {
             }
         };
 
+        // Only commands on queues get here. The agent runs them with the user's rights.
         self.topology.check_exclusive_user(self.cx, user, &name)?;
         self.cx
             .outbox
@@ -109,6 +110,7 @@ fn query(topology: &Topology, command: &RoutingCommand) -> Result<Option<Routing
             RoutingReply::Rules(topology.forwarding().definitions().collect())
         }
         RoutingCommand::ExchangeList(after, limit) => {
+            // Appending a zero byte gives the first possible name after `after`.
             let page = exchanges
                 .all()
                 .range(Arc::<str>::from(format!("{after}\0"))..)
@@ -332,19 +334,21 @@ fn delete_host(mut editor: ExchangeEditor<'_>, name: &str) -> Result<RoutingRepl
         });
     }
 
-    match editor.topology.count_in_host(&prefix) {
-        _ if prefix.is_empty() => Err(conflict(
+    let count = editor.topology.count_in_host(&prefix);
+    if prefix.is_empty() {
+        return Err(conflict(
             "vhost-in-use",
             "the virtual host / cannot be deleted".into(),
-        )),
-        count @ 1.. => Err(conflict(
+        ));
+    }
+    if count > 0 {
+        return Err(conflict(
             "vhost-in-use",
             format!("virtual host {name:?} has {count} queues; use force to delete them too"),
-        )),
-        0 => {
-            let host = VirtualHost::of(editor.topology, &prefix, limits);
-            editor.remove_host(&prefix);
-            Ok(RoutingReply::Host(host, false))
-        }
+        ));
     }
+
+    let host = VirtualHost::of(editor.topology, &prefix, limits);
+    editor.remove_host(&prefix);
+    Ok(RoutingReply::Host(host, false))
 }

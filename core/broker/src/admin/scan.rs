@@ -65,7 +65,14 @@ fn includes(scan: &Scan, entry: &EntryView<'_>) -> bool {
     let allows = |wanted: &Option<String>, actual: Option<&str>| {
         wanted.is_none() || wanted.as_deref() == actual
     };
-    (scan.states.contains(&entry.state) || scan.states.is_empty() && entry.state.in_depth())
+
+    // Without a list of states, a scan includes the entries that count toward the queue's depth.
+    let has_state = if scan.states.is_empty() {
+        entry.state.in_depth()
+    } else {
+        scan.states.contains(&entry.state)
+    };
+    has_state
         && allows(&scan.reason, letter.map(|letter| letter.reason.as_str()))
         && allows(&scan.origin, letter.map(|letter| letter.address.as_str()))
 }
@@ -110,6 +117,7 @@ impl Executor<'_> {
         self.cx.storage.seal_volatile();
         let queue = self.local_queue(name)?;
         let mut slice = Slice::new(self.queue_report(queue), queue.next_sequence());
+        // The slice ends before the first entry that is not in memory.
         slice.next = queue
             .first_paged(scan.from)
             .filter(|paged| *paged < scan.below);
@@ -245,7 +253,8 @@ impl Executor<'_> {
             }
         }
 
-        // The store omits messages that are gone or that an in-doubt branch holds.
+        // Stop waiting for the bodies that the store has skipped. It omits messages that are gone
+        // or that an in-doubt branch holds.
         let last = loaded
             .bodies
             .last()
@@ -282,7 +291,9 @@ impl Executor<'_> {
             .queues
             .get(slice.queue.id)
             .ok_or_else(|| not_found(&slice.queue.name))?;
-        // A message that was consumed during the read must not look damaged.
+
+        // Drop the messages that were consumed during the read. They have no content, and would
+        // otherwise look damaged.
         slice.messages.retain(|message| {
             message.content.is_some()
                 || queue.entry(message.sequence).is_some()

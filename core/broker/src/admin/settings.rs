@@ -149,17 +149,18 @@ impl Executor<'_> {
         self.update_settings(id, &Principal::System, name, &set, &[])
     }
 
-    /// Makes "not found" retryable while a node that cannot be asked may have the queue.
+    /// Turns "not found" into a temporary error if an unreachable node may have the queue.
     pub(super) fn qualify_absence(&self, refusal: Refusal) -> Refusal {
-        match self.cx.not_found(refusal.detail.clone()) {
-            error if refusal.kind == RefusalKind::NotFound && error.kind != ErrorKind::NotFound => {
-                Refusal {
-                    kind: RefusalKind::Unavailable,
-                    code: "node-unavailable",
-                    detail: error.text,
-                }
-            }
-            _ => refusal,
+        let error = self.cx.not_found(refusal.detail.clone());
+        let may_exist_elsewhere = error.kind != ErrorKind::NotFound;
+        if refusal.kind != RefusalKind::NotFound || !may_exist_elsewhere {
+            return refusal;
+        }
+
+        Refusal {
+            kind: RefusalKind::Unavailable,
+            code: "node-unavailable",
+            detail: error.text,
         }
     }
 
@@ -208,8 +209,8 @@ impl Executor<'_> {
         self.continue_when_defined(CommandStep::Report(queue, ReportAs::Changed).of(id))
     }
 
-    /// Replaces the addresses of dead-letter and expiry queues by names. A name that is already
-    /// `current` stays.
+    /// Returns `patch` with the addresses of its dead-letter and expiry queues resolved to queue
+    /// names. A value that is the same in `current` is already a name, and is not resolved again.
     pub(super) fn resolve_targets(
         &self,
         patch: &PolicyPatch,

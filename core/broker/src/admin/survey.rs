@@ -16,6 +16,7 @@ impl Executor<'_> {
         survey.all.counters = survey.deleted;
 
         let mut ranked = Vec::new();
+        // Visit either the one named queue or all queues.
         let (named, all) = match &query.filter {
             QueueFilter::Named(name) if query.skips_others => {
                 let definition = self.topology.directory().by_name(name);
@@ -24,6 +25,7 @@ impl Executor<'_> {
             _ => (None, Some(self.queues.iter())),
         };
         let candidates = all.into_iter().flatten().chain(named);
+
         for queue in candidates.filter(|queue| is_listed(queue)) {
             let figures = self.figures(queue);
             survey.all.add(&figures);

@@ -29,8 +29,8 @@ impl Executor<'_> {
         user: &Principal,
         command: TopicCommand,
     ) -> Step {
-        // Right after a start, a subscription must not pass for empty because its shard has not
-        // reported yet.
+        // Right after a start, a shard may not have reported the sizes of its subscriptions, which
+        // would then look empty. Send the command through that shard and back, and try again.
         if let Some(shard) = self.queues.topics().silent_shard() {
             let command = Command::As {
                 user: user.clone(),
@@ -210,6 +210,8 @@ impl Executor<'_> {
         all.filter(move |(_, binding)| self.is_visible(user, binding.topic.as_str()))
     }
 
+    /// Finds the one subscription that `text` names: by its queue, by its own name, or as
+    /// `CLIENT/NAME` or `CLIENT.NAME`.
     fn named_subscription<'s>(
         &'s self,
         user: &'s Principal,
@@ -343,6 +345,7 @@ impl Executor<'_> {
             .topics()
             .describe(id)
             .expect("a listed subscription has a queue");
+
         let mut definition = SubscriptionDefinition::default();
         definition.topic = binding.topic.to_string();
         definition.name = binding.key.as_ref().map(|key| key.name.clone());
@@ -353,6 +356,7 @@ impl Executor<'_> {
         definition.is_client_defined =
             !self.topology.is_configured(self.cx, id, &Principal::System);
         definition.core_filter = binding.origin.core_filter.clone();
+
         let mut report = SubscriptionReport::default();
         report.queue = name.to_string();
         report.definition = definition;
@@ -392,9 +396,10 @@ impl Executor<'_> {
         totals
     }
 
-    /// Sends a reply through the shard of a subscription and back, so that its queue has come or
-    /// gone by then. The reply follows that shard's announcement of a new queue, so the next
-    /// command finds the queue by name.
+    /// Returns a reply that travels through the shard of a subscription's queue and back.
+    ///
+    /// Mail keeps its order, so that shard has created or deleted the queue, and announced that,
+    /// before the reply arrives. The caller's next command therefore sees the change.
     fn reply_via_owner(&self, queue: QueueId, id: u64, reply: Reply) -> Due {
         let reply = Box::new(CommandStep::Reply(reply).of(id));
         Due::mail(
