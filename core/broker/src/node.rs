@@ -20,10 +20,10 @@ pub struct Node<S> {
     shards: Vec<Shard<S>>,
     /// Delays the mail, if set.
     postman: Option<Postman>,
-    /// Delayed mail, by sender and receiver.
+    /// Delayed mail for each pair of shards, at the index `sender * shards + receiver`.
     waiting: Vec<VecDeque<Box<Mail>>>,
-    /// Whether each shard has had mail since its turn ended. On a thread of its own, that would
-    /// begin another turn.
+    /// Whether each shard has had mail since its turn ended. In production, mail wakes the shard's
+    /// thread, so such a shard is due another turn here too.
     mailed: Vec<bool>,
     scratch: Vec<Effect>,
 }

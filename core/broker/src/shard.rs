@@ -37,9 +37,9 @@ const RECOVER_PAGE: usize = 4096;
 /// The progress of recovery.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Recovery {
-    /// Queues of all shards so far.
+    /// The number of queues recovered so far, including those of other shards.
     pub queues: u64,
-    /// Entries of this shard so far.
+    /// The number of entries that this shard has recovered so far.
     pub entries: u64,
     /// Recovery is complete, and the shard may take inputs.
     pub done: bool,
@@ -209,8 +209,8 @@ impl<S: Store> Shard<S> {
             Input::Mail(mail) => {
                 let is_steal = matches!(mail.0, Body::Frontend(FrontendMail::Steal { .. }));
                 owners.deliver(connections, mail.0);
-                // The reply must leave before any later claim of this shard, which would otherwise
-                // seem to have crossed.
+                // Another shard has claimed a link name. Send the reply before this shard can claim
+                // that name itself, or the two claims would look concurrent.
                 if is_steal {
                     owners.deliver_all(connections);
                 }
@@ -269,7 +269,8 @@ impl<S: Store> Shard<S> {
         }
         owners.deliver_all(connections);
 
-        // Other brokers get what local consumers have left.
+        // Lanes run after dispatch, so other brokers get only the messages that local consumers
+        // have not taken.
         let Owners {
             cx,
             topology,
@@ -351,22 +352,23 @@ impl<S: Store> Shard<S> {
             queues.publisher().store_waiting(cx);
         }
 
-        // A returned delivery may be dead-lettered, and a non-persistent dead letter becomes
-        // persistent only in its target queue.
-        let has_letters = || {
+        // Wait for dead letters too. A returned delivery may become one, and if it is not
+        // persistent, it is stored only when it reaches its dead-letter queue.
+        let has_dead_letters = || {
             queues
                 .iter()
                 .any(|queue| queue.has_dead_letters_below(u64::MAX))
         };
         if let Phase::Returning { until_us } = self.phase
             && !queues.has_ready()
-            && (cx.now.mono_us >= until_us || !(queues.has_consumers() || has_letters()))
+            && (cx.now.mono_us >= until_us || !(queues.has_consumers() || has_dead_letters()))
         {
             self.phase = Phase::Flushing;
             queues.clear_marks(cx);
         }
 
-        // Ready queues may still write what rolled-back transactions return.
+        // A queue with pending work may still write to the store, for example for entries that a
+        // rollback has returned.
         if self.phase == Phase::Flushing
             && !queues.has_ready()
             && cx.storage.is_all_durable()

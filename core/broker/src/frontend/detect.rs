@@ -21,8 +21,9 @@ enum Detected {
 }
 
 impl AnyFrontend {
-    /// Serves a new socket. The addresses of its links differ from `origin` only in `link` and
-    /// `generation`. No peer may know `secret`.
+    /// Creates the front end for a socket that a listener has accepted. `origin` is the template
+    /// for the addresses of its links, which fill in `link` and `generation`. `secret` must never
+    /// be revealed to a peer.
     #[deny(clippy::wildcard_enum_match_arm)]
     pub(crate) fn accept(
         broker: &Broker<'_>,
@@ -86,8 +87,9 @@ impl AnyFrontend {
         matches!(self, AnyFrontend::Amqp10(_))
     }
 
-    /// Looks at a client's first bytes before they are received. Switches to their protocol if the
-    /// listener serves it, and otherwise lets the front end refuse it by name.
+    /// Inspects a client's first bytes before the front end gets them. If they begin another
+    /// protocol that this listener serves, replaces the front end. Otherwise tells the front end
+    /// which protocol they look like, so that a refusal can name it.
     #[cold]
     pub(crate) fn check_greeting(&mut self, broker: &mut Broker<'_>, bytes: &[u8]) {
         match self.detect(bytes) {
@@ -96,8 +98,10 @@ impl AnyFrontend {
         }
     }
 
-    /// The listeners of both OpenWire and AMQP serve Core, so that any advertised address suits a
-    /// client that fails over.
+    /// Returns the protocol to switch to, if the first bytes call for one.
+    ///
+    /// Both the OpenWire and the AMQP listener serve Core, so that a Core client can fail over to
+    /// any advertised address.
     fn detect(&self, bytes: &[u8]) -> Option<Detected> {
         match self {
             AnyFrontend::OpenWire(_) if begins_core_handshake(bytes) => Some(Detected::Core),

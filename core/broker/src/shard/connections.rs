@@ -14,14 +14,15 @@ use std::hash::BuildHasher;
 
 /// Estimated memory of a connection with a few links.
 const CONNECTION_BYTES: u64 = 16 << 10;
-/// A read or write of up to this size leaves a connection idle.
+/// A read or write of up to this size is taken for a heartbeat, and does not count as activity.
 const HEARTBEAT_BYTES: usize = 10;
-/// How both AMQP 1.0 and AMQP 0-9-1 can begin.
+/// The bytes that the protocol headers of AMQP 1.0 and AMQP 0-9-1 have in common.
 const SHARED_HEADER: &[u8] = b"AMQP\0";
 
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum State {
     Idle,
+    /// The connection is listed in `touched`, and is visited at the end of the turn.
     Touched,
     Closed,
 }
@@ -68,8 +69,8 @@ impl Connections {
         }
     }
 
-    /// Adds a connection. `create` gets the origin of its links and a secret derived from the
-    /// node's seed.
+    /// Adds a connection. `create` builds its front end from two values: the template for the
+    /// addresses of its links, and a secret derived from the node's seed.
     pub(super) fn insert(
         &mut self,
         id: ConnectionId,
@@ -103,7 +104,8 @@ impl Connections {
             .slots
             .get_mut(slot)
             .filter(|connection| connection.state != State::Closed)?;
-        if std::mem::replace(&mut connection.state, State::Touched) == State::Idle {
+        if connection.state == State::Idle {
+            connection.state = State::Touched;
             self.touched.push(slot);
         }
         Some(connection)
@@ -122,6 +124,7 @@ impl Connections {
             .map(|connection| &mut connection.frontend)
     }
 
+    /// Returns the open connection of a link, unless another connection has reused its slot.
     #[inline]
     pub(super) fn by_link(&mut self, link: LinkRef) -> Option<&mut AnyFrontend> {
         let connection = self.touch(link.slot as usize)?;
@@ -189,6 +192,8 @@ impl Connections {
                     connection.state = State::Closed;
                     self.closed.push(slot);
                 }
+                // A timer is only moved to an earlier time. One that fires too early is set again
+                // here.
                 Status::Open {
                     deadline_ms: Some(at),
                 } if connection.timer_ms.is_none_or(|timer| at < timer) => {

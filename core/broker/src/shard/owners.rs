@@ -25,6 +25,7 @@ use packhorse_store::Store;
 use std::hash::BuildHasher;
 use std::sync::Arc;
 
+/// The components of a shard. Each owns one part of its state.
 pub(super) struct Owners {
     pub(super) cx: Context,
     pub(super) topology: Topology,
@@ -131,6 +132,7 @@ impl Owners {
         }
     }
 
+    /// Gives one piece of mail, or one local event, to the component that it is for.
     pub(super) fn deliver(&mut self, connections: &mut Connections, body: Body) {
         let Owners {
             cx,
@@ -181,6 +183,7 @@ impl Owners {
         }
     }
 
+    /// Gives an event of the cluster to the component that implements `service`.
     fn serve(&mut self, connections: &mut Connections, service: Service, event: ServiceEvent) {
         match service {
             Service::Definitions => self.reconciler().on_event(event),
@@ -232,6 +235,8 @@ impl Owners {
             let mut answers = self.cx.outbox.take_answers();
             let mut broker = self.broker();
             for (link, answer) in answers.drain(..) {
+                // A message for several queues gets an answer from each. The tallies combine those
+                // into one answer for the producer.
                 if broker.tallies().concerns(link, &answer) {
                     for answer in broker.tallies().combine(link, answer) {
                         deliver_answer(&mut broker, connections, link, answer);
@@ -278,6 +283,8 @@ impl Owners {
     }
 }
 
+/// Gives a queue's answer to the owner of a link: a client's connection, or one of the broker's
+/// internal clients.
 #[inline(always)]
 fn deliver_answer(
     broker: &mut Broker<'_>,

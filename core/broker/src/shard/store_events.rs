@@ -23,7 +23,7 @@ pub(super) struct StoreEvents {
     events: Vec<Event>,
     /// The store cannot write at all until space is freed.
     no_space: bool,
-    /// False for a database, which manages its own space.
+    /// The store keeps a reserve of disk space. A database does not, because it manages its own.
     has_reserve: bool,
     failed: bool,
 }
@@ -59,7 +59,7 @@ impl StoreEvents {
             owners.links.on_pressure_changed(&mut owners.cx);
         }
         if pressure.pauses_reading != before.pauses_reading {
-            // Each connection pauses or resumes when its turn ends.
+            // Mark every connection for the end of the turn, where it pauses or resumes reading.
             connections.for_each(|_, _| {});
         }
     }
@@ -75,7 +75,8 @@ impl StoreEvents {
         let previous = self.shortage(cx);
 
         match event {
-            // In this order, what is committed or enqueued is visible before it is confirmed.
+            // Transactions and queues hear first, so that a message is visible to consumers before
+            // its confirm is released.
             Event::Durable { up_to } => {
                 cx.storage.set_durable(up_to);
                 transactions.on_durable(cx, queues, up_to);
