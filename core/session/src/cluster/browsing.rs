@@ -25,7 +25,8 @@ use packhorse_queue::{ConsumerId, ConsumerOptions, DeliveryKey};
 use std::ops::Range;
 use wire::{CursorId, Request};
 
-/// The id of every consumer that browses all nodes. No queue knows it.
+/// The placeholder id of every consumer that browses all nodes. No queue has a consumer with this
+/// id.
 pub(crate) const ALL_NODES: ConsumerId = ConsumerId(0);
 /// The token of the cursors' timer, and of calls whose response is ignored. No browser has this
 /// number.
@@ -59,7 +60,8 @@ impl Browsers {
         self.by_number.len().max(self.numbers.len())
     }
 
-    /// Answered by `OpenStep::Subscribed` once every node has a cursor, or by `Answer::Ended`.
+    /// Opens a browser. The link gets `OpenStep::Subscribed` once every node has answered, or
+    /// `Answer::Ended` if the browser fails.
     pub(crate) fn open(
         &mut self,
         cx: &mut Context,
@@ -86,16 +88,14 @@ impl Browsers {
     }
 
     pub(crate) fn close(&mut self, cx: &mut Context, link: LinkRef) {
-        if let Some(browse) = self
-            .numbers
-            .remove(&link)
-            .and_then(|number| self.by_number.remove(&number))
+        if let Some(number) = self.numbers.remove(&link)
+            && let Some(browse) = self.by_number.remove(&number)
         {
             browse.close(cx);
         }
     }
 
-    /// As `Request::Credit` for a queue.
+    /// Lets the link's browser deliver until it has made `limit` deliveries in total.
     #[cold]
     pub(crate) fn set_credit(&mut self, cx: &mut Context, link: LinkRef, limit: u64, drain: bool) {
         self.change(cx, self.number_of(link), |browse, _| {
@@ -117,6 +117,7 @@ impl Browsers {
         self.numbers.get(&link).copied().unwrap_or(NO_BROWSER)
     }
 
+    /// Applies `change` to a browser, if it is still open, and then lets the browser continue.
     fn change(
         &mut self,
         cx: &mut Context,
@@ -129,7 +130,7 @@ impl Browsers {
         }
     }
 
-    /// Returns the node that has shown a message to the link.
+    /// Returns the node that holds a message which was delivered to the browsing link.
     #[cold]
     pub(crate) fn holder(&self, cx: &Context, link: LinkRef, key: DeliveryKey) -> Option<Holder> {
         self.by_number.get(&self.number_of(link))?.holder(cx, key)
@@ -195,7 +196,8 @@ impl Browsing<'_, '_> {
         }
     }
 
-    /// A cursor is on the shard of its queue, so the registry passes most requests on.
+    /// Serves a request, or forwards it to the right shard. Requests arrive at the registry, but a
+    /// cursor lives on the shard of its queue, and a browser on the shard of its connection.
     fn on_request(self, caller: Caller, payload: Bytes) {
         let Broker {
             cx,
@@ -208,26 +210,26 @@ impl Browsing<'_, '_> {
             return cx.respond(caller, Vec::new());
         };
 
-        let (queue, shard) = match &request {
+        let mut queue = None;
+        let mut shard = None;
+        match &request {
             Request::Open { cursor, .. }
             | Request::Read { cursor, .. }
             | Request::Close(cursor) => {
-                let queue = topology
-                    .directory()
-                    .by_name(cursor.queue.as_str())
-                    .map(|queue| queue.id);
-                (
-                    queue.filter(|id| is_ordinary(*id)),
-                    queue.map(|id| cx.outbox.owner(id)),
-                )
+                if let Some(found) = topology.directory().by_name(cursor.queue.as_str()) {
+                    queue = is_ordinary(found.id).then_some(found.id);
+                    shard = Some(cx.outbox.owner(found.id));
+                }
             }
-            Request::Wake(cursor) => (
-                None,
-                (cursor.shard < cx.config.shards).then_some(ShardId(cursor.shard)),
-            ),
-            Request::Chunk { .. } => (None, None),
-        };
-        if let Some(shard) = shard.filter(|shard| *shard != cx.shard()) {
+            Request::Wake(cursor) if cursor.shard < cx.config.shards => {
+                shard = Some(ShardId(cursor.shard))
+            }
+            Request::Wake(_) | Request::Chunk { .. } => {}
+        }
+
+        if let Some(shard) = shard
+            && shard != cx.shard()
+        {
             return cx.outbox.send(
                 shard,
                 Service::Browsing.event(ServiceEvent::Request(caller, payload)),

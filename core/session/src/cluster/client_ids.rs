@@ -1,4 +1,5 @@
-//! Exclusive client ids. The registry knows the client id of every connection, and decides between rivals.
+//! Exclusive client ids. The registry knows the client id of every connection, and decides between
+//! connections that claim the same one.
 //!
 //! In a cluster, the winner on this node then needs the consent of the other nodes.
 
@@ -18,7 +19,7 @@ use packhorse_sasl::scram;
 use rivals::Rivals;
 use std::sync::Arc;
 
-/// A longer id is known by its hash, which bounds the calls to other nodes.
+/// A client id longer than this is replaced by its hash, to bound the size of calls to other nodes.
 const MAX_KEY_BYTES: usize = 2048;
 
 type Table = SortedMap<Arc<str>, Rivals>;
@@ -40,6 +41,7 @@ impl ClientIds {
         } else {
             id
         };
+
         match mail {
             ClientIdMail::Claim(claim) => self.claim(cx, &id, claim),
             ClientIdMail::Release(connection) => {
@@ -50,13 +52,14 @@ impl ClientIds {
                 else {
                     return;
                 };
-                self.table
-                    .remove(&id)
-                    .into_iter()
-                    .for_each(|rivals| self.arbiter.end(cx, &id, &rivals));
-                waiting
-                    .into_iter()
-                    .for_each(|claim| self.claim(cx, &id, claim));
+
+                // The last holder is gone, so the waiting claims compete for the id again.
+                if let Some(rivals) = self.table.remove(&id) {
+                    self.arbiter.end(cx, &id, &rivals);
+                }
+                for claim in waiting {
+                    self.claim(cx, &id, claim);
+                }
             }
         }
     }
@@ -65,6 +68,7 @@ impl ClientIds {
         if let Some(rivals) = self.table.get_mut(id) {
             return rivals.add(&mut cx.outbox, claim);
         }
+
         let rivals = self
             .table
             .entry(id.clone())

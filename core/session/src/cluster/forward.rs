@@ -1,5 +1,5 @@
-//! Transactions of other nodes in the same database. The database is asked for what the connected
-//! nodes do not know.
+//! Reaches the transactions of other nodes through a shared database. This is the fallback for
+//! requests that the connected nodes cannot answer.
 
 use crate::links::{Branches, Broker, TxnRequest, TxnWork};
 use packhorse_access::Role;
@@ -10,7 +10,8 @@ use packhorse_model::{ClientSession, ConnectionId, Token, Xid};
 use packhorse_txn::state::Verb;
 use packhorse_txn::{Code, Control, Input, Page, Reply, ReplyTo, SessionInput, TxStatus};
 
-/// The name under which other nodes ask. No connection has this id.
+/// The connection id in the reply address of a request that another node has forwarded. No real
+/// connection has this id.
 pub const OTHER_NODES: ConnectionId = ConnectionId(u64::MAX - 1);
 
 const VERBS: [(&str, Verb); 5] = [
@@ -33,7 +34,8 @@ impl TxnWork {
             return None;
         }
 
-        // These verbs concern only prepared branches, all of which the database knows.
+        // Commit and forget apply only to prepared branches, all of which are in the database.
+        // Other verbs may concern a branch that only its own node knows.
         let may_be_unprepared = !matches!(
             request,
             TxnRequest::Branch {
@@ -110,7 +112,8 @@ impl Branches<'_> {
         }
     }
 
-    /// Returns `None` for a request or a user that this node does not know yet.
+    /// Parses and submits a forwarded request. Returns `None` if this node does not understand the
+    /// request or does not know its user.
     fn submit_forwarded(&mut self, to: ReplyTo, request: &str) -> Option<()> {
         let mut words = request.splitn(3, ' ');
         match (words.next()?, words.next()?, words.next()?) {
@@ -157,7 +160,8 @@ impl Branches<'_> {
     }
 }
 
-/// Takes the question's fallback, if `answer` calls for it.
+/// Returns the request to send through the database, if `answer` is inconclusive: the transaction
+/// was not found, a node has failed, or a recovery scan may be incomplete.
 pub(crate) fn take_fallback(txns: &mut TxnWork, answer: &TxnAnswer) -> Option<Box<Forward>> {
     let to = match answer {
         TxnAnswer::Reply {

@@ -1,5 +1,5 @@
-//! Applies what the other nodes of the database have stored to the rows of the store's outbox.
-//! Registry only.
+//! Lets the rows of the store's outbox reach the topics and subscriptions that other nodes have
+//! stored in the shared database. Runs only on the registry.
 
 use crate::links::{Broker, Producer};
 use packhorse_engine::mail::{Body, LanesMail, Principal};
@@ -8,8 +8,8 @@ use packhorse_model::{Address, QueueKind, QueueName};
 use packhorse_store::OtherNode;
 
 impl Broker<'_> {
-    /// Returns the name in an address that this node has nothing for, if it may be a topic on
-    /// another node.
+    /// Returns the name in an address if no such destination exists here, but another node may have
+    /// a topic of that name.
     pub fn unknown_topic(&self, address: &str) -> Option<QueueName> {
         let parsed = self
             .addresses()
@@ -37,8 +37,8 @@ impl Broker<'_> {
         (queue.id.kind() == QueueKind::Topic).then_some(&queue.name)
     }
 
-    /// Returns whether the producer's messages would now reach the subscriptions of `nodes`. If
-    /// not, that is arranged.
+    /// Returns whether the producer's messages would now reach the subscriptions on `nodes`. If
+    /// routes to those nodes are missing, asks for them to be created.
     pub fn require_routes(&mut self, producer: &Producer, nodes: Vec<OtherNode>) -> bool {
         let topic = producer.route.queue;
         if !self

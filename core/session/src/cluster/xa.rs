@@ -1,6 +1,10 @@
 //! XA and commit status across the nodes of a cluster (`docs/decisions/0049-xa-and-client-ids.md`).
 //!
-//! A branch lives on the node that began it. The registry searches the other nodes for any branch that it lacks.
+//! A branch lives on the node that began it. The registry searches the other nodes for any branch
+//! that it lacks.
+//!
+//! The node that has a branch is its *owner*. Within a node, the *home* is the coordinator of XA
+//! branches, which runs on the registry.
 
 mod dropped_work;
 mod search;
@@ -24,7 +28,8 @@ use sightings::{STARTS_PER_ANNOUNCEMENT, Sightings, hash};
 use std::collections::VecDeque;
 use wire::{Request, Response, Standing};
 
-/// The name under which the calls of other nodes ask the home. No connection has this id.
+/// The connection id in the reply address of a request that runs here for another node. No real
+/// connection has this id.
 pub const CALLING_NODES: ConnectionId = ConnectionId(u64::MAX - 16);
 
 /// Limit on the requests that wait for other nodes, and on those of other nodes that wait here.
@@ -39,24 +44,27 @@ const ANNOUNCEMENT: u64 = 0;
 /// Keeps the requests for one branch in order.
 #[derive(Debug, Default)]
 struct Line {
-    /// The search in progress.
+    /// The token of the branch's search in progress.
     token: u64,
     waiting: VecDeque<XaRequest>,
 }
 
-/// Registry only.
+/// The state of all XA requests that involve other nodes. Only the registry uses it.
 #[derive(Debug, Default)]
 pub(crate) struct Searches {
     last_token: u64,
-    /// By the token of their calls and timer, which changes with each phase.
+    /// The searches in progress, by the token of their calls and timer. A search gets a new token
+    /// in each phase, so late responses do not reach it.
     searches: SortedMap<u64, Search>,
     lines: SortedMap<Xid, Line>,
     /// The requests in `searches` and `lines`, each with whether it was canceled.
     requests: SortedMap<ReplyTo, bool>,
     scans: SortedSet<ReplyTo>,
-    /// The branches whose owners have yet to learn of dropped work, each with the number of searches that report it.
+    /// The branches whose owners have yet to learn of dropped work, each with the number of
+    /// searches that report it.
     doomed: SortedMap<Xid, usize>,
-    /// Other nodes that wait for this node's home.
+    /// The calls of other nodes that wait for this node's transaction coordinator, by reply
+    /// address.
     callers: SortedMap<ReplyTo, Caller>,
     sightings: Sightings,
     /// The nodes whose latest call has failed.
@@ -77,8 +85,9 @@ impl Searches {
 
 /// Returns whether calls may find transactions on other nodes.
 pub(crate) fn spans_nodes(cx: &Context) -> bool {
-    cx.network.cluster.is_some()
-        && (!cx.members.others.is_empty() || !cx.members.is_complete && !cx.network.shares_database)
+    // Nodes that have not been discovered yet count too, unless a shared database answers for them.
+    let may_have_unknown_nodes = !cx.members.is_complete && !cx.network.shares_database;
+    cx.network.cluster.is_some() && (!cx.members.others.is_empty() || may_have_unknown_nodes)
 }
 
 /// The view that runs searches, and answers those of other nodes.
@@ -117,11 +126,9 @@ impl<'a> ClusterXa<'a> {
                 .outbox
                 .send(REGISTRY, Body::Links(LinksMail::Xa(Box::new(mail)))),
             XaMail::CancelStart(to) => {
-                _ = self
-                    .state
-                    .requests
-                    .entry(to)
-                    .and_modify(|is_canceled| *is_canceled = true)
+                if let Some(is_canceled) = self.state.requests.get_mut(&to) {
+                    *is_canceled = true;
+                }
             }
             XaMail::Request(request) => {
                 self.state.requests.insert(request.to, false);
@@ -130,9 +137,13 @@ impl<'a> ClusterXa<'a> {
         }
     }
 
+    /// Runs a request here if this node has its branch. Otherwise begins a search, or queues the
+    /// request behind the branch's current search.
     fn submit(&mut self, request: XaRequest) {
         let ClusterXa { branches, state } = self;
-        let (phase, page, known) = match &request.query {
+        let mut page = Page::default();
+        let mut known_here = None;
+        let phase = match &request.query {
             XaQuery::WorkDropped(xid) => return self.report_dropped_work(xid.clone(), request),
             XaQuery::Branch { xid, .. }
                 if branches.standing(xid) >= Standing::Open && !state.lines.contains_key(xid) =>
@@ -140,39 +151,40 @@ impl<'a> ClusterXa<'a> {
                 return self.finish(request, Step::RunHere);
             }
             _ if state.requests.len() > MAX_REQUESTS => return self.fail(request),
-            XaQuery::Branch { xid, .. } => match state.lines.get_mut(xid) {
-                Some(line) => return line.waiting.push_back(request),
-                None => (
-                    Phase::Survey,
-                    Page::default(),
-                    Some((branches.standing(xid), state.sightings.nodes(xid))),
-                ),
-            },
+            XaQuery::Branch { xid, .. } => {
+                if let Some(line) = state.lines.get_mut(xid) {
+                    return line.waiting.push_back(request);
+                }
+                known_here = Some((branches.standing(xid), state.sightings.nodes(xid)));
+                Phase::Survey
+            }
             XaQuery::Recover { .. } if state.scans.len() >= MAX_SCANS => return self.fail(request),
             XaQuery::Recover { after, max } => {
                 state.scans.insert(request.to);
-                (
-                    Phase::Survey,
-                    branches.recoverable(&request.user, after.clone(), *max),
-                    None,
-                )
+                page = branches.recoverable(&request.user, after.clone(), *max);
+                Phase::Survey
             }
-            XaQuery::Status(token) => (Phase::Run(token.broker), Page::default(), None),
+            XaQuery::Status(token) => Phase::Run(token.broker),
         };
+
         let is_doomed =
             matches!(&request.query, XaQuery::Branch { xid, .. } if state.doomed.contains_key(xid));
         let mut search = Search::new(request, page, is_doomed);
-        if let Some((standing, begun_at)) = known {
+        if let Some((standing, begun_at)) = known_here {
             search.note(branches.cx.storage.broker_id(), standing, begun_at);
         }
+
         state.starts_since_announcement += usize::from(search.begins());
         if state.starts_since_announcement >= STARTS_PER_ANNOUNCEMENT {
             state.starts_since_announcement = 0;
+            // Compared with no members, every reachable node is new and gets an announcement.
             self.on_members_changed(&Members::default());
         }
+
         self.enter(search, phase);
     }
 
+    /// Begins a phase of a search, under a new token.
     fn enter(&mut self, mut search: Search, phase: Phase) {
         let token = self.state.next_token();
         if let XaQuery::Branch { xid, .. } = &search.request.query {
@@ -183,9 +195,10 @@ impl<'a> ClusterXa<'a> {
         self.ask(token);
     }
 
+    /// Sends the calls that a search still needs, and schedules their retry.
     fn ask(&mut self, token: u64) {
-        let (cx, Some(search)) = (&mut *self.branches.cx, self.state.searches.get_mut(&token))
-        else {
+        let cx = &mut *self.branches.cx;
+        let Some(search) = self.state.searches.get_mut(&token) else {
             return;
         };
         search.ask(cx, token);
@@ -197,22 +210,23 @@ impl<'a> ClusterXa<'a> {
         self.advance(token);
     }
 
+    /// Moves a search to its next phase or ends it, if the responses so far allow that.
     fn advance(&mut self, token: u64) {
-        let (
-            cx,
-            Searches {
-                searches,
-                sightings,
-                unresponsive,
-                ..
-            },
-        ) = (&mut *self.branches.cx, &mut *self.state);
-        let step = searches.get(&token).map_or(Step::Wait, |search| {
-            search.next_step(cx, sightings, unresponsive)
-        });
+        let cx = &mut *self.branches.cx;
+        let Searches {
+            searches,
+            sightings,
+            unresponsive,
+            ..
+        } = &mut *self.state;
+        let Some(search) = searches.get(&token) else {
+            return;
+        };
+        let step = search.next_step(cx, sightings, unresponsive);
         if let Step::Wait = step {
             return;
         }
+
         let Some(search) = searches.remove(&token) else {
             return;
         };
@@ -220,6 +234,7 @@ impl<'a> ClusterXa<'a> {
         if let Step::Enter(phase) = step {
             return self.enter(search, phase);
         }
+
         if let XaQuery::WorkDropped(xid) = &search.request.query {
             self.state.end_report(xid);
         }
@@ -230,9 +245,12 @@ impl<'a> ClusterXa<'a> {
             None
         };
         self.finish(search.request, step);
-        line.into_iter()
-            .flat_map(|line| line.waiting)
-            .for_each(|request| self.submit(request));
+
+        if let Some(line) = line {
+            for request in line.waiting {
+                self.submit(request);
+            }
+        }
     }
 
     fn finish(&mut self, request: XaRequest, step: Step) {
@@ -246,11 +264,8 @@ impl<'a> ClusterXa<'a> {
     }
 
     fn fail(&mut self, request: XaRequest) {
-        let answer = decode_answer(
-            request.to,
-            matches!(request.query, XaQuery::Status(_)),
-            None,
-        );
+        let is_status = matches!(request.query, XaQuery::Status(_));
+        let answer = decode_answer(request.to, is_status, None);
         self.finish(request, Step::Answer(answer));
     }
 
@@ -272,22 +287,18 @@ impl<'a> ClusterXa<'a> {
                 } else if self.state.unresponsive.remove(&from) {
                     self.announce(from);
                 }
+
                 let response = result
                     .ok()
                     .and_then(|payload| Response::decode(&payload).ok());
                 let has_more = matches!(response, Some(Response::Page { more: true, .. }));
-                match (
-                    self.state.searches.get_mut(&token),
-                    response.unwrap_or(Response::Failed),
-                ) {
-                    (Some(search), response) => {
-                        search.on_response(self.branches.cx, from, response)
-                    }
-                    (None, Response::Duplicates(hashes)) => {
-                        self.branches.fail_duplicates(hashes);
-                    }
-                    _ => {}
+                let response = response.unwrap_or(Response::Failed);
+                if let Some(search) = self.state.searches.get_mut(&token) {
+                    search.on_response(self.branches.cx, from, response);
+                } else if let Response::Duplicates(hashes) = response {
+                    self.branches.fail_duplicates(hashes);
                 }
+
                 if has_more {
                     self.ask(token)
                 } else {
@@ -304,14 +315,18 @@ impl<'a> ClusterXa<'a> {
         self.state
             .unresponsive
             .retain(|node| members.others.contains_key(node));
+
         for (node, member) in members.others.iter() {
-            match member.path {
-                path if path == before.others.get(node).and_then(|member| member.path) => {}
-                Some(_) => {
-                    self.state.unresponsive.remove(node);
-                    self.announce(*node);
-                }
-                None => _ = self.state.unresponsive.insert(*node),
+            let old_path = before.others.get(node).and_then(|member| member.path);
+            if member.path == old_path {
+                continue;
+            }
+
+            if member.path.is_some() {
+                self.state.unresponsive.remove(node);
+                self.announce(*node);
+            } else {
+                self.state.unresponsive.insert(*node);
             }
         }
     }
@@ -334,15 +349,13 @@ impl<'a> ClusterXa<'a> {
 
 impl Branches<'_> {
     /// Runs a request as a broker outside a cluster would.
-    fn run_here(
-        &mut self,
-        XaRequest {
+    fn run_here(&mut self, request: XaRequest) {
+        let XaRequest {
             to,
             user,
             mode,
             query,
-        }: XaRequest,
-    ) {
+        } = request;
         let input = match query {
             XaQuery::Branch { xid, verb, start } => Input::Xa {
                 to,
@@ -362,6 +375,7 @@ impl Branches<'_> {
                     .tell_sessions(self.cx, SessionInput::Status { to, token });
             }
         };
+
         if mode != XaMode::Explicit {
             self.on_implicit(&user, input, mode == XaMode::Replaying);
         } else if self.cx.access.role(&user) == Some(Role::Admin) {

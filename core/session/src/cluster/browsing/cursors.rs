@@ -19,13 +19,20 @@ pub const CURSORS: ConnectionId = ConnectionId(u64::MAX - 7);
 /// A cursor ends when it has had no request for this long.
 pub(super) const LEASE_MS: u64 = 60_000;
 const PAGE_BYTES: usize = 256 << 10;
-/// Maximum deliveries that a cursor takes before it looks at their size.
+/// Maximum deliveries that a cursor asks its queue for at once. Credit counts messages, so the
+/// cursor can check the size of its page only between batches.
 const BATCH: usize = 32;
 /// Limit on a shard's cursors, and on its file reads.
 const MAX_CURSORS: usize = 4096;
 
-/// The browser's node, run, shard and number.
-type Key = (BrokerId, u64, u16, u64);
+/// Identifies a browser in the whole cluster.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+struct Key {
+    node: BrokerId,
+    incarnation: u64,
+    shard: u16,
+    number: u64,
+}
 
 #[derive(Debug, Default)]
 pub(crate) struct Cursors {
@@ -42,12 +49,14 @@ struct Cursor {
     queue: QueueId,
     consumer: Option<ConsumerId>,
     used_ms: u64,
-    /// The stream from `offset` on.
+    /// The encoded messages whose receipt the browser has not confirmed. They begin at position
+    /// `offset` of the cursor's stream.
     unread: BytesMut,
     offset: u64,
     received: u64,
     /// The size of recent messages. It rises at once and falls slowly.
     peak_bytes: usize,
+    /// The `Read` request that waits for a page.
     reader: Option<Caller>,
     phase: Phase,
 }
@@ -74,7 +83,13 @@ impl Cursors {
         queue: Option<QueueId>,
         request: Request,
     ) {
-        let key = |id: &CursorId| (caller.node, caller.incarnation, id.shard, id.number);
+        let key = |id: &CursorId| Key {
+            node: caller.node,
+            incarnation: caller.incarnation,
+            shard: id.shard,
+            number: id.number,
+        };
+
         let response = match (request, queue) {
             (Request::Open { .. } | Request::Read { .. }, None) => Response::NoQueue,
             (Request::Open { cursor, .. }, _) if self.renew(cx, key(&cursor)).is_some() => {
@@ -106,7 +121,7 @@ impl Cursors {
                 },
                 _,
             ) => {
-                let link = self.draw_link(cx);
+                let link = self.next_link(cx);
                 let length = length.min(CHUNK_BYTES as u32);
                 self.file_reads.insert(link, caller);
                 cx.storage
@@ -116,10 +131,12 @@ impl Cursors {
             }
             (Request::Wake(_), _) => Response::Done,
         };
+
         cx.respond(caller, response.encode());
     }
 
-    fn draw_link(&mut self, cx: &Context) -> LinkRef {
+    /// Makes up a unique link, to which a queue or the store can address its answers.
+    fn next_link(&mut self, cx: &Context) -> LinkRef {
         self.last_link += 1;
         let link = (self.last_link >> 32) as u32;
         let generation = self.last_link as u32;
@@ -132,6 +149,7 @@ impl Cursors {
         }
     }
 
+    /// Renews a cursor's lease and returns the cursor, if it exists.
     fn renew(&mut self, cx: &Context, key: Key) -> Option<&mut Cursor> {
         let cursor = self.open.get_mut(self.links.get(&key)?)?;
         cursor.used_ms = cx.now.mono_ms();
@@ -153,7 +171,7 @@ impl Cursors {
             .transpose()
             .map_err(|why| why.to_string())?;
 
-        let from = self.draw_link(cx);
+        let from = self.next_link(cx);
         let mut options = Box::<ConsumerOptions>::default();
         options.selector = selector.map(Into::into);
         options.sees_moving = true;
@@ -202,6 +220,7 @@ impl Cursors {
         }
     }
 
+    /// Closes the cursors whose lease has run out, and sets the timer for the next one.
     pub(super) fn expire(&mut self, cx: &mut Context, queues: &mut QueueSet) {
         let expired = self
             .open
@@ -210,6 +229,7 @@ impl Cursors {
         for key in Vec::from_iter(expired.map(|cursor| cursor.key)) {
             self.remove(cx, queues, key);
         }
+
         cx.set_timer(
             Service::Browsing,
             NO_BROWSER,
@@ -220,7 +240,8 @@ impl Cursors {
         );
     }
 
-    /// Returns whether the link is that of a cursor.
+    /// Gives a cursor the consumer that its queue has created. Returns false if the link has no
+    /// cursor.
     pub(crate) fn on_subscribed(
         &mut self,
         cx: &mut Context,
@@ -247,7 +268,8 @@ impl Cursors {
             (Answer::Deliver(deliver), Some(cursor)) => cursor.append(cx, queues, deliver),
             (Answer::Drained { limit }, Some(cursor)) => {
                 cursor.phase = Phase::Idle;
-                cursor.serve(cx, queues, cursor.received < limit);
+                let is_exhausted = cursor.received < limit;
+                cursor.serve(cx, queues, is_exhausted);
             }
             (Answer::Ended(_), Some(&mut Cursor { key, .. })) => self.remove(cx, queues, key),
             (Answer::LargeLoaded(bytes), _) if let Some(caller) = self.file_reads.remove(&link) => {
@@ -279,6 +301,7 @@ impl Cursor {
         }
     }
 
+    /// Handles a `Read`. The browser has everything before `offset`, so those bytes are dropped.
     fn read(&mut self, cx: &mut Context, queues: &mut QueueSet, reader: Caller, offset: u64) {
         let Some(released) = offset
             .checked_sub(self.offset)
@@ -292,11 +315,13 @@ impl Cursor {
         }
 
         self.offset = offset;
+        // Calls can overtake each other, and the browser waits only for its latest one.
         self.reader = self.reader.max(Some(reader));
         self.serve(cx, queues, false);
     }
 
-    /// Answers the reader, or asks the queue for more.
+    /// Sends a page to the waiting reader if the page is full or the queue has no more messages
+    /// (`is_exhausted`). Otherwise asks the queue for more.
     fn serve(&mut self, cx: &mut Context, queues: &mut QueueSet, is_exhausted: bool) {
         let (Some(consumer), Some(reader)) = (self.consumer, self.reader) else {
             return;
@@ -305,7 +330,7 @@ impl Cursor {
             return;
         }
 
-        let (phase, count) = if is_exhausted || self.unread.len() >= PAGE_BYTES {
+        if is_exhausted || self.unread.len() >= PAGE_BYTES {
             let stream = Bytes::copy_from_slice(&self.unread[..self.unread.len().min(PAGE_BYTES)]);
             let is_last = is_exhausted && stream.len() == self.unread.len();
             let page = Page {
@@ -317,21 +342,23 @@ impl Cursor {
             };
             cx.respond(reader, Response::Page(page).encode());
             self.reader = None;
-            if is_last {
-                (Phase::Watching, 1)
+            self.phase = if is_last {
+                Phase::Watching
             } else {
-                (Phase::Idle, 0)
-            }
+                Phase::Idle
+            };
         } else {
-            (
-                Phase::Filling,
-                (PAGE_BYTES / self.peak_bytes).clamp(1, BATCH) as u64,
-            )
-        };
+            self.phase = Phase::Filling;
+        }
 
-        self.phase = phase;
-        let limit = self.received + count;
-        let drain = phase == Phase::Filling;
+        let credit = match self.phase {
+            Phase::Idle => 0,
+            // One delivery is enough to learn that the queue has messages again.
+            Phase::Watching => 1,
+            Phase::Filling => (PAGE_BYTES / self.peak_bytes).clamp(1, BATCH) as u64,
+        };
+        let limit = self.received + credit;
+        let drain = self.phase == Phase::Filling;
         let request = mail::Request::Credit {
             consumer,
             limit,
@@ -341,6 +368,7 @@ impl Cursor {
         queues.request(cx, self.queue, request);
     }
 
+    /// Appends a delivery to the stream, and wakes the browser if that had reached the end.
     fn append(&mut self, cx: &mut Context, queues: &QueueSet, deliver: Deliver) {
         const CACHED: &str = "a dispatched body stays cached for the turn";
         let Deliver {
@@ -356,13 +384,17 @@ impl Cursor {
             Content::Large { id, length } => (Some((id.0, length)), Bytes::new()),
         };
 
-        // A route begins with the broker and the queue that the message was published to.
-        let origin = queues
-            .get(self.queue)
-            .and_then(|queue| queue.origin_of(key.sequence));
-        let origin =
-            origin.and_then(|origin| Some((Wire::decode(&origin.route).ok()?, origin.sequence)));
-        let origin = origin.unwrap_or(((cx.storage.broker_id(), self.queue), key.sequence));
+        // The origin identifies the message on every node. If the message came from another node,
+        // its route begins with the broker and the queue that it was published to.
+        let origin = if let Some(queue) = queues.get(self.queue)
+            && let Some(origin) = queue.origin_of(key.sequence)
+            && let Ok(first_hop) = Wire::decode(&origin.route)
+        {
+            (first_hop, origin.sequence)
+        } else {
+            ((cx.storage.broker_id(), self.queue), key.sequence)
+        };
+
         let sequence = key.sequence;
         let level = key.level;
         let shown = Shown {
@@ -387,7 +419,7 @@ impl Cursor {
             self.phase = Phase::Idle;
             let wake = Request::Wake(self.id.clone());
             cx.call(
-                self.key.0,
+                self.key.node,
                 Service::Browsing,
                 NO_BROWSER,
                 CALL_TIMEOUT_MS,

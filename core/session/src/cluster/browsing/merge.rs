@@ -20,7 +20,7 @@ const RETRY_MS: u64 = 100;
 /// How often a waiting browser looks for the queue on a node that lacks it.
 const NO_QUEUE_MS: u64 = 500;
 const RENEW_MS: u64 = LEASE_MS / 3;
-/// Limit on the memory of shown messages, in runs of 64 sequence numbers.
+/// Maximum entries in `Browse::seen`. Each entry covers a run of 64 sequence numbers.
 const MAX_SEEN_RUNS: usize = 1 << 15;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -43,11 +43,13 @@ pub(super) struct Browse {
     /// delivery's key is an index into it.
     sources: Vec<Source>,
     phase: Phase,
+    /// The total number of deliveries that the link's credit allows.
     limit: u64,
+    /// The number of deliveries made so far.
     given: u64,
     drains: bool,
-    /// A bit for the origin of each shown message, so that one that moves to another node is not
-    /// shown again.
+    /// The messages already delivered, so that one that moves to another node is not delivered
+    /// again. Maps `(sequence / 64, queue)` to a bitmap of 64 sequence numbers.
     seen: SortedMap<(u64, (BrokerId, QueueId)), u64>,
     renew_at_ms: u64,
     timer_ms: Option<u64>,
@@ -121,7 +123,8 @@ impl Browse {
             self.tell_all(cx, &request);
         }
 
-        // A wake-up may have been lost, and a node without the queue sends none.
+        // Poll every node at each renewal, because its `Wake` may have been lost. Always poll a
+        // node without a cursor, because it sends no `Wake`.
         for source in self.sources.iter_mut() {
             source.has_news |= renews || !source.has_cursor;
         }
@@ -137,11 +140,15 @@ impl Browse {
             return;
         };
         source.is_asked = false;
-        match result.map(|payload| source.on_response(cx, &payload)) {
-            Ok(Ok(Some(chunk))) => cx.outbox.answer(self.link, Answer::LargeLoaded(chunk)),
-            Ok(Ok(None)) => {}
-            Ok(Err(why)) => self.fail_at(cx, index, &why),
-            Err(_) => source.retry_at_ms = cx.now.mono_ms() + RETRY_MS,
+
+        let Ok(payload) = result else {
+            source.retry_at_ms = cx.now.mono_ms() + RETRY_MS;
+            return;
+        };
+        match source.on_response(cx, &payload) {
+            Ok(Some(chunk)) => cx.outbox.answer(self.link, Answer::LargeLoaded(chunk)),
+            Ok(None) => {}
+            Err(why) => self.fail_at(cx, index, &why),
         }
     }
 
@@ -182,7 +189,8 @@ impl Browse {
         self.fail(cx, Error::new(ErrorKind::NotJoined, text));
     }
 
-    /// Does whatever the credit and the nodes' answers allow.
+    /// Delivers messages in merged order while the link has credit, and then asks the nodes for
+    /// more.
     pub(super) fn advance(&mut self, cx: &mut Context) {
         if self.phase == Phase::Failed {
             return;
@@ -200,6 +208,7 @@ impl Browse {
             );
         }
 
+        // The first message overall is known only when the next message of every node is.
         while self.given < self.limit && !self.sources.iter().any(Source::is_awaited) {
             let next = self
                 .sources
@@ -229,6 +238,7 @@ impl Browse {
         }
     }
 
+    /// Adds the nodes that have joined, and updates which sources count as read to their end.
     fn update_sources(&mut self, cx: &Context) {
         for (node, _) in cx
             .members
@@ -246,10 +256,12 @@ impl Browse {
             if source.is_at_end && !self.drains && std::mem::take(&mut source.has_news) {
                 source.is_at_end = false;
             }
-            if index > 0
-                && cx
-                    .members
-                    .others
+
+            // The browser must not wait for a node that has left, or is too old to serve cursors.
+            let is_remote = index > 0;
+            let others = &cx.members.others;
+            if is_remote
+                && others
                     .get(&source.node)
                     .is_none_or(|member| member.is_legacy)
             {
@@ -259,11 +271,14 @@ impl Browse {
         }
     }
 
+    /// Handles a drain reaching the end on all nodes. The first time, every node is asked again
+    /// (see [`Phase::Confirming`]). The second time, the drain is complete.
     fn on_end(&mut self, cx: &mut Context) {
         for source in self.sources.iter_mut() {
             source.is_at_end = false;
         }
         self.update_sources(cx);
+
         if self.phase == Phase::Confirming {
             self.phase = Phase::Reading;
             self.answer_drain(cx);
@@ -278,11 +293,13 @@ impl Browse {
         self.set_credit(0, false);
     }
 
-    /// Returns whether the position is new.
+    /// Records that the message at a position in a queue was delivered. Returns false if it had
+    /// been delivered before.
     fn mark_seen(&mut self, (queue, sequence): ((BrokerId, QueueId), u64)) -> bool {
         if self.seen.len() > MAX_SEEN_RUNS {
             self.seen.pop_first();
         }
+
         let run = self.seen.entry((sequence / 64, queue)).or_default();
         let bit = 1 << (sequence % 64);
         let is_new = *run & bit == 0;
@@ -290,6 +307,8 @@ impl Browse {
         is_new
     }
 
+    /// Delivers a source's next message to the link, unless the link already got it from another
+    /// node.
     fn show(&mut self, cx: &mut Context, index: usize) {
         let Some(shown) = self.sources[index].messages.pop_front() else {
             return;
@@ -305,7 +324,8 @@ impl Browse {
             content,
         } = shown;
 
-        // A message that this node lends to another one has its position here as its origin there.
+        // A message that moves to another node is identified there either by its origin or, if it
+        // is only lent, by its position on the lending node. So remember both.
         let holder = self.sources[index].holder(cx);
         let position = ((holder.node, holder.queue), sequence);
         let is_new_origin = self.mark_seen(origin);
@@ -364,14 +384,15 @@ impl Browse {
         } else {
             has_credit && source.is_awaited()
         };
-        if source.is_asked || !wants_more && source.chunk.is_none() {
+        let needs_request = wants_more || source.chunk.is_some();
+        if source.is_asked || !needs_request {
             source.missed_ms = None;
-            return (has_credit && source.is_at_end && !source.has_cursor)
-                .then_some(now_ms + NO_QUEUE_MS);
+            let waits_for_queue = has_credit && source.is_at_end && !source.has_cursor;
+            return waits_for_queue.then_some(now_ms + NO_QUEUE_MS);
         }
 
-        // As with a lane, a node's messages are read only when its users and rights are in force
-        // here.
+        // Do not read from a node that is still synchronizing: the users and rights that protect
+        // its messages may not be in force here yet.
         let (is_ready, why) = match cx.members.others.get(&source.node) {
             None if index == 0 => (
                 cx.members.is_complete || source.has_answered,

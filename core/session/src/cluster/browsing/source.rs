@@ -8,10 +8,11 @@ use packhorse_model::{BrokerId, Head, QueueId};
 use std::cmp::Reverse;
 use std::collections::VecDeque;
 
-/// What a message in the stream may have beyond the largest content.
+/// How far an encoded message, with its metadata, may exceed `limits.max_message_bytes`.
 const MAX_EXTRA_BYTES: u64 = 16 << 20;
 
-/// Where a browsed message is. Its generated id and the times in its head refer to that node.
+/// The node and queue that hold a browsed message. The message's generated id derives from them,
+/// and the times in its head are on that node's clock.
 #[derive(Clone, Copy, Debug)]
 pub struct Holder {
     pub node: BrokerId,
@@ -46,14 +47,16 @@ pub(super) struct Source {
     pub(super) is_at_end: bool,
     /// The node may have more messages by now.
     pub(super) has_news: bool,
+    /// A call to the node is in progress.
     pub(super) is_asked: bool,
     /// The part of a file that the link waits for.
     pub(super) chunk: Option<Request>,
     /// Since when the browser has needed the node and could not reach it.
     pub(super) missed_ms: Option<u64>,
     pub(super) retry_at_ms: u64,
-    /// How much of the stream has arrived, and its incomplete last message.
+    /// The number of bytes of the cursor's stream that have arrived.
     offset: u64,
+    /// The beginning of a message that continues in the next page.
     partial: Vec<u8>,
     queue: QueueId,
     /// The node's broker time at the latest page.
@@ -96,12 +99,14 @@ impl Source {
         }
     }
 
-    /// Returns whether the node's next message is unknown, so that no other can be shown.
+    /// Returns whether the node's next message has yet to be fetched. It might sort first, so the
+    /// browser can deliver nothing until then.
     pub(super) fn is_awaited(&self) -> bool {
         self.messages.is_empty() && !self.is_at_end
     }
 
-    /// Returns the position of the next message among those of all nodes.
+    /// Returns the sort key of the node's next message: highest priority first, then earliest
+    /// arrival.
     pub(super) fn rank(&self) -> Option<(Reverse<u8>, i128)> {
         self.messages.front().map(|next| {
             (
@@ -125,8 +130,10 @@ impl Source {
         }
     }
 
-    /// Returns the chunk, if the response has one. Fails with the reason if the browser cannot
-    /// continue.
+    /// Applies the node's response. Fails with the reason if the browser cannot continue.
+    ///
+    /// Returns `Some` if the response ends a file read. The inner value is `None` if the file was
+    /// unreadable.
     pub(super) fn on_response(
         &mut self,
         cx: &Context,
@@ -144,6 +151,7 @@ impl Source {
                 self.offset = 0;
                 self.partial = vec![];
             }
+            // Nothing was read yet, so a new cursor can take the place of the lost one.
             Response::NoCursor if self.offset == 0 => self.has_cursor = false,
             Response::NoCursor => {
                 return Err("it has restarted or lost the browser's position".into());

@@ -45,7 +45,8 @@ wire_struct! {
         /// The node's clocks when it answered.
         pub(super) broker_ms: u64,
         pub(super) wall_ms: u64,
-        /// The queue had nothing more at some time after the request arrived.
+        /// This page ends the stream for now: the queue ran out of messages while serving the
+        /// request.
         pub(super) is_last: bool,
         /// Each [`Shown`] is preceded by its length, and may continue in the next page.
         pub(super) stream: Bytes,
@@ -53,6 +54,7 @@ wire_struct! {
 }
 
 wire_struct! {
+    /// One browsed message in a cursor's stream.
     pub(super) struct Shown {
         /// The queue that the message was published to or lent by, and its number there.
         pub(super) origin: ((BrokerId, QueueId), u64),

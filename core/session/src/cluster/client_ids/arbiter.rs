@@ -1,4 +1,12 @@
-//! Decides between this node's claims and those of other nodes (`docs/decisions/0049-xa-and-client-ids.md`).
+//! Decides between this node's claims and those of other nodes
+//! (`docs/decisions/0049-xa-and-client-ids.md`).
+//!
+//! - A *holder* is a connection whose claim to a client id has won on its own node.
+//! - An id is *generated* if a client library made it unique, and *chosen* otherwise.
+//! - A *stamp* is a logical timestamp that orders the claims of all nodes.
+//! - A *round* asks the other nodes for their consent to one claim. It is repeated until all agree.
+//! - The *lease* is the time for which this node may keep its exclusive, chosen ids without hearing
+//!   from the other nodes.
 
 use super::Table;
 use super::nodes::Nodes;
@@ -12,10 +20,13 @@ use std::sync::Arc;
 
 const ALARM: &str = "client-ids-unavailable";
 const RETRY_MS: u64 = 50;
-/// How long a claim waits: longer than the detection of a silent node, and shorter than Qpid JMS's connect timeout.
+/// How long a claim waits: longer than the detection of a silent node, and shorter than Qpid JMS's
+/// connect timeout.
 const WAIT_MS: u64 = 12_000;
+/// How long a claim waits while this node reaches only a minority of the cluster.
 const MINORITY_WAIT_MS: u64 = 3_000;
-/// How long a generated id waits for the node that had it before.
+/// How long the claim to a generated id waits for the id's previous node, before it is granted
+/// anyway.
 const GENERATED_WAIT_MS: u64 = 1_000;
 const CALL_TIMEOUT_MS: u64 = 30_000;
 const RENEW_MS: u64 = 500;
@@ -23,10 +34,13 @@ const STALE_ROUND_MS: u64 = 2_000;
 const RESEND_MS: u64 = 1_000;
 const TENURES_PER_CALL: usize = 512;
 
-/// The token of all calls but claims, and of the timer that repairs their loss. A claim's token is its stamp.
+/// The token of `Hold`, `Release` and `Reset` calls, and of the timer that resends the ids after
+/// such a call has failed. A claim uses its stamp as its token.
 const UPDATE: u64 = 0;
+/// The token of the timer that closes the leased holders once this node is in a minority.
 const FENCE: u64 = 1;
-/// The token of the timer for renewals. Their calls add the monotonic time to it.
+/// The token of the timer for lease renewals. A `Renew` call uses this plus the monotonic time, so
+/// that its response tells when the call was sent.
 const RENEW: u64 = 3 << 62;
 
 /// A claim that has won on this node and waits for the others.
@@ -40,13 +54,21 @@ struct Candidate {
     awaited: usize,
     /// The current round cannot succeed.
     must_repeat: bool,
+    /// Another node has answered that the id is in use.
     is_in_use: bool,
+}
+
+/// This node's side of a conflict with another node over one id.
+struct Conflict<'t> {
+    own: &'t Rivals,
+    /// This node's claim was made before the other node's.
+    is_own_older: bool,
 }
 
 #[derive(Debug, Default)]
 pub(super) struct Arbiter {
     pub(super) nodes: Nodes,
-    /// By stamp.
+    /// The undecided claims, by stamp.
     candidates: SortedMap<u64, Candidate>,
     /// Nodes that may have missed an update.
     outdated: SortedSet<BrokerId>,
@@ -55,22 +77,29 @@ pub(super) struct Arbiter {
     has_alarm: bool,
 }
 
-/// Recognizes OpenWire connection ids, and the unique client ids that Qpid JMS and ActiveMQ's clients generate.
+/// Recognizes OpenWire connection ids, and the unique client ids that Qpid JMS and ActiveMQ's
+/// clients generate.
 fn is_generated(id: &str) -> bool {
-    let parts = id
-        .strip_prefix("ID:")
-        .and_then(|rest| rest.rsplit_once(':'));
-    id.starts_with('\0')
-        || parts.is_some_and(|(unique, count)| {
-            unique.matches('-').count() >= 3 && count.parse::<u64>().is_ok()
-        })
+    if id.starts_with('\0') {
+        return true;
+    }
+
+    // The clients' format is `ID:<UUID, or host-port-time-number>:<count>`.
+    let Some(rest) = id.strip_prefix("ID:") else {
+        return false;
+    };
+    let Some((unique, count)) = rest.rsplit_once(':') else {
+        return false;
+    };
+    unique.matches('-').count() >= 3 && count.parse::<u64>().is_ok()
 }
 
-/// Returns the holders that must close before a majority without this node grants their ids.
+/// Returns the holders that depend on the lease. If this node is cut off, they must close before
+/// the other nodes grant their ids again.
 fn leased(table: &Table) -> impl Iterator<Item = &Rivals> {
     table
         .iter()
-        .filter(|(id, it)| it.is_granted() && it.is_exclusive() && !is_generated(id))
+        .filter(|(id, rivals)| rivals.is_granted() && rivals.is_exclusive() && !is_generated(id))
         .map(|(_, rivals)| rivals)
 }
 
@@ -89,13 +118,15 @@ impl Arbiter {
         self.candidates.len()
     }
 
-    /// Returns the time in microseconds, raised above every stamp that this node has seen.
+    /// Returns the stamp for a new claim: the time in microseconds, raised above every stamp that
+    /// this node has seen.
     pub(super) fn next_stamp(&mut self, cx: &Context) -> u64 {
         self.observe(cx.wall_ms().saturating_mul(1000).max(FENCE));
         self.last_stamp += 1;
         self.last_stamp
     }
 
+    /// Makes later stamps exceed `stamp`. The cap keeps stamps below the tokens of renewals.
     fn observe(&mut self, stamp: u64) {
         self.last_stamp = self.last_stamp.max(stamp.min(u64::MAX / 2));
     }
@@ -105,6 +136,7 @@ impl Arbiter {
         if self.nodes.is_empty() {
             return rivals.grant(&mut cx.outbox);
         }
+
         let candidate = Candidate {
             id: id.clone(),
             since_ms: cx.now.mono_ms(),
@@ -118,9 +150,9 @@ impl Arbiter {
     pub(super) fn end(&mut self, cx: &mut Context, id: &str, rivals: &Rivals) {
         self.withdraw(cx, rivals.stamp);
         if rivals.is_exclusive() {
-            self.nodes
-                .reachable()
-                .for_each(|node| call(cx, node, UPDATE, &Request::Release(id.into())));
+            for node in self.nodes.reachable() {
+                call(cx, node, UPDATE, &Request::Release(id.into()));
+            }
         }
     }
 
@@ -135,32 +167,40 @@ impl Arbiter {
         let Some(candidate) = self.candidates.get_mut(&rivals.stamp) else {
             return;
         };
-        let (now_ms, is_chosen) = (cx.now.mono_ms(), !is_generated(id));
+        let now_ms = cx.now.mono_ms();
+        let is_chosen = !is_generated(id);
         let waited_ms = now_ms.saturating_sub(candidate.since_ms);
         cx.set_timer(Service::ClientIds, rivals.stamp, Some(now_ms + RETRY_MS));
+
         if !is_chosen && !candidate.is_in_use && waited_ms >= GENERATED_WAIT_MS {
             return self.grant(cx, id, rivals);
         }
-        if waited_ms
-            >= if self.nodes.fence_at_ms().is_some() {
-                MINORITY_WAIT_MS
-            } else {
-                WAIT_MS
-            }
-        {
+        let is_in_minority = self.nodes.fence_at_ms().is_some();
+        let timeout_ms = if is_in_minority {
+            MINORITY_WAIT_MS
+        } else {
+            WAIT_MS
+        };
+        if waited_ms >= timeout_ms {
             return self.turn_away(cx, rivals);
         }
+
         if candidate.awaited > 0 {
             return;
         }
-        // Every node knows the exclusive ids of the others, so any other claim needs to ask only a known holder.
+
+        // An exclusive claim to a chosen id needs the consent of all reachable nodes. Any other
+        // claim asks only the nodes that have announced the id as exclusively theirs.
         let asks_all = is_chosen && rivals.is_exclusive();
-        if asks_all && !self.nodes.has_quorum(now_ms)
-            || is_chosen && self.nodes.is_reserved(id, now_ms)
-        {
+        if asks_all && !self.nodes.has_quorum(now_ms) {
             return;
         }
-        (candidate.must_repeat, candidate.asked_ms) = (false, now_ms);
+        if is_chosen && self.nodes.is_reserved(id, now_ms) {
+            return;
+        }
+
+        candidate.must_repeat = false;
+        candidate.asked_ms = now_ms;
         for node in self
             .nodes
             .reachable()
@@ -169,6 +209,7 @@ impl Arbiter {
             call(cx, node, rivals.stamp, &Request::Claim(rivals.tenure(id)));
             candidate.awaited += 1;
         }
+
         if candidate.awaited == 0 {
             self.grant(cx, id, rivals);
         }
@@ -177,35 +218,42 @@ impl Arbiter {
     fn grant(&mut self, cx: &mut Context, id: &str, rivals: &mut Rivals) {
         self.withdraw(cx, rivals.stamp);
         rivals.grant(&mut cx.outbox);
+
         if rivals.is_exclusive() && is_generated(id) {
+            // The claim did not go to all nodes, so they have yet to learn of the id.
             let hold = Request::Hold(vec![rivals.tenure(id)]);
-            self.nodes
-                .reachable()
-                .for_each(|node| call(cx, node, UPDATE, &hold));
-        } else if rivals.is_exclusive() && !std::mem::replace(&mut self.is_renewing, true) {
+            for node in self.nodes.reachable() {
+                call(cx, node, UPDATE, &hold);
+            }
+        } else if rivals.is_exclusive() && !self.is_renewing {
+            self.is_renewing = true;
             cx.set_timer(Service::ClientIds, RENEW, Some(cx.now.mono_ms() + RENEW_MS));
         }
     }
 
-    /// Asks the other nodes to extend the lease of this node's holders, or closes those if it has run out.
+    /// Asks the other nodes to extend this node's lease. If the lease has already run out, closes
+    /// the holders that depend on it.
     fn renew(&mut self, cx: &mut Context, table: &Table) {
-        let (now_ms, end_ms) = (cx.now.mono_ms(), self.nodes.lease_end_ms());
+        let now_ms = cx.now.mono_ms();
+        let end_ms = self.nodes.lease_end_ms();
         let has_ended = end_ms.is_some_and(|end_ms| end_ms <= now_ms);
         self.is_renewing = !has_ended && !self.nodes.is_empty() && leased(table).next().is_some();
+
         if has_ended {
-            leased(table).for_each(|rivals| self.turn_away(cx, rivals));
+            for rivals in leased(table) {
+                self.turn_away(cx, rivals);
+            }
         } else if self.is_renewing {
-            self.nodes
-                .reachable()
-                .for_each(|node| call(cx, node, RENEW + now_ms, &Request::Renew));
-            cx.set_timer(
-                Service::ClientIds,
-                RENEW,
-                Some(end_ms.unwrap_or(u64::MAX).min(now_ms + RENEW_MS)),
-            );
+            for node in self.nodes.reachable() {
+                call(cx, node, RENEW + now_ms, &Request::Renew);
+            }
+            let next_ms = end_ms.unwrap_or(u64::MAX).min(now_ms + RENEW_MS);
+            cx.set_timer(Service::ClientIds, RENEW, Some(next_ms));
         }
     }
 
+    /// Refuses or closes the holders, because their id may be in use on a node that does not
+    /// answer.
     fn turn_away(&mut self, cx: &mut Context, rivals: &Rivals) {
         rivals.tell_holders(&mut cx.outbox, ClientIdEvent::Unavailable);
         if !self.has_alarm {
@@ -220,6 +268,7 @@ impl Arbiter {
             .others
             .values()
             .filter(|member| member.path.is_none());
+
         let text = format!(
             "connections were refused or closed because their client ids may be in use on unreachable nodes: {}; \
              reconnect those nodes, or run `packhorse cluster abandon-peer` if they are gone for good",
@@ -241,29 +290,27 @@ impl Arbiter {
             }
             ServiceEvent::Timer(UPDATE) => self.resend(cx, table),
             ServiceEvent::Timer(FENCE) if self.nodes.fence_at_ms().is_some() => {
-                leased(table).for_each(|rivals| self.turn_away(cx, rivals))
+                for rivals in leased(table) {
+                    self.turn_away(cx, rivals);
+                }
             }
             ServiceEvent::Timer(RENEW) => self.renew(cx, table),
             ServiceEvent::Timer(stamp) => {
-                let Some(id) = self
-                    .candidates
-                    .get(&stamp)
-                    .map(|candidate| candidate.id.clone())
-                else {
+                let Some(candidate) = self.candidates.get(&stamp) else {
                     return;
                 };
-                table
-                    .get_mut(&id)
-                    .into_iter()
-                    .for_each(|rivals| self.poll(cx, &id, rivals));
+                let id = candidate.id.clone();
+                if let Some(rivals) = table.get_mut(&id) {
+                    self.poll(cx, &id, rivals);
+                }
             }
             ServiceEvent::Request(caller, payload) => {
-                let request = Request::decode(&payload)
-                    .ok()
-                    .filter(|_| !self.nodes.is_stale(caller));
-                let response = request.map_or(Response::Busy, |request| {
-                    self.serve(cx, table, caller, request)
-                });
+                let response = match Request::decode(&payload) {
+                    Ok(request) if !self.nodes.is_stale(caller) => {
+                        self.serve(cx, table, caller, request)
+                    }
+                    _ => Response::Busy,
+                };
                 cx.respond(caller, response.encode());
             }
             ServiceEvent::Response {
@@ -276,9 +323,8 @@ impl Arbiter {
                     .and_then(|payload| Response::decode(&payload).ok());
                 match token {
                     UPDATE => self.on_updated(cx, table, from, response),
-                    RENEW.. => response
-                        .iter()
-                        .for_each(|_| self.nodes.renew(from, token - RENEW)),
+                    RENEW.. if response.is_some() => self.nodes.renew(from, token - RENEW),
+                    RENEW.. => {}
                     stamp => self.on_verdict(cx, table, stamp, from, response.as_ref()),
                 }
             }
@@ -286,11 +332,14 @@ impl Arbiter {
         }
     }
 
-    /// Gives the outdated nodes all exclusive ids. Rounds in progress may have missed those nodes.
+    /// Sends the full list of this node's exclusive ids to each node that may have missed an
+    /// update.
     fn resend(&mut self, cx: &mut Context, table: &Table) {
-        self.candidates
-            .values_mut()
-            .for_each(|candidate| candidate.must_repeat = true);
+        // The rounds in progress may not have included those nodes.
+        for candidate in self.candidates.values_mut() {
+            candidate.must_repeat = true;
+        }
+
         let outdated = std::mem::take(&mut self.outdated);
         for node in self
             .nodes
@@ -301,14 +350,14 @@ impl Arbiter {
             let held = table
                 .iter()
                 .filter(|(_, rivals)| rivals.is_granted() && rivals.is_exclusive());
-            for chunk in
-                Vec::from_iter(held.map(|(id, rivals)| rivals.tenure(id))).chunks(TENURES_PER_CALL)
-            {
+            let tenures = Vec::from_iter(held.map(|(id, rivals)| rivals.tenure(id)));
+            for chunk in tenures.chunks(TENURES_PER_CALL) {
                 call(cx, node, UPDATE, &Request::Hold(chunk.to_vec()));
             }
         }
     }
 
+    /// Handles the response to a `Hold`, `Release` or `Reset`. It is `None` if the call has failed.
     fn on_updated(
         &mut self,
         cx: &mut Context,
@@ -317,10 +366,13 @@ impl Arbiter {
         response: Option<Response>,
     ) {
         if let Some(Response::Overruled(tenures)) = response {
-            let lost = tenures
-                .iter()
-                .filter_map(|(id, stamp)| table.get(id.as_str()).filter(|it| it.stamp == *stamp));
-            lost.for_each(|rivals| rivals.tell_holders(&mut cx.outbox, ClientIdEvent::Evicted));
+            for (id, stamp) in &tenures {
+                if let Some(rivals) = table.get(id.as_str())
+                    && rivals.stamp == *stamp
+                {
+                    rivals.tell_holders(&mut cx.outbox, ClientIdEvent::Evicted);
+                }
+            }
         } else if response.is_none() && self.outdated.insert(from) {
             cx.set_timer(
                 Service::ClientIds,
@@ -330,6 +382,7 @@ impl Arbiter {
         }
     }
 
+    /// Handles a node's response to a claim, and grants the id once the whole round has agreed.
     fn on_verdict(
         &mut self,
         cx: &mut Context,
@@ -345,14 +398,18 @@ impl Arbiter {
         let Some(rivals) = table.get_mut(&id) else {
             return;
         };
+
         candidate.awaited -= 1;
-        response
-            .iter()
-            .for_each(|_| self.nodes.renew(from, candidate.asked_ms));
-        // A slow round would leave too little of the lease.
+        if response.is_some() {
+            self.nodes.renew(from, candidate.asked_ms);
+        }
+
+        // The lease counts from the start of the round. After a slow round little of it is left, so
+        // such a round is repeated.
         let is_stale =
             rivals.is_exclusive() && cx.now.mono_ms() > candidate.asked_ms + STALE_ROUND_MS;
         candidate.must_repeat |= is_stale || response != Some(&Response::Agreed);
+
         if response == Some(&Response::InUse) {
             candidate.is_in_use = true;
             rivals.tell_holders(&mut cx.outbox, ClientIdEvent::InUse);
@@ -361,6 +418,7 @@ impl Arbiter {
         }
     }
 
+    /// Answers another node's request.
     fn serve(
         &mut self,
         cx: &mut Context,
@@ -369,15 +427,15 @@ impl Arbiter {
         request: Request,
     ) -> Response {
         match request {
-            // The caller may not have heard of the holder.
+            // An unreachable node may still hold the id, and the caller may not know that.
             Request::Claim(theirs)
                 if !is_generated(&theirs.id)
                     && self.nodes.is_reserved(&theirs.id, cx.now.mono_ms()) =>
             {
                 return Response::Busy;
             }
-            Request::Claim(theirs) => match self.meet(cx, table, caller.node, &theirs) {
-                Some((own, _)) if own.is_granted() => {
+            Request::Claim(theirs) => match self.record_tenure(cx, table, caller.node, &theirs) {
+                Some(Conflict { own, .. }) if own.is_granted() => {
                     let evicts =
                         own.contest(&mut cx.outbox, theirs.user.as_deref(), theirs.closes_old);
                     return if evicts {
@@ -386,8 +444,9 @@ impl Arbiter {
                         Response::InUse
                     };
                 }
-                Some((_, true)) => return Response::Busy,
-                Some((own, false)) => self.repeat_round(own),
+                // Both claims are undecided, and the older one goes first.
+                Some(conflict) if conflict.is_own_older => return Response::Busy,
+                Some(conflict) => self.repeat_round(conflict.own),
                 None => {}
             },
             Request::Hold(mut tenures) => {
@@ -406,34 +465,36 @@ impl Arbiter {
         Response::Agreed
     }
 
-    /// Records another node's tenure. Returns this node's connections that conflict with it, and whether they came first.
-    fn meet<'t>(
+    /// Records that another node has or wants an id. Returns the conflict, if this node uses the id
+    /// too and either use is exclusive.
+    fn record_tenure<'t>(
         &mut self,
         cx: &Context,
         table: &'t Table,
         node: BrokerId,
         theirs: &Tenure,
-    ) -> Option<(&'t Rivals, bool)> {
+    ) -> Option<Conflict<'t>> {
         self.observe(theirs.stamp);
         if theirs.is_exclusive {
             self.nodes.insert(node, &theirs.id);
         }
+
         let own = table
             .get(theirs.id.as_str())
             .filter(|own| own.is_exclusive() || theirs.is_exclusive)?;
-        Some((
-            own,
-            (own.stamp, cx.storage.broker_id()) < (theirs.stamp, node),
-        ))
+        let is_own_older = (own.stamp, cx.storage.broker_id()) < (theirs.stamp, node);
+        Some(Conflict { own, is_own_older })
     }
 
     fn repeat_round(&mut self, own: &Rivals) {
-        self.candidates
-            .entry(own.stamp)
-            .and_modify(|candidate| candidate.must_repeat = true);
+        if let Some(candidate) = self.candidates.get_mut(&own.stamp) {
+            candidate.must_repeat = true;
+        }
     }
 
-    /// Returns whether another node's holder must close in favor of this node's. Both nodes reach the same result.
+    /// Resolves the case that two nodes have granted the same id. Returns true if the other node's
+    /// holder must close, and evicts this node's holder if that loses. Both nodes reach the same
+    /// result.
     fn overrules(
         &mut self,
         cx: &mut Context,
@@ -441,16 +502,23 @@ impl Arbiter {
         node: BrokerId,
         theirs: &Tenure,
     ) -> bool {
-        let Some((own, is_older)) = self.meet(cx, table, node, theirs) else {
+        let Some(Conflict { own, is_own_older }) = self.record_tenure(cx, table, node, theirs)
+        else {
             return false;
         };
         if !own.is_granted() {
             self.repeat_round(own);
             return false;
         }
-        // After a failover, the older connection is the one that its client has given up.
+
+        // Normally the older connection stays. But if both belong to one user, the client has
+        // failed over and abandoned the older one.
         let is_failover = own.is_exclusive() && own.belongs_to(theirs.user.as_deref());
-        let stays = is_older != is_failover;
+        let stays = if is_failover {
+            !is_own_older
+        } else {
+            is_own_older
+        };
         if !stays {
             own.tell_holders(&mut cx.outbox, ClientIdEvent::Evicted);
         }

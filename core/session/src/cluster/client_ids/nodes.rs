@@ -1,35 +1,45 @@
-//! The exclusive ids of the other nodes, and how long those stay reserved for a node that is unreachable.
+//! The exclusive ids of the other nodes, and how long those stay reserved for a node that is
+//! unreachable.
 
 use packhorse_engine::context::Context;
 use packhorse_engine::mail::{Caller, Path};
 use packhorse_model::{BrokerId, SortedMap, SortedSet};
 
-/// How long a node that reaches fewer than half of the nodes keeps its holders.
+/// How long after finding itself in a minority a node closes the connections that hold exclusive,
+/// chosen ids.
 const FENCE_MS: u64 = 2_000;
-/// How long the ids of a lost node stay reserved, and how long claims wait for a node whose ids are unknown.
+/// How long the ids of a lost node stay reserved, and how long claims wait for a node whose ids are
+/// unknown.
 const LEASE_MS: u64 = 5_000;
-/// How long an answer lets this node keep its holders, from the time of the request. The rest of [`LEASE_MS`] is for
-/// closing them.
+/// How long this node's lease lasts, counted from the sending of a request that was answered. It is
+/// shorter than [`LEASE_MS`], so that the holders have closed before other nodes grant their ids.
 const RENEWED_MS: u64 = 4_500;
-/// Further ids of a node are not reserved, but exclusive claims still ask it.
+/// Maximum ids recorded for one node. Further ids are not reserved while the node is unreachable.
+/// While it is reachable, exclusive claims ask it in any case.
 const MAX_IDS_PER_NODE: usize = 1 << 20;
 
 #[derive(Debug, Default)]
 struct Node {
+    /// The route to the node, or `None` while it is unreachable.
     path: Option<Path>,
-    /// The monotonic time of the latest change of `path`, or of this node's return from a minority.
+    /// The monotonic time at which `path` last changed, or the local node last ceased to be in a
+    /// minority.
     since_ms: u64,
     was_reached: bool,
-    /// The monotonic time of the latest request that it has answered. It counts as one when the node becomes known.
+    /// When the latest request that the node has answered was sent, in monotonic time. Initially,
+    /// when the node became known.
     renewed_ms: u64,
-    /// It has announced its shutdown. A connection that merely ends can also mean a partition.
+    /// The node has announced its shutdown. A lost connection does not prove a shutdown, because
+    /// the cause may be a partition.
     has_stopped: bool,
     ids: SortedSet<String>,
-    /// The incarnation and call number of its latest reset.
-    reset: (u64, u64),
+    /// The node's incarnation when it sent its latest `Reset`.
+    reset_incarnation: u64,
+    /// The call number of that `Reset`.
+    reset_number: u64,
 }
 
-/// The members whose version knows of client ids on other nodes.
+/// The other members of the cluster, except those too old to support cluster-wide client ids.
 #[derive(Debug, Default)]
 pub(super) struct Nodes {
     nodes: SortedMap<BrokerId, Node>,
@@ -37,15 +47,18 @@ pub(super) struct Nodes {
 }
 
 impl Nodes {
-    /// Follows the members, and returns those with a new path.
+    /// Applies a change of the cluster's members. Returns the nodes that are reachable over a new
+    /// path.
     pub(super) fn update(&mut self, cx: &Context) -> Vec<BrokerId> {
-        let (now_ms, mut connected) = (cx.now.mono_ms(), Vec::new());
+        let now_ms = cx.now.mono_ms();
         self.nodes.retain(|id, _| {
             cx.members
                 .others
                 .get(id)
                 .is_some_and(|member| !member.is_legacy)
         });
+
+        let mut connected = Vec::new();
         for (id, member) in cx
             .members
             .others
@@ -58,23 +71,33 @@ impl Nodes {
                 ..Node::default()
             });
             if node.path != member.path {
-                (node.path, node.since_ms, node.was_reached) = (member.path, now_ms, true);
-                node.has_stopped &= member.path.is_none_or(|path| path.relay.is_some());
-                connected.extend(member.path.map(|_| *id));
+                node.path = member.path;
+                node.since_ms = now_ms;
+                node.was_reached = true;
+                if let Some(path) = member.path {
+                    // Only a direct connection shows that a stopped node runs again.
+                    if path.relay.is_none() {
+                        node.has_stopped = false;
+                    }
+                    connected.push(*id);
+                }
             }
         }
+
         if self.margin() < 0 {
             self.fence_at_ms.get_or_insert(now_ms + FENCE_MS);
         } else if self.fence_at_ms.take().is_some() {
-            // The nodes that are still unreachable may have had the majority until now.
-            self.nodes
-                .values_mut()
-                .for_each(|node| node.since_ms = now_ms);
+            // This node was in a minority, so the nodes that are still unreachable may have had a
+            // majority and kept their holders until now. Their reservations start again.
+            for node in self.nodes.values_mut() {
+                node.since_ms = now_ms;
+            }
         }
         connected
     }
 
-    /// Returns the number of nodes on this side, less that of the others.
+    /// Returns the number of reachable nodes, including this one, minus the number of unreachable
+    /// nodes. It is negative in a minority.
     fn margin(&self) -> isize {
         1 + self
             .nodes
@@ -109,7 +132,8 @@ impl Nodes {
             .is_some_and(|node| node.ids.contains(id))
     }
 
-    /// Returns whether this node may grant exclusive ids with the consent of the reachable nodes alone.
+    /// Returns whether this node may grant exclusive ids with the consent of the reachable nodes
+    /// alone.
     pub(super) fn has_quorum(&self, now_ms: u64) -> bool {
         self.prevails()
             && self
@@ -118,34 +142,42 @@ impl Nodes {
                 .all(|node| node.was_reached || now_ms >= node.since_ms + LEASE_MS)
     }
 
+    /// Records that a node has answered a request sent at `asked_ms`, which extends the lease.
     pub(super) fn renew(&mut self, node: BrokerId, asked_ms: u64) {
-        self.nodes
-            .entry(node)
-            .and_modify(|node| node.renewed_ms = node.renewed_ms.max(asked_ms));
+        if let Some(node) = self.nodes.get_mut(&node) {
+            node.renewed_ms = node.renewed_ms.max(asked_ms);
+        }
     }
 
-    /// Returns the monotonic time after which a majority may have given this node up, even if its connections seem to be
-    /// open. With two nodes there is no such majority.
+    /// Returns the monotonic time at which this node's lease ends. By then a majority of the
+    /// cluster has not answered for so long that it may soon grant this node's ids to others.
+    ///
+    /// Returns `None` in a cluster of two, where the other node alone is no majority.
     pub(super) fn lease_end_ms(&self) -> Option<u64> {
-        let times = || self.nodes.values().map(|node| node.renewed_ms);
-        let is_majority =
-            |at_ms: &u64| times().filter(|other| other <= at_ms).count() * 2 > self.nodes.len() + 1;
-        times()
-            .filter(is_majority)
-            .min()
-            .map(|at_ms| at_ms + RENEWED_MS)
+        let cluster_size = self.nodes.len() + 1;
+        let renewals = || self.nodes.values().map(|node| node.renewed_ms);
+        let is_majority_silent_since = |at_ms: &u64| {
+            let silent_nodes = renewals().filter(|renewed_ms| renewed_ms <= at_ms).count();
+            silent_nodes * 2 > cluster_size
+        };
+
+        let silent_since_ms = renewals().filter(is_majority_silent_since).min()?;
+        Some(silent_since_ms + RENEWED_MS)
     }
 
-    /// Returns whether the unreachable nodes cannot grant ids. A stopped node that starts again is a half at most, and
-    /// has seen no node stop.
+    /// Returns whether only this side of the cluster can grant ids. That holds for a majority, and
+    /// for exactly half of the nodes if all the others have announced their shutdown.
+    ///
+    /// If those others restart behind a partition, they cannot pass this test too: they are half of
+    /// the nodes at most, and have seen no shutdown since their start.
     fn prevails(&self) -> bool {
         let margin = self.margin();
-        margin > 0
-            || margin == 0
-                && self
-                    .nodes
-                    .values()
-                    .all(|node| node.path.is_some() || node.has_stopped)
+        if margin != 0 {
+            return margin > 0;
+        }
+        self.nodes
+            .values()
+            .all(|node| node.path.is_some() || node.has_stopped)
     }
 
     /// Returns whether an unreachable node may still have a holder of the id.
@@ -154,42 +186,43 @@ impl Nodes {
             .nodes
             .values()
             .filter(|node| node.path.is_none() && node.ids.contains(id));
-        // Neither half of a cluster closes its holders.
+        // Only a minority closes its holders. So unless this side prevails, the lost node may keep
+        // the id for longer than the lease.
         lost.any(|node| now_ms < node.since_ms + LEASE_MS || !self.prevails())
     }
 
     pub(super) fn note_stop(&mut self, node: BrokerId) {
-        self.nodes
-            .entry(node)
-            .and_modify(|node| node.has_stopped = true);
+        if let Some(node) = self.nodes.get_mut(&node) {
+            node.has_stopped = true;
+        }
     }
 
-    /// Returns whether a request took an old path, and was overtaken by a reset.
+    /// Returns whether the caller sent this request before its latest `Reset`. A request can arrive
+    /// that late when the path between the nodes changes.
     pub(super) fn is_stale(&self, caller: Caller) -> bool {
-        let reset = self.nodes.get(&caller.node).map(|node| node.reset);
-        reset.is_some_and(|(incarnation, number)| {
-            incarnation == caller.incarnation && caller.number < number
+        self.nodes.get(&caller.node).is_some_and(|node| {
+            node.reset_incarnation == caller.incarnation && caller.number < node.reset_number
         })
     }
 
     pub(super) fn reset(&mut self, caller: Caller) {
         let node = self.nodes.entry(caller.node).or_default();
-        (node.ids, node.reset) = (SortedSet::new(), (caller.incarnation, caller.number));
+        node.ids = SortedSet::new();
+        node.reset_incarnation = caller.incarnation;
+        node.reset_number = caller.number;
     }
 
     pub(super) fn insert(&mut self, node: BrokerId, id: &str) {
-        if let Some(node) = self
-            .nodes
-            .get_mut(&node)
-            .filter(|node| node.ids.len() < MAX_IDS_PER_NODE)
+        if let Some(node) = self.nodes.get_mut(&node)
+            && node.ids.len() < MAX_IDS_PER_NODE
         {
             node.ids.insert(id.into());
         }
     }
 
     pub(super) fn remove(&mut self, node: BrokerId, id: &str) {
-        self.nodes
-            .entry(node)
-            .and_modify(|node| _ = node.ids.remove(id));
+        if let Some(node) = self.nodes.get_mut(&node) {
+            node.ids.remove(id);
+        }
     }
 }

@@ -6,7 +6,8 @@ use packhorse_engine::outbox::Outbox;
 use packhorse_model::{ConnectionId, SortedMap};
 use std::collections::VecDeque;
 
-/// There is at least one holder, and an exclusive holder is the only one.
+/// The connections that hold one client id, and those that wait for it. There is always at least
+/// one holder. If the id is held exclusively, there is exactly one.
 #[derive(Debug)]
 pub(super) struct Rivals {
     holders: SortedMap<ConnectionId, ClientIdClaim>,
@@ -20,10 +21,8 @@ pub(super) struct Rivals {
 
 impl Rivals {
     pub(super) fn new(claim: ClientIdClaim, stamp: u64) -> Rivals {
-        let (exclusivity, holders) = (
-            claim.exclusivity,
-            SortedMap::from_iter([(claim.connection, claim)]),
-        );
+        let exclusivity = claim.exclusivity;
+        let holders = SortedMap::from_iter([(claim.connection, claim)]);
         Rivals {
             holders,
             waiting: VecDeque::new(),
@@ -47,6 +46,7 @@ impl Rivals {
             .all(|holder| holder.user.as_deref() == user)
     }
 
+    /// Describes this node's use of the id for other nodes.
     pub(super) fn tenure(&self, id: &str) -> Tenure {
         Tenure {
             id: id.into(),
@@ -67,47 +67,51 @@ impl Rivals {
         self.tell_holders(outbox, ClientIdEvent::Granted);
     }
 
+    /// Adds a claim. It shares the id if neither side is exclusive, and otherwise waits for the
+    /// holders to leave.
     pub(super) fn add(&mut self, outbox: &mut Outbox, claim: ClientIdClaim) {
         if self.is_exclusive() || claim.exclusivity.is_some() {
-            if !self.contest(
-                outbox,
-                claim.user.as_deref(),
-                claim.exclusivity == Some(Exclusivity::CloseOld),
-            ) {
+            let closes_old = claim.exclusivity == Some(Exclusivity::CloseOld);
+            let evicts_holders = self.contest(outbox, claim.user.as_deref(), closes_old);
+            if !evicts_holders {
                 tell(outbox, &claim, ClientIdEvent::InUse);
             }
             return self.waiting.push_back(claim);
         }
+
         if self.is_granted {
             tell(outbox, &claim, ClientIdEvent::Granted);
         }
         self.holders.insert(claim.connection, claim);
     }
 
-    /// Confronts the holders with a conflicting claim, and returns whether they must close.
+    /// Tells the holders of a conflicting claim by `user`, and returns whether they must close.
+    /// `closes_old` says whether that claim asks to replace them.
     pub(super) fn contest(
         &self,
         outbox: &mut Outbox,
         user: Option<&str>,
         closes_old: bool,
     ) -> bool {
-        // The policy of a holder that has asked for one prevails. Nobody may close another user's connection.
-        let evicts = self
-            .exclusivity
-            .map_or(closes_old, |own| own == Exclusivity::CloseOld)
-            && self.belongs_to(user);
+        // An exclusive holder's own policy takes precedence over the new claim's.
+        let policy_evicts = match self.exclusivity {
+            Some(own) => own == Exclusivity::CloseOld,
+            None => closes_old,
+        };
+        // Nobody may close another user's connection.
+        let evicts = policy_evicts && self.belongs_to(user);
+
         if evicts {
             self.tell_holders(outbox, ClientIdEvent::Evicted);
-        } else if self.is_granted {
-            self.holders
-                .values()
-                .take(1)
-                .for_each(|holder| tell(outbox, holder, ClientIdEvent::Contested));
+        } else if self.is_granted
+            && let Some(holder) = self.holders.values().next()
+        {
+            tell(outbox, holder, ClientIdEvent::Contested);
         }
         evicts
     }
 
-    /// Withdraws a claim. If that was the last holder's, returns the claims that have waited.
+    /// Withdraws a connection's claim. If no holder remains, returns the waiting claims.
     pub(super) fn remove(&mut self, connection: ConnectionId) -> Option<VecDeque<ClientIdClaim>> {
         if self.holders.remove(&connection).is_none() {
             self.waiting.retain(|claim| claim.connection != connection);
@@ -118,9 +122,9 @@ impl Rivals {
     }
 
     pub(super) fn tell_holders(&self, outbox: &mut Outbox, event: ClientIdEvent) {
-        self.holders
-            .values()
-            .for_each(|holder| tell(outbox, holder, event));
+        for holder in self.holders.values() {
+            tell(outbox, holder, event);
+        }
     }
 }
 

@@ -22,7 +22,8 @@ wire_enum! {
         3 => Release(id: String),
         /// Voids the caller's earlier requests. `Hold` follows for all its ids.
         4 => Reset,
-        /// The caller has holders of chosen ids, and keeps them only while enough nodes answer.
+        /// Extends the caller's lease. The caller keeps its exclusive ids only while enough nodes
+        /// answer this.
         5 => Renew,
     }
 }

@@ -1,7 +1,8 @@
 //! Fails a branch for which a connection has dropped work, on whichever node the branch is.
 //!
-//! An OpenWire client does not wait for the answer to a start, and some transaction managers commit although the end
-//! has failed. So only the branch itself can keep the rest of its work from being committed.
+//! An OpenWire client sends work without waiting for the answer to its XA start. If the start
+//! fails, that work is dropped. Failing the XA end is not enough, because some transaction managers
+//! commit anyway. So the branch itself must fail, or the rest of its work would be committed.
 
 use super::search::{Phase, Search, Step};
 use super::wire::Standing;
@@ -12,7 +13,8 @@ use packhorse_engine::mail::{Principal, TxnAnswer, XaRequest};
 use packhorse_model::Xid;
 use packhorse_txn::{Code, Input, Page, Reply, ReplyTo};
 
-/// Above the limit on other requests, because a start that meets that limit causes a report.
+/// The number of waiting requests above which even a report of dropped work fails. It exceeds
+/// [`MAX_REQUESTS`], because a start that is refused at that limit causes such a report.
 const MAX_WITH_REPORTS: usize = 3 * MAX_REQUESTS;
 
 impl ClusterXa<'_> {
@@ -25,7 +27,8 @@ impl ClusterXa<'_> {
             return self.fail(request);
         }
 
-        let mut search = Search::new(request, Page::default(), true);
+        let is_doomed = true;
+        let mut search = Search::new(request, Page::default(), is_doomed);
         search.note(
             self.branches.cx.storage.broker_id(),
             standing,
@@ -49,7 +52,7 @@ impl Searches {
 }
 
 impl Branches<'_> {
-    /// Only a user who could roll the branch back may fail it.
+    /// Fails a local branch whose work was dropped, provided that `user` could also roll it back.
     pub(super) fn on_work_dropped(&mut self, to: ReplyTo, user: &Principal, xid: Xid) {
         let is_allowed = match self.cx.access.role(user) {
             Some(Role::Admin) => true,

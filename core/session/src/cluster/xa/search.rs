@@ -1,4 +1,5 @@
-//! One request on its way through the other nodes: whom it asks, and what follows from their answers.
+//! One request on its way through the other nodes: whom it asks, and what follows from their
+//! answers.
 
 use super::sightings::Sightings;
 use super::wire::{Client, Request, Response, Standing, VERBS, WireXid, rollback_code};
@@ -18,19 +19,21 @@ const WAIT_MS: u64 = 3_000;
 const START_TIMEOUT_MS: u64 = 1_000;
 /// The time limit for a request that waits for the other node's store.
 const RUN_TIMEOUT_MS: u64 = 10_000;
-/// How long a report of dropped work waits for the branch's owner, if branches have no timeout by default.
+/// How long a report of dropped work waits for the branch's owner, if branches have no timeout by
+/// default.
 const REPORT_WAIT_MS: u64 = 300_000;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Phase {
-    /// Asks all nodes for the branch, or for their pages.
+    /// Asks all nodes what they know of the branch or, in a recovery scan, for their xids.
     Survey,
-    /// Has the owner run the request.
+    /// Asks the node that owns the transaction to run the request.
     Run(BrokerId),
-    /// Has the nodes that remember an outcome for the xid forget it.
+    /// Before an xid is reused, asks the nodes that remember its earlier outcome to forget that.
     Erase,
 }
 
+/// What a search does next.
 pub(super) enum Step {
     Wait,
     Enter(Phase),
@@ -43,11 +46,13 @@ pub(super) struct Search {
     pub(super) request: XaRequest,
     phase: Phase,
     deadline_ms: u64,
-    /// The nodes of this phase that have a call in progress, and those that have answered.
+    /// The nodes with a call in progress in this phase.
     awaited: SortedSet<BrokerId>,
+    /// The nodes that have answered in this phase.
     answered: SortedSet<BrokerId>,
     /// The nodes that know the branch.
     found: SortedSet<(Standing, BrokerId)>,
+    /// The nodes that were seen to begin the branch, and so may own it.
     begun_at: SortedSet<BrokerId>,
     page: Page,
     /// The last xid from each node whose page takes several calls.
@@ -58,25 +63,24 @@ pub(super) struct Search {
 }
 
 impl Search {
-    /// `page` is this node's share of a recovery scan.
+    /// Creates a search. For a recovery scan, `page` holds this node's own xids.
     pub(super) fn new(request: XaRequest, page: Page, is_doomed: bool) -> Search {
-        let (awaited, answered, found, begun_at, cursors, answer) = Default::default();
-        let phase = Phase::Survey;
         Search {
             request,
-            phase,
+            phase: Phase::Survey,
             deadline_ms: 0,
-            awaited,
-            answered,
-            found,
-            begun_at,
+            awaited: SortedSet::new(),
+            answered: SortedSet::new(),
+            found: SortedSet::new(),
+            begun_at: SortedSet::new(),
             page,
-            cursors,
-            answer,
+            cursors: SortedMap::new(),
+            answer: None,
             is_doomed,
         }
     }
 
+    /// Returns whether the request starts a new branch.
     pub(super) fn begins(&self) -> bool {
         matches!(
             self.request.query,
@@ -91,22 +95,27 @@ impl Search {
         matches!(self.request.query, XaQuery::WorkDropped(_))
     }
 
+    /// Records what a node knows of the branch, and which nodes it has seen begin the branch.
     pub(super) fn note(&mut self, node: BrokerId, standing: Standing, begun_at: Vec<BrokerId>) {
-        self.found
-            .extend((standing != Standing::Unknown).then_some((standing, node)));
+        if standing != Standing::Unknown {
+            self.found.insert((standing, node));
+        }
         self.begun_at.extend(begun_at);
     }
 
     pub(super) fn enter(&mut self, cx: &Context, phase: Phase) {
-        // An owner that stays unreachable rolls the branch back when it times out.
+        // A report of dropped work is retried for as long as the branch timeout. After that, an
+        // unreachable owner has rolled the branch back by itself.
         let wait_ms = match cx.config.transactions.branch_timeout_ms {
             _ if !self.reports_dropped_work() => WAIT_MS,
             0 => REPORT_WAIT_MS,
             timeout_ms => timeout_ms,
         };
+
         self.phase = phase;
         self.deadline_ms = cx.now.mono_ms().saturating_add(wait_ms);
-        (self.awaited, self.answered) = Default::default();
+        self.awaited = SortedSet::new();
+        self.answered = SortedSet::new();
     }
 
     /// Returns the nodes that this phase concerns and that have not answered.
@@ -126,10 +135,12 @@ impl Search {
     /// Calls the nodes that have neither answered nor a call in progress.
     pub(super) fn ask(&mut self, cx: &mut Context, token: u64) {
         let left_ms = self.deadline_ms.saturating_sub(cx.now.mono_ms());
-        for node in Vec::from_iter(
-            self.missing(cx)
-                .filter(|node| left_ms > 0 && !self.awaited.contains(node)),
-        ) {
+        if left_ms == 0 {
+            return;
+        }
+
+        let unasked = self.missing(cx).filter(|node| !self.awaited.contains(node));
+        for node in Vec::from_iter(unasked) {
             let timeout_ms = match self.phase {
                 Phase::Survey if self.begins() || self.reports_dropped_work() => START_TIMEOUT_MS,
                 Phase::Survey => left_ms,
@@ -146,6 +157,7 @@ impl Search {
         }
     }
 
+    /// Builds the request that the current phase sends to a node.
     fn question(&self, cx: &Context, node: BrokerId) -> Request {
         let XaRequest {
             user, mode, query, ..
@@ -155,7 +167,9 @@ impl Search {
             is_admin: cx.access.role(user) == Some(Role::Admin),
             replays: *mode == XaMode::Replaying,
         };
-        // An owner fails an open branch when a replay wants to begin it elsewhere.
+
+        // An owner fails its open branch when a replaying client begins that branch elsewhere. So
+        // the request to fail a branch poses as such a replay.
         let fail = |client, xid: &Xid| Request::Locate {
             client: Client {
                 replays: true,
@@ -164,6 +178,7 @@ impl Search {
             xid: WireXid(xid.clone()),
             begins: true,
         };
+
         match query {
             XaQuery::WorkDropped(xid) => fail(client, xid),
             XaQuery::Branch { xid, .. } if self.is_doomed && self.phase == Phase::Survey => {
@@ -187,10 +202,8 @@ impl Search {
                 }
             }
             XaQuery::Branch { xid, verb, .. } => {
-                let (xid, verb) = (
-                    WireXid(xid.clone()),
-                    VERBS.iter().take_while(|it| *it != verb).count() as u8,
-                );
+                let xid = WireXid(xid.clone());
+                let verb = VERBS.iter().take_while(|known| *known != verb).count() as u8;
                 match self.phase {
                     Phase::Survey => Request::Locate {
                         client,
@@ -204,10 +217,12 @@ impl Search {
         }
     }
 
+    /// Records a node's response. The arms that return early leave the node unanswered, so that it
+    /// is asked again.
     pub(super) fn on_response(&mut self, cx: &Context, from: BrokerId, response: Response) {
         self.awaited.remove(&from);
         match (response, self.phase, &self.request.query) {
-            // The node is asked again, until it has begun the branch.
+            // The node cannot fail the branch before it has begun it.
             (
                 Response::Located {
                     standing: Standing::Beginning,
@@ -225,16 +240,21 @@ impl Search {
                 XaQuery::Branch { .. } | XaQuery::WorkDropped(_),
             ) => self.note(from, standing, begun_at),
             (Response::Page { xids, more }, _, &XaQuery::Recover { max, .. }) => {
-                let last = xids.last().filter(|_| more).map(|xid| xid.0.clone());
+                let resume_after = match xids.last() {
+                    Some(last) if more => Some(last.0.clone()),
+                    _ => None,
+                };
                 merge_page(
                     &mut self.page,
                     xids.into_iter().map(|xid| xid.0).collect(),
                     max,
                 );
-                // The node's next xids matter unless the page is full of lower ones.
+
+                // Fetch the node's further xids, unless the merged page is already full of lower
+                // ones.
                 let Page { xids, .. } = &self.page;
-                if let Some(last) =
-                    last.filter(|last| xids.len() < max as usize || Some(last) < xids.last())
+                if let Some(last) = resume_after
+                    && (xids.len() < max as usize || Some(&last) < xids.last())
                 {
                     self.cursors.insert(from, last);
                     self.deadline_ms = cx.now.mono_ms() + WAIT_MS;
@@ -244,21 +264,29 @@ impl Search {
             }
             (Response::Answer(text), Phase::Run(_), _) => self.answer = Some(text),
             (Response::Answer(text), Phase::Erase, _) if text == Code::ReadOnly.name() => {}
-            // The verb may have run, and a repetition could get another answer.
+            // Do not retry a failed call: the verb may have run, and would then get a different
+            // answer the second time.
             (_, Phase::Run(_), XaQuery::Branch { .. }) => {}
             _ => return,
         }
+
         self.answered.insert(from);
     }
 
-    /// Returns whether a missing answer may still come. With a shared database, the connection asks that instead.
+    /// Returns whether a missing answer may still come, from a call in progress or from a retry.
     fn may_wait(&self, cx: &Context) -> bool {
+        if !self.awaited.is_empty() {
+            return true;
+        }
+
+        // A start is always retried. Other requests are not if the connection can fall back on a
+        // shared database, or if a node is too old to ever answer.
         let is_legacy =
             |node| cx.members.others[&node].is_legacy && cx.members.others[&node].path.is_some();
         let retries =
             self.begins() || !cx.network.shares_database && !self.missing(cx).any(is_legacy);
-        !self.awaited.is_empty()
-            || (retries || !self.cursors.is_empty()) && cx.now.mono_ms() < self.deadline_ms
+        let is_paging = !self.cursors.is_empty();
+        (retries || is_paging) && cx.now.mono_ms() < self.deadline_ms
     }
 
     fn code(&self, code: Code) -> Step {
@@ -268,6 +296,8 @@ impl Search {
         })
     }
 
+    /// Decides what follows from the responses so far.
+    ///
     /// A start does not wait for the `unresponsive` nodes, unless one of them has begun the branch.
     pub(super) fn next_step(
         &self,
@@ -275,13 +305,17 @@ impl Search {
         sightings: &Sightings,
         unresponsive: &SortedSet<BrokerId>,
     ) -> Step {
-        let (to, has_all) = (self.request.to, self.missing(cx).next().is_none());
+        let to = self.request.to;
+        let has_all = self.missing(cx).next().is_none();
         let is_complete = has_all && (cx.members.is_complete || self.phase != Phase::Survey);
         let best = self.found.iter().next_back().copied();
         let awaits_responsive = self.awaited.difference(unresponsive).next().is_some();
+
+        // A remembered outcome that answers the verb makes the unresponsive nodes irrelevant.
         let is_settled = matches!((self.phase, &self.request.query, best),
             (Phase::Survey, XaQuery::Branch { verb, .. }, Some((outcome, _)))
                 if !awaits_responsive && confirms(outcome, *verb, self.request.mode));
+
         match (self.phase, &self.request.query, best) {
             (_, XaQuery::WorkDropped(_), _) => self.next_report_step(cx, awaits_responsive),
             (_, XaQuery::Branch { xid, .. }, Some((Standing::Foreign, _))) => {
@@ -290,10 +324,12 @@ impl Search {
                     error: not_owner(&self.request.user, xid),
                 })
             }
+            // The client wants to start or join a branch that another node has.
             (_, XaQuery::Branch { start: Some(_), .. }, Some((standing, _)))
                 if standing >= Standing::Beginning =>
             {
-                // A replay takes XAER_DUPID as leave to discard its work, which is safe only if the branch takes no more.
+                // A replaying client's work is discarded after XAER_DUPID. That is safe only if the
+                // existing branch accepts no more work.
                 let is_duplicate =
                     self.request.mode == XaMode::Explicit || standing == Standing::Closed;
                 self.code(if self.begins() && is_duplicate {
@@ -302,6 +338,7 @@ impl Search {
                     Code::Protocol
                 })
             }
+            // The client starts a branch that none of the answering nodes has.
             (
                 Phase::Survey,
                 XaQuery::Branch {
@@ -342,6 +379,7 @@ impl Search {
                     reply: Reply::Xids(Box::new(self.page.clone())),
                 })
             }
+            // The branch has ended, so the node that remembers its outcome answers.
             (_, XaQuery::Branch { start: None, .. }, Some((_, node)))
                 if is_complete || is_settled =>
             {
@@ -356,7 +394,8 @@ impl Search {
         }
     }
 
-    /// A report of dropped work ends when the owner has it, or when no node can be the owner.
+    /// Decides the next step of a report of dropped work. The report ends when it has reached the
+    /// branch's owner, or when no node can be the owner.
     fn next_report_step(&self, cx: &Context, awaits_responsive: bool) -> Step {
         let is_owner_found = self
             .found
@@ -378,11 +417,13 @@ impl Search {
         }
     }
 
-    /// Decides on the start of a branch that no node has, by the outcome that a node remembers.
+    /// Decides whether a branch that no node has may start. `outcome` is how an earlier branch with
+    /// the same xid ended, if a node remembers that.
     fn start(&self, outcome: Option<Standing>, predates_restart: bool) -> Step {
         match (self.request.mode, outcome) {
             (XaMode::Replaying, Some(_)) => self.code(Code::Duplicate),
-            // These may be joins. A second branch of the name would commit only the rest of the work.
+            // An implicit start may be meant to join the branch that was rolled back or lost. A new
+            // branch with that xid would commit only the rest of the work.
             (XaMode::Implicit, Some(Standing::RolledBack(Some(code)))) => {
                 self.code(rollback_code(code))
             }
@@ -395,12 +436,15 @@ impl Search {
 
 /// Returns whether a remembered outcome answers the verb with something other than `XAER_NOTA`.
 fn confirms(outcome: Standing, verb: Verb, mode: XaMode) -> bool {
-    matches!(
-        (outcome, verb),
-        (Standing::Committed, Verb::Commit | Verb::CommitOnePhase)
-            | (
-                Standing::RolledBack(_),
-                Verb::Prepare | Verb::CommitOnePhase | Verb::Rollback
-            )
-    ) || (verb, mode) == (Verb::Prepare, XaMode::Replaying)
+    if verb == Verb::Prepare && mode == XaMode::Replaying {
+        return true;
+    }
+
+    match outcome {
+        Standing::Committed => matches!(verb, Verb::Commit | Verb::CommitOnePhase),
+        Standing::RolledBack(_) => {
+            matches!(verb, Verb::Prepare | Verb::CommitOnePhase | Verb::Rollback)
+        }
+        _ => false,
+    }
 }

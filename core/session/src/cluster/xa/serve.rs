@@ -13,20 +13,21 @@ use packhorse_model::{ClientSession, SortedSet, Token, Xid};
 use packhorse_txn::state::{State, Verb};
 use packhorse_txn::{Cause, Completed, Control, Input, ReplyTo, Start};
 
-/// Keeps a response below the size limit of calls.
+/// Maximum xids in one response, which keeps it below the size limit of calls.
 const MAX_XIDS: u32 = 1024;
 
 impl ClusterXa<'_> {
     pub(super) fn serve(&mut self, caller: Caller, payload: &[u8]) {
-        if Request::decode(payload)
-            .ok()
-            .and_then(|request| self.try_serve(caller, request))
-            .is_none()
-        {
+        let is_served = match Request::decode(payload) {
+            Ok(request) => self.try_serve(caller, request).is_some(),
+            Err(_) => false,
+        };
+        if !is_served {
             self.branches.cx.respond(caller, Response::Failed.encode());
         }
     }
 
+    /// Answers a request, or submits it to be answered later. Returns `None` if it is refused.
     fn try_serve(&mut self, caller: Caller, request: Request) -> Option<()> {
         let response = match request {
             Request::Locate {
@@ -51,9 +52,9 @@ impl ClusterXa<'_> {
                 }
             }
             Request::Announce(hashes) => {
-                hashes
-                    .iter()
-                    .for_each(|hash| self.state.sightings.insert(self.branches.cx, caller, *hash));
+                for hash in &hashes {
+                    self.state.sightings.insert(self.branches.cx, caller, *hash);
+                }
                 Response::Duplicates(self.branches.fail_duplicates(hashes))
             }
             Request::Run {
@@ -88,27 +89,31 @@ impl ClusterXa<'_> {
             }
             Request::Erase(WireXid(xid)) => return self.erase(caller, &xid),
         };
+
         self.branches.cx.respond(caller, response.encode());
         Some(())
     }
 
+    /// Returns what this node knows of a branch. `begins` means that the caller wants to start it.
     fn locate(&mut self, caller: Caller, client: &Client, xid: &Xid, begins: bool) -> Standing {
         let ClusterXa { branches, state } = self;
         let standing = branches.standing(xid);
         if standing >= Standing::Open {
-            if branches
+            let may_act = branches
                 .principal_of(client)
-                .is_none_or(|user| !client.is_admin && branches.is_foreign(&user, xid))
-            {
+                .is_some_and(|user| client.is_admin || !branches.is_foreign(&user, xid));
+            if !may_act {
                 return Standing::Foreign;
             }
-            // The client has lost its connection to this node, and its further work will be discarded.
+
+            // The client has failed over to the caller, which will discard the replayed work. The
+            // branch here may be incomplete, so it must not commit.
             if begins && client.replays && standing == Standing::Open {
                 branches.fail_branch(xid);
                 return Standing::Closed;
             }
         } else if begins {
-            // Of two nodes that begin a branch at once, the one with the lower id does.
+            // If two nodes want to begin the same branch at once, the one with the lower id wins.
             let rival = state
                 .lines
                 .get(xid)
@@ -125,21 +130,24 @@ impl ClusterXa<'_> {
         standing
     }
 
-    /// Returns the address under which the home answers a caller.
-    fn address(&mut self, caller: Caller) -> Option<ReplyTo> {
-        (self.state.callers.len() < MAX_REQUESTS).then(|| {
-            let number = self.state.next_token() as u32;
-            let to = ReplyTo {
-                control: Control {
-                    connection: CALLING_NODES,
-                    number,
-                    shard: REGISTRY,
-                },
-                question: 0,
-            };
-            self.state.callers.insert(to, caller);
-            to
-        })
+    /// Registers a caller, and returns the reply address that leads back to it. Returns `None` if
+    /// too many callers wait.
+    fn register_caller(&mut self, caller: Caller) -> Option<ReplyTo> {
+        if self.state.callers.len() >= MAX_REQUESTS {
+            return None;
+        }
+
+        let number = self.state.next_token() as u32;
+        let to = ReplyTo {
+            control: Control {
+                connection: CALLING_NODES,
+                number,
+                shard: REGISTRY,
+            },
+            question: 0,
+        };
+        self.state.callers.insert(to, caller);
+        Some(to)
     }
 
     fn run_for(
@@ -149,7 +157,7 @@ impl ClusterXa<'_> {
         mode: XaMode,
         query: XaQuery,
     ) -> Option<()> {
-        let to = self.address(caller)?;
+        let to = self.register_caller(caller)?;
         self.branches.run_here(XaRequest {
             to,
             user,
@@ -159,9 +167,15 @@ impl ClusterXa<'_> {
         Some(())
     }
 
-    /// Runs an empty branch. Its start deletes the stored outcome, and its read-only vote leaves none.
+    /// Forgets the stored outcome of an xid, by running an empty branch under it. The start deletes
+    /// the old outcome, and the prepare votes read-only, which stores no new one.
     fn erase(&mut self, caller: Caller, xid: &Xid) -> Option<()> {
-        let to = (self.branches.standing(xid) < Standing::Open).then(|| self.address(caller))??;
+        if self.branches.standing(xid) >= Standing::Open {
+            return None;
+        }
+        let to = self.register_caller(caller)?;
+
+        // Only the prepare uses the registered address, so only its answer reaches the caller.
         for (verb, question) in [
             (Verb::Start, 2),
             (Verb::End, 1),
@@ -195,30 +209,35 @@ impl ClusterXa<'_> {
 }
 
 impl Branches<'_> {
-    /// Returns who a client of another node is here, unless the two nodes disagree about that.
+    /// Returns the local principal for another node's client. Returns `None` if the user is unknown
+    /// or only a viewer here, or if the nodes disagree about the user's definition or role.
     fn principal_of(&self, client: &Client) -> Option<Principal> {
         let is_disputed = |name| {
             self.cx
                 .catalog
                 .conflicts()
-                .any(|it| it.kind == Kind::User as u8 && it.name == name)
+                .any(|conflict| conflict.kind == Kind::User as u8 && conflict.name == name)
         };
         let user = match client.user.as_deref() {
             Some(name) if is_disputed(name) => return None,
             Some(name) => self.cx.access.principal_from_node(name)?,
             None => Principal::Guest(None),
         };
+
         let role = self.cx.access.role(&user)?;
-        (role != Role::Viewer && client.is_admin == (role == Role::Admin)).then_some(user)
+        let roles_agree = client.is_admin == (role == Role::Admin);
+        (role != Role::Viewer && roles_agree).then_some(user)
     }
 
+    /// Returns what this node knows of a branch.
     pub(super) fn standing(&self, xid: &Xid) -> Standing {
         match self.transactions.home().standing(xid, self.cx.broker_ms()) {
             (State::None, None) => Standing::Unknown,
             (_, Some(Completed::Committed)) => Standing::Committed,
-            (_, Some(Completed::RolledBack(cause))) => Standing::RolledBack(
-                (cause != Cause::Asked).then(|| cause.code().wire().cast_unsigned()),
-            ),
+            (_, Some(Completed::RolledBack(Cause::Asked))) => Standing::RolledBack(None),
+            (_, Some(Completed::RolledBack(cause))) => {
+                Standing::RolledBack(Some(cause.code().wire().cast_unsigned()))
+            }
             (State::Starting | State::Associated | State::Suspended | State::Idle, _) => {
                 Standing::Open
             }
@@ -226,6 +245,7 @@ impl Branches<'_> {
         }
     }
 
+    /// Returns the xids of the local branches that this node announces to the others.
     pub(super) fn announced(&self) -> Vec<Xid> {
         let branches = self
             .transactions
@@ -237,7 +257,8 @@ impl Branches<'_> {
             .collect()
     }
 
-    /// Returns which of another node's branches this node has too. Each has only a part of the work, and must not commit.
+    /// Fails the local branches that another node has begun too, and returns their hashes. Each
+    /// copy of such a branch has only a part of the work, so neither may commit.
     pub(super) fn fail_duplicates(&mut self, hashes: Vec<u64>) -> Vec<u64> {
         let hashes = SortedSet::from_iter(hashes);
         let duplicates = Vec::from_iter(
@@ -245,6 +266,7 @@ impl Branches<'_> {
                 .into_iter()
                 .filter(|xid| hashes.contains(&hash(xid))),
         );
+
         for xid in &duplicates {
             self.cx.outbox.warn(format!(
                 "branch {xid} was also begun on another node; unless prepared, it will roll back"

@@ -1,5 +1,7 @@
-//! The branches that other nodes have begun lately. While a node is unreachable, they tell a new branch, which may
-//! begin here, from a join or a replay, which must not.
+//! Remembers which branches the other nodes have recently begun. Each record is a *sighting*.
+//!
+//! While a node is unreachable, a start of an xid that it was seen to begin is a join or a replay,
+//! and must not create a second branch here. Any other xid is new and may start.
 
 use super::wire::WireXid;
 use packhorse_catalog::stable_hash;
@@ -8,9 +10,11 @@ use packhorse_engine::mail::Caller;
 use packhorse_lane::wire::Wire;
 use packhorse_model::{BrokerId, SortedMap, Xid};
 
-/// A node announces its branches again after this many starts, so that the long-lived ones stay known.
+/// A node announces its branches again after this many starts, so that the long-lived ones stay
+/// known.
 pub(super) const STARTS_PER_ANNOUNCEMENT: usize = 1 << 15;
 pub(super) const MAX_ANNOUNCED: usize = 1 << 15;
+/// The number of a node's sightings after which its previous generation is dropped.
 const GENERATION: usize = STARTS_PER_ANNOUNCEMENT + MAX_ANNOUNCED;
 /// How long after its start a branch that vanished in a restart counts as rolled back.
 const LOST_MS: u64 = 600_000;
@@ -25,7 +29,8 @@ struct Sighting {
     at_ms: u64,
 }
 
-/// For each node, the current and the previous generation, by hash.
+/// The sightings of each node, by the hash of the xid. They are kept in two generations, current
+/// and previous, so that old ones can be dropped all at once.
 #[derive(Debug, Default)]
 pub(super) struct Sightings(SortedMap<BrokerId, [SortedMap<u64, Sighting>; 2]>);
 
@@ -50,11 +55,13 @@ impl Sightings {
     }
 
     fn find(&self, hash: u64) -> impl Iterator<Item = (BrokerId, Sighting)> {
-        self.0.iter().filter_map(move |(node, both)| {
-            Some((*node, *both.iter().find_map(|seen| seen.get(&hash))?))
+        self.0.iter().filter_map(move |(node, generations)| {
+            let sighting = generations.iter().find_map(|seen| seen.get(&hash))?;
+            Some((*node, *sighting))
         })
     }
 
+    /// Returns the nodes that were seen to begin the branch.
     pub(super) fn nodes(&self, xid: &Xid) -> Vec<BrokerId> {
         self.find(hash(xid)).map(|(node, _)| node).collect()
     }

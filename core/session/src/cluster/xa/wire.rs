@@ -43,16 +43,19 @@ wire_struct! {
     pub(super) struct Client {
         pub(super) user: Option<String>,
         pub(super) is_admin: bool,
+        /// The client is repeating its transaction after a failover.
         pub(super) replays: bool,
     }
 }
 
 wire_enum! {
     pub(super) enum Request {
-        /// With `begins`, the caller begins the branch unless a node has it.
+        /// Asks what the node knows of a branch. If `begins` is set, the caller will begin the
+        /// branch unless some node has it.
         1 => Locate { client: Client, xid: WireXid, begins: bool },
         2 => Run { client: Client, xid: WireXid, verb: u8 },
-        /// Durably forgets the outcome of an earlier branch, whose xid the caller is about to reuse.
+        /// Durably forgets the outcome of an earlier branch, whose xid the caller is about to
+        /// reuse.
         3 => Erase(xid: WireXid),
         4 => Recover { client: Client, after: Option<WireXid>, max: u32 },
         5 => Status { session: [u8; 16], counter: u64 },
@@ -62,17 +65,19 @@ wire_enum! {
 }
 
 wire_enum! {
-    /// What a node knows of a branch. Of several answers, the greatest counts.
+    /// What a node knows of a branch. If nodes answer differently, the variant listed last wins.
     #[derive(Copy, PartialOrd, Ord)]
     pub(super) enum Standing {
         1 => Unknown,
         2 => Committed,
-        /// With the XA code, unless a client asked for the rollback.
+        /// The branch was rolled back. The XA code gives the cause, and is absent if a client asked
+        /// for the rollback.
         3 => RolledBack(code: Option<u32>),
         /// The node is about to begin the branch.
         4 => Beginning,
         /// The branch can still take work.
         5 => Open,
+        /// The branch exists but takes no more work, for example because it is prepared.
         6 => Closed,
         /// The branch exists, and the client may not act on it.
         7 => Foreign,
@@ -84,7 +89,7 @@ wire_enum! {
         1 => Failed,
         /// `begun_at` lists the other nodes that are known to have begun the branch.
         2 => Located { standing: Standing, begun_at: Vec<BrokerId> },
-        /// In the text form of the relay through the database.
+        /// The result of a request that the node has run, as `encode_answer` writes it.
         3 => Answer(text: String),
         4 => Page { xids: Vec<WireXid>, more: bool },
         /// The announced branches that this node has too.
