@@ -86,7 +86,7 @@ use temporary::Temporaries;
 pub enum Event {
     /// The result of a password check.
     Login(Verdict),
-    /// The users have changed, so `Broker::check_login` is due.
+    /// The users have changed, so the connection must call `Broker::check_login` again.
     AccessChanged,
     /// A producer has opened. If it numbers its messages, `floor` is the lowest number that the
     /// queue still remembers.
@@ -100,7 +100,7 @@ pub enum Event {
     ConsumerOpened(Box<Consumer>),
     /// An answer for one link.
     Link(LinkRef, Answer),
-    /// An answer of a transaction's home, for [`TxnWork::on_txn_answer`].
+    /// An answer from the transaction coordinator, to be passed to [`TxnWork::on_txn_answer`].
     Transaction(TxnAnswer),
     /// Another connection of the same client session has taken over, and this one must close.
     Superseded,
@@ -181,7 +181,8 @@ impl Links {
             .is_some()
     }
 
-    /// Passes the search for a queue's producers on, unless this shard has one.
+    /// Continues the search for a producer on a queue, which visits the shards in order and stops
+    /// at the first producer. If the last shard has none either, it tells the queue.
     fn pass_probe(&self, cx: &mut Context, queue: QueueId) {
         if self.has_producer(queue) {
             return;
@@ -282,8 +283,8 @@ pub struct Broker<'a> {
     pub(crate) links: &'a mut Links,
 }
 
-/// The view that decides who may act on a transaction, and runs the requests that only the registry
-/// can judge.
+/// The part of the shard that transaction requests need. It checks who may act on a branch, and
+/// runs the requests that depend on a branch's state, which only the registry knows.
 pub struct Branches<'a> {
     pub(crate) cx: &'a mut Context,
     pub(crate) topology: &'a Topology,
@@ -372,7 +373,8 @@ impl<'a> Broker<'a> {
         self.cx.now.mono_ms()
     }
 
-    /// Returns how far the store lags. No event tells a connection without credit when that ends.
+    /// Returns the store's back-pressure. A connection that does not use credit gets no event when
+    /// the pressure ends, so it must poll.
     pub(crate) fn pressure(&self) -> Pressure {
         self.cx.storage.pressure()
     }
@@ -500,7 +502,8 @@ impl<'a> Broker<'a> {
                 Answer::Producer(ProducerSignal::SettingsChanged)
             }),
             LinksMail::LetterReceived(ids) => self.on_letter_received(ids),
-            // A binding counts as a producer, because it would be deleted with its queue.
+            // The probe asks whether the queue is unused and can be deleted. A binding counts as a
+            // use, because it would be deleted with the queue.
             LinksMail::Probe(queue) if self.is_bound(queue) => {}
             LinksMail::Probe(queue) => self.links.pass_probe(self.cx, queue),
             LinksMail::CloseOthers { session, but } => {

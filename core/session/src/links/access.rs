@@ -37,7 +37,8 @@ impl TxnWork {
     }
 }
 
-/// Fails if a client of a protocol without virtual hosts names one, because it would end up in `/`.
+/// Fails if `host` names a virtual host other than `/`. Protocols without virtual hosts call this,
+/// because their client would otherwise end up in `/` without noticing.
 pub fn check_no_virtual_host(broker: &Broker<'_>, host: Option<&str>) -> Result<(), Error> {
     let prefix = packhorse_model::host_prefix(host.unwrap_or("/"));
     if prefix.is_empty() || !broker.topology.hosts().by_prefix().contains_key(&prefix) {
@@ -93,7 +94,9 @@ impl Broker<'_> {
         Ok(())
     }
 
-    /// Authorizes a link until its name is released. A guest's rights end only with its connection.
+    /// Authorizes a link, counts it against its user's limit, and records the right for later
+    /// checks. A guest's links are not recorded, because a guest that loses access loses its whole
+    /// connection.
     pub(super) fn admit_link(
         &mut self,
         link: LinkRef,

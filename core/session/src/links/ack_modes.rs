@@ -9,8 +9,8 @@ use packhorse_engine::context::Context;
 use packhorse_model::{DuplicateId, SortedMap};
 use packhorse_store::{Meta, MetaKind};
 
-/// Sessions share this many stored values, so none has to be deleted. A displaced session only
-/// counts as unknown.
+/// The number of stored records. Each session hashes to one and overwrites it, so records never
+/// need deleting. An overwritten session is merely no longer known to acknowledge in order.
 const SLOTS: u16 = 4096;
 
 /// The sessions that were recovered, and those that this shard has seen since, by slot.

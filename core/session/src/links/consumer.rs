@@ -43,14 +43,15 @@ pub struct ConsumerState {
     pub in_flight: u64,
     /// The peer holds deliveries that it could settle.
     pub has_unsettled: bool,
-    /// The consumer has been given a message that a settlement removes.
+    /// The consumer has received at least one message, and is not a browser.
     pub has_consumed: bool,
     pub is_halted: bool,
-    /// The `limit` of an `Answer::Drained` that is current and leaves credit unused.
+    /// The delivery limit last granted to the queue, if the queue has not reached it. An
+    /// `Answer::Drained` with this limit means that the queue ran out of messages.
     pub unused_limit: Option<u64>,
 }
 
-/// What the consumer's credit is for.
+/// Whether new deliveries are acquired in a transaction.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Acquisition {
     Plain,
@@ -79,7 +80,8 @@ pub struct Consumer {
     pending: VecDeque<Deliver>,
     acquisition: Acquisition,
     blocked: bool,
-    /// The queue was told of this much credit that the link cannot use while it is blocked.
+    /// The peer's credit that the link cannot use while it is blocked, as last reported to the
+    /// queue.
     blocked_credit: u32,
     /// The queue has answered the current drain.
     drained: bool,
@@ -248,8 +250,8 @@ impl Consumer {
         (self.pending.len() + self.unsettled.len()) as u64
     }
 
-    /// Returns whether this changed the state. The queue learns of it with the next
-    /// [`Consumer::pass_credit`].
+    /// Blocks or unblocks the link, and returns whether that is a change. The queue learns of it
+    /// with the next [`Consumer::pass_credit`].
     pub(crate) fn set_blocked(&mut self, blocked: bool) -> bool {
         std::mem::replace(&mut self.blocked, blocked) != blocked
     }
@@ -310,7 +312,8 @@ impl Consumer {
         (Some(id), txn.map(|txn| (txn, handle)))
     }
 
-    /// Returns the total of deliveries that `credit` covers.
+    /// Converts the peer's remaining credit to a limit on the total deliveries from the queue.
+    /// Pending deliveries are already received, but have yet to use credit.
     fn covered(&self, credit: u32) -> u64 {
         match self.acquisition {
             Acquisition::Suspended => self.received,
@@ -352,8 +355,9 @@ impl Consumer {
             );
         }
 
-        // The queue must know of the client's credit at all times, so it learns of a block before
-        // the credit is withdrawn.
+        // The queue must never conclude that the peer has no credit when the link is only blocked.
+        // So report blocked credit before withdrawing the grant, and clear it after renewing the
+        // grant.
         if self.blocked {
             self.report_blocked_credit(
                 broker,
@@ -407,11 +411,13 @@ impl Consumer {
     /// complete.
     pub(crate) fn on_drained(&mut self, broker: &mut Broker<'_>, limit: u64, window: Window) {
         if self.granted != limit {
-            // The answer crossed a newer grant, which is answered too.
+            // This answers an older grant. The queue will answer the current one too.
             return;
         }
 
-        if limit >= self.covered(window.credit) || self.received < limit {
+        let is_credit_used_up = limit >= self.covered(window.credit);
+        let is_queue_exhausted = self.received < limit;
+        if is_credit_used_up || is_queue_exhausted {
             self.drained = true;
         } else if !self.blocked {
             self.pass_credit(broker, window);
@@ -490,8 +496,8 @@ impl Consumer {
         }
     }
 
-    /// Voids the credit of a consumer whose transaction is ending, and returns its pending
-    /// deliveries.
+    /// Voids the credit of a consumer whose transaction is ending, and gives its pending deliveries
+    /// back to the queue.
     pub(crate) fn stop_acquiring(
         &mut self,
         broker: &mut Broker<'_>,
@@ -508,7 +514,8 @@ impl Consumer {
         self.settle_pending(broker, &Outcome::ReturnUnseen);
     }
 
-    /// Returns the unsent deliveries flagged as redelivered, but without using an attempt.
+    /// Gives the unsent deliveries back to the queue. They are flagged as redelivered, but this
+    /// does not count towards their delivery limit.
     pub fn abandon_pending(&mut self, broker: &mut Broker<'_>) {
         self.settle_pending(broker, &Outcome::ReturnLost { attempted: false });
     }
@@ -519,8 +526,8 @@ impl Consumer {
         }
     }
 
-    /// Returns all deliveries of a halted consumer to the queue, oldest first. Those that were seen
-    /// use an attempt.
+    /// Gives all deliveries of a halted consumer back to the queue, oldest first. Those that the
+    /// client has seen count towards their delivery limit.
     ///
     /// Front ends call `Pump::take_back`, which also stops reading a large message.
     pub(crate) fn take_back(
@@ -557,6 +564,8 @@ impl Consumer {
     ) {
         self.set_acquisition(txns, Acquisition::Suspended);
         if reason == CloseReason::Shutdown {
+            // Withdraw the credit first, or the queue would dispatch the returned deliveries to
+            // this consumer again.
             let request = Request::Credit {
                 consumer: self.id,
                 limit: 0,

@@ -2,14 +2,17 @@
 //! back-pressure.
 //!
 //! `credit` is always the peer's unused credit, and a returned value replaces it.
+//!
+//! An *overdraft* is credit that a full queue grants beyond its limit, so that an open transaction
+//! can finish sending and end.
 
 use super::{Broker, Producer, TxnWork};
 use packhorse_engine::config::Config;
 use packhorse_engine::context::CREDIT_TAG;
 use packhorse_engine::mail::{Claim, Overdraft, Request};
 
-/// Credit per overdraft for a transaction that has failed. The peer learns of the failure only when
-/// it commits.
+/// The overdraft for a transaction that has already failed. The peer learns of the failure only
+/// when it commits, so it needs credit to get that far.
 const FAILED_TXN_CREDIT: u64 = 256;
 const NO_BRIDGE: u32 = u32::MAX;
 
@@ -17,13 +20,13 @@ const NO_BRIDGE: u32 = u32::MAX;
 pub(super) struct CreditPolicy {
     /// Moving average of the message size.
     mean_bytes: u64,
-    /// Size of the latest message; the maximum before the first, so that a byte limit begins with
-    /// one credit.
+    /// Size of the latest message. It starts at `u64::MAX`, so that a queue with a byte limit
+    /// grants only one credit until a real size is known.
     last_bytes: u64,
     /// The most credit that the queue allowed when it last answered.
     share: u64,
-    /// The credit that the link had when it asked the queue, plus overdrafts, until the queue
-    /// answers.
+    /// Set while a request for capacity is unanswered: the credit that the link had when it asked,
+    /// plus any overdrafts since.
     asked_with: Option<u32>,
     /// Whether the queue counts this link among its producers.
     registered: bool,
@@ -117,6 +120,7 @@ impl Producer {
         }
     }
 
+    /// Handles the queue's answer to [`Producer::ask_queue`], and returns the peer's new credit.
     pub(super) fn on_capacity(
         &mut self,
         broker: &mut Broker<'_>,
@@ -155,14 +159,9 @@ impl Producer {
             let by_size = offer
                 .bytes
                 .map(|bytes| bytes / self.credit.expected_bytes());
-            // If nothing fits, one more message shows the queue which transaction is waiting.
-            offer
-                .messages
-                .into_iter()
-                .chain(by_size)
-                .min()
-                .unwrap_or(u64::MAX)
-                .max(1)
+            let fitting = offer.messages.into_iter().chain(by_size).min();
+            // Grant one message even if none fits. It shows the queue which transaction is waiting.
+            fitting.unwrap_or(u64::MAX).max(1)
         } else {
             return None;
         };

@@ -55,8 +55,8 @@ impl Broker<'_> {
     /// Names the temporary destination that `link` is about to create. The client's `alias` must be
     /// unique.
     pub fn adopt_temporary(&mut self, link: LinkRef, name: QueueName, alias: Arc<str>) {
-        // The registry's shard holds the destination, so that its deletion precedes its creation by
-        // a reconnected client.
+        // A client that reconnects creates the same name again, perhaps from another shard. Keeping
+        // the destination on the registry puts the old deletion and the new creation in order.
         self.links
             .temporaries
             .insert(link, name, REGISTRY, Some(alias));
@@ -84,7 +84,8 @@ impl Broker<'_> {
         let (name, _options) = self.addresses().split_address(address, false);
         let address = self.addresses().parse_address(name, false)?;
         if self.cx.hides(user, address.name().as_str()) {
-            // Success would show that the destination exists.
+            // The user must not learn whether the destination exists, so require the right to
+            // create it in either case.
             self.addresses()
                 .authorize(user, Right::Create, address.name())?;
         }
@@ -145,12 +146,13 @@ impl Broker<'_> {
         Ok(())
     }
 
-    /// Waits until all that this shard has asked of any queue is durable. Returns how many answers
-    /// follow.
+    /// Asks to be told when every request that this shard has sent to a queue is durable. Returns
+    /// how many answers the caller must wait for.
     pub fn barrier(&mut self, receipt: Receipt) -> u32 {
         self.queues
             .rounds_mut()
             .broadcast_behind(self.cx, || Body::Links(LinksMail::Barrier(receipt)));
-        u32::from(self.config().shards) + u32::from(self.await_deleted_temporaries(receipt))
+        let awaits_other_nodes = self.await_deleted_temporaries(receipt);
+        u32::from(self.config().shards) + u32::from(awaits_other_nodes)
     }
 }

@@ -14,10 +14,10 @@ pub struct TemporaryInfo {
     /// The name that its creator chose, or else the broker's.
     pub alias: Arc<str>,
     pub(super) name: QueueName,
-    /// `None` for a client without an account.
+    /// The user who created the destination, or `None` for a client without an account.
     pub(crate) creator: Option<Arc<str>>,
-    /// The wall-clock time of its creation, raised above that of any known destination with the
-    /// same name on another node.
+    /// The wall-clock time of creation. If another node has a destination of the same name, this is
+    /// raised above that one's time, so that the newer one wins even if the clocks differ.
     pub(super) created_ms: u64,
 }
 
@@ -30,14 +30,14 @@ pub enum DirectoryEvent {
         name: QueueName,
         /// The destination is a topic.
         is_topic: bool,
-        /// The destination was created, and not deleted.
+        /// True for a creation, false for a deletion.
         exists: bool,
     },
     /// A temporary queue or topic.
     Temporary {
         /// The destination.
         about: TemporaryInfo,
-        /// The destination was created, and not deleted.
+        /// True for a creation, false for a deletion.
         exists: bool,
     },
 }
@@ -45,8 +45,8 @@ pub enum DirectoryEvent {
 /// Which destinations a connection wants to hear of.
 #[derive(Clone, Copy, Debug)]
 pub enum Watch<'a> {
-    /// The queues that match a pattern now, and unless the connection only browses, every later
-    /// one.
+    /// The existing queues that match a pattern. Unless the connection only browses, it also hears
+    /// of all later changes, which it must match itself.
     Queues {
         /// The patterns of the names to watch.
         patterns: &'a [Pattern],
@@ -78,6 +78,7 @@ impl DirectoryWatch {
     }
 }
 
+/// Returns the event for a queue or topic, or `None` if it is temporary or internal.
 fn ordinary(id: QueueId, name: &QueueName, exists: bool) -> Option<DirectoryEvent> {
     let is_topic = id.kind() == QueueKind::Topic;
     let is_ordinary = (is_topic || id.kind() == QueueKind::Queue)
@@ -96,8 +97,8 @@ fn existing(queue: &QueueDefinition) -> Option<DirectoryEvent> {
 }
 
 impl Broker<'_> {
-    /// Returns the events for the destinations that exist. [`Event::Directory`] follows until the
-    /// connection logs out.
+    /// Subscribes a connection to [`Event::Directory`] until it logs out. Returns a creation event
+    /// for each destination that already exists.
     pub fn watch_directory(
         &mut self,
         connection: ConnectionId,
@@ -207,12 +208,14 @@ impl Broker<'_> {
                 .temporaries
                 .get(&self.topology.temporary(name)?)?
         } else {
-            // During a partition, two users can choose the same name. Only the full name then leads
-            // to the right one.
+            // During a partition, two users can choose the same alias. The alias is then ambiguous,
+            // so return nothing and leave the caller with the full name.
             let mut namesakes = self.links.temporaries.index.namesakes(name);
-            self.addresses()
-                .locate_temporary(name)
-                .filter(|found| namesakes.all(|other| other.creator == found.creator))?
+            let found = self.addresses().locate_temporary(name)?;
+            if namesakes.any(|other| other.creator != found.creator) {
+                return None;
+            }
+            found
         };
 
         let user = || self.links.grants.get(&consumer)?.user.user();
@@ -263,13 +266,15 @@ impl Broker<'_> {
         let Some(info) = self.links.directory.temporaries.remove(&id) else {
             return ordinary(id, name, false);
         };
-        // A client that has reconnected may have created it again already.
+        // A reconnected client may already have created a new destination under this name.
         if self.topology.temporary(&info.name).is_some() {
             return None;
         }
 
         self.links.temporaries.index.remove(&info.name);
         TemporaryService(self).on_changed(&info.name);
+
+        // If the same user has the name on another node, the destination lives on for watchers.
         let has_moved = self
             .links
             .temporaries

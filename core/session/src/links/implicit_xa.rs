@@ -1,7 +1,7 @@
 //! XA for protocols that carry no flags, and whose clients replay whole branches after a reconnect.
 //!
-//! The registry chooses between start, join and resume. It answers `XAER_DUPID` to the replay of a branch that takes no
-//! more work, and the front end then discards that work.
+//! The registry chooses between start, join and resume. It answers `XAER_DUPID` to the replay of a
+//! branch that takes no more work, and the front end then discards that work.
 
 use super::{Branches, Broker, TxnWork};
 use packhorse_access::Role;
@@ -22,6 +22,7 @@ impl TxnWork {
         broker
             .transactions
             .prepare_request(broker.cx, broker.queues, connection);
+
         let replays = self.xa_mode == XaMode::Replaying;
         if broker.cx.shard() == REGISTRY {
             broker.branches().on_implicit(&self.user, input, replays);
@@ -37,9 +38,11 @@ impl TxnWork {
 }
 
 impl Branches<'_> {
+    /// Runs an XA request that came without flags, after inferring its verb from the branch's
+    /// state.
     pub(crate) fn on_implicit(&mut self, user: &Principal, mut input: HomeInput, replays: bool) {
         let is_admin = self.cx.access.role(user) == Some(Role::Admin);
-        // An inferred answer would reveal the state of another user's branch.
+        // Infer nothing for another user's branch, because the answer would reveal its state.
         if let Input::Xa { to, xid, verb, .. } = &mut input
             && (is_admin || !self.is_foreign(user, xid))
         {
@@ -53,6 +56,7 @@ impl Branches<'_> {
                 }
             }
         }
+
         if is_admin {
             self.transactions
                 .on_mail(self.cx, self.queues, TransactionsMail::Home(input));
@@ -61,23 +65,30 @@ impl Branches<'_> {
         }
     }
 
-    /// Returns the verb to pass to the home, or the answer if that is known already.
+    /// Returns the verb that a request without flags stands for, or `Err` with the code to answer
+    /// at once.
     fn infer_verb(&self, xid: &Xid, verb: Verb, replays: bool) -> Result<Verb, Code> {
         let (state, outcome) = self.transactions.home().standing(xid, self.cx.broker_ms());
-        // This may be a join or a resume. A second branch of the name would commit only the rest of the work.
-        if let (Verb::Start, State::None, Some(Completed::RolledBack(cause))) =
-            (verb, state, outcome)
+
+        // The broker has rolled the branch back, and this start may be meant to join or resume it.
+        // A new branch with that xid would commit only the rest of the work.
+        if let (Verb::Start, State::None) = (verb, state)
+            && let Some(Completed::RolledBack(cause)) = outcome
             && !replays
             && cause != Cause::Asked
         {
             return Err(cause.code());
         }
-        match (verb, state, outcome.filter(|_| replays)) {
+
+        // An earlier outcome matters only to a replay. Any other client may reuse the xid.
+        let replayed_outcome = if replays { outcome } else { None };
+        match (verb, state, replayed_outcome) {
             (Verb::Start, State::None, None) => Ok(Verb::Start),
             (Verb::Start, State::Starting | State::Associated | State::Idle, _) => Ok(Verb::Join),
             (Verb::Start, State::RollbackOnly, _) if !replays => Ok(Verb::Join),
             (Verb::Start, State::Suspended, _) => Ok(Verb::Resume),
-            // At the home, this would wait for a decision in progress and then begin a second branch.
+            // Do not pass this start on: the coordinator would wait for a commit or rollback in
+            // progress, and then begin a second branch.
             (Verb::Start, ..) => Err(Code::Duplicate),
             (Verb::Prepare, State::None, Some(Completed::Committed)) => Err(Code::Ok),
             _ => Ok(verb),

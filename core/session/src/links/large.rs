@@ -7,7 +7,7 @@ use packhorse_engine::mail::LinkRef;
 use packhorse_model::{LargeId, SortedMap};
 use std::ops::Range;
 
-/// Whole messages may use this fraction of `limits.memory_bytes`.
+/// Large messages that are read whole may use `limits.memory_bytes` divided by this.
 const MEMORY_DIVISOR: u64 = 4;
 
 /// The large messages that a shard's connections hold in memory.

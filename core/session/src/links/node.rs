@@ -1,4 +1,6 @@
 //! Finds the node that a link is about to attach to, for protocols that describe it in their reply.
+//!
+//! *Node* is AMQP's term here: a queue, topic or subscription, not a member of a cluster.
 
 use super::Broker;
 use packhorse_access::Right;
@@ -9,12 +11,12 @@ use std::sync::Arc;
 
 /// How a link names its node.
 pub enum NodeQuery<'a> {
-    /// `bare_is_topic` says whether a name without a prefix means a topic. With `None`, the
-    /// directory decides.
+    /// A queue or topic with this address.
     Address {
         /// The address as the client has sent it.
         address: &'a str,
-        /// A name without a prefix means a topic.
+        /// Whether a name without a prefix means a topic. With `None`, it does if only a topic has
+        /// that name.
         bare_is_topic: Option<bool>,
     },
     /// A new temporary destination, which is created when `link` opens with its address.
@@ -53,7 +55,8 @@ pub struct FoundNode {
 /// What exists under a name.
 #[derive(Default)]
 pub struct Existing<'a> {
-    /// A temporary destination counts unless it is known to have ended.
+    /// The destination is a queue. A temporary queue is assumed to exist unless it is known to have
+    /// been deleted.
     pub is_queue: bool,
     /// The destination is a topic.
     pub is_topic: bool,
@@ -70,7 +73,7 @@ pub struct Existing<'a> {
 
 pub struct FoundSubscription {
     pub binding: Arc<Binding>,
-    /// An operator has defined it.
+    /// An operator has defined the subscription, not a client.
     pub is_configured: bool,
 }
 
@@ -80,8 +83,8 @@ impl Broker<'_> {
         self.topology.hosts().defaults_to_quorum(prefix)
     }
 
-    /// Looks up a name, and a durable subscription. What is in a virtual host that is closed to the
-    /// user does not exist.
+    /// Looks up a name and, optionally, a durable subscription. Anything in a virtual host that the
+    /// user may not enter is reported as missing.
     pub fn find_existing(
         &self,
         user: &Principal,
@@ -120,7 +123,8 @@ impl Broker<'_> {
             });
 
         if self.cx.hides(user, name) {
-            // The client goes on to create the destination, and so learns which right it lacks.
+            // Claim that the destination can be created. The client then tries that, and gets an
+            // error that names the missing right.
             return Existing {
                 auto_creates: true,
                 subscription,
@@ -178,17 +182,16 @@ impl Broker<'_> {
                 let binding = self
                     .visible_subscription(user, &key)
                     .map(|(_, binding)| binding.clone());
-                let address = binding
-                    .as_ref()
-                    .map(|binding| match binding.topic.as_str() {
-                        topic
-                            if !topic.contains('/')
-                                && self.addresses().means_topic(topic, true) =>
-                        {
-                            topic.into()
-                        }
-                        topic => format!("topic://{topic}"),
-                    });
+                let address = binding.as_ref().map(|binding| {
+                    let topic = binding.topic.as_str();
+                    let needs_prefix =
+                        topic.contains('/') || !self.addresses().means_topic(topic, true);
+                    if needs_prefix {
+                        format!("topic://{topic}")
+                    } else {
+                        topic.into()
+                    }
+                });
 
                 let text = || {
                     format!(

@@ -113,31 +113,31 @@ impl Addresses<'_> {
     ) -> Result<(), Error> {
         let name = address.name();
         check_new_name(name)?;
-        match Temporary::parse(name.as_str()) {
-            Some(_) if self.has_temporary_ended(name) => Err(Error::temporary_missing(name)),
-            None if !self
-                .topology
-                .address_policy(&self.cx.config, name.as_str())
-                .auto_create =>
-            {
+
+        if Temporary::parse(name.as_str()).is_some() {
+            if self.has_temporary_ended(name) {
+                return Err(Error::temporary_missing(name));
+            }
+        } else {
+            let policy = self.topology.address_policy(&self.cx.config, name.as_str());
+            if !policy.auto_create {
                 let kind = address.kind();
                 let text = format!(
                     "there is no {kind} \"{name}\", and {kind}s are not created on first use here"
                 );
-                Err(self.cx.not_found(text))
+                return Err(self.cx.not_found(text));
             }
-            _ => self.authorize(user, Right::Create, name),
         }
+
+        self.authorize(user, Right::Create, name)
     }
 }
 
 impl Broker<'_> {
     /// Closes a link that has not finished opening, also after `Answer::Ended`.
     pub fn cancel_open(&mut self, link: LinkRef) {
-        if let Some(Opening {
-            spec: LinkSpec::Consumer(_),
-            ..
-        }) = self.links.opening.remove(&link)
+        if let Some(opening) = self.links.opening.remove(&link)
+            && matches!(opening.spec, LinkSpec::Consumer(_))
             && self.cx.network.cluster.is_some()
         {
             self.cx
@@ -147,6 +147,7 @@ impl Broker<'_> {
         self.release_name(link);
     }
 
+    /// Drops what the shard holds for a closed link, and frees the link's name for a successor.
     pub(super) fn release_name(&mut self, link: LinkRef) {
         self.links.grants.remove(&link);
         self.links.presence.close_link(self.cx, link);
@@ -203,7 +204,8 @@ impl Broker<'_> {
             .map(|address| self.addresses().parse_address(address, bare_is_topic))
             .transpose()?;
 
-        // A link that cannot open must not take over another one.
+        // Check before claiming the name. The claim closes an older link of that name, which a link
+        // that cannot open must not do.
         if let Some(address) = &address {
             self.check_link_address(link, user, address, role, spec.right())?;
         }
@@ -225,8 +227,8 @@ impl Broker<'_> {
         };
         self.links.opening.insert(link, opening);
 
-        // The claim visits every shard, so all know a new temporary destination before the peer
-        // learns its name.
+        // A temporary destination is created before the link's name is claimed. The claim then
+        // visits every shard, so all of them know the destination before the peer can use it.
         if !self.create_temporary(link, user) {
             self.claim_name(link);
         }
@@ -243,13 +245,13 @@ impl Broker<'_> {
         right: Right,
     ) -> Result<(), Error> {
         let name = address.name().as_str();
-        let is_usable = match role {
+        let may_have_reserved_name = match role {
             LinkRole::Producer => is_service(address),
             LinkRole::Consumer => {
                 !is_system_queue(name) && self.topology.directory().by_address(address).is_some()
             }
         };
-        if !is_usable {
+        if !may_have_reserved_name {
             check_not_service(name)?;
         }
 
@@ -364,11 +366,11 @@ impl Broker<'_> {
         }) = self.links.opening.remove(&link)
         else {
             // The link belongs to a browser's cursor, or else its open was cancelled.
-            if !self
+            let is_cursor = self
                 .links
                 .cursors
-                .on_subscribed(self.cx, self.queues, link, consumer)
-            {
+                .on_subscribed(self.cx, self.queues, link, consumer);
+            if !is_cursor {
                 let request = Request::Unsubscribe {
                     consumer,
                     reason: CloseReason::Clean,
@@ -399,8 +401,8 @@ impl Broker<'_> {
             return Ok(());
         };
 
-        // The node of a temporary destination may have become known meanwhile. A consumer stays
-        // with its own.
+        // Look a producer's temporary destination up again, because its node may have become known
+        // since the open began. A consumer can only use its own, which is on this node.
         let located = match address {
             Some(address) if spec.right() == Right::Send => {
                 self.addresses().temporary_address(address.name())
@@ -443,6 +445,7 @@ impl Broker<'_> {
             }
         };
 
+        // A consumer of a topic joins a subscription, which the registry manages.
         if let (Address::Topic(name), LinkSpec::Consumer(spec)) = (address, spec)
             && (self.topology.directory().by_address(address).is_some()
                 || Pattern::of_topic(name).has_wildcards())
@@ -468,7 +471,8 @@ impl Broker<'_> {
             return Ok(());
         };
 
-        // The link may have waited while another connection created the queue.
+        // Check exclusivity again: another connection may have created the queue while this link
+        // waited.
         if spec.right() != Right::Send && matches!(address, Address::Queue(_)) {
             self.addresses()
                 .check_not_exclusive(link, address.name().as_str())?;

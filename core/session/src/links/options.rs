@@ -29,7 +29,7 @@ pub struct AddressOptions {
     selector: Option<Arc<Selector>>,
     no_local: bool,
     is_retroactive: bool,
-    /// Applies where the protocol has no credit of its own.
+    /// The prefetch size, for protocols that have no credit of their own.
     pub prefetch: Option<u32>,
 }
 
@@ -95,7 +95,8 @@ impl AddressOptions {
         Ok(options)
     }
 
-    /// As in ActiveMQ Classic, the address overrides what the consumer has asked for otherwise.
+    /// Applies the options to a consumer. As in ActiveMQ Classic, they override the consumer's own
+    /// settings.
     pub(super) fn apply(self, spec: &mut ConsumerSpec, client_id: &str) {
         spec.options.priority = self.priority.unwrap_or(spec.options.priority);
         spec.options.exclusive = self.exclusive.unwrap_or(spec.options.exclusive);
@@ -116,8 +117,8 @@ impl Addresses<'_> {
         bare_is_topic: bool,
     ) -> (&'a str, &'a str) {
         let (name, options) = split_options(address);
-        // Priority and exclusivity always count as options, so no link reaches a name that contains
-        // them.
+        // An address with a priority or exclusivity option is always split, even if a destination
+        // has the whole text as its name.
         let is_literal = !options.is_empty()
             && !pairs(options).any(|(key, _)| PRIORITY.contains(&key) || EXCLUSIVE.contains(&key))
             && self

@@ -8,8 +8,8 @@ use packhorse_engine::mail::{LinkRef, ProducerSignal, TxnAnswer, TxnHandle};
 use packhorse_model::{ConnectionId, SortedMap};
 use packhorse_txn::{Cause, Code, Control, Input, Reply, ReplyTo};
 
-/// Each such transaction has a connection id of its own from here on, so that they share no
-/// connection's limit.
+/// The first of the made-up connection ids for these transactions. Each gets its own id, so that
+/// the limit on transactions per connection does not apply to them together.
 const FIRST_CONNECTION: u64 = 1 << 63;
 
 #[derive(Debug, Default)]

@@ -63,8 +63,11 @@ impl Pauses {
 }
 
 impl TxnWork {
-    /// Returns whether an address has limits. If so, `Answer::Confirmed` follows when it is not
-    /// full, or `Answer::Rejected` if it rejects messages.
+    /// Asks the address's queue to report when it has capacity. Returns false, and no answer
+    /// follows, unless the address is a queue with limits.
+    ///
+    /// The answer is `Answer::Confirmed` once the queue is not full, or `Answer::Rejected` if it
+    /// rejects messages.
     pub fn await_credit(
         &mut self,
         broker: &mut Broker<'_>,
@@ -104,8 +107,10 @@ impl TxnWork {
         }
     }
 
-    /// Sends the answer to a commit through the next queue that it may have overfilled. Returns it
-    /// after the last.
+    /// Delays the answer to a commit while a queue that the transaction sent to is full.
+    ///
+    /// Hands the answer to the next such queue, which sends it back when it has capacity. Returns
+    /// the answer once no queue is left.
     pub(super) fn withhold_commit(
         &mut self,
         broker: &mut Broker<'_>,
@@ -132,7 +137,8 @@ impl Broker<'_> {
             .is_some()
     }
 
-    /// As [`Broker::pauses_connection`], but not for the moments in which another shard catches up.
+    /// Returns whether a connection is paused by a full queue or disk. Unlike
+    /// [`Broker::pauses_connection`], this ignores the brief waits for another shard.
     pub fn blocks_connection(&self, connection: ConnectionId) -> bool {
         self.links
             .pauses
@@ -141,7 +147,8 @@ impl Broker<'_> {
             .any(|((_, reason), _)| !matches!(reason, Pause::Shard(_)))
     }
 
-    /// Refuses a message that arrives below the disk's watermark, or else pauses its connection.
+    /// Handles a message that arrives while disk space is low. Refuses it if its sender can be
+    /// told, and otherwise pauses the connection.
     #[cold]
     pub(super) fn on_low_space(
         &mut self,
@@ -185,7 +192,8 @@ impl Broker<'_> {
         Err(Error::disk_full())
     }
 
-    /// Accounts for a message without credit that is about to go to its queue.
+    /// Applies back-pressure for a message that was sent without credit and is about to go to its
+    /// queue.
     pub(super) fn pace(
         &mut self,
         from: LinkRef,
@@ -207,6 +215,9 @@ impl Broker<'_> {
         if self.cx.owns(route.queue) {
             return;
         }
+
+        // Bound the mail in flight to other shards: after enough bytes, pause the connection until
+        // each shard has worked through its mail.
         txns.forwarded_bytes += message.payload.bytes_in_memory() as u32 + MAIL_BYTES;
         if txns.forwarded_bytes >= FORWARD_BYTES {
             txns.forwarded_bytes = 0;

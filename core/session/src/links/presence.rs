@@ -40,7 +40,7 @@ struct Link {
 pub(crate) struct Presence {
     connections: SortedMap<ConnectionId, Connection>,
     links: SortedMap<(ConnectionId, u32), Link>,
-    /// The ids of links that are opening.
+    /// The ids that advisories will show for links that are still opening.
     ids: SortedMap<LinkRef, ConsumerKey>,
 }
 
@@ -159,6 +159,7 @@ impl Presence {
         };
 
         if let Some(origin) = connection.watches {
+            // Watching no topics removes the watcher.
             let nothing = Watcher {
                 user: Principal::Guest(None),
                 topics: Vec::new(),
@@ -215,8 +216,11 @@ impl Broker<'_> {
         self.links.presence.name_link(link, id);
     }
 
-    /// Asks for `Event::Advice` on `topics`, in place of any others. A `new` consumer also hears of
-    /// what exists.
+    /// Subscribes a connection to the advisories on `topics`, replacing its earlier topics. They
+    /// arrive as `Event::Advice`.
+    ///
+    /// `new` names a consumer that has just opened, and its topics. It also gets an advisory for
+    /// each existing connection and link.
     pub fn watch_advisories(
         &mut self,
         origin: LinkRef,

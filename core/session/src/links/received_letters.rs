@@ -4,9 +4,9 @@
 //! storing it, and the application would then acknowledge the only copy. So the message gets
 //! another id, which is derived from this death.
 //!
-//! That applies to all messages of the connection that has received the letter, and to the
-//! transactions of all others. Any other message with the id may be the first producer's retry, and
-//! stays a duplicate, as on Artemis.
+//! The id is replaced in any message from the connection that received the dead letter, and in
+//! transacted messages from other connections. Any other message with that id may be a retry by the
+//! original producer, so it still counts as a duplicate, as on Artemis.
 
 use super::{Broker, TxnWork};
 use packhorse_engine::mail::{Body, LetterIds, LinksMail};

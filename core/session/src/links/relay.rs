@@ -23,6 +23,8 @@ pub(crate) enum Recipient {
 }
 
 impl Recipient {
+    /// Handles the end of the destination's creation. After a success it is `Missing` again, so
+    /// that the next poll looks up its route.
     pub(super) fn on_created(&mut self, error: Option<Box<Error>>) {
         if let Recipient::Creating(address) = self {
             *self = match error {
@@ -41,7 +43,7 @@ pub(crate) enum Addressee {
     Several(Vec<Address>),
     /// An address with a [`ServiceName`].
     Service(Address),
-    /// An exchange and a routing key, in the address of a message whose headers are not known yet.
+    /// An exchange and a routing key. Routing waits until the message's headers are known.
     Exchange(Arc<(String, String)>),
     /// The queues that an exchange has chosen, which may be none.
     Routed(Vec<Route>),
@@ -105,7 +107,7 @@ impl Relay {
         let found = addresses.find_addressee(user, to, bare_is_topic)?;
         if let Addressee::One(Recipient::Found(Route { queue, .. })) = found {
             latest.queue = match addresses.topology.directory().by_id(queue) {
-                // The name of a temporary destination can come to mean another node's.
+                // Do not cache a temporary destination, because it can move to another node.
                 Some(defined) if !defined.name.is_temporary() => {
                     Some((queue, defined.name.clone()))
                 }
@@ -188,14 +190,16 @@ impl Broker<'_> {
                 if let Some(route) = self.topology.resolve(address)? {
                     return Poll::Ready(Ok(route));
                 }
-                TemporaryService(self).require(user, address.clone(), link, true);
+                let is_relay = true;
+                TemporaryService(self).require(user, address.clone(), link, is_relay);
                 *to = Recipient::Creating(address.clone());
                 Poll::Pending
             }
         }
     }
 
-    /// Introduces the link to a queue with limits, before its first message there.
+    /// Registers the link with a queue that has limits, before the link's first message to that
+    /// queue.
     pub(super) fn join_limited(&mut self, link: LinkRef, relay: &mut Relay, queue: QueueId) {
         if relay.limited.insert(queue) {
             self.request(queue, Request::OpenRelay { from: link });

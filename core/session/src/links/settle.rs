@@ -14,9 +14,10 @@ use packhorse_model::{Outcome, SortedMap, TxnId};
 use packhorse_queue::DeliveryKey;
 use packhorse_txn::{Cause, Control, Part};
 
-/// Begins the detail of a rejection that the broker has made in place of a consumer.
+/// The prefix of the rejection detail for a message that cannot be converted to its consumer's
+/// protocol.
 pub(crate) const UNCONVERTIBLE: &str = "cannot be converted";
-/// Returns a delivery that the client may have seen to its queue, unchanged.
+/// The outcome that puts a delivery back in its queue unchanged, after the client may have seen it.
 pub const RETURN_SEEN: Outcome = Outcome::ReturnSeen {
     undeliverable_here: false,
     annotations: Bytes::new(),
@@ -102,8 +103,8 @@ impl Consumer {
             .map(|enlisted| enlisted.txn)
     }
 
-    /// Records that a delivery is acquired in a transaction. Returns `None` if that takes no more
-    /// work.
+    /// Records that a delivery is acquired in a transaction, and returns the transaction's id.
+    /// Returns `None` if the transaction takes no more work.
     pub(super) fn acquire_in(
         &mut self,
         txns: &mut TxnWork,
@@ -183,6 +184,8 @@ impl Consumer {
         }
     }
 
+    /// Stages a delivery's outcome in a transaction. If the peer wants a confirm, the delivery
+    /// stays unsettled until the transaction ends.
     fn settle_in(
         &mut self,
         broker: &mut Broker<'_>,
@@ -198,7 +201,8 @@ impl Consumer {
                 txns.fail_txn(broker, handle, Cause::OperationFailed);
                 return txns.fail_txn(broker, other, Cause::OperationFailed);
             }
-            // The first outcome stands, but the peer may have stopped waiting for a confirm.
+            // The delivery already has an outcome in this transaction, which stands. The repetition
+            // matters only if the peer no longer wants a confirm.
             Some(&Enlisted {
                 outcome: Some(index),
                 ..
@@ -253,9 +257,10 @@ impl Consumer {
         }
     }
 
-    /// Acknowledges leading `deliveries` in a transaction with one request, and without confirms.
+    /// Acknowledges a batch of deliveries in a transaction, with one request and without confirms.
     ///
-    /// Returns how many it took. The next one needs [`Consumer::settle`].
+    /// Stops at the first delivery that this fast path cannot handle, and returns how many came
+    /// before it. Pass that delivery to [`Consumer::settle`].
     pub fn accept_in(
         &mut self,
         broker: &mut Broker<'_>,
@@ -301,7 +306,8 @@ impl Consumer {
         }
     }
 
-    /// Registers settlements with the transaction's home. Returns whether it took them.
+    /// Tells the transaction's coordinator of `count` settlements. Returns false, and logs why, if
+    /// it refuses them.
     fn add_removals(
         &self,
         broker: &mut Broker<'_>,
@@ -336,8 +342,8 @@ impl Consumer {
 
     /// Completes a delivery whose transaction has ended.
     ///
-    /// Fails, and the link must end, if a rollback takes deliveries back while the link
-    /// `is_sending` one in chunks.
+    /// `is_sending` says that a large delivery is partly sent. If a rollback takes an acquired
+    /// delivery back at that time, this fails and the link must close.
     pub(crate) fn complete_transacted(
         &mut self,
         broker: &mut Broker<'_>,
@@ -353,7 +359,7 @@ impl Consumer {
             ..
         } = delivery;
 
-        // The id may have been settled and reused.
+        // Compare the keys, because the delivery may have been settled and its id reused.
         let is_unsettled = self.unsettled.keys.get(id.0) == Some(&key);
         let only_acquired = is_unsettled
             && self

@@ -18,7 +18,7 @@ enum Place {
     #[default]
     Memory,
     File(SpoolId),
-    /// The body is only counted from here on.
+    /// The body was refused. Further bytes add to its length, but are discarded.
     Refused(Box<Error>),
 }
 

@@ -65,11 +65,12 @@ impl ConsumerSpec {
 }
 
 impl Addresses<'_> {
-    /// Returns whether a name without a prefix means a topic when the peer has named no kind: no
-    /// queue has it.
+    /// Returns whether a topic has this name and no queue does. This decides what a name without a
+    /// prefix means when the peer has not said which kind it wants.
     pub fn is_only_topic(&self, name: &str) -> bool {
-        // Invalid options are left for the opening to refuse.
-        let name = if self.split_address(name, false).1.is_empty() {
+        // Options are only cut off here. Opening the link validates them.
+        let (_, options) = self.split_address(name, false);
+        let name = if options.is_empty() {
             name
         } else {
             self.split_address(name, true).0

@@ -1,5 +1,9 @@
 //! Temporary queues and topics. Each ends with the link that created it, and only that link's
 //! connection consumes.
+//!
+//! A temporary name contains the id of the node that created it, its *home*. Other nodes send to it
+//! through a local *proxy* queue. A client that chooses its own names (*aliases*) creates them
+//! again after a failover. Destinations whose names differ only in their home are *namesakes*.
 
 mod feeds;
 mod index;
@@ -28,7 +32,8 @@ pub(crate) struct Temporaries {
     feeds: feeds::Feeds,
     last_question: u64,
     questions: SortedMap<u64, Question>,
-    /// In a cluster: the latest deletion, which the barrier of the same command waits for.
+    /// In a cluster, the destination deleted last and its connection. That connection's next
+    /// barrier waits until the other nodes know of the deletion.
     deleted: Option<(ConnectionId, QueueName)>,
 }
 
@@ -78,7 +83,8 @@ impl<'a> Addresses<'a> {
     pub(super) fn locate_temporary(self, name: &QueueName) -> Option<&'a TemporaryInfo> {
         let index = &self.temporaries.index;
         let home = home_of(name)?;
-        // An unreachable home node may have a destination of another user under this name.
+        // Do not fall back on a namesake while the name's home is unreachable. The home may have
+        // another user's destination under this very name.
         let is_known = home == self.cx.storage.broker_id()
             || self.is_reachable(home)
             || index.get(name).is_some();
@@ -115,7 +121,8 @@ impl<'a> Addresses<'a> {
         })
     }
 
-    /// Returns whether no other broker need be asked about a temporary name that has no queue here.
+    /// Returns whether a temporary destination that has no queue here is certain not to exist
+    /// elsewhere either.
     pub(super) fn has_temporary_ended(&self, name: &QueueName) -> bool {
         let is_alone = !is_joining(self.cx) && possible_homes(self.cx, name).next().is_none();
         if is_alone && home_of(name) == Some(self.cx.storage.broker_id()) {
@@ -193,8 +200,8 @@ impl Broker<'_> {
         true
     }
 
-    /// Continues to open the link that has created a destination, once the other nodes know of
-    /// that.
+    /// Tells the other nodes of the destination that `link` has created, and then continues to open
+    /// the link.
     pub(super) fn announce_temporary(&mut self, link: LinkRef) {
         if let Some(own) = self.links.temporaries.by_creator.get(&link)
             && !self.cx.members.others.is_empty()
@@ -206,8 +213,8 @@ impl Broker<'_> {
         }
     }
 
-    /// Answers when the other nodes know what the connection has just deleted. Returns whether
-    /// there is anything.
+    /// If the connection has just deleted a temporary destination, answers `receipt` once the other
+    /// nodes know of that. Returns whether such an answer follows.
     pub(super) fn await_deleted_temporaries(&mut self, receipt: Receipt) -> bool {
         let deleted = self
             .links
@@ -250,12 +257,12 @@ impl Broker<'_> {
 
         let addresses = self.addresses();
         if self.topology.temporary(name).is_none() && addresses.locate_temporary(name).is_none() {
-            let doubt = if addresses.has_temporary_ended(name) {
+            let unreachable_home = if addresses.has_temporary_ended(name) {
                 None
             } else {
                 possible_homes(self.cx, name).find(|node| !addresses.is_reachable(*node))
             };
-            return Err(missing(self.cx, name, doubt));
+            return Err(missing(self.cx, name, unreachable_home));
         }
 
         let text = format!(

@@ -28,8 +28,7 @@ pub struct Asker {
     pub tag: u64,
 }
 
-/// What a client asks of a transaction's home. In all variants, `client` names the peer for
-/// operators.
+/// What a client asks of the transaction coordinator.
 #[derive(Debug)]
 pub enum TxnRequest {
     /// Begins a local transaction.
@@ -117,10 +116,11 @@ pub enum TxnResponse {
 pub enum TxnMark {
     /// Makes a transaction rollback-only, because one of its operations failed.
     Failed(TxnHandle, Cause),
-    /// Makes all active transactions rollback-only, because work of any of them may be dropped
-    /// unseen.
+    /// Makes all active transactions rollback-only. This is for dropped work whose transaction is
+    /// not known.
     AllFailed(Cause),
-    /// Asks for `TxnAnswer::Decided`, which precedes the reply to whoever ends the transaction.
+    /// Asks to be sent `TxnAnswer::Decided` when the transaction ends, whoever ends it. That answer
+    /// is sent before the reply to the commit or rollback.
     Watched(TxnHandle),
 }
 
@@ -155,13 +155,13 @@ enum QuestionKind {
 impl TxnWork {
     /// Sends a request to the transaction's home. The response comes as `Event::Transaction`.
     ///
-    /// If the request ends an association, that must have no backlog and no
-    /// acquirers left.
+    /// Before a request that ends the work in a transaction, all its messages must have left the
+    /// producers' backlogs, and its consumers must have stopped acquiring.
     pub fn transact(&mut self, broker: &mut Broker<'_>, asker: Asker, request: TxnRequest) {
         let to = self.record_question(broker, asker, &request);
         let ends = request.ends(self, asker.link);
 
-        // Whatever has been revoked, a connection may end its own work.
+        // A viewer cannot use transactions, but may end work that it began under an earlier role.
         let role = broker.cx.access.role(&self.user);
         if ends.is_none() && role == Some(Role::Viewer) {
             let user = self.user.name();
@@ -222,8 +222,8 @@ impl TxnWork {
             }
             TxnRequest::Branch { xid, verb } => {
                 match ends {
-                    // Another connection, an operator or a timeout may decide the branch, so its
-                    // deliveries wait for the home.
+                    // Deliveries wait for the branch's outcome. Another connection, an operator or
+                    // a timeout may decide that, so ask the coordinator to report it.
                     Some((handle, _)) if self.deactivate(handle) => {
                         self.mark_txn(broker, TxnMark::Watched(handle))
                     }
@@ -276,15 +276,14 @@ impl TxnWork {
             return self.search_nodes(broker, to, XaQuery::Branch { xid, verb, start });
         }
 
-        if self.xa_mode != XaMode::Explicit
-            && matches!(
-                input,
-                Input::Xa {
-                    verb: Verb::Start | Verb::Prepare,
-                    ..
-                }
-            )
-        {
+        let needs_inference = matches!(
+            input,
+            Input::Xa {
+                verb: Verb::Start | Verb::Prepare,
+                ..
+            }
+        );
+        if self.xa_mode != XaMode::Explicit && needs_inference {
             return self.submit_implicit(broker, asker.link.connection, input);
         }
 
@@ -360,7 +359,8 @@ impl TxnWork {
         ClusterXa::of(broker).on_mail(XaMail::Request(request));
     }
 
-    /// Cancels the starts of one control link, or of all, that may still wait for other nodes.
+    /// Cancels the XA starts that may still wait for other nodes: those of `link`, or with `None`
+    /// those of the whole connection.
     fn cancel_starts(&self, broker: &mut Broker<'_>, link: Option<LinkRef>) {
         for (&question, Question { asker, kind, .. }) in self.questions.iter() {
             if matches!(kind, QuestionKind::Begin(Some(_)) | QuestionKind::Rejoin(_))
@@ -395,11 +395,13 @@ impl TxnWork {
         }
 
         let response = match answer {
-            TxnAnswer::Reply { to, reply } => {
-                self.questions.remove(&to.question).and_then(|question| {
-                    Some((question.asker, respond(self, question, reply, &mut ended)?))
-                })
-            }
+            TxnAnswer::Reply { to, reply } => match self.questions.remove(&to.question) {
+                Some(question) => {
+                    let asker = question.asker;
+                    respond(self, question, reply, &mut ended).map(|response| (asker, response))
+                }
+                None => None,
+            },
             TxnAnswer::Status { to, status } => self
                 .questions
                 .remove(&to.question)
@@ -454,9 +456,11 @@ impl TxnWork {
         }
     }
 
-    /// Rolls back the active transactions of a control link. They must have no acquirers left.
+    /// Rolls back the active transactions of a control link. Their consumers must have stopped
+    /// acquiring.
     ///
-    /// Also returns the number of requests to begin one that will now get no response.
+    /// Returns their deliveries, and the number of the link's declares and starts that will now get
+    /// no response.
     pub fn close_control(&mut self, broker: &mut Broker<'_>, link: LinkRef) -> (Ended, usize) {
         self.cancel_starts(broker, Some(link));
         let input = Input::ControlLost {
@@ -558,8 +562,8 @@ fn respond(
         }
         (QuestionKind::Rejoin(xid), Reply::Started(txn)) => {
             let handle = txns.associate(txn, question.asker.link.control(), Some(xid));
-            // The branch may have consumed earlier or on another connection, which matters for
-            // deadlocks.
+            // The branch may have consumed earlier or on another connection. Assume that it has, so
+            // that `may_deadlock` errs on the safe side.
             txns.consume_in(handle);
             TxnResponse::Begun(txn, handle)
         }
@@ -572,7 +576,7 @@ fn respond(
                 deliveries: txns.remove(handle),
                 committed: succeeded && !fail,
             };
-            if succeeded || fail && rolled_back {
+            if succeeded || (fail && rolled_back) {
                 TxnResponse::Discharged
             } else {
                 TxnResponse::Failed(failure(reply))

@@ -1,4 +1,5 @@
-//! Who may act on a transaction. Its owner is part of its client name, so the checks keep no state.
+//! Who may act on a transaction. The client name stored with a transaction includes the user who
+//! owns it, so these checks need no state of their own.
 
 use super::Branches;
 use packhorse_access::{Access, Right, Role, split_client};
@@ -13,7 +14,8 @@ use packhorse_txn::{Cause, Input, Page, Part, Reply, Scan, View};
 const SCAN_CHUNK: usize = 256;
 
 impl Branches<'_> {
-    /// Sends an XA request of a user who is no administrator to the registry, which knows the branches.
+    /// Sends an XA request of a user who is no administrator to the registry, which knows the
+    /// branches.
     pub(super) fn submit_restricted(
         &mut self,
         connection: ConnectionId,
@@ -35,6 +37,8 @@ impl Branches<'_> {
         }
     }
 
+    /// Runs an XA request of a user who is no administrator, limited to the branches that the user
+    /// may decide.
     pub(crate) fn on_restricted(&mut self, user: &Principal, input: HomeInput) {
         let answer = match &input {
             Input::Recover {
@@ -45,7 +49,8 @@ impl Branches<'_> {
                 to: *to,
                 reply: Reply::Xids(Box::new(self.recoverable(user, after.clone(), *max))),
             },
-            // Any XA code would tell a transaction manager with the wrong login that the branch is finished.
+            // Deny instead of answering with an XA code. From a code, a transaction manager with
+            // the wrong login would conclude that the branch is finished.
             Input::Xa { to, xid, .. } if self.is_foreign(user, xid) => TxnAnswer::Denied {
                 to: *to,
                 error: not_owner(user, xid),
@@ -69,6 +74,8 @@ impl Branches<'_> {
             .is_some_and(|branch| !self.may_decide(user, &branch))
     }
 
+    /// Returns the next page of a recovery scan: up to `max` branches after `after` that `user` may
+    /// decide.
     pub(crate) fn recoverable(&self, user: &Principal, mut after: Option<Xid>, max: u32) -> Page {
         let chunks = std::iter::from_fn(|| {
             let chunk =
@@ -78,11 +85,13 @@ impl Branches<'_> {
             after = chunk.last()?.xid.clone();
             Some(chunk)
         });
+
         let is_admin = self.cx.access.role(user) == Some(Role::Admin);
         let mut listed = chunks
             .flatten()
             .filter(|branch| branch.state.listed() && (is_admin || self.may_decide(user, branch)))
             .fuse();
+
         let xids = listed
             .by_ref()
             .filter_map(|branch| branch.xid)
@@ -94,6 +103,7 @@ impl Branches<'_> {
         }
     }
 
+    /// Returns whether a user who is no administrator may commit or roll back a branch.
     fn may_decide(&self, user: &Principal, branch: &View) -> bool {
         let (owner, _) = split_client(&branch.client);
         let has_owners_name = owner == user.user().map(|name| &**name);
@@ -101,8 +111,9 @@ impl Branches<'_> {
             return true;
         }
 
-        // Somebody must be able to recover a branch from before users were configured, or one whose
-        // account was created anew. That takes the rights to do its work.
+        // A branch has no owner left if it began before users were configured, or if its account
+        // was deleted and created again. So that it can still be recovered, a user with the rights
+        // to do its work may adopt it.
         let may_adopt = owner.is_none() || has_owners_name;
         let may_decide_part = |(queue, part): &(QueueId, Part)| {
             let has = |right| self.has_right(&self.cx.access, user, right, *queue);
@@ -116,29 +127,29 @@ impl Branches<'_> {
         queue.is_some_and(|queue| access.rights(user, queue.address()).contains(right))
     }
 
-    /// Marks transactions rollback-only if their owner has lost a right that they used. Prepared ones are unaffected.
+    /// Marks transactions rollback-only if their owner has lost a right that they used. Prepared
+    /// ones are unaffected.
     pub(super) fn fail_revoked_work(&mut self, before: &Access) {
-        let (home, now_ms) = (self.transactions.home(), self.cx.broker_ms());
-        for txn in home
-            .locals(None, usize::MAX, now_ms)
-            .into_iter()
-            .chain(home.branches(None, usize::MAX, now_ms))
-        {
-            let Some(owner) = split_client(&txn.client)
-                .0
-                .and_then(|name| before.principal(name))
-            else {
+        let home = self.transactions.home();
+        let now_ms = self.cx.broker_ms();
+        let locals = home.locals(None, usize::MAX, now_ms);
+        let branches = home.branches(None, usize::MAX, now_ms);
+
+        for txn in locals.into_iter().chain(branches) {
+            let (owner_name, _) = split_client(&txn.client);
+            let Some(owner) = owner_name.and_then(|name| before.principal(name)) else {
                 continue;
             };
+
             let is_revoked = |right, queue| {
                 self.has_right(before, &owner, right, queue)
                     && !self.has_right(&self.cx.access, &owner, right, queue)
             };
-            if txn
+            let used_revoked_right = txn
                 .parts
                 .iter()
-                .any(|(queue, part)| rights_for(part).any(|right| is_revoked(right, *queue)))
-            {
+                .any(|(queue, part)| rights_for(part).any(|right| is_revoked(right, *queue)));
+            if used_revoked_right {
                 self.transactions.submit(
                     self.cx,
                     self.queues,
@@ -161,6 +172,7 @@ pub(crate) fn not_owner(user: &Principal, xid: &Xid) -> Error {
     Error::new(ErrorKind::Unauthorized, text)
 }
 
+/// Returns the rights that a transaction's work on one queue requires.
 fn rights_for(part: &Part) -> impl Iterator<Item = Right> {
     [
         (part.adds > 0).then_some(Right::Send),

@@ -1,4 +1,5 @@
-//! One connection's work in transactions. The transactions themselves are at their homes.
+//! One connection's work in transactions. Each transaction's own state is kept by its coordinator,
+//! which is called its *home*.
 
 use super::received_letters::ReceivedLetters;
 use super::transact::Question;
@@ -76,13 +77,15 @@ pub struct TxnWork {
     pub(crate) questions: SortedMap<u32, Question>,
     pub(super) last_question: u32,
     pub(super) client_session: Option<ClientSession>,
-    /// What the connection has mailed to other shards without credit since they last caught up.
+    /// Bytes published without credit to other shards' queues, since the connection last waited for
+    /// those shards to catch up.
     pub(super) forwarded_bytes: u32,
     /// The connection has published without credit to a queue with limits, which may withhold its
     /// answers.
     pub(super) may_be_blocked: bool,
-    /// The messages that the connection has published, and those that were delivered to it.
+    /// The number of messages that the connection has published.
     pub(crate) published: u64,
+    /// The number of messages delivered to the connection.
     pub(crate) delivered: u64,
     pub(crate) received_letters: ReceivedLetters,
     keys: Vec<DeliveryKey>,
@@ -98,7 +101,8 @@ impl TxnWork {
         };
     }
 
-    /// Returns the name under which homes know this connection's client and user.
+    /// Returns the name that transactions record for this connection. It combines the client id and
+    /// the user.
     pub(super) fn client_name(&mut self, client_id: &Arc<str>) -> Arc<str> {
         self.client_name
             .get_or_insert_with(|| self.user.client_name_with_account(client_id))
@@ -190,8 +194,8 @@ impl TxnWork {
         Some((association.txn, association.control))
     }
 
-    /// Returns whether this connection, by waiting for a queue occupied by `work`, may be part of a
-    /// deadlock.
+    /// Returns whether this connection could deadlock by waiting for a full queue. `work` describes
+    /// how open transactions occupy that queue.
     pub(super) fn may_deadlock(&self, work: OpenWork) -> bool {
         self.associations
             .values()
@@ -227,8 +231,8 @@ impl TxnWork {
             .any(|other| other.control == control && other.xid.is_none() && other.has_work)
     }
 
-    /// Returns whether a message of the transaction has not reached its queue. Its work must not
-    /// end before that.
+    /// Returns whether a message of the transaction still waits in a producer's backlog. The
+    /// transaction must not end until all have reached their queues.
     pub(crate) fn has_backlog(&self, handle: TxnHandle) -> bool {
         self.associations
             .get(&handle)
@@ -247,8 +251,11 @@ impl TxnWork {
         }
     }
 
-    /// Takes a queue that may delay the commit's answer. A consumer is never delayed, because it
-    /// may be what frees space.
+    /// Marks a transaction as committed, and takes the next queue that may delay the commit's
+    /// answer.
+    ///
+    /// Does nothing for a transaction that has consumed. Its client may be the one that drains the
+    /// full queue, so delaying it could deadlock.
     pub(super) fn pop_limited(&mut self, handle: TxnHandle) -> Option<QueueId> {
         let association = self
             .associations

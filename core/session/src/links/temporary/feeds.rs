@@ -1,5 +1,5 @@
-//! Tells the other nodes of this node's temporary destinations: all of them on a new path, and then
-//! each change.
+//! Tells the other nodes of this node's temporary destinations. A node gets the full list whenever
+//! the path to it changes, and after that each creation and deletion.
 
 use super::index::Index;
 use super::wire::{Details, Request, Update};
@@ -11,8 +11,8 @@ use std::collections::VecDeque;
 
 /// The token of the timer and of all updates.
 pub(super) const FEED: u64 = 0;
-/// How long a change waits for a node. Later changes do not wait for that node until it has caught
-/// up.
+/// How long a creation or deletion waits for a node's acknowledgement. A node that takes longer is
+/// *late*, and is not waited for again until it answers.
 const ACKNOWLEDGE_MS: u64 = 2_000;
 const UPDATE_TIMEOUT_MS: u64 = 10_000;
 const RETRY_MS: u64 = 100;
@@ -34,17 +34,20 @@ struct Feed {
     path: Path,
     unsent: SortedSet<QueueName>,
     has_begun: bool,
-    /// The version that the node has once it answers, and the one that it has acknowledged.
+    /// The version that the node will have once it acknowledges the updates sent so far.
     sent: u64,
+    /// The latest version that the node has acknowledged.
     acknowledged: u64,
     is_late: bool,
 }
 
+/// A response that is held back until the other nodes know of all earlier changes.
 #[derive(Debug)]
 struct Waiter {
     caller: Caller,
     response: bool,
-    /// Set in the next run, when the events that preceded the request have been handled.
+    /// The version to wait for. The next [`Feeds::run`] sets it, so that it includes changes whose
+    /// mail was still queued when the request arrived.
     version: Option<u64>,
     deadline_ms: u64,
 }
@@ -64,10 +67,12 @@ impl Feeds {
 
     /// Responds when the reachable nodes have all changes so far.
     pub(super) fn respond_when_sent(&mut self, cx: &mut Context, caller: Caller, response: bool) {
-        // The caller is alive, and needs the changes before the response.
+        // Wait for the calling node even if it was late: it is evidently alive, and must get the
+        // changes before the response.
         if let Some(feed) = self.feeds.get_mut(&caller.node) {
             feed.is_late = false;
         }
+
         let deadline_ms = cx.now.mono_ms() + ACKNOWLEDGE_MS;
         self.waiters.push_back(Waiter {
             caller,
@@ -78,6 +83,8 @@ impl Feeds {
         schedule(cx, 0);
     }
 
+    /// Handles the result of an update. A failure drops the node's feed, so that the next run sends
+    /// the full list.
     pub(super) fn on_response(&mut self, cx: &mut Context, node: BrokerId, is_ok: bool) {
         self.asked.remove(&node);
         match self.feeds.get_mut(&node) {
@@ -85,6 +92,7 @@ impl Feeds {
                 feed.acknowledged = feed.sent;
                 feed.is_late = false;
             }
+            // The path is the same, so an immediate retry would probably fail too.
             Some(feed)
                 if feed.has_begun
                     && cx.members.others.get(&node).and_then(|member| member.path)
@@ -116,11 +124,11 @@ impl Feeds {
         self.feeds
             .retain(|node, feed| path_to(node) == Some(feed.path));
 
-        for (node, path) in members
-            .others
-            .keys()
-            .filter_map(|node| Some((*node, path_to(node)?)))
-        {
+        for &node in members.others.keys() {
+            let Some(path) = path_to(&node) else {
+                continue;
+            };
+
             let feed = self.feeds.entry(node).or_insert_with(|| {
                 let unsent = index.names_at(cx.storage.broker_id());
                 Feed {
@@ -146,7 +154,8 @@ impl Feeds {
         }
     }
 
-    /// Answers the waiters, in order, whose changes every node has acknowledged or is late for.
+    /// Answers the waiters in order. Each waits until all nodes have acknowledged its version, or
+    /// until its deadline marks the remaining nodes as late.
     fn answer_waiters(&mut self, cx: &mut Context) {
         let new = self
             .waiters
@@ -180,7 +189,7 @@ impl Feeds {
     }
 }
 
-/// Makes [`Feeds::run`] due. The changes of a turn then travel together.
+/// Schedules [`Feeds::run`]. Going through a timer puts all changes of one turn into one update.
 pub(super) fn schedule(cx: &mut Context, after_ms: u64) {
     cx.set_timer(Service::Temporary, FEED, Some(cx.now.mono_ms() + after_ms));
 }

@@ -11,15 +11,22 @@ const MAX_KNOWN: usize = 1 << 20;
 /// another node.
 const MAX_ENDED: usize = 4096;
 
-/// A name without its home: whether it is a topic, and its nonce. A name that a client has chosen
-/// has the same key on every node.
-type Key = (bool, u128);
+/// A temporary name without its home node. A name that a client has chosen has the same key on
+/// every node.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+struct Key {
+    is_topic: bool,
+    nonce: u128,
+}
 
 fn split(name: &QueueName) -> Option<(Key, BrokerId)> {
     let parts = Temporary::parse(name.as_str())?;
     let (_, nonce) = name.as_str().rsplit_once('.')?;
     let nonce = u128::from_str_radix(nonce, 16).ok()?;
-    let key = (parts.is_topic, nonce);
+    let key = Key {
+        is_topic: parts.is_topic,
+        nonce,
+    };
     Some((key, parts.home))
 }
 
@@ -35,7 +42,8 @@ pub(crate) struct Index {
     ended_order: VecDeque<Key>,
     /// The latest update of each node.
     updates: SortedMap<BrokerId, Caller>,
-    /// What a node has not repeated yet in the list that it is sending.
+    /// For each node that is resending its full list, the known names that it has not listed yet.
+    /// Those left at the end of the list are removed.
     pub(super) unconfirmed: SortedMap<BrokerId, SortedSet<QueueName>>,
 }
 
@@ -75,8 +83,11 @@ impl Index {
             .map(|(_, info)| info)
     }
 
-    /// Returns the destination that `name` leads to: the newest of its user, or else of the first
-    /// user who had one.
+    /// Returns the destination that `name` now leads to: the newest namesake that belongs to the
+    /// name's owner.
+    ///
+    /// The owner is the creator of the destination with exactly this name or, failing that, of the
+    /// oldest namesake. So no other user can take a name over.
     pub(super) fn current(&self, name: &QueueName) -> Option<&TemporaryInfo> {
         let first = self
             .get(name)
@@ -86,7 +97,7 @@ impl Index {
             .max_by_key(|info| info.created_ms)
     }
 
-    /// Returns whether the destination is new.
+    /// Adds or replaces a destination, and returns whether it is new.
     pub(in crate::links) fn insert(&mut self, info: TemporaryInfo) -> bool {
         let Some(key) = split(&info.name) else {
             return false;
@@ -119,7 +130,8 @@ impl Index {
         split(name).is_some_and(|(key, _)| self.ended.contains(&key))
     }
 
-    /// Returns false for an update that a later one has overtaken on another path.
+    /// Returns whether to apply a node's update. It must be ignored if a later update has already
+    /// arrived, over another path.
     pub(super) fn admit(&mut self, caller: Caller) -> bool {
         let latest = self.updates.entry(caller.node).or_insert(caller);
         let is_latest = latest.incarnation != caller.incarnation || latest.number <= caller.number;

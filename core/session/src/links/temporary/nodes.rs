@@ -1,8 +1,8 @@
 //! Temporary destinations in a cluster: takes in what other nodes announce, and asks them about
 //! unknown names.
 //!
-//! An announcement may be late, so only the possible homes can tell that a destination does not
-//! exist.
+//! An announcement may arrive late, so a name that is missing from the index may still exist. Only
+//! the nodes that could have created it can say that it does not.
 
 use super::feeds::{self, FEED};
 use super::index::home_of;
@@ -26,14 +26,15 @@ const FIND_TIMEOUT_MS: u64 = 10_000;
 pub(in crate::links) enum Asker {
     /// An opening link that has created the destination.
     Creator(LinkRef),
-    /// A barrier that follows its deletion.
+    /// A barrier that follows the destination's deletion.
     Barrier(Receipt),
-    /// An opening link that wants to use it.
+    /// An opening link that wants to use the destination.
     Link(LinkRef),
     /// The first backlogged message of a producer without an address.
     Relay(LinkRef),
 }
 
+/// A lookup of a temporary destination that waits for the nodes' responses.
 #[derive(Debug)]
 pub(crate) struct Question {
     name: QueueName,
@@ -43,8 +44,9 @@ pub(crate) struct Question {
     doubt: Option<BrokerId>,
 }
 
-/// Returns the nodes that may have a destination. A name that a client has chosen seems to have
-/// this node as its home.
+/// Returns the other nodes that may have a destination. Usually that is the home in its name. But a
+/// client's alias is turned into a name with this node as its home, wherever it was created, so for
+/// such a name every node is a candidate.
 pub(super) fn possible_homes(cx: &Context, name: &QueueName) -> impl Iterator<Item = BrokerId> {
     let home = home_of(name);
     let own = cx.storage.broker_id();
@@ -103,6 +105,7 @@ impl TemporaryService<'_, '_> {
 
     /// Continues when the reachable nodes know of this node's changes so far.
     pub(in crate::links) fn when_announced(self, name: QueueName, asker: Asker) {
+        // A node answers its own `Find` only after it has sent out its changes.
         let own = self.0.cx.storage.broker_id();
         self.ask(&[own], name, asker);
     }
@@ -129,6 +132,8 @@ impl TemporaryService<'_, '_> {
         }
     }
 
+    /// Resumes whatever waited for a lookup. A link or a message fails if the destination is still
+    /// unknown.
     fn conclude(self, question: Question) {
         let Question {
             name, asker, doubt, ..
@@ -153,7 +158,7 @@ impl TemporaryService<'_, '_> {
         }
     }
 
-    /// `deliver` passes an event to a connection's front end.
+    /// Handles an event of the service. `deliver` passes the resulting events to connections.
     pub fn on_event(
         mut self,
         event: ServiceEvent,
@@ -179,7 +184,8 @@ impl TemporaryService<'_, '_> {
                     return;
                 };
                 question.unanswered -= 1;
-                if !result.is_ok_and(|response| bool::decode(&response) == Ok(false)) {
+                let is_denied = result.is_ok_and(|response| bool::decode(&response) == Ok(false));
+                if !is_denied {
                     question.doubt = Some(from);
                 }
                 if question.unanswered == 0 || state.index.current(&question.name).is_some() {
@@ -231,13 +237,14 @@ impl TemporaryService<'_, '_> {
                 }
             }
             Ok(Request::Update(update)) if caller.node != own && state.index.admit(caller) => {
-                // The update visits each shard in turn.
-                match cx.shard().0 + 1 {
-                    next if next == cx.config.shards => cx.respond(caller, Vec::new()),
-                    next => cx.outbox.send(
-                        ShardId(next),
-                        Service::Temporary.event(ServiceEvent::Request(caller, payload)),
-                    ),
+                // Every shard has its own index, so the update visits each. The last one responds.
+                let next = cx.shard().0 + 1;
+                if next == cx.config.shards {
+                    cx.respond(caller, Vec::new());
+                } else {
+                    let request = ServiceEvent::Request(caller, payload);
+                    cx.outbox
+                        .send(ShardId(next), Service::Temporary.event(request));
                 }
                 self.apply(caller.node, update, events);
             }
@@ -245,6 +252,8 @@ impl TemporaryService<'_, '_> {
         }
     }
 
+    /// Applies a node's update to the index. A full list also removes the destinations that it
+    /// omits.
     fn apply(&mut self, node: BrokerId, update: Update, events: &mut Vec<DirectoryEvent>) {
         let index = &mut self.0.links.temporaries.index;
         let earlier = index.unconfirmed.remove(&node).unwrap_or_default();
@@ -310,6 +319,8 @@ impl TemporaryService<'_, '_> {
         let index = &mut self.0.links.temporaries.index;
         index.note_ended(name);
         let about = index.remove(name)?;
+
+        // If the same user has the name on another node, the destination lives on for watchers.
         let has_moved = index
             .namesakes(name)
             .any(|other| other.creator == about.creator);
@@ -364,7 +375,8 @@ pub(super) fn is_joining(cx: &Context) -> bool {
     cx.network.cluster.is_some() && !cx.members.is_complete
 }
 
-/// Returns the error for a destination that was not found, and that node `doubt` may have.
+/// Returns the error for a destination that was not found. `doubt` is a node that may have it, in
+/// which case the client is told to retry.
 pub(super) fn missing(cx: &Context, name: &QueueName, doubt: Option<BrokerId>) -> Error {
     let why = match doubt.and_then(|node| cx.members.others.get(&node)) {
         Some(member) => format!("node \"{}\" may have it and is unreachable", member.name),

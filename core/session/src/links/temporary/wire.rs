@@ -6,7 +6,8 @@ use packhorse_model::QueueName;
 
 wire_enum! {
     pub(super) enum Request {
-        /// The response is empty, and shows that every shard has the changes.
+        /// Reports creations and deletions. The empty response means that every shard has applied
+        /// them.
         1 => Update(update: Update),
         /// The response says whether the node has the destination or a namesake.
         2 => Find(name: QueueName),
@@ -19,7 +20,7 @@ wire_struct! {
         pub(super) is_first: bool,
         /// The node has no further changes.
         pub(super) is_last: bool,
-        /// Without details, the destination has ended.
+        /// The changed names: with details for a creation, and `None` for a deletion.
         pub(super) changes: Vec<(QueueName, Option<Details>)>,
     }
 }
