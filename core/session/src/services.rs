@@ -65,7 +65,7 @@ const DELAY_LINK: LinkRef = LinkRef {
 const DECLARATION_COMMANDS: u64 = AGENT_COMMANDS.start + (1 << 59);
 /// The sweep for the messages of deleted hosts runs one command at a time, under this id.
 const SWEEP_COMMAND: u64 = DECLARATION_COMMANDS - 1;
-/// Requests run one command at a time, under this id. Advisories use those that follow.
+/// The command id of `Requests`, which runs one command at a time. Advisories use the ids after it.
 const REQUEST_COMMAND: u64 = AGENT_COMMANDS.start;
 
 /// The broker's own client, which runs the services.
@@ -200,7 +200,7 @@ impl Agent {
             _ if link == REROUTING_LINK => self.dead_letters.on_answer(broker, answer),
             _ if link == DELAY_LINK => self.delayed.on_answer(broker, answer),
             _ if link == DECLARATION_LINK => self.declarations.on_created(broker, answer),
-            // A reply may be refused, because the requester may have left.
+            // Ignore a refused reply: its requester may have left.
             Answer::Producer(signal) => drop(self.requests.replies.resume(broker, signal)),
             _ => {}
         }
@@ -245,7 +245,8 @@ impl Agent {
     }
 }
 
-/// A producer of the agent. Whoever asks for a message has been checked for the right to send it.
+/// A producer of the agent. By default it sends with the broker's own rights, so callers must have
+/// authorized the user on whose behalf they send.
 struct Sender {
     producer: Producer,
     txns: TxnWork,
@@ -268,7 +269,7 @@ impl Sender {
         }
     }
 
-    /// Publishes a message that has been addressed.
+    /// Publishes a message to the destination that was last set on the producer.
     fn send(
         &mut self,
         broker: &mut Broker<'_>,
@@ -312,7 +313,8 @@ impl Sender {
         }
     }
 
-    /// Publishes what has waited for a signal. Returns the first refusal.
+    /// Handles a signal for the producer, and publishes its backlog. Returns the first error, if
+    /// any message is refused.
     fn resume(&mut self, broker: &mut Broker<'_>, signal: ProducerSignal) -> Result<(), Error> {
         broker.on_signal(&mut self.producer, &self.txns, signal, 0);
         let mut result = Ok(());

@@ -1,5 +1,5 @@
-//! Distributes advisories to the connections that want them. Shards and other nodes report only
-//! while there is one.
+//! Distributes advisories to the connections that want them, the *watchers*. Shards and other nodes
+//! report events only while a watcher exists.
 
 use super::node_feeds::{Batch, Feeds, Polls};
 use super::statistics::{is_visible, may_inspect};
@@ -17,7 +17,8 @@ use std::sync::Arc;
 
 /// How often other nodes are asked for their advisories.
 const POLL_MS: u64 = 100;
-/// Maximum messages that are being read. Further advisories lack the message's fields.
+/// Maximum messages that are read at once to fill in their advisories. Beyond that, an advisory is
+/// sent without its message's fields.
 const MAX_READS: usize = 256;
 
 /// The connections and links of all nodes.
@@ -25,7 +26,7 @@ const MAX_READS: usize = 256;
 struct Roster {
     /// The advisory that announced each connection or link, by its node and key.
     all: SortedMap<(BrokerId, (u64, u64)), Arc<Advisory>>,
-    /// How many there are, by kind, whether the destination is a topic, and its name.
+    /// The number of connections or links, by `(kind, is_topic, destination)`.
     counts: SortedMap<(AdvisoryKind, bool, String), u32>,
 }
 
@@ -61,11 +62,9 @@ impl Roster {
         }
 
         let key = (event.kind, event.is_topic, event.destination.clone());
-        let count = self
-            .counts
-            .remove(&key)
-            .unwrap_or(0)
-            .saturating_add_signed(if event.has_ended { -1 } else { 1 });
+        let previous = self.counts.remove(&key).unwrap_or(0);
+        let change = if event.has_ended { -1 } else { 1 };
+        let count = previous.saturating_add_signed(change);
         if count > 0 {
             self.counts.insert(key, count);
         }
@@ -83,9 +82,9 @@ impl Roster {
 pub(super) struct Advisories {
     watchers: SortedMap<LinkRef, Watcher>,
     interest: Interest,
-    /// The shards that have yet to list their connections and links, and what has arrived
-    /// meanwhile.
+    /// The number of shards that have yet to list their connections and links.
     awaited_shards: u16,
+    /// The events that are held back until all shards have sent their lists.
     gathered: Vec<Advisory>,
     roster: Roster,
     reads: SortedMap<u64, Advisory>,
@@ -139,6 +138,7 @@ impl Advisories {
         let kinds = own | self.feeds.kinds(broker.mono_ms());
         if kinds != self.interest.kinds {
             if self.interest.kinds == 0 {
+                // Nobody was watching. A new period makes every shard send its full list.
                 self.interest.period += 1;
                 self.awaited_shards = broker.cx.config.shards;
             } else if kinds == 0 {
@@ -152,6 +152,7 @@ impl Advisories {
                 .send_to_all(|| AgentMail::Interest(self.interest).into());
         }
 
+        // An empty list ends the connections and links of a node that is no longer polled.
         for node in self.polls.update(broker.cx, own) {
             let batch = Batch {
                 restarts: true,
@@ -170,10 +171,9 @@ impl Advisories {
             ServiceEvent::Timer(_) => self.update(broker),
             ServiceEvent::Request(caller, payload) => {
                 let own = broker.env().id;
-                if self
-                    .feeds
-                    .answer(broker.cx, caller, &payload, self.roster.of(own))
-                {
+                let present = self.roster.of(own);
+                let kinds_changed = self.feeds.answer(broker.cx, caller, &payload, present);
+                if kinds_changed {
                     self.update(broker);
                 }
             }
@@ -201,12 +201,14 @@ impl Advisories {
         }
 
         self.gathered.extend(events.into_iter().map(|event| {
-            let name = QueueName::new(&event.destination)
-                .ok()
-                .filter(QueueName::is_temporary);
-            let alias = name.and_then(|name| {
-                Some(broker.links.temporaries.index.get(&name)?.alias.to_string())
-            });
+            let alias = if let Ok(name) = QueueName::new(&event.destination)
+                && name.is_temporary()
+                && let Some(temporary) = broker.links.temporaries.index.get(&name)
+            {
+                Some(temporary.alias.to_string())
+            } else {
+                None
+            };
             Advisory { alias, ..event }
         }));
 
@@ -243,7 +245,8 @@ impl Advisories {
         }
         all.extend(events);
 
-        // After a restart, each advisory carries the count that the whole batch leads to.
+        // Advisories carry a count of links. Apply a full list as one step before telling anyone,
+        // so that watchers do not see the counts drop to zero and climb back.
         let step_size = if restarts { usize::MAX } else { 1 };
         for step in all.chunks_mut(step_size) {
             let changes: Vec<_> = step
@@ -283,6 +286,7 @@ impl Advisories {
                 AdvisoryKind::Connection => continue,
                 _ if !is_visible(broker, user, &about.destination) => continue,
                 AdvisoryKind::Producer | AdvisoryKind::Consumer if sees_details => about.clone(),
+                // Leave out all that identifies the other user's client.
                 AdvisoryKind::Producer | AdvisoryKind::Consumer => {
                     let Advisory {
                         kind,
@@ -305,6 +309,7 @@ impl Advisories {
                         ..Advisory::default()
                     })
                 }
+                // The remaining kinds show a message, so the user must be allowed to read it.
                 _ if broker
                     .topology
                     .check_exclusive_user(broker.cx, user, &about.destination)

@@ -1,5 +1,5 @@
-//! Chooses the queues of a dead letter by the route that it got when it died, and records its
-//! death.
+//! Routes a dead letter through the dead-letter exchange that was recorded when it died, and adds
+//! the death to its `x-death` header.
 
 use crate::links::relay::Addressee;
 use crate::links::{Broker, Producer, UNCONVERTIBLE};
@@ -19,7 +19,8 @@ use packhorse_model::{
     Address, FullName, Head, HeadFlags, Host, Overlay, PRIVATE_DEAD_LETTER_QUEUE, QueueName, Reason,
 };
 
-/// A letter that goes to more queues than this continues its history in any queue.
+/// Maximum queues that a dead letter records as its recipients. With more, it records none, and
+/// [`was_sent_here`] is true for every queue.
 const MAX_RECIPIENTS: usize = 64;
 
 /// Where and why a message has died.
@@ -70,7 +71,8 @@ fn find_origin<'a>(broker: &Broker<'_>, overlay: Option<&'a Overlay>) -> Origin<
             .is_exclusive(letter.address.as_str()),
     };
 
-    // A JMS client that gives up states a cause, and expects the letter to be kept.
+    // A rejection with a cause comes from a JMS client that has exhausted its redeliveries. Such a
+    // client expects a dead letter, even if the queue would discard the message.
     let is_given_up = letter.reason == Reason::Rejected && !letter.detail.is_empty();
 
     let route = match mark.map(|mark| mark.route) {
@@ -152,7 +154,7 @@ pub(super) fn address(
     let headers = routing_headers(&content, recorded.headers.unwrap_or_default());
     choose_queues(broker, producer, &origin, to, Table(&headers))?;
 
-    // The queue may have scaled or ignored the priority.
+    // Restore the publisher's priority, which the source queue may have scaled or ignored.
     head.priority = properties.priority.unwrap_or(4);
     head.flags = match properties.priority {
         Some(_) => head.flags.with(HeadFlags::PRIORITY_SAID),
@@ -163,6 +165,8 @@ pub(super) fn address(
     Ok(Mark::Recipients.replace(&content, Some(&recipients)).into())
 }
 
+/// Addresses the producer's next message to the dead-letter exchange, or to the broker's
+/// dead-letter queue if that route is forbidden or leads nowhere.
 fn choose_queues(
     broker: &mut Broker<'_>,
     producer: &mut Producer,
@@ -215,7 +219,8 @@ fn choose_queues(
         }
     }
 
-    // What RabbitMQ would drop by accident goes to the broker's dead-letter queue instead.
+    // RabbitMQ would drop a letter that has no usable route. Keep it in a dead-letter queue
+    // instead.
     let default = origin.host.qualify(&broker.cx.config.dead_letter_queue);
     let is_private = origin.is_exclusive && !broker.cx.access.is_open();
     let is_taken = broker
@@ -230,7 +235,8 @@ fn choose_queues(
     Ok(())
 }
 
-/// Returns whether a letter without a route must wait for one. The wait ends with its queue.
+/// Returns whether the source queue dead-letters at least once, so that an unroutable letter must
+/// wait for a route. This turns false when that queue is deleted.
 fn is_at_least_once(broker: &Broker<'_>, origin: &Origin<'_>) -> bool {
     let name = origin.host.qualify(origin.queue);
     let Some(declared) = broker.topology.exchanges().queues().get(&name) else {
@@ -261,8 +267,8 @@ fn has_route(broker: &Broker<'_>, host: Host<'_>, to: Envelope<'_>, headers: Tab
     is_routed
 }
 
-/// Returns the queues in which a letter has died since it was last rejected. A return to them would
-/// never end.
+/// Returns the queues in which a letter has died since a client last rejected it. Routing it to one
+/// of them again would form an endless cycle that involves no client.
 fn queues_in_cycle<'a>(origin: &Origin<'a>, headers: Table<'a>) -> Vec<&'a str> {
     let unattended = deaths(headers).take_while(|(_, reason, _)| *reason != "rejected");
     let mut queues = Vec::from_iter(unattended.map(|(queue, ..)| queue));

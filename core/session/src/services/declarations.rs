@@ -1,8 +1,8 @@
 //! The life cycle of the queues of AMQP 0-9-1.
 //!
 //! The tasks for one name run one at a time, so that a declaration never confirms a queue that is
-//! about to be deleted. A task asks every node for its [`Census`], because messages and consumers
-//! can be anywhere.
+//! about to be deleted. Messages and consumers can be on any node, so a task asks every node for
+//! its counts of them, called a [`Census`].
 
 use super::host_connections::HostConnections;
 use super::leases::Leases;
@@ -27,7 +27,8 @@ use packhorse_model::{
     is_system_queue,
 };
 
-/// A node first connects to the others, because they may have messages of its exclusive queues.
+/// How long a restarted cluster node waits before it deletes its old exclusive queues. It must
+/// first connect to the other nodes, which may hold messages of those queues.
 const START_DELAY_MS: u64 = 3_000;
 const START_TIMER: u64 = 1;
 const RELEASE_TIMER: u64 = 3;
@@ -38,16 +39,17 @@ const CHANGE_TIMEOUT_MS: u64 = 600_000;
 struct Task {
     name: QueueName,
     action: QueueAction,
-    /// Who waits for the result. The broker's own tasks have nobody.
+    /// Who waits for the result, or `None` if the broker began the task itself.
     client: Option<Requester>,
     user: Principal,
     census: Census,
     call: Call,
     unanswered: usize,
     is_refused: bool,
-    /// A node is missing from the census.
+    /// Some node has not answered or is not known yet, so the counts may be too low.
     is_partial: bool,
-    /// The shard of a closed connection whose last rejections may not have reached the queue.
+    /// When releasing an exclusive queue, the shard of its closed connection. That connection's
+    /// last rejections may still be on their way to the queue.
     closed_on: Option<ShardId>,
 }
 
@@ -57,7 +59,8 @@ packhorse_lane::wire_enum! {
     enum Call {
         0 => Count,
         1 => Purge,
-        /// Without force, it fails if a message or a consumer has arrived since the census.
+        /// Deletes the queue. Without `force`, this fails if a message or a consumer has arrived
+        /// since they were counted.
         2 => Delete { force: bool },
     }
 }
@@ -77,7 +80,7 @@ pub(super) struct Declarations {
     pub(super) connections: HostConnections,
     removals: RouteRemovals,
     tasks: SortedMap<u64, Task>,
-    /// The first task of each name is running.
+    /// The ids of the tasks for each queue name, in order. Only the first of each name is running.
     order: SortedSet<(QueueName, u64)>,
     /// The purges and deletions that nodes have asked of this one.
     changes: SortedMap<u64, Caller>,
@@ -175,6 +178,8 @@ impl Task {
         let queue = find(broker, &self.name);
         let declared = broker.topology.exchanges().queues().get(name).cloned();
 
+        // A release deletes an exclusive queue whose owner is gone. `closed` is the owner's
+        // connection, or `None` for any connection from before this node's restart.
         if let QueueAction::Release(closed) = self.action {
             let is_over = |(node, (run, connection))| {
                 let is_current = run == broker.cx.incarnation;
@@ -205,25 +210,26 @@ impl Task {
             (_, None) => return Err(missing("queue", name)),
             (QueueAction::Declare(new, _), _) => {
                 compare(name, new, declared.clone())?;
-                if declared.is_some_and(|declared| {
-                    authorize_route(broker, &self.user, name, &declared).is_ok()
-                }) {
+                if let Some(declared) = &declared
+                    && authorize_route(broker, &self.user, name, declared).is_ok()
+                {
                     broker.topology.add_declarer(broker.cx, &self.user, name);
                 }
             }
             (QueueAction::Consume, _) => authorize(Right::Receive)?,
-            // A consumer could take all of the messages anyway.
+            // The right to receive is enough to purge, since a consumer could take all messages
+            // too.
             (QueueAction::Purge, _) => {
                 authorize(Right::Manage).or_else(|_| authorize(Right::Receive))?
             }
             (QueueAction::Delete { .. }, Some(queue)) => {
                 let is_own =
                     declared.is_some() && broker.topology.creator(queue) == self.user.user();
-                if !is_own
-                    || authorize(Right::Create)
+                let may_delete_as_creator = is_own
+                    && authorize(Right::Create)
                         .and(authorize(Right::Receive))
-                        .is_err()
-                {
+                        .is_ok();
+                if !may_delete_as_creator {
                     authorize(Right::Delete)?;
                 }
             }
@@ -259,12 +265,14 @@ impl Task {
             link: DECLARATION_LINK,
             tag: id,
         });
-        if broker
-            .topology
-            .declare(broker.cx, user, self.name.clone(), own.clone(), waiter)?
-        {
-            // A crash during a deletion can leave bindings behind. In a cluster, they may be ahead
-            // of their queue instead.
+        let is_new =
+            broker
+                .topology
+                .declare(broker.cx, user, self.name.clone(), own.clone(), waiter)?;
+        if is_new {
+            // Drop any bindings that a crash left behind while an earlier queue of this name was
+            // deleted. In a cluster, keep them: they may be new, and have arrived before their
+            // queue.
             if broker.cx.network.cluster.is_none() {
                 editor(broker).forget_queue(name);
             }
@@ -289,14 +297,15 @@ impl Task {
             Err(Error::new(ErrorKind::Invalid, text))
         };
 
-        // A `basic.get` or a cancelled consumer uses a quorum queue while it holds a message.
+        // A quorum queue is also in use while a `basic.get` or a cancelled consumer holds one of
+        // its messages.
         let is_in_use = consumers > 0
             || (unacknowledged > 0 && broker.topology.is_declared_as_quorum(&self.name));
 
         let step = match self.action {
             _ if self.is_refused => return refuse("in use, or part of a prepared transaction"),
-            // An unreachable node follows the catalog later, or restores the queue if it has
-            // messages.
+            // A deletion succeeds even if a node was unreachable. That node later learns of it from
+            // the catalog, and restores the queue if it still has messages.
             _ if let Call::Delete { .. } = self.call => Step::Done,
             QueueAction::Inspect | QueueAction::Declare(..) | QueueAction::Consume => {
                 leases.renew(broker, &self.name, false);
@@ -323,7 +332,8 @@ impl Task {
             _ => Step::Done,
         };
 
-        // The other nodes would delete their parts of the queue nonetheless.
+        // Refuse before any node deletes. Otherwise only the node with the prepared transaction
+        // would refuse, and the others would delete their parts of the queue.
         if self.census.is_in_doubt && matches!(step, Step::Call(Call::Delete { .. })) {
             return refuse("in use by a prepared transaction");
         }
@@ -440,6 +450,7 @@ impl Declarations {
         action: QueueAction,
     ) {
         if let QueueAction::Declare(..) = action {
+            // An exclusive queue from before a restart may still have the name. Release it first.
             self.add(broker, Task::new(name.clone(), QueueAction::Release(None)));
         }
 
@@ -521,7 +532,7 @@ impl Declarations {
         }
     }
 
-    fn draw_id(&mut self) -> u64 {
+    fn next_id(&mut self) -> u64 {
         self.last_id += 1;
         DECLARATION_COMMANDS + self.last_id
     }
@@ -535,11 +546,14 @@ impl Declarations {
 
     /// Adds a task, and begins it unless another one for its name is running.
     fn add(&mut self, broker: &mut Broker<'_>, task: Task) {
-        let id = self.draw_id();
-        let step = self
-            .first_of(&task.name)
-            .is_none()
-            .then(|| task.begin(broker, id));
+        let id = self.next_id();
+        let is_first = self.first_of(&task.name).is_none();
+        let step = if is_first {
+            Some(task.begin(broker, id))
+        } else {
+            None
+        };
+
         self.order.insert((task.name.clone(), id));
         self.tasks.insert(id, task);
         if let Some(step) = step {
@@ -567,15 +581,8 @@ impl Declarations {
                     );
                 }
                 Ok(Step::Call(call)) => {
-                    let nodes = Vec::from_iter(
-                        broker
-                            .cx
-                            .members
-                            .others
-                            .keys()
-                            .copied()
-                            .chain([broker.env().id]),
-                    );
+                    let others = broker.cx.members.others.keys().copied();
+                    let nodes = Vec::from_iter(others.chain([broker.env().id]));
                     let timeout_ms = if call == Call::Count {
                         CENSUS_TIMEOUT_MS
                     } else {
@@ -602,7 +609,8 @@ impl Declarations {
             }
 
             if let (QueueAction::Release(closed), Err(_)) = (&task.action, &step) {
-                // Nobody can receive from the queue any more, so no message may be routed to it.
+                // The exclusive queue cannot be deleted yet, so retry later. Unbind it now, because
+                // nobody could receive the messages routed to it.
                 editor(broker).unbind_queue(name.as_str());
 
                 if self.postponed.is_empty() {
@@ -688,7 +696,7 @@ impl Declarations {
             is_recent: self.leases.is_recent(broker, &name),
             ..Census::default()
         };
-        let id = self.draw_id();
+        let id = self.next_id();
         let name = Address::Queue(name).qualified();
         let command = match call {
             Call::Count => {

@@ -44,8 +44,8 @@ pub(super) fn address(
     let (_, properties) = describe(&Outgoing::fields(&stored_head, &content), "", &mut buffers);
     producer.address_due(broker, &route, properties.headers.unwrap_or_default())?;
 
-    // A message that has waited beyond its time to live, as during an outage, has lost that in the
-    // system queue.
+    // Restore the time to live from the `expiration` property. The system queue clears it from a
+    // message that waits too long there, for example during an outage.
     let expiration = properties
         .expiration
         .and_then(|text| str::from_utf8(text).ok()?.parse::<u64>().ok());

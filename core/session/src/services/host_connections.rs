@@ -22,11 +22,9 @@ impl HostConnections {
         prefix: String,
     ) -> Result<(), Error> {
         broker.cx.access.authorize_host(user, &prefix)?;
-        if let Some(limit) = broker
-            .topology
-            .hosts()
-            .limits_for(broker.cx, &prefix)?
-            .connections
+
+        let limits = broker.topology.hosts().limits_for(broker.cx, &prefix)?;
+        if let Some(limit) = limits.connections
             && self.0.get(&prefix).map_or(0, SortedSet::len) >= limit as usize
         {
             let text = format!(

@@ -70,7 +70,7 @@ impl HostSweep {
             return self.leave_queue(broker);
         }
 
-        // A dead letter has its host in its overlay.
+        // A dead letter's virtual host is recorded in its overlay, so its content need not be read.
         let content_bytes = if self.queues.last() == Some(&REROUTING_QUEUE) {
             0
         } else {

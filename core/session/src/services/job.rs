@@ -17,7 +17,8 @@ use std::sync::Arc;
 
 /// What the ids of jobs begin with.
 pub(super) const ID_PREFIX: &str = "ID:packhorse-job-";
-/// The job must not become a large message.
+/// The size limit of a scheduled message. It leaves space for the job's own fields, because the
+/// scheduler cannot read a job that is stored as a large message.
 pub(super) const MAX_CONTENT_BYTES: usize = LARGE_FROM_BYTES - (64 << 10);
 
 packhorse_lane::wire_struct! {
@@ -39,8 +40,8 @@ packhorse_lane::wire_struct! {
     }
 }
 
-/// What tells a job's user and virtual hosts from later ones of the same names. Earlier releases
-/// stored none of it.
+/// Distinguishes a job's user and virtual hosts from ones that were created later under the same
+/// names. It is empty in jobs stored by earlier releases.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 struct Origin {
     user: Option<StoredUser>,
@@ -127,8 +128,8 @@ impl Job {
             .filter(|job| !job.destinations.is_empty())
     }
 
-    /// Returns the user who sent the message, unless that was removed. A job without one is the
-    /// broker's own.
+    /// Returns the user who scheduled the message, or `None` if that user was removed. A job that
+    /// never had a user runs as the broker itself.
     pub(super) fn owner(&self, access: &Access) -> Option<Principal> {
         match (&self.origin.user, &self.owner) {
             (Some(user), _) => user.principal(access),
@@ -140,7 +141,8 @@ impl Job {
     pub(super) fn belongs_to(&self, access: &Access, user: &Principal) -> bool {
         let has_name =
             self.owner.is_some() && self.owner.as_deref() == user.user().map(|name| &**name);
-        // Only the broker's own users can be removed and added again.
+        // A local account may have been removed and created again, so its name is not enough.
+        // External users have no such account.
         has_name && (matches!(user, Principal::External(_)) || self.owner(access).is_some())
     }
 
@@ -167,7 +169,7 @@ impl Job {
         live
     }
 
-    /// Drops all other destinations. `destinations` must be a non-empty subset of
+    /// Restricts the job to `destinations`, which must be a non-empty subset of
     /// [`Job::live_destinations`].
     pub(super) fn keep_destinations(&mut self, broker: &Broker<'_>, destinations: &[Address]) {
         self.destinations = destinations.iter().map(Address::qualified).collect();
@@ -199,8 +201,10 @@ impl Job {
         copy_scheduled(&self.head, &self.content, &self.id, stamp, purpose)
     }
 
-    /// Returns the job after that delivery, unless it was the last. A late series keeps its period
-    /// instead of catching up, and the times of a cron entry that have passed are skipped.
+    /// Returns the job as it stands after the due delivery, or `None` if that was the last.
+    ///
+    /// Missed times are not made up for. If a delivery is a whole period late, the next period
+    /// counts from now, and cron times in the past are skipped.
     pub(super) fn successor(self, now_ms: u64) -> Option<Job> {
         let Schedule {
             delay_ms,
@@ -211,6 +215,7 @@ impl Job {
         let delivered = self.delivered.wrapping_add(1);
         let series_continues =
             repeat == u32::MAX || !delivered.is_multiple_of(u64::from(repeat) + 1);
+
         let due_ms = if series_continues {
             let is_on_time = now_ms
                 .checked_sub(self.due_ms)

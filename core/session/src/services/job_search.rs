@@ -15,7 +15,8 @@ use packhorse_engine::mail::{CommandStep, Inventory, Principal, Query, hex};
 use packhorse_model::{Address, QueueId, QueueKind, SCHEDULER_QUEUE, Sequence};
 use packhorse_queue::entry::State;
 
-/// The id of a message with a single delay is this, its node, queue, sequence number and due time.
+/// The prefix of the job id of a message with a single delay. Its node, queue, sequence number and
+/// due time follow.
 const DELAY_PREFIX: &str = "ID:packhorse-delay-";
 
 /// Lists the queues and topics of this shard that the request may concern.
@@ -58,7 +59,18 @@ fn position(id: &str) -> Option<(QueueId, Sequence)> {
         .split('-')
         .skip(1)
         .map(|text| text.parse().ok());
-    Some((QueueId(numbers.next()??), numbers.next()??))
+    let queue = QueueId(numbers.next()??);
+    let sequence = numbers.next()??;
+    Some((queue, sequence))
+}
+
+/// The kind of queue that a search reads.
+#[derive(Clone, Copy)]
+pub(super) enum Searched {
+    /// The scheduler's queue, in which every message is a job.
+    Jobs,
+    /// An ordinary queue or topic, of which only the delayed messages count.
+    Destination,
 }
 
 pub(super) struct JobSearch {
@@ -82,24 +94,33 @@ impl JobSearch {
         }
     }
 
-    /// Returns whether the queue of jobs is next, or `None` if the search is over.
-    pub(super) fn next_queue(&mut self) -> Option<bool> {
+    /// Moves on if the current queue is finished. Returns the kind of queue to scan next, or `None`
+    /// if the search is over.
+    pub(super) fn next_queue(&mut self) -> Option<Searched> {
         if self.rest.take_if(|(from, below)| from >= below).is_some() {
             self.inventory.scheduled.pop();
         }
-        Some(self.inventory.scheduled.last()?.1 == Job::queue())
+
+        let (_, address) = self.inventory.scheduled.last()?;
+        if *address == Job::queue() {
+            Some(Searched::Jobs)
+        } else {
+            Some(Searched::Destination)
+        }
     }
 
-    pub(super) fn scan(&mut self, broker: &mut Broker<'_>, of_jobs: bool) {
+    /// Asks the current queue for its next messages. If the request's id names one message, asks
+    /// only for that.
+    pub(super) fn scan(&mut self, broker: &mut Broker<'_>, searched: Searched) {
         let only = wanted_id(&self.inventory.query)
             .and_then(position)
             .map(|(_, at)| (at, at.saturating_add(1)));
         let (from, below) = *self.rest.get_or_insert(only.unwrap_or((0, Sequence::MAX)));
-        let states = if of_jobs {
-            Vec::new()
-        } else {
-            vec![State::Scheduled]
+        let states = match searched {
+            Searched::Jobs => Vec::new(),
+            Searched::Destination => vec![State::Scheduled],
         };
+
         let mut scan = Scan::default();
         scan.from = from;
         scan.below = below;
@@ -154,6 +175,7 @@ impl JobSearch {
                 }
             }
             Reply::Refused(refusal) => {
+                // An empty range skips the rest of this queue.
                 self.rest = Some((0, 0));
                 if self.failure.is_none() && refusal.kind != RefusalKind::NotFound {
                     self.failure = Some(refusal.detail);
@@ -221,11 +243,9 @@ impl JobSearch {
         {
             return None;
         }
-        if !is_own
-            && !destinations
-                .iter()
-                .all(|address| is_allowed(broker, user, address, removes))
-        {
+
+        let has_right = |address| is_allowed(broker, user, address, removes);
+        if !is_own && !destinations.iter().all(has_right) {
             if wanted.is_some() {
                 self.failure = Some(format!(
                     "user {:?} lacks the manage permission on the job's destination",
@@ -276,9 +296,9 @@ fn is_allowed(broker: &Broker<'_>, user: &Principal, address: &Address, removes:
     }
 
     if removes {
-        // A consumer of a queue could take the message anyway, but a subscriber of a topic only its
-        // own copy.
-        has(Right::Manage) || address.kind() == QueueKind::Queue && has(Right::Receive)
+        // On a queue, the right to receive is enough, since a consumer could take the message too.
+        // On a topic it is not, because a subscriber can take only its own copy.
+        has(Right::Manage) || (address.kind() == QueueKind::Queue && has(Right::Receive))
     } else {
         has(Right::Browse)
     }

@@ -1,4 +1,5 @@
-//! When the queues with `x-expires` are due, as far as this node's clients are concerned.
+//! Tracks when queues with `x-expires` have been unused for too long. Each use by a client of this
+//! node renews the queue's *lease*.
 
 use crate::links::Broker;
 use packhorse_catalog::DeclaredQueue;
@@ -12,9 +13,10 @@ const MIN_INTERVAL_MS: u64 = 1_000;
 #[derive(Clone, Copy, Default)]
 struct Lease {
     used_until: u64,
+    /// When to check next whether the queue has expired.
     examined_at: u64,
-    /// The latest census found consumers. Those of other protocols leave unannounced, so the next
-    /// one renews the lease.
+    /// The latest check found consumers. Consumers of other protocols do not report when they
+    /// leave, so the next check renews the lease once more.
     had_consumers: bool,
 }
 
@@ -25,7 +27,8 @@ pub(super) struct Leases {
 }
 
 impl Leases {
-    /// Notes a use of the queue, or forgets one that does not expire.
+    /// Restarts a queue's lease because the queue was used. Drops the lease if the queue has no
+    /// `x-expires`.
     pub(super) fn renew(&mut self, broker: &mut Broker<'_>, name: &QueueName, had_consumers: bool) {
         let duration = broker
             .topology
@@ -43,7 +46,8 @@ impl Leases {
         self.set(broker, name, lease);
     }
 
-    /// Takes in the result of a census. Returns whether the lease is over.
+    /// Records whether a check of all nodes has found consumers. Returns whether the lease has run
+    /// out.
     pub(super) fn review(
         &mut self,
         broker: &mut Broker<'_>,
@@ -65,6 +69,8 @@ impl Leases {
             .is_some_and(|lease| lease.used_until > broker.mono_ms())
     }
 
+    /// Returns a queue that is due for a check, and schedules another check in case the queue
+    /// survives.
     pub(super) fn pop_due(&mut self, broker: &mut Broker<'_>) -> Option<QueueName> {
         let (due_ms, name) = self.by_time.first()?;
         if *due_ms > broker.mono_ms() {
@@ -90,7 +96,7 @@ impl Leases {
             self.by_time.insert((new.examined_at, name.clone()));
         }
 
-        if old.or(new).is_some() {
+        if old.is_some() || new.is_some() {
             broker.cx.set_timer(
                 Service::Declarations,
                 0,

@@ -10,12 +10,13 @@ use std::sync::Arc;
 
 /// How long a poll waits for its answer, and a feed for its next poll.
 const TIMEOUT_MS: u64 = 5_000;
-/// A feed that has grown by this much more than it was read starts again.
+/// The limit on a feed's unread events. A larger feed is dropped, and its node gets a full list at
+/// its next poll.
 const MAX_FEED_BYTES: usize = 16 << 20;
 
 packhorse_lane::wire_struct! {
     pub(super) struct Batch {
-        /// What the node has reported before is void.
+        /// This batch begins a full list, which replaces all that the node has reported before.
         pub(super) restarts: bool,
         pub(super) events: Vec<Advisory>,
     }
@@ -42,6 +43,8 @@ impl Feeds {
 
     pub(super) fn push(&mut self, event: &Arc<Advisory>) {
         for feed in self.0.values_mut() {
+            // Events of connections and links always go out, to keep the other node's roster
+            // complete.
             let is_wanted =
                 event.kind <= AdvisoryKind::Consumer || feed.kinds & event.kind.bit() != 0;
             if is_wanted {
@@ -79,6 +82,7 @@ impl Feeds {
         {
             let length = event.encode().len();
             bytes += length;
+            // Skip an event so large that it could push the response over the size limit.
             if length < MAX_CALL_BYTES / 3 {
                 batch.events.push(Arc::unwrap_or_clone(event));
             }

@@ -9,9 +9,9 @@ use packhorse_engine::error::{Error, ErrorKind};
 use packhorse_engine::mail::{Answer, CommandStep, LinkRef, Pacing, Payload, Principal};
 use packhorse_model::{Identity, SortedMap};
 
-/// Tells these links from the agent's others.
+/// The link number that distinguishes these producers from the agent's other links.
 pub(super) const LINK: u32 = 1;
-/// Maximum messages of one user that wait for a confirm, as they do at a full queue.
+/// Maximum unconfirmed messages per user. They accumulate when their queue is full.
 const MAX_PENDING: usize = 256;
 
 #[derive(Default)]

@@ -2,7 +2,7 @@
 //! included, and the request is confirmed when all have done their part. A node does one part at a
 //! time.
 
-use super::job_search::{self, JobSearch};
+use super::job_search::{self, JobSearch, Searched};
 use super::{REPLY_LINK, Scheduler, Sender, statistics};
 use crate::links::relay::Recipient;
 use crate::links::{Broker, Publish};
@@ -22,14 +22,14 @@ use packhorse_selector::{Field, Fields, Value};
 use std::collections::VecDeque;
 
 const TIMEOUT_MS: u64 = 60_000;
-/// Maximum parts that wait on one node.
+/// Maximum requests that wait for one node to do its part.
 const MAX_WAITING: usize = 1024;
 const MAX_REQUEST_BYTES: usize = 64 << 10;
 const ACTION: &str = "AMQ_SCHEDULER_ACTION";
 const END_MARK: &str = "ActiveMQ.Statistics.Destination.List.End.With.Null";
 const RESET: &str = "ActiveMQ.Statistics.Broker.Reset";
 
-/// A node's rows, and why it has failed.
+/// A node's rows of statistics, and an error text if its part has failed.
 type Response = (Vec<Row>, Option<String>);
 
 fn failure(text: impl Into<String>) -> Response {
@@ -74,7 +74,8 @@ pub(crate) fn parse_request(
             broker.addresses().find_recipient(user, &reply_to, false)?
             && !address.name().is_temporary()
         {
-            // The replies would create it outside the user's limit.
+            // Create the reply destination now, as the user. Otherwise the broker's first reply
+            // would create it, and it would not count against the user's limit.
             broker.topology.check_creation(
                 broker.cx,
                 user.user(),
@@ -200,15 +201,8 @@ impl Requests {
         request: ServiceRequest,
     ) {
         self.last_call += 1;
-        let nodes = Vec::from_iter(
-            broker
-                .cx
-                .members
-                .others
-                .keys()
-                .copied()
-                .chain([broker.cx.storage.broker_id()]),
-        );
+        let others = broker.cx.members.others.keys().copied();
+        let nodes = Vec::from_iter(others.chain([broker.cx.storage.broker_id()]));
         for node in nodes.iter() {
             broker.cx.call(
                 *node,
@@ -262,7 +256,7 @@ impl Requests {
                 {
                     Some((rows, None)) => call.rows.extend(rows),
                     Some((_, Some(text))) => call.error = Some(invalid(text)),
-                    // Statistics cover the nodes that are running.
+                    // Statistics simply leave out a node that does not answer.
                     None if !is_about_jobs(&call.request.query) => {}
                     None => {
                         let name = broker
@@ -305,25 +299,29 @@ impl Requests {
         let is_search = is_about_jobs(&inventory.query);
         if inventory.visited < 2 * shards {
             inventory.visited += 1;
+            // After its first visit the inventory returns to the same shard, and after its second
+            // it moves on.
             let next = ShardId(inventory.visited / 2 % shards);
-            match (inventory.visited % 2, is_search) {
-                (1, _) => {
-                    return broker
-                        .cx
-                        .send_when_durable(next, AgentMail::Inventory(inventory).into());
-                }
-                (_, true) => job_search::add_queues(broker, &mut inventory),
-                (_, false) => statistics::add_rows(broker, &mut inventory),
+            let is_first_visit = inventory.visited % 2 == 1;
+            if is_first_visit {
+                return broker
+                    .cx
+                    .send_when_durable(next, AgentMail::Inventory(inventory).into());
+            }
+
+            if is_search {
+                job_search::add_queues(broker, &mut inventory);
+            } else {
+                statistics::add_rows(broker, &mut inventory);
             }
             broker
                 .cx
                 .outbox
                 .send(next, AgentMail::Inventory(inventory).into());
         } else if is_search {
-            self.step = Step::Searching(Box::new(JobSearch::new(
-                inventory,
-                self.parts[0].1.reply_to.clone(),
-            )));
+            let (_, request) = &self.parts[0];
+            let search = JobSearch::new(inventory, request.reply_to.clone());
+            self.step = Step::Searching(Box::new(search));
         } else {
             self.finish_part(broker, (inventory.rows.into_iter().collect(), None));
         }
@@ -335,7 +333,7 @@ impl Requests {
         }
     }
 
-    /// Takes the next steps, up to one that waits.
+    /// Works through this node's parts of the requests, until a step must wait for an answer.
     pub(super) fn advance(&mut self, broker: &mut Broker<'_>, scheduler: &mut Scheduler) {
         while let Some((_, ServiceRequest { query, user, .. })) = self.parts.front() {
             match &mut self.step {
@@ -361,11 +359,17 @@ impl Requests {
                 }
                 Step::Searching(search) if !search.is_waiting && !self.replies.has_backlog() => {
                     match search.next_queue() {
-                        Some(true) if !scheduler.halt(broker) => return,
-                        Some(true) => search.scan(broker, true),
-                        Some(false) => {
+                        Some(Searched::Jobs) => {
+                            // The scan could miss a job that the scheduler is delivering.
+                            let is_halted = scheduler.halt(broker);
+                            if !is_halted {
+                                return;
+                            }
+                            search.scan(broker, Searched::Jobs);
+                        }
+                        Some(Searched::Destination) => {
                             scheduler.resume(broker);
-                            search.scan(broker, false);
+                            search.scan(broker, Searched::Destination);
                         }
                         None => {
                             scheduler.resume(broker);

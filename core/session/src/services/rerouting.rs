@@ -1,8 +1,8 @@
 //! Publishes the messages of a system queue to exchanges: dead letters, and delayed messages that
 //! are due.
 //!
-//! A message is acknowledged once all of its copies are stored. They have a duplicate id, so a
-//! crash in between adds none.
+//! A message is acknowledged once all of its copies are stored. After a crash between the two, it
+//! is published again, and the queues recognize the copies by their duplicate id.
 
 use super::{DELAY_LINK, REROUTING_LINK, Sender, dead_letters, delayed};
 use crate::links::relay::Addressee;
@@ -72,8 +72,7 @@ pub(super) struct Rerouter {
     taken: u64,
     /// The value of `taken` when the current consumer was attached.
     taken_before: u64,
-    /// The letters that wait for their confirms. A letter's tag is the value of `taken` that
-    /// includes it.
+    /// The published letters that wait for their confirms, by tag. The nth letter taken has tag n.
     published: SortedMap<u64, DeliveryKey>,
     sender: Sender,
     logged: Throttle,
@@ -220,7 +219,8 @@ impl Rerouter {
         }
     }
 
-    /// Takes the next part of the first letter's content, which is `None` if that is unreadable.
+    /// Passes on the next part of the first waiting letter. `part` is `None` if it could not be
+    /// read.
     fn pass_on(&mut self, broker: &mut Broker<'_>, part: Option<Bytes>) {
         let (Some((queue, _)), Some(mut letter)) = (self.source, self.waiting.pop_front()) else {
             return;
@@ -231,6 +231,8 @@ impl Rerouter {
             }
             _ => None,
         };
+
+        // More parts follow, so the letter stays first in line.
         if let Some(Ok(None)) = result {
             return self.waiting.push_front(letter);
         }

@@ -1,9 +1,12 @@
 //! Holds an unbind or the deletion of an exchange back until the messages that died before it have
 //! been routed.
 //!
-//! A letter reaches its exchange through a queue, so a client's next command could overtake it.
-//! Each *round* of [`LetterProbe`]s takes the same way as the client's rejections and their
-//! letters, and tells how far those have come.
+//! A dead letter waits in the rerouting queue before it reaches its exchange. A client that rejects
+//! a message and then unbinds could therefore remove the route before the letter has used it.
+//!
+//! So the removal sends *rounds* of [`LetterProbe`]s along the letters' path: from the client's
+//! shard, through every shard, to the rerouting queue. Mail keeps its order, so the probes arrive
+//! behind the letters, and report which of them still wait.
 
 use crate::links::Broker;
 use packhorse_engine::mail::{
@@ -27,15 +30,19 @@ pub(super) struct Removal {
 #[derive(Default)]
 struct Round {
     unanswered: u16,
+    /// Some shard still has letters that it has not offered to the rerouting queue.
     is_early: bool,
+    /// The rerouting queue's next sequence number.
     next: Sequence,
+    /// The sequence number of the oldest letter that waits to be routed.
     oldest: Sequence,
 }
 
 struct Wait {
     removal: Removal,
     round: Round,
-    /// The letters from this sequence number on have died after the removal was asked for.
+    /// The removal waits for the letters below this sequence number. Later ones died after it was
+    /// requested.
     limit: Option<Sequence>,
     /// The oldest letter of the previous round.
     oldest: Sequence,
@@ -47,7 +54,8 @@ struct Wait {
 pub(super) struct RouteRemovals {
     waits: SortedMap<u64, Wait>,
     last_id: u64,
-    /// The letter for which a removal has waited in vain. No other one waits for it.
+    /// The letter on which a removal last timed out. Later removals do not wait for that letter
+    /// again.
     stalled: Option<Sequence>,
 }
 
@@ -124,6 +132,8 @@ impl RouteRemovals {
         None
     }
 
+    /// Counts a returned probe. At the end of a round, returns the removal if its letters are
+    /// routed or have stalled, and otherwise schedules another round.
     fn on_answered(&mut self, broker: &mut Broker<'_>, id: u64) -> Option<Removal> {
         let wait = self.waits.get_mut(&id)?;
         wait.round.unanswered -= 1;
@@ -180,12 +190,13 @@ fn without_letters(id: u64) -> LetterProbe {
     }
 }
 
+/// Reports the oldest waiting letter and the next sequence number of the rerouting queue.
 fn measure(broker: &mut Broker<'_>, id: u64, queue: QueueId) {
     let Some(queue) = broker.queues.get(queue) else {
         return send(broker, REGISTRY, without_letters(id));
     };
 
-    // A letter that its target has refused may be tried again for a long time.
+    // Skip letters that were already refused once, because their retries can go on for a long time.
     let resident = queue.entries(0).find(|entry| entry.deliveries == 0);
     let resident = resident.map(|entry| entry.sequence);
     let next = queue.next_sequence();

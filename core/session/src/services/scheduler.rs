@@ -100,9 +100,13 @@ impl Scheduler {
     }
 
     fn ask_for_next(&mut self, broker: &mut Broker<'_>) {
-        let (Some((queue, Some(consumer))), None) = (self.source, &self.firing) else {
+        if self.firing.is_some() {
+            return;
+        }
+        let Some((queue, Some(consumer))) = self.source else {
             return;
         };
+
         if self.is_stopped {
             self.source = Some((queue, None));
             let request = Request::Unsubscribe {
@@ -149,7 +153,8 @@ impl Scheduler {
     pub(super) fn on_answer(&mut self, broker: &mut Broker<'_>, answer: Answer) {
         let result = match answer {
             Answer::Deliver(deliver)
-                if let (Some((queue, _)), false) = (self.source, self.is_stopped) =>
+                if !self.is_stopped
+                    && let Some((queue, _)) = self.source =>
             {
                 self.received += 1;
                 self.fire(broker, queue, &deliver)
@@ -261,7 +266,8 @@ impl Scheduler {
         let producer = &mut self.sender.producer;
         producer.user = Principal::System;
         broker.address_composite(producer, &reachable)?;
-        // A missing destination counts against the owner's limit.
+        // Send as the owner, so that a destination created by this message counts against the
+        // owner's limit.
         producer.user = owner.unwrap_or(Principal::System);
         self.sender.send(broker, message, txn)?;
 
@@ -295,12 +301,12 @@ impl Scheduler {
             removes: 1,
             ..Part::default()
         };
-        if firing.has_failed
+        let must_roll_back = firing.has_failed
             || broker
                 .transactions
                 .add_work(broker.cx, broker.queues, txn, control, queue, part)
-                .is_err()
-        {
+                .is_err();
+        if must_roll_back {
             self.sender
                 .txns
                 .fail_txn(broker, handle, Cause::OperationFailed);
@@ -318,7 +324,8 @@ impl Scheduler {
 }
 
 fn read_job(broker: &Broker<'_>, deliver: &Deliver) -> Option<Job> {
-    // A dead letter can arrive without anybody's right to this queue.
+    // Never run a dead letter as a job. Dead-lettering needs no right to this queue, so it could be
+    // used to forge one.
     if let Some(overlay) = &deliver.overlay
         && overlay.dead_letter.is_some()
     {
@@ -342,7 +349,7 @@ enum Destination {
     Reachable,
     /// The owner may send there as soon as somebody else creates it.
     Missing,
-    /// It is gone, and the job has no claim on a later one of that name.
+    /// The destination is gone, and the job may not send to a later one of that name.
     Ended,
 }
 

@@ -8,8 +8,8 @@ use packhorse_content::classic::{Primitive, map_message};
 use packhorse_engine::mail::{AdvisoryKind, Inventory, Principal, Query, Row, ServiceRequest, hex};
 use packhorse_model::{Pattern, QueueId, QueueKind, QueueName, SortedMap, is_system_queue};
 
-/// The names of a row's numbers, from the second on. They are summed over shards and nodes. The
-/// first number is the age of the oldest message, of which the maximum counts.
+/// The names of the statistics that are summed over shards and nodes. In a row's numbers, they
+/// follow the age of the oldest message, which is merged by taking the maximum.
 const SUMS: [&str; 9] = [
     "size",
     "memoryUsage",
@@ -50,7 +50,7 @@ pub(super) fn may_inspect(broker: &Broker<'_>, user: &Principal, other: Option<&
         )
 }
 
-/// Merges a row into the one with the same texts.
+/// Merges a row into `rows`. A row's texts, such as the destination's name, are its key.
 fn add(rows: &mut SortedMap<Vec<(String, String)>, Vec<u64>>, (texts, numbers): Row) {
     let sums = rows.entry(texts).or_default();
     sums.resize(numbers.len(), 0);
@@ -79,6 +79,7 @@ pub(super) fn add_rows(broker: &Broker<'_>, inventory: &mut Inventory) {
             return;
         }
         _ => {
+            // The broker's totals are one row without texts, which must exist even without queues.
             add(rows, (Vec::new(), vec![0; SUMS.len() + 1]));
             None
         }
@@ -112,11 +113,11 @@ pub(super) fn add_rows(broker: &Broker<'_>, inventory: &mut Inventory) {
         is_visible(broker, user, name).then_some(texts)
     };
 
-    for (texts, queue) in broker
-        .queues
-        .iter()
-        .filter_map(|queue| Some((row_of(queue.id())?, queue)))
-    {
+    for queue in broker.queues.iter() {
+        let Some(texts) = row_of(queue.id()) else {
+            continue;
+        };
+
         let stats = queue.stats();
         let enqueued = match queue.id().kind() {
             QueueKind::Queue => stats.enqueued_total,
@@ -132,6 +133,8 @@ pub(super) fn add_rows(broker: &Broker<'_>, inventory: &mut Inventory) {
             .buckets()
             .map(|(_, count)| count)
             .sum();
+
+        // The age of the oldest message, and then the values in the order of `SUMS`.
         let numbers = vec![
             stats
                 .oldest_arrived_ms
