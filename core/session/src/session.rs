@@ -100,7 +100,8 @@ impl Peer {
 /// Who is responsible for a socket not being read.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Pause {
-    /// The peer's silence does not count towards its idle timeout.
+    /// The broker applies back-pressure. The peer's silence does not count towards its idle
+    /// timeout.
     Broker,
     /// The peer does not read its output, and its idle timeout keeps running.
     Peer,
@@ -124,8 +125,8 @@ pub enum Notice {
     ClientIdUnavailable(Error),
     /// A newer connection has taken over an id, and this one must close.
     Evicted,
-    /// The heartbeat interval has passed, or a rival for an id needs to know whether the socket
-    /// still works.
+    /// The front end must send a heartbeat. Either the interval has passed, or another connection
+    /// wants this one's client id, and a write will show whether the socket is dead.
     HeartbeatDue,
     /// The peer has been silent for too long.
     IdleTimeout,
@@ -147,7 +148,7 @@ pub struct Turn {
 /// A connection's state at the end of a turn.
 #[derive(Clone, Copy, Debug)]
 pub enum Status {
-    /// `deadline_ms` is the monotonic time at which a tick is due.
+    /// The connection continues.
     Open {
         /// The monotonic time of the connection's next timer.
         deadline_ms: Option<u64>,
@@ -207,7 +208,8 @@ pub struct Session {
 }
 
 impl Session {
-    /// `secret` must be unique to the connection and unknown to peers.
+    /// Creates the session of a new connection. `secret` seeds the login's nonces, so it must be
+    /// unique to the connection and unknown to peers.
     pub fn new(
         broker: &Broker<'_>,
         origin: LinkRef,
@@ -320,8 +322,8 @@ impl Session {
 
     /// Closes a link. Messages that arrived complete are still published.
     ///
-    /// Returns a producer that has a backlog to answer for. Close it again when it is finished, or
-    /// as lost.
+    /// A producer that still has messages in its backlog is handed back, so that the front end can
+    /// confirm them. Close it again when the backlog is empty or the connection is lost.
     pub fn close_link(
         &mut self,
         broker: &mut Broker<'_>,

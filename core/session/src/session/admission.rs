@@ -14,8 +14,8 @@ use std::sync::Arc;
 /// How long a connection waits for a client id in use, whose holder may have just closed or lost
 /// its socket.
 const GRACE_MS: u64 = 500;
-/// How soon a connection hears again that its token has expired, since it may have been in the
-/// middle of its handshake.
+/// The interval at which the notice of an expired token is repeated. A front end may not act on it
+/// in the middle of its handshake.
 const EXPIRY_REPEAT_MS: u64 = 100;
 /// A token that lasts longer ends its connection after this time.
 const MAX_TOKEN_LIFE_MS: i64 = 10 * 365 * 86_400_000;
@@ -230,7 +230,8 @@ impl Session {
         self.admission.expires_ms = token_life_ms.map(|ms| broker.mono_ms() + ms as u64);
         self.peer.is_authenticated |= result.is_ok();
 
-        // AMQP states the client id after the login, and is then admitted again.
+        // An AMQP client has no id yet at its login. It is admitted again, and recorded, once it
+        // has stated one.
         if result.is_ok() && self.peer.user != Principal::System && !self.peer.client_id.is_empty()
         {
             let super::Peer {
@@ -294,8 +295,8 @@ impl Session {
     /// Withdraws all claims, granted or not, and ends any wait. Call it after the connection's
     /// links were closed.
     ///
-    /// The newest claim is released first, so that its id is free by the time a successor gets an
-    /// older one.
+    /// Claims are released newest first. A successor claims the same ids in their original order,
+    /// so once it has the first one, the others are already free.
     pub fn release_client_ids(&mut self, broker: &mut Broker<'_>) {
         let connection = self.peer.origin.connection;
         for id in self.admission.claims.drain(..).rev() {
@@ -310,7 +311,8 @@ impl Session {
     /// The connection's links must be closed. The socket may log in again.
     pub fn log_out(&mut self, broker: &mut Broker<'_>) {
         self.admission.expires_ms = None;
-        if !std::mem::replace(&mut self.admission.is_logged_out, true) {
+        if !self.admission.is_logged_out {
+            self.admission.is_logged_out = true;
             self.txns
                 .close_connection(broker, self.peer.origin.connection);
         }

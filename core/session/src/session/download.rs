@@ -40,7 +40,8 @@ pub(super) struct Download {
 }
 
 impl Download {
-    /// Without a `target`, the chunks are the stored content.
+    /// Prepares to read a message and convert it for `target`. Without a target, the stored content
+    /// is passed on unchanged.
     pub(super) fn new(
         broker: &mut Broker<'_>,
         link: LinkRef,
@@ -50,8 +51,9 @@ impl Download {
         browses: bool,
     ) -> Download {
         let length = message.content.length();
-        // A consumer may take a browsed message, and its file with it. Only AMQP can abort a
-        // delivery that has begun.
+        // While a browser reads a file, a consumer may take the message, which deletes the file.
+        // Only AMQP 1.0 can abort a delivery midway, so for other protocols read the whole file
+        // first, if memory allows.
         let may_vanish = browses && target.is_some_and(|target| target != Target::Amqp10);
         let source = match message.content {
             Content::Body(place) => Source::Memory(

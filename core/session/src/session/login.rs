@@ -28,7 +28,8 @@ enum State {
         attempt: Arc<Attempt>,
         final_data: Option<Vec<u8>>,
     },
-    /// The result is known, and waits for the throttle.
+    /// The result of a node's login is known, but is held back until the shell's throttle releases
+    /// it.
     Throttled {
         attempt: Arc<Attempt>,
         result: Box<Result<LoginStep, Error>>,
@@ -47,7 +48,7 @@ pub enum LoginStep {
 }
 
 impl Login {
-    /// `secret` must be unique to the connection and unknown to peers.
+    /// `secret` seeds the SCRAM nonce, so it must be unique to the connection and unknown to peers.
     pub(super) fn new(connection: ConnectionId, channel: Channel, secret: u64) -> Login {
         Login {
             connection,
@@ -90,6 +91,7 @@ impl Login {
                 return Ok(self.submit_attempt(broker, attempt, None));
             }
             Claim::Scram(first) => {
+                // The attempt counts as failed until `continue_login` has checked the proof.
                 let attempt = access.attempt(&self.channel, first.user(), Proof::Checked(false));
                 let nonce = scram::hmac(
                     &self.secret.to_le_bytes(),
@@ -183,7 +185,7 @@ impl Login {
         broker: &mut Broker<'_>,
         result: Result<LoginStep, Error>,
     ) -> LoginStep {
-        // No user's name contains a colon.
+        // Throttle under a name that no user can have, since user names contain no colon.
         let attempt =
             broker
                 .access()

@@ -2,7 +2,7 @@
 //!
 //! Both sides introduce themselves with a fresh nonce. A proof is an HMAC over both introductions
 //! and the prover's role, so it is valid on no other connection and in no other direction. A node
-//! proves nothing to its own broker id.
+//! refuses a peer that claims the node's own broker id.
 
 use crate::links::Broker;
 use packhorse_engine::command::Stall;

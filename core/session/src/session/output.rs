@@ -39,7 +39,8 @@ pub struct Output {
     bytes: Vec<u8>,
     written: usize,
     limit: usize,
-    /// While a frame is incomplete: all that follows its body.
+    /// Set while a frame's body is being streamed. It holds the end of that frame and any later
+    /// frames, until the body is complete.
     trailer: Option<Vec<u8>>,
     /// Where each unwritten frame begins, if each must be a WebSocket message of its own.
     boundaries: Option<VecDeque<usize>>,
@@ -105,7 +106,7 @@ impl Output {
         &self.bytes[self.written..boundary.map_or(self.bytes.len(), |end| *end)]
     }
 
-    /// Drops bytes that the socket has taken. Returns whether that has made space.
+    /// Drops bytes that the socket has taken. Returns true if the buffer was full and no longer is.
     pub fn consume(&mut self, count: usize) -> bool {
         let was_full = !self.fill().has_space;
         self.written += count;

@@ -125,8 +125,8 @@ impl PeerLogin {
     ) -> Result<LoginStep, Error> {
         let mut login =
             NodeLogin::new(broker, false).ok_or_else(|| refusal("this broker is in no cluster"))?;
-        // Even an unsuitable node gets the challenge, from which it can tell its operator what is
-        // wrong.
+        // Send the challenge even to a node that will be refused, such as one of another cluster.
+        // It needs this node's introduction to tell its operator what is wrong.
         login.on_introduction(introduction);
 
         let challenge = login.introduction();
@@ -154,8 +154,8 @@ fn login_refused(why: impl std::fmt::Display) -> Stall {
     Stall::new("login-refused", format!("authentication failed: {why}"))
 }
 
-/// Many brokers offer only PLAIN, so a bridge without TLS falls back to it, unless its peer must be
-/// Packhorse.
+/// Returns a bridge's SASL credentials. Many brokers offer only PLAIN, so that is allowed even
+/// without TLS, unless the bridge's protocol requires a Packhorse peer.
 fn credentials(bridge: &Bridge) -> Credentials {
     let mut credentials = Credentials::default();
     let password = bridge

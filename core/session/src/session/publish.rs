@@ -20,7 +20,7 @@ pub enum Body<'a> {
     Large(Bytes),
     /// What was passed to [`Session::upload`].
     Uploaded,
-    /// A body as the client has sent it, and what makes the stored form from it.
+    /// A body as the client has sent it, and the importer that converts it to the stored form.
     Spooled(SpoolReader, Box<Importer>),
 }
 
@@ -55,7 +55,7 @@ pub struct Message<'a> {
 
 /// A change to the large message that a producer is receiving.
 pub enum Upload {
-    /// Begins the message if necessary.
+    /// Adds bytes to the message. The first append begins it.
     Append(Bytes),
     /// Discards the message, if there is one.
     Abort,
@@ -158,7 +158,9 @@ impl Session {
         txn: Option<TxnHandle>,
     ) -> Identity {
         let identity = producer.scope(identity);
-        // A failed commit leaves a dead letter where it is, so the letter needs no new id.
+        // A resent dead letter normally gets a new id, or it would be dropped as a duplicate and
+        // lost. Here a duplicate fails the transaction instead, which leaves the letter in its
+        // queue.
         if txn.is_some() && producer.transacted_duplicates == OnDuplicate::FailTransaction {
             return identity;
         }

@@ -20,7 +20,7 @@ use packhorse_queue::DeliveryKey;
 /// A message that is being sent.
 #[derive(Debug)]
 pub struct Delivery {
-    /// `None` if it is pre-settled.
+    /// The id for settling the delivery, or `None` if it is pre-settled.
     pub id: Option<DeliveryId>,
     /// The transaction that it is acquired in.
     pub txn: Option<(TxnId, TxnHandle)>,
@@ -46,7 +46,8 @@ pub enum Stored<'a> {
 pub enum Unsent {
     /// The protocol cannot carry the message, which is dead-lettered.
     Unconvertible(Error),
-    /// The message is left to other consumers, and this text is logged. It must not be pre-settled.
+    /// The message is too large for this consumer. It is left to others, and this text is logged. A
+    /// sink must not return this for a pre-settled delivery.
     TooLarge(String),
     /// The pump stops, and the front end must close the link.
     Failed,
@@ -124,7 +125,8 @@ pub trait Sink {
 struct Streaming {
     delivery: Delivery,
     download: Download,
-    /// Set while the conversion is ready, but the sink is not.
+    /// The converted message's outline, while it waits for the sink to be ready for
+    /// [`Sink::begin`].
     outline: Option<Outline>,
     /// The next read yields a chunk for the sink.
     has_begun: bool,
@@ -183,6 +185,7 @@ impl Pump {
         };
         broker.delivery_marker().leave();
 
+        // A stopped pump does not count as blocked, because its link is about to close.
         result.unwrap_or(false)
     }
 
@@ -208,6 +211,8 @@ impl Pump {
         Ok(is_blocked)
     }
 
+    /// Handles any answer but a delivery, and sends what is pending. Returns whether the pump is
+    /// blocked.
     fn resume(
         &mut self,
         broker: &mut Broker<'_>,
@@ -239,7 +244,8 @@ impl Pump {
         self.finish_drain(sink);
 
         let is_blocked = self.is_blocked(sink);
-        if self.consumer.set_blocked(is_blocked) || !is_blocked {
+        let has_changed = self.consumer.set_blocked(is_blocked);
+        if has_changed || !is_blocked {
             self.consumer.pass_credit(broker, sink.window());
         }
         Ok(is_blocked)
@@ -303,22 +309,21 @@ impl Pump {
         if let Some(holder) = self.consumer.holder_of(broker, delivery.message.key) {
             delivery.queue = holder.queue;
             delivery.holder = Some(holder);
-            // The other encoders derive an id from the head, so they take it unchanged and use the
-            // holder's clock.
+            // The head's times are on the clock of the node that has the message. Convert them only
+            // for AMQP 1.0: the other encoders derive the message id from the unchanged head, and
+            // use that node's clock themselves.
             if target == Target::Amqp10 {
                 delivery.message.head =
                     holder.localize(delivery.message.head, broker.env().broker_ms);
             }
         }
 
-        let (Content::Body(place), false) = (delivery.message.content, converts_in_chunks) else {
-            return self.announce(
-                broker,
-                txns,
-                delivery,
-                converts_in_chunks || target != Target::Amqp10,
-                sink,
-            );
+        let place = match delivery.message.content {
+            Content::Body(place) if !converts_in_chunks => place,
+            _ => {
+                let is_converted = converts_in_chunks || target != Target::Amqp10;
+                return self.announce(broker, txns, delivery, is_converted, sink);
+            }
         };
 
         if u64::from(place.length) >= S::SHARE_FROM_BYTES && delivery.message.body.is_none() {
@@ -350,7 +355,8 @@ impl Pump {
             }
         };
 
-        // The queue has kept even a pre-settled message, in case the conversion fails.
+        // The queue keeps a pre-settled message that needs conversion, so that it can be
+        // dead-lettered if that fails. The conversion has succeeded, so remove it now.
         if self.consumer.state().subscription.pre_settled {
             self.consumer
                 .end_with(broker, message.key, None, Outcome::Acknowledge);
@@ -423,8 +429,10 @@ impl Pump {
             Ok(Progress::Chunk(chunk)) => {
                 let is_last = !download.has_unread();
                 let sent = sink.append(broker, chunk, is_last);
-                // A pre-settled message is acknowledged only when the sink has passed all of it on.
-                if sent.is_err() || is_last && delivery.id.is_some() {
+                // Ending a pre-settled delivery removes its message, so `continue_streaming` does
+                // that only after the sink has passed on the last chunk.
+                let is_pre_settled = delivery.id.is_none();
+                if sent.is_err() || (is_last && !is_pre_settled) {
                     return self.end_streaming(broker, txns, sent, sink);
                 }
             }
@@ -465,7 +473,8 @@ impl Pump {
         {
             match sink.begin(broker, delivery, &outline) {
                 Ok(false) => *has_begun = true,
-                sent => return self.end_streaming(broker, txns, sent.map(drop), sink),
+                Ok(true) => return self.end_streaming(broker, txns, Ok(()), sink),
+                Err(why) => return self.end_streaming(broker, txns, Err(why), sink),
             }
         }
 
@@ -581,7 +590,8 @@ impl Pump {
             .end_with(broker, key, id, Outcome::Reject { detail });
     }
 
-    /// As `Consumer::take_back`. A large message that is taken back is no longer read.
+    /// Gives all deliveries of a halted consumer back to the queue, and stops reading a large
+    /// message in progress.
     pub fn take_back(&mut self, broker: &mut Broker<'_>, was_seen: &dyn Fn(DeliveryId) -> bool) {
         self.consumer.take_back(broker, was_seen);
         self.has_stale_read |= self.drop_streaming(broker);

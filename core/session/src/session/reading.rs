@@ -10,7 +10,7 @@ const MEMORY_RETRY_MS: u64 = 5;
 
 #[derive(Debug, Default)]
 pub(super) struct Reading {
-    /// The generations of the producers that buffer too much.
+    /// The producers that buffer too much, each identified by its link's `generation`.
     congested: SortedSet<u32>,
     credited_producers: u32,
     /// The connection has published without credit, so only a pause can slow it down.
@@ -38,7 +38,8 @@ impl Reading {
         }
     }
 
-    /// Returns the pause, and when to decide again if no event will say so.
+    /// Returns why reading must pause, if it must. Also returns a time to decide again if the cause
+    /// is a lack of memory, whose end no event announces.
     pub(super) fn decide(
         &mut self,
         broker: &mut Broker<'_>,
@@ -49,8 +50,8 @@ impl Reading {
         let by_broker = lacks_memory
             || broker.is_spooling_behind(connection)
             || !self.congested.is_empty()
-            || self.credited_producers > 0 && broker.pressure().pauses_reading
-            || self.is_uncredited && broker.pauses_connection(connection);
+            || (self.credited_producers > 0 && broker.pressure().pauses_reading)
+            || (self.is_uncredited && broker.pauses_connection(connection));
 
         let pause = if by_broker {
             Some(Pause::Broker)

@@ -27,16 +27,14 @@ impl SplitFrame {
             shortened as usize
         };
 
-        shorten(
-            frame
-                .last_chunk_mut()
-                .expect("the front ends with a length"),
-        );
-        let frame_length = 4 + shorten(
-            frame
-                .first_chunk_mut()
-                .expect("the front starts with a length"),
-        );
+        let inner_length = frame
+            .last_chunk_mut()
+            .expect("the front ends with a length");
+        shorten(inner_length);
+        let outer_length = frame
+            .first_chunk_mut()
+            .expect("the front starts with a length");
+        let frame_length = 4 + shorten(outer_length);
 
         SplitFrame {
             fields_left: frame_length - frame.len(),

@@ -13,13 +13,14 @@ use packhorse_engine::mail::{LinkRef, TxnAnswer, TxnHandle};
 
 /// The front end's links, as far as the end of a transaction affects them.
 pub trait TxnLinks {
-    /// Returns `None` if the link is closed.
+    /// Returns a link's consumer, or `None` if the link is closed.
     fn consumer_end(&mut self, link: LinkRef) -> Option<ConsumerEnd<'_>>;
 
     /// Returns whether a message in the transaction has begun to arrive, but is not complete.
     fn has_partial_delivery(&self, txn: TxnHandle) -> bool;
 
-    /// A delivery of the link is complete, and the peer is owed `settling`.
+    /// Reports that the transaction of one of the link's deliveries has ended. `settling` says what
+    /// to send to the peer.
     fn on_completed(&mut self, link: LinkRef, settling: Settling);
 }
 
@@ -54,7 +55,7 @@ pub enum Unfinished {
 
 /// Something that may conclude a request or a transaction.
 pub enum TxnEvent {
-    /// An answer of a transaction's home.
+    /// An answer from the transaction's coordinator.
     Answer(TxnAnswer),
     /// A control link has closed, which rolls back its active transactions.
     ControlClosed(LinkRef),
