@@ -1,6 +1,8 @@
-//! Other brokers: which to dial, who has connected, and whether each is who it was before. Registry only.
+//! The connections to other brokers: which ones to dial, which have connected, and whether each is
+//! the broker that it was before. This state lives on shard 0, the *registry*.
 //!
-//! Events change the tables and make [`Peers::tick`] due, which then brings the connections in line with them.
+//! Events update the tables and schedule [`Peers::tick`], which then opens and closes connections
+//! to match the tables.
 
 mod admission;
 mod bridges;
@@ -40,8 +42,9 @@ use packhorse_model::{BrokerId, Seed, SortedMap, SortedSet};
 use records::KnownPeer;
 use std::sync::Arc;
 
-/// How long the lanes of a session get to close, and how long during a shutdown.
+/// How long the lanes of an ending session get to close.
 const ENDING_MS: u64 = 5_000;
+/// Replaces [`ENDING_MS`] while the broker shuts down.
 const SHUTDOWN_ENDING_MS: u64 = 1_500;
 /// The reason by which other nodes recognize a graceful shutdown.
 const STOPPING: &str = "the broker is stopping";
@@ -49,6 +52,7 @@ const STOPPING: &str = "the broker is stopping";
 /// The other brokers that this one knows, dials and accepts.
 #[derive(Debug, Default)]
 pub struct Peers {
+    /// The ids of this broker's runs, by which peers detect a copied or restored data directory.
     lineage: Lineage,
     /// Why this broker stays out of its cluster, as of the latest comparison.
     join_conflicts: Vec<String>,
@@ -60,17 +64,19 @@ pub struct Peers {
     removal: removal::Removal,
     remote_bridges: remote_bridges::RemoteBridges,
     users: users::SharedUsers,
-    /// What the lanes were last told.
+    /// The bridges and nodes that were last reported to the lanes.
     defined: Option<Arc<Defined>>,
-    /// What the cluster was last told. `None` outside a cluster.
+    /// The nodes that were last reported to the cluster layer. `None` outside a cluster.
     reported: Option<KnownNodes>,
     connections: SortedMap<SessionRef, Connection>,
     known: SortedMap<BrokerId, KnownPeer>,
     /// Peers whose lanes are being forgotten. They cannot connect meanwhile.
     abandoning: SortedSet<BrokerId>,
-    /// Derives the tokens for peers that are not known. It changes when one is abandoned.
+    /// The key from which the tokens for new peers are derived. It is replaced when a peer is
+    /// abandoned, so that the peer gets a new token and notices.
     token_key: Option<Seed>,
-    /// Peers that may be abandoned although they are connected.
+    /// Peers whose lane state contradicts this broker's. An operator may abandon them even while
+    /// they are connected.
     conflicts: SortedSet<BrokerId>,
     /// The latest refusal of a peer that dialed this broker, and its time.
     refusal: Option<(String, u64)>,
@@ -78,7 +84,8 @@ pub struct Peers {
     /// While draining: the bridges whose queues stay on this node.
     retaining: Arc<[Terms]>,
     stopping: bool,
-    /// Whether this run has logged what a restore keeps from connecting.
+    /// Whether this run has logged the bridges and the cluster that stay disconnected after a
+    /// restore.
     has_checked_restore: bool,
     /// When [`Peers::tick`] is due, in monotonic milliseconds.
     due_ms: Option<u64>,
@@ -99,15 +106,13 @@ impl Peers {
                 }
             }
             PeersMail::CaughtUp(session, is_caught_up) => {
-                self.connections
-                    .entry(session)
-                    .and_modify(|connection| connection.is_caught_up = is_caught_up);
+                if let Some(connection) = self.connections.get_mut(&session) {
+                    connection.is_caught_up = is_caught_up;
+                }
             }
             PeersMail::Quiet(session) => {
-                if let Some(Connection {
-                    stage: Stage::Ending { shards },
-                    ..
-                }) = self.connections.get_mut(&session)
+                if let Some(connection) = self.connections.get_mut(&session)
+                    && let Stage::Ending { shards } = &mut connection.stage
                 {
                     *shards -= 1;
                 }
@@ -115,7 +120,9 @@ impl Peers {
             PeersMail::Closed { session, dial, why } => self.on_closed(cx, session, dial, *why),
             PeersMail::InForce => {}
             PeersMail::Forget(node) => self.forget(cx, node),
-            PeersMail::Conflict(peer) => drop(self.conflicts.insert(peer)),
+            PeersMail::Conflict(peer) => {
+                self.conflicts.insert(peer);
+            }
             PeersMail::BridgeReleased(removal, discarded) => {
                 self.on_bridge_released(cx, &removal, discarded)
             }
@@ -127,8 +134,10 @@ impl Peers {
 
     /// On the registry, handles an event about shared users or the life cycle of nodes.
     pub fn serve(&mut self, cx: &mut Context, service: Service, event: ServiceEvent) {
+        if cx.shard() != REGISTRY {
+            return;
+        }
         match service {
-            _ if cx.shard() != REGISTRY => {}
             Service::Users => self.users.on_event(cx, &event),
             _ => self.on_lifecycle_event(cx, event),
         }
@@ -139,12 +148,14 @@ impl Peers {
         self.due_ms = Some(0);
     }
 
-    /// Returns what a socket that has just connected is for, unless it is no longer wanted.
+    /// Returns the bridge or node that the dial with this token is for, or `None` if the connection
+    /// is no longer wanted.
     pub fn plan(&self, token: u64) -> Option<DialPlan> {
-        self.dials
-            .by_token(token)
-            .filter(|_| !self.stopping)
-            .map(|(_, dial)| dial.plan.clone())
+        if self.stopping {
+            return None;
+        }
+        let (_, dial) = self.dials.by_token(token)?;
+        Some(dial.plan.clone())
     }
 
     /// Records that the dial with this token has failed.
@@ -181,33 +192,48 @@ impl Peers {
         };
         self.plan_dials(cx);
         self.report_defined(cx);
+
         for session in self.select(&|_| true) {
             self.update_connection(cx, session);
         }
         self.compare_bridges(cx);
-        let in_use =
-            SortedSet::from_iter(self.connections.values().filter_map(|c| c.dial.as_ref()));
-        let direct = self
-            .connections
-            .values()
-            .filter(|c| !c.opened.session.is_circuit());
-        let members = SortedSet::from_iter(direct.filter_map(|c| c.opened.member));
-        let next_dial = self.dials.connect(cx, |key, broker| {
-            in_use.contains(&key)
-                || matches!(key, DialKey::Node(_)) && broker.is_some_and(|id| members.contains(&id))
-        });
+        let next_dial = self.start_due_dials(cx);
         let join_deadline = self.update_join(cx);
         self.report_connecting(cx);
+
         self.due_ms = self
             .connections
             .values()
-            .filter_map(|c| c.deadline_ms)
+            .filter_map(|connection| connection.deadline_ms)
             .chain(next_dial)
             .chain(join_deadline)
             .chain(verification_deadline)
             .min();
     }
 
+    /// Dials the bridges and nodes that have no direct connection. Returns when the next attempt is
+    /// due.
+    fn start_due_dials(&mut self, cx: &mut Context) -> Option<u64> {
+        let in_use = SortedSet::from_iter(
+            self.connections
+                .values()
+                .filter_map(|connection| connection.dial.as_ref()),
+        );
+        let direct = self
+            .connections
+            .values()
+            .filter(|connection| !connection.opened.session.is_circuit());
+        let members =
+            SortedSet::from_iter(direct.filter_map(|connection| connection.opened.member));
+
+        let is_connected = |key: &DialKey, broker: Option<BrokerId>| {
+            let is_node = matches!(key, DialKey::Node(_));
+            in_use.contains(&key) || (is_node && broker.is_some_and(|id| members.contains(&id)))
+        };
+        self.dials.connect(cx, is_connected)
+    }
+
+    /// Updates this node's place in its cluster. Returns when readiness must be checked again.
     fn update_life_cycle(&mut self, cx: &mut Context) -> Option<u64> {
         self.update_admission(cx);
         self.update_restore(cx);
@@ -218,6 +244,7 @@ impl Peers {
         self.update_readiness(cx)
     }
 
+    /// Tells the lanes which bridges and nodes exist, if that has changed.
     fn report_defined(&mut self, cx: &mut Context) {
         let met = self
             .known
@@ -225,17 +252,28 @@ impl Peers {
             .filter(|(_, peer)| peer.cluster.is_some())
             .map(|(id, _)| *id);
         let nodes = met.chain(cx.network.other_nodes.iter().map(|node| node.broker));
-        let nodes = SortedSet::from_iter(nodes.filter(|_| cx.network.cluster.is_some()));
+        let nodes = if cx.network.cluster.is_some() {
+            SortedSet::from_iter(nodes)
+        } else {
+            SortedSet::default()
+        };
         let defined = Arc::new(Defined {
             bridges: SortedSet::from_iter(self.bridges.all(cx).keys().cloned()),
             nodes,
         });
-        if self.defined.replace(defined.clone()).as_ref() != Some(&defined) {
+
+        let previous = self.defined.replace(defined.clone());
+        if previous.as_ref() != Some(&defined) {
             cx.outbox.post(Body::Lanes(LanesMail::Defined(defined)));
         }
     }
 
     fn plan_dials(&mut self, cx: &Context) {
+        if self.stopping {
+            self.dials.replace(std::iter::empty());
+            return;
+        }
+
         let mut bridges = self.bridges.all(cx);
         bridges.retain(|_, bridge| {
             bridge.enabled && !self.is_held(bridge) && self.readiness.may_run_bridges()
@@ -244,17 +282,18 @@ impl Peers {
         let bridges = bridges
             .into_values()
             .map(|bridge| (DialPlan::Bridge(bridge.into()), None));
-        let wanted = bridges
-            .chain(self.nodes_to_dial(cx))
-            .filter(|_| !self.stopping);
+        let wanted = bridges.chain(self.nodes_to_dial(cx));
         self.dials.replace(wanted);
     }
 
+    /// Advances a connection that is waiting, and ends one that has timed out or is no longer
+    /// wanted.
     fn update_connection(&mut self, cx: &mut Context, session: SessionRef) {
         self.send_comparison_frames(cx, session);
         let Some(connection) = self.connections.get(&session) else {
             return;
         };
+
         let is_late = connection
             .deadline_ms
             .is_some_and(|deadline| deadline <= cx.now.mono_ms());
@@ -264,7 +303,8 @@ impl Peers {
                 .opened
                 .dial
                 .is_some_and(|token| self.dials.by_token(token).is_none());
-        // A circuit closes its lanes before the sessions that may carry it end.
+        // A circuit is a session that is relayed over other sessions. At a shutdown, those stay
+        // open until the circuit has closed its lanes.
         let may_carry = || {
             self.stopping
                 && self
@@ -272,8 +312,9 @@ impl Peers {
                     .keys()
                     .any(|other| other.is_circuit() && *other > session)
         };
+
         match connection.stage {
-            Stage::Ending { shards } if shards == 0 && !may_carry() || is_late => {
+            Stage::Ending { shards } if (shards == 0 && !may_carry()) || is_late => {
                 self.close(cx, session, self.ending_reason())
             }
             _ if self.stopping || is_dropped => self.end(cx, session),
@@ -334,17 +375,12 @@ impl Peers {
 
     fn on_closed(&mut self, cx: &mut Context, session: SessionRef, dial: Option<u64>, why: Stall) {
         let connection = self.connections.remove(&session);
-        self.note_refusal(
-            cx,
-            connection
-                .as_ref()
-                .is_some_and(|it| it.opened.member.is_some()),
-            &why,
-        );
-        if let Some(node) = connection
+        let member = connection
             .as_ref()
-            .and_then(|connection| connection.opened.member)
-        {
+            .and_then(|connection| connection.opened.member);
+        self.note_refusal(cx, member.is_some(), &why);
+
+        if let Some(node) = member {
             if why.text.starts_with(Stall::BY_PEER) && why.text.ends_with(STOPPING) {
                 cx.outbox.post(Body::Links(LinksMail::NodeStopped(node)));
             }
@@ -352,14 +388,18 @@ impl Peers {
             cx.outbox.post(ClusterMail::Down(session).into());
             self.announce_members(cx);
         }
+
         if let Some(token) = dial {
             return self.dials.fail(cx, token, why);
         }
+
         let Some(connection) = connection else { return };
         if !why.is_refusal() || why.code == "node-removed" {
             let text = format!("{} disconnected: {}", connection.describe(), why.text);
             return cx.outbox.log(Level::Info, session.socket(), text);
         }
+
+        // A refused peer keeps dialing, so the same refusal is logged only once.
         let text = format!("{} is refused: {}", connection.describe(), why.text);
         if self.refusal.as_ref().is_none_or(|(last, _)| *last != text) {
             cx.outbox.log(Level::Warn, session.socket(), text.clone());
@@ -367,6 +407,7 @@ impl Peers {
         self.refusal = Some((text, cx.now.mono_ms()));
     }
 
+    /// Returns the sessions of the connections that match, as a list that does not borrow `self`.
     fn select(&self, wanted: &dyn Fn(&Connection) -> bool) -> Vec<SessionRef> {
         self.connections
             .iter()

@@ -1,7 +1,9 @@
-//! Keeps a broker out of a cluster while merging their definitions could remove messages or lock a user out.
+//! Keeps a broker out of a cluster while merging their definitions could remove messages or lock a
+//! user out.
 //!
-//! An *applicant* is a broker that has served on its own, and now joins. It reads a node's catalog during the handshake,
-//! before either side has recorded the other. After a conflict it closes the connection, and compares again at the next.
+//! An *applicant* is a broker that has served on its own, and now joins. It reads a node's catalog
+//! during the handshake, before either side has recorded the other. After a conflict it closes the
+//! connection, and compares again at the next.
 
 mod differences;
 
@@ -22,11 +24,12 @@ pub(super) const CONFLICT: &str = "definition-conflict";
 const MAX_NAMED: usize = 8;
 const MAX_LOGGED: usize = 1000;
 
-/// The state of one connection.
+/// The progress of comparing catalogs over one connection.
 #[derive(Debug, Default)]
 pub(super) struct Comparison {
-    /// The position that the peer has asked for, and the one to ask it for.
+    /// The catalog position after which the peer has requested a page, until that page is sent.
     to_answer: Option<u64>,
+    /// The position in the peer's catalog after which to request the next page.
     to_ask: Option<u64>,
     overlap: Overlap,
     has_passed: bool,
@@ -39,8 +42,11 @@ impl Comparison {
 }
 
 impl Peers {
-    /// Notes at the start whether this broker brings definitions. Those of a node that has only served while it was
-    /// waiting to join rank below the cluster's, and need no comparison.
+    /// At startup, records whether this broker is new to its cluster and has definitions or users
+    /// of its own, which must be compared before it joins.
+    ///
+    /// Definitions that a node made only while waiting to join do not count, because the cluster's
+    /// override them.
     pub(super) fn note_own_definitions(&mut self, cx: &mut Context) {
         let Some(cluster) = &cx.network.cluster else {
             return;
@@ -52,18 +58,20 @@ impl Peers {
             !self.has_met(cluster)
         };
 
-        let users = cx.access.users().filter(|_| cx.network.shares_users);
-        let has_users = users.is_some_and(|users| {
-            users
-                .iter()
-                .any(|(_, user)| user.id != StoredUsers::FIRST_ADMIN_ID)
-        });
+        let has_users = cx.network.shares_users
+            && cx.access.users().is_some_and(|users| {
+                users
+                    .iter()
+                    .any(|(_, user)| user.id != StoredUsers::FIRST_ADMIN_ID)
+            });
         if is_new && (has_users || cx.catalog.has_deliberate_definitions()) {
             self.facts.set(cx, facts::ALONE, Some(1));
         }
         self.update_admission(cx);
     }
 
+    /// Records whether this broker has served alone, and keeps its catalog apart while it is an
+    /// applicant.
     pub(super) fn update_admission(&mut self, cx: &mut Context) {
         let network = cx.network.clone();
         if let Some(cluster) = &network.cluster {
@@ -99,7 +107,7 @@ impl Peers {
             .hello
             .as_ref()
             .is_some_and(|hello| hello.version >= COMPARISON_VERSION);
-        // Two nodes share their catalog already if only the name of their cluster is new.
+        // A peer from a cluster that was merely renamed already shares this broker's catalog.
         let is_former_peer = self
             .known
             .get(&node)
@@ -114,20 +122,21 @@ impl Peers {
         self.send_comparison_frames(cx, session);
     }
 
-    /// Sends the request and the answer that are due. They wait until this broker's users are in its catalog.
+    /// Sends a pending request for a page of the catalog, and answers the peer's. Both wait until
+    /// this broker's users are in its catalog.
     pub(super) fn send_comparison_frames(&mut self, cx: &mut Context, session: SessionRef) {
         let must_wait = self
             .connections
             .get(&session)
             .is_some_and(|connection| connection.comparison.to_answer.is_some())
             && self.is_catching_up(cx);
-        let Some(connection) = self
-            .connections
-            .get_mut(&session)
-            .filter(|_| cx.catalog.was_in_force())
-        else {
+        let Some(connection) = self.connections.get_mut(&session) else {
             return;
         };
+        if !cx.catalog.was_in_force() {
+            return;
+        }
+
         if let Some(after) = connection.comparison.to_ask.take() {
             send(cx, session, Control::Compare { after });
         }
@@ -155,7 +164,8 @@ impl Peers {
         send(cx, session, answer);
     }
 
-    /// Returns whether this node is still reading the catalog of another, so that its own would show too little.
+    /// Returns whether this node is still reading another node's catalog. Until then its own is
+    /// incomplete, and an applicant could miss a conflict.
     fn is_catching_up(&self, cx: &Context) -> bool {
         let is_unread =
             |node: &Connection| node.is_accepted() && !node.is_caught_up && !node.is_legacy();
@@ -166,11 +176,14 @@ impl Peers {
         !cx.members.is_complete && nodes.any(is_unread)
     }
 
+    /// Returns whether this node has yet to join, and brings no definitions of its own.
     fn is_new_node(&self, cx: &Context) -> bool {
         let is_joining = |cluster| !self.has_met(cluster) && !self.is_first_seed(cluster);
         !self.facts.has(facts::ALONE) && cx.network.cluster.as_ref().is_some_and(is_joining)
     }
 
+    /// Takes in a page of the peer's catalog. After the last page, welcomes the peer or fails with
+    /// the conflicts.
     pub(super) fn on_definitions(
         &mut self,
         cx: &mut Context,
@@ -208,7 +221,9 @@ impl Peers {
         Err(self.refusal_for_conflicts())
     }
 
-    /// A new node would carry conflicting definitions into the cluster.
+    /// Handles a peer that is new itself and has nothing to compare. It is refused while this
+    /// broker has conflicts, because it would copy the conflicting definitions and carry them into
+    /// the cluster.
     pub(super) fn on_new_node(
         &mut self,
         cx: &mut Context,
@@ -223,7 +238,8 @@ impl Peers {
         self.welcome(cx, session)
     }
 
-    /// Prepares the catalog for the merge, when this broker and another node have welcomed each other.
+    /// Prepares the catalog for the merge, when this broker and another node have welcomed each
+    /// other.
     pub(super) fn admit(&mut self, cx: &mut Context, session: SessionRef, node: BrokerId) {
         let Some(connection) = self.connections.get_mut(&session) else {
             return;

@@ -1,4 +1,5 @@
-//! The definitions of bridges: those of the configuration, those that operators added, and which are stopped.
+//! The definitions of bridges: those of the configuration, those that operators added, and which
+//! are stopped.
 
 use super::records::encode_bridge;
 use packhorse_engine::context::Context;
@@ -11,7 +12,7 @@ use packhorse_store::MetaKind;
 #[derive(Debug, Default)]
 pub(super) struct Bridges {
     stored: SortedMap<String, Bridge>,
-    /// Bridges that an operator has started or stopped against their definition.
+    /// Overrides of `Bridge::enabled`, for the bridges that an operator has started or stopped.
     switched: SortedMap<String, bool>,
 }
 
@@ -68,6 +69,7 @@ impl Bridges {
         self.stored.remove(name);
     }
 
+    /// Starts or stops a bridge. An override is stored only if it differs from the definition.
     pub(super) fn switch(&mut self, cx: &mut Context, name: &str, enabled: bool) {
         if self
             .get(cx, name)
@@ -75,6 +77,7 @@ impl Bridges {
         {
             return self.reset_switch(cx, name);
         }
+
         cx.storage.set_meta(
             MetaKind::BridgeSwitch,
             name.encode(),
@@ -83,7 +86,8 @@ impl Bridges {
         self.switched.insert(name.into(), enabled);
     }
 
-    /// Drops what the configuration has made obsolete, so that it does not take effect again after a later change.
+    /// Deletes stored bridges that the configuration file now defines, and overrides that match
+    /// their definition. Otherwise they would take effect again when the file changes.
     pub(super) fn prune(&mut self, cx: &mut Context) {
         let shadowed: Vec<_> = cx
             .network
@@ -97,6 +101,7 @@ impl Bridges {
                 "bridge \"{name}\" is now defined by the configuration file"
             ));
         }
+
         for (name, enabled) in self.switched.clone() {
             if self
                 .get(cx, &name)
@@ -107,7 +112,8 @@ impl Bridges {
         }
     }
 
-    /// Drops the state of bridges that a reload removes. A start without the file keeps it, as it may be a mistake.
+    /// Drops the state of the bridges that are missing from the reloaded configuration, `new`. A
+    /// restart does not do this, because the file may have been left out by mistake.
     pub(super) fn before_reload(&mut self, cx: &mut Context, new: &[Bridge]) {
         let may_be_renamed = new
             .iter()

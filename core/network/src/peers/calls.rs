@@ -52,6 +52,7 @@ impl Peers {
         }
     }
 
+    /// Starts a survey, which passes through all shards to collect the state of their lanes.
     pub(super) fn begin_survey(&self, cx: &mut Context, subject: Subject) {
         let survey = self.survey(cx, 0, subject);
         cx.outbox

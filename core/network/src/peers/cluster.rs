@@ -1,4 +1,5 @@
-//! Discovery. Each node tells its peers whom it is connected to, so a new node needs to reach only one seed.
+//! Discovery. Each node tells its peers whom it is connected to, so a new node needs to reach only
+//! one seed.
 
 use super::connection::{Connection, Stage};
 use super::{Peers, facts, host_port};
@@ -10,20 +11,16 @@ use packhorse_model::BrokerId;
 use std::sync::Arc;
 
 impl Peers {
-    /// Returns the seeds, the nodes that have connected before, and those that peers are connected to.
+    /// Returns the seeds, the nodes that have connected before, and those that peers are connected
+    /// to.
     pub(super) fn nodes_to_dial(&self, cx: &Context) -> Vec<(DialPlan, Option<BrokerId>)> {
-        if self.apart_stall(cx).is_some() {
+        if self.apart_stall(cx).is_some() || self.facts.has(facts::FORGOTTEN) {
             return Vec::new();
         }
-
-        let cluster = cx
-            .network
-            .cluster
-            .clone()
-            .filter(|_| !self.facts.has(facts::FORGOTTEN));
-        let Some(cluster) = cluster.map(Arc::new) else {
+        let Some(cluster) = cx.network.cluster.clone().map(Arc::new) else {
             return Vec::new();
         };
+
         let known = self
             .known_members(&cluster)
             .filter_map(|id| Some((self.known[&id].address.as_ref()?, id)));
@@ -37,6 +34,7 @@ impl Peers {
         let others = others
             .filter(|(_, id)| *id != cx.storage.broker_id())
             .map(|(at, id)| (host_port(at), Some(id)));
+
         let all = cluster
             .seeds
             .iter()
@@ -60,16 +58,17 @@ impl Peers {
     /// Tells all connected nodes about each other.
     pub(super) fn announce_members(&self, cx: &mut Context) {
         let nodes = || {
-            self.connections
-                .values()
-                .filter(|c| c.stage == Stage::Up && c.opened.member.is_some())
-        };
-        let member = |c: &Connection| {
-            Some(Member {
-                broker: c.opened.member?,
-                address: c.advertised_address()?,
+            self.connections.values().filter(|connection| {
+                connection.stage == Stage::Up && connection.opened.member.is_some()
             })
         };
+        let member = |connection: &Connection| {
+            Some(Member {
+                broker: connection.opened.member?,
+                address: connection.advertised_address()?,
+            })
+        };
+
         let frame = Frame::Control(Control::Members(nodes().filter_map(member).collect()));
         for session in nodes().map(|connection| connection.opened.session) {
             cx.outbox.send(session.shard, session.frame(&frame));

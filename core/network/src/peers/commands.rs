@@ -2,6 +2,7 @@
 
 use super::connection::Stage;
 use super::handshake::MAX_PEERS;
+use super::readiness::Waiter;
 use super::records::KnownPeer;
 use super::{DialKey, Peers, bridges, facts, hex, placement};
 use packhorse_catalog::{Change, Kind};
@@ -59,20 +60,16 @@ impl Peers {
                 return Ok(());
             }
             NetworkCommand::CheckReady => {
-                return self
-                    .check_ready(cx)
-                    .map(|()| cx.outbox.reply(id, Reply::Network(NetworkReply::Done)));
+                self.check_ready(cx)?;
+                cx.outbox.reply(id, Reply::Network(NetworkReply::Done));
+                return Ok(());
             }
             NetworkCommand::RemoveNode(name) => {
-                return self.removal.request(
-                    cx,
-                    id,
-                    &name,
-                    self.facts.has(super::facts::FORGOTTEN),
-                );
+                let is_forgotten = self.facts.has(facts::FORGOTTEN);
+                return self.removal.request(cx, id, &name, is_forgotten);
             }
             NetworkCommand::AwaitVerification { has_messages } => {
-                self.readiness.waiters.push((id, has_messages));
+                self.readiness.waiters.push(Waiter { id, has_messages });
                 return Ok(());
             }
             NetworkCommand::BridgeList => Subject::LocalBridges,
@@ -80,21 +77,7 @@ impl Peers {
             NetworkCommand::BridgeGet(name) => Subject::Bridge { name, new: false },
             NetworkCommand::BridgePut(bridge) => self.put_bridge(cx, *bridge)?,
             NetworkCommand::BridgeEnable { name, enabled } => {
-                if !self.has_bridge(cx, &name) {
-                    return Err(no_bridge(&name));
-                }
-                if self.shares_bridges() && bridges::configured(cx, &name).is_none() {
-                    placement::switch(cx, &name, enabled);
-                } else {
-                    self.bridges.switch(cx, &name, enabled);
-                }
-                self.set_started(cx, &name, enabled);
-                self.dials.retry_now();
-                cx.outbox.info(format!(
-                    "bridge \"{name}\" {}",
-                    if enabled { "started" } else { "stopped" }
-                ));
-                Subject::Bridge { name, new: false }
+                self.switch_bridge(cx, name, enabled)?
             }
             NetworkCommand::LaneList(filter) => Subject::Lanes(filter),
             NetworkCommand::Catalog
@@ -106,6 +89,8 @@ impl Peers {
             NetworkCommand::ClusterDrain(draining) => self.drain(cx, draining)?,
             _ => unreachable!("every NetworkCommand has an arm"),
         };
+
+        // The remaining commands reply with a report, for which all shards are surveyed.
         self.update(cx);
         let survey = Body::Lanes(LanesMail::Survey(Box::new(self.survey(cx, id, subject))));
         if is_change {
@@ -114,6 +99,29 @@ impl Peers {
             cx.outbox.post(survey);
         }
         Ok(())
+    }
+
+    fn switch_bridge(
+        &mut self,
+        cx: &mut Context,
+        name: String,
+        enabled: bool,
+    ) -> Result<Subject, Refusal> {
+        if !self.has_bridge(cx, &name) {
+            return Err(no_bridge(&name));
+        }
+
+        if self.shares_bridges() && bridges::configured(cx, &name).is_none() {
+            placement::switch(cx, &name, enabled);
+        } else {
+            self.bridges.switch(cx, &name, enabled);
+        }
+        self.set_started(cx, &name, enabled);
+        self.dials.retry_now();
+
+        let action = if enabled { "started" } else { "stopped" };
+        cx.outbox.info(format!("bridge \"{name}\" {action}"));
+        Ok(Subject::Bridge { name, new: false })
     }
 
     fn configure(
@@ -125,20 +133,24 @@ impl Peers {
         options
             .check()
             .map_err(|error| invalid("invalid-setting", error.to_string()))?;
-        let identity = |of: &NetworkOptions| {
-            of.cluster
-                .clone()
-                .map(|c| (c.name, c.secret, c.advertise, c.tls))
+
+        // Sessions to other nodes were established with these settings, and end if one changes.
+        let identity = |options: &NetworkOptions| {
+            let cluster = options.cluster.clone()?;
+            Some((cluster.name, cluster.secret, cluster.advertise, cluster.tls))
         };
         if identity(&options) != identity(&cx.network) {
-            self.select(&|c| c.opened.member.is_some())
-                .into_iter()
-                .for_each(|session| self.end(cx, session));
+            for session in self.select(&|connection| connection.opened.member.is_some()) {
+                self.end(cx, session);
+            }
         }
-        if options.cluster.as_ref().map(|c| &c.name) != cx.network.cluster.as_ref().map(|c| &c.name)
-        {
+
+        let old_name = cx.network.cluster.as_ref().map(|cluster| &cluster.name);
+        let new_name = options.cluster.as_ref().map(|cluster| &cluster.name);
+        if new_name != old_name {
             self.set_draining(cx, false);
         }
+
         self.bridges.before_reload(cx, &options.bridges);
         let options = Arc::new(options);
         cx.outbox
@@ -152,13 +164,16 @@ impl Peers {
             .check()
             .map_err(|error| invalid("invalid-bridge", error.to_string()))?;
         check_not_configured(cx, &bridge.name)?;
-        let (name, new) = (bridge.name.clone(), !self.has_bridge(cx, &bridge.name));
+
+        let name = bridge.name.clone();
+        let new = !self.has_bridge(cx, &name);
         if new && self.bridges.len().max(placement::list(cx, None).len()) >= MAX_PEERS {
             return Err(conflict(
                 "bridge-limit",
                 format!("a broker has at most {MAX_PEERS} bridges; remove one first"),
             ));
         }
+
         cx.outbox.info(format!(
             "bridge \"{name}\" to {} {}",
             bridge.peer,
@@ -184,7 +199,11 @@ impl Peers {
             return Err(no_bridge(&name));
         }
         check_not_configured(cx, &name)?;
-        let is_peer = |peer: &KnownPeer| matches!(&peer.bridge, Some((bridge, true)) if bridge.as_str() == name);
+
+        let is_peer = |peer: &KnownPeer| match &peer.bridge {
+            Some((bridge, is_local)) => *is_local && bridge.as_str() == name,
+            None => false,
+        };
         let peers = self
             .known
             .iter()
@@ -202,6 +221,7 @@ impl Peers {
         Ok(())
     }
 
+    /// Completes the removal of a bridge, after the lanes have released it.
     pub(super) fn on_bridge_released(
         &mut self,
         cx: &mut Context,
@@ -213,6 +233,7 @@ impl Peers {
         self.set_started(cx, &removal.name, false);
         cx.outbox
             .info(format!("bridge \"{}\" removed", removal.name));
+
         let reply = if removal.force {
             NetworkReply::Discarded(discarded)
         } else {
@@ -235,23 +256,29 @@ impl Peers {
     }
 
     pub(super) fn set_draining(&mut self, cx: &mut Context, draining: bool) {
-        self.removal.departure.take_if(|_| !draining);
-        if std::mem::replace(&mut self.draining, draining) != draining {
-            cx.outbox.info(
-                if draining {
-                    "draining: all messages move to other nodes"
-                } else {
-                    "drain canceled"
-                }
-                .into(),
-            );
-            self.compare_bridges(cx);
-            cx.outbox
-                .send_to_all(|| Body::Lanes(LanesMail::Draining(draining)));
+        if !draining {
+            self.removal.departure = None;
         }
+        if self.draining == draining {
+            return;
+        }
+        self.draining = draining;
+
+        let text = if draining {
+            "draining: all messages move to other nodes"
+        } else {
+            "drain canceled"
+        };
+        cx.outbox.info(text.into());
+        self.compare_bridges(cx);
+        cx.outbox
+            .send_to_all(|| Body::Lanes(LanesMail::Draining(draining)));
     }
 
-    /// A name may match several peers, for example a lost node and its replacement. Connected ones are left alone.
+    /// Abandons the peer with this node name, bridge name or broker id.
+    ///
+    /// A name may match several peers, such as a lost node and its replacement. Connected peers are
+    /// skipped unless their lanes are in conflict, and exactly one peer must remain.
     fn abandon_named(&mut self, cx: &mut Context, id: u64, name: &str) -> Result<(), Refusal> {
         let by_id = parse_hex(name);
         let by_bridge = self
@@ -274,11 +301,11 @@ impl Peers {
             );
             return Err(missing("peer-not-found", detail));
         }
+
         peers.retain(|peer| {
-            let is_up = self
-                .connections
-                .values()
-                .any(|c| c.stage == Stage::Up && c.peer() == Some(*peer));
+            let is_up = self.connections.values().any(|connection| {
+                connection.stage == Stage::Up && connection.peer() == Some(*peer)
+            });
             (!is_up || self.conflicts.contains(peer)) && !self.abandoning.contains(peer)
         });
         if peers.is_empty() {
@@ -287,6 +314,7 @@ impl Peers {
             );
             return Err(conflict("peer-connected", detail));
         }
+
         let [peer] = peers[..] else {
             let ids: Vec<_> = peers.iter().take(20).map(|peer| hex(*peer)).collect();
             let detail = format!(
@@ -300,8 +328,10 @@ impl Peers {
         Ok(())
     }
 
+    /// Closes the connections to a peer, and makes all shards forget their lanes to it. A session
+    /// whose handshake caused this stays open.
     pub(super) fn abandon(&mut self, cx: &mut Context, peer: BrokerId, cause: AbandonCause) {
-        for session in self.select(&|c| c.peer() == Some(peer)) {
+        for session in self.select(&|connection| connection.peer() == Some(peer)) {
             if !matches!(cause, AbandonCause::NewToken(kept, _) if kept == session) {
                 self.close(
                     cx,
@@ -310,6 +340,7 @@ impl Peers {
                 );
             }
         }
+
         self.abandoning.insert(peer);
         cx.outbox
             .post(Body::Lanes(LanesMail::Abandon(Box::new(Abandonment {
@@ -320,9 +351,12 @@ impl Peers {
             }))));
     }
 
+    /// Continues the command or handshake that abandoned a peer, once all shards have forgotten its
+    /// lanes.
     pub(super) fn on_abandoned(&mut self, cx: &mut Context, done: &Abandonment) {
         self.abandoning.remove(&done.peer);
         self.conflicts.remove(&done.peer);
+
         match done.cause {
             AbandonCause::Command(id) => {
                 if let Some(known) = self.known.remove(&done.peer) {
@@ -337,8 +371,13 @@ impl Peers {
                         if id.is_some() { "abandoned" } else { "removed" }
                     ));
                 }
-                (self.token_key, self.refusal) = (None, None);
+
+                self.token_key = None;
+                self.refusal = None;
                 self.dials.retry_now();
+
+                // Without a command, the node's removal came from the catalog, which
+                // `on_node_defined` has put on hold.
                 let Some(id) = id else {
                     return cx.catalog.release();
                 };
@@ -355,8 +394,9 @@ impl Peers {
                 if let Some(known) = self.known.get_mut(&done.peer) {
                     known.peer_token = token;
                 }
-                self.try_accept(cx, session)
-                    .unwrap_or_else(|why| self.close(cx, session, why));
+                if let Err(why) = self.try_accept(cx, session) {
+                    self.close(cx, session, why);
+                }
             }
         }
     }
@@ -374,12 +414,13 @@ pub(super) fn reply_when_replicated(cx: &mut Context, id: u64, reply: NetworkRep
 }
 
 fn check_not_configured(cx: &Context, name: &str) -> Result<(), Refusal> {
-    let detail = || {
-        format!(
-            "bridge \"{name}\" is defined in the configuration file; change it there and reload"
-        )
-    };
-    bridges::configured(cx, name).map_or(Ok(()), |_| Err(conflict("bridge-in-config", detail())))
+    if bridges::configured(cx, name).is_none() {
+        return Ok(());
+    }
+    let detail = format!(
+        "bridge \"{name}\" is defined in the configuration file; change it there and reload"
+    );
+    Err(conflict("bridge-in-config", detail))
 }
 
 pub(super) fn no_bridge(name: &str) -> Refusal {

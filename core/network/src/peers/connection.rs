@@ -12,19 +12,32 @@ use std::sync::Arc;
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Stage {
     AwaitingHello,
+    /// The peer has dialed a bridge, and must send its token before this broker reveals its own.
     AwaitingToken,
     /// Another incarnation of the peer is connected, and has been pinged.
     Contested,
     /// This broker reads the peer's definitions before it joins.
     Comparing,
-    /// This token was sent.
+    /// This broker has sent `Welcome` with the given token.
     Welcomed(u64),
     AwaitingReady,
     Up,
-    /// So many shards have not closed their lanes yet.
+    /// The session is closing its lanes.
     Ending {
+        /// The number of shards that still have open lanes.
         shards: u16,
     },
+}
+
+/// Decides which of two duplicate connections is kept. The fields are compared in order, and both
+/// brokers get the same result.
+#[derive(Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub(super) struct Rank {
+    /// The connection is not relayed through a third node.
+    is_direct: bool,
+    is_dialed_by_lower_id: bool,
+    /// The number of the dialer's attempt, so that the newer connection wins.
+    serial: u64,
 }
 
 #[derive(Debug)]
@@ -35,12 +48,13 @@ pub(super) struct Connection {
     pub(super) deadline_ms: Option<u64>,
     /// The nodes that the peer is connected to.
     pub(super) members: Vec<Member>,
-    /// Known once a node has sent its subscriptions.
+    /// How far the node has got in joining the cluster. Known once it has sent its subscriptions.
     pub(super) standing: Option<Standing>,
     /// Whether the node's definitions are in force here.
     pub(super) is_caught_up: bool,
-    /// The hashes of the node's static bridges, and those that it was last sent.
+    /// The hashes of the peer's static bridges.
     pub(super) bridges: Vec<u64>,
+    /// The hashes of this node's static bridges, as last sent to the peer.
     pub(super) sent_bridges: Vec<u64>,
     pub(super) terms: Option<Terms>,
     pub(super) hello: Option<Box<Hello>>,
@@ -53,15 +67,13 @@ impl Connection {
         self.hello.as_ref().map(|hello| hello.broker)
     }
 
-    /// Returns the user of a bridge that the peer has dialed, which is empty for a guest.
+    /// If the peer has dialed a bridge to this broker, returns the user that it logged in as. A
+    /// guest's name is empty.
     pub(super) fn login(&self) -> Option<&str> {
-        let Opened {
-            dial,
-            member,
-            principal,
-            ..
-        } = &self.opened;
-        (dial.is_none() && member.is_none()).then(|| principal.user().map_or("", |user| user))
+        if self.opened.dial.is_some() || self.opened.member.is_some() {
+            return None;
+        }
+        Some(self.opened.principal.user().map_or("", |user| user))
     }
 
     /// Returns whether the peer's version has no catalog.
@@ -71,10 +83,14 @@ impl Connection {
             .is_none_or(|hello| hello.version < CATALOG_VERSION)
     }
 
-    /// Returns the node's standing, once its subscriptions and definitions have arrived.
+    /// Returns how far the node has got in joining, once its subscriptions and definitions have
+    /// arrived.
     pub(super) fn heard(&self) -> Option<Standing> {
-        self.standing
-            .filter(|_| self.is_caught_up || self.is_legacy())
+        if self.is_caught_up || self.is_legacy() {
+            self.standing
+        } else {
+            None
+        }
     }
 
     pub(super) fn is_accepted(&self) -> bool {
@@ -88,6 +104,7 @@ impl Connection {
         self.hello.as_ref().map(|hello| hello.lineage.current())
     }
 
+    /// Returns the name that the peer gave itself, made safe for logs.
     pub(super) fn node(&self) -> String {
         let name = self
             .hello
@@ -109,15 +126,16 @@ impl Connection {
             .trim_matches(['[', ']'])
     }
 
+    /// Returns the address at which the peer can be dialed. If it advertises no host, that of the
+    /// socket is used, which a relayed connection does not have.
     pub(super) fn advertised_address(&self) -> Option<(String, u16)> {
         let (host, port) = self.hello.as_ref()?.address.as_ref()?;
         if host.is_empty() && self.opened.session.is_circuit() {
             return None;
         }
-        Some((
-            if host.is_empty() { self.host() } else { host }.into(),
-            *port,
-        ))
+
+        let host = if host.is_empty() { self.host() } else { host };
+        Some((host.into(), *port))
     }
 
     pub(super) fn describe(&self) -> String {
@@ -131,31 +149,33 @@ impl Connection {
         }
     }
 
-    /// Returns whether both connections are to the same peer, for the same bridge or for the cluster.
+    /// Returns whether both connections are to the same peer, for the same bridge or for the
+    /// cluster.
     pub(super) fn duplicates(&self, other: &Connection) -> bool {
-        let purpose = |c: &Connection| {
-            c.terms
-                .as_ref()?
-                .bridge
-                .clone()
-                .map(|name| (name, c.opened.dial.is_some()))
+        let purpose = |connection: &Connection| {
+            let bridge = connection.terms.as_ref()?.bridge.clone()?;
+            let is_dialed_here = connection.opened.dial.is_some();
+            Some((bridge, is_dialed_here))
         };
         self.peer() == other.peer() && purpose(self) == purpose(other)
     }
 
-    /// Of duplicate connections, both sides keep the highest: the newest socket that the lower broker id dialed.
-    pub(super) fn rank(&self, own: BrokerId) -> (bool, bool, u64) {
+    /// Returns the connection's rank among its duplicates, of which the highest is kept.
+    pub(super) fn rank(&self, own: BrokerId) -> Rank {
         let serial = self
             .opened
             .dial
             .or(self.hello.as_ref().map(|hello| hello.serial));
-        (
-            !self.opened.session.is_circuit(),
-            self.opened.dial.is_some() == (Some(own) < self.peer()),
-            serial.unwrap_or(0),
-        )
+        let is_dialed_here = self.opened.dial.is_some();
+        let has_lower_id = Some(own) < self.peer();
+        Rank {
+            is_direct: !self.opened.session.is_circuit(),
+            is_dialed_by_lower_id: is_dialed_here == has_lower_id,
+            serial: serial.unwrap_or(0),
+        }
     }
 
+    /// Describes the accepted connection for the lanes.
     pub(super) fn session(&self, peer: BrokerId) -> Arc<Session> {
         let terms = self
             .terms
@@ -168,27 +188,17 @@ impl Connection {
             bridge: terms.bridge.clone(),
             is_local,
         });
-        let Opened {
-            session,
-            principal,
-            plain,
-            member,
-            ..
-        } = &self.opened;
+
+        let lane_version = self.hello.as_ref().map_or(0, |hello| hello.version);
         Arc::new(Session {
-            id: *session,
+            id: self.opened.session,
             label,
             terms,
-            principal: principal.clone(),
-            plain: plain.is_some(),
-            reports_standing: member
-                .and(self.hello.as_ref())
-                .is_some_and(|hello| hello.version >= STANDING_VERSION),
-            lane_version: self.hello.as_ref().map_or(0, |hello| hello.version),
-            carries_topics: self
-                .hello
-                .as_ref()
-                .is_some_and(|hello| hello.version >= TOPICS_VERSION),
+            principal: self.opened.principal.clone(),
+            plain: self.opened.plain.is_some(),
+            reports_standing: self.opened.member.is_some() && lane_version >= STANDING_VERSION,
+            lane_version,
+            carries_topics: lane_version >= TOPICS_VERSION,
             address: self.opened.address.to_string(),
         })
     }

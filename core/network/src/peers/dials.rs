@@ -10,7 +10,8 @@ use std::fmt;
 
 const FIRST_RETRY_MS: u64 = 100;
 const MAX_RETRY_MS: u64 = 3_000;
-/// A refusal usually lasts until an operator acts, and the peer logs each attempt.
+/// The longest delay after a refusal. It exceeds [`MAX_RETRY_MS`] because a refusal usually lasts
+/// until an operator acts, and the peer logs each attempt.
 const MAX_REFUSED_RETRY_MS: u64 = 10_000;
 
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -22,7 +23,7 @@ pub(super) enum DialKey {
 #[derive(Debug)]
 pub(super) struct Dial {
     pub(super) plan: DialPlan,
-    /// The attempt or connection in progress.
+    /// Identifies the attempt or connection in progress.
     token: Option<u64>,
     retry_at_ms: u64,
     pub(super) failures: u32,
@@ -30,6 +31,7 @@ pub(super) struct Dial {
     pub(super) stall: Option<Stall>,
     /// Who is at the address, as far as is known.
     pub(super) broker: Option<BrokerId>,
+    /// The peer's name and the protocol of the latest successful connection.
     pub(super) peer: Option<(String, BridgeProtocol)>,
     pub(super) connects: u64,
 }
@@ -48,14 +50,21 @@ impl Dial {
         }
     }
 
-    /// Returns whether the address is a seed that led to this node. It is still retried, but quietly: behind a load
-    /// balancer or a shared name it may lead to another node next time.
+    /// Returns whether the address is a seed that led to this node. It is still retried, but
+    /// quietly: behind a load balancer or a shared name it may lead to another node next time.
     pub(super) fn is_own_seed(&self) -> bool {
-        matches!((&self.plan, &self.stall), (DialPlan::Node(..), Some(stall)) if stall.code == "self-connection")
+        let is_node = matches!(self.plan, DialPlan::Node(..));
+        is_node
+            && self
+                .stall
+                .as_ref()
+                .is_some_and(|stall| stall.code == "self-connection")
     }
 
     pub(super) fn succeed(&mut self, peer: String, protocol: BridgeProtocol) {
-        (self.failures, self.stall, self.peer) = (0, None, Some((peer, protocol)));
+        self.failures = 0;
+        self.stall = None;
+        self.peer = Some((peer, protocol));
         self.connects += 1;
     }
 }
@@ -96,7 +105,8 @@ impl Dials {
             .find(|dial| dial.token == Some(token))
     }
 
-    /// Sets what to dial, each with the broker that is expected there. A changed plan starts over.
+    /// Replaces the set of dials. Each plan comes with the broker that is expected at its address.
+    /// A dial keeps its state only if its plan is unchanged.
     pub(super) fn replace(&mut self, wanted: impl Iterator<Item = (DialPlan, Option<BrokerId>)>) {
         let mut old = std::mem::take(&mut self.dials);
         for (plan, broker) in wanted {
@@ -113,7 +123,8 @@ impl Dials {
         }
     }
 
-    /// Starts the attempts that are due, except to peers that are connected. Returns the time of the next one.
+    /// Starts the attempts that are due, except to peers that are connected. Returns the time of
+    /// the next one.
     pub(super) fn connect(
         &mut self,
         cx: &mut Context,
@@ -128,6 +139,7 @@ impl Dials {
                 next = Some(dial.retry_at_ms.min(next.unwrap_or(u64::MAX)));
                 continue;
             }
+
             let (address, tls) = match &dial.plan {
                 DialPlan::Bridge(bridge) => (bridge.peer.clone(), bridge.tls.clone()),
                 DialPlan::Node(address, cluster) => (address.clone(), cluster.tls.clone()),
@@ -148,14 +160,18 @@ impl Dials {
         let Some(dial) = self.by_token_mut(token) else {
             return;
         };
+
         let max_ms = if why.is_refusal() {
             MAX_REFUSED_RETRY_MS
         } else {
             MAX_RETRY_MS
         };
         let delay_ms = (FIRST_RETRY_MS << dial.failures.min(10)).min(max_ms);
-        dial.retry_at_ms = cx.now.mono_ms() + delay_ms - cx.random() % (delay_ms / 2);
-        (dial.token, dial.failures) = (None, dial.failures.saturating_add(1));
+        let jitter_ms = cx.random() % (delay_ms / 2);
+        dial.retry_at_ms = cx.now.mono_ms() + delay_ms - jitter_ms;
+        dial.token = None;
+        dial.failures = dial.failures.saturating_add(1);
+
         let is_repeated = dial
             .stall
             .replace(why.clone())
@@ -172,8 +188,9 @@ impl Dials {
 
     /// Makes all attempts due, after an operator has removed the cause of a refusal.
     pub(super) fn retry_now(&mut self) {
-        self.dials
-            .values_mut()
-            .for_each(|dial| (dial.retry_at_ms, dial.failures) = (0, 0));
+        for dial in self.dials.values_mut() {
+            dial.retry_at_ms = 0;
+            dial.failures = 0;
+        }
     }
 }

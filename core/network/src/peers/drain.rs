@@ -1,5 +1,5 @@
-//! A static bridge forwards only its own node's messages. So a draining node keeps the queues of a bridge that the
-//! other nodes lack, until the bridge has delivered their messages.
+//! A static bridge forwards only its own node's messages. So a draining node keeps the queues of a
+//! bridge that the other nodes lack, until the bridge has delivered their messages.
 
 use super::connection::Stage;
 use super::{Peers, bridges};
@@ -12,37 +12,27 @@ use packhorse_lane::wire::{Control, Frame, STANDING_VERSION, Wire};
 use std::sync::Arc;
 
 /// Bridges with the same hash take the same queues to the same address.
-fn hash(
-    Bridge {
-        peer,
-        include,
-        exclude,
-        ..
-    }: &Bridge,
-) -> u64 {
-    stable_hash(
-        &(
-            (peer.host.as_str(), peer.port),
-            (include.clone(), exclude.clone()),
-        )
-            .encode(),
-    )
+fn hash(bridge: &Bridge) -> u64 {
+    let address = (bridge.peer.host.as_str(), bridge.peer.port);
+    let patterns = (bridge.include.clone(), bridge.exclude.clone());
+    stable_hash(&(address, patterns).encode())
 }
 
 impl Peers {
-    /// Tells the other nodes about this node's bridges, and the lanes which queues must stay.
+    /// Tells the other nodes which static bridges this node has. During a drain, also tells the
+    /// lanes which queues must stay here because another node lacks their bridge.
     pub(super) fn compare_bridges(&mut self, cx: &mut Context) {
         let mut own = self.bridges.all(cx);
         own.retain(|_, bridge| {
             bridge.mode == BridgeMode::Static && bridge.direction != BridgeDirection::Pull
         });
-        let (hashes, mut shared): (Vec<_>, _) =
-            (own.values().map(hash).collect(), vec![true; own.len()]);
-        for node in self
-            .connections
-            .values_mut()
-            .filter(|c| c.stage == Stage::Up && c.opened.member.is_some())
-        {
+        let hashes: Vec<_> = own.values().map(hash).collect();
+
+        // For each of these bridges: whether all connected nodes have it too.
+        let mut shared = vec![true; own.len()];
+        for node in self.connections.values_mut().filter(|connection| {
+            connection.stage == Stage::Up && connection.opened.member.is_some()
+        }) {
             if node.sent_bridges != hashes
                 && node
                     .hello
@@ -56,17 +46,18 @@ impl Peers {
                     session.frame(&Frame::Control(Control::Bridges(hashes.clone()))),
                 );
             }
-            shared
-                .iter_mut()
-                .zip(&hashes)
-                .for_each(|(is_shared, hash)| *is_shared &= node.bridges.contains(hash));
+            for (is_shared, hash) in shared.iter_mut().zip(&hashes) {
+                *is_shared &= node.bridges.contains(hash);
+            }
         }
+
         let lacking = own
             .values()
             .zip(shared)
             .filter(|(_, is_shared)| self.draining && !is_shared)
             .map(|(bridge, _)| bridge);
-        // What a working two-way bridge leaves here has come from its peer, and can only go to another node.
+        // A connected two-way bridge retains nothing. The messages that it leaves here came from
+        // its peer and cannot go back, so they must move to another node.
         let retains = |bridge: &&Bridge| {
             bridge.direction == BridgeDirection::Push
                 || self.bridge_state(bridge).0 != LinkState::Up

@@ -1,4 +1,5 @@
-//! What a node remembers about its own place in the cluster, and what the catalog says about that of any node.
+//! *Facts* are small named values that a node stores about its own membership in the cluster.
+//! *Marks* are catalog records that tell all nodes that one of them is draining or removed.
 
 use packhorse_catalog::Kind;
 use packhorse_engine::context::Context;
@@ -7,11 +8,12 @@ use packhorse_lane::wire::Wire;
 use packhorse_model::{BrokerId, SortedMap};
 use packhorse_store::MetaKind;
 
-/// The node has left. `shell/sql/src/other_nodes.rs` reads this key.
+/// This node was removed from its cluster. `shell/sql/src/other_nodes.rs` reads this key.
 pub(super) const REMOVED: &str = "removed";
-/// Another node has stored the removal.
+/// Another node has stored this node's removal, so this node no longer connects to announce it.
 pub(super) const FORGOTTEN: &str = "forgotten";
-/// The broker has served on its own, and no node has accepted it since. `shell/sql` reads this key too.
+/// The broker has served on its own, and no node has accepted it since. `shell/sql` reads this key
+/// too.
 pub(super) const ALONE: &str = "alone";
 /// Another node has refused this data directory as a copy.
 pub(super) const COPY: &str = "copy";
@@ -47,12 +49,8 @@ impl Facts {
 
     /// Removes the facts that begin with `prefix`, and adds one for `value`.
     pub(super) fn replace(&mut self, cx: &mut Context, prefix: &str, value: Option<&str>) {
-        for name in Vec::from_iter(
-            self.0
-                .keys()
-                .filter(|name| name.starts_with(prefix))
-                .cloned(),
-        ) {
+        let names = self.0.keys().filter(|name| name.starts_with(prefix));
+        for name in Vec::from_iter(names.cloned()) {
             self.set(cx, &name, None);
         }
         if let Some(value) = value {
@@ -60,6 +58,7 @@ impl Facts {
         }
     }
 
+    /// Sets a fact, or removes it if `value` is `None`. Only a change is written to the store.
     pub(super) fn set(&mut self, cx: &mut Context, name: &str, value: Option<u16>) {
         if self.0.remove(name) != value {
             cx.storage.set_meta(
@@ -68,10 +67,13 @@ impl Facts {
                 value.map(|value| value.encode()),
             );
         }
-        self.0.extend(value.map(|value| (name.into(), value)));
+        if let Some(value) = value {
+            self.0.insert(name.into(), value);
+        }
     }
 }
 
+/// Returns the name of the catalog record that marks `node`.
 pub(super) fn mark(prefix: &str, node: BrokerId) -> String {
     format!("{prefix}{}", hex(node))
 }

@@ -1,5 +1,10 @@
-//! The start of a session. Each side sends `Hello`, answers the other's with `Welcome`, records the peer, and says
-//! `Ready` when that is durable. The side that was dialed reveals its token only after it has checked the other's.
+//! The start of a session. Each side sends `Hello`, answers the other's with `Welcome`, records the
+//! peer, and says `Ready` when that is durable. The side that was dialed reveals its token only
+//! after it has checked the other's.
+//!
+//! A *token* is a number that a broker gives a peer when they first meet, and repeats in each later
+//! handshake. A changed token shows that the broker has abandoned the peer. An *incarnation* is the
+//! id of one run of a broker.
 
 use super::connection::{Connection, Stage};
 use super::dials::DialKey;
@@ -23,12 +28,13 @@ use std::hash::BuildHasher;
 const HANDSHAKE_MS: u64 = 30_000;
 /// How long a connected broker has to show that it is alive, when another run with its id connects.
 const CONTEST_MS: u64 = 5_000;
-/// Copies that are remembered per peer.
+/// How many incarnations of a peer are remembered as having run on a copy of its data directory.
 const MAX_COPIES: usize = 64;
 /// Limit on known peers and on connections. Beyond it, bridges that peers dial are refused.
 pub(super) const MAX_PEERS: usize = 4096;
 
-/// Sends a frame once this run's incarnation, and all else so far, is durable.
+/// Sends a control frame once all earlier writes are durable, so that the peer never learns of an
+/// incarnation that a crash could erase.
 pub(super) fn send(cx: &mut Context, session: SessionRef, control: Control) {
     cx.send_when_durable(session.shard, session.frame(&Frame::Control(control)));
 }
@@ -54,13 +60,15 @@ pub(super) fn removed() -> Stall {
 
 impl Peers {
     pub(super) fn on_opened(&mut self, cx: &mut Context, opened: Opened) {
-        let (session, is_plain) = (opened.session, opened.plain.is_some());
+        let session = opened.session;
+        let is_plain = opened.plain.is_some();
         let dial = opened.dial.and_then(|token| self.dials.by_token(token));
         let is_dropped = opened.dial.is_some() && dial.is_none();
         let terms = match dial.map(|(_, dial)| &dial.plan) {
             Some(DialPlan::Bridge(bridge)) => Some(bridges::terms(bridge)),
             _ => opened.member.map(|_| cluster_terms()),
         };
+
         let connection = Connection {
             opened,
             dial: dial.map(|(key, _)| key.clone()),
@@ -81,6 +89,7 @@ impl Peers {
             comparison: Default::default(),
         };
         self.connections.insert(session, connection);
+
         if is_dropped {
             self.end(cx, session);
         } else if self.connections.len() > MAX_PEERS && self.connections[&session].login().is_some()
@@ -100,7 +109,8 @@ impl Peers {
         }
     }
 
-    /// A plain peer has no broker id, so the bridge's name gives it one.
+    /// Accepts a plain AMQP peer without a handshake. It has no broker id, so one is derived from
+    /// the bridge's name.
     fn accept_plain(&mut self, cx: &mut Context, session: SessionRef) {
         let connection = &self.connections[&session];
         let Some(DialKey::Bridge(name)) = &connection.dial else {
@@ -119,30 +129,34 @@ impl Peers {
             cx.storage
                 .set_meta(MetaKind::Lineage, Vec::new(), Some(self.lineage.encode()));
         }
+
+        // Nodes of a cluster exchange their addresses. A bridge sends its terms instead.
         let Connection { opened, terms, .. } = &self.connections[&session];
-        let cluster = cx
-            .network
-            .cluster
-            .as_ref()
-            .filter(|_| opened.member.is_some());
+        let is_node = opened.member.is_some();
+        let advertised = match &cx.network.cluster {
+            Some(cluster) if is_node => cluster.advertise.clone(),
+            _ => None,
+        };
         let hello = Hello {
             version: VERSION,
             broker: cx.storage.broker_id(),
             lineage: self.lineage.clone(),
             node: cx.config.broker_name.clone(),
             serial: opened.dial.unwrap_or(0),
-            address: cluster
-                .and_then(|cluster| cluster.advertise.clone())
-                .map(|at| (at.host, at.port)),
-            terms: terms.clone().filter(|_| opened.member.is_none()),
+            address: advertised.map(|address| (address.host, address.port)),
+            terms: if is_node { None } else { terms.clone() },
         };
         send(cx, session, Control::Hello(Box::new(hello)));
     }
 
+    /// Handles a control frame. Closes the connection if the frame is unexpected or the peer is
+    /// refused.
     pub(super) fn on_control(&mut self, cx: &mut Context, session: SessionRef, control: Control) {
         let Some(connection) = self.connections.get_mut(&session) else {
             return;
         };
+        let is_node = connection.opened.member.is_some();
+
         let result = match control {
             Control::Hello(hello) if connection.stage == Stage::AwaitingHello => {
                 self.on_hello(cx, session, hello)
@@ -157,23 +171,21 @@ impl Peers {
                     self.try_accept(cx, session)
                 }
             }
-            Control::Members(members)
-                if connection.opened.member.is_some() && members.len() <= MAX_PEERS =>
-            {
-                return connection.members = members;
+            Control::Members(members) if is_node && members.len() <= MAX_PEERS => {
+                connection.members = members;
+                Ok(())
             }
-            Control::Bridges(hashes) if connection.opened.member.is_some() => {
-                return connection.bridges = hashes;
+            Control::Bridges(hashes) if is_node => {
+                connection.bridges = hashes;
+                Ok(())
             }
-            Control::Cluster(frame)
-                if connection.opened.member.is_some() && connection.is_accepted() =>
-            {
-                return cx.outbox.post(ClusterMail::Frame(session, *frame).into());
+            Control::Cluster(frame) if is_node && connection.is_accepted() => {
+                cx.outbox.post(ClusterMail::Frame(session, *frame).into());
+                Ok(())
             }
-            Control::Compare { after }
-                if connection.opened.member.is_some() && connection.hello.is_some() =>
-            {
-                return connection.comparison.on_request(after);
+            Control::Compare { after } if is_node && connection.hello.is_some() => {
+                connection.comparison.on_request(after);
+                Ok(())
             }
             Control::Definitions {
                 definitions,
@@ -192,14 +204,20 @@ impl Peers {
                 self.on_new_node(cx, session)
             }
             Control::Ping => {
-                return cx
-                    .outbox
-                    .send(session.shard, session.frame(&Frame::Control(Control::Pong)));
+                let pong = session.frame(&Frame::Control(Control::Pong));
+                cx.outbox.send(session.shard, pong);
+                Ok(())
             }
-            Control::Pong if connection.is_accepted() => return self.refuse_copies(cx, session),
+            Control::Pong if connection.is_accepted() => {
+                self.refuse_copies(cx, session);
+                Ok(())
+            }
             _ => Err(protocol_error("received an unexpected handshake frame")),
         };
-        result.unwrap_or_else(|why| self.close(cx, session, why));
+
+        if let Err(why) = result {
+            self.close(cx, session, why);
+        }
     }
 
     fn on_hello(
@@ -211,37 +229,38 @@ impl Peers {
         let Some(connection) = self.connections.get_mut(&session) else {
             return Ok(());
         };
+
+        // A bridge that the peer has dialed gets its terms from the hello.
         let is_valid = |terms: &Terms| {
             terms.bridge.is_some() && (1..=Bridge::MAX_WINDOW).contains(&terms.window)
         };
-        connection.terms = connection.terms.take().or(hello
-            .terms
-            .take()
-            .filter(is_valid)
-            .map(Terms::reversed));
+        let offered = hello.terms.take().filter(is_valid);
+        if connection.terms.is_none() {
+            connection.terms = offered.map(Terms::reversed);
+        }
+
         let hello = connection.hello.insert(hello);
-        if connection.terms.is_none()
-            || connection
-                .opened
-                .member
-                .is_some_and(|member| member != hello.broker)
-        {
+        let contradicts_login = connection
+            .opened
+            .member
+            .is_some_and(|member| member != hello.broker);
+        if connection.terms.is_none() || contradicts_login {
             return Err(protocol_error(
                 "the hello names no valid bridge, or another broker than the login",
             ));
         }
         if hello.broker == cx.storage.broker_id() {
-            return Err(Stall::same_broker(
-                hello.lineage.current() == cx.incarnation,
-            ));
+            let is_same_run = hello.lineage.current() == cx.incarnation;
+            return Err(Stall::same_broker(is_same_run));
         }
-        if let Some(dial) = connection
-            .opened
-            .dial
-            .and_then(|token| self.dials.by_token_mut(token))
+
+        if let Some(token) = connection.opened.dial
+            && let Some(dial) = self.dials.by_token_mut(token)
         {
             dial.broker = Some(hello.broker);
         }
+
+        // A peer that has dialed a bridge must show its token first.
         connection.stage = Stage::AwaitingToken;
         if connection.login().is_some() {
             Ok(())
@@ -250,20 +269,23 @@ impl Peers {
         }
     }
 
-    /// Any user can name a known peer's broker id, so a bridge must also have that peer's token or its login.
+    /// Checks that a bridge that claims a known peer's broker id is that peer. Any user can claim
+    /// an id, so the bridge must also present the peer's token or log in as the same user.
     fn authenticate(&self, cx: &Context, connection: &Connection) -> Result<(), Stall> {
-        let Some((peer, known)) = connection
-            .peer()
-            .and_then(|peer| Some((peer, self.known.get(&peer)?)))
-        else {
+        let Some(peer) = connection.peer() else {
             return Ok(());
         };
+        let Some(known) = self.known.get(&peer) else {
+            return Ok(());
+        };
+
         let is_same_login = connection
             .login()
             .is_none_or(|user| known.user.as_deref() == Some(user));
         if is_same_login || connection.peer_token == Some(known.peer_token) || cx.access.is_open() {
             return Ok(());
         }
+
         Err(Stall::new(
             "login-refused",
             format!(
@@ -273,7 +295,8 @@ impl Peers {
         ))
     }
 
-    /// Welcomes the peer, unless another run with its broker id has to be asked first.
+    /// Welcomes the peer, unless another run with the same broker id is connected. That run is
+    /// pinged first: if it answers, the new peer is a copy.
     fn contest(&mut self, cx: &mut Context, session: SessionRef) -> Result<(), Stall> {
         self.authenticate(cx, &self.connections[&session])?;
         self.set_stage(
@@ -281,37 +304,43 @@ impl Peers {
             Stage::Contested,
             Some(cx.now.mono_ms() + CONTEST_MS),
         );
+
         let rivals = self.rivals(session);
         if rivals.is_empty() {
             return self.welcome(cx, session);
         }
-        rivals.into_iter().for_each(|rival| {
-            cx.outbox
-                .send(rival.shard, rival.frame(&Frame::Control(Control::Ping)))
-        });
+        for rival in rivals {
+            let ping = rival.frame(&Frame::Control(Control::Ping));
+            cx.outbox.send(rival.shard, ping);
+        }
         Ok(())
     }
 
-    /// Returns the connections of other runs with the same broker id. They are either dead, or one side is a copy.
+    /// Returns the accepted connections of other runs with the same broker id. Either the peer has
+    /// restarted and those are dead, or one run uses a copy of the other's data directory.
     fn rivals(&self, session: SessionRef) -> Vec<SessionRef> {
         let new = &self.connections[&session];
-        self.select(&|c| {
-            c.is_accepted() && c.peer() == new.peer() && c.incarnation() != new.incarnation()
+        self.select(&|connection| {
+            connection.is_accepted()
+                && connection.peer() == new.peer()
+                && connection.incarnation() != new.incarnation()
         })
     }
 
-    /// Refuses the runs that compete with one that has answered, and remembers them for the time when it is away.
+    /// Refuses the new connections that claim the broker id of `alive`, which has answered a ping.
+    /// Their runs are stored as copies, so that they are also refused while the original is down.
     fn refuse_copies(&mut self, cx: &mut Context, alive: SessionRef) {
         let Some(original) = self.connections[&alive].hello.clone() else {
             return;
         };
-        for session in self.select(&|other| {
+
+        let contenders = self.select(&|other| {
             other.stage == Stage::Contested && other.peer() == Some(original.broker)
-        }) {
-            let copy = self.connections[&session]
-                .incarnation()
-                .filter(|run| !original.lineage.descends_from(*run));
-            if let Some((copy, known)) = copy.zip(self.known.get_mut(&original.broker))
+        });
+        for session in contenders {
+            if let Some(copy) = self.connections[&session].incarnation()
+                && !original.lineage.descends_from(copy)
+                && let Some(known) = self.known.get_mut(&original.broker)
                 && !known.copies.contains(&copy)
             {
                 known.copies.insert(0, copy);
@@ -326,13 +355,16 @@ impl Peers {
         }
     }
 
+    /// Welcomes a contested peer once its rivals have disconnected, or have not answered in time.
     pub(super) fn resolve_contest(&mut self, cx: &mut Context, session: SessionRef, is_late: bool) {
-        if is_late || self.rivals(session).is_empty() {
-            self.welcome(cx, session)
-                .unwrap_or_else(|why| self.close(cx, session, why));
+        let has_won = is_late || self.rivals(session).is_empty();
+        if has_won && let Err(why) = self.welcome(cx, session) {
+            self.close(cx, session, why);
         }
     }
 
+    /// Verifies the peer and sends it this broker's token. A broker that is joining compares the
+    /// catalogs first.
     pub(super) fn welcome(&mut self, cx: &mut Context, session: SessionRef) -> Result<(), Stall> {
         let new = &self.connections[&session];
         let known_token = self.verify(cx, new)?;
@@ -359,25 +391,29 @@ impl Peers {
         self.try_accept(cx, session)
     }
 
-    /// Checks that the peer continues the history that was seen of it. Returns this broker's token for a known peer.
+    /// Checks that the peer may connect, and that its run descends from the last one seen here.
+    /// Returns this broker's token for the peer, if the peer is known.
     fn verify(&self, cx: &Context, connection: &Connection) -> Result<Option<u64>, Stall> {
         let hello = connection.hello.as_ref().expect("the peer has said hello");
         self.authenticate(cx, connection)?;
-        let descends = |run: &u64| hello.lineage.descends_from(*run);
-        let is_node = connection.opened.member.is_some();
-        if is_node && let Some(stall) = self.apart_stall(cx) {
-            return Err(stall);
+
+        if connection.opened.member.is_some() {
+            if let Some(stall) = self.apart_stall(cx) {
+                return Err(stall);
+            }
+            if facts::is_marked(cx, facts::REMOVED_NODE, hello.broker) {
+                return Err(removed());
+            }
+            if self.facts.has(facts::FORGOTTEN) {
+                return Err(Stall::new("closing", "the node has left the cluster"));
+            }
         }
+        if self.abandoning.contains(&hello.broker) {
+            return Err(Stall::new("closing", "old lanes are being closed"));
+        }
+
+        let descends = |run: &u64| hello.lineage.descends_from(*run);
         match self.known.get(&hello.broker) {
-            _ if is_node && facts::is_marked(cx, facts::REMOVED_NODE, hello.broker) => {
-                Err(removed())
-            }
-            _ if is_node && self.facts.has(facts::FORGOTTEN) => {
-                Err(Stall::new("closing", "the node has left the cluster"))
-            }
-            _ if self.abandoning.contains(&hello.broker) => {
-                Err(Stall::new("closing", "old lanes are being closed"))
-            }
             Some(known) if descends(&known.incarnation) && !known.copies.iter().any(descends) => {
                 Ok(Some(known.own_token))
             }
@@ -414,13 +450,15 @@ impl Peers {
         else {
             return Ok(());
         };
-        if self
-            .verify(cx, connection)?
-            .is_some_and(|token| token != own_token)
-        {
+
+        // Another connection may have recorded the peer since this one was welcomed.
+        let known_token = self.verify(cx, connection)?;
+        if known_token.is_some_and(|token| token != own_token) {
             return Err(Stall::superseded());
         }
-        let (peer, before) = (hello.broker, self.known.get(&hello.broker));
+
+        let peer = hello.broker;
+        let before = self.known.get(&peer);
         let user = connection
             .login()
             .map(String::from)
@@ -434,14 +472,11 @@ impl Peers {
             self.abandon(cx, peer, AbandonCause::NewToken(session, peer_token));
             return Ok(());
         }
-        let (accepted, node, incarnation) = (
-            connection.session(peer),
-            connection.node(),
-            hello.lineage.current(),
-        );
+
+        let accepted = connection.session(peer);
         let mut known = KnownPeer {
-            node,
-            incarnation,
+            node: connection.node(),
+            incarnation: hello.lineage.current(),
             own_token,
             peer_token,
             user,
@@ -455,10 +490,13 @@ impl Peers {
                 .cluster
                 .as_ref()
                 .map(|cluster| cluster.name.clone());
-            known.address = connection
-                .advertised_address()
-                .or(known.address.filter(|_| session.is_circuit()));
+            // A relayed connection may not reveal the address. The stored one then stays.
+            let address = connection.advertised_address();
+            if address.is_some() || !session.is_circuit() {
+                known.address = address;
+            }
         }
+
         self.supersede(cx, session)?;
         if accepted.label.bridge.is_none() {
             self.admit(cx, session, peer);
@@ -466,6 +504,7 @@ impl Peers {
         cx.storage
             .set_meta(MetaKind::Peer, peer.encode(), Some(known.encode()));
         self.known.insert(peer, known);
+
         self.set_stage(
             session,
             Stage::AwaitingReady,
@@ -475,11 +514,15 @@ impl Peers {
         Ok(())
     }
 
-    /// Closes the connections that a new one replaces. Fails if the new one has to give way instead.
+    /// Closes the connections that a new one replaces. Fails if the new one has to give way
+    /// instead.
     fn supersede(&mut self, cx: &mut Context, session: SessionRef) -> Result<(), Stall> {
-        let (new, own) = (&self.connections[&session], cx.storage.broker_id());
-        let mut old = self.select(&|c| {
-            c.is_accepted() && c.incarnation() == new.incarnation() && c.duplicates(new)
+        let new = &self.connections[&session];
+        let own = cx.storage.broker_id();
+        let mut old = self.select(&|connection| {
+            connection.is_accepted()
+                && connection.incarnation() == new.incarnation()
+                && connection.duplicates(new)
         });
         if old
             .iter()
@@ -487,10 +530,12 @@ impl Peers {
         {
             return Err(Stall::superseded());
         }
+
         old.extend(self.rivals(session));
         if !old.is_empty() && !planted(Planted::AcceptOldEpoch) {
-            old.into_iter()
-                .for_each(|old| self.close(cx, old, Stall::superseded()));
+            for replaced in old {
+                self.close(cx, replaced, Stall::superseded());
+            }
         }
         Ok(())
     }
@@ -500,6 +545,7 @@ impl Peers {
         let Some(connection) = self.connections.get(&session) else {
             return;
         };
+
         let (protocol, guarantee) = match connection.opened.plain {
             Some(_) => (
                 BridgeProtocol::Amqp,
@@ -507,13 +553,12 @@ impl Peers {
             ),
             None => (BridgeProtocol::Lanes, ""),
         };
-        if let Some(dial) = connection
-            .opened
-            .dial
-            .and_then(|token| self.dials.by_token_mut(token))
+        if let Some(token) = connection.opened.dial
+            && let Some(dial) = self.dials.by_token_mut(token)
         {
             dial.succeed(connection.node(), protocol);
         }
+
         let peer = connection.describe();
         self.refusal.take_if(|(text, _)| text.starts_with(&peer));
         cx.outbox.log(
@@ -521,6 +566,7 @@ impl Peers {
             session.socket(),
             format!("connected to {peer}{guarantee}"),
         );
+
         if let Some(node) = connection.opened.member {
             let KnownPeer {
                 incarnation,
@@ -547,7 +593,8 @@ impl Peers {
 
     fn set_stage(&mut self, session: SessionRef, stage: Stage, deadline_ms: Option<u64>) {
         if let Some(connection) = self.connections.get_mut(&session) {
-            (connection.stage, connection.deadline_ms) = (stage, deadline_ms);
+            connection.stage = stage;
+            connection.deadline_ms = deadline_ms;
         }
     }
 }

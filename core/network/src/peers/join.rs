@@ -1,7 +1,8 @@
-//! When a node of a cluster may route topic messages: only once it knows the subscriptions on the other nodes.
+//! When a node of a cluster may route topic messages: only once it knows the subscriptions on the
+//! other nodes.
 //!
-//! A node *joins* once, through its seeds, and is not ready before that. After each later start it *catches up* with the
-//! nodes that it knows, but does not wait for those that are down.
+//! A node *joins* once, through its seeds, and is not ready before that. After each later start it
+//! *catches up* with the nodes that it knows, but does not wait for those that are down.
 
 use super::connection::Stage;
 use super::dials::{Dial, DialKey};
@@ -16,29 +17,57 @@ use packhorse_store::MetaKind;
 
 /// How long after a start topic messages wait for the answers of other nodes.
 const WAIT_MS: u64 = 10_000;
-/// The same for a node whose seeds have all failed. It covers nodes that are started together.
+/// Replaces [`WAIT_MS`] once all seeds have failed. It leaves time for seeds that were started
+/// together with this node.
 const FAILED_WAIT_MS: u64 = 2_000;
-/// How often a seed must lead to this node to count as its own. Behind a load balancer, once means little.
+/// How often a seed must lead back to this node to count as its own address. Once is not enough,
+/// because a load balancer may choose another node next time.
 const OWN_SEED_ATTEMPTS: u32 = 5;
 
 #[derive(Debug, Default)]
 pub(super) struct Join {
     /// The cluster's name, and whether this node has joined it.
     pub(super) stored: Option<(String, bool)>,
-    /// This is the broker's first run with that name.
+    /// This is the broker's first run in a cluster of the configured name.
     pub(super) is_first_run: bool,
     /// The name and the seeds that `state` is for.
     settings: Option<(String, Vec<HostPort>)>,
-    /// In monotonic milliseconds.
+    /// When the wait for other nodes began, in monotonic milliseconds.
     started_ms: u64,
-    state: (Routing, Standing),
-    /// What the lanes were last told.
+    state: JoinState,
+    /// Whether a node may be about to connect, as last reported to the lanes.
     is_connecting: bool,
+}
+
+/// How far this node has got in joining.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+struct JoinState {
+    /// What happens to topic messages here.
+    routing: Routing,
+    /// What the other nodes are told.
+    standing: Standing,
+}
+
+impl JoinState {
+    const WAITING: JoinState = JoinState {
+        routing: Routing::Deferred,
+        standing: Standing::Searching,
+    };
+    const JOINED: JoinState = JoinState {
+        routing: Routing::Open,
+        standing: Standing::Joined,
+    };
+
+    fn mail(self) -> Body {
+        Body::Lanes(LanesMail::Joining(self.routing, self.standing))
+    }
 }
 
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum SeedState {
+    /// The seed is this node's own address.
     Own,
+    /// The node there has sent its subscriptions and definitions.
     Answered,
     Unreachable,
     /// A broker is there, but one side has refused the other.
@@ -47,59 +76,67 @@ enum SeedState {
 }
 
 impl Peers {
-    /// Tells the lanes about any progress. Returns when to look again.
+    /// Advances the join, and tells the lanes if its state has changed. Returns the next time at
+    /// which a wait may end.
     pub fn update_join(&mut self, cx: &mut Context) -> Option<u64> {
         if cx.shard() != REGISTRY {
             return None;
         }
-        let (network, now_ms) = (cx.network.clone(), cx.now.mono_ms());
+
+        let network = cx.network.clone();
         let state = match &network.cluster {
             Some(cluster) => self.advance_join(cx, cluster),
             None => {
                 self.join.settings = None;
-                Default::default()
+                JoinState::JOINED
             }
         };
+
         let before = std::mem::replace(&mut self.join.state, state);
         if before != state {
-            match (before.0, state.0) {
+            match (before.routing, state.routing) {
                 (Routing::Deferred, Routing::Refused) => cx.outbox.warn(self.describe_join(cx)),
                 (Routing::Refused, Routing::Open) => cx.outbox.info("joined the cluster".into()),
                 _ => {}
             }
-            // Routing stops at once, but begins only when what was learned from the other nodes is stored.
-            let mail = || Body::Lanes(LanesMail::Joining(state.0, state.1));
-            if state.0 != Routing::Open {
-                cx.outbox.post(mail());
+            // Routing stops at once, but begins only when what was learned from the other nodes is
+            // stored.
+            if state.routing != Routing::Open {
+                cx.outbox.post(state.mail());
             }
-            cx.send_when_durable(REGISTRY, mail());
+            cx.send_when_durable(REGISTRY, state.mail());
+        }
+
+        if state.routing == Routing::Open {
+            return None;
         }
         let deadlines = [FAILED_WAIT_MS, WAIT_MS].map(|ms| self.join.started_ms + ms);
         deadlines
             .into_iter()
-            .find(|at_ms| state.0 != Routing::Open && *at_ms > now_ms)
+            .find(|at_ms| *at_ms > cx.now.mono_ms())
     }
 
-    /// Tells the lanes whether a node may be about to connect. That includes the moment in which one session replaces
-    /// another, because the node at its other end keeps routing.
+    /// Tells the lanes whether a node may be about to connect. That includes the moment in which
+    /// one session replaces another, because the node at its other end keeps routing.
     pub(super) fn report_connecting(&mut self, cx: &mut Context) {
         let mut nodes = self
             .connections
             .values()
             .filter(|connection| connection.opened.member.is_some());
-        let is_connecting = self.join.state.0 == Routing::Deferred
+        let is_connecting = self.join.state.routing == Routing::Deferred
             || nodes.any(|node| !matches!(node.stage, Stage::Up | Stage::Ending { .. }));
         if std::mem::replace(&mut self.join.is_connecting, is_connecting) != is_connecting {
             cx.outbox
                 .post(Body::Lanes(LanesMail::Connecting(is_connecting)));
         }
+
         let known = cx.network.cluster.as_ref().map(|cluster| KnownNodes {
             names: self
                 .known_members(cluster)
                 .map(|node| (node, self.known[&node].node.clone()))
                 .collect(),
             is_connecting,
-            has_joined: self.join.state.0 == Routing::Open,
+            has_joined: self.join.state.routing == Routing::Open,
         });
         if self.reported != known {
             self.reported.clone_from(&known);
@@ -108,7 +145,8 @@ impl Peers {
         }
     }
 
-    fn advance_join(&mut self, cx: &mut Context, cluster: &Cluster) -> (Routing, Standing) {
+    /// Returns the new state of the join, and stores whether this node has ever joined.
+    fn advance_join(&mut self, cx: &mut Context, cluster: &Cluster) -> JoinState {
         let stored = self
             .join
             .stored
@@ -116,14 +154,17 @@ impl Peers {
             .filter(|(name, _)| *name == cluster.name)
             .map(|(_, joined)| *joined);
         self.join.is_first_run |= stored.is_none();
-        // Without a record, known members are those of a version that kept none.
+        // Older versions stored no such record. A node upgraded from one has joined if it knows
+        // other members.
         let has_joined = stored.unwrap_or_else(|| self.known_members(cluster).next().is_some());
+
+        // The wait starts over for another cluster, or for other seeds before the first join.
         let old = self
             .join
             .settings
             .replace((cluster.name.clone(), cluster.seeds.clone()));
         let is_new = old.is_none_or(|(name, seeds)| {
-            name != cluster.name || !has_joined && seeds != cluster.seeds
+            name != cluster.name || (!has_joined && seeds != cluster.seeds)
         });
         if is_new {
             self.join.started_ms = cx.now.mono_ms();
@@ -133,22 +174,22 @@ impl Peers {
                 .iter()
                 .any(|node| !node.virtual_queues.is_empty())
             {
-                // Those queues may still be being created here.
-                self.join.state = (Routing::Deferred, Standing::Searching);
-                cx.outbox.post(Body::Lanes(LanesMail::Joining(
-                    Routing::Deferred,
-                    Standing::Searching,
-                )));
+                // The other nodes' queues for virtual topics may not exist here yet, and would miss
+                // messages.
+                self.join.state = JoinState::WAITING;
+                cx.outbox.post(JoinState::WAITING.mail());
             }
         }
-        let is_open = !is_new && self.join.state.0 == Routing::Open;
+
+        let is_open = !is_new && self.join.state.routing == Routing::Open;
         let state = if is_open {
             self.join.state
         } else {
             self.assess(cx, cluster, has_joined)
         };
+
         let has_joined =
-            has_joined || state.0 == Routing::Open && self.standings().next().is_some();
+            has_joined || (state.routing == Routing::Open && self.standings().next().is_some());
         if stored != Some(has_joined) {
             let joined = self.join.stored.insert((cluster.name.clone(), has_joined));
             cx.storage
@@ -157,7 +198,8 @@ impl Peers {
         state
     }
 
-    fn assess(&self, cx: &Context, cluster: &Cluster, has_joined: bool) -> (Routing, Standing) {
+    /// Decides whether a node that does not route topic messages yet may begin to.
+    fn assess(&self, cx: &Context, cluster: &Cluster, has_joined: bool) -> JoinState {
         use SeedState::{Answered, Own, Refused, Unreachable};
         let waited_ms = cx.now.mono_ms() - self.join.started_ms;
         let seeds: Vec<_> = cluster
@@ -166,6 +208,8 @@ impl Peers {
             .map(|seed| self.seed_state(cluster, seed))
             .collect();
         let all_seeds_are = |states: &[SeedState]| seeds.iter().all(|seed| states.contains(seed));
+
+        // Nodes that all start for the first time form the cluster once each has heard from all.
         let mut reported = self
             .connections
             .values()
@@ -177,53 +221,56 @@ impl Peers {
             && reported.all(|member| {
                 member.broker == cx.storage.broker_id() || self.has_heard(member.broker)
             });
+
+        // The first seed founds the cluster, even if the other seeds are down.
         let is_founder = seeds.first().is_none_or(|seed| *seed == Own)
             && all_seeds_are(&[Own, Answered, Unreachable]);
         // A broker that stays out because of conflicts goes on serving its own subscriptions.
         let serves_alone = is_founder || !self.join_conflicts.is_empty();
-        if has_joined
-            || serves_alone
-            || all_are_new
-            || self
-                .standings()
-                .any(|standing| standing == Standing::Joined)
-        {
-            let is_in_database = |node| {
-                cx.network
-                    .other_nodes
-                    .iter()
-                    .any(|other| other.broker == node)
-            };
-            let is_relayed = |node| cx.members.awaiting_circuit().any(|other| other == node);
-            let is_awaited =
-                |node| !is_in_database(node) && (self.may_answer(node) || is_relayed(node));
-            let is_waiting = waited_ms < WAIT_MS
-                && (!cx.catalog.was_in_force() || self.known_members(cluster).any(is_awaited));
-            return if is_waiting {
-                (Routing::Deferred, Standing::Searching)
-            } else {
-                Default::default()
-            };
+        let has_joined_peer = self
+            .standings()
+            .any(|standing| standing == Standing::Joined);
+        if has_joined || serves_alone || all_are_new || has_joined_peer {
+            if waited_ms < WAIT_MS && self.awaits_subscriptions(cx, cluster) {
+                return JoinState::WAITING;
+            }
+            return JoinState::JOINED;
         }
+
+        // The node cannot join yet. Topic messages wait for a while, and are then refused.
         let wait_ms = if all_seeds_are(&[Own, Unreachable, Refused]) {
             FAILED_WAIT_MS
         } else {
             WAIT_MS
         };
-        let is_late =
-            waited_ms >= wait_ms || waited_ms > 0 && self.join.state.0 == Routing::Refused;
-        (
-            if is_late {
-                Routing::Refused
-            } else {
-                Routing::Deferred
-            },
-            if all_seeds_are(&[Own, Answered]) {
-                Standing::SeedsAnswered
-            } else {
-                Standing::Searching
-            },
-        )
+        let was_refusing = waited_ms > 0 && self.join.state.routing == Routing::Refused;
+        let routing = if waited_ms >= wait_ms || was_refusing {
+            Routing::Refused
+        } else {
+            Routing::Deferred
+        };
+        let standing = if all_seeds_are(&[Own, Answered]) {
+            Standing::SeedsAnswered
+        } else {
+            Standing::Searching
+        };
+        JoinState { routing, standing }
+    }
+
+    /// Returns whether subscriptions may still arrive, from the local catalog or from a known node.
+    /// Nodes that share this one's database are not waited for.
+    fn awaits_subscriptions(&self, cx: &Context, cluster: &Cluster) -> bool {
+        let is_in_database = |node| {
+            cx.network
+                .other_nodes
+                .iter()
+                .any(|other| other.broker == node)
+        };
+        let is_relayed = |node| cx.members.awaiting_circuit().any(|other| other == node);
+        let is_awaited =
+            |node| !is_in_database(node) && (self.may_answer(node) || is_relayed(node));
+
+        !cx.catalog.was_in_force() || self.known_members(cluster).any(is_awaited)
     }
 
     /// Returns whether this node has ever been accepted by another node of the cluster.
@@ -246,9 +293,10 @@ impl Peers {
 
     /// Returns whether this node routes topic messages in its cluster.
     pub(super) fn is_routing(&self) -> bool {
-        self.join.settings.is_some() && self.join.state.0 == Routing::Open
+        self.join.settings.is_some() && self.join.state.routing == Routing::Open
     }
 
+    /// Returns how far each node that has answered has got in joining.
     fn standings(&self) -> impl Iterator<Item = Standing> {
         self.connections
             .values()
@@ -256,16 +304,17 @@ impl Peers {
     }
 
     fn has_heard(&self, node: BrokerId) -> bool {
-        self.connections
-            .values()
-            .any(|c| c.opened.member == Some(node) && c.heard().is_some())
+        self.connections.values().any(|connection| {
+            connection.opened.member == Some(node) && connection.heard().is_some()
+        })
     }
 
     fn dial_to(&self, address: HostPort) -> Option<&Dial> {
         self.dials.get(&DialKey::Node(address))
     }
 
-    /// Returns whether a known node has not sent its subscriptions yet, and has not been found to be down.
+    /// Returns whether a known node has not sent its subscriptions yet, and has not been found to
+    /// be down.
     fn may_answer(&self, node: BrokerId) -> bool {
         let is_untried = |address| {
             self.dial_to(host_port(address))
@@ -280,28 +329,27 @@ impl Peers {
     }
 
     fn seed_state(&self, cluster: &Cluster, seed: &HostPort) -> SeedState {
-        match self.dial_to(seed.clone()) {
-            _ if cluster.advertise.as_ref() == Some(seed) => SeedState::Own,
-            Some(Dial {
-                broker: Some(node), ..
-            }) if self.has_heard(*node) => SeedState::Answered,
-            Some(dial) if dial.is_own_seed() && dial.failures >= OWN_SEED_ATTEMPTS => {
-                SeedState::Own
-            }
-            Some(
-                dial @ Dial {
-                    stall: Some(stall),
-                    broker: None,
-                    ..
-                },
-            ) if !dial.is_own_seed() => {
-                if stall.is_refusal() {
-                    SeedState::Refused
-                } else {
-                    SeedState::Unreachable
-                }
-            }
-            _ => SeedState::Pending,
+        if cluster.advertise.as_ref() == Some(seed) {
+            return SeedState::Own;
+        }
+        let Some(dial) = self.dial_to(seed.clone()) else {
+            return SeedState::Pending;
+        };
+
+        if dial.broker.is_some_and(|node| self.has_heard(node)) {
+            return SeedState::Answered;
+        }
+        if dial.is_own_seed() && dial.failures >= OWN_SEED_ATTEMPTS {
+            return SeedState::Own;
+        }
+        if dial.is_own_seed() || dial.broker.is_some() {
+            return SeedState::Pending;
+        }
+
+        match &dial.stall {
+            Some(stall) if stall.is_refusal() => SeedState::Refused,
+            Some(_) => SeedState::Unreachable,
+            None => SeedState::Pending,
         }
     }
 
@@ -327,9 +375,10 @@ impl Peers {
         )
     }
 
-    /// The refusal names no address, because readiness is public.
+    /// Fails until this node routes topic messages. The refusal names no address, because the
+    /// readiness check needs no login.
     pub(super) fn check_joined(&self) -> Result<(), Refusal> {
-        let detail = match self.join.state.0 {
+        let detail = match self.join.state.routing {
             Routing::Open => return Ok(()),
             Routing::Deferred => {
                 "this node is waiting for the subscriptions of the other nodes; try again soon"
@@ -346,7 +395,7 @@ impl Peers {
     }
 
     pub(super) fn join_alarm(&self, cx: &Context) -> Option<Alarm> {
-        (self.join.state.0 == Routing::Refused).then(|| Alarm {
+        (self.join.state.routing == Routing::Refused).then(|| Alarm {
             code: "not-joined",
             text: self.describe_join(cx),
         })

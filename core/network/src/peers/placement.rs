@@ -1,4 +1,5 @@
-//! The bridges in the catalog, and the nodes that run them. The stored bridges of a node follow these records.
+//! The bridges in the catalog, and the nodes that run them. The stored bridges of a node follow
+//! these records.
 
 use super::facts::{self, active_nodes};
 use super::records::{decode_bridge, encode_bridge};
@@ -10,12 +11,15 @@ use packhorse_engine::options::{Bridge, BridgeDirection, BridgeMode};
 use packhorse_lane::wire::Wire;
 use packhorse_model::{BrokerId, SortedMap};
 
+/// A bridge's record in the catalog: its definition, and where it runs.
 pub(super) struct Placement {
-    /// The record's name: that of the bridge, `@`, and for a bridge from before the catalog the id of its node.
+    /// The record's name, `BRIDGE@`. A bridge that was imported from a node's store has that node's
+    /// id appended.
     key: String,
-    /// `None` means every node.
+    /// The node that runs the bridge. `None` means every node.
     pub(super) node: Option<BrokerId>,
-    /// It keeps running there during the drain, to settle the messages that are in doubt.
+    /// The node that the bridge was moved away from. The bridge keeps running there during the
+    /// drain, to settle the messages that are in doubt.
     drained_node: Option<BrokerId>,
     pub(super) bridge: Bridge,
 }
@@ -31,7 +35,8 @@ impl Placement {
     }
 }
 
-/// A static bridge takes only its own node's messages, and producers may send to any node.
+/// Returns whether every node must run the bridge. A static bridge forwards only its own node's
+/// messages, and producers may send to any node.
 fn runs_everywhere(cx: &Context, bridge: &Bridge) -> bool {
     bridge.mode == BridgeMode::Static
         && bridge.direction != BridgeDirection::Pull
@@ -42,15 +47,18 @@ fn runs_everywhere(cx: &Context, bridge: &Bridge) -> bool {
 pub(super) fn list(cx: &Context, only: Option<&str>) -> Vec<Placement> {
     let records = cx.catalog.list(Kind::Bridge, only.unwrap_or_default());
     Vec::from_iter(records.filter_map(|record| {
-        let (name, _) = record
-            .name
-            .rsplit_once('@')
-            .filter(|(name, _)| only.is_none_or(|only| only == *name))?;
+        let (name, _) = record.name.rsplit_once('@')?;
+        if only.is_some_and(|only| only != name) {
+            return None;
+        }
+
         let input = &mut &cx.catalog.value_of(record)?[..];
         let (node, drained_node): (Option<BrokerId>, _) = Wire::get(input).ok()?;
         let bridge = decode_bridge(name.into(), input)
             .ok()
             .filter(|bridge| bridge.check().is_ok())?;
+
+        // A broker that has left its cluster ignores the bridges of the other nodes.
         let is_visible =
             cx.network.cluster.is_some() || node.is_none_or(|node| node == cx.storage.broker_id());
         is_visible.then(|| Placement {
@@ -62,19 +70,22 @@ pub(super) fn list(cx: &Context, only: Option<&str>) -> Vec<Placement> {
     }))
 }
 
-/// A bridge that is replaced stays on its nodes.
+/// Adds or replaces a bridge in the catalog. Unless it runs everywhere, a new bridge is placed on
+/// this node, and a replaced one stays where it is.
 pub(super) fn put(cx: &mut Context, bridge: Bridge) {
     let node = (!runs_everywhere(cx, &bridge)).then(|| cx.storage.broker_id());
     let old = list(cx, Some(&bridge.name));
     if old.is_empty() {
-        return Placement {
+        let placement = Placement {
             key: format!("{}@", bridge.name),
             node,
             drained_node: None,
             bridge,
-        }
-        .define(cx, Change::Explicit);
+        };
+        placement.define(cx, Change::Explicit);
+        return;
     }
+
     for old in old {
         let node = node.map(|own| old.node.unwrap_or(own));
         Placement {
@@ -94,9 +105,9 @@ pub(super) fn switch(cx: &mut Context, name: &str, enabled: bool) {
 }
 
 pub(super) fn remove(cx: &mut Context, name: &str) {
-    list(cx, Some(name))
-        .iter()
-        .for_each(|placement| cx.define(Kind::Bridge, &placement.key, None, Change::Explicit));
+    for placement in list(cx, Some(name)) {
+        cx.define(Kind::Bridge, &placement.key, None, Change::Explicit);
+    }
 }
 
 impl Peers {
@@ -114,6 +125,7 @@ impl Peers {
         all
     }
 
+    /// Copies this node's stored bridges into the catalog, unless that was done before.
     pub(super) fn import_bridges(&mut self, cx: &mut Context) {
         if !self.shares_bridges() {
             self.facts.set(cx, facts::BRIDGES_IMPORTED, Some(1));
@@ -136,14 +148,18 @@ impl Peers {
         if !self.shares_bridges() {
             return;
         }
-        let (own, mut wanted) = (Some(cx.storage.broker_id()), SortedMap::new());
+
+        let own = Some(cx.storage.broker_id());
+        let mut wanted = SortedMap::new();
         for mut placement in list(cx, None) {
+            // The configuration file overrides the catalog.
             if bridges::configured(cx, &placement.bridge.name).is_some() {
                 if placement.node == own {
                     cx.define(Kind::Bridge, &placement.key, None, Change::Implicit);
                 }
                 continue;
             }
+
             self.relocate(cx, &mut placement);
             let Placement {
                 node,
@@ -151,12 +167,16 @@ impl Peers {
                 bridge,
                 ..
             } = placement;
-            if node == own || drained_node == own && (self.draining || node.is_none()) {
+            // Of several placements with one name, this node's own wins over one for every node.
+            let stays_here = drained_node == own && (self.draining || node.is_none());
+            if node == own || stays_here {
                 wanted.insert(bridge.name.clone(), bridge);
             } else if node.is_none() {
                 wanted.entry(bridge.name.clone()).or_insert(bridge);
             }
         }
+
+        // Make the stored bridges match the wanted ones.
         let mut old = self.stored_bridges(cx);
         for (name, bridge) in wanted {
             if old.remove(&name).as_ref() != Some(&bridge) {
@@ -174,37 +194,41 @@ impl Peers {
         }
     }
 
+    /// Moves a bridge off this node if it drains, or off another node that was removed. The active
+    /// node with the lowest id takes it.
     fn relocate(&self, cx: &mut Context, placement: &mut Placement) {
-        let (Some(node), own) = (
-            placement.node.filter(|_| cx.members.is_complete),
-            cx.storage.broker_id(),
-        ) else {
+        let Some(node) = placement.node else { return };
+        if !cx.members.is_complete {
             return;
-        };
+        }
+
+        let own = cx.storage.broker_id();
         let is_lost = || {
             cx.catalog
                 .get(Kind::Node, &hex(node))
-                .is_some_and(|it| cx.catalog.value_of(it).is_none())
+                .is_some_and(|record| cx.catalog.value_of(record).is_none())
         };
-        if !(if self.draining {
+        let must_move = if self.draining {
             node == own
         } else {
             node != own && is_lost()
-        }) {
+        };
+        if !must_move {
             return;
         }
-        // A node runs one bridge of a name.
+
+        // A node cannot run two bridges with the same name.
         let namesakes = list(cx, Some(&placement.bridge.name));
-        let nodes = active_nodes(cx).chain((!self.draining).then_some(own));
-        if let Some(next) = nodes
-            .filter(|node| namesakes.iter().all(|it| it.node != Some(*node)))
-            .min()
-        {
-            (placement.node, placement.drained_node) = (
-                (!runs_everywhere(cx, &placement.bridge)).then_some(next),
-                Some(node),
-            );
-            // An operator's concurrent change or removal wins.
+        let is_free = |node: &BrokerId| namesakes.iter().all(|other| other.node != Some(*node));
+        let this_node = if self.draining { None } else { Some(own) };
+        if let Some(next) = active_nodes(cx).chain(this_node).filter(is_free).min() {
+            placement.node = if runs_everywhere(cx, &placement.bridge) {
+                None
+            } else {
+                Some(next)
+            };
+            placement.drained_node = Some(node);
+            // The change is implicit, so that an operator's concurrent change or removal wins.
             placement.define(cx, Change::Implicit);
         }
     }

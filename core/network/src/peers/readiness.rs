@@ -8,7 +8,8 @@ use packhorse_engine::context::Context;
 use packhorse_engine::mail::{Body, Closure};
 use packhorse_sasl::scram::hmac;
 
-/// Limit on the wait for silent nodes after a start. It exceeds the time that a node needs to tell a copy.
+/// How long a starting node waits for other nodes to accept or refuse it. This exceeds the time
+/// that they need to detect a copied data directory.
 const VERIFY_MS: u64 = 7_000;
 
 #[derive(Debug, Default)]
@@ -16,12 +17,20 @@ pub(super) struct Readiness {
     /// Since the start, the other nodes have had their chance to refuse this one.
     is_verified: bool,
     deadline_ms: Option<u64>,
-    /// Meanwhile it has dialed a running broker with its own id. That needs no secret, so it is not stored.
+    /// Before it was verified, this node dialed a running broker with its own id. This is not
+    /// stored, because anyone can claim an id without the cluster's secret.
     has_met_original: bool,
-    /// The commands that wait for `is_verified`, each with whether the store had messages.
-    pub(super) waiters: Vec<(u64, bool)>,
-    /// What the shards were last told.
+    pub(super) waiters: Vec<Waiter>,
+    /// Why this node refuses clients, as last reported to the shards.
     closure: Option<Closure>,
+}
+
+/// A command that waits until this node is verified.
+#[derive(Debug)]
+pub(super) struct Waiter {
+    pub(super) id: u64,
+    /// Whether the store had messages at the start.
+    pub(super) has_messages: bool,
 }
 
 impl Readiness {
@@ -30,7 +39,8 @@ impl Readiness {
     }
 }
 
-/// Sixteen bits tell two secrets apart, and are too few to confirm a guess.
+/// Returns a 16-bit hash of the cluster's secret. That is enough to notice a changed secret, and
+/// too little to confirm a guess of it.
 fn secret_hash(cx: &Context) -> Option<u16> {
     let cluster = cx.network.cluster.as_ref()?;
     let [high, low, ..] = hmac(cluster.secret.expose().as_bytes(), cluster.name.as_bytes());
@@ -41,7 +51,7 @@ impl Peers {
     fn has_node_up(&self) -> bool {
         self.connections
             .values()
-            .any(|c| c.opened.member.is_some() && c.stage == Stage::Up)
+            .any(|connection| connection.opened.member.is_some() && connection.stage == Stage::Up)
     }
 
     fn node_dials(&self) -> impl Iterator<Item = &Dial> {
@@ -57,16 +67,17 @@ impl Peers {
         self.facts.set(cx, facts::SECRET, secret_hash(cx));
     }
 
-    /// Learns from the end of a connection what the other nodes take this one for.
+    /// Records it if a connection has ended because this node was removed or is a copy. `is_member`
+    /// says that the peer has logged in as a node of the cluster.
     pub(super) fn note_refusal(&mut self, cx: &mut Context, is_member: bool, why: &Stall) {
         let is_verdict = is_member && why.text.starts_with(Stall::BY_PEER);
         match why.code {
             "node-removed" if is_verdict => {
-                [facts::REMOVED, facts::FORGOTTEN]
-                    .into_iter()
-                    .for_each(|fact| self.facts.set(cx, fact, Some(1)));
+                self.facts.set(cx, facts::REMOVED, Some(1));
+                self.facts.set(cx, facts::FORGOTTEN, Some(1));
             }
-            // The lease decides which process is a database's node.
+            // This node is not a copy if another has accepted it. With a shared database, the lease
+            // already ensures that only one process runs as this node.
             _ if self.has_node_up() || cx.network.shares_database => {}
             "duplicate-broker" | "forked-or-restored" if is_verdict => {
                 self.facts.set(cx, facts::COPY, Some(1))
@@ -78,26 +89,31 @@ impl Peers {
         }
     }
 
+    /// Returns why this node must refuse clients, if it must.
     fn closure(&self, cx: &Context) -> Option<Closure> {
         cx.network.cluster.as_ref()?;
         if self.facts.has(facts::REMOVED) {
             Some(Closure::Removed)
         } else if self.facts.has(facts::COPY) || self.readiness.has_met_original {
             Some(Closure::Copy)
+        } else if self.removal.departure.is_some() {
+            Some(Closure::Leaving)
         } else {
-            self.removal.departure.as_ref().map(|_| Closure::Leaving)
+            None
         }
     }
 
-    /// Returns when to look again.
+    /// Tells the shards whether to refuse clients, and answers the commands that wait for
+    /// verification. Returns the deadline of a verification that is still pending.
     pub(super) fn update_readiness(&mut self, cx: &mut Context) -> Option<u64> {
         let closure = self.closure(cx);
         if std::mem::replace(&mut self.readiness.closure, closure) != closure {
-            closure
-                .iter()
-                .for_each(|closure| cx.outbox.warn(closure.refusal().detail));
+            if let Some(closure) = closure {
+                cx.outbox.warn(closure.refusal().detail);
+            }
             cx.outbox.send_to_all(|| Body::Closure(closure));
         }
+
         let deadline_ms = *self
             .readiness
             .deadline_ms
@@ -113,16 +129,20 @@ impl Peers {
             || is_answered
             || cx.network.shares_database
             || deadline_ms <= cx.now.mono_ms();
-        let (is_verified, is_new) = (self.readiness.is_verified, self.known.is_empty());
-        for (id, _) in self.readiness.waiters.extract_if(.., |(_, has_messages)| {
-            is_verified || is_new && !*has_messages
-        }) {
+
+        // A broker without known peers and without messages need not wait.
+        let is_verified = self.readiness.is_verified;
+        let is_new = self.known.is_empty();
+        let is_due = |waiter: &mut Waiter| is_verified || (is_new && !waiter.has_messages);
+        for Waiter { id, .. } in self.readiness.waiters.extract_if(.., is_due) {
             cx.outbox.reply(id, Reply::Network(NetworkReply::Done));
         }
         (!is_verified).then_some(deadline_ms)
     }
 
-    /// Both ends of a connection see a wrong secret. It is this node's unless another has accepted it before.
+    /// Returns whether this node has the wrong cluster secret. Both ends of a connection see the
+    /// mismatch, so this node takes the blame only if it is not the founder and no node has
+    /// accepted its secret before.
     fn has_wrong_secret(&self, cx: &Context) -> bool {
         let mut stalls = self.node_dials().filter_map(|dial| dial.stall.as_ref());
         let is_founder = cx.members.is_complete && cx.members.others.is_empty();
@@ -131,7 +151,8 @@ impl Peers {
             && self.facts.get(facts::SECRET) != secret_hash(cx)
     }
 
-    /// A refusal names no address, because readiness is public.
+    /// Fails if a load balancer should send no clients here. The refusal names no address, because
+    /// the readiness check needs no login.
     pub(super) fn check_ready(&self, cx: &Context) -> Result<(), Refusal> {
         self.check_not_apart(cx)?;
         let (code, detail) = match self.closure(cx) {
@@ -158,9 +179,7 @@ impl Peers {
     }
 
     pub(super) fn closure_alarm(&self) -> Option<Alarm> {
-        self.readiness
-            .closure
-            .map(Closure::refusal)
-            .map(|Refusal { code, detail, .. }| Alarm { code, text: detail })
+        let Refusal { code, detail, .. } = self.readiness.closure?.refusal();
+        Some(Alarm { code, text: detail })
     }
 }

@@ -20,9 +20,10 @@ wire_struct! {
         pub(super) incarnation: u64,
         pub(super) own_token: u64,
         pub(super) peer_token: u64,
-        /// Incarnations that ran beside it, and so belong to copies of its data directory.
+        /// Incarnations that ran at the same time as the peer, and so on copies of its data
+        /// directory.
         pub(super) copies: Vec<u64>,
-        /// The user that it last logged in as, which is empty for a guest.
+        /// The user that the peer last logged in as. A guest's name is empty.
         pub(super) user: Option<String>,
         /// The latest bridge between the two, and whether this broker defines it.
         pub(super) bridge: Option<(QueueName, bool)>,
@@ -33,7 +34,7 @@ wire_struct! {
 }
 
 impl Peers {
-    /// Restores a stored value, unless it belongs to another owner.
+    /// Restores a stored value. Kinds of values that do not concern peers are ignored.
     pub fn recover(&mut self, cx: &mut Context, kind: MetaKind, meta: &Meta) {
         cx.has_peers |= kind == MetaKind::Peer;
         if cx.shard() == REGISTRY
@@ -51,7 +52,9 @@ impl Peers {
     fn restore(&mut self, kind: MetaKind, key: &[u8], value: &[u8]) -> Result<(), Malformed> {
         match kind {
             MetaKind::Lineage => self.lineage = Wire::decode(value)?,
-            MetaKind::Peer => drop(self.known.insert(Wire::decode(key)?, Wire::decode(value)?)),
+            MetaKind::Peer => {
+                self.known.insert(Wire::decode(key)?, Wire::decode(value)?);
+            }
             MetaKind::Bridge => self
                 .bridges
                 .recover(decode_bridge(Wire::decode(key)?, &mut &value[..])?),
@@ -79,13 +82,9 @@ pub(super) fn encode_bridge(bridge: &Bridge) -> Vec<u8> {
     bridge.password.as_ref().map(Secret::expose).put(&mut out);
     bridge.include.put(&mut out);
     bridge.exclude.put(&mut out);
-    [
-        bridge.mode.as_str(),
-        bridge.direction.as_str(),
-        bridge.protocol.as_str(),
-    ]
-    .iter()
-    .for_each(|word| word.put(&mut out));
+    bridge.mode.as_str().put(&mut out);
+    bridge.direction.as_str().put(&mut out);
+    bridge.protocol.as_str().put(&mut out);
     bridge.max_hops.put(&mut out);
     bridge.window.put(&mut out);
     bridge.prefer_local.put(&mut out);

@@ -1,4 +1,4 @@
-//! Completes reports on bridges with those that only other nodes run.
+//! Adds the bridges that run on other nodes to a report on bridges, by asking those nodes.
 
 use super::calls::{Request, call};
 use super::commands::no_bridge;
@@ -23,15 +23,11 @@ wire_struct! {
     }
 }
 
-fn counters(
-    BridgeReport {
-        connects_total,
-        traffic,
-        ..
-    }: &mut BridgeReport,
-) -> [&mut u64; 10] {
+/// Returns the report's counters in their order on the wire.
+fn counters(report: &mut BridgeReport) -> [&mut u64; 10] {
+    let traffic = &mut report.traffic;
     [
-        connects_total,
+        &mut report.connects_total,
         &mut traffic.lanes,
         &mut traffic.stalled,
         &mut traffic.backlog,
@@ -68,6 +64,9 @@ impl Status {
             .into_iter()
             .find(|state| state.as_str() == self.state)
             .unwrap_or_default();
+
+        // A stall's code is a static string, so the received one is looked up among the known
+        // codes.
         report.stall = self.stall.map(|(code, text)| {
             let mut codes =
                 Stall::REFUSALS
@@ -78,13 +77,13 @@ impl Status {
                 text,
             )
         });
+
         report.protocol = self.protocol.as_deref().and_then(BridgeProtocol::parse);
-        (report.peer_name, report.traffic.last_progress_ms) =
-            (self.peer_name, self.last_progress_ms);
-        counters(report)
-            .into_iter()
-            .zip(self.counters)
-            .for_each(|(counter, value)| *counter = value);
+        report.peer_name = self.peer_name;
+        report.traffic.last_progress_ms = self.last_progress_ms;
+        for (counter, value) in counters(report).into_iter().zip(self.counters) {
+            *counter = value;
+        }
     }
 }
 
@@ -96,11 +95,13 @@ pub(super) struct RemoteBridges(SortedMap<u64, Listing>);
 struct Listing {
     /// The one bridge that was asked for, and whether it is new.
     only: Option<(String, bool)>,
-    /// Each with the other node that runs it.
+    /// The reports by bridge name, each with the node to ask if the bridge does not run here.
     reports: SortedMap<String, (Option<BrokerId>, BridgeReport)>,
     awaited: SortedSet<BrokerId>,
 }
 
+/// Answers another node's request for this node's bridges. An answer that is too large is sent
+/// empty.
 pub(super) fn respond(cx: &mut Context, caller: Caller, reports: Vec<BridgeReport>) {
     let payload = Vec::from_iter(reports.into_iter().map(Status::of)).encode();
     cx.respond(
@@ -114,6 +115,8 @@ pub(super) fn respond(cx: &mut Context, caller: Caller, reports: Vec<BridgeRepor
 }
 
 impl RemoteBridges {
+    /// Replies to command `id` with the `local` reports and those of other nodes, once these have
+    /// answered.
     pub(super) fn reply(
         &mut self,
         cx: &mut Context,
@@ -124,8 +127,10 @@ impl RemoteBridges {
         let mut reports = SortedMap::from_iter(
             local
                 .into_iter()
-                .map(|it| (it.definition.name.clone(), (None, it))),
+                .map(|report| (report.definition.name.clone(), (None, report))),
         );
+
+        // Each remote bridge gets a placeholder, which stays if its node does not answer.
         for Placement { node, bridge, .. } in
             placement::list(cx, only.as_ref().map(|(name, _)| name.as_str()))
         {
@@ -133,7 +138,7 @@ impl RemoteBridges {
                 cx.members
                     .others
                     .get(&node)
-                    .map_or_else(|| hex(node), |it| it.name.clone())
+                    .map_or_else(|| hex(node), |member| member.name.clone())
             });
             let stall = Some(Stall::new(
                 "node-unreachable",
@@ -149,10 +154,11 @@ impl RemoteBridges {
                 .entry(unknown.definition.name.clone())
                 .or_insert((node, unknown));
         }
+
         let awaited = SortedSet::from_iter(reports.values().filter_map(|(node, _)| *node));
-        awaited
-            .iter()
-            .for_each(|node| call(cx, *node, id, &Request::Bridges));
+        for node in awaited.iter() {
+            call(cx, *node, id, &Request::Bridges);
+        }
         self.advance(
             cx,
             id,
@@ -174,12 +180,11 @@ impl RemoteBridges {
         let Some(mut listing) = self.0.remove(&id) else {
             return;
         };
+
         listing.awaited.remove(&from);
         for status in Vec::<Status>::decode(payload).unwrap_or_default() {
-            if let Some((_, report)) = listing
-                .reports
-                .get_mut(&status.name)
-                .filter(|(node, _)| *node == Some(from))
+            if let Some((node, report)) = listing.reports.get_mut(&status.name)
+                && *node == Some(from)
             {
                 status.fill(report);
             }
@@ -187,11 +192,13 @@ impl RemoteBridges {
         self.advance(cx, id, listing);
     }
 
+    /// Sends the reply if all nodes have answered, and otherwise keeps the listing.
     fn advance(&mut self, cx: &mut Context, id: u64, mut listing: Listing) {
         if !listing.awaited.is_empty() {
             self.0.insert(id, listing);
             return;
         }
+
         let reply = match listing.only {
             None => NetworkReply::Bridges(
                 listing

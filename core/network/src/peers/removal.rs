@@ -1,5 +1,6 @@
-//! Removes a node. It closes its clients' connections, drains, and then records its own removal in the catalog, so
-//! no node forgets one that still has messages.
+//! The removal of a node from its cluster. The node closes its clients' connections, drains, and
+//! only then records its own removal in the catalog. So the others never forget a node that still
+//! has messages.
 
 use super::calls::{Request, call};
 use super::commands::reply_when_replicated;
@@ -43,7 +44,8 @@ pub(super) struct Removal {
 #[derive(Debug, Default)]
 pub(super) struct Departure {
     obstacle: Option<String>,
-    /// One survey can miss a message that is between two shards, so two in a row must find the node empty.
+    /// One survey can miss a message that is between two shards, so two in a row must find the node
+    /// empty.
     was_empty: bool,
 }
 
@@ -51,14 +53,13 @@ fn removed_nodes(cx: &Context) -> impl Iterator<Item = (BrokerId, RemovedNode)> 
     cx.catalog
         .list(Kind::Node, REMOVED_NODE)
         .filter_map(|record| {
-            Some((
-                parse_hex(&record.name[REMOVED_NODE.len()..])?,
-                Wire::decode(cx.catalog.value_of(record)?).ok()?,
-            ))
+            let id = parse_hex(&record.name[REMOVED_NODE.len()..])?;
+            let node = RemovedNode::decode(cx.catalog.value_of(record)?).ok()?;
+            Some((id, node))
         })
 }
 
-/// Returns whether a seed is only what is left of a removed node.
+/// Returns whether a seed's address, or the broker last seen there, is that of a removed node.
 pub(super) fn is_removed_seed(cx: &Context, seed: &HostPort, broker: Option<BrokerId>) -> bool {
     removed_nodes(cx).any(|(id, node)| {
         Some(id) == broker || node.address.is_some_and(|at| host_port(&at) == *seed)
@@ -66,7 +67,8 @@ pub(super) fn is_removed_seed(cx: &Context, seed: &HostPort, broker: Option<Brok
 }
 
 impl Removal {
-    /// `is_forgotten` says that another node has stored the removal of this one.
+    /// Handles the command to remove the node `name`: asks that node to leave, or reports that it
+    /// has left. `is_forgotten` says that another node has stored the removal of this one.
     pub(super) fn request(
         &mut self,
         cx: &mut Context,
@@ -80,9 +82,9 @@ impl Removal {
                 "this broker is in no cluster, so it has no node to remove".into(),
             ));
         }
-        let (own, is_named) = (cx.storage.broker_id(), |id, node: &str| {
-            node == name || parse_hex(name) == Some(id)
-        });
+
+        let own = cx.storage.broker_id();
+        let is_named = |id, node: &str| node == name || parse_hex(name) == Some(id);
         let others = cx
             .members
             .others
@@ -91,8 +93,16 @@ impl Removal {
         let mut nodes = SortedMap::from_iter(others.chain([(own, &cx.config.broker_name)]));
         nodes.retain(|id, node| is_named(*id, node) && !is_marked(cx, REMOVED_NODE, *id));
         let nodes = Vec::from_iter(nodes.keys().copied());
+
+        // This node's own removal is complete only when another node knows of it.
         let is_unheard =
             is_marked(cx, REMOVED_NODE, own) && !is_forgotten && !cx.network.shares_database;
+        let is_unreachable = |node| {
+            cx.members
+                .others
+                .get(&node)
+                .is_some_and(|member| member.path.is_none())
+        };
         match nodes[..] {
             [] if is_unheard && is_named(own, &cx.config.broker_name) => {
                 cx.outbox.reply(
@@ -111,13 +121,7 @@ impl Removal {
                 );
                 return Err(missing("node-not-found", detail));
             }
-            [node]
-                if cx
-                    .members
-                    .others
-                    .get(&node)
-                    .is_some_and(|member| member.path.is_none()) =>
-            {
+            [node] if is_unreachable(node) => {
                 let detail = format!(
                     "node {name:?} is unreachable and may hold messages; start it, or give up its messages with \
                      `packhorse cluster abandon-peer` on each remaining node"
@@ -150,15 +154,16 @@ impl Removal {
         if !self.asked.remove(&id) {
             return;
         }
+        if is_marked(cx, REMOVED_NODE, node) && node != cx.storage.broker_id() {
+            return reply_when_replicated(cx, id, NetworkReply::Removal { obstacle: None });
+        }
+
         let waiting = |obstacle| {
             Reply::Network(NetworkReply::Removal {
                 obstacle: Some(obstacle),
             })
         };
         let reply = match Response::decode(payload) {
-            _ if is_marked(cx, REMOVED_NODE, node) && node != cx.storage.broker_id() => {
-                return reply_when_replicated(cx, id, NetworkReply::Removal { obstacle: None });
-            }
             Ok(Response::Refused(reason)) => Reply::Refused(conflict("node-needed", reason)),
             Ok(Response::Leaving(obstacle)) => waiting(obstacle),
             Err(_) => waiting("the node has not answered".into()),
@@ -184,6 +189,7 @@ const NO_SUCCESSOR: &str =
     "no other node is reachable and active, so none can take over; start one or cancel its drain";
 
 impl Peers {
+    /// Begins this node's removal unless it is under way, and tells the caller what it waits for.
     pub(super) fn on_leave(&mut self, cx: &mut Context, caller: Caller) {
         if self.removal.departure.is_none() && !self.facts.has(facts::REMOVED) {
             if active_nodes(cx).next().is_none() {
@@ -193,6 +199,7 @@ impl Peers {
             self.update(cx);
             cx.set_timer(Service::Lifecycle, 0, Some(cx.now.mono_ms()));
         }
+
         let obstacle = self
             .removal
             .departure
@@ -204,11 +211,13 @@ impl Peers {
         );
     }
 
+    /// Records this node's removal if it has drained, and otherwise schedules the next survey.
     pub(super) fn on_departure_surveyed(&mut self, cx: &mut Context, survey: &Survey) {
         let obstacle = self.removal_obstacle(cx, survey);
         let Some(departure) = &mut self.removal.departure else {
             return;
         };
+
         if obstacle.is_some() || !departure.was_empty {
             *departure = Departure {
                 was_empty: obstacle.is_none(),
@@ -220,21 +229,20 @@ impl Peers {
                 Some(cx.now.mono_ms() + SURVEY_INTERVAL_MS),
             );
         }
+
         self.removal.departure = None;
         self.facts.set(cx, facts::REMOVED, Some(1));
         let address = cx
             .network
             .cluster
             .as_ref()
-            .and_then(|it| it.advertise.clone())
+            .and_then(|cluster| cluster.advertise.clone())
             .map(|at| (at.host, at.port));
-        let (own, node) = (
-            cx.storage.broker_id(),
-            RemovedNode {
-                name: cx.config.broker_name.clone(),
-                address,
-            },
-        );
+        let own = cx.storage.broker_id();
+        let node = RemovedNode {
+            name: cx.config.broker_name.clone(),
+            address,
+        };
         cx.define(Kind::Node, &hex(own), None, Change::Explicit);
         cx.define(
             Kind::Node,
@@ -245,6 +253,7 @@ impl Peers {
         self.update_readiness(cx);
     }
 
+    /// Describes what keeps this node from leaving, or returns `None` if it may leave.
     fn removal_obstacle(&self, cx: &Context, survey: &Survey) -> Option<String> {
         let report = self.cluster_report(cx, survey);
         if active_nodes(cx).next().is_none() {
@@ -252,6 +261,7 @@ impl Peers {
         } else if report.drained {
             return None;
         }
+
         let mut involved = report
             .peers
             .iter()
@@ -263,6 +273,7 @@ impl Peers {
                 .filter(|stall| stall.code != super::reports::RELAYED)?;
             Some(format!("node {:?}: {}", peer.node.as_ref()?, stall.text))
         });
+
         let otherwise = "they are moving, or wait for a prepared transaction, a paused queue or a lost peer; see \
                          `packhorse tx list` and `packhorse lane list`";
         let cause = report
@@ -281,7 +292,8 @@ impl Peers {
                 self.facts.set(cx, facts::REMOVED, Some(1))
             }
             Some(node) if self.known.contains_key(&node) => {
-                // The node stops telling others of its removal once it is refused, so the record must be durable.
+                // The removed node stops announcing its removal as soon as one node refuses it. So
+                // the record must be durable here before this node does that.
                 cx.catalog.hold();
                 cx.send_when_durable(REGISTRY, Body::Peers(PeersMail::Forget(node)));
             }
@@ -307,6 +319,7 @@ impl Peers {
                 cx.outbox.reply(0, Reply::Network(NetworkReply::Leaving));
             }
         }
+
         let own = cx.storage.broker_id();
         if is_marked(cx, DRAINING_NODE, own) != self.draining {
             cx.define(

@@ -14,28 +14,29 @@ use std::sync::Arc;
 
 /// How long the alarm about a refused peer outlasts its latest attempt.
 const REFUSAL_ALARM_MS: u64 = 30_000;
-/// The code of a node that is connected through a third one. Its messages move all the same.
+/// The stall code for a node that is connected only through a third one. Unlike other stalls, it
+/// does not stop messages.
 pub(super) const RELAYED: &str = "relayed";
 
 impl Peers {
+    /// Returns an empty survey, for the shards to fill in with the state of their lanes.
     pub(super) fn survey(&self, cx: &Context, id: u64, subject: Subject) -> Survey {
         let labels = self.known.iter().map(|(&peer, known)| {
             let (bridge, is_local) = known.bridge.clone().unzip();
-            (
+            let label = Label {
                 peer,
-                Arc::new(Label {
-                    peer,
-                    node: known.node.clone(),
-                    bridge,
-                    is_local: is_local == Some(true),
-                }),
-            )
+                node: known.node.clone(),
+                bridge,
+                is_local: is_local == Some(true),
+            };
+            (peer, Arc::new(label))
         });
         let down = self
             .bridges
             .all(cx)
             .into_values()
             .filter(|bridge| self.bridge_state(bridge).0 != LinkState::Up);
+
         Survey {
             id,
             subject,
@@ -93,24 +94,31 @@ impl Peers {
         cx.outbox.reply(survey.id, Reply::Network(reply));
     }
 
-    /// Returns the best state among some connections, or else that of the attempts to connect.
+    /// Returns the state of the link to a bridge's peer or a node, and why it is not up.
+    /// `is_wanted` selects the link's connections.
     fn state(
         &self,
         dial: Option<&Dial>,
         is_wanted: &dyn Fn(&Connection) -> bool,
     ) -> (LinkState, Option<Stall>) {
-        let is_up = self
-            .connections
-            .values()
-            .filter(|c| is_wanted(c))
-            .map(|c| c.stage == Stage::Up)
-            .max();
-        match (is_up, dial.and_then(|dial| dial.stall.clone())) {
-            (Some(true), _) => (LinkState::Up, None),
-            (_, Some(stall)) if stall.is_refusal() => (LinkState::Refused, Some(stall)),
-            (Some(false), stall) => (LinkState::Handshaking, stall),
-            (None, stall) => (LinkState::Connecting, stall),
+        let connections = || {
+            self.connections
+                .values()
+                .filter(|connection| is_wanted(connection))
+        };
+        if connections().any(|connection| connection.stage == Stage::Up) {
+            return (LinkState::Up, None);
         }
+
+        let stall = dial.and_then(|dial| dial.stall.clone());
+        let state = if stall.as_ref().is_some_and(Stall::is_refusal) {
+            LinkState::Refused
+        } else if connections().next().is_some() {
+            LinkState::Handshaking
+        } else {
+            LinkState::Connecting
+        };
+        (state, stall)
     }
 
     pub(super) fn bridge_state(&self, bridge: &Bridge) -> (LinkState, Option<Stall>) {
@@ -135,10 +143,8 @@ impl Peers {
     }
 
     fn bridge_report(&self, cx: &Context, bridge: Bridge, survey: &Survey) -> BridgeReport {
-        let (terms, dial) = (
-            bridges::terms(&bridge),
-            self.dials.get(&DialKey::Bridge(bridge.name.clone())),
-        );
+        let terms = bridges::terms(&bridge);
+        let dial = self.dials.get(&DialKey::Bridge(bridge.name.clone()));
         let (state, stall) = self.bridge_state(&bridge);
         let (mut traffic, lane_stall) = sum(survey, &|label| {
             label.is_local && label.bridge == terms.bridge
@@ -150,6 +156,7 @@ impl Peers {
         {
             traffic.backlog = *backlog;
         }
+
         let (peer_name, protocol) = dial.and_then(|dial| dial.peer.clone()).unzip();
         let names_no_queue = bridge
             .include
@@ -163,7 +170,7 @@ impl Peers {
             "a plain AMQP peer cannot list its queues; include them by name, or create them here";
         let is_everywhere = placement::list(cx, Some(&bridge.name))
             .iter()
-            .any(|it| it.node.is_none());
+            .any(|placement| placement.node.is_none());
         let is_enabled = bridge.enabled && !self.is_held(&bridge);
 
         let mut report = BridgeReport::default();
@@ -174,9 +181,10 @@ impl Peers {
         report.definition.password = None;
         report.definition.enabled = is_enabled;
         report.state = state;
-        report.stall = stall
-            .or(lane_stall)
-            .or_else(|| pulls_nothing.then(|| Stall::new("not-found", hint)));
+        report.stall = stall.or(lane_stall);
+        if report.stall.is_none() && pulls_nothing {
+            report.stall = Some(Stall::new("not-found", hint));
+        }
         report.protocol = protocol;
         report.peer_name = peer_name;
         report.connects_total = dial.map_or(0, |dial| dial.connects);
@@ -187,10 +195,19 @@ impl Peers {
     pub(super) fn cluster_report(&self, cx: &Context, survey: &Survey) -> ClusterReport {
         let mut peers = self.nodes(cx);
         for peer in &mut peers {
-            let (traffic, stall) = sum(survey, &|label| Some(label.peer) == peer.broker);
-            let detour = peer.stall.take_if(|own| own.code == RELAYED);
-            (peer.traffic, peer.stall) = (traffic, peer.stall.take().or(stall).or(detour));
+            let (traffic, lane_stall) = sum(survey, &|label| Some(label.peer) == peer.broker);
+            peer.traffic = traffic;
+
+            // A stalled lane matters more than a relayed connection, but less than a missing one.
+            let is_connected = peer
+                .stall
+                .as_ref()
+                .is_none_or(|stall| stall.code == RELAYED);
+            if is_connected && lane_stall.is_some() {
+                peer.stall = lane_stall;
+            }
         }
+
         let cluster = cx.network.cluster.as_ref();
         let mut report = ClusterReport::default();
         report.name = cluster.map(|cluster| cluster.name.clone());
@@ -207,26 +224,28 @@ impl Peers {
 
     /// Returns the other nodes by name, and then the addresses that no node has answered at.
     fn nodes(&self, cx: &Context) -> Vec<PeerReport> {
-        let Some(cluster) = cx
-            .network
-            .cluster
-            .as_ref()
-            .filter(|_| !self.facts.has(facts::FORGOTTEN))
-        else {
+        let Some(cluster) = &cx.network.cluster else {
             return Vec::new();
         };
+        if self.facts.has(facts::FORGOTTEN) {
+            return Vec::new();
+        }
+
         let mut nodes = Vec::new();
         for id in self.known_members(cluster) {
-            let (known, broker) = (&self.known[&id], Some(id));
+            let known = &self.known[&id];
+            let broker = Some(id);
             let address = known.address.as_ref().map(host_port);
             let dial = address
                 .clone()
                 .and_then(|address| self.dials.get(&DialKey::Node(address)));
             let (state, stall) = self.state(dial, &|connection| connection.opened.member == broker);
-            let stall = stall
-                .or((state != LinkState::Up)
-                    .then(|| Stall::new("disconnected", "it is not connected")));
-            let stall = stall.or_else(|| self.detour(id, dial));
+            let stall = match stall {
+                Some(stall) => Some(stall),
+                None if state == LinkState::Up => self.detour(id, dial),
+                None => Some(Stall::new("disconnected", "it is not connected")),
+            };
+
             let mut report = PeerReport::default();
             report.node = Some(known.node.clone());
             report.broker = broker;
@@ -237,6 +256,7 @@ impl Peers {
             nodes.push(report);
         }
         sort_by(&mut nodes, |a, b| a.node.cmp(&b.node));
+
         for (key, dial) in self.dials.iter().filter(|(_, dial)| !dial.is_own_seed()) {
             if let DialKey::Node(address) = key
                 && !removal::is_removed_seed(cx, address, dial.broker)
@@ -258,23 +278,21 @@ impl Peers {
 
     /// Explains why a node is connected through a third one, if it is.
     fn detour(&self, node: BrokerId, dial: Option<&Dial>) -> Option<Stall> {
-        let up = self
-            .connections
-            .values()
-            .find(|c| c.stage == Stage::Up && c.opened.member == Some(node))?;
+        let up = self.connections.values().find(|connection| {
+            connection.stage == Stage::Up && connection.opened.member == Some(node)
+        })?;
+        if !up.opened.session.is_circuit() {
+            return None;
+        }
+
         let why = dial
             .and_then(|dial| dial.stall.as_ref())
             .map_or("it is not connected", |stall| &stall.text);
-        let text = || {
-            format!(
-                "messages go {}, because the direct link is down: {why}",
-                up.opened.address
-            )
-        };
-        up.opened
-            .session
-            .is_circuit()
-            .then(|| Stall::new(RELAYED, text()))
+        let text = format!(
+            "messages go {}, because the direct link is down: {why}",
+            up.opened.address
+        );
+        Some(Stall::new(RELAYED, text))
     }
 
     /// Returns the alarms about bridges and nodes.
@@ -289,6 +307,7 @@ impl Peers {
                     text: format!("{dial}: {}", dial.stall.as_ref()?.text),
                 })
             });
+
         let nodes = self.nodes(cx).into_iter().filter_map(|peer| {
             let name = peer
                 .node
@@ -298,6 +317,7 @@ impl Peers {
                 text: format!("cluster node \"{name}\": {}", peer.stall?.text),
             })
         });
+
         let refusal = self
             .refusal
             .clone()
@@ -306,6 +326,7 @@ impl Peers {
             code: "peer-refused",
             text,
         });
+
         self.closure_alarm()
             .or_else(|| self.conflict_alarm())
             .or_else(|| self.join_alarm(cx))
@@ -318,9 +339,10 @@ impl Peers {
     }
 }
 
-/// Sums the traffic of some lanes, and picks the stall of one.
+/// Returns the total traffic of the lanes whose label matches, and the first stall among them.
 fn sum(survey: &Survey, is_wanted: &dyn Fn(&Label) -> bool) -> (Traffic, Option<Stall>) {
-    let (mut total, mut first) = (Traffic::default(), None);
+    let mut total = Traffic::default();
+    let mut first = None;
     for (_, (traffic, stall)) in survey.sums.iter().filter(|(label, _)| is_wanted(label)) {
         total.add(traffic);
         first = first.or(stall.as_ref());

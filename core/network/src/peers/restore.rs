@@ -1,7 +1,9 @@
-//! Keeps a broker that was restored from a backup away from other brokers, until an operator says otherwise.
+//! Keeps a broker that was restored from a backup away from other brokers, until an operator says
+//! otherwise.
 //!
-//! The copy may be a drill beside the original. Its bridges would take the original's messages and send old ones again, and
-//! in a cluster it would take the place of an original that is down. `docs/formats/node-life-cycle.md` lists the facts.
+//! The copy may be a drill beside the original. Its bridges would take the original's messages and
+//! send old ones again, and in a cluster it would take the place of an original that is down.
+//! `docs/formats/node-life-cycle.md` lists the facts.
 
 use super::Peers;
 use packhorse_catalog::stable_hash;
@@ -12,8 +14,11 @@ use packhorse_engine::options::Bridge;
 /// The code of the alarm, and of the reason why a bridge or a node does not connect.
 const CODE: &str = "restored";
 
-/// Prefixes of facts. Except for `STARTED`, a node has at most one fact of each.
+// The following are prefixes of facts. Except for `STARTED`, a node has at most one fact of each.
+
+/// Followed by the id of the backup that the store was last restored from.
 const BACKUP: &str = "backup:";
+/// Followed by the identity of the database that the store was last opened in.
 const DATABASE: &str = "database:";
 /// Followed by the id of the latest restore.
 const RESTORED: &str = "restored:";
@@ -29,7 +34,8 @@ fn short_hash(text: &str) -> String {
 }
 
 impl Peers {
-    /// Compares the facts with the options, which tell where the store has come from and where it is served.
+    /// Detects a restore, by comparing the store's backup and database with those of the last run.
+    /// Then decides whether this node may rejoin its cluster.
     pub(super) fn update_restore(&mut self, cx: &mut Context) {
         let network = cx.network.clone();
         let options = &network.restore;
@@ -54,6 +60,8 @@ impl Peers {
             self.facts.set(cx, APART, Some(1));
         }
 
+        // A node rejoins if it was restored at its former site (machine and address), or if the
+        // operator has confirmed this restore.
         if let Some(site) = options.site.as_deref().map(short_hash) {
             let is_at_last_site = self.facts.value_of(SITE) == Some(site.as_str());
             if is_at_last_site || self.facts.value_of(RESTORED) == Some(options.rejoin.as_str()) {
@@ -64,7 +72,8 @@ impl Peers {
             }
         }
 
-        if !std::mem::replace(&mut self.has_checked_restore, true) {
+        if !self.has_checked_restore {
+            self.has_checked_restore = true;
             for alarm in self.restore_alarms(cx) {
                 cx.outbox.warn(alarm.text);
             }
@@ -99,12 +108,13 @@ impl Peers {
         )
     }
 
-    /// Returns why this node neither dials nor accepts other nodes, if it does not.
+    /// If a restore keeps this node from dialing and accepting other nodes, returns the
+    /// explanation.
     pub(super) fn apart_stall(&self, cx: &Context) -> Option<Stall> {
-        let id = self
-            .facts
-            .value_of(RESTORED)
-            .filter(|_| self.facts.has(APART))?;
+        if !self.facts.has(APART) {
+            return None;
+        }
+        let id = self.facts.value_of(RESTORED)?;
         let cluster = cx.network.cluster.as_ref()?;
         let has_others = !cluster.seeds.is_empty()
             || !cluster.discovered.is_empty()

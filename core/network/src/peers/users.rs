@@ -1,7 +1,9 @@
 //! Shares the users of a journal node through the catalog.
 //!
-//! The shell owns the users file. An *exchange* finds the edits in it, enters them in the catalog, and returns what the
-//! file should hold. The file's revision tells whether that was written, so a file that is behind never looks edited.
+//! The shell owns the users file, and passes it in for an *exchange*. An exchange finds the edits
+//! in the file, enters them in the catalog, and returns what the file should now hold, with a
+//! revision number. The revision in the file later shows whether that result was written, so an
+//! outdated file is never mistaken for an edited one.
 
 mod fields;
 pub(super) mod records;
@@ -26,6 +28,7 @@ wire_struct! {
     struct Summary {
         revision: Option<u64>,
         secret: u64,
+        /// Each user's name, with the name and hash of each of its fields.
         users: Vec<(String, Vec<(String, u64)>)>,
     }
 }
@@ -33,11 +36,12 @@ wire_struct! {
 wire_struct! {
     #[derive(Default)]
     pub(super) struct FileState {
-        /// The node whose imported users apply here. Once chosen it stays, so that no later import gains access.
+        /// The node whose imported users apply here. Once chosen it stays, so that no later import
+        /// gains access.
         source: Option<BrokerId>,
         /// The file at the last exchange.
         seen: Summary,
-        /// The last result that differed from the file.
+        /// The latest contents that the shell was asked to write to the file.
         offered: Summary,
     }
 }
@@ -69,6 +73,8 @@ pub(super) struct SharedUsers {
     watcher: Option<u64>,
     /// The catalog has changed since the last exchange.
     is_stale: bool,
+    /// The catalog is on hold: its changes count as in force only when the shell has applied the
+    /// users.
     is_holding: bool,
     /// This node has caught up with another since its start.
     has_synchronized: bool,
@@ -79,6 +85,7 @@ fn is_current(member: &&Member) -> bool {
 }
 
 impl SharedUsers {
+    /// Asks the shell for an exchange if the event may have changed the users.
     pub(super) fn on_event(&mut self, cx: &mut Context, event: &ServiceEvent) {
         self.has_synchronized |= cx.members.others.values().any(|member| is_current(&member));
         let is_due = match event {
@@ -86,10 +93,12 @@ impl SharedUsers {
             ServiceEvent::MembersChanged(before) => cx.members.is_complete && !before.is_complete,
             _ => false,
         };
+
         let has_users = !cx.access.is_open() || cx.catalog.get(Kind::User, LOGIN).is_some();
         if is_due && has_users && cx.network.shares_users {
             self.is_stale = true;
-            if !std::mem::replace(&mut self.is_holding, true) {
+            if !self.is_holding {
+                self.is_holding = true;
                 cx.catalog.hold();
             }
             self.notify(cx);
@@ -105,8 +114,11 @@ impl SharedUsers {
     #[deny(clippy::wildcard_enum_match_arm)]
     pub(super) fn execute(&mut self, cx: &mut Context, id: u64, command: UserCommand) {
         let is_shared = cx.network.shares_users && cx.network.cluster.is_some();
-        self.is_stale &=
-            is_shared && !matches!(command, UserCommand::Exchange(_) | UserCommand::Read);
+        let reads_catalog = matches!(command, UserCommand::Exchange(_) | UserCommand::Read);
+        if !is_shared || reads_catalog {
+            self.is_stale = false;
+        }
+
         let result = match command {
             UserCommand::Watch => {
                 self.notify(cx);
@@ -133,7 +145,8 @@ impl SharedUsers {
                 revision: None,
             }),
             UserCommand::Exchange(file) => match self.exchange(cx, file.as_deref()) {
-                // The file must not get a revision that a crash would make unknown.
+                // The new revision must be durable before it is written to the file. After a crash,
+                // a file with an unknown revision would be taken for another node's.
                 Some(new) if Some(&new) != file.as_deref() => {
                     return reply_when_durable(cx, id, NetworkReply::Users(Box::new(new)));
                 }
@@ -141,16 +154,16 @@ impl SharedUsers {
             },
             _ => unreachable!("every UserCommand has an arm"),
         };
-        cx.outbox.reply(
-            id,
-            Reply::Network(
-                result
-                    .map(Box::new)
-                    .map_or(NetworkReply::Done, NetworkReply::Users),
-            ),
-        );
+
+        let reply = match result {
+            Some(users) => NetworkReply::Users(Box::new(users)),
+            None => NetworkReply::Done,
+        };
+        cx.outbox.reply(id, Reply::Network(reply));
     }
 
+    /// Allows a change without a login only if the cluster is known to require none. A node that is
+    /// cut off cannot know that, and refuses changes that grant access.
     fn check_guest(&self, cx: &Context, grants_access: bool) -> Result<(), Refusal> {
         let others = || {
             cx.members
@@ -158,17 +171,17 @@ impl SharedUsers {
                 .values()
                 .filter(|member| !member.is_legacy)
         };
-        let (nodes, reached) = (
-            others().count() + 1,
-            others().filter(is_current).count() + 1,
-        );
-        let is_cut_off = nodes > 1 && !self.has_synchronized || reached * 2 < nodes;
+        let nodes = others().count() + 1;
+        let reached = others().filter(is_current).count() + 1;
+        let is_in_minority = reached * 2 < nodes;
+        let is_cut_off = (nodes > 1 && !self.has_synchronized) || is_in_minority;
         if cx.members.is_complete
             && cx.catalog.get(Kind::User, LOGIN).is_none()
             && !(grants_access && is_cut_off)
         {
             return Ok(());
         }
+
         let detail = "this node has not caught up with its cluster, which may require a login for this change; try again \
                       when `packhorse cluster status` shows the other nodes as up, or add a user with --data DIR";
         Err(Refusal {
@@ -178,6 +191,8 @@ impl SharedUsers {
         })
     }
 
+    /// Returns the node whose imported users apply here: the one chosen before, else the first that
+    /// imported any, else this node.
     fn source(&self, cx: &Context) -> BrokerId {
         let importer = || Some(cx.catalog.get(Kind::User, IMPORTERS)?.values.first()?.0);
         self.file
@@ -186,22 +201,28 @@ impl SharedUsers {
             .unwrap_or(cx.storage.broker_id())
     }
 
+    /// Enters the file's edits in the catalog. Returns what the file should hold, or `None` if the
+    /// cluster has no users.
     fn exchange(&mut self, cx: &mut Context, file: Option<&StoredUsers>) -> Option<StoredUsers> {
         let before = self.file.clone();
         if let Some(file) = file {
             self.take_in(cx, file);
         }
+
         let source = self.source(cx);
         let mut users = records::read(cx, source)?;
         if let Some(file) = file {
             add_first_admin(cx, &file.users, &mut users);
         }
+
         if cx.members.is_complete {
             self.file.source = Some(source);
         }
         if self.file.source == Some(cx.storage.broker_id()) {
             decline_imports(cx, source);
         }
+
+        // Reuse the revision of the file, or of a pending offer, if it has exactly these users.
         let FileState { seen, offered, .. } = &mut self.file;
         let is_result = |summary: &Summary| {
             summary.revision.is_some() && *summary == Summary::of(&users, summary.revision)
@@ -214,6 +235,7 @@ impl SharedUsers {
             }
             offered.revision
         };
+
         if self.file != before {
             cx.storage
                 .set_meta(MetaKind::UsersFile, Vec::new(), Some(self.file.encode()));
@@ -221,7 +243,10 @@ impl SharedUsers {
         Some(StoredUsers { users, revision })
     }
 
-    fn take_in(&mut self, cx: &mut Context, StoredUsers { users, revision }: &StoredUsers) {
+    /// Enters the file's users in the catalog: all of them at the first exchange, and later only
+    /// the edits.
+    fn take_in(&mut self, cx: &mut Context, file: &StoredUsers) {
+        let StoredUsers { users, revision } = file;
         if cx.catalog.get(Kind::User, LOGIN).is_none() {
             cx.define(
                 Kind::User,
@@ -230,8 +255,11 @@ impl SharedUsers {
                 Change::Implicit,
             );
         }
-        let (new, FileState { seen, offered, .. }) = (Summary::of(users, *revision), &self.file);
-        if offered.revision.is_none() {
+
+        let new = Summary::of(users, *revision);
+        let FileState { seen, offered, .. } = &self.file;
+        let is_first_exchange = offered.revision.is_none();
+        if is_first_exchange {
             for (name, user) in users
                 .iter()
                 .filter(|(_, user)| user.id != StoredUsers::FIRST_ADMIN_ID)
@@ -241,9 +269,10 @@ impl SharedUsers {
                 records::create(cx, name, user, Change::Imported);
             }
         } else {
+            // The revision identifies the contents that the edits were made to.
             let old = match revision {
                 None if new.secret == seen.secret => seen,
-                // The file was deleted and made anew, which removes nobody.
+                // The file was deleted and created again. Users that it lacks were not removed.
                 None => &Summary::default(),
                 _ if *revision == seen.revision => seen,
                 _ if *revision == offered.revision => offered,
@@ -258,6 +287,7 @@ impl SharedUsers {
     }
 }
 
+/// Writes the differences between `old` and `users` to the catalog.
 fn record_edits(cx: &mut Context, source: BrokerId, old: &Summary, users: &Users) {
     let mut old = SortedMap::from_iter(
         old.users
@@ -265,31 +295,31 @@ fn record_edits(cx: &mut Context, source: BrokerId, old: &Summary, users: &Users
             .map(|(name, hashes)| (name.as_str(), hashes)),
     );
     for (name, user) in users.iter() {
-        let (hashes, new) = (
-            SortedMap::from_iter(old.remove(name).into_iter().flatten().cloned()),
-            fields::split(user),
-        );
+        let hashes = SortedMap::from_iter(old.remove(name).into_iter().flatten().cloned());
+        let new = fields::split(user);
         let differs = |field: &str| {
             hashes.get(field).copied() != new.get(field).map(|value| stable_hash(value))
         };
-        if !differs(fields::ID) {
-            for field in SortedSet::from_iter(
-                hashes
-                    .keys()
-                    .chain(new.keys())
-                    .filter(|field| differs(field)),
-            ) {
+
+        let is_same_account = !differs(fields::ID);
+        if is_same_account {
+            let all_fields = hashes.keys().chain(new.keys());
+            for field in SortedSet::from_iter(all_fields.filter(|field| differs(field))) {
                 records::amend(cx, source, name, &new, field);
             }
         } else if user.id != StoredUsers::FIRST_ADMIN_ID {
             records::create(cx, name, user, Change::Explicit);
         }
     }
-    old.keys()
-        .for_each(|name| cx.define(Kind::User, name, None, Change::Explicit));
+
+    // The users that are left in `old` were removed from the file.
+    for name in old.keys() {
+        cx.define(Kind::User, name, None, Change::Explicit);
+    }
 }
 
-/// The administrator from the settings stays local until this node knows that the cluster has none.
+/// Adds the initial administrator from the settings to `users`, if they include no administrator.
+/// It enters the catalog only once this node has caught up, and so knows that the cluster has none.
 fn add_first_admin(cx: &mut Context, file: &Users, users: &mut Users) {
     if let Some((name, user)) = file
         .iter()

@@ -9,7 +9,8 @@ use packhorse_engine::topology::Record;
 use packhorse_lane::wire::{Definition, Wire};
 use packhorse_model::{BrokerId, PolicyPatch, SortedMap};
 
-/// The cluster's records that bear on those of this broker.
+/// The cluster's records that are needed for the comparison: its nodes, and those with a name that
+/// this broker also defines.
 #[derive(Debug, Default)]
 pub(super) struct Overlap(SortedMap<(Kind, String), Definition>);
 
@@ -22,7 +23,7 @@ enum Verdict {
     TakeTheirs,
     /// This broker's record applies, although the cluster has deleted one of its name.
     KeepOwn,
-    /// The text continues a sentence that begins with the record's name.
+    /// The broker cannot join. The text says why, and is printed after the record's name.
     Conflict(&'static str),
 }
 
@@ -63,7 +64,7 @@ impl Overlap {
     }
 
     fn amendments(&self, user: &str) -> impl Iterator<Item = &Definition> {
-        // The semicolon follows the colon.
+        // `;` follows `:` in ASCII, so this range covers all names that begin with `user:`.
         let names = (Kind::User, format!("{user}:"))..(Kind::User, format!("{user};"));
         self.0.range(names).map(|(_, record)| record)
     }
@@ -84,12 +85,13 @@ impl Overlap {
             }
         }
 
-        // A backup from before the join has the users that were removed in between.
+        // If the cluster has imported this broker's users before, the broker runs on a backup from
+        // before that join. It must not bring back users that were removed after the backup.
         let own = cx.storage.broker_id();
-        if self
+        let has_joined_before = self
             .get(Kind::User, IMPORTERS)
-            .is_some_and(|record| record.values.iter().any(|(node, _)| *node == own))
-        {
+            .is_some_and(|record| record.values.iter().any(|(node, _)| *node == own));
+        if has_joined_before {
             for account in records::accounts(cx).filter(|account| !is_tombstone(account)) {
                 if self.get(Kind::User, &account.name).is_none() {
                     conflicts.push(describe(
@@ -103,7 +105,9 @@ impl Overlap {
         conflicts
     }
 
-    /// Makes sure that no deletion from before the join reaches the other side, and takes over equivalent users.
+    /// Prepares the local catalog for the merge, so that a deletion on one side from before the
+    /// join does not delete the other side's definition. Also replaces local users with their
+    /// equivalents in the cluster.
     pub(super) fn reconcile(self, cx: &mut Context, node: BrokerId) {
         let wall_ms = cx.wall_ms();
         for ((kind, name), theirs) in self.0.iter() {
@@ -140,6 +144,8 @@ impl Overlap {
         }
     }
 
+    /// Compares one of the cluster's records with the local record of the same name. A record
+    /// without a value was deleted.
     fn judge(&self, cx: &Context, kind: Kind, theirs: &Definition) -> Verdict {
         let is_amendment = kind == Kind::User && theirs.name.contains(':');
         if is_amendment || matches!(kind, Kind::Node | Kind::Home) {
@@ -159,9 +165,10 @@ impl Overlap {
             }
             (Some(_), []) => Verdict::KeepOwn,
             (Some(account), [their_account, ..]) if kind == Kind::User => {
-                self.judge_user(cx, [own, theirs], account, their_account)
+                self.judge_user(cx, own, theirs, account, their_account)
             }
-            // Each node then keeps its own value, until `cluster resolve`.
+            // Imported values do not replace each other: each node keeps its own until an operator
+            // runs `cluster resolve`.
             _ if is_imported(own) && is_imported(theirs) && self.has_value_of_each_node(theirs) => {
                 Verdict::Merge
             }
@@ -177,7 +184,8 @@ impl Overlap {
     fn judge_user(
         &self,
         cx: &Context,
-        [own, theirs]: [&Definition; 2],
+        own: &Definition,
+        theirs: &Definition,
         account: &Bytes,
         their_account: &Bytes,
     ) -> Verdict {
@@ -217,7 +225,9 @@ impl Overlap {
         members.all(|member| record.values.iter().any(|(node, _)| *node == member))
     }
 
-    /// A declaration can make a queue exclusive, transient or short-lived, even if only one side has one.
+    /// Returns whether both sides have the queue, but declare it differently. A declaration on only
+    /// one side counts too, because it could make the other's queue exclusive, transient or
+    /// short-lived.
     fn is_declared_differently(&self, cx: &Context, their_queue: &Definition) -> bool {
         let name = &their_queue.name;
         if is_tombstone(their_queue) || cx.catalog.value(Kind::Queue, name).is_none() {
@@ -232,7 +242,8 @@ impl Overlap {
     }
 }
 
-/// Returns a declaration without its creator. A queue that has none counts as durable and without arguments.
+/// Returns a declaration without its creator. A queue that has none counts as durable and without
+/// arguments.
 fn declaration(value: Option<&Bytes>) -> DeclaredQueue {
     match value.and_then(|value| DeclaredQueue::decode(value).ok()) {
         Some(declared) => DeclaredQueue {
@@ -273,7 +284,7 @@ fn difference(kind: Kind, own: &[u8], theirs: &[u8]) -> Option<&'static str> {
             (read(own) != read(theirs))
                 .then_some("has another type or other arguments in the cluster")
         }
-        // It is compared together with its queue.
+        // `is_declared_differently` compares declarations.
         Kind::DeclaredQueue => None,
         _ => (own != theirs).then_some("is defined differently in the cluster"),
     }

@@ -16,11 +16,15 @@ pub(super) fn is_credential(field: &str) -> bool {
     field == PASSWORD || field.starts_with("token:")
 }
 
+/// Encodes a user as fields. Each right and each token is a field of its own.
 pub(super) fn split(user: &User) -> Fields {
     let mut fields = Fields::new();
     let mut set = |name: &str, value: Option<Vec<u8>>| {
-        fields.extend(value.map(|value| (name.into(), value.into())))
+        if let Some(value) = value {
+            fields.insert(name.into(), value.into());
+        }
     };
+
     set(ID, Some(user.id.encode()));
     set("role", Some(user.role.to_string().encode()));
     set(
@@ -36,17 +40,19 @@ pub(super) fn split(user: &User) -> Fields {
     set("max_links", user.limits.links.map(|limit| limit.encode()));
     set("max_queues", user.limits.queues.map(|limit| limit.encode()));
     set("default", user.permissions.is_none().then(Vec::new));
-    // The default rights are listed too, so that revoking one of them does not grant the others anew.
-    for (pattern, rights) in user
+
+    // The default rights get fields too. Otherwise revoking one of them would look like granting
+    // all the others.
+    let permissions = user
         .permissions
         .clone()
-        .unwrap_or_else(|| User::default().effective_permissions())
-    {
-        rights
-            .names()
-            .iter()
-            .for_each(|right| set(&format!("{right}:{}", pattern.as_str()), Some(Vec::new())));
+        .unwrap_or_else(|| User::default().effective_permissions());
+    for (pattern, rights) in permissions {
+        for right in rights.names() {
+            set(&format!("{right}:{}", pattern.as_str()), Some(Vec::new()));
+        }
     }
+
     for (name, token) in &user.tokens {
         set(
             &format!("token:{name}"),
@@ -56,7 +62,8 @@ pub(super) fn split(user: &User) -> Fields {
     fields
 }
 
-/// Returns `None` if a field is malformed. Unknown fields are ignored.
+/// Rebuilds a user from its fields, or returns `None` if one is malformed. Unknown fields are
+/// ignored.
 pub(super) fn join(fields: &Fields) -> Option<User> {
     let mut user = User::default();
     user.permissions = Some(Default::default());
@@ -75,7 +82,8 @@ pub(super) fn join(fields: &Fields) -> Option<User> {
             ("max_queues", _) => user.limits.queues = Some(Wire::decode(value).ok()?),
             ("token", name) => {
                 let (digest, expires_ms): (_, Option<u64>) = Wire::decode(value).ok()?;
-                // Concurrent additions can exceed the limit on tokens. Every node then leaves out the same ones.
+                // Concurrent additions can exceed the limit on tokens. Every node then leaves out
+                // the same ones.
                 let _ = user.add_token(
                     name,
                     Token {
@@ -91,9 +99,12 @@ pub(super) fn join(fields: &Fields) -> Option<User> {
             }
         }
     }
-    user.permissions.take_if(|all| {
-        fields.contains_key("default") && *all == User::default().effective_permissions()
-    });
+
+    let has_default_rights = fields.contains_key("default")
+        && user.permissions == Some(User::default().effective_permissions());
+    if has_default_rights {
+        user.permissions = None;
+    }
     user.role = <&str>::decode(fields.get("role")?).ok()?.parse().ok()?;
     Some(user)
 }

@@ -1,7 +1,8 @@
 //! The catalog's records of users (`docs/formats/node-life-cycle.md`).
 //!
-//! An *account* is a user as it was created, and only its removal changes that record. Every later change is an
-//! *amendment* of one field of that account. So no change can undo a concurrent removal of anything else.
+//! An *account* records a user as it was created, and changes only when the user is removed. Every
+//! other change is an *amendment*: a separate record for one field of that account. So a change on
+//! one node cannot bring back a user or a right that another node has removed at the same time.
 
 use super::fields::{self, Fields, ID, PASSWORD};
 use bytes::Bytes;
@@ -11,9 +12,10 @@ use packhorse_engine::context::Context;
 use packhorse_lane::wire::{Definition, Wire};
 use packhorse_model::{BrokerId, SortedSet};
 
-/// Exists once the cluster requires a login, and is never removed. The value is [`Users::secret`].
+/// The name of a record that exists once the cluster requires a login, and is never removed. Its
+/// value is [`Users::secret`].
 pub(super) const LOGIN: &str = ":login";
-/// Has a value of each node that came with users of its own.
+/// The name of a record with one value for each node that joined with users of its own.
 pub(in crate::peers) const IMPORTERS: &str = ":importers";
 
 pub(in crate::peers) fn accounts(cx: &Context) -> impl Iterator<Item = &Definition> {
@@ -22,16 +24,18 @@ pub(in crate::peers) fn accounts(cx: &Context) -> impl Iterator<Item = &Definiti
         .filter(|record| !record.name.contains(':'))
 }
 
-/// Of imported accounts, only that of the node `source` applies.
+/// Returns the account in a record. An imported record has one per node, of which only that of
+/// `source` applies.
 fn account(record: &Definition, source: BrokerId) -> Option<&Bytes> {
-    record
+    let is_imported = change_of(record) == Change::Imported;
+    let (_, account) = record
         .values
         .iter()
-        .find(|(node, _)| *node == source || change_of(record) != Change::Imported)?
-        .1
-        .as_ref()
+        .find(|(node, _)| !is_imported || *node == source)?;
+    account.as_ref()
 }
 
+/// Returns the fields of an account without its amendments.
 fn original(account: &[u8]) -> Fields {
     Vec::<(String, Bytes)>::decode(account)
         .unwrap_or_default()
@@ -69,7 +73,8 @@ fn apply_amendments<'a>(
     fields
 }
 
-/// Returns whether two accounts of a user give the same access. `records` include the amendments of `theirs`.
+/// Returns whether two accounts of a user give the same access. `records` include the amendments of
+/// `theirs`.
 pub(in crate::peers) fn is_equivalent<'a>(
     cx: &Context,
     name: &str,
@@ -84,13 +89,13 @@ pub(in crate::peers) fn is_equivalent<'a>(
     own == theirs
 }
 
-/// Returns the users, unless the cluster is open.
+/// Returns the users in the catalog, or `None` if the cluster requires no login.
 pub(super) fn read(cx: &Context, source: BrokerId) -> Option<Users> {
     let mut users =
         Users::new(Wire::decode(cx.catalog.value(Kind::User, LOGIN)?).unwrap_or_default());
     for record in accounts(cx) {
-        if let Some(user) =
-            account(record, source).and_then(|it| fields::join(&amended(cx, &record.name, it)))
+        if let Some(account) = account(record, source)
+            && let Some(user) = fields::join(&amended(cx, &record.name, account))
             && let Ok(added) = users.add(&record.name, user.id)
         {
             *added = user;
@@ -114,7 +119,8 @@ pub(super) fn create(cx: &mut Context, name: &str, user: &User, change: Change) 
     );
 }
 
-/// Gives a field the value that it has in `edited`, unless the user has been removed or replaced meanwhile.
+/// Gives a field the value that it has in `edited`, unless the user has been removed or replaced
+/// meanwhile.
 pub(super) fn amend(cx: &mut Context, source: BrokerId, name: &str, edited: &Fields, field: &str) {
     let Some(record) = cx.catalog.get(Kind::User, name) else {
         return;
@@ -123,20 +129,23 @@ pub(super) fn amend(cx: &mut Context, source: BrokerId, name: &str, edited: &Fie
     let Some(own) = own.filter(|own| own.get(ID) == edited.get(ID)) else {
         return;
     };
+
+    // An imported user may have a different account on each node, and each is amended.
     let value = edited.get(field).cloned();
-    for account in SortedSet::from_iter(
-        record
-            .values
-            .iter()
-            .filter_map(|(_, account)| account.clone()),
-    ) {
+    let accounts = record
+        .values
+        .iter()
+        .filter_map(|(_, account)| account.clone());
+    for account in SortedSet::from_iter(accounts) {
         let other = original(&account);
-        // Another node's user of this name may be somebody else, with more rights.
+        // Another node's user of this name may be somebody else, with more rights. A new credential
+        // must not give access to that account.
         let is_same_person = [ID, PASSWORD]
             .iter()
             .all(|field| own.get(*field) == other.get(*field));
         if is_same_person || value.is_none() || !fields::is_credential(field) {
-            // A tombstone can be forgotten, so it must not be what hides a field of the account.
+            // The removal of one of the account's original fields is stored as an encoded `None`. A
+            // tombstone would not do: when it is purged, the field would reappear.
             let stored = (value.is_some() || other.contains_key(field)).then(|| value.encode());
             cx.define(
                 Kind::User,
