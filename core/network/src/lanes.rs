@@ -4,6 +4,17 @@
 //! Frames and changes of a queue only update state and put the queue on the agenda. At the end of
 //! the turn each such queue is *visited*, which derives all that is to be sent from that state. An
 //! idle queue is never visited.
+//!
+//! # Terms
+//!
+//! - A *session* is an accepted connection to another broker, the *peer*. A *node* is a peer in
+//!   this broker's cluster.
+//! - A *pairing* is what a queue knows about the queue of the same name at the other end of one
+//!   session. The two exchange *adverts*, which state their *supply* (messages that could be sent)
+//!   and *demand* (consumers).
+//! - A *lane* moves messages exactly once from a *source* queue to a *target* queue. A message is
+//!   *moving* from when it is sent until the target confirms it.
+//! - Messages are *pushed* if they are sent without demand.
 
 mod agenda;
 mod credit;
@@ -83,7 +94,7 @@ struct Shared {
     agenda: Agenda,
     forwarders: Forwarders,
     homes: homes::Homes,
-    /// Rises when sessions or permissions change, which makes each station renew its pairings.
+    /// Rises when sessions or permissions change, which makes each queue renew its pairings.
     generation: u64,
     draining: bool,
     /// The bridges whose queues a drain leaves here.
@@ -94,7 +105,7 @@ struct Shared {
     retired: SortedMap<Arc<Label>, Traffic>,
 }
 
-/// The owners below the lanes, for work that may create queues.
+/// The parts of the shard that the lanes borrow, for work that may create queues.
 pub struct Host<'a> {
     /// The shard's context.
     pub cx: &'a mut Context,
@@ -110,7 +121,7 @@ impl Host<'_> {
     }
 }
 
-/// What the lanes of one queue work with.
+/// The id of one queue, and the parts of the shard that its lanes borrow.
 struct Env<'a> {
     id: QueueId,
     cx: &'a mut Context,
@@ -144,11 +155,16 @@ impl Env<'_> {
         self.shared.agenda.push(self.id);
     }
 
-    /// Returns whether a monotonic time has come. If not, the queue is visited then.
-    fn has_reached(&mut self, at_ms: u64) -> bool {
+    /// Schedules a visit of the queue at a monotonic time, unless that time has come.
+    fn revisit_at(&mut self, at_ms: u64) {
         if self.now_ms() < at_ms {
             self.shared.agenda.push_at(self.id, at_ms);
         }
+    }
+
+    /// Returns whether a monotonic time has come. If not, the queue is visited then.
+    fn has_reached(&mut self, at_ms: u64) -> bool {
+        self.revisit_at(at_ms);
         self.now_ms() >= at_ms
     }
 
@@ -323,6 +339,7 @@ impl Lanes {
         if let ServiceEvent::MembersChanged(_) = event {
             self.review();
         }
+        // A timer's token is a queue id. Token 0 is the arbiter's timer.
         if let ServiceEvent::Timer(queue @ 1..) = event {
             self.shared.agenda.push(QueueId(queue));
         }
@@ -331,7 +348,7 @@ impl Lanes {
             .on_event(host.cx, event, self.shared.draining);
     }
 
-    /// Makes every station reconsider its sessions and their permissions.
+    /// Makes every queue reconsider its sessions and their permissions.
     pub fn review(&mut self) {
         self.shared.generation += 1;
         for id in self.stations.keys() {
@@ -339,6 +356,7 @@ impl Lanes {
         }
     }
 
+    /// Forgets this shard's lanes to a peer, and passes the request on to the next shard.
     fn abandon(&mut self, host: &mut Host<'_>, mut abandonment: Box<Abandonment>) {
         self.shared
             .outlets

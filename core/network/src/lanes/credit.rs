@@ -46,7 +46,8 @@ impl Station {
                 .filter(|lane| lane.session == Some(pairing.session.id));
             let moving = lanes.map(|lane| lane.moving()).sum::<u64>();
             let demand = self.demand_path(env, pairing);
-            // A poll at the sender must keep waiting when its messages are confirmed.
+            // A home counts unflushed arrivals as supply. Otherwise a polling consumer on the
+            // sending node would see no messages on either side, and give up.
             let arriving = if pairing.passage.report.is_home {
                 unflushed
             } else {
@@ -57,10 +58,13 @@ impl Station {
 
         let is_expected =
             |pairing: &Pairing| pairing.session.terms.on_demand && pairing.may_supply(env);
-        self.is_polled(env)
+        let holds_drains = self.is_polled(env)
             && self.activity.demand.credit > 0
-            && (unflushed > 0 || self.awaits_home(env) || self.pairings.iter().any(is_expected))
-            && !env.has_reached(env.now_ms() + POLL_CHECK_MS)
+            && (unflushed > 0 || self.awaits_home(env) || self.pairings.iter().any(is_expected));
+        if holds_drains {
+            env.revisit_at(env.now_ms() + POLL_CHECK_MS);
+        }
+        holds_drains
     }
 
     fn is_polled(&self, env: &Env<'_>) -> bool {
@@ -97,9 +101,12 @@ impl Station {
         }
     }
 
-    /// Divides the capacity, and the demand beyond the `supplied` messages, among the lanes whose
-    /// source has messages. If none has, all get a share in advance, which saves their next message
-    /// a round trip.
+    /// Grants credit to the incoming lanes, up to the queue's free capacity and its unmet demand.
+    /// `supplied` counts the messages that are already here for that demand, including the
+    /// `unflushed` ones.
+    ///
+    /// The credit is divided among the lanes whose source has messages. If no source has any, all
+    /// lanes get a share in advance, which saves their next message a round trip.
     fn grant(&mut self, env: &mut Env<'_>, supplied: u64, unflushed: u64) {
         let Some(queue) = env.queue() else { return };
         if self.incoming.is_empty() {
@@ -114,8 +121,8 @@ impl Station {
         let max_message_bytes = env.cx.config.max_message_bytes.min(ceiling);
         let pressure = env.cx.storage.pressure();
 
-        // A single credit stays with its holder, and otherwise goes to the lane that has waited
-        // longest.
+        // There may be less credit than lanes. Lanes that still hold credit come first, so that
+        // they keep it, and then those that have waited longest.
         let rank = |lane: &Incoming| (lane.outstanding() == 0, lane.meter.progress_ms);
         sort_by(&mut self.incoming, |a, b| rank(a).cmp(&rank(b)));
         let mut lanes = Vec::new();
@@ -145,8 +152,8 @@ impl Station {
         let mut granted = 0;
         for (at, pairing, capacity) in lanes {
             let is_pushed = pairing.session.is_pushed(pairing.remote.evacuates);
-            // Ready messages say nothing about selective demand, which the source counts per
-            // selector.
+            // Ready messages may not match the consumers' selectors, so they do not reduce the
+            // demand. The source applies the credit of each selector itself.
             let supplied = if pairing.selectors.is_empty() {
                 supplied
             } else {
@@ -254,6 +261,8 @@ impl Station {
         })
     }
 
+    /// Returns the demand to advertise to `upstream`: the brokers from the consumers' to this one,
+    /// or an empty list if there are no consumers.
     fn demand_path(&self, env: &Env<'_>, upstream: &Pairing) -> Vec<Tag> {
         match self.downstream(upstream) {
             Some(downstream) => [&downstream.remote.demand[..], &[env.broker().into()]].concat(),
@@ -263,7 +272,8 @@ impl Station {
     }
 }
 
-/// A node takes the messages of another only when that node's users and settings are in force here.
+/// Returns whether the peer's users and settings are in force here, or it shares none. Until then,
+/// the peer gets no credit.
 fn has_definitions_of(env: &Env<'_>, pairing: &Pairing) -> bool {
     let session = &pairing.session;
     if !session.is_cluster() || session.lane_version < CATALOG_VERSION {

@@ -1,8 +1,12 @@
-//! Keeps a queue's order across nodes. Each visit derives the queue's gate, and the passage of each pairing.
+//! Keeps a queue's messages in order across the nodes of a cluster.
 //!
-//! A home *lends* its messages to the nodes that have consumers, and any node lends the messages of groups. A lent
-//! message is consumed where it was sent, or returns to its position at the lender, which meanwhile holds back what
-//! must not overtake it.
+//! A queue that needs a single order has a *home*: the node that all its messages pass through. The
+//! home *lends* messages to the nodes that have consumers. Without a home, only the messages of
+//! groups are lent. A lent message is either consumed at the borrower, or returns to its position
+//! at the lender. Meanwhile the lender holds back the messages that must not overtake it.
+//!
+//! Each visit of the queue derives two results anew: the [`Gate`], which limits what local
+//! consumers get, and for each other node the [`Passage`] on what is sent and received.
 
 mod alarms;
 mod borrowing;
@@ -28,6 +32,7 @@ use packhorse_lane::wire::CustodyReport;
 use packhorse_model::{BrokerId, QueueId, QueueKind};
 use packhorse_queue::{Borrowed, Gate, Queue, Serving};
 
+/// This node's part in keeping one queue in order.
 #[derive(Debug, Default)]
 pub(super) struct Custody {
     role: Role,
@@ -35,29 +40,36 @@ pub(super) struct Custody {
     debts: Debts,
     drain: GroupDrain,
     pub(super) confirms: HeldConfirms,
-    /// When to ask for a home again, unless the sessions have changed since this generation.
-    next_request: (u64, u64),
-    /// Since the queue was last empty, it has had messages that may have passed a home already.
+    /// When to repeat the request for a home, in monotonic milliseconds.
+    next_request_ms: u64,
+    /// The generation of the sessions at the last request. If it changes, the request is repeated
+    /// at once.
+    request_generation: u64,
+    /// The queue may have messages that have passed a home before. The home knows their duplicate
+    /// ids, and must not drop them as duplicates.
     may_repeat: bool,
-    /// This node has been the home, and has not passed on the duplicate ids.
+    /// This node was the home, and has yet to send the queue's duplicate ids to the new home.
     owes_ids: bool,
 }
 
 #[derive(Debug, Default)]
 enum Role {
+    /// No node is the queue's home.
     #[default]
     Homeless,
+    /// This node is the home.
     Home(Home),
     /// This node has given up being the home, and the catalog does not say so yet.
     Yielded,
-    /// Another node is the home, and has last said whether it serves an exclusive consumer.
+    /// Another node is the home.
     Satellite {
         home: BrokerId,
+        /// The home has last reported that an exclusive consumer gets all messages.
         is_exclusive: bool,
     },
 }
 
-/// What one visit works on.
+/// The queue that is being visited, and the gate that the visit builds for it.
 struct Visit<'a, 'e> {
     env: &'a mut Env<'e>,
     station: &'a mut Station,
@@ -65,6 +77,7 @@ struct Visit<'a, 'e> {
 }
 
 impl Visit<'_, '_> {
+    /// Returns the queue's pairings with other nodes of the cluster, without those of bridges.
     fn nodes(&self) -> impl Iterator<Item = &Pairing> + Clone {
         self.station
             .pairings
@@ -83,6 +96,7 @@ impl Visit<'_, '_> {
         self.station.pairing_to_node(node)
     }
 
+    /// Returns a node's latest report, or an empty one if it has sent none.
     fn heard(&self, node: BrokerId) -> CustodyReport {
         self.node(node).and_then(Pairing::heard).unwrap_or_default()
     }
@@ -103,6 +117,7 @@ impl Visit<'_, '_> {
                 .is_none_or(|member| member.is_legacy && member.path.is_some())
     }
 
+    /// Returns the name of the node that the queue's settings choose as its home.
     fn named_home(&self) -> Option<&String> {
         self.env
             .queue()?
@@ -112,45 +127,58 @@ impl Visit<'_, '_> {
             .filter(|name| *name != "auto")
     }
 
-    /// Returns what all nodes are told alike.
+    /// Returns the part of this node's report that is the same for all other nodes.
     fn own_report(&self) -> CustodyReport {
-        let (mut report, queue) = (CustodyReport::default(), self.env.queue());
-        report.wants_home = queue.is_some_and(|queue| needs_home(self.env.cx, queue));
-        if let Some(queue) = queue.filter(|_| !self.env.shared.draining) {
+        let mut report = CustodyReport::default();
+        let Some(queue) = self.env.queue() else {
+            return report;
+        };
+        report.wants_home = needs_home(self.env.cx, queue);
+
+        // A draining node applies neither for the home nor for the exclusive consumer's messages.
+        if !self.env.shared.draining {
             report.is_preferred = self.named_home() == Some(&self.env.cx.config.broker_name);
-            report.exclusive = queue.exclusive_consumer().map(|id| {
-                queue
-                    .consumer_options(id)
-                    .map_or(0, |options| options.priority.cast_unsigned())
-            });
+            if let Some(consumer) = queue.exclusive_consumer() {
+                let priority = queue
+                    .consumer_options(consumer)
+                    .map_or(0, |options| options.priority);
+                report.exclusive = Some(priority.cast_unsigned());
+            }
         }
         report
     }
 
-    /// A former home must take nothing back, because that would reach its successor again as a new message.
+    /// Stops taking messages from all nodes, and sets the flow to each of them.
+    ///
+    /// A former home must not take lent messages back, because it would then send them to the new
+    /// home as if they were new.
     fn close_all(&mut self, flow: Flow) {
-        self.nodes_mut().for_each(|pairing| {
-            (pairing.passage.flow, pairing.passage.intake) = (flow, Intake::Closed)
-        });
+        for pairing in self.nodes_mut() {
+            pairing.passage.flow = flow;
+            pairing.passage.intake = Intake::Closed;
+        }
     }
 
     fn withhold_all(&mut self) {
-        self.nodes_mut()
-            .for_each(|pairing| pairing.passage.flow = Flow::Withheld);
+        for pairing in self.nodes_mut() {
+            pairing.passage.flow = Flow::Withheld;
+        }
     }
 
     /// Returns whether a static bridge of this node takes the queue's messages.
     fn is_bridged(&self) -> bool {
-        self.station
-            .pairings
-            .iter()
-            .any(|to| !to.session.is_cluster() && to.may_send && to.pushes())
-            || self
-                .env
-                .shared
-                .retaining
-                .iter()
-                .any(|terms| self.station.name.iter().any(|name| terms.covers(name)))
+        let is_pushing_bridge =
+            |to: &Pairing| !to.session.is_cluster() && to.may_send && to.pushes();
+        if self.station.pairings.iter().any(is_pushing_bridge) {
+            return true;
+        }
+
+        // A drain also keeps messages here for bridges that are not connected.
+        let Some(name) = &self.station.name else {
+            return false;
+        };
+        let retaining = &self.env.shared.retaining;
+        retaining.iter().any(|terms| terms.covers(name))
     }
 
     /// Sends all new messages to the home, and lets consumers have only what comes from there.
@@ -159,64 +187,80 @@ impl Visit<'_, '_> {
         if heard.is_home {
             *is_exclusive = heard.is_exclusive;
         }
-        (self.gate.home, self.gate.only_from) = (Some(home), Some(home));
-        self.gate.serving = match (heard.hands_over && heard.recalls, *is_exclusive) {
-            (true, _) => Serving::Paused,
-            (false, true) => Serving::Exclusive,
-            (false, false) => Serving::All,
+
+        self.gate.home = Some(home);
+        self.gate.only_from = Some(home);
+        self.gate.serving = if heard.hands_over && heard.recalls {
+            Serving::Paused
+        } else if *is_exclusive {
+            Serving::Exclusive
+        } else {
+            Serving::All
         };
         self.close_all(Flow::Bypassed);
-        // A push creates a missing queue.
-        let pushes = (heard.is_home || self.node(home).is_some_and(|to| !to.remote_exists))
-            && !self.is_bridged();
+
+        // A home that lacks the queue cannot report. Pushing messages to it creates the queue
+        // there.
+        let home_accepts = heard.is_home || self.node(home).is_some_and(|to| !to.remote_exists);
+        let pushes = home_accepts && !self.is_bridged();
         for passage in self.passages(home) {
-            (passage.cargo.scope, passage.intake) = (Scope::NotLentBy(home), Intake::Unlimited);
+            passage.cargo.scope = Scope::NotLentBy(home);
+            passage.intake = Intake::Unlimited;
             passage.flow = if pushes { Flow::Pushed } else { Flow::Bypassed };
         }
     }
 
+    /// Makes a queue without a home lend the messages of groups, so that each group stays in order.
     fn lend_groups(&mut self) {
-        // A relay must be free to pass messages on.
-        let lends = !self.env.shared.draining;
-        for pairing in self
-            .nodes_mut()
-            .filter(|pairing| lends && pairing.remote.demand.len() <= 1)
-        {
-            pairing.passage.cargo.lending = Lending::Groups;
+        if self.env.shared.draining {
+            return;
+        }
+
+        for pairing in self.nodes_mut() {
+            // A node that relays demand must pass messages on, which a borrower may not do.
+            let relays_demand = pairing.remote.demand.len() > 1;
+            if !relays_demand {
+                pairing.passage.cargo.lending = Lending::Groups;
+            }
         }
     }
 }
 
 impl Custody {
+    /// Derives the gate and the restrictions of each pairing from this node's role.
     fn update(&mut self, visit: &mut Visit<'_, '_>) {
         let mut report = visit.own_report();
         let is_homed = report.wants_home || !matches!(self.role, Role::Homeless);
-        self.may_repeat = matches!(self.role, Role::Home(_))
-            || visit.station.pairings.iter().any(|it| it.session.plain)
-            || self.may_repeat
-                && visit
-                    .env
-                    .queue()
-                    .is_some_and(|queue| queue.unpaged().0 + queue.paged().0 > 0);
-        (report.may_repeat, visit.gate.is_homed) = (self.may_repeat, is_homed);
-        visit.nodes_mut().for_each(|pairing| {
+        self.update_may_repeat(visit);
+        report.may_repeat = self.may_repeat;
+
+        // Start without restrictions. The steps below add theirs.
+        visit.gate.is_homed = is_homed;
+        for pairing in visit.nodes_mut() {
             pairing.passage = Passage {
                 is_homed,
                 report,
                 ..Passage::default()
-            }
-        });
-        self.loans
-            .update(visit, matches!(self.role, Role::Satellite { .. }));
+            };
+        }
+
+        let ends_all_loans = matches!(self.role, Role::Satellite { .. });
+        self.loans.update(visit, ends_all_loans);
         self.debts.update(visit);
+
         if let Role::Home(home) = &mut self.role
             && let Some(successor) = home.serve(visit, &self.loans, &mut self.debts, report)
         {
             let successor = successor.node();
-            // If they can leave now, the ids are there before the messages that other nodes have been holding.
-            self.owes_ids = successor.is_some_and(|node| !duplicate_ids::try_export(visit, node));
+            // Try to send the duplicate ids before yielding. They then reach the new home before
+            // the messages that other nodes have held during the handover.
+            self.owes_ids = match successor {
+                Some(node) => !duplicate_ids::try_export(visit, node),
+                None => false,
+            };
             self.yield_to(visit, successor);
         }
+
         match &mut self.role {
             Role::Home(_) => {}
             &mut Role::Satellite {
@@ -225,7 +269,9 @@ impl Custody {
             } => {
                 visit.follow(home, is_exclusive);
                 self.debts.repay(visit, Some(home));
-                self.owes_ids = self.owes_ids && !duplicate_ids::try_export(visit, home);
+                if self.owes_ids && duplicate_ids::try_export(visit, home) {
+                    self.owes_ids = false;
+                }
                 if visit.has_left(home) {
                     self.request_home(visit);
                 }
@@ -237,6 +283,7 @@ impl Custody {
                 self.debts.repay(visit, None);
             }
             Role::Homeless | Role::Yielded => {
+                // Nothing moves until the catalog names a home.
                 visit.gate = Gate::closed();
                 visit.close_all(Flow::Withheld);
                 if matches!(self.role, Role::Homeless) {
@@ -246,20 +293,30 @@ impl Custody {
         }
     }
 
-    /// Replies wait only for a home that can take their messages.
+    /// Sets `may_repeat` on a home or beside a plain AMQP bridge, and otherwise clears it once the
+    /// queue is empty.
+    fn update_may_repeat(&mut self, visit: &Visit<'_, '_>) {
+        let is_home = matches!(self.role, Role::Home(_));
+        if is_home || visit.station.pairings.iter().any(|to| to.session.plain) {
+            self.may_repeat = true;
+        } else if self.may_repeat {
+            self.may_repeat = visit.env.queue().is_some_and(has_entries);
+        }
+    }
+
+    /// Releases the held confirms that are due, and tells all shards whether to hold further ones.
+    ///
+    /// Confirms do not wait for a home that is disconnected, nor if a bridge takes the messages.
     fn update_confirms(&mut self, visit: &mut Visit<'_, '_>) {
-        let is_remote = visit.gate.is_homed && visit.gate.home != Some(visit.env.broker());
-        if is_remote
-            && visit
-                .gate
-                .home
-                .is_none_or(|home| visit.node(home).is_some())
-            && !visit.is_bridged()
-        {
+        let home = visit.gate.home;
+        let is_remote = visit.gate.is_homed && home != Some(visit.env.broker());
+        let is_connected = |node| visit.node(node).is_some();
+        if is_remote && home.is_none_or(is_connected) && !visit.is_bridged() {
             self.confirms.update(visit.env, visit.gate.home);
         } else {
             self.confirms.release_all(visit.env);
         }
+
         let Env { id, cx, .. } = visit.env;
         if cx.remote_homes.contains(*id) != is_remote {
             cx.remote_homes.set(*id, is_remote);
@@ -268,29 +325,32 @@ impl Custody {
         }
     }
 
+    /// Asks the arbiter for a home, unless a request is recent. Proposes the node that the queue's
+    /// settings name, or else this one.
     fn request_home(&mut self, visit: &mut Visit<'_, '_>) {
-        let (at_ms, generation) = self.next_request;
-        if let Some(name) = visit.station.name.clone()
-            && (generation != visit.env.shared.generation || visit.env.has_reached(at_ms))
-        {
-            let named = visit
-                .env
-                .cx
-                .members
-                .others
-                .iter()
-                .find(|(_, member)| Some(&member.name) == visit.named_home());
-            let node = named.map_or(visit.env.broker(), |(node, _)| *node);
-            visit
-                .env
-                .cx
-                .outbox
-                .send(REGISTRY, Body::Lanes(LanesMail::HomeWanted(name, node)));
-            self.next_request = (visit.env.now_ms() + RETRY_MS, visit.env.shared.generation);
-            visit.env.has_reached(self.next_request.0);
+        let Some(name) = visit.station.name.clone() else {
+            return;
+        };
+        let sessions_changed = self.request_generation != visit.env.shared.generation;
+        if !sessions_changed && !visit.env.has_reached(self.next_request_ms) {
+            return;
         }
+
+        let others = &visit.env.cx.members.others;
+        let named = others
+            .iter()
+            .find(|(_, member)| Some(&member.name) == visit.named_home());
+        let proposed = named.map_or(visit.env.broker(), |(node, _)| *node);
+        let request = LanesMail::HomeWanted(name, proposed);
+        visit.env.cx.outbox.send(REGISTRY, Body::Lanes(request));
+
+        self.next_request_ms = visit.env.now_ms() + RETRY_MS;
+        self.request_generation = visit.env.shared.generation;
+        visit.env.revisit_at(self.next_request_ms);
     }
 
+    /// If this node is the home, gives up that role. The catalog records the successor once this
+    /// turn's writes are durable.
     fn yield_to(&mut self, visit: &mut Visit<'_, '_>, successor: Option<BrokerId>) {
         if let (Role::Home(_), Some(name)) = (&self.role, visit.station.name.clone()) {
             visit.env.cx.send_when_durable(
@@ -301,12 +361,21 @@ impl Custody {
         }
     }
 
-    /// Returns whether a drain must wait for this node to pass on the queue.
+    /// Returns whether the catalog still names this node as the home. A drain waits until it does
+    /// not.
     pub(super) fn is_home(&self) -> bool {
         matches!(self.role, Role::Home(_) | Role::Yielded)
     }
 }
 
+/// Returns whether the queue has any entry, in memory or paged out.
+fn has_entries(queue: &Queue) -> bool {
+    let (in_memory, _) = queue.unpaged();
+    let (paged, _) = queue.paged();
+    in_memory + paged > 0
+}
+
+/// Returns whether the queue is of a kind that can have a home and loans.
 fn applies(env: &Env<'_>) -> bool {
     env.id.kind() == QueueKind::Queue && !env.id.is_transient()
 }
@@ -319,11 +388,14 @@ impl Station {
             .max_by_key(|to| to.session.id)
     }
 
-    /// Finds the home and the borrowed messages of a queue that had no station.
+    /// At the first visit, looks up the queue's home and the nodes that it has borrowed messages
+    /// from.
     pub(super) fn restore_custody(&mut self, env: &Env<'_>) {
-        let Some(queue) = env.queue().filter(|_| applies(env)) else {
+        let Some(queue) = env.queue() else { return };
+        if !applies(env) {
             return;
-        };
+        }
+
         self.set_home(env, env.shared.homes.of(queue.name()));
         for lender in Borrowed(queue)
             .lenders()
@@ -333,25 +405,28 @@ impl Station {
         }
     }
 
+    /// Takes on the role that follows from the home in the catalog. An unchanged role keeps its
+    /// state.
     pub(super) fn set_home(&mut self, env: &Env<'_>, home: Option<BrokerId>) {
-        if !applies(env) || home.is_none() && self.custody.is_none() {
+        if !applies(env) || (home.is_none() && self.custody.is_none()) {
             return;
         }
+
         let custody = self.custody.get_or_insert_default();
         custody.role = match (home, &custody.role) {
             (Some(new), Role::Home(_) | Role::Yielded) if new == env.broker() => return,
             (Some(new), Role::Satellite { home, .. }) if new == *home => return,
-            (Some(new), _) if new == env.broker() => Role::Home(Home::new(
-                env.now_ms(),
-                custody.loans.exclusive_borrower().or(Some(new)),
-            )),
+            (Some(new), _) if new == env.broker() => {
+                let holder = custody.loans.exclusive_borrower().unwrap_or(new);
+                Role::Home(Home::new(env.now_ms(), Some(holder)))
+            }
             (Some(home), _) => Role::Satellite {
                 home,
                 is_exclusive: false,
             },
             (None, _) => Role::Homeless,
         };
-        custody.next_request.0 = 0;
+        custody.next_request_ms = 0;
     }
 
     pub(super) fn on_report(
@@ -361,24 +436,26 @@ impl Station {
         source: QueueId,
         report: CustodyReport,
     ) {
-        if let Some(pairing) = self
-            .pairing(from)
-            .filter(|pairing| pairing.is_node() && applies(env))
+        if let Some(pairing) = self.pairing(from)
+            && pairing.is_node()
+            && applies(env)
         {
             pairing.reports.heard = Some((source, report));
             self.custody.get_or_insert_default();
         }
     }
 
+    /// Decides what local consumers and other nodes may get, and reports that to the nodes.
     pub(super) fn update_custody(&mut self, env: &mut Env<'_>) {
         let is_clustered = env.cx.network.cluster.is_some();
         let is_needed = |queue: &Queue| {
             Gate::of(queue).is_some()
-                || is_clustered && (queue.has_groups() || needs_home(env.cx, queue))
+                || (is_clustered && (queue.has_groups() || needs_home(env.cx, queue)))
         };
         if self.custody.is_none() && !(env.queue().is_some_and(is_needed) && applies(env)) {
             return;
         }
+
         let mut custody = self.custody.take().unwrap_or_default();
         let mut visit = Visit {
             env,
@@ -386,34 +463,45 @@ impl Station {
             gate: Gate::default(),
         };
         if visit.env.queue().is_none() {
-            custody.loans.update(&mut visit, true);
+            // The queue was deleted: release all that waits for it, and drop the state.
+            let ends_all_loans = true;
+            custody.loans.update(&mut visit, ends_all_loans);
             custody.update_confirms(&mut visit);
-            return custody.yield_to(&mut visit, None);
+            custody.yield_to(&mut visit, None);
+            return;
         }
+
         if is_clustered {
             custody.update(&mut visit);
         }
         custody.update_confirms(&mut visit);
+
         let gate = visit.gate;
-        self.pairings
-            .iter_mut()
-            .for_each(|pairing| pairing.send_report(env));
-        if *env.queue().and_then(Gate::of).unwrap_or(&Gate::default()) != gate {
+        for pairing in &mut self.pairings {
+            pairing.send_report(env);
+        }
+        let installed = env.queue().and_then(Gate::of);
+        if *installed.unwrap_or(&Gate::default()) != gate {
             env.queues
                 .change(env.cx, env.id, |queue, _, _| gate.install(queue));
         }
         self.custody = Some(custody);
     }
 
-    /// Returns whether a polling consumer should wait, because messages of this node are on their way through the home.
+    /// Returns whether a polling consumer should wait, because messages of this node are on their
+    /// way through the home.
     pub(super) fn awaits_home(&self, env: &Env<'_>) -> bool {
+        if self.custody.is_none() {
+            return false;
+        }
+        let Some(gate) = env.queue().and_then(Gate::of) else {
+            return false;
+        };
+
         let is_sending = |to: &Pairing| {
             to.passage.flow == Flow::Pushed
                 && to.backlog + self.moving_to(to.session.peer()).unwrap_or(0) > 0
         };
-        let gate = self.custody.as_ref().and(env.queue()).and_then(Gate::of);
-        gate.is_some_and(|gate| {
-            gate.serving == Serving::Paused || self.pairings.iter().any(is_sending)
-        })
+        gate.serving == Serving::Paused || self.pairings.iter().any(is_sending)
     }
 }

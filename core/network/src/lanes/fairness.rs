@@ -10,8 +10,8 @@ use packhorse_queue::{Interleaving, Queue};
 const RECONNECT_MS: u64 = 250;
 
 impl Pairing {
-    /// Returns whether the peer is a node on which no consumer has this selector, or takes all
-    /// messages.
+    /// Returns whether the peer is a node that has neither a consumer with this selector nor one
+    /// without a selector.
     fn lacks_consumer(&self, selector: &str) -> bool {
         let selectors = &self.remote.selectors;
         let has = |text: &str| {
@@ -19,9 +19,9 @@ impl Pairing {
                 .binary_search_by(|(other, _)| other.as_str().cmp(text))
                 .is_ok()
         };
-        self.is_node()
-            && (self.remote.demand.len() != 1
-                || !(selectors.is_empty() || has("") || has(selector)))
+        let has_own_consumers = self.remote.demand.len() == 1;
+        let serves_selector = || selectors.is_empty() || has("") || has(selector);
+        self.is_node() && !(has_own_consumers && serves_selector())
     }
 
     /// Returns how many messages the consumers with this selector take from the peer despite their
@@ -43,7 +43,8 @@ impl Station {
         let has_backlog = env.ready() > 0
             && !self.pairings.iter().any(|pairing| pairing.passage.is_homed)
             && self.reply_path.is_none();
-        // A source reports no supply for a selector without credit.
+        // A peer reports no supply for a selector that has no credit. So with selectors, any peer
+        // may have messages that starve.
         let selects = has_backlog && env.queue().is_some_and(Queue::has_selector_demand);
         let is_starving = |pairing: &Pairing| {
             pairing.lacks_consumer("")
@@ -56,8 +57,8 @@ impl Station {
             return;
         }
 
-        // A backlog of one is gone after each delivery, and back before the consumer has credit
-        // again.
+        // A backlog of one message disappears with each delivery, and is back before the consumer
+        // has credit again. So interleaving also continues while consumers lack credit.
         let is_saturated = self.activity.demand.consumers > 0 && self.activity.demand.credit == 0;
         let continues = has_backlog || is_saturated && has_starving_peer();
         self.interleaves = continues;

@@ -1,4 +1,5 @@
-//! A *forwarder* is the queue of one topic's messages for one audience. Registry only.
+//! A *forwarder* is the queue of one topic's messages for one *audience*: a broker, a node, or one
+//! subscription of a cluster. Forwarders live on the registry shard.
 //!
 //! The publisher's broker puts one copy into it. Lanes push that to the forwarder of the same topic
 //! and audience on the next broker, and the last one fans it out. Nothing is copied on the way, so
@@ -187,7 +188,7 @@ impl Forwarders {
         queues.delete(cx, id, reason);
     }
 
-    /// Keeps the messages of a forwarder even if it loses its way.
+    /// Keeps the messages of a forwarder even if its audience becomes unreachable.
     pub(super) fn keep(&mut self, cx: &mut Context, id: QueueId) {
         if let Some(forwarder) = self.by_id.get_mut(&id)
             && !forwarder.is_kept
@@ -294,16 +295,17 @@ impl Forwarders {
                     Role::Recipient
                 };
                 forwarder.next_hop = Some(way.next_hop());
-                forwarder.is_kept = way.durable && !is_in_own_cluster(cx, audience)
-                    || was_kept && way.is_interrupted() && has_messages(queues, id);
+                let is_remote_durable = way.durable && !is_in_own_cluster(cx, audience);
+                forwarder.is_kept = is_remote_durable
+                    || (was_kept && way.is_interrupted() && has_messages(queues, id));
             } else if local.contains(&audience) {
                 forwarder.role = Role::Recipient;
                 forwarder.next_hop = None;
                 forwarder.is_kept = false;
             } else if was_kept || key_of(audience).is_none() {
-                // The remaining messages go to the subscriber's broker, which alone knows that
-                // nobody wants them. On a broker in between, the way to the same subscription of a
-                // renamed cluster will do.
+                // Keep sending the remaining messages, because only the subscriber's broker knows
+                // whether they are still wanted. Without a next hop, use the route to the same
+                // subscription under another cluster name.
                 let is_renamed = |other: Audience| {
                     key_of(other).is_some_and(|key| Some(key) == key_of(audience))
                 };
@@ -328,9 +330,11 @@ impl Forwarders {
         changed
     }
 
-    /// A subscription's audience names its cluster. When that name changes, a forwarder with
-    /// messages for the old audience takes the way to the new one, also for new messages, which
-    /// keeps their order. The last broker delivers them.
+    /// Keeps forwarders working after their audience's cluster was renamed.
+    ///
+    /// A subscription's audience includes its cluster's name, so a rename makes it a new audience.
+    /// A forwarder that still has messages for the old audience takes over the route to the new
+    /// one. It gets the new messages too, which keeps them in order.
     fn follow_renamed_clusters(
         &self,
         queues: &QueueSet,

@@ -134,8 +134,8 @@ impl Gossip {
         }
     }
 
-    /// Creates only what is new in the list, so that an operator can delete a queue on one node
-    /// after the other.
+    /// Creates the queues of virtual topics that a node has added to its list. Queues that were
+    /// listed before are not created again, so that an operator can delete one node by node.
     pub(super) fn on_virtual_queues(
         &mut self,
         host: &mut Host<'_>,
@@ -182,8 +182,9 @@ impl Lanes {
         }
     }
 
-    /// The outbox cannot continue without these subscriptions, so they count even for a node that
-    /// was abandoned.
+    /// Learns subscriptions of other nodes that were found in the database and are missing here.
+    /// The database's outbox cannot continue without them, so they count even for an abandoned
+    /// node.
     pub(super) fn on_missed(&mut self, host: &mut Host<'_>, nodes: &[OtherNode]) {
         let topics = &mut self.topics;
         let mut has_changed = false;

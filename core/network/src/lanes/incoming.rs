@@ -37,9 +37,10 @@ pub(super) struct Incoming {
     /// The size of the latest message; the maximum before the first, so that a byte limit begins
     /// with one credit.
     pub(super) last_bytes: u64,
-    /// A lent message has arrived since the station last looked.
+    /// A lent message has arrived since the queue's last visit.
     pub(super) has_borrowed: bool,
-    /// The highest limit of this epoch. Messages may have crossed a lower one.
+    /// The highest credit limit granted in this epoch. It still admits messages after the limit was
+    /// lowered, because they may have been on their way by then.
     granted: u64,
     /// The session and epoch in which the source was asked to close.
     released: Option<(SessionRef, u64)>,
@@ -224,6 +225,7 @@ impl Incoming {
             if via.is_some_and(Pairing::is_node) {
                 self.has_borrowed |= lender == self.id.peer;
             } else {
+                // Only nodes can lend. Drop the byte that marks the message as lent.
                 transfer.route.split_off_last();
             }
         }
@@ -236,7 +238,8 @@ impl Incoming {
             self.route = Bytes::copy_from_slice(transfer.route);
         }
 
-        // If the occupant is this very message, its confirm frees the position.
+        // A returning message may find its old position taken by its own entry, which still waits
+        // for the confirm of its way out. Refuse it until that confirm frees the position.
         let expects_confirm = |lane: &Outgoing| {
             lane.moving() > 0 && env.shared.outlets.newest_to(lane.id.peer).is_some()
         };
@@ -277,8 +280,9 @@ impl Incoming {
         }));
     }
 
-    /// Returns the state of the entry at the position of a returning message. Neither may replace
-    /// the other, because a broker that was restored from a backup gives positions away again.
+    /// If the arriving message is returning to this queue, returns the state of the entry at its
+    /// old position. That entry must not be replaced: after a restore from a backup, it may be a
+    /// different message.
     fn occupant(&self, env: &Env<'_>, sequence: Sequence) -> Option<State> {
         if self.is_returning {
             Some(env.queue()?.entry(sequence)?.state)

@@ -49,8 +49,8 @@ impl Lanes {
             return;
         };
 
-        // Demand for queues that do not exist here was ignored while there was nobody to pass it on
-        // to.
+        // Other peers' demand for queues that do not exist here was ignored while it could not be
+        // relayed. Now it can, so ask them to advertise again.
         for other in self.shared.outlets.sessions() {
             if relays(other, &session) {
                 cx.outbox
@@ -92,6 +92,7 @@ impl Lanes {
         }
     }
 
+    /// Consumes the complete frames of `stream`, and handles each or passes it to its shard.
     fn split(
         &mut self,
         host: &mut Host<'_>,
@@ -340,6 +341,7 @@ impl Lanes {
     }
 }
 
+/// Returns the local queue that a frame is addressed to.
 fn local_queue(topology: &Topology, frame: &Frame<'_>) -> Option<QueueId> {
     match frame {
         Frame::ToTarget { target: queue, .. }

@@ -1,7 +1,8 @@
 //! What other brokers subscribe to, and what this broker tells them. Registry only.
 //!
-//! Interests spread as path vectors. The durable ones are stored, so that messages are kept for a
-//! peer that is down.
+//! An *interest* says that an audience wants a topic's messages. Brokers pass interests on and add
+//! themselves to each one's path, which prevents loops. Durable interests are stored, so that
+//! messages are kept for a peer that is down.
 
 use super::topics::has_catalog;
 use super::untracked::{GossipSource, Untracked};
@@ -140,7 +141,7 @@ struct Rank {
     next_hop: BrokerId,
 }
 
-/// The best way to an audience, and what that wants of a topic.
+/// The best route to an audience, and which of a topic's messages the audience wants.
 pub(super) struct Way<'a> {
     /// The audience's key, if it is a subscription of this node's own cluster.
     pub(super) cluster_key: Option<u64>,
@@ -556,8 +557,8 @@ pub(super) fn is_in_own_cluster(cx: &Context, audience: Audience) -> bool {
     matches!(audience, Audience::Subscription { cluster, .. } if Some(cluster) == own_cluster(cx))
 }
 
-/// Takes an interest of another node. Unless it has crossed a bridge, it belongs to this cluster,
-/// whatever its name was.
+/// Gives another node's interest the current name of this cluster, unless it came over a bridge and
+/// so belongs to another cluster.
 fn move_to_own_cluster(cx: &Context, interest: &mut Interest) {
     if interest.hops == 0
         && let Audience::Subscription { cluster, .. } = &mut interest.audience
@@ -588,6 +589,7 @@ pub(super) fn interest_of_node(cx: &Context, node: BrokerId, binding: &Binding) 
     }
 }
 
+/// Sorts by topic, with the wildcard patterns first.
 fn sort(interests: &mut Vec<Interest>) {
     sort_by(interests, |a, b| a.topic.cmp(&b.topic));
     let mut exact = interests
@@ -596,6 +598,7 @@ fn sort(interests: &mut Vec<Interest>) {
     interests.append(&mut exact);
 }
 
+/// Returns what an interest asks for, without the path that it took.
 fn subject(interest: &Interest) -> (&QueueName, Audience, &Option<String>, bool) {
     (
         &interest.topic,

@@ -1,5 +1,5 @@
-//! Returns the messages that consumers have left behind to their first node, while that still has
-//! later ones.
+//! *Leftovers* are messages that came from another node for local consumers, which have since left.
+//! They are sent back to that node, their *first node*, if it still has later messages.
 //!
 //! They resume their positions there. If they waited for demand, the next consumer would get the
 //! later messages first.
@@ -10,7 +10,7 @@
 //! 1. The newest message goes first, so what remains here is always older than what the first node
 //!    has.
 //! 2. This node takes nothing from the first node while leftovers are on their way.
-//! 3. A leftover forgets its visit, so that no return delay holds it back.
+//! 3. This node is removed from a leftover's route, so that no return delay holds it back later.
 
 use super::Env;
 use super::pairing::Pairing;
@@ -27,7 +27,7 @@ const DELAY_MS: u64 = 200;
 const MAX_LEFTOVERS: u64 = 2048;
 
 impl Station {
-    /// As [`Station::send`], and pushes the leftovers of one node.
+    /// Calls [`Station::send`], with the leftovers of one node pushed back to it.
     pub(super) fn send_with_leftovers(&mut self, env: &mut Env<'_>, name: &QueueName) {
         let Some(node) = self.owner_of_leftovers(env) else {
             return self.send(env, name);
@@ -37,8 +37,8 @@ impl Station {
         self.steer(node, Flow::Usual, Scope::All);
     }
 
-    /// Returns whether a node's messages would overtake leftovers. Those that it pushes are not of
-    /// their sequence.
+    /// Returns whether leftovers are on their way to a node, so that its messages would overtake
+    /// them and must wait. Messages that the node pushes do not wait.
     pub(super) fn is_returning_leftovers(&self, to: &Pairing) -> bool {
         self.outgoing
             .iter()
@@ -90,9 +90,11 @@ impl Station {
     }
 }
 
+/// Returns whether the queue's kind and settings allow leftovers to be sent back.
 fn may_return(env: &Env<'_>) -> bool {
     let network = &env.cx.network;
-    // A queue with limits might take back only some, which the others would then overtake.
+    // With limits, the first node might take back only some leftovers, which would break their
+    // order.
     let limits = env
         .queue()
         .filter(|queue| !queue.has_groups())

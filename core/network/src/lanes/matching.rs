@@ -36,7 +36,10 @@ pub(super) fn covers(wide: &Selectors, narrow: &Selectors) -> bool {
         wide.binary_search_by(|(other, _)| other.as_str().cmp(text))
             .is_ok()
     };
-    wide.is_empty() || has("") || !narrow.is_empty() && narrow.iter().all(|(text, _)| has(text))
+    if wide.is_empty() || has("") {
+        return true;
+    }
+    !narrow.is_empty() && narrow.iter().all(|(text, _)| has(text))
 }
 
 impl Station {
@@ -53,7 +56,8 @@ impl Station {
             || env.id.kind() != QueueKind::Queue
             || !upstream.session.terms.on_demand
         {
-            return self.pairings[at].selectors.clear();
+            self.pairings[at].selectors.clear();
+            return;
         }
 
         let due_ms = upstream.selectors_ms + (upstream.selectors.len() / SELECTORS_PER_MS) as u64;
@@ -182,7 +186,7 @@ impl Station {
         {
             Some(true) => {
                 // Schedule the next visit, which recalls the lent messages.
-                env.has_reached(since_ms + 1);
+                env.revisit_at(since_ms + 1);
                 return true;
             }
             Some(false) if !is_relay => return false,

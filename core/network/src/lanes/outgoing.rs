@@ -44,7 +44,7 @@ pub(super) struct Outgoing {
     pub(super) waiting_since_ms: u64,
     /// When the lane last sent a message that had reached its limit of bounces.
     pub(super) bounced_ms: Option<u64>,
-    /// The lane has sent a lent message since the station last looked.
+    /// The lane has sent a lent message for which the loan has yet to be recorded.
     pub(super) has_lent: bool,
     source: Source,
     credit: Credit,
@@ -84,6 +84,8 @@ impl Outgoing {
     }
 
     pub(super) fn recover(lane: &RecoveredLane, now_ms: u64) -> Outgoing {
+        // Find the last epoch in which messages were sent, and those still unconfirmed. If no open
+        // epoch has any, the lane's label names the last one that had.
         let (used, moving) = match lane.open.iter().rfind(|open| open.floor > 0) {
             Some(open) => {
                 let first = open.handovers.first().map_or(open.floor, |run| run.first);
@@ -309,8 +311,8 @@ impl Outgoing {
         }
     }
 
-    /// A static bridge dead-letters what the target will not take. Other lanes leave it to other
-    /// consumers.
+    /// Returns whether messages that the target rejects are dead-lettered, as on a static bridge.
+    /// Otherwise they stay in the queue for other consumers.
     pub(super) fn dead_letters(&self, env: &Env<'_>) -> bool {
         let session = self.session.and_then(|id| env.shared.outlets.session(id));
         session.is_some_and(|session| !session.terms.on_demand)

@@ -68,6 +68,7 @@ pub(super) struct Pairing {
 struct AdvertExchange {
     /// The latest advert, and its time.
     sent: Option<(QueueState, u64)>,
+    /// The number of the latest advert that asked the peer for its own.
     question: u64,
     /// Since when the peer has owed an answer without giving any.
     asked_ms: Option<u64>,
@@ -123,8 +124,9 @@ impl Pairing {
         // In a cluster, the owner of an exclusive queue may be on another node.
         self.may_send &= self.session.is_cluster() || !env.queues.is_exclusive(env.id);
         if env.cx.may_use_temporary(principal, name) {
-            // Only a peer that is not the home needs permission to take replies, which are somebody
-            // else's.
+            // Any such peer may deliver replies, and the broker that owns the temporary destination
+            // may take them. Other peers need the right to receive, because the replies are not
+            // theirs.
             self.may_send = self.may_send || !terms.receives;
             self.may_receive = terms.receives;
         }
@@ -175,6 +177,7 @@ impl Pairing {
         !self.remote.demand.is_empty()
     }
 
+    /// Returns whether ready messages would go to the peer if it had permission to take them.
     pub(super) fn withholds(&self, ready: u64) -> bool {
         self.session.terms.sends && !self.may_send && ready > 0
     }
@@ -272,8 +275,8 @@ impl Pairing {
         };
     }
 
-    /// Sends an advert if the peer needs one. A poll asks for the peer's, which may not show the
-    /// newest messages yet.
+    /// Sends an advert if the peer needs one. If a local consumer `polls`, also asks for a fresh
+    /// advert, because the peer's last one may not show its newest messages.
     pub(super) fn advertise(
         &mut self,
         env: &mut Env<'_>,
@@ -296,9 +299,10 @@ impl Pairing {
             selectors: Vec::new(),
         };
 
-        let asks = polls && refusal.is_none() && self.session.terms.on_demand
-            || !self.remote_exists && self.seeks_remote(env, name, &state);
+        let asks_for_poll = polls && refusal.is_none() && self.session.terms.on_demand;
+        let asks = asks_for_poll || (!self.remote_exists && self.seeks_remote(env, name, &state));
         if asks {
+            // A lookup of a temporary name carries its hop limit in place of the supply.
             state.supply = self.lookup_hops.map_or(state.supply, u64::from);
             // The time keeps the questions of successive queues of one name in order.
             self.exchange.question = env.cx.now.mono_us.max(self.exchange.question + 1);
@@ -315,6 +319,7 @@ impl Pairing {
         }
     }
 
+    /// Returns whether to ask the peer now for a queue that is not known to exist there.
     fn seeks_remote(&mut self, env: &mut Env<'_>, name: &QueueName, state: &QueueState) -> bool {
         let keeps_asking = match self.lookup_hops {
             Some(hops) => hops > 0,

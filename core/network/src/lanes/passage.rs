@@ -1,5 +1,5 @@
-//! What a queue's home and loans allow over one pairing, and the reports by which two nodes agree
-//! on that.
+//! The restrictions that a queue's home and loans put on one pairing, and the reports by which two
+//! nodes agree on them.
 
 use super::Env;
 use super::pairing::Pairing;
@@ -15,6 +15,7 @@ pub(super) struct Passage {
     pub(super) intake: Intake,
     /// The queue has a home, or waits for one.
     pub(super) is_homed: bool,
+    /// What this node tells the peer about the queue's home and loans.
     pub(super) report: CustodyReport,
 }
 
@@ -26,10 +27,11 @@ pub(super) enum Flow {
     Usual,
     /// On demand, without a wait for local consumers.
     Direct,
+    /// At once, whether or not the peer has demand.
     Pushed,
-    /// Not for now. The peer keeps its groups.
+    /// Messages are held back for now. The message groups that the peer owns stay with it.
     Withheld,
-    /// Not at all, and the peer loses its groups.
+    /// The peer gets no messages, and loses the message groups that it owns.
     Bypassed,
 }
 
@@ -37,24 +39,28 @@ pub(super) enum Flow {
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(super) struct Cargo {
     pub(super) scope: Scope,
+    /// If set, only messages with a lower sequence number are sent.
     pub(super) below: Option<Sequence>,
     pub(super) includes_delayed: bool,
     pub(super) lending: Lending,
 }
 
+/// Selects messages by the node that they came from.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(super) enum Scope {
     #[default]
     All,
-    /// Not borrowed, except from a node that has handed the queue over.
+    /// Messages that are not borrowed, and those from this lender, which has given up its claim to
+    /// them.
     NotBorrowed(Option<BrokerId>),
     LentBy(BrokerId),
-    /// Lent by this former home, or since then by this node.
+    /// Messages that this former home has lent, or that the local node has lent since the handover.
     Inherited(BrokerId),
     NotLentBy(BrokerId),
     PublishedAt(BrokerId),
 }
 
+/// Which of the sent messages are only lent, and so must be consumed at the peer or come back.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(super) enum Lending {
     #[default]
@@ -68,11 +74,13 @@ pub(super) enum Lending {
 pub(super) enum Intake {
     #[default]
     Usual,
+    /// Messages with a known duplicate id are dropped.
     Deduplicated,
     /// Lent messages ignore the queue's limits: what fills the queue may be waiting for them.
     Unlimited,
     /// The messages are returning to their lender, which takes them even while it drains.
     Returned,
+    /// The queue takes no messages from the peer.
     Closed,
 }
 
@@ -126,6 +134,7 @@ pub(super) struct Reports {
 }
 
 impl Pairing {
+    /// Returns the peer's latest report, unless the queue that sent it has been deleted.
     pub(super) fn heard(&self) -> Option<CustodyReport> {
         self.reports
             .heard
@@ -133,6 +142,7 @@ impl Pairing {
             .map(|(_, report)| report)
     }
 
+    /// Returns a flag of the peer's latest report, or `false` if there is no report.
     pub(super) fn says(&self, what: fn(CustodyReport) -> bool) -> bool {
         self.heard().is_some_and(what)
     }

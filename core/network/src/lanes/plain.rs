@@ -67,8 +67,11 @@ impl PlainLinks {
 }
 
 impl Station {
-    /// A message carries no route through a plain peer. So that it does not circle, a queue that is
-    /// bridged both ways is pulled for local consumers, and pushed only while there are none.
+    /// Sets the windows of the links that push to and pull from a plain AMQP peer.
+    ///
+    /// Such a peer does not keep a message's route, so loops cannot be detected. To avoid them, a
+    /// queue that is bridged both ways pulls while it has local consumers, and pushes only while it
+    /// has none.
     pub(super) fn steer_plain(&mut self, env: &mut Env<'_>, name: &QueueName, at: usize) {
         let pairing = &self.pairings[at];
         let demand = self.activity.demand;
@@ -107,7 +110,7 @@ impl Station {
         let pushes =
             terms.sends && has_supply && !yields && !env.shared.outlets.is_ending(session.id);
 
-        // The credit of a pushing link is no reason to pull.
+        // A pushing link is itself a consumer of the queue, and its credit must not cause a pull.
         let pull = if links.push.window > 0 { 0 } else { pull };
         let push = if pushes { terms.window } else { 0 };
         links.set_windows(env, &session, name, push, pull);

@@ -90,7 +90,8 @@ impl<T> Waiters<T> {
 
     /// Sends `Sync` to each node whose answer is needed, unless an earlier one is unanswered.
     fn ask(&mut self, outlets: &mut Outlets, relay: bool) {
-        // Two waiters in a row never leave out the same session.
+        // The newest waiter needs every node but its `except`. Consecutive waiters never have the
+        // same exception, so checking the newest two is enough.
         let is_needed = |node: &Session| {
             self.queue
                 .iter()
@@ -188,8 +189,8 @@ impl Propagation {
         }
     }
 
-    /// Continues by mail, behind the creation of the queues of virtual topics that earlier frames
-    /// have asked for.
+    /// Handles a node's `Sync`. The work continues in a mail, so that it comes after the mail that
+    /// creates the virtual topics' queues named in earlier frames.
     pub(super) fn on_sync(&mut self, cx: &mut Context, from: SessionRef, relay: bool) {
         if self.received.insert((from, relay)) {
             cx.outbox

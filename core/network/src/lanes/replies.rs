@@ -1,4 +1,5 @@
-//! Messages for a temporary destination of another broker, its *home*.
+//! Messages for a temporary destination of another broker. In this module, *home* means that
+//! broker.
 //!
 //! They enter a *proxy*: a transient queue of the same name on the registry shard. The proxy looks
 //! the name up at its peers, which create proxies in turn until the home answers with demand.
@@ -23,7 +24,7 @@ const MAX_HOPS: u8 = 16;
 /// How long a proxy keeps its messages without a way to the home.
 const UNREACHABLE_MS: u64 = 30_000;
 
-/// The extra state of a station whose queue has a temporary name.
+/// The extra state of a queue with a temporary name.
 #[derive(Debug)]
 pub(super) struct ReplyPath {
     home: BrokerId,
@@ -118,7 +119,8 @@ impl Lanes {
 }
 
 impl Station {
-    /// The home takes all that fits, with or without consumers.
+    /// If this broker owns the temporary destination, returns an unlimited demand: it takes replies
+    /// whether or not it has consumers.
     pub(super) fn demand_at_home(&self, env: &Env<'_>) -> Option<Demand> {
         let is_home = self.reply_path.as_ref()?.home == env.broker();
         is_home.then(|| Demand {
@@ -128,8 +130,8 @@ impl Station {
         })
     }
 
-    /// Begins the visit of a transient queue: steers the lookups, and ends the proxy and lanes that
-    /// have no future.
+    /// Begins the visit of a transient queue. Updates its lookups, deletes a proxy whose
+    /// destination is gone, and forgets the lanes of which either queue was deleted.
     pub(super) fn maintain_reply_path(&mut self, env: &mut Env<'_>) {
         if let Some(path) = &mut self.reply_path
             && path.home != env.broker()
@@ -198,12 +200,12 @@ impl ReplyPath {
 
         let is_neighbor = pairings.iter().any(is_home);
         for pairing in pairings {
-            let asks = pairing.may_send
-                && if is_neighbor {
-                    is_home(pairing)
-                } else {
-                    !has_way
-                };
+            let is_worth_asking = if is_neighbor {
+                is_home(pairing)
+            } else {
+                !has_way
+            };
+            let asks = pairing.may_send && is_worth_asking;
             pairing.lookup_hops = Some(if asks { self.hops } else { 0 });
         }
 

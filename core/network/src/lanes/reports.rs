@@ -511,8 +511,8 @@ impl Lanes {
 
         for (_, name, mut row) in self.rows(cx, queues, QueueId(0)) {
             let (traffic, first) = survey.sums.entry(row.label(&survey.labels)).or_default();
-            // The bridge or node reports its own connection, which may lead to the peer's
-            // replacement by now.
+            // Leave out the backlog of a disconnected lane. Its bridge or node reports on its own
+            // connection, which may lead to a replacement of that peer by now.
             if row.report.state == LinkState::Connecting {
                 row.report.traffic.backlog = 0;
             }

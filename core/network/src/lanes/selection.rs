@@ -24,10 +24,11 @@ const EXCLUSION_MS: u64 = 30_000;
 pub(super) struct Rules {
     pub(super) own: BrokerId,
     pub(super) peer: BrokerId,
-    /// How far from home the peer may be. Moves within a cluster are not counted.
+    /// The most bridges that a message may have crossed when it reaches the peer. `None` within a
+    /// cluster, where moves are not counted.
     pub(super) max_hops: Option<u8>,
     pub(super) max_bytes: u64,
-    /// The node is draining, so nothing waits.
+    /// Messages go without a return delay, for example because this node is draining.
     pub(super) evacuates: bool,
     /// Messages that are not due yet go too.
     pub(super) takes_delayed: bool,
@@ -51,7 +52,7 @@ pub(super) enum Local {
 }
 
 impl Rules {
-    /// Returns how far from home a message is once it has reached the peer.
+    /// Returns how many bridges from its first broker a message is once it has reached the peer.
     pub(super) fn hops(&self, route: &Route) -> u8 {
         route
             .hops_to(self.own)
@@ -67,23 +68,23 @@ impl Rules {
             return is_in_reach.then_some(0);
         }
 
+        // The message has been at the peer before.
         let excess = route.transfers().checked_sub(self.options.max_bounces);
         let hold_ms = excess.map_or(1, |excess| {
             (BOUNCE_HOLD_MS << excess.min(6)).min(MAX_BOUNCE_HOLD_MS)
         });
         let delay_ms = self.options.return_delay_ms;
+        let is_delay_raised = delay_ms > LaneOptions::default().return_delay_ms;
+        if self.has_successor && excess.is_none() && !is_delay_raised {
+            return Some(0);
+        }
+
         Some(match self.local {
-            _ if self.has_successor
-                && excess.is_none()
-                && delay_ms <= LaneOptions::default().return_delay_ms =>
-            {
-                0
-            }
             Local::Present => delay_ms.max(hold_ms),
             Local::Absent => delay_ms.max(1),
             // An operator who has raised the delay wants messages to wait for their consumer's
             // return.
-            Local::Finished if delay_ms > LaneOptions::default().return_delay_ms => delay_ms,
+            Local::Finished if is_delay_raised => delay_ms,
             Local::Finished => delay_ms.clamp(1, FINISHED_DELAY_MS),
         })
     }
@@ -101,15 +102,16 @@ pub(super) struct Selection {
 }
 
 impl Selection {
-    /// Adds messages that the peer has rejected, and gives all another chance a while after the
-    /// latest.
+    /// Excludes the messages that the peer has rejected. All exclusions end [`EXCLUSION_MS`] after
+    /// the latest rejection.
     pub(super) fn exclude(&mut self, env: &mut Env<'_>, rejected: impl Iterator<Item = Sequence>) {
         for sequence in rejected {
             self.excluded.insert(sequence);
             self.excluded_until_ms = env.now_ms() + EXCLUSION_MS;
         }
 
-        // Some may have been consumed here, so the size of the queue bounds the set.
+        // Excluded messages may have been consumed here. Start over when the set far outgrows the
+        // queue.
         let is_stale = self.excluded.len() as u64 > 2 * env.ready();
         if is_stale || !self.excluded.is_empty() && env.has_reached(self.excluded_until_ms) {
             *self = Selection::default();
@@ -146,7 +148,8 @@ impl Selection {
             };
 
             if last_route != *route {
-                // The rest of its group would overtake a lent message that waited.
+                // Within a cluster, a lent message gets no delay, because the rest of its group
+                // would overtake it.
                 let rules = Rules {
                     evacuates: rules.evacuates
                         || rules.max_hops.is_none() && Origin::lender(route).is_some(),

@@ -48,8 +48,8 @@ impl Station {
             .rotate_left(first_served.map_or(0, |at| at + 1));
     }
 
-    /// Tells the queue how many messages the consumers on other nodes are waiting for, which are no
-    /// backlog.
+    /// Tells the queue how many messages the consumers on other nodes are waiting for. The queue
+    /// does not treat those as backlog when it applies its limits and policies.
     pub(super) fn report_peer_credit(&self, env: &mut Env<'_>) {
         let Some(queue) = env.queue() else { return };
         let before = queue.peer_credit();
@@ -68,11 +68,12 @@ impl Station {
         }
         let credit = u32::try_from(credit).unwrap_or(u32::MAX);
 
-        // A dispatch trims what nobody waits for any more, and lets the next values pass once
-        // somebody waits.
+        // `change` causes a dispatch, and `lend` does not. A dispatch is needed to trim the
+        // messages that no node waits for any more, or to release last values once one waits.
         let has_ended = before > 0 && credit == 0;
         let has_begun = before == 0 && credit > 0;
-        if has_ended && (env.ready() > 0 || keeps_last_values) || has_begun && keeps_last_values {
+        let must_trim = has_ended && (env.ready() > 0 || keeps_last_values);
+        if must_trim || (has_begun && keeps_last_values) {
             env.queues
                 .change(env.cx, env.id, |queue, _, _| queue.set_peer_credit(credit));
         } else if credit != before {
@@ -228,8 +229,9 @@ impl Station {
 
     fn attach_if_needed(&mut self, env: &mut Env<'_>, name: &QueueName, at: usize) {
         let pairing = &self.pairings[at];
-        // Upstream gets its credit from this lane's, before any message is here.
-        // An upstream relay has no supply of its own, and shows its need by attaching a lane.
+        // A broker that relays demand needs this lane before it has any message, because it passes
+        // the lane's credit upstream. An upstream broker that is itself a relay reports no supply,
+        // so its attached lane counts as supply.
         let has_lane = |other: &Pairing| {
             self.incoming
                 .iter()
@@ -242,8 +244,10 @@ impl Station {
                 .iter()
                 .any(|other| may_supply(other) && pairing.relays_to(other))
         };
-        let is_needed = pairing.backlog > 0 && (pairing.pushes() || pairing.has_demand())
-            || pairing.has_demand() && !env.shared.draining && is_relay();
+        let has_messages_to_send =
+            pairing.backlog > 0 && (pairing.pushes() || pairing.has_demand());
+        let is_needed =
+            has_messages_to_send || (pairing.has_demand() && !env.shared.draining && is_relay());
 
         let id = LaneId {
             queue: env.id,
@@ -284,8 +288,8 @@ impl Station {
             .min(credit);
         *total_credit -= credit;
 
-        // Searching without demand would pass over all returning messages each time that a consumer
-        // leaves.
+        // Do not search the queue for a peer without demand. The search would scan all messages
+        // that came from that peer again whenever a consumer leaves.
         if surplus == 0 || !self.pairings[at].pushes() && !self.pairings[at].has_demand() {
             self.pairings[at].backlog = surplus;
             return false;
@@ -330,10 +334,13 @@ impl Station {
             Some(Backlog::Empty) | None => pairing.backlog = delayed(env, pairing),
         }
 
-        if let Some((delay_ms, idle_ms)) = pairing.selection.shortest_delay_ms().zip(idle_ms) {
-            env.has_reached(env.now_ms() + delay_ms - idle_ms);
+        // Come back when a message that was passed over may go.
+        if let Some(delay_ms) = pairing.selection.shortest_delay_ms()
+            && let Some(idle_ms) = idle_ms
+        {
+            env.revisit_at(env.now_ms() + delay_ms - idle_ms);
             if let Some(at_ms) = self.activity.absent_at_ms() {
-                env.has_reached(at_ms);
+                env.revisit_at(at_ms);
             }
         }
         if sent > 0 && (pairing.backlog > 0 || at > 0) {
@@ -396,7 +403,8 @@ impl Station {
             || self.is_exclusive_elsewhere(env, pairing)
     }
 
-    /// Returns how long messages have had a reason to return to a peer, if they have one now.
+    /// Returns how long the local consumers have taken no messages, which is compared with the
+    /// return delays. Returns `None` if they are taking some, or if the peer has no demand.
     fn idle_ms(&self, env: &Env<'_>, pairing: &Pairing) -> Option<u64> {
         // Credit on a pushing lane says nothing about consumers, so there the peer's demand must
         // have lasted as well.
@@ -469,9 +477,9 @@ fn rules(env: &Env<'_>, pairing: &Pairing, lane: Option<&Outgoing>, activity: &A
     }
 }
 
-/// Returns whether a node's consumers have come after the last local one left. Behind a balancer,
-/// that is how a consumer returns, so messages wait for it no longer unless an operator has raised
-/// the delays.
+/// Returns whether a node's consumers attached after the last local one left. Behind a load
+/// balancer, that is probably the same client reconnecting. So messages do not wait here for its
+/// return, unless an operator has raised the delays.
 fn has_successor(activity: &Activity, pairing: &Pairing) -> bool {
     let has_left_before = activity
         .active_ms

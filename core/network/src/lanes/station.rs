@@ -1,5 +1,5 @@
-//! A *station* holds the pairings and lanes of one queue. It outlives the queue for as long as a
-//! lane is open.
+//! The pairings and lanes of one queue, and the visit that updates them. They outlive the queue for
+//! as long as a lane is open.
 
 use super::Env;
 use super::custody::Custody;
@@ -32,6 +32,7 @@ pub(super) struct Station {
     pub(super) interleaves: bool,
     pub(super) custody: Option<Box<Custody>>,
     has_restored_custody: bool,
+    /// The generation of the sessions for which the pairings were last renewed.
     generation: Option<u64>,
 }
 
@@ -51,8 +52,9 @@ pub(super) struct Activity {
     /// Since the last visit, a consumer has asked for a drain that the queue could not fill.
     pub(super) polls: bool,
     pub(super) local: Local,
-    /// The acknowledgements up to when the last consumer left.
+    /// The queue's total of acknowledgements when its last consumer left.
     acknowledged: u64,
+    /// When the last consumer left.
     left_ms: u64,
 }
 
@@ -102,11 +104,14 @@ impl Activity {
         } else {
             self.refusing_ms = None;
         }
-        self.is_dormant = demand.consumers == 0
-            || demand.credit == 0
-                && self
-                    .active_ms
-                    .is_none_or(|at_ms| env.has_reached(at_ms + DORMANT_MS));
+        self.is_dormant = if demand.consumers == 0 {
+            true
+        } else if demand.credit > 0 {
+            false
+        } else {
+            self.active_ms
+                .is_none_or(|at_ms| env.has_reached(at_ms + DORMANT_MS))
+        };
         self.polls = demand.polls != before.polls && demand.credit > ready;
     }
 }
@@ -150,6 +155,8 @@ impl Station {
         self.generation = None;
     }
 
+    /// Gives the queue one pairing for each session that it can use, and closes those of lost
+    /// sessions.
     fn pair(&mut self, env: &mut Env<'_>) {
         if let Some(queue) = env.queue() {
             self.name = Some(queue.name().clone());
@@ -203,6 +210,8 @@ impl Station {
         }
     }
 
+    /// Sends all that the queue's present state calls for: reports, messages, confirms, credit and
+    /// adverts.
     pub(super) fn visit(&mut self, env: &mut Env<'_>) {
         if env.id.is_transient() {
             self.renew_pairings(env);
@@ -394,8 +403,8 @@ impl Station {
     }
 }
 
-/// Appends without spare capacity. Most lists of a station have one element, and there may be very
-/// many stations.
+/// Appends without spare capacity. Most of these lists have one element, and there may be very many
+/// queues.
 pub(super) fn push_exact<T>(list: &mut Vec<T>, item: T) {
     list.reserve_exact(1);
     list.push(item);

@@ -25,8 +25,8 @@ fn is_defined(defined: &Defined, neighbor: &Neighbor) -> bool {
 }
 
 impl Lanes {
-    /// Returns the messages that have no way without some neighbors, including those that have none
-    /// already.
+    /// Returns the backlogs that would have no route without the neighbors that `is_gone` selects,
+    /// including those that have none already.
     fn cut_off_without<'a>(
         &'a self,
         cx: &Context,
@@ -93,8 +93,8 @@ impl Lanes {
         }
     }
 
-    /// Follows a reload. The subscriptions behind a bridge that may have been renamed count until
-    /// the new one connects.
+    /// Handles a bridge that is no longer defined here. If it may only have been renamed, messages
+    /// are still collected for its subscriptions until the new bridge connects.
     pub(super) fn on_bridge_removed(
         &mut self,
         cx: &mut Context,

@@ -212,8 +212,8 @@ impl Lanes {
         let sessions = outlets.sessions().filter(|session| session.carries_topics);
         let sessions: Vec<_> = sessions.cloned().collect();
         for session in sessions {
-            // The lists leave out what is in the catalog, so the node must keep its old ones until
-            // it has that.
+            // The lists omit the subscriptions that are in the catalog. A node must therefore keep
+            // the old lists until it has received the catalog.
             if is_synchronizing(cx, &session) {
                 continue;
             }
@@ -328,7 +328,7 @@ impl Lanes {
             }
             TopicFrame::Synced { relay } => self.topics.propagation.on_synced(from.id, relay),
             TopicFrame::Standing(standing) if from.is_cluster() => {
-                // The standing follows all gossip that a session begins with.
+                // A node sends this frame after its initial gossip, so that gossip is now complete.
                 let untracked = &mut self.topics.interests.untracked;
                 if untracked.remove_outdated(from.peer(), from.id) {
                     self.route_topics(host, &Pattern::any());

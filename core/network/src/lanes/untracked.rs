@@ -10,8 +10,8 @@ const MAX_ENTRIES: usize = 4096;
 /// Where gossip comes from: a node and its session, or with `None` the database.
 pub(super) type GossipSource = Option<(BrokerId, SessionRef)>;
 
-/// The latest source, by the node that it spoke of (`None` beyond [`MAX_ENTRIES`]) and its own
-/// id.
+/// Maps the id of such a node, and the id of the node that reported it, to the latest source of
+/// that gossip. The first id is `None` beyond [`MAX_ENTRIES`], and the second for the database.
 #[derive(Debug, Default)]
 pub(super) struct Untracked(SortedMap<(Option<BrokerId>, Option<BrokerId>), GossipSource>);
 

@@ -5,7 +5,7 @@ use crate::lanes::{Lanes, node_name};
 use packhorse_engine::command::Alarm;
 use packhorse_engine::context::Context;
 use packhorse_engine::queues::{QueueSet, needs_home};
-use packhorse_model::SortedMap;
+use packhorse_model::{BrokerId, QueueName, SortedMap};
 
 const HOME: &str = "home-unreachable";
 const LOAN: &str = "order-held";
@@ -13,61 +13,77 @@ const LOAN: &str = "order-held";
 impl Lanes {
     /// Returns one alarm for each reason and node.
     pub(in crate::lanes) fn custody_alarms(&self, cx: &Context, queues: &QueueSet) -> Vec<Alarm> {
+        if cx.network.cluster.is_none() {
+            return Vec::new();
+        }
+
+        // For each alarm code and node: the first queue that waits, and how many do.
         let mut waiting = SortedMap::new();
-        for (id, station) in self
-            .stations
-            .iter()
-            .filter(|_| cx.network.cluster.is_some())
-        {
-            let Some((custody, queue)) = station
-                .custody
-                .as_ref()
-                .and_then(|it| Some((it, queues.get(*id)?)))
-            else {
+        for (id, station) in self.stations.iter() {
+            let Some(custody) = &station.custody else {
                 continue;
             };
-            let mut add = |code, node: Option<_>| {
-                if node.is_none_or(|node| station.pairing_to_node(node).is_none()) {
-                    waiting.entry((code, node)).or_insert((queue.name(), 0)).1 += 1;
+            let Some(queue) = queues.get(*id) else {
+                continue;
+            };
+
+            let mut add = |code, node: Option<BrokerId>| {
+                let is_connected = node.is_some_and(|node| station.pairing_to_node(node).is_some());
+                if !is_connected {
+                    let (_, count) = waiting.entry((code, node)).or_insert((queue.name(), 0));
+                    *count += 1;
                 }
             };
             match custody.role {
                 Role::Satellite { home, .. } => add(HOME, Some(home)),
                 Role::Homeless if needs_home(cx, queue) => add(HOME, None),
                 _ if queue.ready() == 0 => {}
-                Role::Homeless => custody
-                    .loans
-                    .open()
-                    .chain(custody.debts.lenders())
-                    .for_each(|node| add(LOAN, Some(node))),
+                Role::Homeless => {
+                    for node in custody.loans.open().chain(custody.debts.lenders()) {
+                        add(LOAN, Some(node));
+                    }
+                }
                 Role::Home(_) | Role::Yielded => {
-                    custody.loans.open().for_each(|node| add(LOAN, Some(node)))
+                    for node in custody.loans.open() {
+                        add(LOAN, Some(node));
+                    }
                 }
             }
         }
-        let alarms = waiting.into_iter().map(|((code, node), (name, count))| {
-            let others = if count > 1 {
-                format!(" and of {} more", count - 1)
-            } else {
-                String::new()
-            };
-            let why = match node.map(|node| node_name(cx, node)) {
-                Some(node) if code == HOME => {
-                    format!("their home, node \"{node}\", is not connected")
-                }
-                Some(node) => {
-                    format!("their order depends on node \"{node}\", which is not connected")
-                }
-                None => "a node that is needed to choose their home has not answered".into(),
-            };
-            let advice = "reconnect it, or run `packhorse cluster abandon-peer` if it is lost";
-            Alarm {
-                code,
-                text: format!(
-                    "messages of queue \"{name}\"{others} are held because {why}; {advice}"
-                ),
-            }
-        });
-        alarms.collect()
+
+        waiting
+            .into_iter()
+            .map(|((code, node), (name, count))| alarm(cx, code, node, name, count))
+            .collect()
+    }
+}
+
+/// Builds the alarm for `count` queues that wait for `node`. `name` is the first of them.
+fn alarm(
+    cx: &Context,
+    code: &'static str,
+    node: Option<BrokerId>,
+    name: &QueueName,
+    count: usize,
+) -> Alarm {
+    let others = if count > 1 {
+        format!(" and of {} more", count - 1)
+    } else {
+        String::new()
+    };
+    let why = match node.map(|node| node_name(cx, node)) {
+        Some(node) if code == HOME => {
+            format!("their home, node \"{node}\", is not connected")
+        }
+        Some(node) => {
+            format!("their order depends on node \"{node}\", which is not connected")
+        }
+        None => "a node that is needed to choose their home has not answered".into(),
+    };
+
+    let advice = "reconnect it, or run `packhorse cluster abandon-peer` if it is lost";
+    Alarm {
+        code,
+        text: format!("messages of queue \"{name}\"{others} are held because {why}; {advice}"),
     }
 }

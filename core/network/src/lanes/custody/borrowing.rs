@@ -1,7 +1,8 @@
 //! The messages that other nodes have lent to a queue, and their return.
 //!
-//! A return is a phase. Until all waiting messages are back, consumers get none of them and the lender sends no more,
-//! so no message overtakes one that is on its way back.
+//! While messages return, local consumers get none of that lender's messages and the lender sends
+//! no more. Both resume when all waiting messages are back, so no message overtakes one that is on
+//! its way back.
 
 use super::Visit;
 use crate::lanes::Env;
@@ -9,78 +10,154 @@ use crate::lanes::passage::{Cargo, Flow, Scope};
 use packhorse_model::{BrokerId, Sequence, SortedMap};
 use packhorse_queue::Borrowed;
 
-/// How long a borrowed message waits for busy consumers here while others may want it.
+/// How long a borrowed message waits for busy local consumers before it returns to a lender that
+/// has other consumers.
 const STALE_MS: u64 = 500;
-/// How long a former home's message that no consumer takes or settles keeps newer ones waiting.
+/// How long a new home holds back newer messages for a message of the former home that no consumer
+/// takes or settles.
 pub(super) const INHERITED_STALE_MS: u64 = 2_000;
 
+/// The nodes whose lent messages are in this queue.
 #[derive(Debug, Default)]
 pub(super) struct Debts(SortedMap<BrokerId, Debt>);
 
 #[derive(Debug, Default)]
 struct Debt {
+    /// The waiting messages are being sent back to the lender.
     is_returning: bool,
-    /// The lender has last said that it is passing the queue on to this node.
+    /// The lender has no claim to its messages any more: it is handing the queue over to this node,
+    /// it is gone, or another node is the home.
     is_forgiven: bool,
-    /// The first waiting message, and when it was found to be that.
-    first: Option<(Option<Sequence>, u64)>,
+    last_check: Option<ProgressCheck>,
+}
+
+/// Which of a lender's messages was the next to be delivered at some time.
+#[derive(Clone, Copy, Debug)]
+struct ProgressCheck {
+    first: Option<Sequence>,
+    at_ms: u64,
 }
 
 impl Debt {
-    /// Returns whether the same message has been the first for `period_ms`. Looks at most once in that time.
+    /// Returns whether the same message has been the next to be delivered for `period_ms`. Calls
+    /// `find_first` at most once per period.
     fn is_stale(
         &mut self,
         env: &mut Env<'_>,
         period_ms: u64,
-        first: impl Fn(&Env<'_>) -> Option<Sequence>,
+        find_first: impl Fn(&Env<'_>) -> Option<Sequence>,
     ) -> bool {
-        if self
-            .first
-            .is_some_and(|(_, at_ms)| !env.has_reached(at_ms + period_ms))
+        if let Some(check) = self.last_check
+            && !env.has_reached(check.at_ms + period_ms)
         {
             return false;
         }
-        let first = first(env);
-        let before = self.first.replace((first, env.now_ms()));
-        first.is_some()
-            && !env.has_reached(env.now_ms() + period_ms)
-            && before.is_some_and(|(it, _)| it == first)
+
+        let first = find_first(env);
+        let at_ms = env.now_ms();
+        let previous = self.last_check.replace(ProgressCheck { first, at_ms });
+        if first.is_none() {
+            return false;
+        }
+
+        env.revisit_at(at_ms + period_ms);
+        previous.is_some_and(|check| check.first == first)
+    }
+
+    /// Starts or ends the return of messages to `lender`.
+    fn update_return(
+        &mut self,
+        visit: &mut Visit<'_, '_>,
+        lender: BrokerId,
+        home: Option<BrokerId>,
+    ) {
+        let lacks_queue = visit
+            .node(lender)
+            .is_some_and(|to| !to.remote_exists && to.remote.refusal.is_some());
+        let has_lost_claim = match home {
+            Some(home) => home != lender,
+            None => visit.has_left(lender) || lacks_queue,
+        };
+        if has_lost_claim {
+            self.is_returning = false;
+            self.is_forgiven = true;
+            return;
+        }
+
+        if let Some(pairing) = visit.node(lender)
+            && let Some(heard) = pairing.heard()
+            && (heard.is_home || home.is_none())
+        {
+            let demand = &visit.station.activity.demand;
+            let is_unattended = demand.consumers == 0
+                && !demand.stopped
+                && visit.station.downstreams(pairing).next().is_none();
+
+            self.is_forgiven = heard.hands_over;
+            if !heard.hands_over {
+                if is_unattended || heard.recalls || visit.env.shared.draining {
+                    self.is_returning = true;
+                } else if heard.has_takers && visit.env.ready() > 0 {
+                    // A message of a group never goes stale, because only the group's consumer may
+                    // take it.
+                    let first_if_ungrouped = |env: &Env<'_>| {
+                        let (sequence, is_grouped) = first_deliverable(env, lender)?;
+                        (!is_grouped).then_some(sequence)
+                    };
+                    self.is_returning |= self.is_stale(visit.env, STALE_MS, first_if_ungrouped);
+                }
+            }
+        }
+
+        if self.is_returning && !has_waiting(visit.env, lender) {
+            self.is_returning = false;
+        }
     }
 }
 
-fn first_waiting(
-    env: &Env<'_>,
-    lender: BrokerId,
-    includes_delayed: bool,
-) -> Option<(Sequence, bool)> {
+/// Returns the lender's first message that waits for a consumer and is not delayed, and whether it
+/// belongs to a group.
+fn first_deliverable(env: &Env<'_>, lender: BrokerId) -> Option<(Sequence, bool)> {
+    let includes_delayed = false;
     Borrowed(env.queue()?).first_waiting(lender, includes_delayed)
 }
 
+/// Returns whether any of the lender's messages waits in the queue, delayed or not.
+fn has_waiting(env: &Env<'_>, lender: BrokerId) -> bool {
+    let includes_delayed = true;
+    env.queue()
+        .and_then(|queue| Borrowed(queue).first_waiting(lender, includes_delayed))
+        .is_some()
+}
+
 impl Debts {
-    /// The last run may have ended in the middle of a return.
+    /// Notes a lender whose messages were found in the queue. They are sent back, because the
+    /// broker may have stopped in the middle of a return.
     pub(super) fn recover(&mut self, lender: BrokerId) {
         self.0.entry(lender).or_default().is_returning = true;
     }
 
+    /// Adds new lenders, forgets those without messages here, and reports to each node whether it
+    /// is a lender.
     pub(super) fn update(&mut self, visit: &mut Visit<'_, '_>) {
         for lane in &mut visit.station.incoming {
             if std::mem::take(&mut lane.has_borrowed) {
                 self.0.entry(lane.id.peer).or_default();
             }
         }
+
+        let queue = visit.env.queue();
         self.0.retain(|lender, _| {
-            visit
-                .env
-                .queue()
-                .is_some_and(|queue| Borrowed(queue).lenders().any(|it| it == *lender))
+            queue.is_some_and(|queue| Borrowed(queue).lenders().any(|node| node == *lender))
         });
+
         for pairing in visit.nodes_mut() {
             pairing.passage.report.holds = self.0.contains_key(&pairing.session.peer());
-            pairing.passage.report.takes_over = pairing.says(|it| it.hands_over);
+            pairing.passage.report.takes_over = pairing.says(|report| report.hands_over);
         }
     }
 
-    /// Returns the lenders that messages are bound to.
+    /// Returns the lenders that still have a claim to their messages.
     pub(super) fn lenders(&self) -> impl Iterator<Item = BrokerId> {
         self.0
             .iter()
@@ -88,65 +165,35 @@ impl Debts {
             .map(|(lender, _)| *lender)
     }
 
-    /// Sends back what has no consumer here. With a home, the messages of other lenders count as new ones.
+    /// Sends borrowed messages back if local consumers do not take them or their lender recalls
+    /// them.
+    ///
+    /// If the queue has a `home`, only that node gets messages back. Those of other lenders go to
+    /// the home as new messages.
     pub(super) fn repay(&mut self, visit: &mut Visit<'_, '_>, home: Option<BrokerId>) {
         for (&lender, debt) in self.0.iter_mut() {
-            let lacks_queue = visit
-                .node(lender)
-                .is_some_and(|to| !to.remote_exists && to.remote.refusal.is_some());
-            if home.map_or(visit.has_left(lender) || lacks_queue, |home| home != lender) {
-                (debt.is_returning, debt.is_forgiven) = (false, true);
-                continue;
-            }
-            if let Some((pairing, heard)) =
-                visit.node(lender).and_then(|to| Some((to, to.heard()?)))
-                && (heard.is_home || home.is_none())
-            {
-                let demand = &visit.station.activity.demand;
-                let is_unattended = demand.consumers == 0
-                    && !demand.stopped
-                    && visit.station.downstreams(pairing).next().is_none();
-                // A group waits for its owner.
-                let ungrouped = |env: &Env<'_>| {
-                    first_waiting(env, lender, false)
-                        .filter(|first| !first.1)
-                        .map(|first| first.0)
-                };
-                debt.is_forgiven = heard.hands_over;
-                debt.is_returning |= !heard.hands_over
-                    && (is_unattended
-                        || heard.recalls
-                        || visit.env.shared.draining
-                        || heard.has_takers
-                            && visit.env.ready() > 0
-                            && debt.is_stale(visit.env, STALE_MS, ungrouped));
-            }
-            debt.is_returning =
-                debt.is_returning && first_waiting(visit.env, lender, true).is_some();
+            debt.update_return(visit, lender, home);
         }
-        if home.is_none()
-            && self
-                .0
-                .values()
-                .any(|debt| debt.is_returning || !debt.is_forgiven)
-        {
+
+        // Messages that may have to return must not travel on to a third node.
+        let may_return = |debt: &Debt| debt.is_returning || !debt.is_forgiven;
+        if home.is_none() && self.0.values().any(may_return) {
             let former = self
                 .0
                 .iter()
-                .find(|(_, debt)| debt.is_forgiven && !debt.is_returning)
+                .find(|(_, debt)| !may_return(debt))
                 .map(|(node, _)| *node);
-            visit
-                .nodes_mut()
-                .for_each(|pairing| pairing.passage.cargo.scope = Scope::NotBorrowed(former));
+            for pairing in visit.nodes_mut() {
+                pairing.passage.cargo.scope = Scope::NotBorrowed(former);
+            }
         }
+
         for (&lender, _) in self.0.iter().filter(|(_, debt)| debt.is_returning) {
             visit.gate.returning_to.push(lender);
             for passage in visit.passages(lender) {
-                (
-                    passage.flow,
-                    passage.report.returns,
-                    passage.report.takes_over,
-                ) = (Flow::Pushed, true, false);
+                passage.flow = Flow::Pushed;
+                passage.report.returns = true;
+                passage.report.takes_over = false;
                 passage.cargo = Cargo {
                     scope: Scope::LentBy(lender),
                     includes_delayed: true,
@@ -156,17 +203,24 @@ impl Debts {
         }
     }
 
-    /// On a new home: returns the former one if any of its messages is here, also with a consumer.
+    /// On a new home, returns the former home if any of its messages is still here, waiting or
+    /// unsettled.
     pub(super) fn former_home(&self) -> Option<BrokerId> {
         self.0.keys().next().copied()
     }
 
-    /// On a home: returns the former home whose messages still go before all others.
+    /// On a new home, returns the former home while its messages wait for delivery. Gives up on
+    /// them if consumers have credit and yet do not take them.
     pub(super) fn inherited(&mut self, env: &mut Env<'_>, has_credit: bool) -> Option<BrokerId> {
         self.0.retain(|&lender, debt| {
-            let first = |env: &Env<'_>| first_waiting(env, lender, false).map(|first| first.0);
-            debt.first.take_if(|_| !has_credit);
-            first(env).is_some() && !(has_credit && debt.is_stale(env, INHERITED_STALE_MS, first))
+            let first =
+                |env: &Env<'_>| first_deliverable(env, lender).map(|(sequence, _)| sequence);
+            if !has_credit {
+                // Time without credit does not count towards staleness.
+                debt.last_check = None;
+                return first(env).is_some();
+            }
+            first(env).is_some() && !debt.is_stale(env, INHERITED_STALE_MS, first)
         });
         self.former_home()
     }

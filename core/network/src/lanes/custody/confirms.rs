@@ -1,5 +1,5 @@
-//! Holds confirms and commit replies until the home has their messages. A message that a client sends after such a reply
-//! therefore follows them in the queue, whichever node takes it.
+//! Holds confirms and commit replies until the home has their messages. A message that a client
+//! sends after such a reply therefore follows them in the queue, whichever node takes it.
 
 use crate::lanes::Env;
 use packhorse_engine::mail::Due;
@@ -15,29 +15,29 @@ const TIMEOUT_MS: u64 = 1_000;
 #[derive(Debug, Default)]
 pub(in crate::lanes) struct HeldConfirms {
     waiters: VecDeque<Waiter>,
-    /// No message below this one is on its way to the home.
+    /// All messages with a lower sequence number have reached the home, or need not go there.
     floor: Sequence,
-    /// After a timeout, nothing waits until the floor has reached this.
+    /// After a timeout, replies are not held until `floor` reaches this sequence number. A slow
+    /// home thus delays producers only once.
     overdue_below: Sequence,
 }
 
 #[derive(Debug)]
 struct Waiter {
+    /// The reply waits for all messages with a lower sequence number.
     below: Sequence,
+    /// The local write that must also be durable before the reply is sent.
     stored_by: Ticket,
     deadline_ms: u64,
     reply: Due,
 }
 
 impl HeldConfirms {
+    /// Holds a reply until the home has all messages that are in the queue now.
     pub(in crate::lanes) fn hold(&mut self, env: &Env<'_>, reply: Due) {
-        let (below, stored_by) = (
-            env.queue().map_or(0, |queue| queue.next_sequence()),
-            env.cx.storage.last_written(),
-        );
         self.waiters.push_back(Waiter {
-            below,
-            stored_by,
+            below: env.queue().map_or(0, |queue| queue.next_sequence()),
+            stored_by: env.cx.storage.last_written(),
             deadline_ms: env.now_ms() + TIMEOUT_MS,
             reply,
         });
@@ -45,16 +45,17 @@ impl HeldConfirms {
 
     /// Releases the replies whose messages have left, or all if one has waited too long.
     pub(super) fn update(&mut self, env: &mut Env<'_>, home: Option<BrokerId>) {
-        let (Some(queue), Some(&Waiter { below: end, .. })) = (env.queue(), self.waiters.back())
-        else {
+        let Some(queue) = env.queue() else { return };
+        let Some(newest) = self.waiters.back() else {
             return;
         };
+        let end = newest.below;
+
         self.floor = first_unsent(queue, self.floor, home).unwrap_or(end);
         self.release(env, self.floor);
-        if self
-            .waiters
-            .front()
-            .is_some_and(|waiter| env.has_reached(waiter.deadline_ms))
+
+        if let Some(oldest) = self.waiters.front()
+            && env.has_reached(oldest.deadline_ms)
         {
             self.overdue_below = end;
         }
@@ -68,25 +69,26 @@ impl HeldConfirms {
     }
 
     fn release(&mut self, env: &mut Env<'_>, floor: Sequence) {
-        while let Some(Waiter {
-            stored_by, reply, ..
-        }) = self.waiters.pop_front_if(|waiter| waiter.below <= floor)
-        {
-            if stored_by <= env.cx.storage.durable() {
-                reply.send(&mut env.cx.outbox)
+        while let Some(waiter) = self.waiters.pop_front_if(|waiter| waiter.below <= floor) {
+            if waiter.stored_by <= env.cx.storage.durable() {
+                waiter.reply.send(&mut env.cx.outbox);
             } else {
-                env.cx.when_durable(reply)
+                env.cx.when_durable(waiter.reply);
             }
         }
     }
 }
 
-/// Returns the first entry from `from` on that may have yet to reach the home.
+/// Returns the first entry, at or after `from`, that may still have to go to the home. Messages
+/// that the home has lent need not, but paged entries always count.
 fn first_unsent(queue: &Queue, from: Sequence, home: Option<BrokerId>) -> Option<Sequence> {
     let is_lent = |origin: Origin| home.is_some() && Origin::lender(&origin.route) == home;
-    let waiting = queue
-        .entries(from)
-        .filter(|it| matches!(it.state, State::Staged | State::Available | State::Moving));
+    let waiting = queue.entries(from).filter(|entry| {
+        matches!(
+            entry.state,
+            State::Staged | State::Available | State::Moving
+        )
+    });
     let resident = waiting
         .map(|entry| entry.sequence)
         .find(|sequence| !queue.origin_of(*sequence).is_some_and(is_lent));

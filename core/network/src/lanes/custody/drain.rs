@@ -1,4 +1,5 @@
-//! The drain of a queue with groups and without a home. All its messages go to one node, which keeps each group whole.
+//! The drain of a queue with groups and without a home. All its messages go to one node, which
+//! keeps each group whole.
 
 use super::Visit;
 use super::home::has_unsettled;
@@ -15,16 +16,18 @@ pub(super) struct GroupDrain {
 }
 
 impl GroupDrain {
+    /// While this node drains, pauses its consumers and pushes the messages to one successor.
     pub(super) fn update(&mut self, visit: &mut Visit<'_, '_>, loans: &Loans) {
-        let Some(queue) = visit
-            .env
-            .queue()
-            .filter(|_| visit.env.shared.draining && !visit.is_bridged())
-        else {
-            self.successor = None;
-            return;
+        let queue = match visit.env.queue() {
+            Some(queue) if visit.env.shared.draining && !visit.is_bridged() => queue,
+            _ => {
+                self.successor = None;
+                return;
+            }
         };
-        let (is_held_here, borrower) = (has_unsettled(queue), loans.open().next());
+        let is_held_here = has_unsettled(queue);
+        let borrower = loans.open().next();
+
         let accepts = |node| {
             visit
                 .node(node)
@@ -39,14 +42,18 @@ impl GroupDrain {
                 .max_by_key(|to| (to.has_demand(), Reverse(to.session.peer())))
                 .map(|to| to.session.peer())
         };
+        // A borrower comes first, because it already has the earlier messages of its groups.
         self.successor = borrower
             .or(self.successor.filter(|node| accepts(*node)))
             .or_else(best);
         let Some(node) = self.successor else { return };
-        // Lent messages are followed once a single node has all of them.
+
+        // The remaining messages may follow the lent ones only when a single node has all of those,
+        // and has agreed to keep them.
         let hands_over = loans.open().count() == 1 && accepts(node);
-        let is_ready =
-            !is_held_here && (borrower.is_none() || hands_over && visit.heard(node).takes_over);
+        let loans_are_settled = borrower.is_none() || (hands_over && visit.heard(node).takes_over);
+        let is_ready = !is_held_here && loans_are_settled;
+
         visit.gate.serving = Serving::Paused;
         visit.withhold_all();
         for passage in visit.passages(node) {

@@ -1,4 +1,5 @@
-//! The decisions of a queue's home: which node has the exclusive consumer, and when another node becomes the home.
+//! The decisions of a queue's home: which node has the exclusive consumer, and when another node
+//! becomes the home.
 
 use super::Visit;
 use super::borrowing::{Debts, INHERITED_STALE_MS};
@@ -14,31 +15,47 @@ use std::cmp::Reverse;
 
 /// How long an empty queue keeps a home that nothing needs.
 const RELEASE_MS: u64 = 30_000;
-/// The longest time that all consumers wait for a return, or for the first reports of connected nodes.
+/// The longest time that all consumers wait for a return, or for the first reports of connected
+/// nodes.
 const PAUSE_MS: u64 = 1_000;
-/// Without a drain, a handover waits so long for consumers to settle their messages, once in each period.
+/// How long an attempt at a handover pauses the queue for consumers to settle their messages. A
+/// drain has no such limit.
 const ATTEMPT_MS: u64 = 1_000;
+/// The time from one attempt at a handover to the next.
 const ATTEMPT_PERIOD_MS: u64 = 30_000;
 
+/// The state of a queue on its home node. Times are monotonic milliseconds.
 #[derive(Debug, Default)]
 pub(super) struct Home {
     /// The node whose exclusive consumer gets all messages.
     holder: Option<BrokerId>,
     /// The nodes that have an exclusive consumer, the oldest first.
     candidates: Vec<BrokerId>,
-    /// The next home, and the first sequence number that reaches it as a new message.
-    handover: Option<(BrokerId, Sequence)>,
+    handover: Option<Handover>,
     /// The former home, until consumers have settled its messages.
     former: Option<BrokerId>,
-    /// Monotonic milliseconds.
+    /// When this node became the home.
     began_ms: u64,
     /// Since when consumers have had credit that the former home's messages do not use.
     starved_ms: Option<u64>,
+    /// Since when a borrower has been returning messages.
     paused_ms: Option<u64>,
+    /// When unsettled messages first held up the handover.
     attempted_ms: Option<u64>,
+    /// When this node may stop being the home. Set while no node needs one.
     release_ms: Option<u64>,
 }
 
+/// A move of the home to another node that is in progress.
+#[derive(Clone, Copy, Debug)]
+struct Handover {
+    successor: BrokerId,
+    /// Messages with a lower sequence number move during the handover. The others reach the
+    /// successor afterwards, as new messages.
+    below: Sequence,
+}
+
+/// Who is the home after this node.
 pub(super) enum Successor {
     Node(BrokerId),
     Nobody,
@@ -63,7 +80,8 @@ impl Home {
         }
     }
 
-    /// Returns the successor once this node must stop being the home.
+    /// Makes the home's decisions for one visit. `own` is this node's report. Returns the successor
+    /// once this node must stop being the home.
     pub(super) fn serve(
         &mut self,
         visit: &mut Visit<'_, '_>,
@@ -75,38 +93,30 @@ impl Home {
         self.choose_successor(visit, loans, own);
         self.direct(visit, loans);
         loans.restrain(visit);
-        let is_served = |to: &&Pairing| matches!(to.passage.flow, Flow::Usual | Flow::Direct);
-        let has_credit = visit
-            .nodes()
-            .filter(is_served)
-            .any(|to| visit.station.credit_to(to) > 0)
-            || visit.gate.serving == Serving::All && visit.station.activity.demand.credit > 0
-            || visit.gate.serving == Serving::Exclusive
-                && visit.env.queue().is_some_and(|queue| {
-                    queue
-                        .exclusive_consumer()
-                        .is_some_and(|id| queue.credit_of(id) > 0)
-                });
-        if let Some(former) =
-            self.inheritance(visit, loans, debts, has_credit && self.handover.is_none())
-        {
+
+        let has_credit = has_usable_credit(visit) && self.handover.is_none();
+        if let Some(former) = self.inheritance(visit, loans, debts, has_credit) {
             visit.gate.only_from = Some(former);
-            visit
-                .nodes_mut()
-                .for_each(|pairing| pairing.passage.cargo.scope = Scope::Inherited(former));
+            for pairing in visit.nodes_mut() {
+                pairing.passage.cargo.scope = Scope::Inherited(former);
+            }
         }
-        match self.handover {
-            Some((node, below)) => self
-                .hand_over(visit, loans, node, below)
-                .then_some(Successor::Node(node)),
-            None => self
-                .is_unneeded(visit, loans, own)
-                .then_some(Successor::Nobody),
+
+        if let Some(Handover { successor, below }) = self.handover {
+            let is_complete = self.hand_over(visit, loans, successor, below);
+            is_complete.then_some(Successor::Node(successor))
+        } else if self.is_unneeded(visit, loans, own) {
+            Some(Successor::Nobody)
+        } else {
+            None
         }
     }
 
-    /// Returns the former home while its messages go before all others. Those that this node held during the handover
-    /// have earlier positions, so they would overtake an inherited message that a consumer hands back.
+    /// Returns the former home for as long as only the messages inherited from it may be delivered.
+    ///
+    /// That lasts until they are settled. Messages that were published here during the handover are
+    /// newer, but have earlier positions in the local queue. They would overtake an inherited
+    /// message that a consumer releases.
     fn inheritance(
         &mut self,
         visit: &mut Visit<'_, '_>,
@@ -116,37 +126,50 @@ impl Home {
     ) -> Option<BrokerId> {
         self.former = self.former.or(debts.former_home());
         if let Some(former) = debts.inherited(visit.env, has_credit) {
-            (self.former, self.starved_ms) = (Some(former), None);
+            self.former = Some(former);
+            self.starved_ms = None;
             return self.former;
         }
-        let (lenders, queue) = ([self.former?, visit.env.broker()], visit.env.queue()?);
+
+        // An inherited message that this node has lent and got back names this node as its lender.
+        let lenders = [self.former?, visit.env.broker()];
+        let queue = visit.env.queue()?;
         let is_waiting = lenders
             .into_iter()
             .any(|lender| Borrowed(queue).first_waiting(lender, false).is_some());
         let is_held = loans.open().next().is_some() || has_unsettled(queue);
-        self.starved_ms = has_credit.then(|| self.starved_ms.unwrap_or(visit.env.now_ms()));
-        if !(is_waiting || is_held)
-            || self
-                .starved_ms
-                .is_some_and(|ms| visit.env.has_reached(ms + INHERITED_STALE_MS))
-        {
+
+        if has_credit {
+            self.starved_ms.get_or_insert(visit.env.now_ms());
+        } else {
+            self.starved_ms = None;
+        }
+        let is_settled = !is_waiting && !is_held;
+        let has_timed_out = |since_ms| visit.env.has_reached(since_ms + INHERITED_STALE_MS);
+        if is_settled || self.starved_ms.is_some_and(has_timed_out) {
             self.former = None;
         }
-        // The successor of another handover keeps its loan open, and must get the rest all the same.
+
+        // During a further handover, the loan to the successor stays open. Waiting for it to close
+        // would keep the remaining messages from the successor.
+        if self.handover.is_some() && !is_waiting {
+            return None;
+        }
         self.former
-            .filter(|_| is_waiting || self.handover.is_none())
     }
 
+    /// Chooses the node whose exclusive consumer gets all messages. The present holder stays. A new
+    /// one is the oldest candidate with the highest priority.
     fn elect(&mut self, visit: &Visit<'_, '_>, loans: &Loans, own: CustodyReport) {
         let priority = |node| {
-            if node == visit.env.broker() {
+            let report = if node == visit.env.broker() {
                 own
             } else {
                 visit.heard(node)
-            }
-            .exclusive
-            .map(u32::cast_signed)
+            };
+            report.exclusive.map(u32::cast_signed)
         };
+
         self.candidates.retain(|node| priority(*node).is_some());
         for node in [visit.env.broker()]
             .into_iter()
@@ -156,36 +179,51 @@ impl Home {
                 self.candidates.push(node);
             }
         }
-        // A holder without an exclusive consumer stays until its messages are back, or its other consumers take them.
+
+        // A holder that has lost its exclusive consumer stays until its messages are back. The
+        // exception is that no node has an exclusive consumer, and the holder's ordinary consumers
+        // can take the messages.
         let stays = |node: &BrokerId| {
             let is_shared = self.candidates.is_empty()
                 && visit
                     .node(*node)
                     .is_some_and(|to| to.has_demand() && to.heard().is_some());
-            self.candidates.contains(node) || loans.is_open(*node) == Some(true) && !is_shared
+            self.candidates.contains(node) || (loans.is_open(*node) == Some(true) && !is_shared)
         };
-        self.holder = self.holder.filter(stays).or_else(|| {
-            self.candidates
-                .iter()
-                .copied()
-                .min_by_key(|node| Reverse(priority(*node)))
-        });
+        if !self.holder.as_ref().is_some_and(stays) {
+            let candidates = self.candidates.iter().copied();
+            self.holder = candidates.min_by_key(|node| Reverse(priority(*node)));
+        }
     }
 
-    /// Sets who gets messages.
-    fn direct(&mut self, visit: &mut Visit<'_, '_>, loans: &Loans) {
-        let is_returning = visit.nodes().any(|to| to.says(|it| it.returns));
-        self.paused_ms = is_returning.then(|| self.paused_ms.unwrap_or(visit.env.now_ms()));
+    /// Returns whether all deliveries must wait, because earlier messages may be about to come
+    /// back.
+    fn must_pause(&mut self, visit: &mut Visit<'_, '_>, loans: &Loans) -> bool {
+        let is_returning = visit.nodes().any(|to| to.says(|report| report.returns));
+        if is_returning {
+            self.paused_ms.get_or_insert(visit.env.now_ms());
+        } else {
+            self.paused_ms = None;
+        }
+
         let lacks_report = visit
             .nodes()
             .any(|to| to.heard().is_none() && to.remote.refusal.is_none());
-        let waits = self
-            .paused_ms
-            .max(lacks_report.then_some(self.began_ms))
-            .is_some_and(|at_ms| !visit.env.has_reached(at_ms + PAUSE_MS))
-            || self
-                .holder
-                .is_some_and(|holder| loans.open().any(|node| node != holder));
+        let awaiting_reports_ms = lacks_report.then_some(self.began_ms);
+        if let Some(since_ms) = self.paused_ms.max(awaiting_reports_ms)
+            && !visit.env.has_reached(since_ms + PAUSE_MS)
+        {
+            return true;
+        }
+
+        // An exclusive consumer waits without a time limit for the messages lent to other nodes.
+        self.holder
+            .is_some_and(|holder| loans.open().any(|node| node != holder))
+    }
+
+    /// Decides which local consumers and which other nodes get messages.
+    fn direct(&mut self, visit: &mut Visit<'_, '_>, loans: &Loans) {
+        let waits = self.must_pause(visit, loans);
         visit.gate.home = Some(visit.env.broker());
         visit.gate.serving = match self.holder {
             Some(holder) if holder != visit.env.broker() => Serving::Standby,
@@ -193,18 +231,19 @@ impl Home {
             Some(_) => Serving::Exclusive,
             None => Serving::All,
         };
+
         let takers = visit.nodes().filter(|to| to.has_demand()).count()
             + usize::from(visit.station.activity.demand.consumers > 0);
-        // Copies of topic messages and dead letters may share an id.
+        // Distinct copies of topic messages, and distinct dead letters, may share a duplicate id.
+        // Queues that receive those must not drop them.
         let deduplicates = visit.env.cx.config.duplicate_ids.max > 0
             && !visit.env.id.has_virtual_topic()
             && visit.env.queue().is_some_and(|queue| !queue.dead_letters());
+
         for pairing in visit.nodes_mut() {
-            let (node, heard, passage) = (
-                pairing.session.peer(),
-                pairing.heard(),
-                &mut pairing.passage,
-            );
+            let node = pairing.session.peer();
+            let heard = pairing.heard();
+            let passage = &mut pairing.passage;
             passage.flow = match self.holder {
                 Some(holder) if holder != node || !self.candidates.contains(&node) => {
                     Flow::Bypassed
@@ -214,28 +253,35 @@ impl Home {
                 None => Flow::Usual,
             };
             passage.cargo.lending = Lending::Everything;
-            if deduplicates && heard.is_some_and(|it| !it.may_repeat) {
+            if deduplicates && heard.is_some_and(|report| !report.may_repeat) {
                 passage.intake = Intake::Deduplicated;
             }
-            (passage.report.is_home, passage.report.is_exclusive) = (true, self.holder.is_some());
+
+            passage.report.is_home = true;
+            passage.report.is_exclusive = self.holder.is_some();
             passage.report.recalls = passage.flow == Flow::Bypassed && heard.is_some();
             passage.report.has_takers = self.holder.is_none() && takers > 1;
         }
     }
 
+    /// Starts, continues or cancels a handover. The home moves if this node drains, or if the
+    /// queue's settings name another node.
     fn choose_successor(&mut self, visit: &mut Visit<'_, '_>, loans: &Loans, own: CustodyReport) {
         // Only a drain may take the queue from an exclusive consumer.
         let may_move_to =
             |node| !own.is_preferred && self.holder.is_none_or(|holder| holder == node);
         let is_eligible = |to: &&Pairing| {
             to.remote.refusal.is_none()
-                && to.heard().is_some_and(|it| {
-                    visit.env.shared.draining || it.is_preferred && may_move_to(to.session.peer())
+                && to.heard().is_some_and(|report| {
+                    visit.env.shared.draining
+                        || (report.is_preferred && may_move_to(to.session.peer()))
                 })
         };
         let rank = |to: &&Pairing| {
             let node = to.session.peer();
-            let is_chosen = self.handover.is_some_and(|(chosen, _)| chosen == node);
+            let is_chosen = self
+                .handover
+                .is_some_and(|handover| handover.successor == node);
             (
                 is_chosen,
                 self.holder == Some(node),
@@ -244,40 +290,51 @@ impl Home {
                 Reverse(node),
             )
         };
-        // A handover stops all consumers until the loans are closed, which takes every borrower.
+        let best = visit.nodes().filter(is_eligible).max_by_key(rank);
+
+        // A handover pauses all consumers until the loans are closed, and the loan of a
+        // disconnected borrower cannot close.
         let can_finish = loans.open().all(|node| visit.node(node).is_some());
-        let successor = visit
-            .nodes()
-            .filter(is_eligible)
-            .max_by_key(rank)
-            .filter(|_| can_finish);
-        let below = self
-            .handover
-            .map(|(_, below)| below)
-            .or(visit.env.queue().map(|queue| queue.next_sequence()));
-        self.handover = successor.map(|to| to.session.peer()).zip(below);
-        match self.handover {
-            Some((node, _))
-                if !visit.env.shared.draining && is_held_elsewhere(visit, loans, node) =>
-            {
-                let now_ms = visit.env.now_ms();
-                let elapsed_ms =
-                    (now_ms - *self.attempted_ms.get_or_insert(now_ms)) % ATTEMPT_PERIOD_MS;
-                self.handover.take_if(|_| elapsed_ms >= ATTEMPT_MS);
-                visit.env.has_reached(
-                    now_ms - elapsed_ms
-                        + if self.handover.is_some() {
-                            ATTEMPT_MS
-                        } else {
-                            ATTEMPT_PERIOD_MS
-                        },
-                );
-            }
-            _ => self.attempted_ms = None,
+        let below = match self.handover {
+            Some(handover) => Some(handover.below),
+            None => visit.env.queue().map(|queue| queue.next_sequence()),
+        };
+        self.handover = match (best, below) {
+            (Some(to), Some(below)) if can_finish => Some(Handover {
+                successor: to.session.peer(),
+                below,
+            }),
+            _ => None,
+        };
+
+        if let Some(handover) = self.handover
+            && !visit.env.shared.draining
+            && is_held_elsewhere(visit, loans, handover.successor)
+        {
+            self.limit_attempt(visit);
+        } else {
+            self.attempted_ms = None;
         }
     }
 
-    /// Lends all messages to the successor, so that they can still return if this ends early. Returns whether it has them.
+    /// Cancels a blocked handover except at the start of each period, so that a consumer that never
+    /// settles a message cannot pause the queue forever.
+    fn limit_attempt(&mut self, visit: &mut Visit<'_, '_>) {
+        let now_ms = visit.env.now_ms();
+        let first_attempt_ms = *self.attempted_ms.get_or_insert(now_ms);
+        let elapsed_ms = (now_ms - first_attempt_ms) % ATTEMPT_PERIOD_MS;
+        let period_start_ms = now_ms - elapsed_ms;
+
+        if elapsed_ms < ATTEMPT_MS {
+            visit.env.revisit_at(period_start_ms + ATTEMPT_MS);
+        } else {
+            self.handover = None;
+            visit.env.revisit_at(period_start_ms + ATTEMPT_PERIOD_MS);
+        }
+    }
+
+    /// Sends the messages before `below` to the successor, and returns whether it has them all.
+    /// They are only lent, so that they can return if the handover is canceled.
     fn hand_over(
         &self,
         visit: &mut Visit<'_, '_>,
@@ -290,23 +347,25 @@ impl Home {
         };
         let is_ready =
             visit.heard(successor).takes_over && !is_held_elsewhere(visit, loans, successor);
-        let first = queue.entries(0).find(|entry| entry.state != State::Damaged);
-        let first = first
+        let first_in_memory = queue.entries(0).find(|entry| entry.state != State::Damaged);
+        let first = first_in_memory
             .map(|entry| entry.sequence)
             .into_iter()
             .chain(queue.first_paged(0))
             .min();
         let pushes = is_ready && !(visit.env.shared.draining && visit.is_bridged());
+
         visit.gate.serving = Serving::Paused;
         for pairing in visit.nodes_mut() {
-            let (is_successor, passage) =
-                (pairing.session.peer() == successor, &mut pairing.passage);
+            let is_successor = pairing.session.peer() == successor;
+            let passage = &mut pairing.passage;
             passage.flow = if is_successor && pushes {
                 Flow::Pushed
             } else {
                 Flow::Withheld
             };
-            (passage.cargo.below, passage.cargo.includes_delayed) = (Some(below), true);
+            passage.cargo.below = Some(below);
+            passage.cargo.includes_delayed = true;
             passage.report.hands_over = is_successor;
             passage.report.recalls =
                 !is_successor || self.holder.is_some_and(|holder| holder != successor);
@@ -314,9 +373,12 @@ impl Home {
                 passage.intake = Intake::Closed;
             }
         }
+
         is_ready && first.is_none_or(|first| first >= below)
     }
 
+    /// Returns whether the queue can do without a home: no node has needed one for [`RELEASE_MS`],
+    /// and no message is waiting or lent. A drain skips the delay.
     fn is_unneeded(
         &mut self,
         visit: &mut Visit<'_, '_>,
@@ -325,18 +387,42 @@ impl Home {
     ) -> bool {
         let is_needed = own.wants_home
             || self.holder.is_some()
-            || visit.nodes().any(|to| to.says(|it| it.wants_home));
-        if is_needed == self.release_ms.is_some() {
-            self.release_ms = (!is_needed).then(|| visit.env.now_ms() + RELEASE_MS);
+            || visit.nodes().any(|to| to.says(|report| report.wants_home));
+
+        // The release timer runs exactly while no node needs a home.
+        let should_run_timer = !is_needed;
+        if should_run_timer != self.release_ms.is_some() {
+            self.release_ms = should_run_timer.then(|| visit.env.now_ms() + RELEASE_MS);
             visit
                 .env
                 .cx
                 .set_timer(Service::Homes, visit.env.id.0, self.release_ms);
         }
+
         let is_due = |at_ms| visit.env.shared.draining || at_ms <= visit.env.now_ms();
         self.release_ms.is_some_and(is_due)
             && loans.open().next().is_none()
             && !visit.env.queue().is_some_and(Queue::has_backlog)
+    }
+}
+
+/// Returns whether a node or a local consumer that may get messages has credit for one.
+fn has_usable_credit(visit: &Visit<'_, '_>) -> bool {
+    let mut served = visit
+        .nodes()
+        .filter(|to| matches!(to.passage.flow, Flow::Usual | Flow::Direct));
+    if served.any(|to| visit.station.credit_to(to) > 0) {
+        return true;
+    }
+
+    match visit.gate.serving {
+        Serving::All => visit.station.activity.demand.credit > 0,
+        Serving::Exclusive => visit.env.queue().is_some_and(|queue| {
+            queue
+                .exclusive_consumer()
+                .is_some_and(|id| queue.credit_of(id) > 0)
+        }),
+        _ => false,
     }
 }
 

@@ -1,4 +1,6 @@
-//! The nodes that may hold a queue's lent messages. They are recorded, so that a restart does not overtake those.
+//! The lender's side of loans. A *loan* records that another node may hold messages that this queue
+//! has lent. Loans are stored, so that newer messages do not overtake the lent ones after a
+//! restart.
 
 use super::Visit;
 use crate::lanes::pairing::Pairing;
@@ -15,11 +17,12 @@ pub(in crate::lanes) struct Loans(SortedMap<BrokerId, Loan>);
 
 #[derive(Debug)]
 struct Loan {
-    /// The node may have messages now.
+    /// The borrower may hold lent messages now.
     is_open: bool,
-    /// They are for its exclusive consumer.
+    /// The messages were lent for the borrower's exclusive consumer.
     is_exclusive: bool,
-    /// It has been open since before this start, so it may include any group.
+    /// The loan has been open since before the broker started, so it is unknown which groups the
+    /// borrower has.
     is_recovered: bool,
 }
 
@@ -34,21 +37,17 @@ impl Lanes {
                 is_exclusive: meta.value.as_deref() == Some(&[1]),
                 is_recovered: true,
             };
-            self.stations
-                .entry(queue)
-                .or_default()
-                .custody
-                .get_or_insert_default()
-                .loans
-                .0
-                .insert(node, loan);
+            let station = self.stations.entry(queue).or_default();
+            let Loans(loans) = &mut station.custody.get_or_insert_default().loans;
+            loans.insert(node, loan);
             self.shared.agenda.push(queue);
         }
     }
 }
 
 impl Loans {
-    /// Must be called in the turn in which the messages leave.
+    /// Opens a loan to `node`. Must be called in the turn in which the messages are sent, so that
+    /// the loan is stored in the same batch.
     pub(in crate::lanes) fn on_lent(
         &mut self,
         env: &mut Env<'_>,
@@ -64,6 +63,7 @@ impl Loans {
                 is_recovered,
             },
         );
+
         if before.is_none_or(|loan| loan.is_exclusive != is_exclusive) {
             env.cx.storage.set_meta(
                 MetaKind::Loan,
@@ -78,6 +78,7 @@ impl Loans {
         self.0.get(&node).map(|loan| loan.is_open)
     }
 
+    /// Returns the nodes that may hold lent messages.
     pub(super) fn open(&self) -> impl Iterator<Item = BrokerId> {
         self.0
             .iter()
@@ -92,19 +93,25 @@ impl Loans {
             .map(|(node, _)| *node)
     }
 
-    /// Closes the loans of nodes that hold nothing. A record stays while its node has consumers, which saves writes.
+    /// Closes the loans of nodes that hold no messages, or deletes all loans if `ends_all` is set.
+    ///
+    /// A closed loan stays stored while its node has consumers, so that the next message needs no
+    /// write to reopen it.
     pub(super) fn update(&mut self, visit: &mut Visit<'_, '_>, ends_all: bool) {
         self.0.retain(|&node, loan| {
             let is_empty = |to: &Pairing| {
-                to.says(|it| !it.holds)
+                to.says(|report| !report.holds)
                     || matches!(
                         to.remote.refusal,
                         Some(LaneRefusal::NotFound | LaneRefusal::Gone)
                     )
             };
-            loan.is_open &=
-                !visit.node(node).is_some_and(is_empty) || visit.station.moving_to(node) > Some(0);
+            if visit.node(node).is_some_and(is_empty) {
+                let in_transit = visit.station.moving_to(node).unwrap_or(0);
+                loan.is_open &= in_transit > 0;
+            }
             loan.is_recovered &= loan.is_open;
+
             let is_in_use = visit.node(node).is_some_and(Pairing::has_demand)
                 && (!loan.is_exclusive || visit.heard(node).exclusive.is_some());
             let has_groups = visit
@@ -113,30 +120,32 @@ impl Loans {
                 .is_some_and(|queue| queue.peers().any(|peer| peer == node));
             let stays = (loan.is_open || is_in_use) && !ends_all && !visit.has_left(node);
             if !stays {
-                visit
-                    .env
-                    .cx
-                    .storage
-                    .set_meta(MetaKind::Loan, (visit.env.id, node).encode(), None);
+                let key = (visit.env.id, node).encode();
+                visit.env.cx.storage.set_meta(MetaKind::Loan, key, None);
                 if has_groups {
                     visit.env.release_groups(node);
                 }
             }
-            visit
-                .passages(node)
-                .for_each(|passage| passage.report.lends = stays);
+
+            for passage in visit.passages(node) {
+                passage.report.lends = stays;
+            }
             stays
         });
     }
 
-    /// Holds back what could overtake lent messages, and lets those return.
+    /// Holds back the messages that could overtake lent ones, and accepts lent messages that come
+    /// back.
     pub(super) fn restrain(&self, visit: &mut Visit<'_, '_>) {
+        // A loan from before the restart may cover any group, so only its borrower may claim
+        // groups. With several such loans, no node may.
         let mut recovered = self.0.iter().filter(|(_, loan)| loan.is_recovered);
         visit.gate.claimant = match (recovered.next(), recovered.next()) {
             (None, _) => Claimant::Anyone,
             (Some((node, _)), None) => Claimant::Peer(*node),
             _ => Claimant::Nobody,
         };
+
         let queue = visit.env.queue();
         for pairing in visit
             .station
@@ -144,18 +153,21 @@ impl Loans {
             .iter_mut()
             .filter(|pairing| pairing.is_node())
         {
-            let (node, returns) = (pairing.session.peer(), pairing.says(|it| it.returns));
+            let node = pairing.session.peer();
+            let returns = pairing.says(|report| report.returns);
             let is_open = self.is_open(node) == Some(true);
-            // Groups without a consumer are free only when the node holds nothing, so it gets nothing until then.
+
+            // A group that has lost its consumer on the borrower can be reassigned only when the
+            // borrower holds no messages. So they are recalled, and no more are sent.
             let has_orphans =
                 is_open && queue.is_some_and(|queue| queue.orphaned_groups_ms(node).is_some());
             pairing.passage.report.recalls |= has_orphans;
             if returns {
                 pairing.passage.intake = Intake::Returned;
             }
-            if (returns || has_orphans || is_open && pairing.heard().is_none())
-                && pairing.passage.flow != Flow::Bypassed
-            {
+
+            let awaits_report = is_open && pairing.heard().is_none();
+            if (returns || has_orphans || awaits_report) && pairing.passage.flow != Flow::Bypassed {
                 pairing.passage.flow = Flow::Withheld;
             }
         }

@@ -165,6 +165,8 @@ impl Outgoing {
         }
     }
 
+    /// Returns a message's encoded route with the hop to the peer added. `before` is its route so
+    /// far.
     fn extend_route(
         &mut self,
         env: &Env<'_>,
@@ -180,16 +182,16 @@ impl Outgoing {
         }
 
         let is_loan = lends || rules.cargo.scope == Scope::LentBy(rules.peer);
-        // A message that was lent forgets its visits. Otherwise it would wait before it goes to a
-        // former borrower, while the rest of its group would not.
+        // Remove former borrowers from the route of a message that was lent. Otherwise the return
+        // delay would apply to it, and the rest of its group would overtake it.
         if !is_loan
             && rules.max_hops.is_none()
             && before.is_some_and(|route| Origin::lender(route).is_some())
         {
             route.forget_other_nodes(rules.own);
         }
-        // A leftover forgets its visit. Otherwise later messages would overtake it while it waits
-        // to come here again.
+        // Remove this node from a leftover's route. Otherwise the return delay would keep it from
+        // coming here again, and later messages would overtake it.
         if rules.cargo.is_leftovers() {
             route.forget_other_nodes(rules.peer);
         }
@@ -365,8 +367,8 @@ impl Outgoing {
             }
         }
 
-        // A streamed message nearly always fills its batch. Otherwise the rest was never sent, and
-        // leaves again.
+        // A streamed message is nearly always the last of its batch. Any messages after it were
+        // never sent, so they are withdrawn and go in a later batch.
         let ended = self
             .download
             .take_if(|download| !is_active || download.number < moving.start);
