@@ -18,7 +18,6 @@
 
 mod agenda;
 mod credit;
-mod custody;
 mod fairness;
 mod forwarders;
 mod gossip;
@@ -28,17 +27,18 @@ mod inlet;
 mod interests;
 mod leftovers;
 mod matching;
+mod ordering;
 mod outgoing;
 mod outlet;
 mod pairing;
-mod passage;
 mod plain;
 mod propagation;
+mod queue_lanes;
 mod replies;
 mod reports;
+mod restrictions;
 mod selection;
 mod sending;
-mod station;
 mod stranded;
 mod topics;
 mod transit;
@@ -64,7 +64,7 @@ use packhorse_lane::wire::{Conflict, Credit, Terms};
 use packhorse_model::{BrokerId, LaneId, Overlay, QueueId, ShardId, SortedMap, SortedSet};
 use packhorse_queue::Queue;
 use packhorse_store::{LaneOp, Op, RecoveredLane};
-use station::Station;
+use queue_lanes::QueueLanes;
 use std::sync::Arc;
 use topics::TopicExchange;
 
@@ -81,7 +81,7 @@ const STREAM_WINDOW_BYTES: u64 = 4 << 20;
 pub struct Lanes {
     /// The incoming streams of this shard's connections.
     inlets: SortedMap<SessionRef, Inlet>,
-    stations: SortedMap<QueueId, Box<Station>>,
+    by_queue: SortedMap<QueueId, Box<QueueLanes>>,
     shared: Shared,
     topics: TopicExchange,
     pressure: Pressure,
@@ -217,8 +217,8 @@ impl Lanes {
             .change(host.cx, lane.id.queue, |queue, turn, _| {
                 queue.recover_lane(lane, turn)
             });
-        self.at(host, lane.id.queue, |station, env| {
-            station.recover(env, lane)
+        self.at(host, lane.id.queue, |queue_lanes, env| {
+            queue_lanes.recover(env, lane)
         });
     }
 
@@ -299,16 +299,16 @@ impl Lanes {
                 {
                     self.shared.homes.maintain_arbiter(cx, true);
                 }
-                self.shared.outlets.end(cx, session, self.stations.keys());
+                self.shared.outlets.end(cx, session, self.by_queue.keys());
                 self.review();
             }
             LanesMail::Resolved(session, advert) => self.on_resolved(host, session, *advert),
             LanesMail::Lookup(session, advert) => self.on_lookup(host, session, *advert),
-            LanesMail::Large(id, event) => {
-                self.at(host, id, |station, env| station.on_large(env, event))
-            }
-            LanesMail::Plain(session, id, role, status) => self.at(host, id, |station, env| {
-                station.on_plain_status(env, session, role, *status)
+            LanesMail::Large(id, event) => self.at(host, id, |queue_lanes, env| {
+                queue_lanes.on_large(env, event)
+            }),
+            LanesMail::Plain(session, id, role, status) => self.at(host, id, |queue_lanes, env| {
+                queue_lanes.on_plain_status(env, session, role, *status)
             }),
             LanesMail::Survey(mut survey) => {
                 self.survey(cx, queues, &mut survey);
@@ -351,7 +351,7 @@ impl Lanes {
     /// Makes every queue reconsider its sessions and their permissions.
     pub fn review(&mut self) {
         self.shared.generation += 1;
-        for id in self.stations.keys() {
+        for id in self.by_queue.keys() {
             self.shared.agenda.push(*id);
         }
     }
@@ -373,9 +373,9 @@ impl Lanes {
         }
 
         self.review();
-        for id in self.stations.keys().copied().collect::<Vec<_>>() {
-            self.at(host, id, |station, env| {
-                station.abandon(env, &mut abandonment)
+        for id in self.by_queue.keys().copied().collect::<Vec<_>>() {
+            self.at(host, id, |queue_lanes, env| {
+                queue_lanes.abandon(env, &mut abandonment)
             });
         }
 
@@ -390,17 +390,17 @@ impl Lanes {
         &mut self,
         host: &mut Host<'_>,
         id: QueueId,
-        act: impl FnOnce(&mut Station, &mut Env<'_>),
+        act: impl FnOnce(&mut QueueLanes, &mut Env<'_>),
     ) {
-        let station = self.stations.entry(id).or_default();
+        let queue_lanes = self.by_queue.entry(id).or_default();
         let mut env = Env {
             id,
             cx: host.cx,
             queues: host.queues,
             shared: &mut self.shared,
         };
-        station.renew_pairings(&mut env);
-        act(station, &mut env);
+        queue_lanes.renew_pairings(&mut env);
+        act(queue_lanes, &mut env);
         env.revisit();
     }
 
@@ -411,7 +411,7 @@ impl Lanes {
         if !cx.has_peers
             && !cx.remote_homes.has_replies()
             && cx.network.cluster.is_none()
-            && self.stations.is_empty()
+            && self.by_queue.is_empty()
             && self.shared.outlets.is_empty()
             && self.shared.agenda.len() == 0
         {
@@ -429,9 +429,9 @@ impl Lanes {
                 queues,
                 shared: &mut self.shared,
             };
-            let station = self.stations.entry(id).or_default();
-            let custody = station.custody.get_or_insert_default();
-            custody.confirms.hold(&env, reply);
+            let queue_lanes = self.by_queue.entry(id).or_default();
+            let ordering = queue_lanes.ordering.get_or_insert_default();
+            ordering.confirms.hold(&env, reply);
             env.revisit();
         }
 
@@ -465,15 +465,15 @@ impl Lanes {
             };
 
             agenda.cancel_timer(id);
-            let station = self.stations.entry(id).or_default();
-            station.visit(&mut Env {
+            let queue_lanes = self.by_queue.entry(id).or_default();
+            queue_lanes.visit(&mut Env {
                 id,
                 cx,
                 queues,
                 shared: &mut self.shared,
             });
-            if station.is_empty() {
-                self.stations.remove(&id);
+            if queue_lanes.is_empty() {
+                self.by_queue.remove(&id);
             }
 
             if self.shared.outlets.unsent_bytes() >= BYTES_PER_TURN {
@@ -514,9 +514,9 @@ impl Lanes {
             ),
             (
                 "paired queues",
-                self.stations
+                self.by_queue
                     .values()
-                    .map(|station| station.pairings.len())
+                    .map(|queue_lanes| queue_lanes.pairings.len())
                     .sum(),
             ),
             (

@@ -6,7 +6,7 @@
 //! - [`lanes::Lanes`], on every shard, runs the protocol of `packhorse-lane` for that shard's
 //!   queues.
 //!
-//! Start reading at `peers/handshake.rs`, then `lanes/station.rs`.
+//! Start reading at `peers/handshake.rs`, then `lanes/queue_lanes.rs`.
 
 pub mod lanes;
 pub mod peers;

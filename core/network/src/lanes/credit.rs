@@ -4,8 +4,8 @@
 use super::Env;
 use super::incoming::Incoming;
 use super::pairing::Pairing;
-use super::passage::Intake;
-use super::station::Station;
+use super::queue_lanes::QueueLanes;
+use super::restrictions::Intake;
 use packhorse_engine::queues::{POLL_WAIT_MS, capacity_for_peers};
 use packhorse_lane::Tag;
 use packhorse_lane::wire::{CATALOG_VERSION, LaneRefusal, Shortage};
@@ -14,7 +14,7 @@ use packhorse_model::{QueueName, sort_by};
 /// How often a waiting poll is looked at again, for its timeouts.
 const POLL_CHECK_MS: u64 = 100;
 
-impl Station {
+impl QueueLanes {
     /// Confirms arrivals, grants credit and sends adverts. Returns whether the drains of local
     /// consumers must wait for messages from peers.
     pub(super) fn receive(&mut self, env: &mut Env<'_>, name: &QueueName) -> bool {
@@ -48,7 +48,7 @@ impl Station {
             let demand = self.demand_path(env, pairing);
             // A home counts unflushed arrivals as supply. Otherwise a polling consumer on the
             // sending node would see no messages on either side, and give up.
-            let arriving = if pairing.passage.report.is_home {
+            let arriving = if pairing.restrictions.report.is_home {
                 unflushed
             } else {
                 0
@@ -131,7 +131,7 @@ impl Station {
             if lane.refusal.is_none()
                 && let Some(pairing) = self.pairings.iter().find(carries_lane)
             {
-                let capacity = if pairing.passage.intake.ignores_limits() {
+                let capacity = if pairing.restrictions.intake.ignores_limits() {
                     u64::MAX
                 } else {
                     capacity_for_peers(queue, lane.last_bytes)
@@ -196,7 +196,7 @@ impl Station {
                 };
                 env.shared.starved.insert(env.id);
             }
-            if !has_definitions_of(env, pairing) || pairing.passage.intake == Intake::Closed {
+            if !has_definitions_of(env, pairing) || pairing.restrictions.intake == Intake::Closed {
                 count = 0;
             }
             if self.is_returning_leftovers(pairing) {

@@ -2,7 +2,7 @@
 
 use super::Env;
 use super::pairing::Pairing;
-use super::station::Station;
+use super::queue_lanes::QueueLanes;
 use packhorse_queue::{Interleaving, Queue};
 
 /// How long a node's consumers may take to reconnect before its messages join another node's
@@ -36,12 +36,15 @@ impl Pairing {
     }
 }
 
-impl Station {
+impl QueueLanes {
     /// Lets the messages of nodes without consumers take turns with the backlog, for as long as
     /// there is one.
     pub(super) fn interleave(&mut self, env: &mut Env<'_>, is_arriving: bool) {
         let has_backlog = env.ready() > 0
-            && !self.pairings.iter().any(|pairing| pairing.passage.is_homed)
+            && !self
+                .pairings
+                .iter()
+                .any(|pairing| pairing.restrictions.is_homed)
             && self.reply_path.is_none();
         // A peer reports no supply for a selector that has no credit. So with selectors, any peer
         // may have messages that starve.

@@ -103,7 +103,7 @@ impl Lanes {
         if let Some(id) = id
             && host.cx.owns(id)
         {
-            self.at(host, id, |station, env| station.set_home(env, home));
+            self.at(host, id, |queue_lanes, env| queue_lanes.set_home(env, home));
         }
     }
 }

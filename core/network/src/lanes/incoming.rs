@@ -2,7 +2,7 @@
 
 use super::outgoing::Outgoing;
 use super::pairing::Pairing;
-use super::passage::Intake;
+use super::restrictions::Intake;
 use super::transit::localize;
 use super::{Env, INLINE_BYTES, Meter, STREAM_WINDOW_BYTES, oversize};
 use bytes::Bytes;
@@ -229,8 +229,8 @@ impl Incoming {
                 transfer.route.split_off_last();
             }
         }
-        let is_checked =
-            via.is_some_and(|via| via.passage.intake == Intake::Deduplicated) && is_new(&transfer);
+        let is_checked = via.is_some_and(|via| via.restrictions.intake == Intake::Deduplicated)
+            && is_new(&transfer);
 
         if self.route != transfer.route {
             self.is_returning = Route::decode(transfer.route)
@@ -321,10 +321,10 @@ impl Incoming {
                     || queue.free_for_backlog(length).is_some()
             };
             !queue.limited()
-                || via.is_some_and(|via| via.passage.intake.ignores_limits())
+                || via.is_some_and(|via| via.restrictions.intake.ignores_limits())
                 || capacity_for_peers(queue, length) > 0 && is_below_ceiling()
         });
-        let is_allowed = via.is_some_and(|via| via.passage.intake != Intake::Closed)
+        let is_allowed = via.is_some_and(|via| via.restrictions.intake != Intake::Closed)
             && transfer.number < self.granted;
         if is_allowed && fits && env.cx.storage.can_store(length) {
             None

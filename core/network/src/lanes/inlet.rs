@@ -1,7 +1,7 @@
 //! Splits a peer's stream into frames on the connection's shard, and takes each to the shard that
 //! it is for.
 
-use super::custody::duplicate_ids;
+use super::ordering::duplicate_ids;
 use super::topics::SUBSCRIPTION_ADVERT;
 use super::transit::{Transit, aged};
 use super::{Host, Lanes, replies};
@@ -215,19 +215,19 @@ impl Lanes {
                 source,
                 target,
                 body,
-            } => self.at(host, target, |station, env| {
-                station.on_source_frame(env, from, source, body)
+            } => self.at(host, target, |queue_lanes, env| {
+                queue_lanes.on_source_frame(env, from, source, body)
             }),
             Frame::ToSource {
                 source,
                 target,
                 body,
-            } => self.at(host, source, |station, env| {
-                station.on_target_frame(env, from, target, body)
+            } => self.at(host, source, |queue_lanes, env| {
+                queue_lanes.on_target_frame(env, from, target, body)
             }),
             Frame::Advert(advert) => match to.filter(|id| host.queues.get(*id).is_some()) {
-                Some(id) => self.at(host, id, |station, env| {
-                    station.on_advert(env, from.id, advert)
+                Some(id) => self.at(host, id, |queue_lanes, env| {
+                    queue_lanes.on_advert(env, from.id, advert)
                 }),
                 None => self.answer_missing(from, advert, LaneRefusal::NotFound),
             },
@@ -235,16 +235,16 @@ impl Lanes {
                 source,
                 target,
                 report,
-            } => self.at(host, target, |station, env| {
-                station.on_report(env, from.id, source, report)
+            } => self.at(host, target, |queue_lanes, env| {
+                queue_lanes.on_report(env, from.id, source, report)
             }),
             Frame::DuplicateIds { target, ids } if from.is_cluster() => {
                 self.at(host, target, |_, env| duplicate_ids::import(env, &ids))
             }
             Frame::DuplicateIds { .. } => {}
             Frame::Refresh => {
-                for station in self.stations.values_mut() {
-                    if let Some(pairing) = station.pairing(from.id) {
+                for queue_lanes in self.by_queue.values_mut() {
+                    if let Some(pairing) = queue_lanes.pairing(from.id) {
                         pairing.refresh();
                     }
                 }

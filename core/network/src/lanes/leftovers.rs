@@ -14,8 +14,8 @@
 
 use super::Env;
 use super::pairing::Pairing;
-use super::passage::{Flow, Scope};
-use super::station::Station;
+use super::queue_lanes::QueueLanes;
+use super::restrictions::{Flow, Scope};
 use packhorse_engine::options::LaneOptions;
 use packhorse_lane::Route;
 use packhorse_lane::wire::Wire;
@@ -26,8 +26,8 @@ const DELAY_MS: u64 = 200;
 /// More than this is a backlog, as after a drain, and stays until there is demand.
 const MAX_LEFTOVERS: u64 = 2048;
 
-impl Station {
-    /// Calls [`Station::send`], with the leftovers of one node pushed back to it.
+impl QueueLanes {
+    /// Calls [`QueueLanes::send`], with the leftovers of one node pushed back to it.
     pub(super) fn send_with_leftovers(&mut self, env: &mut Env<'_>, name: &QueueName) {
         let Some(node) = self.owner_of_leftovers(env) else {
             return self.send(env, name);
@@ -50,8 +50,8 @@ impl Station {
     fn steer(&mut self, node: BrokerId, flow: Flow, scope: Scope) {
         for pairing in &mut self.pairings {
             if pairing.is_node() && pairing.session.peer() == node {
-                pairing.passage.flow = flow;
-                pairing.passage.cargo.scope = scope;
+                pairing.restrictions.flow = flow;
+                pairing.restrictions.send_policy.scope = scope;
             }
         }
     }
@@ -69,7 +69,7 @@ impl Station {
             && self.pairings.iter().all(|pairing| {
                 !pairing.has_demand() && (pairing.session.is_cluster() || !pairing.pushes())
             });
-        if !is_unwanted || self.custody.is_some() || !may_return(env) {
+        if !is_unwanted || self.ordering.is_some() || !may_return(env) {
             return None;
         }
 

@@ -3,8 +3,8 @@
 
 use super::Env;
 use super::pairing::Pairing;
-use super::passage::{Flow, Lending};
-use super::station::Station;
+use super::queue_lanes::QueueLanes;
+use super::restrictions::{Flow, Lending};
 use packhorse_model::{BrokerId, QueueKind};
 use packhorse_queue::Queue;
 
@@ -42,7 +42,7 @@ pub(super) fn covers(wide: &Selectors, narrow: &Selectors) -> bool {
     !narrow.is_empty() && narrow.iter().all(|(text, _)| has(text))
 }
 
-impl Station {
+impl QueueLanes {
     /// Renews the selectors that a peer is told: those of the consumers here, and those that are
     /// relayed.
     pub(super) fn renew_selectors(&mut self, env: &mut Env<'_>, at: usize) {
@@ -143,7 +143,10 @@ impl Station {
                 };
                 env.update_peer(|queue| {
                     queue.set_peer_demand(peer, demand, is_confirmed, now_ms);
-                    queue.set_peer_borrows(peer, pairing.passage.cargo.lending != Lending::Nothing);
+                    queue.set_peer_borrows(
+                        peer,
+                        pairing.restrictions.send_policy.lending != Lending::Nothing,
+                    );
                 });
                 former.retain(|other| *other != peer);
             }
@@ -180,9 +183,9 @@ impl Station {
             .iter()
             .any(|to| to.session.peer() == peer && to.remote.demand.len() > 1);
         match self
-            .custody
+            .ordering
             .as_ref()
-            .and_then(|custody| custody.loans.is_open(peer))
+            .and_then(|ordering| ordering.loans.is_open(peer))
         {
             Some(true) => {
                 // Schedule the next visit, which recalls the lent messages.
@@ -214,8 +217,8 @@ impl Station {
     /// Returns whether the queue's messages are for an exclusive consumer that is not behind this
     /// pairing.
     pub(super) fn is_exclusive_elsewhere(&self, env: &Env<'_>, pairing: &Pairing) -> bool {
-        if pairing.passage.is_homed {
-            return pairing.passage.flow == Flow::Bypassed;
+        if pairing.restrictions.is_homed {
+            return pairing.restrictions.flow == Flow::Bypassed;
         }
         let Some(queue) = env.queue() else {
             return false;

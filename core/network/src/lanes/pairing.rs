@@ -6,9 +6,9 @@
 
 use super::inlet::relays;
 use super::matching::{Selectors, within_limits};
-use super::passage::{Intake, Passage, Reports};
 use super::plain::PlainLinks;
 use super::reports::describe_refusal;
+use super::restrictions::{Intake, Reports, Restrictions};
 use super::selection::Selection;
 use super::topics::SUBSCRIPTION_ADVERT;
 use super::{Env, replies};
@@ -59,7 +59,7 @@ pub(super) struct Pairing {
     pub(super) lookup_hops: Option<u8>,
     /// Only for a forwarder.
     pub(super) audience: Option<Audience>,
-    pub(super) passage: Passage,
+    pub(super) restrictions: Restrictions,
     pub(super) reports: Reports,
     exchange: AdvertExchange,
 }
@@ -101,7 +101,7 @@ impl Pairing {
                 .forwarders
                 .get(env.id)
                 .map(|forwarder| forwarder.audience),
-            passage: Passage::default(),
+            restrictions: Restrictions::default(),
             reports: Reports::default(),
             exchange: AdvertExchange::default(),
             session,
@@ -188,7 +188,7 @@ impl Pairing {
             Some(LaneRefusal::Closing)
         } else if !self.may_receive {
             Some(LaneRefusal::Unauthorized)
-        } else if env.shared.draining && self.passage.intake != Intake::Returned {
+        } else if env.shared.draining && self.restrictions.intake != Intake::Returned {
             Some(LaneRefusal::Draining)
         } else {
             None
@@ -262,7 +262,7 @@ impl Pairing {
             && self.remote.refusal != Some(refusal)
             && self.pushes()
             && self.backlog > 0
-            && !self.passage.is_homed
+            && !self.restrictions.is_homed
         {
             let peer = &self.session.label.node;
             let why = describe_refusal(refusal).text;
@@ -336,9 +336,9 @@ impl Pairing {
         let is_named = || self.session.terms.include.has_name(name.as_str());
         match &self.exchange.sent {
             _ if self.lookup_hops.is_some() => false,
-            None if self.passage.is_homed
-                || self.passage.report.lends
-                || self.passage.report.holds =>
+            None if self.restrictions.is_homed
+                || self.restrictions.report.lends
+                || self.restrictions.report.holds =>
             {
                 true
             }

@@ -2,7 +2,7 @@
 //! ordinary consumer or producer per queue. This decides which of those links may run, and keeps
 //! their statistics.
 
-use super::station::Station;
+use super::queue_lanes::QueueLanes;
 use super::{Env, Meter};
 use packhorse_engine::context::Context;
 use packhorse_engine::mail::{LinkRole, PeerEvent, PlainStatus, Session, SessionRef};
@@ -66,7 +66,7 @@ impl PlainLinks {
     }
 }
 
-impl Station {
+impl QueueLanes {
     /// Sets the windows of the links that push to and pull from a plain AMQP peer.
     ///
     /// Such a peer does not keep a message's route, so loops cannot be detected. To avoid them, a

@@ -8,7 +8,7 @@
 
 use super::inlet::relays;
 use super::pairing::Pairing;
-use super::station::Station;
+use super::queue_lanes::QueueLanes;
 use super::{Env, Host, Lanes};
 use packhorse_engine::context::Context;
 use packhorse_engine::mail::{Session, SessionRef};
@@ -91,8 +91,8 @@ impl Lanes {
         {
             let proxy = queue.id;
             host.queues.create(host.cx, host.topology, queue);
-            self.at(host, proxy, |station, _| {
-                if let Some(path) = &mut station.reply_path {
+            self.at(host, proxy, |queue_lanes, _| {
+                if let Some(path) = &mut queue_lanes.reply_path {
                     path.hops = hops - 1;
                 }
             });
@@ -118,7 +118,7 @@ impl Lanes {
     }
 }
 
-impl Station {
+impl QueueLanes {
     /// If this broker owns the temporary destination, returns an unlimited demand: it takes replies
     /// whether or not it has consumers.
     pub(super) fn demand_at_home(&self, env: &Env<'_>) -> Option<Demand> {

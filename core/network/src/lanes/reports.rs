@@ -3,7 +3,7 @@
 use super::incoming::Incoming;
 use super::outgoing::Outgoing;
 use super::pairing::Pairing;
-use super::station::Station;
+use super::queue_lanes::QueueLanes;
 use super::{Lanes, Meter};
 use packhorse_engine::command::{Alarm, LaneFilter, LaneReport, LinkState, Stall, Traffic};
 use packhorse_engine::context::Context;
@@ -158,19 +158,19 @@ impl Row {
 
 struct Inspection<'a> {
     lanes: &'a Lanes,
-    station: &'a Station,
+    queue_lanes: &'a QueueLanes,
     queue: Option<&'a Queue>,
     now_ms: u64,
 }
 
 impl Inspection<'_> {
     fn rows(&self) -> Vec<Row> {
-        let Station {
+        let QueueLanes {
             outgoing,
             incoming,
             pairings,
             ..
-        } = self.station;
+        } = self.queue_lanes;
         let mut rows = Vec::new();
         rows.extend(outgoing.iter().map(|lane| self.outgoing(lane)));
         rows.extend(incoming.iter().map(|lane| self.incoming(lane)));
@@ -198,8 +198,8 @@ impl Inspection<'_> {
     /// Returns the backlog for a peer, and what holds it up before any lane is involved.
     fn supply(&self, pairing: &Pairing) -> (u64, LinkState, Option<Stall>) {
         let unforwardable = "the ready messages came from this peer, exceed the hop limit, or have a size or user id that it refuses";
-        let is_wanted =
-            pairing.pushes() || pairing.has_demand() && self.station.activity.demand.consumers == 0;
+        let is_wanted = pairing.pushes()
+            || pairing.has_demand() && self.queue_lanes.activity.demand.consumers == 0;
         match pairing.remote.refusal {
             _ if self.queue.is_some_and(Queue::is_paused) => (
                 self.ready(),
@@ -216,7 +216,9 @@ impl Inspection<'_> {
                 LinkState::Refused,
                 Some(describe_refusal(refusal)),
             ),
-            None if pairing.says(|report| report.wants_home) && !pairing.passage.is_homed => {
+            None if pairing.has_reported(|report| report.wants_home)
+                && !pairing.restrictions.is_homed =>
+            {
                 (pairing.backlog, LinkState::Up, Some(awaiting_home()))
             }
             None if is_wanted && pairing.backlog == 0 && self.ready() > 0 => (
@@ -237,7 +239,7 @@ impl Inspection<'_> {
     }
 
     fn outgoing(&self, lane: &Outgoing) -> Row {
-        let pairing = self.station.pairings.iter().find(|pairing| {
+        let pairing = self.queue_lanes.pairings.iter().find(|pairing| {
             Some(pairing.session.id) == lane.session && pairing.session.terms.sends
         });
         let (backlog, state, stall) = pairing.map_or((0, LinkState::Disabled, None), |pairing| {
@@ -299,7 +301,7 @@ impl Inspection<'_> {
         let peer = lane.id.peer;
         let peer_queue = lane.id.peer_queue;
         let pairings =
-            self.station.pairings.iter().filter(|pairing| {
+            self.queue_lanes.pairings.iter().filter(|pairing| {
                 pairing.session.peer() == peer && pairing.remote_id == peer_queue
             });
         let backlog = pairings
@@ -369,7 +371,7 @@ impl Inspection<'_> {
         } else if outgoing {
             let is_expected =
                 pairing.session.terms.sends && (!pairing.session.is_cluster() || pairing.evacuates);
-            if !is_expected || self.ready() == 0 || self.station.lane_of(pairing).is_some() {
+            if !is_expected || self.ready() == 0 || self.queue_lanes.lane_of(pairing).is_some() {
                 return None;
             }
             (report.traffic.backlog, report.state, report.stall) = self.supply(pairing);
@@ -379,7 +381,7 @@ impl Inspection<'_> {
             }
         } else if pairing.remote.withholds
             && self
-                .station
+                .queue_lanes
                 .incoming
                 .iter()
                 .all(|lane| lane.id.peer != peer)
@@ -407,13 +409,13 @@ impl Lanes {
         queues: &'a QueueSet,
         first: QueueId,
     ) -> impl Iterator<Item = (QueueId, &'a str, Row)> {
-        self.stations
+        self.by_queue
             .range(first..)
-            .flat_map(move |(&id, station)| {
-                let name = station.name.as_ref().map_or("", |name| name.as_str());
+            .flat_map(move |(&id, queue_lanes)| {
+                let name = queue_lanes.name.as_ref().map_or("", |name| name.as_str());
                 let inspection = Inspection {
                     lanes: self,
-                    station,
+                    queue_lanes,
                     queue: queues.get(id),
                     now_ms: cx.now.mono_ms(),
                 };
@@ -483,20 +485,20 @@ impl Lanes {
             }
         }
 
-        for station in self.stations.values() {
-            let is_home = station
-                .custody
+        for queue_lanes in self.by_queue.values() {
+            let is_home = queue_lanes
+                .ordering
                 .as_ref()
-                .is_some_and(|custody| custody.is_home());
+                .is_some_and(|ordering| ordering.is_home());
             if is_home && self.shared.draining && !cx.members.others.is_empty() {
                 survey.open_lanes += 1;
             }
-            let outgoing = station
+            let outgoing = queue_lanes
                 .outgoing
                 .iter()
                 .filter(|lane| lane.is_open() && lane.session.is_some())
                 .count();
-            let incoming = station
+            let incoming = queue_lanes
                 .incoming
                 .iter()
                 .filter(|lane| lane.target.is_open())
@@ -533,7 +535,7 @@ impl Lanes {
     pub fn alarms(&self, cx: &Context, queues: &QueueSet) -> Vec<Alarm> {
         let mut alarms = self.stranded_alarms(cx, queues);
         alarms.extend(self.stall_alarms(cx, queues));
-        alarms.extend(self.custody_alarms(cx, queues));
+        alarms.extend(self.ordering_alarms(cx, queues));
         alarms.extend(self.bounce_alarms(cx));
         alarms
     }
@@ -603,10 +605,10 @@ impl Lanes {
                 .is_some_and(|at| cx.now.mono_ms() < at + BOUNCE_ALARM_MS)
         };
         let bouncing = self
-            .stations
+            .by_queue
             .values()
-            .filter(|station| station.outgoing.iter().any(bounces));
-        let names = bouncing.filter_map(|station| station.name.as_ref());
+            .filter(|queue_lanes| queue_lanes.outgoing.iter().any(bounces));
+        let names = bouncing.filter_map(|queue_lanes| queue_lanes.name.as_ref());
 
         let mut alarms = Vec::new();
         for name in names.take(MAX_ALARMS) {

@@ -2,7 +2,7 @@
 //! and forth.
 
 use super::Env;
-use super::passage::Cargo;
+use super::restrictions::SendPolicy;
 use bytes::Bytes;
 use packhorse_engine::options::LaneOptions;
 use packhorse_lane::Route;
@@ -35,7 +35,7 @@ pub(super) struct Rules {
     pub(super) local: Local,
     /// The peer's consumers have come after the last local one left.
     pub(super) has_successor: bool,
-    pub(super) cargo: Cargo,
+    pub(super) send_policy: SendPolicy,
     pub(super) options: LaneOptions,
 }
 
@@ -142,7 +142,7 @@ impl Selection {
         let filter = move |sequence, length, origin: Option<&Origin>| {
             let is_acceptable = length <= rules.max_bytes
                 && !excluded.contains(&sequence)
-                && rules.cargo.includes(rules.own, sequence, origin);
+                && rules.send_policy.includes(rules.own, sequence, origin);
             let Some(Origin { route, .. }) = origin else {
                 return is_acceptable;
             };

@@ -5,9 +5,9 @@ use super::Env;
 use super::matching::covers;
 use super::outgoing::Outgoing;
 use super::pairing::Pairing;
-use super::passage::Flow;
+use super::queue_lanes::{Activity, QueueLanes, push_exact};
+use super::restrictions::Flow;
 use super::selection::{Local, Rules};
-use super::station::{Activity, Station, push_exact};
 use packhorse_lane::wire::{LaneRefusal, Shortage};
 use packhorse_model::{BrokerId, LaneId, LaneRole, QueueKind, QueueName};
 use packhorse_queue::Backlog;
@@ -18,7 +18,7 @@ const BRIDGE_DELAY_MS: u64 = 100;
 /// message.
 const MAX_AWAITED_DELAY_MS: u64 = 1_000;
 
-impl Station {
+impl QueueLanes {
     pub(super) fn send(&mut self, env: &mut Env<'_>, name: &QueueName) {
         if self.reply_path.is_none() {
             self.choose_evacuation(env, name);
@@ -89,7 +89,7 @@ impl Station {
         let is_reachable = pairing.session.is_cluster()
             && pairing.remote_exists
             && pairing.remote.refusal.is_none()
-            && !matches!(pairing.passage.flow, Flow::Withheld | Flow::Bypassed)
+            && !matches!(pairing.restrictions.flow, Flow::Withheld | Flow::Bypassed)
             && self.route_to(env, pairing.session.peer()) == Some(at)
             && !self.is_bypassed(env, pairing);
         if !is_reachable {
@@ -139,13 +139,13 @@ impl Station {
         let nodes = self.pairings.iter().filter(|pairing| {
             evacuates
                 && pairing.session.is_cluster()
-                && pairing.passage.flow == Flow::Usual
-                && !pairing.passage.is_homed
+                && pairing.restrictions.flow == Flow::Usual
+                && !pairing.restrictions.is_homed
         });
         let chosen = nodes.min_by_key(rank).map(|pairing| pairing.session.id);
         for pairing in &mut self.pairings {
             pairing.evacuates =
-                chosen == Some(pairing.session.id) || pairing.passage.flow == Flow::Pushed;
+                chosen == Some(pairing.session.id) || pairing.restrictions.flow == Flow::Pushed;
         }
     }
 
@@ -164,7 +164,7 @@ impl Station {
             let session = &pairing.session;
             let is_enabled = !session.is_cluster()
                 || redistributes
-                || pairing.passage.is_homed
+                || pairing.restrictions.is_homed
                 || pairing.pushes();
             session.peer() == peer
                 && pairing.may_send
@@ -308,15 +308,15 @@ impl Station {
             lane.send_messages(env, &rules, share, cursor, &mut filter)
         });
 
-        if let Some(custody) = &mut self.custody
+        if let Some(ordering) = &mut self.ordering
             && self
                 .outgoing
                 .iter_mut()
                 .any(|lane| std::mem::take(&mut lane.has_lent))
         {
-            custody
+            ordering
                 .loans
-                .on_lent(env, rules.peer, pairing.passage.report.is_exclusive);
+                .on_lent(env, rules.peer, pairing.restrictions.report.is_exclusive);
         }
 
         let backlog =
@@ -351,7 +351,7 @@ impl Station {
 
     /// Returns how many ready messages the local consumers leave to a peer.
     fn surplus(&self, env: &mut Env<'_>, pairing: &Pairing) -> u64 {
-        if self.activity.demand.stopped || pairing.passage.flow == Flow::Withheld {
+        if self.activity.demand.stopped || pairing.restrictions.flow == Flow::Withheld {
             return 0;
         }
         if pairing.pushes() {
@@ -360,7 +360,7 @@ impl Station {
         if self.is_bypassed(env, pairing) {
             return 0;
         }
-        if pairing.passage.flow == Flow::Direct {
+        if pairing.restrictions.flow == Flow::Direct {
             return env.ready();
         }
 
@@ -426,7 +426,7 @@ fn awaited_by(env: &Env<'_>, pairing: &Pairing) -> u64 {
     }
 
     let cluster = env.cx.network.cluster.as_ref();
-    let is_prompt = pairing.passage.flow == Flow::Direct
+    let is_prompt = pairing.restrictions.flow == Flow::Direct
         || cluster.is_some_and(|cluster| cluster.redistribution_delay_ms <= MAX_AWAITED_DELAY_MS);
     if !is_prompt || !pairing.has_demand() {
         return 0;
@@ -464,8 +464,8 @@ fn rules(env: &Env<'_>, pairing: &Pairing, lane: Option<&Outgoing>, activity: &A
             .and_then(Outgoing::max_message_bytes)
             .unwrap_or(u64::MAX),
         // A forwarder follows its route even back to where a message came from.
-        evacuates: *evacuates || pairing.audience.is_some() || pairing.passage.is_homed,
-        cargo: pairing.passage.cargo,
+        evacuates: *evacuates || pairing.audience.is_some() || pairing.restrictions.is_homed,
+        send_policy: pairing.restrictions.send_policy,
         takes_delayed: takes_delayed(env, pairing),
         has_successor: has_successor(activity, pairing),
         local: if pairing.is_node() {
@@ -488,7 +488,7 @@ fn has_successor(activity: &Activity, pairing: &Pairing) -> bool {
 }
 
 fn takes_delayed(env: &Env<'_>, pairing: &Pairing) -> bool {
-    (env.shared.draining || pairing.passage.cargo.includes_delayed)
+    (env.shared.draining || pairing.restrictions.send_policy.includes_delayed)
         && pairing.pushes()
         && pairing.is_node()
 }

@@ -129,7 +129,7 @@ impl Lanes {
         for name in names.iter().filter(|name| !name.is_temporary()) {
             let forwarders = &mut self.shared.forwarders;
             for id in forwarders.route(host, &self.topics.interests, name) {
-                self.stations.entry(id).or_default().invalidate_pairings();
+                self.by_queue.entry(id).or_default().invalidate_pairings();
                 self.shared.agenda.push(id);
             }
         }
@@ -141,7 +141,7 @@ impl Lanes {
             return;
         }
         for id in ids {
-            self.stations.entry(id).or_default().invalidate_pairings();
+            self.by_queue.entry(id).or_default().invalidate_pairings();
             self.shared.agenda.push(id);
         }
     }
@@ -418,8 +418,8 @@ impl Lanes {
         }
 
         if let Some(id) = self.shared.forwarders.find(topic, audience) {
-            self.at(host, id, |station, env| {
-                station.on_advert(env, from.id, advert)
+            self.at(host, id, |queue_lanes, env| {
+                queue_lanes.on_advert(env, from.id, advert)
             });
         } else if advert.question > 0 {
             let refusal = Some(if may_send {

@@ -2,7 +2,7 @@
 //! for its confirm.
 
 use super::{Outgoing, UnconfirmedBatch};
-use crate::lanes::passage::Scope;
+use crate::lanes::restrictions::Scope;
 use crate::lanes::selection::{Local, Rules};
 use crate::lanes::transit::relative;
 use crate::lanes::{Env, INLINE_BYTES, STREAM_WINDOW_BYTES, oversize};
@@ -77,7 +77,7 @@ impl Outgoing {
         let batch = env
             .queues
             .lend_with_contents(env.cx, env.id, |queue, contents, turn, out| {
-                if rules.cargo.is_leftovers() {
+                if rules.send_policy.is_leftovers() {
                     return queue.leave_newest(departure, filter, turn, out);
                 }
                 let batch =
@@ -113,7 +113,7 @@ impl Outgoing {
         let end = self.source.leave(count).end;
         self.unconfirmed.push_back(UnconfirmedBatch { end, bytes });
         self.in_flight_bytes += bytes;
-        if rules.cargo.is_leftovers() {
+        if rules.send_policy.is_leftovers() {
             self.leftovers_end = self.source.next_number();
         }
 
@@ -132,7 +132,7 @@ impl Outgoing {
         let mut route = Vec::new();
         let mut was_lent = false;
         for mut message in batch {
-            let lends = rules.cargo.lends(&message.head);
+            let lends = rules.send_policy.lends(&message.head);
             let before = message.origin.as_ref().map(|origin| &origin.route);
             if route.is_empty() || route_before.as_ref() != before || lends != was_lent {
                 route_before = before.cloned();
@@ -181,7 +181,7 @@ impl Outgoing {
             route.rebase(rules.own, env.id);
         }
 
-        let is_loan = lends || rules.cargo.scope == Scope::LentBy(rules.peer);
+        let is_loan = lends || rules.send_policy.scope == Scope::LentBy(rules.peer);
         // Remove former borrowers from the route of a message that was lent. Otherwise the return
         // delay would apply to it, and the rest of its group would overtake it.
         if !is_loan
@@ -192,7 +192,7 @@ impl Outgoing {
         }
         // Remove this node from a leftover's route. Otherwise the return delay would keep it from
         // coming here again, and later messages would overtake it.
-        if rules.cargo.is_leftovers() {
+        if rules.send_policy.is_leftovers() {
             route.forget_other_nodes(rules.peer);
         }
         if rules.local == Local::Finished {

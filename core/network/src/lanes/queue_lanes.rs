@@ -2,8 +2,8 @@
 //! as long as a lane is open.
 
 use super::Env;
-use super::custody::Custody;
 use super::incoming::Incoming;
+use super::ordering::OrderState;
 use super::outgoing::Outgoing;
 use super::pairing::Pairing;
 use super::replies::{ReplyPath, reply_session};
@@ -20,7 +20,7 @@ const DORMANT_MS: u64 = 100;
 const ABSENT_MS: u64 = 1_600;
 
 #[derive(Debug, Default)]
-pub(super) struct Station {
+pub(super) struct QueueLanes {
     /// `None` only while a frame for an unknown queue is handled.
     pub(super) name: Option<QueueName>,
     pub(super) pairings: Vec<Pairing>,
@@ -30,8 +30,8 @@ pub(super) struct Station {
     pub(super) reply_path: Option<Box<ReplyPath>>,
     /// Other nodes' messages may be taking turns with the backlog.
     pub(super) interleaves: bool,
-    pub(super) custody: Option<Box<Custody>>,
-    has_restored_custody: bool,
+    pub(super) ordering: Option<Box<OrderState>>,
+    has_restored_ordering: bool,
     /// The generation of the sessions for which the pairings were last renewed.
     generation: Option<u64>,
 }
@@ -116,7 +116,7 @@ impl Activity {
     }
 }
 
-impl Station {
+impl QueueLanes {
     pub(super) fn recover(&mut self, env: &Env<'_>, lane: &RecoveredLane) {
         if self.name.is_none() {
             self.name = QueueName::decode(&lane.label).ok();
@@ -133,7 +133,7 @@ impl Station {
         self.pairings.is_empty()
             && self.outgoing.is_empty()
             && self.incoming.is_empty()
-            && self.custody.is_none()
+            && self.ordering.is_none()
             && self.reply_path.is_none()
     }
 
@@ -227,11 +227,11 @@ impl Station {
         }
 
         self.renew_pairings(env);
-        if !self.has_restored_custody {
-            self.has_restored_custody = true;
-            self.restore_custody(env);
+        if !self.has_restored_ordering {
+            self.has_restored_ordering = true;
+            self.restore_ordering(env);
         }
-        self.update_custody(env);
+        self.update_ordering(env);
 
         if let Some(name) = self.name.clone() {
             self.send_with_leftovers(env, &name);
@@ -239,7 +239,7 @@ impl Station {
             let holds_drains = self.receive(env, &name);
             env.queues.watch(
                 env.id,
-                !self.pairings.is_empty() || self.custody.is_some(),
+                !self.pairings.is_empty() || self.ordering.is_some(),
                 holds_drains,
             );
         }

@@ -4,7 +4,7 @@
 use super::Visit;
 use super::home::has_unsettled;
 use super::loans::Loans;
-use crate::lanes::passage::Flow;
+use crate::lanes::restrictions::Flow;
 use packhorse_model::BrokerId;
 use packhorse_queue::Serving;
 use std::cmp::Reverse;
@@ -51,14 +51,15 @@ impl GroupDrain {
         // The remaining messages may follow the lent ones only when a single node has all of those,
         // and has agreed to keep them.
         let hands_over = loans.open().count() == 1 && accepts(node);
-        let loans_are_settled = borrower.is_none() || (hands_over && visit.heard(node).takes_over);
+        let loans_are_settled =
+            borrower.is_none() || (hands_over && visit.latest_report(node).takes_over);
         let is_ready = !is_held_here && loans_are_settled;
 
         visit.gate.serving = Serving::Paused;
         visit.withhold_all();
-        for passage in visit.passages(node) {
-            passage.report.hands_over = hands_over;
-            passage.flow = if is_ready {
+        for restrictions in visit.restrictions_for(node) {
+            restrictions.report.hands_over = hands_over;
+            restrictions.flow = if is_ready {
                 Flow::Pushed
             } else {
                 Flow::Withheld

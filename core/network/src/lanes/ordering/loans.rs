@@ -4,7 +4,7 @@
 
 use super::Visit;
 use crate::lanes::pairing::Pairing;
-use crate::lanes::passage::{Flow, Intake};
+use crate::lanes::restrictions::{Flow, Intake};
 use crate::lanes::{Env, Lanes};
 use packhorse_engine::context::Context;
 use packhorse_lane::wire::{LaneRefusal, Wire};
@@ -37,8 +37,8 @@ impl Lanes {
                 is_exclusive: meta.value.as_deref() == Some(&[1]),
                 is_recovered: true,
             };
-            let station = self.stations.entry(queue).or_default();
-            let Loans(loans) = &mut station.custody.get_or_insert_default().loans;
+            let queue_lanes = self.by_queue.entry(queue).or_default();
+            let Loans(loans) = &mut queue_lanes.ordering.get_or_insert_default().loans;
             loans.insert(node, loan);
             self.shared.agenda.push(queue);
         }
@@ -100,20 +100,20 @@ impl Loans {
     pub(super) fn update(&mut self, visit: &mut Visit<'_, '_>, ends_all: bool) {
         self.0.retain(|&node, loan| {
             let is_empty = |to: &Pairing| {
-                to.says(|report| !report.holds)
+                to.has_reported(|report| !report.holds)
                     || matches!(
                         to.remote.refusal,
                         Some(LaneRefusal::NotFound | LaneRefusal::Gone)
                     )
             };
             if visit.node(node).is_some_and(is_empty) {
-                let in_transit = visit.station.moving_to(node).unwrap_or(0);
+                let in_transit = visit.queue_lanes.moving_to(node).unwrap_or(0);
                 loan.is_open &= in_transit > 0;
             }
             loan.is_recovered &= loan.is_open;
 
             let is_in_use = visit.node(node).is_some_and(Pairing::has_demand)
-                && (!loan.is_exclusive || visit.heard(node).exclusive.is_some());
+                && (!loan.is_exclusive || visit.latest_report(node).exclusive.is_some());
             let has_groups = visit
                 .env
                 .queue()
@@ -127,8 +127,8 @@ impl Loans {
                 }
             }
 
-            for passage in visit.passages(node) {
-                passage.report.lends = stays;
+            for restrictions in visit.restrictions_for(node) {
+                restrictions.report.lends = stays;
             }
             stays
         });
@@ -148,27 +148,29 @@ impl Loans {
 
         let queue = visit.env.queue();
         for pairing in visit
-            .station
+            .queue_lanes
             .pairings
             .iter_mut()
             .filter(|pairing| pairing.is_node())
         {
             let node = pairing.session.peer();
-            let returns = pairing.says(|report| report.returns);
+            let returns = pairing.has_reported(|report| report.returns);
             let is_open = self.is_open(node) == Some(true);
 
             // A group that has lost its consumer on the borrower can be reassigned only when the
             // borrower holds no messages. So they are recalled, and no more are sent.
             let has_orphans =
                 is_open && queue.is_some_and(|queue| queue.orphaned_groups_ms(node).is_some());
-            pairing.passage.report.recalls |= has_orphans;
+            pairing.restrictions.report.recalls |= has_orphans;
             if returns {
-                pairing.passage.intake = Intake::Returned;
+                pairing.restrictions.intake = Intake::Returned;
             }
 
-            let awaits_report = is_open && pairing.heard().is_none();
-            if (returns || has_orphans || awaits_report) && pairing.passage.flow != Flow::Bypassed {
-                pairing.passage.flow = Flow::Withheld;
+            let awaits_report = is_open && pairing.latest_report().is_none();
+            if (returns || has_orphans || awaits_report)
+                && pairing.restrictions.flow != Flow::Bypassed
+            {
+                pairing.restrictions.flow = Flow::Withheld;
             }
         }
     }

@@ -2,10 +2,10 @@
 //! becomes the home.
 
 use super::Visit;
-use super::borrowing::{Debts, INHERITED_STALE_MS};
+use super::borrowing::{Borrowings, INHERITED_STALE_MS};
 use super::loans::Loans;
 use crate::lanes::pairing::Pairing;
-use crate::lanes::passage::{Flow, Intake, Lending, Scope};
+use crate::lanes::restrictions::{Flow, Intake, Lending, Scope};
 use packhorse_engine::mail::Service;
 use packhorse_lane::wire::CustodyReport;
 use packhorse_model::{BrokerId, Sequence};
@@ -86,7 +86,7 @@ impl Home {
         &mut self,
         visit: &mut Visit<'_, '_>,
         loans: &Loans,
-        debts: &mut Debts,
+        borrowings: &mut Borrowings,
         own: CustodyReport,
     ) -> Option<Successor> {
         self.elect(visit, loans, own);
@@ -95,10 +95,10 @@ impl Home {
         loans.restrain(visit);
 
         let has_credit = has_usable_credit(visit) && self.handover.is_none();
-        if let Some(former) = self.inheritance(visit, loans, debts, has_credit) {
+        if let Some(former) = self.inheritance(visit, loans, borrowings, has_credit) {
             visit.gate.only_from = Some(former);
             for pairing in visit.nodes_mut() {
-                pairing.passage.cargo.scope = Scope::Inherited(former);
+                pairing.restrictions.send_policy.scope = Scope::Inherited(former);
             }
         }
 
@@ -121,11 +121,11 @@ impl Home {
         &mut self,
         visit: &mut Visit<'_, '_>,
         loans: &Loans,
-        debts: &mut Debts,
+        borrowings: &mut Borrowings,
         has_credit: bool,
     ) -> Option<BrokerId> {
-        self.former = self.former.or(debts.former_home());
-        if let Some(former) = debts.inherited(visit.env, has_credit) {
+        self.former = self.former.or(borrowings.former_home());
+        if let Some(former) = borrowings.inherited(visit.env, has_credit) {
             self.former = Some(former);
             self.starved_ms = None;
             return self.former;
@@ -165,7 +165,7 @@ impl Home {
             let report = if node == visit.env.broker() {
                 own
             } else {
-                visit.heard(node)
+                visit.latest_report(node)
             };
             report.exclusive.map(u32::cast_signed)
         };
@@ -187,7 +187,7 @@ impl Home {
             let is_shared = self.candidates.is_empty()
                 && visit
                     .node(*node)
-                    .is_some_and(|to| to.has_demand() && to.heard().is_some());
+                    .is_some_and(|to| to.has_demand() && to.latest_report().is_some());
             self.candidates.contains(node) || (loans.is_open(*node) == Some(true) && !is_shared)
         };
         if !self.holder.as_ref().is_some_and(stays) {
@@ -199,7 +199,9 @@ impl Home {
     /// Returns whether all deliveries must wait, because earlier messages may be about to come
     /// back.
     fn must_pause(&mut self, visit: &mut Visit<'_, '_>, loans: &Loans) -> bool {
-        let is_returning = visit.nodes().any(|to| to.says(|report| report.returns));
+        let is_returning = visit
+            .nodes()
+            .any(|to| to.has_reported(|report| report.returns));
         if is_returning {
             self.paused_ms.get_or_insert(visit.env.now_ms());
         } else {
@@ -208,7 +210,7 @@ impl Home {
 
         let lacks_report = visit
             .nodes()
-            .any(|to| to.heard().is_none() && to.remote.refusal.is_none());
+            .any(|to| to.latest_report().is_none() && to.remote.refusal.is_none());
         let awaiting_reports_ms = lacks_report.then_some(self.began_ms);
         if let Some(since_ms) = self.paused_ms.max(awaiting_reports_ms)
             && !visit.env.has_reached(since_ms + PAUSE_MS)
@@ -233,7 +235,7 @@ impl Home {
         };
 
         let takers = visit.nodes().filter(|to| to.has_demand()).count()
-            + usize::from(visit.station.activity.demand.consumers > 0);
+            + usize::from(visit.queue_lanes.activity.demand.consumers > 0);
         // Distinct copies of topic messages, and distinct dead letters, may share a duplicate id.
         // Queues that receive those must not drop them.
         let deduplicates = visit.env.cx.config.duplicate_ids.max > 0
@@ -242,9 +244,9 @@ impl Home {
 
         for pairing in visit.nodes_mut() {
             let node = pairing.session.peer();
-            let heard = pairing.heard();
-            let passage = &mut pairing.passage;
-            passage.flow = match self.holder {
+            let heard = pairing.latest_report();
+            let restrictions = &mut pairing.restrictions;
+            restrictions.flow = match self.holder {
                 Some(holder) if holder != node || !self.candidates.contains(&node) => {
                     Flow::Bypassed
                 }
@@ -252,15 +254,15 @@ impl Home {
                 Some(_) => Flow::Direct,
                 None => Flow::Usual,
             };
-            passage.cargo.lending = Lending::Everything;
+            restrictions.send_policy.lending = Lending::Everything;
             if deduplicates && heard.is_some_and(|report| !report.may_repeat) {
-                passage.intake = Intake::Deduplicated;
+                restrictions.intake = Intake::Deduplicated;
             }
 
-            passage.report.is_home = true;
-            passage.report.is_exclusive = self.holder.is_some();
-            passage.report.recalls = passage.flow == Flow::Bypassed && heard.is_some();
-            passage.report.has_takers = self.holder.is_none() && takers > 1;
+            restrictions.report.is_home = true;
+            restrictions.report.is_exclusive = self.holder.is_some();
+            restrictions.report.recalls = restrictions.flow == Flow::Bypassed && heard.is_some();
+            restrictions.report.has_takers = self.holder.is_none() && takers > 1;
         }
     }
 
@@ -272,7 +274,7 @@ impl Home {
             |node| !own.is_preferred && self.holder.is_none_or(|holder| holder == node);
         let is_eligible = |to: &&Pairing| {
             to.remote.refusal.is_none()
-                && to.heard().is_some_and(|report| {
+                && to.latest_report().is_some_and(|report| {
                     visit.env.shared.draining
                         || (report.is_preferred && may_move_to(to.session.peer()))
                 })
@@ -345,8 +347,8 @@ impl Home {
         let Some(queue) = visit.env.queue() else {
             return false;
         };
-        let is_ready =
-            visit.heard(successor).takes_over && !is_held_elsewhere(visit, loans, successor);
+        let is_ready = visit.latest_report(successor).takes_over
+            && !is_held_elsewhere(visit, loans, successor);
         let first_in_memory = queue.entries(0).find(|entry| entry.state != State::Damaged);
         let first = first_in_memory
             .map(|entry| entry.sequence)
@@ -358,19 +360,19 @@ impl Home {
         visit.gate.serving = Serving::Paused;
         for pairing in visit.nodes_mut() {
             let is_successor = pairing.session.peer() == successor;
-            let passage = &mut pairing.passage;
-            passage.flow = if is_successor && pushes {
+            let restrictions = &mut pairing.restrictions;
+            restrictions.flow = if is_successor && pushes {
                 Flow::Pushed
             } else {
                 Flow::Withheld
             };
-            passage.cargo.below = Some(below);
-            passage.cargo.includes_delayed = true;
-            passage.report.hands_over = is_successor;
-            passage.report.recalls =
+            restrictions.send_policy.below = Some(below);
+            restrictions.send_policy.includes_delayed = true;
+            restrictions.report.hands_over = is_successor;
+            restrictions.report.recalls =
                 !is_successor || self.holder.is_some_and(|holder| holder != successor);
-            if passage.intake != Intake::Returned {
-                passage.intake = Intake::Closed;
+            if restrictions.intake != Intake::Returned {
+                restrictions.intake = Intake::Closed;
             }
         }
 
@@ -387,7 +389,9 @@ impl Home {
     ) -> bool {
         let is_needed = own.wants_home
             || self.holder.is_some()
-            || visit.nodes().any(|to| to.says(|report| report.wants_home));
+            || visit
+                .nodes()
+                .any(|to| to.has_reported(|report| report.wants_home));
 
         // The release timer runs exactly while no node needs a home.
         let should_run_timer = !is_needed;
@@ -410,13 +414,13 @@ impl Home {
 fn has_usable_credit(visit: &Visit<'_, '_>) -> bool {
     let mut served = visit
         .nodes()
-        .filter(|to| matches!(to.passage.flow, Flow::Usual | Flow::Direct));
-    if served.any(|to| visit.station.credit_to(to) > 0) {
+        .filter(|to| matches!(to.restrictions.flow, Flow::Usual | Flow::Direct));
+    if served.any(|to| visit.queue_lanes.credit_to(to) > 0) {
         return true;
     }
 
     match visit.gate.serving {
-        Serving::All => visit.station.activity.demand.credit > 0,
+        Serving::All => visit.queue_lanes.activity.demand.credit > 0,
         Serving::Exclusive => visit.env.queue().is_some_and(|queue| {
             queue
                 .exclusive_consumer()

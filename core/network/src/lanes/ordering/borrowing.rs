@@ -6,7 +6,7 @@
 
 use super::Visit;
 use crate::lanes::Env;
-use crate::lanes::passage::{Cargo, Flow, Scope};
+use crate::lanes::restrictions::{Flow, Scope, SendPolicy};
 use packhorse_model::{BrokerId, Sequence, SortedMap};
 use packhorse_queue::Borrowed;
 
@@ -19,15 +19,15 @@ pub(super) const INHERITED_STALE_MS: u64 = 2_000;
 
 /// The nodes whose lent messages are in this queue.
 #[derive(Debug, Default)]
-pub(super) struct Debts(SortedMap<BrokerId, Debt>);
+pub(super) struct Borrowings(SortedMap<BrokerId, Borrowing>);
 
 #[derive(Debug, Default)]
-struct Debt {
+struct Borrowing {
     /// The waiting messages are being sent back to the lender.
     is_returning: bool,
     /// The lender has no claim to its messages any more: it is handing the queue over to this node,
     /// it is gone, or another node is the home.
-    is_forgiven: bool,
+    is_unclaimed: bool,
     last_check: Option<ProgressCheck>,
 }
 
@@ -38,7 +38,7 @@ struct ProgressCheck {
     at_ms: u64,
 }
 
-impl Debt {
+impl Borrowing {
     /// Returns whether the same message has been the next to be delivered for `period_ms`. Calls
     /// `find_first` at most once per period.
     fn is_stale(
@@ -80,20 +80,20 @@ impl Debt {
         };
         if has_lost_claim {
             self.is_returning = false;
-            self.is_forgiven = true;
+            self.is_unclaimed = true;
             return;
         }
 
         if let Some(pairing) = visit.node(lender)
-            && let Some(heard) = pairing.heard()
+            && let Some(heard) = pairing.latest_report()
             && (heard.is_home || home.is_none())
         {
-            let demand = &visit.station.activity.demand;
+            let demand = &visit.queue_lanes.activity.demand;
             let is_unattended = demand.consumers == 0
                 && !demand.stopped
-                && visit.station.downstreams(pairing).next().is_none();
+                && visit.queue_lanes.downstreams(pairing).next().is_none();
 
-            self.is_forgiven = heard.hands_over;
+            self.is_unclaimed = heard.hands_over;
             if !heard.hands_over {
                 if is_unattended || heard.recalls || visit.env.shared.draining {
                     self.is_returning = true;
@@ -130,7 +130,7 @@ fn has_waiting(env: &Env<'_>, lender: BrokerId) -> bool {
         .is_some()
 }
 
-impl Debts {
+impl Borrowings {
     /// Notes a lender whose messages were found in the queue. They are sent back, because the
     /// broker may have stopped in the middle of a return.
     pub(super) fn recover(&mut self, lender: BrokerId) {
@@ -140,7 +140,7 @@ impl Debts {
     /// Adds new lenders, forgets those without messages here, and reports to each node whether it
     /// is a lender.
     pub(super) fn update(&mut self, visit: &mut Visit<'_, '_>) {
-        for lane in &mut visit.station.incoming {
+        for lane in &mut visit.queue_lanes.incoming {
             if std::mem::take(&mut lane.has_borrowed) {
                 self.0.entry(lane.id.peer).or_default();
             }
@@ -152,8 +152,9 @@ impl Debts {
         });
 
         for pairing in visit.nodes_mut() {
-            pairing.passage.report.holds = self.0.contains_key(&pairing.session.peer());
-            pairing.passage.report.takes_over = pairing.says(|report| report.hands_over);
+            pairing.restrictions.report.holds = self.0.contains_key(&pairing.session.peer());
+            pairing.restrictions.report.takes_over =
+                pairing.has_reported(|report| report.hands_over);
         }
     }
 
@@ -161,7 +162,7 @@ impl Debts {
     pub(super) fn lenders(&self) -> impl Iterator<Item = BrokerId> {
         self.0
             .iter()
-            .filter(|(_, debt)| !debt.is_forgiven)
+            .filter(|(_, borrowing)| !borrowing.is_unclaimed)
             .map(|(lender, _)| *lender)
     }
 
@@ -170,34 +171,38 @@ impl Debts {
     ///
     /// If the queue has a `home`, only that node gets messages back. Those of other lenders go to
     /// the home as new messages.
-    pub(super) fn repay(&mut self, visit: &mut Visit<'_, '_>, home: Option<BrokerId>) {
-        for (&lender, debt) in self.0.iter_mut() {
-            debt.update_return(visit, lender, home);
+    pub(super) fn return_messages(&mut self, visit: &mut Visit<'_, '_>, home: Option<BrokerId>) {
+        for (&lender, borrowing) in self.0.iter_mut() {
+            borrowing.update_return(visit, lender, home);
         }
 
         // Messages that may have to return must not travel on to a third node.
-        let may_return = |debt: &Debt| debt.is_returning || !debt.is_forgiven;
+        let may_return = |borrowing: &Borrowing| borrowing.is_returning || !borrowing.is_unclaimed;
         if home.is_none() && self.0.values().any(may_return) {
             let former = self
                 .0
                 .iter()
-                .find(|(_, debt)| !may_return(debt))
+                .find(|(_, borrowing)| !may_return(borrowing))
                 .map(|(node, _)| *node);
             for pairing in visit.nodes_mut() {
-                pairing.passage.cargo.scope = Scope::NotBorrowed(former);
+                pairing.restrictions.send_policy.scope = Scope::NotBorrowed(former);
             }
         }
 
-        for (&lender, _) in self.0.iter().filter(|(_, debt)| debt.is_returning) {
+        for (&lender, _) in self
+            .0
+            .iter()
+            .filter(|(_, borrowing)| borrowing.is_returning)
+        {
             visit.gate.returning_to.push(lender);
-            for passage in visit.passages(lender) {
-                passage.flow = Flow::Pushed;
-                passage.report.returns = true;
-                passage.report.takes_over = false;
-                passage.cargo = Cargo {
+            for restrictions in visit.restrictions_for(lender) {
+                restrictions.flow = Flow::Pushed;
+                restrictions.report.returns = true;
+                restrictions.report.takes_over = false;
+                restrictions.send_policy = SendPolicy {
                     scope: Scope::LentBy(lender),
                     includes_delayed: true,
-                    ..Cargo::default()
+                    ..SendPolicy::default()
                 };
             }
         }
@@ -212,15 +217,15 @@ impl Debts {
     /// On a new home, returns the former home while its messages wait for delivery. Gives up on
     /// them if consumers have credit and yet do not take them.
     pub(super) fn inherited(&mut self, env: &mut Env<'_>, has_credit: bool) -> Option<BrokerId> {
-        self.0.retain(|&lender, debt| {
+        self.0.retain(|&lender, borrowing| {
             let first =
                 |env: &Env<'_>| first_deliverable(env, lender).map(|(sequence, _)| sequence);
             if !has_credit {
                 // Time without credit does not count towards staleness.
-                debt.last_check = None;
+                borrowing.last_check = None;
                 return first(env).is_some();
             }
-            first(env).is_some() && !debt.is_stale(env, INHERITED_STALE_MS, first)
+            first(env).is_some() && !borrowing.is_stale(env, INHERITED_STALE_MS, first)
         });
         self.former_home()
     }

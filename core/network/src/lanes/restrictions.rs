@@ -9,9 +9,9 @@ use packhorse_model::{BrokerId, Head, HeadFlags, Origin, QueueId, Sequence};
 /// The restrictions on the messages that cross one pairing. Each visit derives them anew, and the
 /// default restricts nothing.
 #[derive(Clone, Copy, Debug, Default)]
-pub(super) struct Passage {
+pub(super) struct Restrictions {
     pub(super) flow: Flow,
-    pub(super) cargo: Cargo,
+    pub(super) send_policy: SendPolicy,
     pub(super) intake: Intake,
     /// The queue has a home, or waits for one.
     pub(super) is_homed: bool,
@@ -37,7 +37,7 @@ pub(super) enum Flow {
 
 /// Which messages go to the peer, and how.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub(super) struct Cargo {
+pub(super) struct SendPolicy {
     pub(super) scope: Scope,
     /// If set, only messages with a lower sequence number are sent.
     pub(super) below: Option<Sequence>,
@@ -90,7 +90,7 @@ impl Intake {
     }
 }
 
-impl Cargo {
+impl SendPolicy {
     #[inline]
     pub(super) fn includes(
         &self,
@@ -135,7 +135,7 @@ pub(super) struct Reports {
 
 impl Pairing {
     /// Returns the peer's latest report, unless the queue that sent it has been deleted.
-    pub(super) fn heard(&self) -> Option<CustodyReport> {
+    pub(super) fn latest_report(&self) -> Option<CustodyReport> {
         self.reports
             .heard
             .filter(|(queue, _)| *queue == self.remote_id && self.remote_exists)
@@ -143,15 +143,15 @@ impl Pairing {
     }
 
     /// Returns a flag of the peer's latest report, or `false` if there is no report.
-    pub(super) fn says(&self, what: fn(CustodyReport) -> bool) -> bool {
-        self.heard().is_some_and(what)
+    pub(super) fn has_reported(&self, what: fn(CustodyReport) -> bool) -> bool {
+        self.latest_report().is_some_and(what)
     }
 
     /// Sends the report if it has changed. It must precede the visit's confirms, because a lender
     /// takes the latest report to cover all that is confirmed.
     pub(super) fn send_report(&mut self, env: &mut Env<'_>) {
         let target = self.remote_id;
-        let report = self.passage.report;
+        let report = self.restrictions.report;
         if self.is_node() && self.remote_exists && self.reports.told != Some((target, report)) {
             self.reports.told = Some((target, report));
             let frame = Frame::Custody {

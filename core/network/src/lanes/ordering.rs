@@ -6,7 +6,7 @@
 //! at the lender. Meanwhile the lender holds back the messages that must not overtake it.
 //!
 //! Each visit of the queue derives two results anew: the [`Gate`], which limits what local
-//! consumers get, and for each other node the [`Passage`] on what is sent and received.
+//! consumers get, and for each other node the [`Restrictions`] on what is sent and received.
 
 mod alarms;
 mod borrowing;
@@ -19,9 +19,9 @@ mod loans;
 use super::Env;
 use super::homes::RETRY_MS;
 use super::pairing::Pairing;
-use super::passage::{Flow, Intake, Lending, Passage, Scope};
-use super::station::Station;
-use borrowing::Debts;
+use super::queue_lanes::QueueLanes;
+use super::restrictions::{Flow, Intake, Lending, Restrictions, Scope};
+use borrowing::Borrowings;
 use confirms::HeldConfirms;
 use drain::GroupDrain;
 use home::Home;
@@ -34,10 +34,10 @@ use packhorse_queue::{Borrowed, Gate, Queue, Serving};
 
 /// This node's part in keeping one queue in order.
 #[derive(Debug, Default)]
-pub(super) struct Custody {
+pub(super) struct OrderState {
     role: Role,
     pub(super) loans: Loans,
-    debts: Debts,
+    borrowings: Borrowings,
     drain: GroupDrain,
     pub(super) confirms: HeldConfirms,
     /// When to repeat the request for a home, in monotonic milliseconds.
@@ -56,13 +56,13 @@ pub(super) struct Custody {
 enum Role {
     /// No node is the queue's home.
     #[default]
-    Homeless,
+    NoHome,
     /// This node is the home.
     Home(Home),
     /// This node has given up being the home, and the catalog does not say so yet.
     Yielded,
     /// Another node is the home.
-    Satellite {
+    Follower {
         home: BrokerId,
         /// The home has last reported that an exclusive consumer gets all messages.
         is_exclusive: bool,
@@ -72,39 +72,41 @@ enum Role {
 /// The queue that is being visited, and the gate that the visit builds for it.
 struct Visit<'a, 'e> {
     env: &'a mut Env<'e>,
-    station: &'a mut Station,
+    queue_lanes: &'a mut QueueLanes,
     gate: Gate,
 }
 
 impl Visit<'_, '_> {
     /// Returns the queue's pairings with other nodes of the cluster, without those of bridges.
     fn nodes(&self) -> impl Iterator<Item = &Pairing> + Clone {
-        self.station
+        self.queue_lanes
             .pairings
             .iter()
             .filter(|pairing| pairing.is_node())
     }
 
     fn nodes_mut(&mut self) -> impl Iterator<Item = &mut Pairing> {
-        self.station
+        self.queue_lanes
             .pairings
             .iter_mut()
             .filter(|pairing| pairing.is_node())
     }
 
     fn node(&self, node: BrokerId) -> Option<&Pairing> {
-        self.station.pairing_to_node(node)
+        self.queue_lanes.pairing_to_node(node)
     }
 
     /// Returns a node's latest report, or an empty one if it has sent none.
-    fn heard(&self, node: BrokerId) -> CustodyReport {
-        self.node(node).and_then(Pairing::heard).unwrap_or_default()
+    fn latest_report(&self, node: BrokerId) -> CustodyReport {
+        self.node(node)
+            .and_then(Pairing::latest_report)
+            .unwrap_or_default()
     }
 
-    fn passages(&mut self, node: BrokerId) -> impl Iterator<Item = &mut Passage> {
+    fn restrictions_for(&mut self, node: BrokerId) -> impl Iterator<Item = &mut Restrictions> {
         self.nodes_mut()
             .filter(move |pairing| pairing.session.peer() == node)
-            .map(|pairing| &mut pairing.passage)
+            .map(|pairing| &mut pairing.restrictions)
     }
 
     /// Returns whether a node was removed, or runs a version without loans.
@@ -154,14 +156,14 @@ impl Visit<'_, '_> {
     /// home as if they were new.
     fn close_all(&mut self, flow: Flow) {
         for pairing in self.nodes_mut() {
-            pairing.passage.flow = flow;
-            pairing.passage.intake = Intake::Closed;
+            pairing.restrictions.flow = flow;
+            pairing.restrictions.intake = Intake::Closed;
         }
     }
 
     fn withhold_all(&mut self) {
         for pairing in self.nodes_mut() {
-            pairing.passage.flow = Flow::Withheld;
+            pairing.restrictions.flow = Flow::Withheld;
         }
     }
 
@@ -169,12 +171,12 @@ impl Visit<'_, '_> {
     fn is_bridged(&self) -> bool {
         let is_pushing_bridge =
             |to: &Pairing| !to.session.is_cluster() && to.may_send && to.pushes();
-        if self.station.pairings.iter().any(is_pushing_bridge) {
+        if self.queue_lanes.pairings.iter().any(is_pushing_bridge) {
             return true;
         }
 
         // A drain also keeps messages here for bridges that are not connected.
-        let Some(name) = &self.station.name else {
+        let Some(name) = &self.queue_lanes.name else {
             return false;
         };
         let retaining = &self.env.shared.retaining;
@@ -183,7 +185,7 @@ impl Visit<'_, '_> {
 
     /// Sends all new messages to the home, and lets consumers have only what comes from there.
     fn follow(&mut self, home: BrokerId, is_exclusive: &mut bool) {
-        let heard = self.heard(home);
+        let heard = self.latest_report(home);
         if heard.is_home {
             *is_exclusive = heard.is_exclusive;
         }
@@ -203,10 +205,10 @@ impl Visit<'_, '_> {
         // there.
         let home_accepts = heard.is_home || self.node(home).is_some_and(|to| !to.remote_exists);
         let pushes = home_accepts && !self.is_bridged();
-        for passage in self.passages(home) {
-            passage.cargo.scope = Scope::NotLentBy(home);
-            passage.intake = Intake::Unlimited;
-            passage.flow = if pushes { Flow::Pushed } else { Flow::Bypassed };
+        for restrictions in self.restrictions_for(home) {
+            restrictions.send_policy.scope = Scope::NotLentBy(home);
+            restrictions.intake = Intake::Unlimited;
+            restrictions.flow = if pushes { Flow::Pushed } else { Flow::Bypassed };
         }
     }
 
@@ -220,36 +222,36 @@ impl Visit<'_, '_> {
             // A node that relays demand must pass messages on, which a borrower may not do.
             let relays_demand = pairing.remote.demand.len() > 1;
             if !relays_demand {
-                pairing.passage.cargo.lending = Lending::Groups;
+                pairing.restrictions.send_policy.lending = Lending::Groups;
             }
         }
     }
 }
 
-impl Custody {
+impl OrderState {
     /// Derives the gate and the restrictions of each pairing from this node's role.
     fn update(&mut self, visit: &mut Visit<'_, '_>) {
         let mut report = visit.own_report();
-        let is_homed = report.wants_home || !matches!(self.role, Role::Homeless);
+        let is_homed = report.wants_home || !matches!(self.role, Role::NoHome);
         self.update_may_repeat(visit);
         report.may_repeat = self.may_repeat;
 
         // Start without restrictions. The steps below add theirs.
         visit.gate.is_homed = is_homed;
         for pairing in visit.nodes_mut() {
-            pairing.passage = Passage {
+            pairing.restrictions = Restrictions {
                 is_homed,
                 report,
-                ..Passage::default()
+                ..Restrictions::default()
             };
         }
 
-        let ends_all_loans = matches!(self.role, Role::Satellite { .. });
+        let ends_all_loans = matches!(self.role, Role::Follower { .. });
         self.loans.update(visit, ends_all_loans);
-        self.debts.update(visit);
+        self.borrowings.update(visit);
 
         if let Role::Home(home) = &mut self.role
-            && let Some(successor) = home.serve(visit, &self.loans, &mut self.debts, report)
+            && let Some(successor) = home.serve(visit, &self.loans, &mut self.borrowings, report)
         {
             let successor = successor.node();
             // Try to send the duplicate ids before yielding. They then reach the new home before
@@ -263,12 +265,12 @@ impl Custody {
 
         match &mut self.role {
             Role::Home(_) => {}
-            &mut Role::Satellite {
+            &mut Role::Follower {
                 home,
                 ref mut is_exclusive,
             } => {
                 visit.follow(home, is_exclusive);
-                self.debts.repay(visit, Some(home));
+                self.borrowings.return_messages(visit, Some(home));
                 if self.owes_ids && duplicate_ids::try_export(visit, home) {
                     self.owes_ids = false;
                 }
@@ -276,17 +278,17 @@ impl Custody {
                     self.request_home(visit);
                 }
             }
-            Role::Homeless if !is_homed => {
+            Role::NoHome if !is_homed => {
                 visit.lend_groups();
                 self.loans.restrain(visit);
                 self.drain.update(visit, &self.loans);
-                self.debts.repay(visit, None);
+                self.borrowings.return_messages(visit, None);
             }
-            Role::Homeless | Role::Yielded => {
+            Role::NoHome | Role::Yielded => {
                 // Nothing moves until the catalog names a home.
                 visit.gate = Gate::closed();
                 visit.close_all(Flow::Withheld);
-                if matches!(self.role, Role::Homeless) {
+                if matches!(self.role, Role::NoHome) {
                     self.request_home(visit);
                 }
             }
@@ -297,7 +299,7 @@ impl Custody {
     /// queue is empty.
     fn update_may_repeat(&mut self, visit: &Visit<'_, '_>) {
         let is_home = matches!(self.role, Role::Home(_));
-        if is_home || visit.station.pairings.iter().any(|to| to.session.plain) {
+        if is_home || visit.queue_lanes.pairings.iter().any(|to| to.session.plain) {
             self.may_repeat = true;
         } else if self.may_repeat {
             self.may_repeat = visit.env.queue().is_some_and(has_entries);
@@ -328,7 +330,7 @@ impl Custody {
     /// Asks the arbiter for a home, unless a request is recent. Proposes the node that the queue's
     /// settings name, or else this one.
     fn request_home(&mut self, visit: &mut Visit<'_, '_>) {
-        let Some(name) = visit.station.name.clone() else {
+        let Some(name) = visit.queue_lanes.name.clone() else {
             return;
         };
         let sessions_changed = self.request_generation != visit.env.shared.generation;
@@ -352,7 +354,7 @@ impl Custody {
     /// If this node is the home, gives up that role. The catalog records the successor once this
     /// turn's writes are durable.
     fn yield_to(&mut self, visit: &mut Visit<'_, '_>, successor: Option<BrokerId>) {
-        if let (Role::Home(_), Some(name)) = (&self.role, visit.station.name.clone()) {
+        if let (Role::Home(_), Some(name)) = (&self.role, visit.queue_lanes.name.clone()) {
             visit.env.cx.send_when_durable(
                 REGISTRY,
                 Body::Lanes(LanesMail::HomeYielded(name, successor)),
@@ -376,11 +378,11 @@ fn has_entries(queue: &Queue) -> bool {
 }
 
 /// Returns whether the queue is of a kind that can have a home and loans.
-fn applies(env: &Env<'_>) -> bool {
+fn can_have_home(env: &Env<'_>) -> bool {
     env.id.kind() == QueueKind::Queue && !env.id.is_transient()
 }
 
-impl Station {
+impl QueueLanes {
     fn pairing_to_node(&self, node: BrokerId) -> Option<&Pairing> {
         self.pairings
             .iter()
@@ -390,9 +392,9 @@ impl Station {
 
     /// At the first visit, looks up the queue's home and the nodes that it has borrowed messages
     /// from.
-    pub(super) fn restore_custody(&mut self, env: &Env<'_>) {
+    pub(super) fn restore_ordering(&mut self, env: &Env<'_>) {
         let Some(queue) = env.queue() else { return };
-        if !applies(env) {
+        if !can_have_home(env) {
             return;
         }
 
@@ -401,32 +403,35 @@ impl Station {
             .lenders()
             .filter(|lender| *lender != env.broker())
         {
-            self.custody.get_or_insert_default().debts.recover(lender);
+            self.ordering
+                .get_or_insert_default()
+                .borrowings
+                .recover(lender);
         }
     }
 
     /// Takes on the role that follows from the home in the catalog. An unchanged role keeps its
     /// state.
     pub(super) fn set_home(&mut self, env: &Env<'_>, home: Option<BrokerId>) {
-        if !applies(env) || (home.is_none() && self.custody.is_none()) {
+        if !can_have_home(env) || (home.is_none() && self.ordering.is_none()) {
             return;
         }
 
-        let custody = self.custody.get_or_insert_default();
-        custody.role = match (home, &custody.role) {
+        let ordering = self.ordering.get_or_insert_default();
+        ordering.role = match (home, &ordering.role) {
             (Some(new), Role::Home(_) | Role::Yielded) if new == env.broker() => return,
-            (Some(new), Role::Satellite { home, .. }) if new == *home => return,
+            (Some(new), Role::Follower { home, .. }) if new == *home => return,
             (Some(new), _) if new == env.broker() => {
-                let holder = custody.loans.exclusive_borrower().unwrap_or(new);
+                let holder = ordering.loans.exclusive_borrower().unwrap_or(new);
                 Role::Home(Home::new(env.now_ms(), Some(holder)))
             }
-            (Some(home), _) => Role::Satellite {
+            (Some(home), _) => Role::Follower {
                 home,
                 is_exclusive: false,
             },
-            (None, _) => Role::Homeless,
+            (None, _) => Role::NoHome,
         };
-        custody.next_request_ms = 0;
+        ordering.next_request_ms = 0;
     }
 
     pub(super) fn on_report(
@@ -438,43 +443,43 @@ impl Station {
     ) {
         if let Some(pairing) = self.pairing(from)
             && pairing.is_node()
-            && applies(env)
+            && can_have_home(env)
         {
             pairing.reports.heard = Some((source, report));
-            self.custody.get_or_insert_default();
+            self.ordering.get_or_insert_default();
         }
     }
 
     /// Decides what local consumers and other nodes may get, and reports that to the nodes.
-    pub(super) fn update_custody(&mut self, env: &mut Env<'_>) {
+    pub(super) fn update_ordering(&mut self, env: &mut Env<'_>) {
         let is_clustered = env.cx.network.cluster.is_some();
         let is_needed = |queue: &Queue| {
             Gate::of(queue).is_some()
                 || (is_clustered && (queue.has_groups() || needs_home(env.cx, queue)))
         };
-        if self.custody.is_none() && !(env.queue().is_some_and(is_needed) && applies(env)) {
+        if self.ordering.is_none() && !(env.queue().is_some_and(is_needed) && can_have_home(env)) {
             return;
         }
 
-        let mut custody = self.custody.take().unwrap_or_default();
+        let mut ordering = self.ordering.take().unwrap_or_default();
         let mut visit = Visit {
             env,
-            station: self,
+            queue_lanes: self,
             gate: Gate::default(),
         };
         if visit.env.queue().is_none() {
             // The queue was deleted: release all that waits for it, and drop the state.
             let ends_all_loans = true;
-            custody.loans.update(&mut visit, ends_all_loans);
-            custody.update_confirms(&mut visit);
-            custody.yield_to(&mut visit, None);
+            ordering.loans.update(&mut visit, ends_all_loans);
+            ordering.update_confirms(&mut visit);
+            ordering.yield_to(&mut visit, None);
             return;
         }
 
         if is_clustered {
-            custody.update(&mut visit);
+            ordering.update(&mut visit);
         }
-        custody.update_confirms(&mut visit);
+        ordering.update_confirms(&mut visit);
 
         let gate = visit.gate;
         for pairing in &mut self.pairings {
@@ -485,13 +490,13 @@ impl Station {
             env.queues
                 .change(env.cx, env.id, |queue, _, _| gate.install(queue));
         }
-        self.custody = Some(custody);
+        self.ordering = Some(ordering);
     }
 
     /// Returns whether a polling consumer should wait, because messages of this node are on their
     /// way through the home.
     pub(super) fn awaits_home(&self, env: &Env<'_>) -> bool {
-        if self.custody.is_none() {
+        if self.ordering.is_none() {
             return false;
         }
         let Some(gate) = env.queue().and_then(Gate::of) else {
@@ -499,7 +504,7 @@ impl Station {
         };
 
         let is_sending = |to: &Pairing| {
-            to.passage.flow == Flow::Pushed
+            to.restrictions.flow == Flow::Pushed
                 && to.backlog + self.moving_to(to.session.peer()).unwrap_or(0) > 0
         };
         gate.serving == Serving::Paused || self.pairings.iter().any(is_sending)

@@ -12,15 +12,15 @@ const LOAN: &str = "order-held";
 
 impl Lanes {
     /// Returns one alarm for each reason and node.
-    pub(in crate::lanes) fn custody_alarms(&self, cx: &Context, queues: &QueueSet) -> Vec<Alarm> {
+    pub(in crate::lanes) fn ordering_alarms(&self, cx: &Context, queues: &QueueSet) -> Vec<Alarm> {
         if cx.network.cluster.is_none() {
             return Vec::new();
         }
 
         // For each alarm code and node: the first queue that waits, and how many do.
         let mut waiting = SortedMap::new();
-        for (id, station) in self.stations.iter() {
-            let Some(custody) = &station.custody else {
+        for (id, queue_lanes) in self.by_queue.iter() {
+            let Some(ordering) = &queue_lanes.ordering else {
                 continue;
             };
             let Some(queue) = queues.get(*id) else {
@@ -28,23 +28,24 @@ impl Lanes {
             };
 
             let mut add = |code, node: Option<BrokerId>| {
-                let is_connected = node.is_some_and(|node| station.pairing_to_node(node).is_some());
+                let is_connected =
+                    node.is_some_and(|node| queue_lanes.pairing_to_node(node).is_some());
                 if !is_connected {
                     let (_, count) = waiting.entry((code, node)).or_insert((queue.name(), 0));
                     *count += 1;
                 }
             };
-            match custody.role {
-                Role::Satellite { home, .. } => add(HOME, Some(home)),
-                Role::Homeless if needs_home(cx, queue) => add(HOME, None),
+            match ordering.role {
+                Role::Follower { home, .. } => add(HOME, Some(home)),
+                Role::NoHome if needs_home(cx, queue) => add(HOME, None),
                 _ if queue.ready() == 0 => {}
-                Role::Homeless => {
-                    for node in custody.loans.open().chain(custody.debts.lenders()) {
+                Role::NoHome => {
+                    for node in ordering.loans.open().chain(ordering.borrowings.lenders()) {
                         add(LOAN, Some(node));
                     }
                 }
                 Role::Home(_) | Role::Yielded => {
-                    for node in custody.loans.open() {
+                    for node in ordering.loans.open() {
                         add(LOAN, Some(node));
                     }
                 }
