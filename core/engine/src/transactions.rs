@@ -1,7 +1,9 @@
-//! The home of the transactions that began on this shard (`docs/decisions/0012-home-of-a-transaction.md`).
+//! Runs this shard's transaction coordinator, which is called a *home*
+//! (`docs/decisions/0012-home-of-a-transaction.md`). The home of a local transaction is on the
+//! shard where it began, and the home of an XA branch is on the registry shard.
 //!
-//! `packhorse_txn` makes the decisions. This module routes its inputs and effects between connections, homes and
-//! queues, which may all be on different shards.
+//! `packhorse_txn` makes the decisions. This module routes its inputs and effects between
+//! connections, homes and queues, which may all be on different shards.
 
 mod records;
 mod sessions;
@@ -19,7 +21,8 @@ use packhorse_txn::{
 };
 use sessions::ClientSessions;
 
-/// The name under which operators ask the home. No connection has this id.
+/// The sender address of operators' requests to the home. No real connection has this id, so the
+/// replies to operators can be told from those to clients.
 pub const OPERATORS: Control = Control {
     connection: ConnectionId(u64::MAX),
     number: 0,
@@ -33,11 +36,14 @@ pub struct Transactions {
     sessions: ClientSessions,
     /// The ticket of the home's latest record, until that is durable.
     unflushed: Option<Ticket>,
-    /// Work for homes on other shards, summed up until anything else is sent to them.
+    /// Operations of transactions whose home is on another shard. They are collected to save mail,
+    /// and are sent before any other input for such a home.
     remote_work: Vec<Work>,
-    /// Connections of this shard whose end the homes must learn of.
+    /// The connections of this shard that have used transactions. When one closes, the homes must
+    /// be told, so that they roll back its open work.
     involved: SortedSet<ConnectionId>,
-    /// Connections that hold deliveries until a branch is decided.
+    /// For each XA branch, the connections to notify of its outcome. They keep the deliveries that
+    /// they consumed in the branch until then.
     watchers: SortedMap<TxnId, Vec<(Control, TxnHandle)>>,
     /// Reused buffer for the home's effects.
     effects: Vec<Effect<TxnPart>>,
@@ -63,7 +69,7 @@ impl Transactions {
         &self.home
     }
 
-    /// Takes in a stored record about transactions.
+    /// Restores an XA branch, a remembered outcome or a client session from the store at startup.
     pub fn recover(&mut self, cx: &mut Context, queues: &mut QueueSet, recovered: Recovered) {
         let branch = match recovered {
             Recovered::Branch(branch) => {
@@ -104,29 +110,36 @@ impl Transactions {
             }
             _ => return,
         };
+
         self.submit(cx, queues, Input::Recovered(Box::new(branch)));
     }
 
-    /// Takes an input from this shard to the home that it concerns.
+    /// Passes an input from this shard to the home of its transaction, directly or by mail.
     pub fn submit(&mut self, cx: &mut Context, queues: &mut QueueSet, input: HomeInput) {
         if let Input::Declare { to, .. } | Input::Xa { to, .. } | Input::Recover { to, .. } = &input
         {
             self.involved.insert(to.control.connection);
         }
+
+        // Inputs that are already in the outbox must reach their homes first.
         self.run(cx, queues);
-        // A connection can have both local transactions here and branches at the registry.
-        if matches!(
+
+        // A connection can have local transactions here and XA branches on the registry, so both
+        // homes must learn that it is lost.
+        let is_loss = matches!(
             input,
             Input::ConnectionLost { .. } | Input::ControlLost { .. }
-        ) && cx.shard() != REGISTRY
-        {
+        );
+        if is_loss && cx.shard() != REGISTRY {
             self.mail_home(cx, REGISTRY, input.clone());
         }
+
         self.route(cx, queues, input);
         self.run(cx, queues);
     }
 
-    /// Begins a local transaction of the broker itself. That needs no turn, because its home is this shard.
+    /// Begins a local transaction for the broker's own use. Its home is on this shard, so the reply
+    /// is returned at once instead of being sent.
     pub fn begin_own(
         &mut self,
         cx: &mut Context,
@@ -135,29 +148,26 @@ impl Transactions {
         client: &str,
     ) -> packhorse_txn::Reply {
         self.run(cx, queues);
-        self.home.handle(
-            Input::Declare {
-                to,
-                client: client.into(),
-            },
-            &turn(cx),
-            &mut self.effects,
-        );
-        let answer = self
-            .effects
-            .extract_if(
-                ..,
-                |it| matches!(it, Effect::Reply { to: other, .. } if *other == to),
-            )
-            .next();
+
+        let declare = Input::Declare {
+            to,
+            client: client.into(),
+        };
+        self.home.handle(declare, &turn(cx), &mut self.effects);
+
+        // Take the reply out of the effects, so that it is not sent to a connection.
+        let is_own_reply = |effect: &mut Effect<TxnPart>| matches!(effect, Effect::Reply { to: recipient, .. } if *recipient == to);
+        let answer = self.effects.extract_if(.., is_own_reply).next();
         self.run_effects(cx, queues);
+
         let Some(Effect::Reply { reply, .. }) = answer else {
             unreachable!("a home answers a declare at once")
         };
         reply
     }
 
-    /// Sends everything that must precede a request which reaches its home without [`Transactions::submit`].
+    /// Sends all pending inputs and work to their homes. Call this before mailing a request of
+    /// `connection` without [`Transactions::submit`], so that the request does not overtake them.
     pub fn prepare_request(
         &mut self,
         cx: &mut Context,
@@ -176,6 +186,7 @@ impl Transactions {
         }
     }
 
+    /// Gives an input to this shard's home, or mails it to the shard whose home is responsible.
     fn route(&mut self, cx: &mut Context, queues: &mut QueueSet, input: HomeInput) {
         let home = match &input {
             Input::Discharge { txn, .. }
@@ -185,6 +196,7 @@ impl Transactions {
             Input::Xa { .. } | Input::Recover { .. } | Input::Operate { .. } => REGISTRY,
             _ => cx.shard(),
         };
+
         if home == cx.shard() {
             self.home.handle(input, &turn(cx), &mut self.effects);
             self.run_effects(cx, queues);
@@ -194,7 +206,8 @@ impl Transactions {
     }
 
     fn mail_home(&mut self, cx: &mut Context, home: ShardId, input: HomeInput) {
-        // A home must learn of work before a queue's reply to it, and before a request to end the transaction.
+        // Send the collected work first. The input may be a queue's reply about that work, or a
+        // request to end its transaction, and the home must know of the work by then.
         self.flush_remote_work(cx);
         cx.outbox
             .send(home, Body::Transactions(TransactionsMail::Home(input)));
@@ -205,7 +218,8 @@ impl Transactions {
         match mail {
             TransactionsMail::Home(input) => self.route(cx, queues, input),
             TransactionsMail::AfterHomeNodes(reply) => {
-                answer_after_home_nodes(cx, reply.0, reply.1)
+                let (queue_ids, answer) = *reply;
+                answer_after_home_nodes(cx, queue_ids, answer)
             }
             TransactionsMail::Session(input) => self.sessions.handle(cx, input),
             TransactionsMail::OthersClosed { but } => self.sessions.on_others_closed(cx, but),
@@ -222,7 +236,9 @@ impl Transactions {
         self.sessions.handle(cx, input);
     }
 
-    /// Sends [`TxnAnswer::Decided`] when a branch has an outcome. Call it before ending the work in the branch.
+    /// Arranges for `control` to get [`TxnAnswer::Decided`] when the XA branch `txn` commits or
+    /// rolls back. Call this before ending the work in the branch: a branch that can no longer be
+    /// watched is reported as rolled back.
     pub fn watch(&mut self, cx: &mut Context, txn: TxnId, control: Control, handle: TxnHandle) {
         if cx.shard() != home_of(cx, txn) {
             cx.outbox.send(
@@ -260,9 +276,11 @@ impl Transactions {
         }
     }
 
-    /// Registers work with its home. On success the caller must stage exactly this work in `queue`.
+    /// Tells the home of `txn` that the operations counted in `part` are about to be staged in
+    /// `queue`. On success the caller must stage exactly these operations.
     ///
-    /// A home on another shard refuses later, by [`TxnAnswer::Refused`].
+    /// If the home is on another shard, this always succeeds, and a refusal arrives later as
+    /// [`TxnAnswer::Refused`].
     #[inline]
     pub fn add_work(
         &mut self,
@@ -280,7 +298,9 @@ impl Transactions {
             part,
             sent: home_of(cx, txn) != cx.shard(),
         };
+
         if work.sent {
+            // Consecutive operations on the same queue share one mail.
             match self.remote_work.last_mut() {
                 Some(last) if (last.txn, last.control, last.queue) == (txn, control, queue) => {
                     last.part += part
@@ -293,6 +313,7 @@ impl Transactions {
         Ok(())
     }
 
+    /// The slow path of [`Transactions::add_work`], for work that the local home may refuse.
     #[cold]
     fn add_work_with_effects(
         &mut self,
@@ -306,6 +327,7 @@ impl Transactions {
             .effects
             .extract_if(.., |effect| matches!(effect, Effect::Refused { .. }))
             .next();
+
         self.run_effects(cx, queues);
         match refusal {
             Some(Effect::Refused { why, .. }) => Err(why),
@@ -342,8 +364,9 @@ impl Transactions {
         }
     }
 
-    fn run_effects(&mut self, cx: &mut Context, queues: &mut QueueSet) {
-        // Watchers come first, so that a peer's deliveries are settled before its decision is answered.
+    /// Tells the connections that watch a branch about its outcome.
+    #[inline]
+    fn notify_watchers(&mut self, cx: &mut Context) {
         for (txn, committed) in self.home.take_outcomes() {
             let by = if self.home.was_overruled(txn) {
                 DecidedBy::Broker
@@ -359,7 +382,17 @@ impl Transactions {
                 });
             }
         }
-        // A transaction's parts are applied before its reply.
+    }
+
+    /// Carries out the effects that the home has produced.
+    fn run_effects(&mut self, cx: &mut Context, queues: &mut QueueSet) {
+        // Notify the watchers first, so that a client's deliveries are settled before it gets the
+        // reply to its commit or rollback.
+        self.notify_watchers(cx);
+
+        // The reply to a commit waits for the queues that forward their messages to another node.
+        // The home emits a transaction's `Apply` effects before its `Reply`, so this list is
+        // complete when the reply comes up.
         let mut forwarding = Vec::new();
         for effect in self.effects.drain(..) {
             match effect {
@@ -468,18 +501,26 @@ impl Transactions {
     }
 }
 
-/// Answers once the home node of each of these queues has the messages that were committed to it here.
+/// Sends `answer` once each of `queues` has forwarded its committed messages to its home node in
+/// the cluster.
+///
+/// Each call handles the last queue in the list. The remaining queues and the answer then travel on
+/// as mail, whose handler calls this function again.
 #[cold]
 fn answer_after_home_nodes(cx: &mut Context, mut queues: Vec<QueueId>, answer: TxnAnswer) {
     let Some(&queue) = queues.last() else {
         return cx.outbox.answer_txn(answer);
     };
-    let is_local = queues.pop_if(|_| cx.owns(queue)).is_some();
-    let (shard, next) = (
-        cx.outbox.owner(queue),
-        TransactionsMail::AfterHomeNodes(Box::new((queues, answer))),
-    );
-    let next = Body::Transactions(next);
+
+    // Only the shard that owns the queue can wait for it. Any other shard passes the list on
+    // unchanged.
+    let is_local = cx.owns(queue);
+    if is_local {
+        queues.pop();
+    }
+
+    let shard = cx.outbox.owner(queue);
+    let next = Body::Transactions(TransactionsMail::AfterHomeNodes(Box::new((queues, answer))));
     if is_local {
         cx.remote_homes.hold(queue, Due::mail(shard, next))
     } else {
@@ -487,7 +528,8 @@ fn answer_after_home_nodes(cx: &mut Context, mut queues: Vec<QueueId>, answer: T
     }
 }
 
-/// Returns the shard that is the home of `txn`. An impossible id goes to this shard, which does not know it.
+/// Returns the shard that is the home of `txn`. If the id names a shard that does not exist, this
+/// shard is returned, whose home then treats the transaction as unknown.
 fn home_of(cx: &Context, txn: TxnId) -> ShardId {
     if txn.home.0 < cx.config.shards {
         txn.home

@@ -1,12 +1,15 @@
-//! Between the words of homes and those of the store: records out, and what a start recovers in.
+//! Converts transaction records between the types of `packhorse_txn` and those of the store, for
+//! writing and for recovery.
 
 use packhorse_model::QueueId;
 use packhorse_store as store;
 use packhorse_store::{Batch, Figures, Numbers, Op, TxnPart};
 use packhorse_txn::{Act, Audit, Decision, Heuristic, Record, RecoveredBranch};
 
-/// A record in the store's words. The bodies that it has go into the batch.
+/// Converts a transaction record into a store operation. The bodies of the record's messages are
+/// moved into `batch`.
 pub(super) fn operation(mut record: Record<TxnPart>, batch: &mut Batch) -> Op {
+    // Transient queues are not stored, so the record must not refer to them.
     if let Record::Commit { parts, .. }
     | Record::Prepare { parts, .. }
     | Record::Decide { parts, .. }
@@ -14,6 +17,7 @@ pub(super) fn operation(mut record: Record<TxnPart>, batch: &mut Batch) -> Op {
     {
         parts.retain(|(queue, _)| !queue.is_transient());
     }
+
     match record {
         Record::Commit {
             txn,
@@ -22,7 +26,9 @@ pub(super) fn operation(mut record: Record<TxnPart>, batch: &mut Batch) -> Op {
             xid,
             at_ms,
         } => {
-            parts.iter_mut().for_each(|(_, part)| part.hand_over(batch));
+            for (_, part) in &mut parts {
+                part.hand_over(batch);
+            }
             Op::Commit(Box::new(store::Commit {
                 txn,
                 parts,
@@ -42,14 +48,8 @@ pub(super) fn operation(mut record: Record<TxnPart>, batch: &mut Batch) -> Op {
         } => {
             let with_figures = |(queue, mut part): (QueueId, TxnPart)| {
                 part.hand_over(batch);
-                let Figures { adds, bytes, .. } = part.duplicates;
-                let found = figures.binary_search_by_key(&queue, |(queue, _)| *queue);
-                let all = found.map_or(Figures::default(), |at| figures[at].1);
-                let (adds, bytes) = (
-                    all.adds.saturating_sub(adds),
-                    all.bytes.saturating_sub(bytes),
-                );
-                (queue, part, Figures { adds, bytes, ..all })
+                let stored = stored_figures(&figures, queue, &part);
+                (queue, part, stored)
             };
             let parts = parts.into_iter().map(with_figures).collect();
             Op::Prepare(Box::new(store::Prepare {
@@ -66,15 +66,12 @@ pub(super) fn operation(mut record: Record<TxnPart>, batch: &mut Batch) -> Op {
             decision,
             parts,
             at_ms,
-        } => {
-            let (commit, numbers) = (decision == Decision::Commit, numbers(&parts));
-            Op::Decide(Box::new(store::Decide {
-                xid,
-                commit,
-                numbers,
-                at_ms,
-            }))
-        }
+        } => Op::Decide(Box::new(store::Decide {
+            xid,
+            commit: decision == Decision::Commit,
+            numbers: sequence_numbers(&parts),
+            at_ms,
+        })),
         Record::Heuristic {
             xid,
             outcome,
@@ -84,30 +81,43 @@ pub(super) fn operation(mut record: Record<TxnPart>, batch: &mut Batch) -> Op {
             reason,
             wall_ms,
             at_ms,
-        } => {
-            let (commit, numbers) = (decision == Decision::Commit, numbers(&parts));
-            Op::Heuristic(Box::new(store::Heuristic {
-                xid,
-                outcome,
-                commit,
-                numbers,
-                who,
-                reason,
-                wall_ms,
-                at_ms,
-            }))
-        }
+        } => Op::Heuristic(Box::new(store::Heuristic {
+            xid,
+            outcome,
+            commit: decision == Decision::Commit,
+            numbers: sequence_numbers(&parts),
+            who,
+            reason,
+            wall_ms,
+            at_ms,
+        })),
         Record::Forget { xid } => Op::Forget { xid },
     }
 }
 
-fn numbers(parts: &[(QueueId, TxnPart)]) -> Vec<(QueueId, Numbers)> {
+/// Returns the statistics to store for a prepared part: what the home has counted for `queue`,
+/// minus the messages that the queue has dropped as duplicates. `counted` is sorted by queue.
+fn stored_figures(counted: &[(QueueId, Figures)], queue: QueueId, part: &TxnPart) -> Figures {
+    let total = match counted.binary_search_by_key(&queue, |(id, _)| *id) {
+        Ok(index) => counted[index].1,
+        Err(_) => Figures::default(),
+    };
+    Figures {
+        adds: total.adds.saturating_sub(part.duplicates.adds),
+        bytes: total.bytes.saturating_sub(part.duplicates.bytes),
+        ..total
+    }
+}
+
+/// Returns the sequence numbers that each queue has assigned to the transaction's new messages.
+fn sequence_numbers(parts: &[(QueueId, TxnPart)]) -> Vec<(QueueId, Numbers)> {
     parts
         .iter()
         .filter_map(|(queue, part)| Some((*queue, part.numbers?)))
         .collect()
 }
 
+/// Converts an XA branch that the store has recovered into the form that its home takes.
 pub(super) fn recovered_branch(branch: store::RecoveredBranch) -> RecoveredBranch {
     let store::RecoveredBranch {
         txn,
@@ -120,6 +130,8 @@ pub(super) fn recovered_branch(branch: store::RecoveredBranch) -> RecoveredBranc
         volatile,
         decided,
     } = branch;
+
+    // Rebuild the audit entry of the operator's latest decision on the branch, if there is one.
     let audit = |act, who: String, reason: String, wall_ms| {
         Box::new(Audit {
             xid: xid.clone(),
@@ -146,7 +158,8 @@ pub(super) fn recovered_branch(branch: store::RecoveredBranch) -> RecoveredBranc
             };
             Some((outcome, audit(act, who, reason, wall_ms)))
         }
-        // Nothing but parts was decided; the last of them is told.
+        // No operator has decided the whole branch, but its work in single queues may have been
+        // rolled back by force. Report the last such rollback.
         None => lost.last().map(|lost| {
             let audit = audit(
                 Act::Force(lost.queue),
@@ -157,6 +170,7 @@ pub(super) fn recovered_branch(branch: store::RecoveredBranch) -> RecoveredBranc
             (Heuristic::PartRolledBack(lost.queue), audit)
         }),
     };
+
     RecoveredBranch {
         txn,
         xid,

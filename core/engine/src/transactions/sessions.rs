@@ -1,15 +1,18 @@
-//! The registry's table of client sessions, which tells a client the outcome of a commit whose reply was lost.
+//! The registry's table of client sessions, which tells a client the outcome of a commit whose
+//! reply was lost.
 
 use crate::context::Context;
 use crate::mail::{Body, HomeInput, LinksMail, REGISTRY, TransactionsMail, TxnAnswer};
 use packhorse_model::{BrokerId, SortedMap};
 use packhorse_txn::{ReplyTo, SessionEffect, SessionInput, Sessions, SessionsConfig, TxStatus};
 
-/// A query for an outcome. It is answered only after the session's other connections are closed.
+/// A client's query for the outcome of a commit. The answer waits until the session's other
+/// connections are closed, because the commit could still arrive on one of them.
 #[derive(Debug)]
 struct Query {
     /// Shards that have not yet closed those connections.
     pending_shards: u16,
+    /// The outcome, once the session table has reported it.
     status: Option<TxStatus>,
 }
 
@@ -39,6 +42,7 @@ impl ClientSessions {
                 Body::Transactions(TransactionsMail::Session(input)),
             );
         }
+
         let mut effects = Vec::new();
         self.table.handle(input, cx.broker_ms(), &mut effects);
         for effect in effects {
@@ -58,19 +62,18 @@ impl ClientSessions {
                         .send_to_all(|| Body::Links(LinksMail::CloseOthers { session, but }));
                 }
                 SessionEffect::Status { to, status } => {
-                    self.queries
-                        .entry(to)
-                        .or_insert(Query {
-                            pending_shards: 0,
-                            status: None,
-                        })
-                        .status = Some(status);
+                    let query = self.queries.entry(to).or_insert(Query {
+                        pending_shards: 0,
+                        status: None,
+                    });
+                    query.status = Some(status);
                     self.answer_if_complete(cx, to);
                 }
             }
         }
     }
 
+    /// Records that one more shard has closed the other connections of the session that asked.
     pub(super) fn on_others_closed(&mut self, cx: &mut Context, to: ReplyTo) {
         let Some(query) = self.queries.get_mut(&to) else {
             return;
