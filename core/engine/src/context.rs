@@ -1,4 +1,4 @@
-//! The services that every call down the module order borrows.
+//! The [`Context`]: the time, settings, storage and outbox that all modules of a shard share.
 
 mod advisories;
 mod cluster;
@@ -23,7 +23,7 @@ use packhorse_model::{Host, Now, QueueId, QueueKind, QueueName, Seed, ShardId};
 use std::hash::BuildHasher;
 use std::sync::Arc;
 
-/// The parts of a shard that every call borrows.
+/// The state and services that all modules of a shard share. Most functions take it as `cx`.
 pub struct Context {
     /// The time of the current turn.
     pub now: Now,
@@ -37,7 +37,7 @@ pub struct Context {
     pub members: Arc<Members>,
     /// The definitions that the cluster shares.
     pub catalog: Catalog,
-    /// Why this node refuses clients.
+    /// Why this node refuses clients, or `None` while it accepts them.
     pub closure: Option<Closure>,
     /// Whether this broker has ever had a session with another.
     pub has_peers: bool,
@@ -47,7 +47,7 @@ pub struct Context {
     pub tallies: Tallies,
     /// Identifies this run to other brokers. It is the same on all shards.
     pub incarnation: u64,
-    /// The key of [`Context::random`], and how often that was called.
+    /// The secret seed of [`Context::random`], and the number of values that it has generated.
     pub entropy: (Seed, u64),
     /// See [`crate::options::Options::javax_exceptions`].
     pub javax_exceptions: bool,
@@ -89,14 +89,15 @@ impl Context {
 
     /// Returns a number that cannot be predicted without the node's seed.
     pub fn random(&mut self) -> u64 {
-        self.entropy.1 += 1;
-        self.entropy
-            .0
-            .hash_one((self.incarnation, self.shard(), self.entropy.1))
+        let (seed, generated) = &mut self.entropy;
+        *generated += 1;
+        seed.hash_one((self.incarnation, self.outbox.shard(), *generated))
     }
 
-    /// Returns whether `name` is temporary, and `user` needs no permission for it. Such a name cannot be guessed, so
-    /// whoever was told it may reply there.
+    /// Returns whether `name` is a temporary destination that `user` may use without a permission.
+    ///
+    /// Temporary names cannot be guessed, so knowing one is enough to send replies to it. This
+    /// holds for every role except viewers.
     pub fn may_use_temporary(&self, user: &Principal, name: &QueueName) -> bool {
         name.is_temporary()
             && self
@@ -105,21 +106,26 @@ impl Context {
                 .is_some_and(|role| role != Role::Viewer)
     }
 
-    /// Returns whether `user` must not learn if a destination exists: it has no right on the name, and that is in a virtual
-    /// host other than `/`, or the user has no right in `/` either.
+    /// Returns whether the broker must conceal from `user` whether the destination `name` exists.
+    ///
+    /// This applies to a user who has no right on the name. The exception is the default virtual
+    /// host `/`, whose names are not concealed from users who have access to that host.
     pub fn hides(&self, user: &Principal, name: &str) -> bool {
         let is_in_root = Host::of(name).is_default();
         self.access.rights(user, name).is_empty()
             && (!is_in_root || self.access.authorize_host(user, "").is_err())
     }
 
-    /// Returns whether other nodes must know of a queue, because it gets the topic messages that are published there.
+    /// Returns whether the other nodes of the cluster must be told about `queue`. This holds for
+    /// subscriptions and the queues of virtual topics, which receive messages published on any
+    /// node.
     pub fn must_propagate(&self, queue: QueueId) -> bool {
         self.network.cluster.is_some()
             && (queue.has_virtual_topic() || queue.kind() == QueueKind::Subscription)
     }
 
-    /// Like [`Context::when_durable`], but also waits until the connected nodes have stored the subscription.
+    /// Like [`Context::when_durable`], but also waits until the connected nodes have stored the
+    /// subscription.
     pub fn when_propagated(&mut self, queue: QueueId, link: Option<LinkRef>, due: Due) {
         self.outbox.send(
             REGISTRY,
@@ -136,7 +142,7 @@ impl Context {
         self.when_durable(Due::mail(to, body));
     }
 
-    /// Shorthand for `Storage::when_durable`.
+    /// Sends `due` once everything that this shard has written so far is durable.
     pub fn when_durable(&mut self, due: Due) {
         self.storage.when_durable(due, &mut self.outbox);
     }

@@ -1,4 +1,5 @@
-//! Reports what happens to messages, while a client wants advisories about that.
+//! Creates the advisories about messages that expire, are dead-lettered or have no consumer. An
+//! *advisory* is an event that ActiveMQ clients receive on an `ActiveMQ.Advisory.*` topic.
 
 use super::Context;
 use crate::mail::{Advisory, AdvisoryKind, AgentMail, REGISTRY};
@@ -10,20 +11,22 @@ use packhorse_queue::Queue;
 /// Maximum advisories for the messages that one dispatch has discarded.
 const MAX_DISCARDS: u64 = 1024;
 
+/// Returns an advisory about the entry `sequence` of `queue`, without the message itself.
 fn about(kind: AdvisoryKind, queue: &Queue, sequence: Sequence) -> Advisory {
-    let (name, id) = (queue.name().as_str(), queue.id());
-    let topic = name
-        .rsplit_once("::")
-        .filter(|_| id.kind() == QueueKind::Subscription);
-    let (destination, is_topic) = (
-        topic.map_or(name, |(topic, _)| topic).into(),
-        id.kind() != QueueKind::Queue,
-    );
+    let name = queue.name().as_str();
+    let id = queue.id();
+
+    // The queue of a subscription is named `TOPIC::SUFFIX`, and clients know only the topic.
+    let destination = match name.rsplit_once("::") {
+        Some((topic, _)) if id.kind() == QueueKind::Subscription => topic,
+        _ => name,
+    };
+
     Advisory {
         kind,
         key: (id.0, sequence),
-        destination,
-        is_topic,
+        destination: destination.into(),
+        is_topic: id.kind() != QueueKind::Queue,
         ..Advisory::default()
     }
 }
@@ -31,13 +34,13 @@ fn about(kind: AdvisoryKind, queue: &Queue, sequence: Sequence) -> Advisory {
 impl Context {
     /// Sends an advisory to the agent, which distributes it.
     pub fn advise(&mut self, advisory: Advisory) {
-        self.outbox.send(
-            REGISTRY,
-            AgentMail::Events(self.advisories.period, vec![advisory], false).into(),
-        );
+        let is_snapshot = false;
+        let events = AgentMail::Events(self.advisories.period, vec![advisory], is_snapshot);
+        self.outbox.send(REGISTRY, events.into());
     }
 
-    /// Reports a message that has moved to the entry `to`. `content` is `None` if it is not in memory.
+    /// Sends an advisory about a message that has moved to the entry `to` of a dead-letter or
+    /// expiry queue. `content` is `None` if the message is not in memory.
     #[cold]
     pub(crate) fn advise_relocation(
         &mut self,
@@ -51,14 +54,22 @@ impl Context {
             key: (to.queue.0, to.sequence),
             ..about(kind, from, 0)
         };
-        let fields =
-            content.map(|it| Bytes::copy_from_slice(&it[..fields_length(it).unwrap_or(it.len())]));
+
+        // The advisory carries the message's headers and properties, but not its body.
+        let fields = content.map(|content| {
+            let length = fields_length(content).unwrap_or(content.len());
+            Bytes::copy_from_slice(&content[..length])
+        });
+        if !self.advisories.includes(kind) {
+            return;
+        }
+
         match fields {
-            _ if !self.advisories.includes(kind) => {}
             Some(fields) => self.advise(Advisory {
                 message: Some((head, fields)),
                 ..advisory
             }),
+            // The agent reads the message from its new queue, once the move is durable.
             None => self.send_when_durable(
                 REGISTRY,
                 AgentMail::Unread(advisory, to.queue, to.sequence).into(),
@@ -66,16 +77,20 @@ impl Context {
         }
     }
 
+    /// Sends an advisory for each of `count` expired messages that `queue` has discarded.
     #[cold]
     pub(crate) fn advise_discarded(&mut self, queue: &Queue, count: u64) {
-        (0..count.min(MAX_DISCARDS))
-            .for_each(|_| self.advise(about(AdvisoryKind::Expired, queue, 0)));
+        for _ in 0..count.min(MAX_DISCARDS) {
+            self.advise(about(AdvisoryKind::Expired, queue, 0));
+        }
     }
 
-    /// As in ActiveMQ Classic, a persistent message is not reported.
+    /// Sends an advisory if a new message finds no consumer on `queue`. As in ActiveMQ Classic,
+    /// only non-persistent messages are reported.
     #[cold]
     pub(crate) fn advise_no_consumer(&mut self, queue: &Queue, head: Head, content: Option<&[u8]>) {
-        if !head.persistent() && queue.consumer_demand().0 == 0 {
+        let (consumers, _) = queue.consumer_demand();
+        if !head.persistent() && consumers == 0 {
             let message = content.map(|content| (head, Bytes::copy_from_slice(content)));
             self.advise(Advisory {
                 message,

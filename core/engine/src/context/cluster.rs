@@ -1,4 +1,5 @@
-//! What a service of the cluster can ask for: calls to other nodes, changes of the catalog, timers and alarms.
+//! What a service of the cluster can ask for: calls to other nodes, changes of the catalog, timers
+//! and alarms.
 
 use super::Context;
 use crate::error::{Error, ErrorKind};
@@ -7,8 +8,11 @@ use packhorse_catalog::{Change, Kind, time_ms};
 use packhorse_model::BrokerId;
 
 impl Context {
-    /// Sends a request to a service of any node, by way of a third one if necessary. It waits for no flush. The calls
-    /// of one shard over one path keep their order.
+    /// Sends a request to `service` on the node `to`, relayed by a third node if necessary. The
+    /// response carries `token`.
+    ///
+    /// The request does not wait for this shard's writes to be durable. Requests from one shard
+    /// arrive in order as long as the path to the node stays the same.
     pub fn call(
         &mut self,
         to: BrokerId,
@@ -21,6 +25,7 @@ impl Context {
             payload.len() <= MAX_CALL_BYTES,
             "a service limits its requests"
         );
+
         let call = Call {
             to,
             service,
@@ -48,22 +53,28 @@ impl Context {
             .post(ClusterMail::Timer(service, token, at_ms).into());
     }
 
-    /// Raises or clears an alarm of the node.
+    /// Raises the node's alarm `code` with this text, or clears it if `text` is `None`.
     pub fn set_alarm(&mut self, code: &'static str, text: Option<String>) {
         self.outbox
             .send(REGISTRY, ClusterMail::Alarm(code, text).into());
     }
 
-    /// Returns whether definitions must be recorded. A former node continues that, in case it joins again.
+    /// Returns whether changes of definitions must be recorded in the catalog. A broker that has
+    /// left its cluster keeps recording them, in case it joins again.
     pub fn has_catalog(&self) -> bool {
         self.network.cluster.is_some() || self.catalog.is_stored()
     }
 
-    /// Registry only: records a change that the caller puts in force itself. `None` leaves a tombstone.
+    /// Records a changed definition in the catalog, or its deletion if `value` is `None`. The
+    /// caller must apply the change to this node itself. Must be called on the registry shard.
     pub fn define(&mut self, kind: Kind, name: &str, value: Option<Vec<u8>>, change: Change) {
         assert_eq!(self.shard(), REGISTRY, "only the registry has the catalog");
         let wall_ms = self.wall_ms();
-        // The cluster may require a login, so the guests of a node that has not caught up must displace nothing.
+
+        // A node that has not caught up with its cluster may admit clients without a login only
+        // because it does not know the cluster's users yet. Such a client must not overwrite the
+        // cluster's definitions. So its change is recorded as implicit, which loses against an
+        // explicit change from another node.
         let is_unverified = self.access.is_open()
             && self.network.cluster.is_some()
             && !self.network.shares_database
@@ -78,6 +89,7 @@ impl Context {
         } else {
             change
         };
+
         let definition = self
             .catalog
             .draft(wall_ms, kind, name, value.map(Into::into), change);
@@ -85,24 +97,28 @@ impl Context {
             .merge(self.storage.batch(), wall_ms, definition, None);
     }
 
-    /// Sends `due` from the registry, once the catalog is durable and in force here and on every reachable node.
+    /// Sends `due` once the current catalog is durable and applied, both on this node and on every
+    /// reachable one.
     pub fn when_replicated(&mut self, due: Due) {
         self.outbox
             .send(REGISTRY, ClusterMail::WhenReplicated(due).into());
     }
 
-    /// Sends `due` when this shard's changes of definitions are durable, and in a cluster also replicated.
+    /// Sends `due` when this shard's changes of definitions are durable, and in a cluster also
+    /// replicated.
     pub fn when_defined(&mut self, due: Due) {
-        // By way of this shard, it follows what the shard tells the registry once those changes are durable.
-        let is_shared = self.network.cluster.is_some();
-        self.when_durable(if is_shared {
-            Due::mail(self.shard(), ClusterMail::WhenReplicated(due).into())
-        } else {
-            due
-        });
+        if self.network.cluster.is_none() {
+            return self.when_durable(due);
+        }
+
+        // Once its changes are durable, this shard reports them to the registry. The request to
+        // wait for replication is first mailed to this shard, so that it reaches the registry after
+        // those reports.
+        self.send_when_durable(self.shard(), ClusterMail::WhenReplicated(due).into());
     }
 
-    /// Returns the name of another node whose state this one does not know, if there is any.
+    /// Returns the name of a node that is unreachable or is still exchanging definitions with this
+    /// one, if there is any.
     pub fn unreachable_node(&self) -> Option<&str> {
         let member = self
             .members
@@ -112,7 +128,8 @@ impl Context {
         Some(&member.name)
     }
 
-    /// Makes the error for a missing definition retryable if a node that cannot be asked may have the definition.
+    /// Returns the error for a definition that this node does not have. If another node may have
+    /// the definition, the error tells the client to retry instead of reporting "not found".
     pub fn not_found(&self, text: String) -> Error {
         let cause = match self.unreachable_node() {
             Some(node) => format!("node \"{node}\" is unreachable and may have it"),

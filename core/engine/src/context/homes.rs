@@ -1,4 +1,8 @@
-//! The replies that are to wait until a queue's home node has their messages, on their way to the lanes.
+//! Holds back replies to producers until their messages have reached the queue's *home node*, the
+//! node of the cluster that controls the queue's deliveries.
+//!
+//! This module only collects the replies. The lanes, which forward the messages, take them from
+//! here and send them.
 
 use crate::mail::{Due, LinkRef};
 use packhorse_model::{QueueId, SortedSet};
@@ -7,6 +11,7 @@ use packhorse_model::{QueueId, SortedSet};
 pub struct RemoteHomes {
     /// The queues of all shards whose home is another node, or is not chosen yet.
     queues: SortedSet<QueueId>,
+    /// The replies that the lanes have not taken yet, each with the queue that it waits for.
     replies: Vec<(QueueId, Due)>,
 }
 
@@ -17,35 +22,36 @@ impl RemoteHomes {
     }
 
     pub fn set(&mut self, queue: QueueId, is_remote: bool) {
-        _ = if is_remote {
-            self.queues.insert(queue)
+        if is_remote {
+            self.queues.insert(queue);
         } else {
-            self.queues.remove(&queue)
-        };
+            self.queues.remove(&queue);
+        }
     }
 
-    /// Holds a reply behind the present messages of a queue of this shard.
+    /// Holds `reply` back until the messages now in `queue` have reached its home node. This shard
+    /// must own the queue.
     pub(crate) fn hold(&mut self, queue: QueueId, reply: Due) {
         self.replies.push((queue, reply));
     }
 
     /// Holds a confirm. Consecutive tags of one link share a reply.
     pub(crate) fn confirm(&mut self, queue: QueueId, from: LinkRef, tag: u64) {
-        match self.replies.last_mut() {
-            Some((id, Due::Confirm { link, last, .. }))
-                if (*id, *link, last.checked_add(1)) == (queue, from, Some(tag)) =>
-            {
-                *last = tag
-            }
-            _ => self.hold(
-                queue,
-                Due::Confirm {
-                    link: from,
-                    first: tag,
-                    last: tag,
-                },
-            ),
+        if let Some((last_queue, Due::Confirm { link, last, .. })) = self.replies.last_mut()
+            && *last_queue == queue
+            && *link == from
+            && last.checked_add(1) == Some(tag)
+        {
+            *last = tag;
+            return;
         }
+
+        let confirm = Due::Confirm {
+            link: from,
+            first: tag,
+            last: tag,
+        };
+        self.hold(queue, confirm);
     }
 
     #[inline]

@@ -1,6 +1,8 @@
-//! Rate-limited log lines for things that can happen to every message, and the counts of discarded messages.
+//! Rate-limited log lines for things that can happen to every message, and the counts of discarded
+//! messages.
 //!
-//! The first occurrence per queue is logged at once. Further ones are counted and logged once per interval.
+//! The first occurrence per queue is logged at once. Further ones are counted and logged once per
+//! interval.
 
 use super::Context;
 use crate::io::Level;
@@ -13,6 +15,7 @@ const INTERVAL_US: u64 = 10_000_000;
 /// Maximum counters that name a queue. Further queues share one counter per kind of notice.
 const MAX_NAMED: usize = 100;
 
+/// An event that is logged with a rate limit.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) enum Notice {
     DeadLettered(Reason),
@@ -26,14 +29,14 @@ pub(crate) enum Notice {
     Blocked,
     /// A full queue stored a message from a producer without credit.
     Overflowed,
-    /// The overflow allowance is used up.
+    /// A connection is no longer read, because its queue has used up the overflow allowance.
     Paused,
     Discarded(DiscardReason),
 }
 
 impl Notice {
-    /// Returns whether it is part of normal operation. Such notices get only half of the named counters, so that they
-    /// cannot hide the others.
+    /// Returns whether the notice is part of normal operation. Routine notices may use only half of
+    /// the [`MAX_NAMED`] counters, so that warnings can still name their queues.
     fn is_routine(self) -> bool {
         use DiscardReason::{Expired, SubscriberLeft, Superseded, TemporaryEnded, Unrouted};
         matches!(
@@ -57,7 +60,8 @@ pub struct Notices {
     /// When the current interval ends, in monotonic microseconds.
     interval_end_us: u64,
     has_unlogged: bool,
-    /// The totals belong to the shard, so they outlive their queues.
+    /// The discarded messages by reason. They are counted per shard, so that the totals do not fall
+    /// when a queue is deleted.
     discards: Discards,
 }
 
@@ -71,6 +75,8 @@ impl Context {
         self.record_notices(queue, notice, 1, &detail);
     }
 
+    /// Records `count` occurrences of a notice. The first ones are logged at once, and later ones
+    /// are counted until the interval ends.
     fn record_notices(
         &mut self,
         queue: Option<&QueueName>,
@@ -82,6 +88,8 @@ impl Context {
         if self.notices.counters.is_empty() {
             self.notices.interval_end_us = self.now.mono_us + INTERVAL_US;
         }
+
+        // When there are too many counters, further queues share one that has no queue name.
         let mut key = (queue.cloned(), notice);
         let max_named = if notice.is_routine() {
             MAX_NAMED / 2
@@ -91,6 +99,7 @@ impl Context {
         if self.notices.counters.len() >= max_named && !self.notices.counters.contains_key(&key) {
             key.0 = None;
         }
+
         if let Some(counter) = self.notices.counters.get_mut(&key) {
             counter.count += count;
             self.notices.has_unlogged = true;
@@ -109,11 +118,12 @@ impl Context {
         }
     }
 
-    /// Returns this shard's totals since the start of the process.
+    /// Returns how many messages this shard has discarded since the process started, by reason.
     pub fn discards(&self) -> &Discards {
         &self.notices.discards
     }
 
+    /// Counts and logs messages that `queue` has discarded. `why` explains the reason in the log.
     pub(crate) fn record_discards(
         &mut self,
         queue: &Queue,
@@ -121,21 +131,26 @@ impl Context {
         count: u64,
         why: &str,
     ) {
-        if count > 0 {
-            if reason == DiscardReason::Expired && self.advisories.includes(AdvisoryKind::Expired) {
-                self.advise_discarded(queue, count);
-            }
-            self.notices.discards.add(reason, count);
-            self.record_notices(
-                Some(queue.name()),
-                Notice::Discarded(reason),
-                count,
-                &|| explain(reason, why),
-            );
+        if count == 0 {
+            return;
         }
+
+        if reason == DiscardReason::Expired && self.advisories.includes(AdvisoryKind::Expired) {
+            self.advise_discarded(queue, count);
+        }
+
+        self.notices.discards.add(reason, count);
+        let detail = || explain(reason, why);
+        self.record_notices(
+            Some(queue.name()),
+            Notice::Discarded(reason),
+            count,
+            &detail,
+        );
     }
 
-    /// Counts a message that has no queue to go to. `name` is that of an exchange, or of the queue that it has left.
+    /// Counts and logs a message that is discarded because no queue takes it. `name` is the
+    /// exchange that could not route the message, or the queue that it came from.
     #[cold]
     pub fn record_unrouted(&mut self, name: &str, why: &str) {
         self.notices.discards.add(DiscardReason::Unrouted, 1);
@@ -154,12 +169,14 @@ impl Context {
     /// Reports the messages of a queue that is being deleted.
     pub(crate) fn report_deletion(&mut self, queue: &mut Queue, reason: DiscardReason, why: &str) {
         self.report_discards(queue);
+
         let stats = queue.stats();
         let count = stats.depth + stats.staged - queue.rolling_back();
         if queue.id().is_transient() {
             self.record_discards(queue, reason, count, why);
         } else if count > 0 {
-            // This happens once per stored queue, so the rate limit must not hide its name.
+            // Bypass the rate limit, which could omit the queue's name. A stored queue is deleted
+            // only once, and the operator must see which one lost messages.
             self.notices.discards.add(reason, count);
             log(
                 &mut self.outbox,
@@ -197,6 +214,7 @@ impl Context {
                 &counter.detail,
             );
         }
+
         self.notices.interval_end_us = self.now.mono_us + INTERVAL_US;
         self.notices.has_unlogged = false;
     }
@@ -219,26 +237,21 @@ fn log(outbox: &mut Outbox, queue: Option<&QueueName>, notice: Notice, count: &s
         Notice::Discarded(DiscardReason::TemporaryEnded) => {
             (Level::Info, "undelivered messages were dropped")
         }
-        Notice::Discarded(_) => (
-            if notice.is_routine() {
-                Level::Info
-            } else {
-                Level::Warn
-            },
-            "messages were discarded",
-        ),
+        Notice::Discarded(_) if notice.is_routine() => (Level::Info, "messages were discarded"),
+        Notice::Discarded(_) => (Level::Warn, "messages were discarded"),
         Notice::Overflowed => (Level::Warn, "a message was stored above the limits"),
         Notice::Paused => (Level::Warn, "a connection was paused"),
         Notice::Blocked => (Level::Warn, "a producer was blocked"),
     };
+
     let is_topic = matches!(
         notice,
         Notice::Discarded(DiscardReason::Unrouted | DiscardReason::RemoteUnsubscribed)
     );
     let kind = if is_topic { "topic" } else { "queue" };
-    let place = queue.map_or_else(
-        || format!("other {kind}s"),
-        |name| format!("{kind} \"{name}\""),
-    );
+    let place = match queue {
+        Some(name) => format!("{kind} \"{name}\""),
+        None => format!("other {kind}s"),
+    };
     outbox.log(level, None, format!("{place}: {what} ({count}): {detail}"));
 }

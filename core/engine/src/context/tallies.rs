@@ -1,16 +1,23 @@
-//! Holds back the confirm of a routed message until each target that delays it has answered.
+//! Combines the answers of several queues into one answer for the producer.
+//!
+//! A message can be routed to several queues, each of which may delay its confirm. A *tally* counts
+//! the answers that are still missing. After the last one, the producer gets a confirm or the first
+//! error.
 
 use crate::error::Error;
 use crate::mail::{Answer, LinkRef, ProducerSignal};
 use packhorse_model::SortedMap;
 
-/// The tag of the answers that a producer's credit waits for. No front end uses it.
+/// The tag with which a producer asks its target queues for capacity before it gets new credit. No
+/// front end gives this tag to a message.
 pub const CREDIT_TAG: u64 = u64::MAX - 1;
 
 /// The answers to one message so far.
 #[derive(Debug, Default)]
 struct Tally {
+    /// The number of answers that have not arrived.
     missing: usize,
+    /// The first rejection, if any queue has rejected the message.
     error: Option<Box<Error>>,
 }
 
@@ -24,7 +31,7 @@ impl Tallies {
         self.0.len()
     }
 
-    /// Makes the message with this tag wait for so many more answers.
+    /// Adds `answers` to the number of answers that the message with this tag waits for.
     pub fn expect(&mut self, link: LinkRef, tag: u64, answers: usize) {
         self.0.entry((link, tag)).or_default().missing += answers;
     }
@@ -50,7 +57,8 @@ impl Tallies {
         }
     }
 
-    /// Returns what the link is to be told.
+    /// Counts a queue's answer, which may cover several tags. Returns the final answers for the
+    /// messages that wait for no other queue.
     pub fn combine(&mut self, link: LinkRef, answer: Answer) -> Vec<Answer> {
         match answer {
             Answer::Confirmed { first, last } => (first..=last)
@@ -75,6 +83,8 @@ impl Tallies {
 
         let earlier = self.0.remove(&(link, tag)).and_then(|tally| tally.error);
         if tag == CREDIT_TAG {
+            // All targets have answered the request for capacity, so the producer checks its credit
+            // again.
             return Some(Answer::Producer(ProducerSignal::StoreChanged));
         }
         Some(match earlier.or(error) {
