@@ -103,8 +103,9 @@ pub struct QueueSet {
     /// The queues that belong to one connection of AMQP 0-9-1 or STOMP.
     exclusive: packhorse_model::SortedSet<QueueId>,
     reserved_ids: ReservedIds,
-    /// The open links that failed to create a temporary destination. Closing one must not delete
-    /// another link's destination of the same name.
+    /// The open links that failed to create a temporary destination. A link deletes its destination
+    /// by name when it closes. These links must not, because the name may belong to another link's
+    /// destination.
     refused_creators: packhorse_model::SortedSet<LinkRef>,
     memory: Memory,
     meters: Meters,
@@ -183,7 +184,7 @@ impl QueueSet {
         &self.driver.rounds
     }
 
-    /// As [`QueueSet::rounds`], for mail that must wait for them.
+    /// Borrows [`QueueSet::rounds`] mutably, to order other work relative to those copies.
     pub fn rounds_mut(&mut self) -> &mut Rounds {
         &mut self.driver.rounds
     }
@@ -272,7 +273,8 @@ impl QueueSet {
         &self.retired
     }
 
-    /// Returns `None` unless consumers are working steadily on a backlog.
+    /// Returns the recent enqueue and acknowledgement rates of a queue, or `None` unless its
+    /// consumers are working steadily on a backlog.
     pub fn rates(&self, queue: &Queue, now_us: u64) -> Option<Rates> {
         self.meters
             .rates(self.driver.slots.find(queue.id())?, queue, now_us)
@@ -290,12 +292,13 @@ impl QueueSet {
         self.backpressure.blocked(&self.driver.slots)
     }
 
-    /// Counts the producers that wait for a queue. A topic's producers wait for its fullest
-    /// subscriptions.
+    /// Counts the producers that are blocked because a queue is full. For a subscription, this
+    /// includes the blocked producers of each topic whose limits it fills.
     pub fn count_blocked(&self, id: QueueId) -> u64 {
         let Some(slot) = self.driver.slots.find(id) else {
             return 0;
         };
+
         let slots = &self.driver.slots;
         let mut blocked = self.backpressure.blocked_links(slot).len() as u64;
         for source in self.topics.sources_feeding(id) {
@@ -317,7 +320,8 @@ impl QueueSet {
         Some(self.watches.demand(slot, &self.driver.slots[slot]))
     }
 
-    /// Sets whether the lanes follow a queue's changes, and whether drains wait for them.
+    /// Sets whether a queue is reported to the lanes (the transfers to other brokers) after each
+    /// dispatch, and whether its consumers' drain requests wait for messages from other brokers.
     pub fn watch(&mut self, id: QueueId, is_watched: bool, holds_drains: bool) {
         if let Some(slot) = self.driver.slots.find(id) {
             self.watches.set(slot, is_watched, holds_drains);
@@ -341,7 +345,8 @@ impl QueueSet {
         self.driver.change(cx, id, act)
     }
 
-    /// As [`QueueSet::lend`], for matching messages with a peer's demand.
+    /// As [`QueueSet::lend`], but `act` can also read the fields of messages, for example to
+    /// evaluate the selectors of another broker's consumers.
     pub fn lend_with_contents<R>(
         &mut self,
         cx: &mut Context,
@@ -483,8 +488,10 @@ impl QueueSet {
         }
     }
 
-    /// Deletes a queue at once, because nothing may follow its last record. The name is free when
-    /// that is durable. Its messages are discarded for `reason`.
+    /// Deletes a queue, and discards its messages for `reason`.
+    ///
+    /// The queue leaves memory at once, because it must write nothing after its deletion record.
+    /// Its name becomes free when that record is durable.
     pub fn delete(&mut self, cx: &mut Context, id: QueueId, reason: DiscardReason) {
         self.delete_explained(cx, id, reason, reason.description());
     }
@@ -543,7 +550,7 @@ impl QueueSet {
         }
     }
 
-    /// Handles a probe that has found no producer.
+    /// Continues the automatic deletion of a queue, after no shard has found a producer for it.
     fn delete_if_unused(&mut self, cx: &mut Context, id: QueueId) {
         let Some(queue) = self.get(id) else {
             return;
@@ -552,6 +559,7 @@ impl QueueSet {
             return;
         }
         if cx.network.cluster.is_some() {
+            // The queue may be in use on another node, so the registry decides.
             return cx.outbox.send(REGISTRY, DefinitionsMail::Idle(id).into());
         }
 
@@ -562,7 +570,8 @@ impl QueueSet {
         self.delete(cx, id, DiscardReason::QueueDeleted);
     }
 
-    /// Returns whether only a producer could keep a queue from its automatic deletion.
+    /// Returns whether a queue is due for automatic deletion, provided that it has no producer.
+    /// Queues do not know their producers, so the caller must check that.
     pub fn is_idle(&self, id: QueueId) -> bool {
         let Some(slot) = self.driver.slots.find(id) else {
             return false;
@@ -582,6 +591,7 @@ impl QueueSet {
         has_subscriptions || self.has_record_in_flight(queue.id())
     }
 
+    /// Creates a temporary destination, and tells the link that asked for it the result.
     fn create_temporary(&mut self, cx: &mut Context, topology: &mut Topology, new: NewTemporary) {
         let NewTemporary {
             name,
@@ -593,6 +603,8 @@ impl QueueSet {
             self.complete_temporary_deletion(cx, predecessor);
         }
 
+        // An alias is a name that the client chose. It contains a connection id, which is reserved
+        // for the user so that no other user can take the name over.
         let reserved = match &alias {
             Some(alias)
                 if topology
@@ -608,8 +620,8 @@ impl QueueSet {
             _ => Ok(None),
         };
 
-        // The client must not give the name away before the reservation is durable, unless the disk
-        // is full.
+        // The answer waits until a new reservation is durable, so that the name is protected before
+        // the client passes it on. On a full disk, the answer does not wait.
         let mut awaits_store = false;
         if let Ok(Some(reservation)) = &reserved {
             reservation.store(&mut cx.storage);
@@ -637,8 +649,8 @@ impl QueueSet {
         }
     }
 
-    /// Reserves the connection id of a destination on another node, unless another user has that id
-    /// here.
+    /// Reserves for `user` the connection id in the alias of a temporary destination on another
+    /// node. Does nothing if the id is already reserved on this node.
     pub fn reserve_alias(
         &mut self,
         cx: &mut Context,
@@ -650,7 +662,7 @@ impl QueueSet {
         }
     }
 
-    /// Takes in a stored reservation of a duplicate id.
+    /// Restores a user's reservation of a connection id from the store.
     pub fn recover_reserved_id(&mut self, meta: &packhorse_store::Meta) {
         self.reserved_ids.recover(meta);
     }
@@ -689,6 +701,7 @@ impl QueueSet {
             QueuesMail::Round(mail) => self.copier().on_mail(cx, mail),
             QueuesMail::Create(queue) => self.create(cx, topology, queue),
             QueuesMail::CreateTemporary(new) => self.create_temporary(cx, topology, new),
+            // This link did not create the destination, so it must not delete it.
             QueuesMail::DeleteTemporary(_, Some(creator))
                 if self.refused_creators.remove(&creator) => {}
             QueuesMail::DeleteTemporary(name, _) => {
@@ -921,7 +934,8 @@ impl QueueSet {
             has_more |= self.publisher().serve_producers(cx, slot);
         }
         if belongs_to_topics {
-            // A fan-out may have given bodies to queues that follow in this round.
+            // The fan-out may have copied non-persistent bodies for subscriptions that are
+            // dispatched next. Those bodies are readable only once their buffer is sealed.
             cx.storage.seal_volatile();
         }
 
@@ -953,7 +967,8 @@ impl QueueSet {
         self.driver.slots.has_ready()
     }
 
-    /// Mails the turn's offers, votes and reports. The batch must be submitted next.
+    /// Mails what this turn has collected for other shards: copies of messages, the answers to
+    /// their copies, and occupancy reports. The caller must submit the batch next.
     pub fn send_to_shards(&mut self, cx: &mut Context) {
         if cx.config.shards > 1 {
             self.driver.rounds.send_offers(cx);
@@ -1028,12 +1043,15 @@ impl QueueSet {
 
     /// Brings the body cache back within its budget.
     pub fn evict_bodies(&mut self, cx: &mut Context) {
+        // First free the buffers that the queues have mostly consumed. This writes nothing.
         cx.storage.release_unclaimed(|level, key, buffer, copy| {
-            self.driver.slots.find(key.queue).is_none_or(|slot| {
-                self.driver.slots[slot].vacate(level, key.sequence, buffer, copy)
-            })
+            let Some(slot) = self.driver.slots.find(key.queue) else {
+                return true;
+            };
+            self.driver.slots[slot].vacate(level, key.sequence, buffer, copy)
         });
 
+        // If that is not enough, evict live bodies, and spill non-persistent ones to the store.
         cx.storage.evict(|level, key, buffer, batch| {
             let slot = self.driver.slots.find(key.queue)?;
             let spilled = self.driver.slots[slot].spill(level, key.sequence, buffer)?;
@@ -1075,7 +1093,8 @@ impl QueueSet {
             });
     }
 
-    /// Calls [`Queue::excuse_rollbacks`] on every queue.
+    /// Stops counting rollbacks as failed delivery attempts in all queues, because the broker is
+    /// about to end all open transactions itself.
     pub fn excuse_rollbacks(&mut self) {
         for slot in self.driver.slots.occupied() {
             self.driver.slots[slot].excuse_rollbacks();
@@ -1147,7 +1166,8 @@ impl QueueSet {
         }
     }
 
-    /// Ends a temporary destination's wait for its dead letters, because its name is needed.
+    /// Carries out the postponed deletion of a temporary destination, either because its dead
+    /// letters have left or because its name is needed again.
     fn complete_temporary_deletion(&mut self, cx: &mut Context, id: QueueId) {
         if let Some(why) = self.deletions.take_temporary(id) {
             self.delete_explained(cx, id, DiscardReason::TemporaryEnded, &why);

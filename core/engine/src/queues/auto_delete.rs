@@ -9,14 +9,15 @@ use crate::per_slot::PerSlot;
 use packhorse_model::ShardId;
 use packhorse_queue::Queue;
 
-/// Lets the link that created a queue attach to it, and limits the rate of probes.
+/// The shortest time that a queue must be unused. It gives the link that created the queue time to
+/// attach, and limits the rate of probes.
 const MIN_DELAY_MS: u64 = 1_000;
 
 #[derive(Debug, Default)]
 struct Unused {
     /// When the queue was found unused or was last probed, in monotonic microseconds.
     since_us: Option<u64>,
-    /// The queue has been unused since a probe left.
+    /// A probe for producers has been sent, and the queue has not been used since.
     is_probed: bool,
 }
 

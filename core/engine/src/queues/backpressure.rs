@@ -25,6 +25,7 @@ pub(super) struct Backpressure {
 }
 
 impl Backpressure {
+    /// Grants a producer its share of a queue's free capacity, or blocks it until there is some.
     pub(super) fn request_capacity(
         &mut self,
         cx: &mut Context,
@@ -32,7 +33,7 @@ impl Backpressure {
         id: QueueId,
         claim: Claim,
     ) {
-        // The links of a deleted queue are about to end.
+        // A deleted queue need not answer, because its links are about to be closed.
         let Some(slot) = slots.find(id) else { return };
         slots.wake(slot);
 
@@ -46,6 +47,8 @@ impl Backpressure {
         }
     }
 
+    /// Confirms `receipt` once the queue has capacity, or rejects it at once if the queue is full
+    /// and rejects messages.
     pub(super) fn await_credit(
         &mut self,
         cx: &mut Context,
@@ -78,17 +81,19 @@ impl Backpressure {
         };
 
         self.capacity.close_producer(slot, link);
-        // A topic tells the shards of its subscriptions how many producers wait.
+        // Dispatch a topic again, so that it reports its new number of blocked producers to the
+        // shards of its subscriptions.
         if id.kind() == QueueKind::Topic {
             driver.slots.wake(slot);
         }
         self.waiting.close_producer(cx, driver, slot, link);
     }
 
-    /// Returns whether any producer or message has an interest in the queue's free capacity.
+    /// Returns whether the queue has producers or waiting messages that must be served when
+    /// capacity becomes free.
     #[inline]
     pub(super) fn wants_capacity(&self, slot: usize) -> bool {
-        !(self.capacity.is_unused(slot) && self.waiting.of(slot).is_idle())
+        !self.capacity.is_unused(slot) || !self.waiting.of(slot).is_idle()
     }
 
     pub(super) fn blocked_links(&self, slot: usize) -> SortedSet<ClientId> {

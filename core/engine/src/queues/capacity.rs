@@ -19,6 +19,8 @@ use std::sync::Arc;
 const STALL_CHECK_US: u64 = 100_000;
 
 impl Claim {
+    /// Returns how many messages the claiming producer may send if the queue's free capacity is
+    /// divided among `producers`, or `None` if it may send none.
     fn share(self, queue: &Queue, producers: u64) -> Option<u64> {
         let limit = if self.bridges {
             capacity_for_peers(queue, self.mean_bytes)
@@ -74,7 +76,8 @@ impl Producers {
         });
     }
 
-    /// Lets each blocked client send one message. Relays would otherwise take all capacity that
+    /// Lets each blocked producer, except bridges, send one message. Producers without an address
+    /// (relays) do not ask for capacity, and their waiting messages would otherwise take all that
     /// becomes free.
     fn grant_one_each(&mut self, cx: &mut Context) {
         for (link, _) in self.blocked.extract_if(.., |_, claim| !claim.bridges) {
@@ -85,7 +88,8 @@ impl Producers {
         }
     }
 
-    /// Offers an overdraft to the blocked producers, whose requests for capacity stay open.
+    /// Offers the blocked producers credit beyond the queue's limits, if open transactions may be
+    /// what keeps the queue full. The producers stay on the list for regular capacity.
     fn offer_overdraft(&self, cx: &mut Context, queue: &Queue, waiting: &Waiting) {
         let work = queue.open_work(waiting.next_length());
         let failed: Arc<[_]> = waiting.failed().collect();
@@ -94,6 +98,7 @@ impl Producers {
             return;
         }
 
+        // Messages that already wait come first, so nothing is free while there are any.
         let (messages, bytes) = if waiting.is_empty() {
             queue.free_below_ceiling()
         } else {
@@ -135,8 +140,8 @@ impl Capacity {
         self.0[slot].check_at_us
     }
 
-    /// Gives a producer its share. Returns `false` if there is none, and the producer is blocked
-    /// until there is.
+    /// Grants a producer its share of the queue's free capacity. If nothing is free, blocks the
+    /// producer and returns `false`.
     pub(super) fn request(
         &mut self,
         cx: &mut Context,
@@ -149,9 +154,11 @@ impl Capacity {
         let is_new = producers.links.insert(claim.from);
         let count = producers.links.len() as u64;
 
-        // A new producer may stay idle with its credit. Giving the n-th one 1/n² keeps the sum
-        // below twice the limit.
-        let share = claim.share(queue, if is_new { count * count } else { count });
+        // A producer may keep its credit unused while further producers attach. So the n-th new
+        // producer gets only 1/n² of the free capacity, which keeps the sum of these grants below
+        // twice the limit.
+        let divisor = if is_new { count * count } else { count };
+        let share = claim.share(queue, divisor);
         if let Some(share) = share
             && waiting.is_empty()
         {

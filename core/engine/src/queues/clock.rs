@@ -1,7 +1,7 @@
-//! Tells the store when the wall clock is set while messages wait for a time.
+//! Writes to the store when the wall clock jumps while messages wait for a delivery or expiry time.
 //!
-//! A start measures the downtime from the wall-clock time of the store's last write. Without a
-//! write after the step, it would mistake the step for downtime, and deliver or expire those
+//! At startup, the broker measures its downtime from the wall-clock time of the store's last write.
+//! Without a write after the jump, it would count the jump as downtime, and deliver or expire those
 //! messages early.
 
 use crate::context::Context;
@@ -25,6 +25,7 @@ impl ClockWatch {
             return;
         }
 
+        // The difference between the two clocks is constant unless the wall clock is set.
         let origin = |now: Now| now.wall_ms.saturating_sub_unsigned(now.mono_ms());
         let step_ms = origin(cx.now).saturating_sub(origin(previous));
         if step_ms.unsigned_abs() >= MIN_STEP_MS {
@@ -36,7 +37,7 @@ impl ClockWatch {
         }
     }
 
-    /// Shortens the wait for a timer to the time of the next check.
+    /// Returns `deadline_us`, or the time of the next clock check if that is earlier.
     pub(super) fn limit(&self, deadline_us: u64) -> u64 {
         self.previous.map_or(deadline_us, |previous| {
             deadline_us.min(previous.mono_us + CHECK_INTERVAL_US)

@@ -12,7 +12,8 @@ use packhorse_queue::{Contents, Inspected, Queue, Turn};
 use packhorse_selector::Fields;
 use std::collections::VecDeque;
 
-/// The first read of a file, which nearly always reaches the body.
+/// How much of a large message's file is read first. This nearly always covers all of its headers
+/// and properties.
 const FIRST_READ_BYTES: u32 = 16 << 10;
 /// Limits of the prefixes that a shard keeps.
 const MAX_PREFIXES: usize = 4096;
@@ -46,8 +47,8 @@ impl Prefixes {
         }
     }
 
-    /// Returns the prefix of a large message. If that must be read first, its queue is dispatched
-    /// afterwards.
+    /// Returns the cached prefix of a large message. Otherwise starts to read it and returns
+    /// `None`; the message's queue is dispatched again when the read completes.
     pub(super) fn fetch(
         &mut self,
         cx: &mut Context,
@@ -128,7 +129,8 @@ pub(super) struct ShardContents<'a> {
 }
 
 impl<'a> ShardContents<'a> {
-    /// Also returns the turn, because that borrows from the same storage.
+    /// Returns the turn and the message contents that `queue` needs for a dispatch. Both borrow
+    /// from `cx.storage`, so they must be created together.
     #[inline]
     pub(super) fn new(
         cx: &'a mut Context,

@@ -29,7 +29,8 @@ pub(super) struct Driver {
     pub(super) subscribers: Subscribers,
     pub(super) relocations: Relocations,
     pub(super) staged: Staged,
-    /// The queues that fan out. They note the publisher of each part that is handed over.
+    /// The state of the queues that fan out, such as topics. It is here because a topic must record
+    /// who published a transaction's messages when it hands them over for the commit.
     pub(super) sources: PerSlot<Source>,
     /// The copies that are on their way to other shards.
     pub(super) rounds: Rounds,

@@ -34,8 +34,10 @@ impl IdBudget {
         self.counted as u64 + u64::from(self.added)
     }
 
-    /// Counts the ids now and then. While there are too many, the queue with the most forgets its
-    /// older half.
+    /// Counts a new id of the queue in `slot`, and enforces the shard's limit on duplicate ids.
+    ///
+    /// The total is recounted only after a number of additions. While it exceeds the limit, the
+    /// queue with the most ids forgets the older half of them.
     fn enforce(&mut self, cx: &Context, slots: &mut Slots, slot: usize) {
         let limit = cx.config.all_duplicate_ids.max(1);
         self.track(slots[slot].id());
@@ -69,6 +71,7 @@ impl IdBudget {
 }
 
 impl Publisher<'_> {
+    /// Registers a producer that numbers its messages, and answers its link once that is durable.
     pub(super) fn open_numbered_producer(
         &mut self,
         cx: &mut Context,
@@ -139,8 +142,8 @@ impl Publisher<'_> {
                     },
                 );
             }
-            // The transaction that claims the id may roll back, and this message is already
-            // confirmed.
+            // If an undecided transaction has the same id, keep this message. The transaction may
+            // still roll back, and this message has already been confirmed to its producer.
             _ => {}
         }
         false
@@ -153,7 +156,8 @@ impl Publisher<'_> {
         }
     }
 
-    /// Returns whether the message passes duplicate detection. If not, it has been answered.
+    /// Returns whether the message passes duplicate detection. If it does not, this call has
+    /// confirmed or rejected it, and the caller must not store it.
     #[inline]
     pub(super) fn is_new(&mut self, cx: &mut Context, slot: usize, message: &Message<'_>) -> bool {
         message

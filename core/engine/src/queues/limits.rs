@@ -84,7 +84,8 @@ impl Rejection {
             Completion::Enqueue { from, .. } => cx.outbox.answer(from, Answer::Discarded(error)),
             Completion::Stage(txn) if cause == Cause::QueueGone => fail_for_deletion(cx, id, txn),
             Completion::Stage(txn) => {
-                // The failure must reach the home before the part that this operation may complete.
+                // Report the failure first. The refused operation may be the last that the queue
+                // waits for before it hands its part to the home, which would then commit.
                 cx.outbox.tell_home(HomeInput::Failed { txn, cause });
                 driver.apply_to(cx, id, Input::StageRefused { txn });
             }
@@ -108,8 +109,8 @@ pub(super) fn check_limits(
         });
     }
 
-    // An unrefusable message was checked by its link, whose shard may have learned of free disk
-    // space before this shard.
+    // Skip the disk check if the producer cannot be told of a refusal. Its link has checked the
+    // space already, and that link's shard may have learned of freed space before this one.
     if !cx.storage.has_space_for(&message.head, &message.payload)
         && !message.pacing.is_unrefusable()
     {

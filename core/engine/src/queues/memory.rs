@@ -15,7 +15,8 @@ const QUEUE_BYTES: u64 = 1 << 10;
 const DUPLICATE_ID_BYTES: u64 = 272;
 /// Estimated extra memory of a non-empty queue, excluding its entries.
 const BACKLOG_BYTES: u64 = 2560;
-/// However small the budget, a few hundred backlogs do not crowd a shard.
+/// A shard never counts as crowded below this much queue memory, however small its budget. It is
+/// enough for a few hundred non-empty queues.
 const MIN_CROWDED_BYTES: u64 = 1 << 20;
 
 /// The memory that is charged to one queue.
@@ -70,8 +71,8 @@ impl Memory {
         queues as u64 * QUEUE_BYTES + duplicate_ids * DUPLICATE_ID_BYTES + self.index_bytes
     }
 
-    /// Returns whether the queues with messages take three quarters of the shard's budget without
-    /// their bodies.
+    /// Returns whether the non-empty queues use more than three quarters of the shard's memory
+    /// budget, not counting message bodies.
     #[inline]
     pub(super) fn is_crowded(&self, cx: &Context) -> bool {
         self.index_bytes > MIN_CROWDED_BYTES

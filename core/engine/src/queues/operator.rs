@@ -43,7 +43,7 @@ impl Operator<'_> {
         }
     }
 
-    /// Returns how many of the entries could be deleted.
+    /// Deletes the given entries of a queue. Returns how many of them could be deleted.
     pub fn delete_entries(&mut self, id: QueueId, sequences: &[Sequence]) -> u64 {
         let Some(slot) = self.driver.slots.find(id) else {
             return 0;

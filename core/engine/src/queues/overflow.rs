@@ -1,8 +1,9 @@
 //! Full queues and producers without credit.
 //!
-//! Not reading such a producer would also stop the other queues and the acknowledgements of its
-//! connection. A full queue therefore stores the excess, up to an *allowance*, and slows the
-//! producer down by withholding its answers.
+//! A producer whose protocol has no credit could be stopped by not reading its connection. But that
+//! would also stop the connection's acknowledgements and its messages for other queues. So a full
+//! queue stores the excess, up to an *allowance*, and slows the producer down by withholding its
+//! confirms.
 
 use super::limits::{Rejection, describe_full};
 use super::slots::Slots;
@@ -20,6 +21,7 @@ use std::collections::VecDeque;
 /// allowance also bounds their number.
 const MIN_BYTES: u64 = 256;
 
+/// An answer that a full queue holds back: the confirm for a link's tag, or the reply to a commit.
 #[derive(Debug)]
 pub(super) enum Withheld {
     Confirm(LinkRef, u64),
@@ -53,8 +55,8 @@ struct Volume {
 struct Overflow {
     /// The messages and bytes that have overflowed so far.
     total: Volume,
-    /// Each answer with the total before it. Later messages do not delay an answer, so no producer
-    /// starves.
+    /// The withheld answers, oldest first, each with the value that `total` had when it was
+    /// withheld. Messages that overflow later do not delay an answer, so no producer starves.
     withheld: VecDeque<(Volume, Withheld)>,
     paused: SortedMap<ConnectionId, LinkRef>,
     /// The allowance was reached, and too little has been freed since.
@@ -73,21 +75,24 @@ impl Overflow {
             .max(self.withheld.len() as u64 * MIN_BYTES)
     }
 
+    /// Sends each withheld answer whose message would now be within the queue's limits, not
+    /// counting the messages that overflowed after it.
     #[cold]
     fn release_due(&mut self, cx: &mut Context, queue: &Queue) {
-        // If only open transactions occupy the queue, consumers cannot help, and those may be
-        // waiting for an answer.
+        // If the queue holds only uncommitted messages, consumers cannot free any capacity. Their
+        // transactions may be waiting for a withheld answer, so all answers are released.
         let may_deadlock = !self.withheld.is_empty()
             && !queue.has_unflushed()
             && queue.open_work(0).fills
             && queue.occupancy().0 <= queue.stats().staged;
 
         let is_due = |(before, answer): &mut (Volume, Withheld)| {
-            // A transaction's messages came before its answer, and may fill the queue exactly.
-            let own = u64::from(matches!(answer, Withheld::Commit(_)));
+            // A transaction may fill the queue exactly, and its commit must still be answered. One
+            // message and one byte of slack make such a queue count as not full.
+            let slack = u64::from(matches!(answer, Withheld::Commit(_)));
             let later_messages = self.total.messages - before.messages;
             let later_bytes = self.total.bytes - before.bytes;
-            may_deadlock || !queue.is_full_without(later_messages + own, later_bytes + own)
+            may_deadlock || !queue.is_full_without(later_messages + slack, later_bytes + slack)
         };
 
         while let Some((_, answer)) = self.withheld.pop_front_if(is_due) {
@@ -106,7 +111,7 @@ impl Overflow {
     }
 }
 
-/// Returns whether a producer with credit would get none.
+/// Returns whether the queue is so full that it grants producers no more credit.
 pub(super) fn blocks(queue: &Queue) -> bool {
     queue.limited() && queue.share(1, 1).is_none()
 }
@@ -177,6 +182,8 @@ impl Overflows {
         let overflow = self.queues.get_or_default(slot);
         let used = overflow.used_bytes(queue);
 
+        // These producers cope badly with withheld confirms, so theirs are withheld only once half
+        // of the allowance is used.
         let withholds_late = matches!(pacing, Pacing::Bridged | Pacing::Windowed);
         if let Completion::Enqueue { from, confirm } = completion
             && (!withholds_late || used >= self.allowance / 2)
@@ -220,6 +227,7 @@ impl Overflows {
         }
     }
 
+    /// Holds `answer` back while the queue is full, or sends it at once if it is not.
     pub(super) fn withhold(
         &mut self,
         cx: &mut Context,
@@ -247,7 +255,8 @@ impl Overflows {
         }
 
         overflow.release_due(cx, queue);
-        // The margin keeps connections from pausing again with every message.
+        // Resume paused connections only when an eighth of the allowance is free. Otherwise their
+        // next message would pause them again.
         if overflow.used_bytes(queue) < self.allowance - self.allowance / 8 {
             overflow.resume(cx, queue.id());
         }
@@ -302,6 +311,8 @@ impl Overflows {
             }
         }
 
+        // A withheld commit has no link. List its connection (as number 0), unless one of that
+        // connection's links is listed already.
         for (_, answer) in &overflow.withheld {
             let id = ClientId {
                 connection: answer.connection().0,

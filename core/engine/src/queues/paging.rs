@@ -1,9 +1,12 @@
 //! Divides the shard's budget of resident entries among its queues, and carries out their page
 //! loads.
 //!
-//! All queues get the same window. It halves when they use more than the budget together, and
-//! doubles when they use little, so shallow queues never page for the sake of deep ones. On a shard
-//! whose backlogs fill the budget by their number, those without consumers get the smallest window.
+//! A queue's *window* is the number of entries that it may keep in memory. All queues get the same
+//! window. It halves when they exceed the budget together, and doubles when they use little of it,
+//! so short queues never page for the sake of long ones.
+//!
+//! If so many queues have messages that their overhead alone fills the budget, the queues without
+//! consumers get the smallest window.
 
 use super::slots::Slots;
 use crate::command::Command;
@@ -70,8 +73,8 @@ impl Paging {
         })
     }
 
-    /// Recovery joins pages up to this size. A store with very many queues has several shorter ones
-    /// for each.
+    /// Returns the size up to which recovery merges a queue's pages. A store with very many queues
+    /// returns several short pages for each.
     pub(super) fn short_page_entries(&self) -> u64 {
         self.window.page_entries / 8
     }
@@ -92,8 +95,8 @@ impl Paging {
         }
 
         let has_more = queue.page_out(window, &mut cx.storage.turn(cx.now));
-        // A smaller window may start the sweeps of all queues in one turn, long before any of them
-        // counts as idle.
+        // Free the memory of a fully paged-out queue now instead of when it becomes idle. After the
+        // window shrinks, all queues may page out in the same turn.
         if has_more && queue.resident() == 0 && queue.consumer_demand().0 == 0 {
             queue.page_out(window, &mut cx.storage.turn(cx.now));
             queue.shrink_to_fit();
@@ -104,6 +107,7 @@ impl Paging {
         has_more
     }
 
+    /// Records how many entries the queue in `slot` has in memory, and updates the shard's sum.
     #[inline]
     fn count(&mut self, slot: usize, resident: u64) {
         if self.resident.len() <= slot {
@@ -135,11 +139,14 @@ impl Paging {
             used,
             ..
         } = self;
-        if *used / 2 > *max_entries
-            && window.entries > window.page_entries.div_ceil(MIN_WINDOW_DIVISOR)
-        {
+        let min_entries = window.page_entries.div_ceil(MIN_WINDOW_DIVISOR);
+        // The budget is twice the largest window.
+        let is_over_budget = *used / 2 > *max_entries;
+        let is_underused = *used < *max_entries / 4;
+
+        if is_over_budget && window.entries > min_entries {
             window.entries /= 2;
-        } else if *used < *max_entries / 4 && window.entries < *max_entries {
+        } else if is_underused && window.entries < *max_entries {
             window.entries = (window.entries * 2).min(*max_entries);
         } else {
             return;

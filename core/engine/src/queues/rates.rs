@@ -7,12 +7,12 @@ use packhorse_queue::Queue;
 
 /// Rates are measured over the previous window and the current, incomplete one.
 const WINDOW_US: u64 = 10_000_000;
-/// A shorter measurement says nothing about rates.
+/// The shortest measurement from which rates are reported.
 const MIN_SPAN_US: u64 = 500_000;
-/// A longer pause of the consumers begins a new measurement.
+/// If the consumers acknowledge nothing for this long, the measurement starts over.
 const MAX_PAUSE_US: u64 = 30_000_000;
-/// Consumers count as steady until they have paused for this many mean intervals, and for
-/// `MIN_PAUSE_US`.
+/// Consumers stop counting as steady when their pause exceeds both `MIN_PAUSE_US` and this many
+/// times their mean interval between acknowledgements.
 const PAUSE_INTERVALS: u64 = 3;
 const MIN_PAUSE_US: u64 = 2_000_000;
 
@@ -34,6 +34,7 @@ struct Meter {
 }
 
 impl Meter {
+    /// Samples the queue's totals, if a message has been acknowledged since the last sample.
     #[inline]
     fn record(&mut self, (enqueued, acknowledged): (u64, u64), at_us: u64) {
         let mut sample = Sample {

@@ -1,8 +1,8 @@
 //! Refuses credit to an Artemis Core producer whose queue rejects messages. A producer that sends
 //! asynchronously has no other way to learn of the rejections.
 //!
-//! A queue that rejects stays below its byte limit. So it counts as full while the last message
-//! that it has dropped would not fit.
+//! A queue that rejects messages usually stays just below its byte limit, and so never looks full.
+//! It therefore counts as full for as long as the last message that it dropped would not fit.
 
 use super::limits::describe_full;
 use crate::error::{Error, ErrorKind};
@@ -15,8 +15,8 @@ use packhorse_queue::Queue;
 #[derive(Debug, Default)]
 struct Dropped {
     length: u64,
-    /// Set if the message exceeds the limit by itself. That says nothing about other messages, so
-    /// only this connection is told, and only once.
+    /// The sender's connection, if the message alone exceeds the byte limit. Other messages may
+    /// still fit, so credit is refused only to this connection, and only once.
     oversized_from: Option<ConnectionId>,
 }
 
@@ -61,6 +61,8 @@ impl Refusals {
         queue: &Queue,
         asker: ConnectionId,
     ) -> Result<(), Error> {
+        // Test the queue with the last dropped message if that concerns this connection, and
+        // otherwise with the smallest possible message.
         let length = match self.latest.get(slot) {
             Some(&Dropped {
                 length,

@@ -30,7 +30,8 @@ struct InFlight {
     relocation: Box<Relocation>,
     /// The store has received the body since the relocation began.
     spilled: bool,
-    /// A copy of [`Move::replacement`], because a shutdown ends the move before its entries.
+    /// The edited message, copied from [`Move::replacement`]. A shutdown can remove the [`Move`]
+    /// while its entries are still in flight.
     replacement: Option<(Head, Bytes)>,
     promotion: Promotion,
     /// The target has been asked for a position.
@@ -46,7 +47,7 @@ pub struct Move {
     pub moved: u64,
     /// The target refused a message.
     pub refused: bool,
-    /// The command names its entries.
+    /// The command lists the entries to move, instead of taking the oldest ones.
     pub is_selective: bool,
     /// The edited message that arrives in place of an entry.
     pub replacement: Option<(Head, Bytes)>,
@@ -88,8 +89,9 @@ impl Relocations {
             && cx.network.cluster.is_some()
             && relocation.overlay.annotations.is_empty()
         {
-            // The target's home may know the duplicate id, and exempts only messages with an
-            // overlay.
+            // In a cluster, the target's home node may have seen this message's duplicate id and
+            // would drop it. That node exempts messages with an overlay, so a message that an
+            // operator moves gets an empty map of annotations.
             const EMPTY_MAP: &[u8] = &[0xc1, 1, 0];
             relocation.overlay.annotations = Bytes::from_static(EMPTY_MAP);
         }
@@ -113,7 +115,8 @@ impl Relocations {
         cx.outbox.post(Body::Queues(QueuesMail::Route(from)));
     }
 
-    /// Holds `receipt` back if the delivery is being relocated. Returns whether it is.
+    /// If the delivery's entry is moving to another queue, holds `receipt` back until it has moved
+    /// and returns `true`.
     pub(super) fn hold_receipt(
         &mut self,
         queue: QueueId,
@@ -248,6 +251,7 @@ impl Driver {
             return waiting.push_back(sequence);
         }
 
+        // If a list exists, this entry is its first, and its body has now been loaded.
         let mut waiting = self
             .relocations
             .awaiting_body
@@ -255,6 +259,7 @@ impl Driver {
             .unwrap_or_default();
         waiting.pop_front();
 
+        // Offer this entry and those behind it, until one has to wait for its own body.
         let mut next = Some(sequence);
         while let Some(sequence) = next {
             let from = EntryKey { queue, sequence };
@@ -281,6 +286,7 @@ impl Driver {
             return;
         };
 
+        // An operator's move has its command id as the token. A dead letter has no token.
         let target = match relocation.token {
             Some(command) => self
                 .relocations
@@ -310,6 +316,7 @@ impl Driver {
 
         relocation.stored |= *spilled;
 
+        // Make the message persistent if its target requires that.
         if let Some((head, _)) = replacement {
             if topology.is_quorum_queue(to) {
                 *head = promotion::persistent(*head);
@@ -454,20 +461,16 @@ impl Driver {
 
         let target_shard = cx.outbox.owner(to.queue);
         let EntryKey { queue, sequence } = to;
-        let release = |arrived| {
-            let input = if arrived {
-                Input::Arrived { level, sequence }
-            } else {
-                Input::Abandon { level, sequence }
-            };
+        let tell_target = |input| {
             Body::Queues(QueuesMail::Request {
                 queue,
                 request: Request::Input(input),
             })
         };
+        let abandon = Input::Abandon { level, sequence };
 
         let Some((slot, in_flight)) = self.take_relocation(from) else {
-            return cx.outbox.send(target_shard, release(false));
+            return cx.outbox.send(target_shard, tell_target(abandon));
         };
         let InFlight {
             relocation,
@@ -476,6 +479,7 @@ impl Driver {
             ..
         } = in_flight;
 
+        // An edited or promoted message gets a new record, instead of moving its old one.
         let is_rewritten = replacement.is_some() || promotion.has_content();
         if self.slots[slot].is_doomed(from.sequence) {
             promotion.write(cx, to, &relocation);
@@ -505,11 +509,13 @@ impl Driver {
             });
         }
 
-        // A non-persistent message must not overtake persistent ones that wait for their flush.
+        // The target releases the entry only after the flush, even if it is non-persistent. It
+        // would otherwise overtake persistent entries that moved before it.
         if moved {
-            cx.send_when_durable(target_shard, release(true));
+            let arrived = Input::Arrived { level, sequence };
+            cx.send_when_durable(target_shard, tell_target(arrived));
         } else {
-            cx.outbox.send(target_shard, release(false));
+            cx.outbox.send(target_shard, tell_target(abandon));
         }
 
         if let Some(receipt) = self.relocations.receipts.remove(&from) {
@@ -573,8 +579,9 @@ fn entry_for_target(
     }
 
     let (content, bytes) = match relocation.content {
-        // Buffer numbers mean nothing on another shard, and a persistent entry must not refer to a
-        // volatile buffer.
+        // Clear the reference to this shard's cache. Its buffer numbers mean nothing on another
+        // shard, and an entry that becomes persistent must not refer to a buffer of non-persistent
+        // bodies. If the store lacks the body, the mail carries it.
         Content::Body(place) if !cx.owns(to) || promotion.has_content() => {
             let bytes = if stored {
                 None
@@ -610,6 +617,7 @@ fn mark_route(cx: &Context, topology: &Topology, source: &mut Queue, relocation:
     source.annotate_relocation(relocation.key, relocation.overlay.annotations.clone());
 }
 
+/// Sends the advisories about a message that has been dead-lettered.
 #[cold]
 fn advise(cx: &mut Context, from: &Queue, to: EntryKey, relocation: &Relocation) {
     let content = if let Content::Body(place) = relocation.content {

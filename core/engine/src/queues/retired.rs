@@ -12,7 +12,8 @@ pub struct Retired {
 
 impl Retired {
     pub(super) fn add(&mut self, queue: &Queue) {
-        // Messages only pass through these, and count where they end up.
+        // Topics and forwarders only pass messages on. Those messages are counted in the queues
+        // that receive them.
         if matches!(queue.id().kind(), QueueKind::Topic | QueueKind::Forwarder) {
             return;
         }

@@ -75,8 +75,8 @@ impl Slots {
         slot
     }
 
-    /// Makes room for recovered queues. Spare capacity can be resident, so the table does not
-    /// double.
+    /// Reserves slots for recovered queues. The table grows in small steps instead of doubling,
+    /// because its unused capacity can occupy physical memory.
     pub(super) fn reserve(&mut self, queues: usize) {
         if self.slots.len() + queues > self.slots.capacity() {
             self.slots.reserve_exact(queues.max(self.slots.len() / 8));
@@ -109,8 +109,8 @@ impl Slots {
         }
     }
 
-    /// Lists the queue as waiting for a ticket, if it is. Call this after anything that may have
-    /// made it write.
+    /// Adds the queue to the list of those that wait for a flush, if it has such work. Call this
+    /// after any operation in which the queue may have written to the batch.
     #[inline]
     pub(super) fn await_durable(&mut self, slot: usize) {
         let state = &mut self.slots[slot];

@@ -1,4 +1,5 @@
-//! The parts that transactions have in this shard's queues.
+//! The uncommitted work of transactions in this shard's queues. One transaction's work in one queue
+//! is called a *part*.
 //!
 //! The bodies of staged messages stay pinned in memory until they are written ahead or the
 //! transaction ends.
@@ -120,7 +121,8 @@ impl Staged {
         }
     }
 
-    /// Drops the parts in a deleted queue. A home that is not waiting learns of it when it asks.
+    /// Drops the transactions' parts in a deleted queue. A home that has already requested its part
+    /// is told now. Any other home finds out when it requests the part.
     pub(super) fn remove_queue(&mut self, cx: &mut Context, queue: QueueId) {
         for (txn, stage) in self.stages(queue).collect::<Vec<_>>() {
             self.remove(cx, queue, txn);
@@ -174,8 +176,11 @@ impl Staged {
         cx.storage.batch().push(Op::TxOps(ahead));
     }
 
-    /// Unpins the bodies that a decision releases. Returns the cache buffers of those that are
-    /// still needed.
+    /// Applies a prepare, commit or rollback to the bodies of a part. Returns the cache buffers
+    /// that bodies were moved to.
+    ///
+    /// A prepare moves the persistent bodies to the cache, since the store has them now. A commit
+    /// moves all remaining bodies, and a rollback drops them.
     pub(super) fn resolve(
         &mut self,
         cx: &mut Context,
@@ -219,9 +224,10 @@ impl Staged {
     }
 }
 
-/// Fails a transaction that works in a deleted queue. A transient queue may end at any time and
-/// takes its messages with it, so there the transaction continues as if it had committed just
-/// before.
+/// Fails a transaction because a queue that it uses was deleted.
+///
+/// Transient queues are exempt, since they may disappear with their messages at any time. The
+/// result is the same as if the transaction had committed just before the deletion.
 pub(super) fn fail_for_deletion(cx: &mut Context, queue: QueueId, txn: TxnId) {
     if !queue.is_transient() {
         cx.outbox.tell_home(HomeInput::Failed {
@@ -266,9 +272,9 @@ impl Driver {
             ..
         } = message;
 
-        // Without credit, only RabbitMQ's clients send a relative TTL, and they expect it to count
-        // from the commit. A queue that they have not declared does that only for an implied TTL,
-        // so the TTL is marked as one.
+        // RabbitMQ's clients expect a TTL to count from the commit, and they are the only producers
+        // without credit that send a relative TTL. A queue declared over AMQP 0-9-1 counts that way
+        // by itself. Any other queue does so only with `TTL_IMPLIED`.
         if head.has_relative_ttl()
             && pacing != Pacing::Credit
             && self.slots[slot].policy().queue_type.is_none()
@@ -334,6 +340,8 @@ impl Driver {
         }
     }
 
+    /// Stages the settlement of the deliveries `keys`, and fails the transaction if the queue
+    /// refuses it.
     fn stage_removal(
         &mut self,
         cx: &mut Context,
@@ -346,7 +354,8 @@ impl Driver {
             return fail_for_deletion(cx, id, txn);
         };
 
-        // A failure must reach the home before the part that this operation may complete.
+        // The queue's effects run last. They may hand the completed part to the home, which must
+        // have learned of a failure by then.
         if !self.handle(cx, slot, input).settled() {
             cx.outbox.tell_home(HomeInput::Failed {
                 txn,

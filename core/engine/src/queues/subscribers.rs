@@ -23,7 +23,8 @@ struct Subscriber {
     link: LinkRef,
     slot: usize,
     subscription: Subscription,
-    /// Credit that the link has not passed on to the queue.
+    /// The consumer's credit beyond what its link has passed on to the queue. It counts as demand
+    /// for messages from other brokers.
     further: u32,
     role: Option<ConsumerRole>,
 }
@@ -45,6 +46,11 @@ pub(super) struct Subscribers {
     drains: SortedMap<ConsumerId, Drain>,
 }
 
+/// Returns the range of [`Subscribers::by_queue`] that holds the consumers of one queue.
+fn consumers_in(slot: usize) -> std::ops::Range<(usize, ConsumerId)> {
+    (slot, ConsumerId(0))..(slot + 1, ConsumerId(0))
+}
+
 impl Subscribers {
     pub(super) fn new(seed: Seed) -> Subscribers {
         Subscribers {
@@ -56,11 +62,15 @@ impl Subscribers {
     /// Counts the consumers and drains of clients, to detect leaks. The agent's consumers are left
     /// out, because they never close.
     pub(super) fn len(&self) -> usize {
-        let of_agent = self.by_queue.iter().filter(|(_, id)| {
-            self.link_of(*id)
+        let is_agent = |id| {
+            self.link_of(id)
                 .is_some_and(|link| link.connection == crate::mail::AGENT)
-        });
-        self.by_id.len().max(self.by_queue.len()) + self.drains.len() - of_agent.count()
+        };
+        let agent_consumers = self.by_queue.iter().filter(|(_, id)| is_agent(*id)).count();
+
+        // Both indexes list the same consumers. Taking the larger reveals a leak in either.
+        let consumers = self.by_id.len().max(self.by_queue.len());
+        consumers + self.drains.len() - agent_consumers
     }
 
     fn insert(&mut self, link: LinkRef, slot: usize, subscription: Subscription) -> ConsumerId {
@@ -95,14 +105,15 @@ impl Subscribers {
 
     pub(super) fn links_of(&self, slot: usize) -> impl Iterator<Item = LinkRef> {
         self.by_queue
-            .range((slot, ConsumerId(0))..(slot + 1, ConsumerId(0)))
+            .range(consumers_in(slot))
             .map(|(_, id)| self.by_id[id].link)
     }
 
+    /// Returns the consumers of a queue, without browsers and passive consumers.
     fn active(&self, slot: usize) -> impl Iterator<Item = &Subscriber> {
         let all = self
             .by_queue
-            .range((slot, ConsumerId(0))..(slot + 1, ConsumerId(0)))
+            .range(consumers_in(slot))
             .map(|(_, id)| &self.by_id[id]);
         all.filter(|subscriber| {
             !subscriber.subscription.browses
@@ -112,10 +123,7 @@ impl Subscribers {
 
     /// Ends the links of a deleted queue's consumers.
     pub(super) fn remove_queue(&mut self, cx: &mut Context, slot: usize, queue: QueueId) {
-        while let Some(&(_, id)) = self
-            .by_queue
-            .range((slot, ConsumerId(0))..(slot + 1, ConsumerId(0)))
-            .next()
+        while let Some(&(_, id)) = self.by_queue.range(consumers_in(slot)).next()
             && let Some(subscriber) = self.remove(id)
         {
             cx.outbox
@@ -147,6 +155,7 @@ impl Subscribers {
                 .map(Box::new);
         }
 
+        // A link on another shard cannot read this shard's cache, so the body is sent along.
         let body = match content {
             Content::Body(place) if link.shard != cx.shard() => cx.storage.cache().get(place),
             _ => None,
@@ -231,7 +240,8 @@ impl Consumers<'_> {
             self.cx
                 .when_propagated(id, Some(from), Due::mail(from.shard, subscribed));
         } else if id.kind() == QueueKind::Subscription && !id.is_transient() {
-            // The subscription may be new.
+            // The durable subscription may just have been created. The client must not be told that
+            // it exists before its record is durable.
             self.cx.send_when_durable(from.shard, subscribed);
         } else {
             self.cx.outbox.send(from.shard, subscribed);
@@ -249,7 +259,8 @@ impl Consumers<'_> {
         demand.stopped |= reason == CloseReason::Shutdown;
 
         let input = match reason {
-            // A failing bridge is not the fault of any message.
+            // `Evict` returns the consumer's messages without counting a delivery attempt. No
+            // message is to blame when a bridge fails, a link is taken over or the broker stops.
             _ if subscriber.subscription.bridges => Input::Evict { consumer },
             CloseReason::Stolen | CloseReason::Shutdown => Input::Evict { consumer },
             _ => Input::Unsubscribe {
@@ -281,6 +292,8 @@ impl Consumers<'_> {
         }
     }
 
+    /// Tells the agent that an AMQP 0-9-1 consumer has given up `role`, as far as that affects the
+    /// queue's expiry (`x-expires`) or automatic deletion.
     fn on_role_ended(&mut self, slot: usize, role: Option<ConsumerRole>) {
         let queue = &self.driver.slots[slot];
         if role == Some(ConsumerRole::Passive(Passive::Idle))
@@ -301,6 +314,7 @@ impl Consumers<'_> {
         }
     }
 
+    /// Counts the messages and consumers of a queue of this shard, as AMQP 0-9-1 reports them.
     pub fn census(&self, queue: QueueId) -> Option<Census> {
         let slot = self.driver.slots.find(queue)?;
         let queue = &self.driver.slots[slot];
@@ -318,6 +332,8 @@ impl Consumers<'_> {
         })
     }
 
+    /// Updates a consumer's credit. The arguments are the fields of
+    /// [`crate::mail::Request::Credit`].
     pub(super) fn set_credit(
         &mut self,
         consumer: ConsumerId,
@@ -359,14 +375,15 @@ impl Consumers<'_> {
             });
     }
 
+    /// Withdraws all credit of a consumer, and tells its link that no further delivery follows.
     #[cold]
     pub(super) fn halt(&mut self, consumer: ConsumerId, answer_to: LinkRef) {
         self.set_credit(consumer, 0, 0, false);
         self.cx.outbox.answer(answer_to, Answer::Halted);
     }
 
-    /// Answers the drains of consumers that have used their credit or that the queue has nothing
-    /// for.
+    /// Completes each drain request whose consumer has used up its credit or has no more messages
+    /// to receive.
     pub fn answer_drains(&mut self) {
         if self.driver.subscribers.drains.is_empty() {
             return;
@@ -382,13 +399,17 @@ impl Consumers<'_> {
             } = self.driver.subscribers.by_id[&consumer];
             let queue = &self.driver.slots[slot];
 
+            // Wait a limited time for messages that are on their way from a topic or another
+            // broker.
             let expects_messages = self.watches.holds_drains(slot)
                 || queue.awaits_copy()
                 || self.topics().awaits_fan_out(slot);
             let is_held = expects_messages
                 && !subscription.browses
                 && self.cx.now.mono_ms() < since_ms + POLL_WAIT_MS;
-            // A matching queue may stay busy with other consumers' messages.
+
+            // Wait for a scheduled dispatch, unless consumers search for their messages, as with
+            // selectors. Such a queue may stay busy with the messages of other consumers.
             let is_busy =
                 self.driver.slots.is_ready(slot) && (subscription.browses || !queue.is_matching());
             let waits =
@@ -419,10 +440,11 @@ impl Consumers<'_> {
             settled = self.driver.apply(self.cx, slot, input).settled();
         }
 
+        let Some(receipt) = receipt else { return };
+
         // A dead letter's settlement is complete only when the entry is in the dead-letter queue.
-        if let Some(receipt) = receipt
-            && !(settled && self.driver.relocations.hold_receipt(id, key, receipt))
-        {
+        let is_held = settled && self.driver.relocations.hold_receipt(id, key, receipt);
+        if !is_held {
             self.cx.when_durable(Due::Settled(receipt));
         }
     }

@@ -10,15 +10,16 @@ use std::sync::Arc;
 /// How many connection ids stay reserved for each user. The limit is per user, so that nobody can
 /// displace another's.
 const RESERVED_PER_USER: usize = 1024;
-/// Beyond this many ids of all users, the user with the most loses one.
+/// Maximum reserved ids of all users together. At this limit, the user with the most ids loses the
+/// oldest one.
 const RESERVED_IN_ALL: usize = 1 << 17;
 
 /// Registry only: the user of each connection id under which temporary destinations were created.
 ///
-/// A name that a client chooses is its connection id and a number, and message ids reveal the
-/// former. Without this table, another user could log in under that id while its client is away,
-/// create the destination again and get its replies. The table is stored, because all clients are
-/// away after a restart.
+/// A client names a temporary destination after its connection id, which others can read in its
+/// message ids. Without this table, another user could connect under that id while the client is
+/// disconnected, create the same destination and receive the client's replies. The table is stored,
+/// because a restart disconnects all clients.
 #[derive(Debug, Default)]
 pub(super) struct ReservedIds {
     users: SortedMap<DuplicateId, Arc<str>>,
@@ -50,8 +51,8 @@ impl Reservation {
 }
 
 impl ReservedIds {
-    /// Reserves the connection id in `alias` for `user`, unless that user has it. Fails if it
-    /// belongs to another user.
+    /// Reserves the connection id in `alias` for `user`. Returns the reservation if it is new, so
+    /// that the caller can store it. Fails if the id belongs to another user.
     pub(super) fn reserve(
         &mut self,
         alias: &str,

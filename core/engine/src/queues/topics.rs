@@ -1,10 +1,13 @@
 //! Which queues fan out, and to which targets (`docs/decisions/0021-topics.md`). Registry only,
 //! except for `hosted`.
 //!
-//! A *source* is the queue of a topic, or a forwarder whose messages have reached their broker. A
-//! *target* is a subscription or the queue of a virtual topic, on any shard, or a forwarder. The
-//! targets of each source are worked out when sources and subscriptions come and go, so that a
-//! publish looks nothing up.
+//! A *source* is a queue that copies its messages to others, and a *target* is a queue that gets
+//! such copies. Each topic is a source. Subscriptions and the queues of virtual topics are targets,
+//! on any shard. A *forwarder* carries a topic's messages between brokers: it is a target on the
+//! sending broker, and a source on the receiving one.
+//!
+//! The targets of each source are computed when topics and subscriptions come and go, so that a
+//! publish needs no lookup.
 
 mod backlog;
 mod cluster;
@@ -46,9 +49,9 @@ use std::sync::Arc;
 #[derive(Debug, Default)]
 pub(super) struct Topics {
     sources: Names<usize>,
-    /// Subscriptions, and the queues of virtual topics. The latter get only what is published on
-    /// this broker, and other brokers do not forward to them: lanes move their messages like those
-    /// of any queue.
+    /// All subscriptions and queues of virtual topics. The queue of a virtual topic gets copies
+    /// only from publishers on this broker. Between brokers, its messages move like those of an
+    /// ordinary queue, not through forwarders.
     bound: SortedMap<QueueId, BoundQueue>,
     by_pattern: Bindings<QueueId>,
     by_name: SortedSet<(QueueName, QueueId)>,
@@ -56,8 +59,9 @@ pub(super) struct Topics {
     quorum_queues: SortedSet<QueueId>,
     /// The sources of each target.
     feeds: SortedMap<QueueId, SortedSet<usize>>,
-    /// The forwarders that stand in for a subscription on another node, each with the digest of
-    /// that subscription. A local queue of the subscription replaces them.
+    /// The forwarders that collect messages for a subscription on another node, each with the
+    /// digest of that subscription. They are disconnected when this node gets its own queue for the
+    /// subscription.
     stand_ins: SortedMap<QueueId, u64>,
     /// The slots of all forwarders, by their topics.
     forwarders: Names<usize>,
@@ -65,19 +69,21 @@ pub(super) struct Topics {
     deferred: Deferred,
     /// Sources that have messages to pass on.
     backlogged: SortedSet<usize>,
-    /// Targets on other shards whose drains wait for a backlog, and since when, in monotonic
-    /// milliseconds.
+    /// The targets on other shards whose consumers' drain requests wait for a source to pass on its
+    /// backlog. Each has the time of the request, in monotonic milliseconds.
     polls: Vec<(QueueId, u64)>,
-    /// The subscriptions with a request that is passing through other shards, so that it arrives
-    /// after any consumer's close. Each has the later requests, which must not overtake that one.
+    /// The subscriptions for which a request is taking a detour through other shards, so that it
+    /// arrives after any consumer's close. The values are the later requests for the same
+    /// subscription, which wait until that one returns.
     detours: SortedMap<SubscriptionKey, Vec<TopicsMail>>,
     limited: LimitedSources,
     retained: retained::Retained,
     mirrors: Mirrors,
-    /// The broker is shutting down, and topics keep the messages that may need another shard.
+    /// The broker is shutting down and has subscriptions on other shards. Topics then keep new
+    /// messages in their own queues instead of fanning them out.
     is_stopping: bool,
     hosted: Hosted,
-    /// Targets that messages have been offered to in this turn.
+    /// The fan-out work of this turn, in pairs of a message and a target. It is limited per turn.
     work: usize,
     /// The number of fan-outs so far.
     serial: u64,
@@ -126,7 +132,8 @@ struct Target {
     /// A message must match one of these selectors. If there are none, all messages match.
     selectors: Vec<Arc<Selector>>,
     no_local: Option<ClientKey>,
-    /// Entries of the source below this number are older than the subscription.
+    /// The first sequence number of the source that the target gets. Earlier entries were published
+    /// before the subscription existed.
     since: Sequence,
 }
 
@@ -135,6 +142,7 @@ fn is_bindable(id: QueueId) -> bool {
     id.kind() == QueueKind::Subscription || id.has_virtual_topic()
 }
 
+/// Returns whether a subscription is among those that a forwarder's messages are meant for.
 fn is_in_audience(binding: &Binding, audience: Audience) -> bool {
     match audience {
         Audience::Broker(_) => true,
@@ -143,6 +151,8 @@ fn is_in_audience(binding: &Binding, audience: Audience) -> bool {
     }
 }
 
+/// Tells the lanes that the matching topics or their subscriptions have changed, so that they
+/// update other brokers.
 fn announce(cx: &mut Context, topics: Pattern) {
     cx.outbox
         .post(Body::Lanes(LanesMail::TopicsChanged(topics)));
@@ -167,7 +177,8 @@ impl Topics {
         self.hosted.reporter.on_copy_received(slot, length);
     }
 
-    /// Holds a consumer's drain until the registry has sent what it has accepted for the queue.
+    /// Handles a drain request on a subscription outside the registry shard. The drain must wait
+    /// until the registry has sent the copies of all messages that it has accepted so far.
     pub(super) fn on_drain(&mut self, cx: &mut Context, slot: usize, id: QueueId) {
         if is_bindable(id) && cx.shard() != REGISTRY {
             self.hosted.reporter.poll(cx, slot, id);
@@ -217,6 +228,7 @@ impl TopicsMut<'_> {
         );
     }
 
+    /// Makes the queue in `slot` a source, and connects the subscriptions that match its name.
     fn open_source(&mut self, slot: usize, audience: Option<Audience>) {
         let name = self.driver.slots[slot].name().clone();
         self.driver.slots[slot].set_fans_out(true);
@@ -252,8 +264,8 @@ impl TopicsMut<'_> {
         self.topics.limited.remove(cx, slot, queue.id());
     }
 
-    /// Makes a queue a target of all matching sources. With `gets_backlog`, also of what they hold
-    /// now.
+    /// Makes a queue a target of all sources that match its binding. With `gets_backlog`, the queue
+    /// also gets the messages that are already waiting in those sources.
     fn bind(
         &mut self,
         cx: &mut Context,
@@ -263,6 +275,8 @@ impl TopicsMut<'_> {
         gets_backlog: bool,
     ) {
         let pattern = binding.topic.clone();
+        // Where the queue replaces a forwarder, it takes over the backlog that the forwarder would
+        // have received.
         let served = match binding.digest() {
             Some(key) => self.disconnect_stand_ins(key, &pattern),
             None => SortedSet::new(),
@@ -394,6 +408,7 @@ impl TopicsMut<'_> {
         }
     }
 
+    /// Makes the subscription `id` a target of `source`, from the sequence number `since` on.
     fn connect_subscription(&mut self, source: usize, id: QueueId, since: Sequence) {
         let BoundQueue {
             ref binding,
@@ -401,32 +416,30 @@ impl TopicsMut<'_> {
             ref preceding,
             ..
         } = self.topics.bound[&id];
-        if preceding
-            .iter()
-            .any(|pattern| subscribes_to(pattern, self.driver.slots[source].name()))
+
+        // In a composite destination, a topic feeds only the first member that matches it.
+        let matches_source =
+            |pattern: &Pattern| subscribes_to(pattern, self.driver.slots[source].name());
+        if preceding.iter().any(matches_source) {
+            return;
+        }
+
+        // A forwarder feeds only the subscriptions that its messages were sent for.
+        if let Some(state) = self.driver.sources.get(source)
+            && let Some(audience) = state.audience
+            && (id.has_virtual_topic() || !is_in_audience(binding, audience))
         {
             return;
         }
 
-        let audience = self
-            .driver
-            .sources
-            .get(source)
-            .and_then(|source| source.audience);
-        if audience
-            .is_none_or(|audience| !id.has_virtual_topic() && is_in_audience(binding, audience))
-        {
-            let selectors = Vec::from_iter(binding.selector.clone());
-            let is_annotated = binding.topic.has_wildcards();
-            let target = Target {
-                place,
-                is_annotated,
-                selectors,
-                no_local: binding.no_local,
-                since,
-            };
-            self.connect(source, id, target);
-        }
+        let target = Target {
+            place,
+            is_annotated: binding.topic.has_wildcards(),
+            selectors: Vec::from_iter(binding.selector.clone()),
+            no_local: binding.no_local,
+            since,
+        };
+        self.connect(source, id, target);
     }
 
     fn connect(&mut self, source: usize, id: QueueId, target: Target) {
@@ -471,6 +484,7 @@ impl TopicsMut<'_> {
 
         let queue = &self.driver.slots[slot];
         if self.topics.forwarders.remove(queue.name(), slot) && self.view().lacks_forwarders() {
+            // The limit on forwarders may now allow one for a topic that has been refused.
             announce(cx, Pattern::any());
         }
 
@@ -501,8 +515,9 @@ impl TopicsMut<'_> {
         }
     }
 
-    /// Gives a forwarder the messages of `topic` that match one of `selectors`, or all if that is
-    /// empty.
+    /// Connects the forwarder `id` to `topic`, or only disconnects it if `topic` is `None`. It gets
+    /// the messages that match one of `selectors`, or all messages if there are no selectors.
+    /// `cluster_key` is the digest of the subscription on another node that it collects them for.
     pub fn feed_forwarder(
         &mut self,
         id: QueueId,
@@ -592,13 +607,13 @@ impl<'a> TopicView<'a> {
         self,
         after: Option<&'a str>,
     ) -> impl Iterator<Item = &'a (QueueName, QueueId)> {
-        let start = after
-            .and_then(|name| QueueName::new(name).ok())
-            .map(|name| (name, QueueId(u64::MAX)));
-        let rest = self.topics.by_name.range((
-            start.map_or(Bound::Unbounded, Bound::Excluded),
-            Bound::Unbounded,
-        ));
+        let start = match after.map(QueueName::new) {
+            Some(Ok(name)) => Bound::Excluded((name, QueueId(u64::MAX))),
+            _ => Bound::Unbounded,
+        };
+        let rest = self.topics.by_name.range((start, Bound::Unbounded));
+
+        // If `after` is not a valid name, the range starts at the beginning, so compare again.
         rest.filter(move |(name, id)| !id.has_virtual_topic() && Some(name.as_str()) > after)
     }
 

@@ -4,8 +4,9 @@
 //! Credit alone cannot enforce the ceiling: every producer needs at least one credit, credit says
 //! nothing about size, and credit that was granted under a higher limit may still be used.
 //!
-//! The credit of a *relay*, a producer without an address, ignores the queue. Its messages wait at
-//! the limits already, and only for a while.
+//! A *relay* is a producer without a fixed address, so its credit does not depend on any queue. Its
+//! messages start to wait when the queue reaches its limits, not its ceiling, and are rejected
+//! after a timeout.
 
 use super::driver::Driver;
 use super::limits::Rejection;
@@ -20,7 +21,8 @@ use std::collections::VecDeque;
 
 /// How long a transaction waits without progress if it looks deadlocked.
 const DEADLOCK_TIMEOUT_US: u64 = 1_000_000;
-/// How long any other transaction waits without progress. This ends cycles through several queues.
+/// How long a transaction waits without progress if it does not look deadlocked. This breaks
+/// deadlocks that span several queues, which no single queue can detect.
 const WAIT_TIMEOUT_US: u64 = 30_000_000;
 /// Waiting messages may use this fraction of `limits.memory_bytes`.
 const MEMORY_DIVISOR: u64 = 4;
@@ -70,7 +72,8 @@ pub(super) struct Waiting {
     admitted_at_us: u64,
     /// When transactions were last failed to break a deadlock.
     failed_at_us: u64,
-    /// Open transactions that lost a message here. Their further messages are discarded at once.
+    /// Open transactions of which this queue has rejected a message. They cannot commit, so their
+    /// further messages are discarded at once.
     failed: SortedSet<TxnId>,
     /// Open transactions that filled the queue together with one that has since committed or
     /// prepared.
@@ -150,8 +153,12 @@ impl Waiting {
             OnFull::DropOldest => self.drops_may_fail && queue.is_over_limit(),
             OnFull::Reject => false,
         };
-        can_wait
-            && (is_relayed && queue.full().is_some() || queue.exceeds_ceiling(length).is_some())
+        if !can_wait {
+            return false;
+        }
+
+        // A relayed message waits at the queue's limits, and any other only at its ceiling.
+        (is_relayed && queue.full().is_some()) || queue.exceeds_ceiling(length).is_some()
     }
 
     fn has_failed(&self, message: &Message<'_>) -> bool {
@@ -220,7 +227,8 @@ impl Waiting {
         self.messages.remove(&arrival.number)
     }
 
-    /// Returns the senders that must stop waiting.
+    /// Returns the senders whose waiting messages must be rejected: closed links, and transactions
+    /// that have rolled back, timed out or look deadlocked.
     fn stalled(
         &mut self,
         queue: &Queue,
@@ -239,6 +247,8 @@ impl Waiting {
                     stalled.push(sender)
                 }
                 _ if waited_us < DEADLOCK_TIMEOUT_US => {}
+                // A transaction looks deadlocked if it waits for capacity that only the end of open
+                // transactions can free.
                 Sender::Txn(txn)
                     if filled_by_transactions
                         || self.fillers.contains(&txn)
@@ -256,8 +266,8 @@ impl Waiting {
 
         if !deadlocked.is_empty() && now_us >= self.failed_at_us + DEADLOCK_TIMEOUT_US {
             self.failed_at_us = now_us;
-            // One of several is spared for another timeout: it may fit once the others have rolled
-            // back.
+            // If several transactions are deadlocked, the first gets another timeout. Its messages
+            // may fit once the others have rolled back.
             let spared = usize::from(deadlocked.len() > 1);
             stalled.extend(&deadlocked[spared..]);
         }
@@ -304,8 +314,8 @@ impl WaitingMessages {
         self.queues[slot].relays.insert(link);
     }
 
-    /// Forgets a producer, and rejects its unsettled messages, because its close is answered only
-    /// after them.
+    /// Forgets a producer, and rejects its waiting messages that expect a confirm. The link cannot
+    /// finish closing until each of them has an answer.
     pub(super) fn close_producer(
         &mut self,
         cx: &mut Context,
@@ -314,16 +324,16 @@ impl WaitingMessages {
         link: LinkRef,
     ) {
         self.queues[slot].relays.remove(&link);
-        // A link also leaves when the limits are removed, and then its messages are about to be
-        // admitted.
+        // This is also called when the queue's limits are removed. The link stays open then, and
+        // its messages are about to be admitted.
         if driver.slots[slot].limited() {
             while self.reject_oldest(cx, driver, slot, Sender::Link(link)) {}
         }
     }
 
-    /// Call this before a transaction commits or prepares. Transactions that fill the queue
-    /// together all keep their overdraft, so that the result for the others does not depend on
-    /// which one ends first.
+    /// Remembers the open transactions if they fill the queue together. Call this before one of
+    /// them commits or prepares. The others then remain entitled to credit beyond the limits, so
+    /// their outcome does not depend on which transaction ends first.
     pub(super) fn remember_fillers(&mut self, slot: usize, queue: &Queue) {
         if blocks(queue) && queue.open_work(0).fills {
             self.queues[slot].fillers.clear();
@@ -331,7 +341,8 @@ impl WaitingMessages {
         }
     }
 
-    /// Looks up whether a queue that drops its oldest messages can rely on its dead-letter queue.
+    /// Records whether the dead-letter queue of a drop-oldest queue may refuse messages. If so,
+    /// dropping may not free capacity, and new messages may have to wait.
     pub(super) fn check_dead_letter_queue(
         &mut self,
         cx: &Context,
@@ -347,8 +358,8 @@ impl WaitingMessages {
                 .is_some_and(|route| route.limited);
     }
 
-    /// Makes a message wait, or rejects it if that is pointless or the memory for waiting messages
-    /// is used up.
+    /// Makes a message wait for capacity. Rejects it instead if its transaction has already failed,
+    /// or if the memory for waiting messages is used up.
     #[cold]
     pub(super) fn hold(
         &mut self,
@@ -378,7 +389,7 @@ impl WaitingMessages {
         }
     }
 
-    /// Returns whether the sender had a message to reject.
+    /// Rejects the oldest waiting message of `sender`. Returns whether there was one.
     fn reject_oldest(
         &mut self,
         cx: &mut Context,
@@ -481,8 +492,8 @@ impl WaitingMessages {
             Completion::Stage(txn) => {
                 self.queues[slot].failed.insert(txn);
             }
-            // The producer expects a queue that blocks to lose nothing, and has no other way to
-            // learn of this.
+            // A pre-settled message cannot be rejected, so close its link with the error. The
+            // producer expects a blocking queue to lose nothing, and must learn of the loss.
             Completion::Enqueue {
                 from,
                 confirm: None,

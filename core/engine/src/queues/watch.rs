@@ -1,4 +1,5 @@
-//! What lanes see of the queues: which have changed, and what their consumers want.
+//! Tracks which queues have changed and how many messages their consumers want. The lanes, which
+//! transfer messages between brokers, use this to decide what to move.
 
 use crate::context::Context;
 use crate::per_slot::PerSlot;
@@ -44,14 +45,14 @@ pub struct Demand {
     pub unwanted: u64,
     /// Some consumers have a selector, and none is exclusive.
     pub selects: bool,
-    /// When a consumer last had credit to grant, in monotonic milliseconds.
+    /// When a consumer last granted credit, in monotonic milliseconds.
     pub credited_ms: Option<u64>,
-    /// The number of drains so far, and the time of the latest.
+    /// The number of drain requests so far.
     pub polls: u64,
-    /// When a consumer last polled the queue.
+    /// The time of the latest drain request, in monotonic milliseconds.
     pub polled_ms: u64,
-    /// Nothing may leave: the queue is paused, or a shutdown has closed a consumer whose messages
-    /// are not flagged yet.
+    /// No message may move to another broker. Either the queue is paused, or a shutdown has closed
+    /// a consumer whose messages are not yet flagged as redelivered.
     pub stopped: bool,
 }
 
@@ -71,16 +72,18 @@ pub fn capacity_for_peers(queue: &Queue, mean_bytes: u64) -> u64 {
     by_count.min(by_size)
 }
 
-/// Returns whether a queue may deliver only once it has a home. A node of an older version would
-/// ignore one.
+/// Returns whether a queue must not deliver until the cluster has chosen its home node. This is
+/// never so while a node of an older version is a member, because that node would ignore the home.
 pub fn needs_home(cx: &Context, queue: &Queue) -> bool {
-    Gate::wants_home(queue)
-        && cx
-            .network
-            .cluster
-            .as_ref()
-            .is_some_and(|cluster| cluster.redistribute || queue.policy().home.is_some())
-        && !cx.members.others.values().any(|member| member.is_legacy)
+    if !Gate::wants_home(queue) {
+        return false;
+    }
+    let Some(cluster) = &cx.network.cluster else {
+        return false;
+    };
+
+    let uses_home = cluster.redistribute || queue.policy().home.is_some();
+    uses_home && !cx.members.others.values().any(|member| member.is_legacy)
 }
 
 #[derive(Debug, Default)]
@@ -95,8 +98,8 @@ impl Watches {
         self.changed.push(id);
     }
 
-    /// Stops the deliveries of a queue that has just come to need a home, until the lanes have seen
-    /// that.
+    /// Stops the deliveries of a queue that newly needs a home node, and reports the queue to the
+    /// lanes, which decide when it may deliver again.
     pub(super) fn await_home(&mut self, cx: &Context, queue: &mut Queue) {
         if !Gate::of(queue).is_some_and(|gate| gate.is_homed) && needs_home(cx, queue) {
             Gate::closed().install(queue);
@@ -147,7 +150,8 @@ impl Watches {
         &mut self.queues.get_or_default(slot).demand
     }
 
-    /// Records that a consumer has granted credit. A drain is held until the lanes have seen it.
+    /// Records that a consumer has granted credit. A drain request on a watched queue is held back,
+    /// so that the lanes can first look for messages on other brokers.
     pub(super) fn note_credit(
         &mut self,
         slot: usize,
@@ -174,7 +178,8 @@ impl Watches {
     }
 
     pub(super) fn demand(&self, slot: usize, queue: &Queue) -> Demand {
-        // Nothing leaves, and other brokers send nothing for consumers that cannot get it.
+        // A paused queue reports no demand, so that other brokers do not send messages that its
+        // consumers cannot receive.
         if queue.is_paused() {
             return Demand {
                 stopped: true,

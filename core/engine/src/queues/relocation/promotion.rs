@@ -43,8 +43,8 @@ pub(super) fn persistent(head: Head) -> Head {
 /// Returns whether an entry was sent as persistent, and is non-persistent only because its queue is
 /// transient.
 ///
-/// On a full disk the entry moves as it is, because it would be lost if it waited until its queue
-/// ends.
+/// Returns `false` on a full disk, so that the entry moves without becoming persistent. If it
+/// waited for space, it could be lost with its transient queue.
 pub(super) fn was_sent_persistent(cx: &Context, source: QueueId, relocation: &Relocation) -> bool {
     let has_space = match relocation.content {
         Content::Body(place) => cx.storage.can_store(place.length.into()),
@@ -56,8 +56,9 @@ pub(super) fn was_sent_persistent(cx: &Context, source: QueueId, relocation: &Re
 /// Returns whether an entry that moves from the queue `source` to `target` must be persistent
 /// there.
 ///
-/// A dead letter for a quorum queue becomes persistent before its exchange routes it, because a
-/// shutdown does not wait for the routing.
+/// If `target` is the internal queue in which dead letters wait for their exchange, the answer
+/// depends on whether that exchange can route to a quorum queue. The letter must become persistent
+/// now, because a shutdown does not wait for the routing.
 pub(super) fn is_needed(
     cx: &mut Context,
     topology: &Topology,
@@ -83,6 +84,7 @@ pub(super) fn is_needed(
 }
 
 impl Promotion {
+    /// Gets the entry's content for the new record, or asks the store for it if it is not cached.
     pub(super) fn begin(cx: &mut Context, from: EntryKey, relocation: &Relocation) -> Promotion {
         let place = match relocation.content {
             Content::Large { id, length } => return Promotion::Large { id, length },
@@ -115,8 +117,8 @@ impl Promotion {
         matches!(self, Promotion::Body(_) | Promotion::Large { .. })
     }
 
-    /// Writes the new record, if there is one. It must precede the removal of the old entry, which
-    /// may delete its file.
+    /// Writes the persistent record in the target queue, if the entry is promoted. Call this before
+    /// removing the old entry, because that removal may delete a large message's file.
     pub(super) fn write(self, cx: &mut Context, to: EntryKey, relocation: &Relocation) {
         let batch = cx.storage.batch();
         let content = match self {

@@ -20,6 +20,8 @@ impl TopicsMut<'_> {
     /// forwarder. Returns the deadline of its next dispatch.
     pub(in crate::queues) fn serve_topics(&mut self, cx: &mut Context, slot: usize) -> Option<u64> {
         if self.driver.sources.get(slot).is_none() {
+            // The queue is a target. Its occupancy may have changed, which affects the limits of
+            // its sources.
             let queue = &self.driver.slots[slot];
             self.topics.hosted.on_dispatched(cx, queue);
             if cx.shard() == REGISTRY {
@@ -37,7 +39,8 @@ impl TopicsMut<'_> {
         self.measure_targets(cx, slot);
         self.forget_passed_publishers(cx, slot);
 
-        // Nothing that waits for the cluster may keep a timer or a consumer's drain waiting.
+        // A topic that waits for routes from the cluster may do so for long. It does not count as
+        // backlogged meanwhile, so that it neither retries on a timer nor delays drain requests.
         let may_pass_on = !self.topics.awaits_routes(self.driver.slots[slot].id());
         if may_pass_on && self.driver.slots[slot].has_backlog() {
             self.topics.backlogged.insert(slot);
@@ -48,13 +51,15 @@ impl TopicsMut<'_> {
         must_retry.then_some(cx.now.mono_us + RETRY_US)
     }
 
+    /// Fans out the entries that wait in a source, as far as this turn's budget allows.
     pub(super) fn pass_on_backlog(&mut self, cx: &mut Context, slot: usize) {
         if self.topics.awaits_routes(self.driver.slots[slot].id()) {
             return;
         }
 
         let queue = &mut self.driver.slots[slot];
-        // Another broker sends a message again unless its arrival is durable.
+        // A topic may fan out entries before they are durable. A forwarder must not: after a crash,
+        // the other broker would send those messages again.
         if queue.id().kind() == QueueKind::Topic {
             queue.release_submitted(&mut cx.storage.turn(cx.now));
         }

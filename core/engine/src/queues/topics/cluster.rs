@@ -22,8 +22,9 @@ pub(super) struct RemoteSubscriptions(SortedMap<BrokerId, Names>);
 struct Names {
     is_connected: bool,
     by_key: SortedMap<u64, NamedSubscription>,
-    /// The client that each no-local subscription excludes, by the digest of its definition. This
-    /// outlasts the session, because messages are still kept for the node.
+    /// For each no-local subscription, the client whose messages it excludes, by the digest of its
+    /// definition. This is kept when the node disconnects, because messages are still collected for
+    /// that node.
     no_local: SortedMap<u64, ClientKey>,
 }
 
@@ -69,8 +70,11 @@ impl RemoteSubscriptions {
 }
 
 impl TopicView<'_> {
-    /// Lists this node's subscriptions, except for those without a consumer that the recipient
-    /// knows anyway. Beyond `max_bytes`, those without a consumer are left out first.
+    /// Lists this node's durable and shared subscriptions for another node. A subscription without
+    /// a consumer is omitted if `is_known` says that the node knows it already.
+    ///
+    /// The list is cut to `max_bytes` when encoded. Subscriptions with consumers come first, so
+    /// they are the last to be cut.
     pub fn named_subscriptions(
         self,
         max_bytes: usize,
@@ -122,13 +126,14 @@ impl TopicView<'_> {
             .is_some_and(|binding| self.topics.elsewhere.is_active(binding))
     }
 
-    /// Returns whether a message for a topic would now reach all its subscriptions that other nodes
-    /// have stored.
+    /// Returns whether a message published to `topic` now would reach every matching subscription
+    /// and virtual-topic queue that `nodes` have stored.
     pub fn reaches_all(self, topology: &Topology, topic: QueueId, nodes: &[OtherNode]) -> bool {
         let Some(slot) = self.driver.slots.find(topic) else {
             return false;
         };
 
+        // The digests of the subscriptions that the topic feeds, directly or through a forwarder.
         let targets = self
             .driver
             .sources
@@ -166,7 +171,8 @@ impl TopicView<'_> {
         })
     }
 
-    /// Returns whether a subscription may exchange messages with the one of its name on a node.
+    /// Returns whether the subscription `id` may exchange messages with the subscription of the
+    /// same name on `node`. It may not if the two have different definitions.
     pub fn may_pair(self, id: QueueId, node: BrokerId) -> bool {
         match self.binding(id) {
             Some(binding) => {
@@ -181,8 +187,8 @@ impl TopicView<'_> {
         }
     }
 
-    /// Applies the rules for joining, replacing and removing a subscription to its parts on other
-    /// nodes.
+    /// Checks a request to join, replace or remove a subscription against the subscriptions of the
+    /// same name on other nodes.
     pub(super) fn check_other_nodes(self, cx: &Context, join: &Join) -> Result<(), Error> {
         let Some(key) = &join.binding.key else {
             return Ok(());
@@ -194,7 +200,9 @@ impl TopicView<'_> {
                 cx.access
                     .authorize(&join.user, Right::Receive, other.topic.as_str())?;
             }
-            if other.active && (join.is_lookup || differs && join.binding.shared) {
+
+            let needs_sole_use = join.is_lookup || (differs && join.binding.shared);
+            if other.active && needs_sole_use {
                 let text =
                     format!("{key} has an active consumer on another node, which must close first");
                 return Err(Error::new(ErrorKind::Locked, text));
@@ -214,8 +222,8 @@ impl TopicsMut<'_> {
 }
 
 impl Subscriptions<'_> {
-    /// Takes a node's new list. Returns the subscriptions of this shard whose pairing with that
-    /// node may have changed.
+    /// Replaces the list of named subscriptions that `node` has. Returns the subscriptions of this
+    /// shard for which [`TopicView::may_pair`] may now give another answer.
     pub fn set_names_of(
         &mut self,
         node: BrokerId,
@@ -243,13 +251,11 @@ impl Subscriptions<'_> {
             let before = old.get(&key).filter(|name| name.definition != definition);
             let now = new.get(&key).filter(|name| name.definition != definition);
 
-            // Only a consumer that has just attached is known to be newer than the definition on
-            // this node.
-            if (is_legacy || !binding.is_durable())
-                && now.is_some_and(|name| name.active)
-                && now != before
-                && self.queues.topics().consumers(id) == 0
-            {
+            // The other node's definition replaces an unused local one only if a consumer has just
+            // attached to it. Otherwise there is no telling which of the two is newer.
+            let is_replaceable = is_legacy || !binding.is_durable();
+            let has_new_consumer = now.is_some_and(|name| name.active) && now != before;
+            if is_replaceable && has_new_consumer && self.queues.topics().consumers(id) == 0 {
                 replaced.push(id);
             } else if before.is_some() != now.is_some() && self.cx.owns(id) {
                 changed.push(id);
@@ -308,16 +314,17 @@ impl Subscriptions<'_> {
     /// Ends the non-durable subscriptions that only held messages for consumers on other nodes,
     /// once those have left.
     fn end_abandoned(&mut self) {
-        let shared = self
-            .queues
-            .topics()
-            .bindings()
-            .filter(|(_, binding)| binding.key.as_ref().is_some_and(|key| !key.durable));
-        let unused = shared.map(|(id, _)| id).filter(|id| {
-            self.queues.topics().consumers(*id) == 0
-                && !self.queues.topics().is_active_elsewhere(*id)
-        });
-        for id in unused.collect::<Vec<_>>() {
+        let topics = self.queues.topics();
+        let mut abandoned = Vec::new();
+        for (id, binding) in topics.bindings() {
+            let is_shared_non_durable = binding.key.as_ref().is_some_and(|key| !key.durable);
+            if is_shared_non_durable && topics.consumers(id) == 0 && !topics.is_active_elsewhere(id)
+            {
+                abandoned.push(id);
+            }
+        }
+
+        for id in abandoned {
             self.end_subscription(id, DiscardReason::SubscriberLeft);
         }
     }

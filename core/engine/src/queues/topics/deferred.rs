@@ -26,8 +26,8 @@ pub(super) struct Deferred {
     bytes: u64,
     /// The producers of `messages`, whose later messages must not overtake them.
     links: SortedSet<LinkRef>,
-    /// Topics that cannot reach a durable subscription at another broker, because a limit is
-    /// reached.
+    /// Topics that cannot reach a durable subscription at another broker, because a limit has
+    /// prevented the creation of their forwarder.
     without_forwarder: SortedSet<QueueId>,
 }
 
@@ -38,8 +38,9 @@ impl Deferred {
 }
 
 impl Topics {
-    /// Returns whether a queue is a topic whose messages cannot be routed yet. A temporary topic
-    /// needs no other node.
+    /// Returns whether `id` is a topic whose messages cannot be routed yet: either this node does
+    /// not know the cluster's subscriptions, or the topic lacks a forwarder. The first reason does
+    /// not apply to a temporary topic.
     #[inline]
     pub(in crate::queues) fn awaits_routes(&self, id: QueueId) -> bool {
         let Deferred {
@@ -51,9 +52,9 @@ impl Topics {
             && (*routing != Routing::Open && !id.is_transient() || without_forwarder.contains(&id))
     }
 
-    /// Decides on the copy of a routed message for a topic that awaits its routes. The copy cannot
-    /// wait in memory, because the other targets depend on it. Where another message would wait,
-    /// the topic's queue stores the copy instead.
+    /// Checks whether a topic that awaits its routes accepts its copy of a message with several
+    /// destinations. Such a copy cannot wait in memory, because that would hold up the other
+    /// destinations. So it is either refused or stored in the topic's queue.
     #[cold]
     pub(in crate::queues) fn check_unrouted_copy(
         &self,
@@ -100,6 +101,8 @@ impl TopicsMut<'_> {
 }
 
 impl Publisher<'_> {
+    /// Changes how topics treat new messages, and publishes the deferred messages again under the
+    /// new rule.
     pub fn set_routing(&mut self, cx: &mut Context, routing: Routing) {
         if self.topics.deferred.routing == routing || planted(Planted::RouteBeforeJoin) {
             return;
@@ -132,6 +135,8 @@ impl Publisher<'_> {
         }
     }
 
+    /// Handles a message for a topic that awaits its routes. The message waits in memory, is
+    /// refused, or is stored in the topic's queue if its producer cannot be told of a refusal.
     #[cold]
     pub(in crate::queues) fn defer(&mut self, cx: &mut Context, slot: usize, message: Message<'_>) {
         let id = self.driver.slots[slot].id();

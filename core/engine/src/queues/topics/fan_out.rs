@@ -46,7 +46,8 @@ impl TopicsMut<'_> {
             self.pass_on_backlog(cx, slot);
         }
 
-        // An entry in the topic keeps a file while a selector reads it.
+        // Selectors must read a large message's fields from its file, which takes time. The message
+        // waits in the topic's queue meanwhile, and that entry keeps the file alive.
         let needs_entry = message.payload.file().is_some() && self.source_mut(slot).has_selectors();
         let queue = &self.driver.slots[slot];
         let id = queue.id();
@@ -115,6 +116,7 @@ impl TopicsMut<'_> {
         message: &Publication<'_>,
         body: &mut SharedBody,
     ) {
+        // Take the source out of its table, so that the driver can be borrowed for the copies.
         let mut source = self
             .driver
             .sources
@@ -189,7 +191,8 @@ impl TopicsMut<'_> {
                     || selectors.iter().any(|selector| selector.matches(&*fields)))
         };
 
-        // A forwarded message has served its delay at the publisher's broker.
+        // The targets' default delay and TTL apply only to local publishes. A forwarded message has
+        // already waited out its delay at the publisher's broker.
         let applies_defaults = source.audience.is_none();
         let mut is_routed = false;
         self.topics.serial += 1;

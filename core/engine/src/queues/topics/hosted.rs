@@ -17,11 +17,12 @@ use packhorse_store::Op;
 pub(in crate::queues) struct Hosted {
     /// Unused on the registry, which sees its own queues.
     pub(super) reporter: Reporter,
-    /// Subscriptions that have ended, until their work in progress is over.
+    /// Subscriptions that have ended, but whose queues cannot be deleted yet because they have work
+    /// in progress, such as an open transaction.
     ended: SortedMap<QueueId, DiscardReason>,
     /// The subscriptions that have a name and, if durable, a stored definition.
     ///
-    /// This and the fields below are what the registry has told another shard.
+    /// This field and those below are copies of the registry's knowledge, for use on other shards.
     named: SortedSet<QueueId>,
     /// For each node whose list has arrived, the subscriptions that have another definition there.
     differing: SortedMap<BrokerId, SortedSet<QueueId>>,
@@ -87,8 +88,8 @@ impl Subscriptions<'_> {
             TargetMail::Announce(queue) => {
                 self.topology.announce(self.cx, &queue);
                 if driver.slots.find(queue.id).is_none() {
-                    // It was deleted as unused while the flush stalled, before any other shard knew
-                    // of it.
+                    // The queue was deleted while its definition waited for the flush. No shard
+                    // knew of it then, so the deletion must be announced again.
                     self.cx.send_when_durable(
                         self.cx.shard(),
                         Body::Topology(TopologyMail::Deleted(queue.id)),
@@ -160,7 +161,8 @@ impl Subscriptions<'_> {
         }
     }
 
-    /// Deletes the recovered queues of subscriptions that had ended, and reports on the others.
+    /// Completes the recovery of this shard's subscriptions. A queue whose subscription ended
+    /// before the restart is deleted. The occupancy of the others is reported to the registry.
     pub(super) fn restore_hosted(&mut self) {
         let ids = self
             .queues
@@ -194,8 +196,8 @@ impl Subscriptions<'_> {
             return self.queues.create(self.cx, self.topology, queue);
         }
 
-        // This shard writes the record, so that it precedes all else that the shard writes about
-        // the queue.
+        // The queue's own shard writes the creation record, so that it is stored before any other
+        // record that this shard writes for the queue.
         let name = name.clone();
         let settings = (**settings).clone();
         self.cx.storage.batch().push(Op::QueueCreate {
@@ -208,6 +210,8 @@ impl Subscriptions<'_> {
             .insert(self.cx, self.topology, queue, 1, FIRST_RESERVE);
     }
 
+    /// Deletes the queue of an ended subscription. If the queue has work in progress, only its
+    /// consumers are closed now, and the deletion follows later.
     fn end_hosted(&mut self, id: QueueId, reason: DiscardReason) {
         let TopicsMut { topics, driver } = self.queues.topics_mut();
         let hosted = &mut topics.hosted;

@@ -1,6 +1,7 @@
 //! Makes a topic forget its duplicate ids when it loses its last subscription, as Artemis does.
 //!
-//! No copy of those messages is left, so a message that is sent again is the only one.
+//! The earlier messages are gone with the subscriptions, so accepting their ids again creates no
+//! duplicates.
 
 use super::TopicsMut;
 use crate::context::Context;
@@ -37,7 +38,7 @@ impl TopicsMut<'_> {
         }
     }
 
-    /// Deletes the stored value of a topic that is being deleted.
+    /// Removes the stored time at which a topic forgot its ids, because the topic is being deleted.
     pub(super) fn remove_forgotten_ids(&mut self, cx: &mut Context, slot: usize) {
         let topic = &mut self.driver.slots[slot];
         let id = topic.id();

@@ -12,8 +12,8 @@ pub(super) struct LimitedSources {
     slots: SortedSet<usize>,
     /// The sources that were measured in this turn. Empty if there is only one shard.
     measured: SortedSet<usize>,
-    /// What the other shards were told: for each source, how many of its producers wait for which
-    /// of their queues.
+    /// The counts last sent to other shards: for each source's slot, the number of its producers
+    /// that each full target blocks.
     reported: SortedMap<usize, SortedMap<QueueId, u64>>,
 }
 
@@ -24,6 +24,8 @@ impl LimitedSources {
         self.report(cx, slot, id, SortedMap::new());
     }
 
+    /// Tells the targets' shards how many producers of `source` each target blocks. Only changes
+    /// are sent, with a count of 0 for a target that no longer blocks any.
     fn report(
         &mut self,
         cx: &mut Context,
@@ -81,7 +83,8 @@ impl TopicView<'_> {
 }
 
 impl TopicsMut<'_> {
-    /// Counts the fullest target of a source against its limits, if it has any.
+    /// Gives a source the occupancy of its fullest target, which counts against the source's
+    /// limits. Targets that drop their oldest messages are skipped, since they always have room.
     pub(super) fn measure_targets(&mut self, cx: &mut Context, slot: usize) {
         let queue = &mut self.driver.slots[slot];
         if !queue.limited() {

@@ -99,7 +99,8 @@ enum Poll {
     #[default]
     Idle,
     Sent,
-    /// A later drain needs another answer after the outstanding one.
+    /// Another drain arrived after the poll was sent. The answer may not cover the messages
+    /// accepted in between, so a new poll follows it.
     Outdated,
 }
 
@@ -131,7 +132,8 @@ impl Reporter {
         queue.received_bytes += length;
     }
 
-    /// Reports the occupancy of a queue after its dispatch, unless the registry can work it out.
+    /// Adds a queue's occupancy to this turn's report if it has changed other than by new copies.
+    /// The registry counts the copies itself as it sends them.
     pub(super) fn observe(&mut self, cx: &Context, slot: usize, queue: &Queue) {
         let known = self.queues.get_or_default(slot);
         let (messages, bytes) = queue.occupancy();
@@ -169,7 +171,8 @@ impl Reporter {
         }
     }
 
-    /// Asks the registry for a sign that all messages confirmed so far have been sent to this queue.
+    /// Asks the registry to answer once it has sent this queue the copies of all messages confirmed
+    /// so far.
     pub(super) fn poll(&mut self, cx: &mut Context, slot: usize, id: QueueId) {
         let poll = &mut self.queues.get_or_default(slot).poll;
         if *poll == Poll::Idle {

@@ -9,7 +9,8 @@ use crate::topology::Topology;
 use packhorse_model::{Pattern, QueueId};
 
 impl TopicsMut<'_> {
-    /// Sets the patterns of the members that precede a subscription.
+    /// Sets the patterns of the members that precede a subscription in its composite destination,
+    /// and reconnects the subscription to the topics that none of them matches.
     pub(super) fn set_preceding(&mut self, id: QueueId, patterns: Vec<Pattern>) {
         let queue = self
             .topics
@@ -36,8 +37,9 @@ impl TopicsMut<'_> {
         }
     }
 
-    /// Derives the preceding members throughout the composite of a subscription that another node
-    /// has defined.
+    /// Recomputes the preceding patterns for every member of the composite destination that `id`
+    /// belongs to. This is for a subscription copied from another node, where no consumer's request
+    /// supplies them.
     pub(super) fn derive_overlaps(&mut self, topology: &Topology, id: QueueId) {
         let subscriptions = topology.subscriptions();
         let Some(key) = subscriptions

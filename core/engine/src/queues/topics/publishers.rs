@@ -47,6 +47,7 @@ struct Note {
 pub(super) struct Publishers(SortedMap<Messages, Note>);
 
 impl Publishers {
+    /// Returns the publisher of the entry `sequence`, or [`ClientKey::NONE`] if none was recorded.
     pub(super) fn of(&self, sequence: Sequence) -> ClientKey {
         let upper_bound = Messages::Entries {
             first: sequence,
@@ -80,8 +81,9 @@ impl Publishers {
 }
 
 impl Source {
-    /// Notes the publisher of a part that goes to its home. After a restart, only an earlier note
-    /// knows it.
+    /// Records `by` as the publisher of a transaction's messages, when it prepares or commits. A
+    /// publisher that was recorded at the prepare takes precedence, because `by` is unknown for a
+    /// branch that was recovered after a restart.
     pub(in crate::queues) fn note_part(
         &mut self,
         cx: &mut Context,
@@ -105,6 +107,8 @@ impl Source {
         self.note(cx, topic, messages, by);
     }
 
+    /// Records the publisher of `messages`, if a no-local subscription excludes that publisher. The
+    /// note is also stored if such a subscription survives a restart.
     pub(super) fn note(
         &mut self,
         cx: &mut Context,
@@ -151,6 +155,8 @@ impl TopicsMut<'_> {
         }
     }
 
+    /// Removes the notes about entries that the topic has fanned out, and about branches that have
+    /// ended.
     pub(super) fn forget_passed_publishers(&mut self, cx: &mut Context, slot: usize) {
         let queue = &mut self.driver.slots[slot];
         let Some(source) = self.driver.sources.get_mut(slot) else {

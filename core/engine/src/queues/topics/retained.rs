@@ -10,8 +10,8 @@ use bytes::Bytes;
 use packhorse_model::{Head, HeadFlags, QueueId, Sequence, SortedMap, sort_by};
 use std::collections::VecDeque;
 
-/// All topics together may use this fraction of `limits.memory_bytes`, up to what one turn can
-/// replay.
+/// The retained messages of all topics may use `limits.memory_bytes` divided by this number, and at
+/// most `MAX_BYTES`, because they are replayed within one turn.
 const MEMORY_DIVISOR: u64 = 16;
 const MAX_BYTES: u64 = 16 << 20;
 /// Estimated memory of a message without its content.
@@ -94,7 +94,8 @@ impl TopicsMut<'_> {
                 all.extend(messages.iter().map(|message| (slot, message.clone())));
             }
             if limit > 0 {
-                // What still waits in the topic is newer than these messages.
+                // The subscription must also get the topic's backlog. That is newer than the
+                // retained messages, so skipping it would leave a gap.
                 self.source_mut(slot)
                     .targets
                     .entry(subscription)
@@ -120,6 +121,7 @@ impl TopicsMut<'_> {
             if head.expires_ms().is_none_or(|at_ms| at_ms > cx.broker_ms())
                 && cx.storage.has_space_for(&head, &payload)
             {
+                // Fan out from a temporary source whose only target is the new subscription.
                 let Source {
                     audience, targets, ..
                 } = self.source_mut(slot);

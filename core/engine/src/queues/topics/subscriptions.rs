@@ -46,8 +46,8 @@ impl TopicView<'_> {
     }
 }
 
-/// Creates and ends subscriptions. That creates and deletes queues, so it is a client of the whole
-/// set.
+/// Creates and ends subscriptions. It borrows the whole [`QueueSet`], because it creates and
+/// deletes their queues.
 pub struct Subscriptions<'a> {
     pub(in crate::queues) queues: &'a mut QueueSet,
     pub(in crate::queues) cx: &'a mut Context,
@@ -55,6 +55,8 @@ pub struct Subscriptions<'a> {
 }
 
 impl Subscriptions<'_> {
+    /// Handles mail about subscriptions. A client's request first takes a detour through other
+    /// shards if it could otherwise overtake the close of a consumer.
     pub(in crate::queues) fn on_topics_mail(&mut self, mail: TopicsMail) {
         let Some((key, from)) = self.queues.topics().subject(&mail) else {
             return self.handle(mail);
@@ -89,6 +91,7 @@ impl Subscriptions<'_> {
             .chain([from])
             .flat_map(|shard| [self.cx.outbox.owner(id), shard]);
 
+        // Wrap the request in one `Forward` per hop, beginning with the last hop.
         let mut next_hop = REGISTRY;
         let mut body: Body = TopicsMail::Synchronized(Box::new((key.clone(), mail))).into();
         for hop in hops_in_reverse {
@@ -174,8 +177,8 @@ impl Subscriptions<'_> {
 
     fn is_in_use(&self, id: QueueId) -> bool {
         let topics = self.queues.topics();
-        // A subscription that is not shared may still have its own client's lost connection on
-        // another node.
+        // Consumers on other nodes count only for a shared subscription. For an unshared one, such
+        // a consumer may just be a lost connection of the same client.
         let is_shared = topics.binding(id).is_some_and(|binding| binding.shared);
         topics.consumers(id) > 0 || is_shared && topics.is_active_elsewhere(id)
     }
@@ -234,8 +237,8 @@ impl Subscriptions<'_> {
         Ok(id)
     }
 
-    /// Passes a decision on to the shard of the queue. Another shard learns of a stored one when
-    /// that is durable.
+    /// Sends `mail` to the shard that owns a subscription's queue. For a durable subscription on
+    /// another shard, the mail waits until the registry's writes are durable.
     fn tell_owner(&mut self, id: QueueId, mail: TargetMail) {
         if self.cx.owns(id) {
             self.on_target_mail(mail);
@@ -247,7 +250,8 @@ impl Subscriptions<'_> {
         }
     }
 
-    /// Counts a consumer that joins from a shard, or with `None` one that has left.
+    /// Updates the consumer count of a subscription. `from` is the shard of a consumer that joins,
+    /// or `None` if a consumer has left.
     fn count_consumer(&mut self, id: QueueId, from: Option<ShardId>) {
         let Some(queue) = self.queues.topics_mut().topics.bound.get_mut(&id) else {
             return;
@@ -271,8 +275,9 @@ impl Subscriptions<'_> {
         }
     }
 
-    /// Deletes the queues of the subscriptions that had ended. The registry binds all others, and
-    /// those of virtual topics.
+    /// Completes the recovery of subscriptions. Each shard deletes the queues of those that ended
+    /// before the restart. The registry then connects the remaining ones, and the queues of virtual
+    /// topics, to their topics.
     pub fn restore_subscriptions(&mut self) {
         self.restore_hosted();
         if self.cx.shard() != REGISTRY {
@@ -313,8 +318,9 @@ impl Subscriptions<'_> {
         self.queues.topics_mut().restore_overlaps(self.topology);
     }
 
-    /// Gives a request the filters of the existing subscription, unless it is meant to replace that
-    /// and discard its messages.
+    /// Rewrites a join request to use the filters of the existing subscription of that name. The
+    /// request keeps different filters only if it may replace the subscription, which discards the
+    /// subscription's messages.
     fn adopt_filters(&mut self, join: &mut Join) -> Result<(), Error> {
         let Join {
             user,
@@ -329,11 +335,13 @@ impl Subscriptions<'_> {
         };
 
         if join.is_lookup {
-            // JMS clients ignore an error in the reply to the close that follows.
+            // A JMS client unsubscribes by looking the subscription up and then closing the link.
+            // It ignores an error in the reply to the close, so the right is checked now.
             self.check_removal(user, id)?;
         }
 
-        // Protocols differ in how they store the same selector.
+        // Protocols store the same selector in different forms. That must not count as a change of
+        // the selector, so compare the texts as the clients wrote them.
         if current.written_selector() == wanted.written_selector() {
             wanted.selector.clone_from(&current.selector);
         }
@@ -365,6 +373,7 @@ impl Subscriptions<'_> {
         Ok(())
     }
 
+    /// Returns the subscription that a consumer joins, after creating or replacing it if necessary.
     fn subscription_for(&mut self, join: &mut Join) -> Result<QueueId, Error> {
         self.adopt_filters(join)?;
 
@@ -452,7 +461,8 @@ impl Subscriptions<'_> {
         binding: &Binding,
         consumer_shard: ShardId,
     ) -> Result<QueueId, Error> {
-        let id = self.create(user.user(), true, binding, consumer_shard)?;
+        let is_limited = true;
+        let id = self.create(user.user(), is_limited, binding, consumer_shard)?;
         self.topology.record_subscription(self.cx, id);
         Ok(id)
     }
@@ -476,13 +486,16 @@ impl Subscriptions<'_> {
     pub fn copy_subscription(&mut self, record: &Record) -> Option<QueueId> {
         let creator = record.creator.as_deref().map(Arc::from);
         let binding = record.binding.as_ref()?;
+        let is_limited = false;
         let id = self
-            .create(creator.as_ref(), false, binding, REGISTRY)
+            .create(creator.as_ref(), is_limited, binding, REGISTRY)
             .ok()?;
         self.queues.topics_mut().derive_overlaps(self.topology, id);
         Some(id)
     }
 
+    /// Creates a subscription and its queue, and ends any subscription with the same key. With
+    /// `is_limited`, a new durable subscription must be within the limits on queues.
     fn create(
         &mut self,
         creator: Option<&Arc<str>>,
@@ -531,8 +544,9 @@ impl Subscriptions<'_> {
         self.topology
             .define_subscription(self.cx, id, Some(binding.clone()));
         if binding.is_durable() {
-            // A queue without a definition is deleted at the next start, so only copies may reach
-            // it before that.
+            // Recovery deletes a subscription's queue if the definition is missing. So another
+            // shard keeps the queue hidden until the definition is durable, and only copies from
+            // topics reach it before then.
             self.tell_owner(id, TargetMail::Announce(queue.clone()));
             if !self.cx.owns(id) {
                 self.queues.rounds_mut().write_after(self.cx, owner);
@@ -552,8 +566,9 @@ impl Subscriptions<'_> {
                 .send(owner, TargetMail::Pair(id, differing).into());
         }
 
-        // In a cluster, the subscription may be older on another node, which stops getting this
-        // node's messages now.
+        // In a cluster, the same subscription may already exist on another node. From now on this
+        // queue gets the local messages in its place, so it must also get those that are waiting in
+        // the topics.
         let gets_backlog = binding.key.is_some() && self.cx.network.cluster.is_some();
         self.queues
             .topics_mut()
@@ -561,8 +576,8 @@ impl Subscriptions<'_> {
         Ok(id)
     }
 
-    /// Ends a subscription for an operator. The command reports only this node's messages, so other
-    /// nodes keep theirs.
+    /// Ends a subscription at an operator's command. Other nodes keep the subscription if they have
+    /// messages for it, because the command reports only the messages on this node.
     pub fn delete_subscription(&mut self, id: QueueId, reason: DiscardReason) {
         self.topology.record_local_unsubscription(self.cx, id);
         self.end_subscription(id, reason);
