@@ -42,7 +42,7 @@ const PAUSE_READING_BYTES: u64 = 128 << 20;
 /// Estimated size of an operation in a batch, without its body.
 const OP_BYTES: usize = 64;
 
-/// Size of a batch from which work that can wait is left to the next turn.
+/// The size at which a batch counts as full. Work that is not urgent then waits for the next turn.
 const FULL_BATCH_BYTES: u64 = 8 << 20;
 
 impl Due {
@@ -137,7 +137,7 @@ impl Storage {
         self.broker
     }
 
-    /// Returns the number of this start.
+    /// Returns the number of this run of the broker, which increases with each start.
     pub(crate) fn run(&self) -> u64 {
         self.run
     }
@@ -153,7 +153,11 @@ impl Storage {
 
     /// Returns the ticket that covers everything written so far.
     pub fn last_written(&self) -> Ticket {
-        Ticket(self.ticket.0 - u64::from(self.batch.is_empty()))
+        if self.batch.is_empty() {
+            Ticket(self.ticket.0 - 1)
+        } else {
+            self.ticket
+        }
     }
 
     /// Returns the latest durable ticket.
@@ -174,7 +178,8 @@ impl Storage {
         self.ticket
     }
 
-    /// Undoes one [`Storage::hold_batch`] of an earlier turn, and lends the batch's operations.
+    /// Releases one [`Storage::hold_batch`] of an earlier turn. Returns the batch's operations, so
+    /// that the caller can fill in the sequence numbers that it waited for.
     pub(crate) fn complete_held(&mut self, ticket: Ticket) -> &mut [Op] {
         self.held.complete(ticket)
     }
@@ -184,7 +189,8 @@ impl Storage {
         bytes as u64 > self.full_batch_bytes()
     }
 
-    /// Returns the size of a batch from which work that can wait is left to a later one.
+    /// Returns the size at which a batch counts as full, so that work that is not urgent waits for
+    /// a later batch.
     pub(crate) fn full_batch_bytes(&self) -> u64 {
         FULL_BATCH_BYTES.min(self.capacity.unflushed_bytes / 2)
     }
@@ -205,7 +211,7 @@ impl Storage {
         &self.ring
     }
 
-    /// Tells the cache how much memory the shard uses otherwise.
+    /// Tells the cache how much memory the shard uses outside it, which reduces the cache's limit.
     pub fn set_other_memory(&mut self, bytes: u64) {
         self.ring.reserve(bytes);
     }
@@ -273,7 +279,8 @@ impl Storage {
         }
     }
 
-    /// The row's deletion shares the batch of its message, so a crash keeps exactly one of them.
+    /// Deletes the row of the database's outbox table that a message came from. The deletion is in
+    /// the same batch as the message, so after a crash either the row or the message exists.
     #[cold]
     fn take_outbox_row(&mut self, row: u64) {
         self.batch.push(Op::outbox_taken(row));
@@ -306,7 +313,8 @@ impl Storage {
         self.pressure
     }
 
-    /// Returns whether the disk can take a new message. A large message has its space already.
+    /// Returns whether the disk has space for a new message. A non-persistent message needs none,
+    /// and a large message is already in its file.
     #[inline]
     pub fn has_space_for(&self, head: &Head, payload: &Payload<'_>) -> bool {
         self.can_store(payload.bytes_in_memory()) || !head.persistent() || payload.file().is_some()
@@ -325,6 +333,7 @@ impl Storage {
         self.capacity = store.capacity();
         self.capacity.body_bytes = self.capacity.body_bytes.saturating_sub(self.held.bytes());
 
+        // Once reading is paused, it resumes only at half of the limit.
         let limit = PAUSE_READING_BYTES.min(self.capacity.unflushed_bytes);
         let pause_above = if self.pressure.pauses_reading {
             limit / 2

@@ -10,10 +10,10 @@ use packhorse_store::{Batch, Body, Load, Loaded, Op, Stored, Ticket};
 
 /// Size from which a body that already has its own buffer is shared instead of copied.
 const SHARE_FROM_BYTES: usize = 64 << 10;
-/// Size of an operator's load. No queue asks for this size, so that their results cannot be
-/// confused.
+/// The byte limit of a *peek*, a load that bypasses the cache. No queue uses this limit, so the
+/// result of a peek cannot be mistaken for that of a queue's load.
 const PEEK_BYTES: u32 = 255 << 10;
-/// The bookkeeping of a cache buffer, which outweighs a single small body.
+/// Estimated overhead of a cache buffer. It is counted because it can exceed a small body.
 const BUFFER_BYTES: usize = 128;
 
 /// Who waits for a load that is not cached.
@@ -36,7 +36,9 @@ pub(super) struct VolatileBuffer {
 }
 
 impl Storage {
-    /// Keeps a body. Returns where to read it, and where the store finds it.
+    /// Puts a new message's body into the cache and, if it is persistent, into the batch. Returns
+    /// the reference for the queue's entry, and the reference for the store's record if the store
+    /// has the body.
     ///
     /// If the store does not get the body, the caller must pass its entry to
     /// [`Storage::register_volatile`].
@@ -91,8 +93,8 @@ impl Storage {
         }
     }
 
-    /// Locates a body of the batch in the cache, which gets the batch's pieces at the end of the
-    /// turn.
+    /// Returns the cache and store references of a body that was just added to the batch. Its cache
+    /// buffer only gets a number now, and is filled when the batch is submitted.
     #[inline]
     fn in_batch(&mut self, body: Body) -> (Content, Option<Stored>) {
         let piece = body.piece as usize;
@@ -182,7 +184,8 @@ impl Storage {
         self.load(load);
     }
 
-    /// Returns who waits for a completed load, unless that is its queue. Such a load is not cached.
+    /// Completes a peek, and returns who waits for it. Returns `None` if `load` is an ordinary load
+    /// of a queue.
     pub fn finish_peek(&mut self, load: Load) -> Option<Peeker> {
         let index = self.peeks.iter().position(|(peek, _)| *peek == load)?;
         self.loads_in_flight -= 1;
@@ -215,7 +218,8 @@ impl Storage {
             bytes.shrink_to_fit();
         }
 
-        // With many subscribers, the list of entries outweighs the bodies that they share.
+        // Count the list of entries too. When many subscriptions share the bodies, it can be larger
+        // than they are.
         let held =
             BUFFER_BYTES + bytes.capacity() + entries.capacity() * size_of::<(u8, EntryKey)>();
         self.ring
@@ -234,11 +238,12 @@ impl Storage {
 
         // The next turn will probably need about as much as this one.
         let copied = self.batch.copied_bytes();
-        let mut next = Batch::with_buffer(if copied == 0 {
+        let next_buffer = if copied == 0 {
             Vec::new()
         } else {
             self.ring.buffer_for(copied)
-        });
+        };
+        let mut next = Batch::with_buffer(next_buffer);
         next.reserve(self.batch.ops().len());
 
         let mut batch = std::mem::replace(&mut self.batch, next);
@@ -247,6 +252,7 @@ impl Storage {
         let pieces = batch.seal().iter().zip(self.piece_buffers.drain(..));
         for (index, (piece, buffer)) in pieces.enumerate() {
             if buffer != 0 {
+                // Piece 0 holds the copied bodies, and may have unused capacity.
                 let held = BUFFER_BYTES + if index == 0 { capacity } else { piece.len() };
                 self.ring.fill(buffer, piece.clone(), held, self.ticket);
             }
@@ -254,11 +260,13 @@ impl Storage {
         Some(batch)
     }
 
+    /// Evicts what the cache can drop, and returns the next buffer of non-persistent bodies that
+    /// must be written to the store to free more.
     fn next_spill(&mut self) -> Option<Spill> {
         let in_batch = self.batch.content_bytes() as u64;
         let limit = self.capacity.unflushed_bytes;
-        // Each flush starts a turn, which continues the spill. A batch stays well below the size of
-        // a segment.
+        // Pause the spilling while too much is unflushed, and keep the batch well below the size of
+        // a journal segment. The next flush starts a turn, which continues the spilling.
         let spilling = if self.unflushed_bytes + in_batch > limit || in_batch > limit / 2 {
             Spilling::Throttled
         } else if self.can_store(0) {
@@ -302,6 +310,8 @@ impl Storage {
                     volatile: true,
                 });
             }
+            // The buffer can be evicted once this batch is durable, or at once if none of its
+            // entries remained.
             let ticket = if piece.is_some() {
                 self.ticket
             } else {

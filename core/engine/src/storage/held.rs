@@ -50,7 +50,8 @@ impl HeldBatches {
         None
     }
 
-    /// Counts a report, and lends the operations that it completes.
+    /// Records that one of the reports for the held batch `ticket` has arrived. Returns the batch's
+    /// operations, so that the caller can fill in the reported sequence numbers.
     pub(super) fn complete(&mut self, ticket: Ticket) -> &mut [Op] {
         let first = self.batches.front().expect("a batch is held").ticket;
         let held = &mut self.batches[(ticket.0 - first.0) as usize];

@@ -4,7 +4,8 @@ use super::Storage;
 use packhorse_store::{LoadEntries, Store, Ticket};
 use std::collections::VecDeque;
 
-/// Bounds the memory of answers, and the time that one turn spends on them.
+/// Maximum page loads in progress. This bounds the memory of their results, and the time that one
+/// turn spends on them.
 const MAX_IN_FLIGHT: usize = 16;
 
 #[derive(Debug, Default)]

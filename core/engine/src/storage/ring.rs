@@ -49,9 +49,9 @@ pub(crate) enum Spilling {
     Allowed,
     /// Too much is unflushed. Spilling resumes after the next flush.
     Throttled,
-    /// The disk is full. Bodies that cannot be spilled block eviction, so the cache may grow to
-    /// twice its budget: consumers must be able to load the messages whose acknowledgement frees
-    /// the disk.
+    /// The disk is full, so non-persistent bodies cannot be spilled, and they block the eviction of
+    /// later buffers. The cache may then grow to twice its budget. Consumers must still be able to
+    /// load messages, because their acknowledgements free the disk.
     NoSpace,
 }
 
@@ -59,8 +59,10 @@ pub(crate) enum Spilling {
 #[derive(Debug, Default)]
 pub struct Ring {
     slots: VecDeque<Slot>,
-    /// For each slot, the claimed bytes that lapse when it is evicted.
+    /// For each slot, the claimed bytes that are released when it is evicted. A *claim* is a
+    /// queue's estimate of the cached bytes that it still needs; see [`super::working_set`].
     claims: VecDeque<u64>,
+    /// The sum of `claims`.
     claimed: u64,
     /// The number of the first slot's buffer. Numbers start at 1, because 0 means "not in memory".
     oldest: u64,
@@ -78,7 +80,7 @@ pub struct Ring {
     /// The part of the budget that is used outside the cache.
     reserved: u64,
     spilling: Spilling,
-    /// The most that may be pinned.
+    /// Maximum bytes that transactions may pin.
     pinned_max: u64,
     /// Allocations of evicted buffers. Reusing them avoids page faults.
     spare: Vec<Vec<u8>>,
@@ -86,15 +88,16 @@ pub struct Ring {
 
 /// Maximum allocations that are kept for reuse.
 const SPARES: usize = 16;
-/// Smaller allocations are not worth keeping.
+/// The smallest allocation that is worth keeping for reuse.
 const SPARE_FROM_BYTES: usize = 16 << 10;
 /// Estimated size of the result of a load.
 const LOAD_BYTES: u64 = 320 << 10;
 /// Maximum size of a preallocated or reused buffer.
 const MAX_SPARE_BYTES: usize = 1 << 20;
-/// The cache size that other memory cannot displace. It covers the batches and loads in flight.
+/// The cache keeps at least this size, however much memory the shard uses elsewhere. That is enough
+/// for the batches and loads in progress.
 const MIN_CACHE_BYTES: u64 = 8 << 20;
-/// What the cache may hold beyond twice the claims.
+/// The cache is trimmed when it exceeds twice the claimed bytes by more than this.
 const UNCLAIMED_BYTES: u64 = 4 << 20;
 
 impl Ring {
@@ -134,7 +137,7 @@ impl Ring {
         self.pinned.saturating_add(bytes) <= self.pinned_max
     }
 
-    /// Replaces `before` of the pinned bytes by `after`.
+    /// Records that a transaction now pins `after` bytes instead of `before`.
     pub(crate) fn repin(&mut self, before: u64, after: u64) {
         debug_assert!(
             before <= self.pinned + after,
@@ -156,17 +159,23 @@ impl Ring {
         }
     }
 
-    /// Reserves `bytes`, but at most half of the budget, and another quarter for the store and the
-    /// allocator. What exceeds three quarters displaces the rest of the cache, down to
-    /// [`MIN_CACHE_BYTES`].
+    /// Reduces the cache's share of the budget, given that the shard uses `bytes` outside the
+    /// cache.
     pub(super) fn reserve(&mut self, bytes: u64) {
-        let excess = bytes
-            .saturating_sub(self.budget / 4 * 3)
-            .min((self.budget / 4).saturating_sub(MIN_CACHE_BYTES));
-        self.reserved = self.budget / 4 + bytes.min(self.budget / 2) + excess;
+        // A quarter of the budget is always left to the store and the allocator.
+        let quarter = self.budget / 4;
+        // Other memory normally takes at most half, so that the cache keeps a quarter.
+        let other_memory = bytes.min(self.budget / 2);
+        // Once other memory exceeds three quarters, the cache gives up its last quarter too, down
+        // to its minimum size.
+        let max_excess = quarter.saturating_sub(MIN_CACHE_BYTES);
+        let excess = bytes.saturating_sub(3 * quarter).min(max_excess);
+
+        self.reserved = quarter + other_memory + excess;
     }
 
-    /// Adds a claim that lapses with the newest buffer. Returns that buffer's number.
+    /// Claims `bytes` of the cache until the buffer that is now the newest is evicted. Returns that
+    /// buffer's number.
     pub(super) fn claim(&mut self, bytes: u64) -> u64 {
         if let Some(claim) = self.claims.back_mut() {
             *claim += bytes;
@@ -175,6 +184,7 @@ impl Ring {
         self.oldest + self.slots.len() as u64 - 1
     }
 
+    /// Releases a claim, unless the eviction of its buffer has already done so.
     pub(super) fn unclaim(&mut self, buffer: u64, bytes: u64) {
         if let Some(index) = buffer.checked_sub(self.oldest) {
             self.claims[index as usize] -= bytes;
@@ -195,19 +205,23 @@ impl Ring {
         }
     }
 
-    /// Takes the next number, for a buffer whose bytes come later.
+    /// Adds a buffer that the caller fills later, and returns its number.
     pub(crate) fn open(&mut self) -> u64 {
         self.slots.push_back(Slot::Open);
         self.claims.push_back(0);
         self.oldest + self.slots.len() as u64 - 1
     }
 
-    /// Returns whether another load may start. A single load may exceed the limit, so that
-    /// consumers make progress, unless the cache is over its limit and still holds the result of an
-    /// earlier load.
+    /// Returns whether another load may start while `in_flight` loads are in progress.
     pub(crate) fn has_room_for_load(&self, in_flight: u64) -> bool {
         let fits = self.bytes() + (in_flight + 1) * LOAD_BYTES <= self.limit();
-        fits || (in_flight == 0 && (!self.is_short() || self.loaded_buffers == 0))
+        if fits {
+            return true;
+        }
+
+        // One load at a time may exceed the limit, so that consumers make progress. But a cache
+        // that is already over its limit must first evict the results of earlier loads.
+        in_flight == 0 && (!self.is_short() || self.loaded_buffers == 0)
     }
 
     /// Fills an open buffer with bodies that the store has once `after` is durable. `Ticket(0)`
@@ -291,8 +305,9 @@ impl Ring {
             match self.slots.front() {
                 Some(Slot::Empty) => {}
                 Some(Slot::Stored { after, .. }) if short && *after <= durable => {}
-                // Spill even if the oldest buffer waits for its flush. Volatile buffers would
-                // otherwise pile up behind it, whereas spilled bytes cause back-pressure.
+                // Spill even if nothing can be evicted yet because the oldest buffer waits for its
+                // flush. Spilled bytes count as unflushed and slow the producers down. Without
+                // that, volatile buffers would pile up.
                 _ if short && self.volatile > 0 && self.spilling != Spilling::Throttled => {
                     return self.oldest_volatile();
                 }
@@ -316,7 +331,8 @@ impl Ring {
         None
     }
 
-    /// Returns a buffer with the entries that still need it, and frees it if there are none.
+    /// Puts back a buffer that [`Ring::trim`] has taken out. It is freed if `spill.entries` is
+    /// empty, which means that no entry needs it any more.
     pub(super) fn put_back(&mut self, spill: Spill) {
         let Spill {
             buffer,
@@ -346,6 +362,7 @@ impl Ring {
         self.claimed -= self.claims.pop_front().unwrap_or(0);
         self.oldest += 1;
 
+        // Give back the memory of the tables once they are less than a quarter full.
         let enough = 2 * self.slots.len().max(1024);
         if self.slots.capacity() > 2 * enough {
             self.slots.shrink_to(enough);
@@ -353,6 +370,8 @@ impl Ring {
         }
     }
 
+    /// Takes out the oldest buffer of non-persistent bodies. Its slot stays open until the caller
+    /// returns the buffer.
     fn oldest_volatile(&mut self) -> Option<Spill> {
         let from = self.volatile_from.max(self.oldest);
         let index = (from - self.oldest) as usize;

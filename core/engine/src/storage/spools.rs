@@ -1,5 +1,5 @@
-//! Temporary files that hold a body as a client has sent it. They are never synced, and no entry
-//! refers to them.
+//! *Spools*: temporary files that hold a large body in the form in which a client has sent it. They
+//! are never synced, and no queue entry refers to them.
 
 use super::large::{Client, LargeBodies};
 use crate::mail::LinkRef;
@@ -29,10 +29,11 @@ fn all_of(connection: ConnectionId) -> RangeInclusive<SpoolId> {
 struct SpoolFile {
     submitted: u64,
     written: u64,
-    /// The connection has given the file up. It is removed when it has no readers either.
+    /// The connection no longer needs the file. The file is removed once it has no readers either.
     is_dropped: bool,
     readers: u32,
-    /// Reads wait for the last write, because a store does not order them behind it.
+    /// Reads that are held back until all submitted bytes are written. The store could otherwise
+    /// run a read before an earlier write.
     waiting_reads: Vec<LoadLarge>,
 }
 

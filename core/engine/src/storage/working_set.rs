@@ -1,19 +1,21 @@
-//! Estimates how much of the body cache is still needed, so that the rest is reused long before the
-//! budget is reached.
+//! Estimates how much of the body cache is still needed, so that the memory of consumed messages is
+//! reused long before the cache reaches its budget.
 //!
-//! Each queue claims what it has put into the cache and not consumed. The claim lapses with the
-//! newest buffer that the queue can have used. A wrong estimate costs memory or a read, never a
-//! message.
+//! Each queue has a *claim*: the bytes that it has put into the cache and not yet consumed. The
+//! claim ends when the newest buffer that the queue can have used is evicted. A wrong estimate
+//! wastes memory or causes an extra read, but never loses a message.
 
 use super::Storage;
 use packhorse_model::{Content, EntryKey, Resident};
 use packhorse_store::Loaded;
 
-/// What a message claims beside its body. It may have a buffer to itself.
+/// The bytes that each message claims in addition to its body. This covers the overhead of a buffer
+/// that holds only this message.
 const MESSAGE_BYTES: u64 = 128;
 /// Repeated loads of the same bodies raise a queue's claim, up to this multiple of its content.
 const MAX_CLAIM_FACTOR: u64 = 4;
-/// Bodies copied in one turn, in bytes, from which no further buffer is vacated.
+/// Once a turn has copied this many bytes of live bodies out of old buffers, it frees no further
+/// buffer.
 const COPY_BYTES: usize = 1 << 20;
 
 /// One queue's claim on the cache.
@@ -42,21 +44,21 @@ impl Storage {
         }
     }
 
+    /// Adds the bodies that the store has loaded for a queue to that queue's claim.
     pub(crate) fn claim_loaded(&mut self, claim: &mut CacheClaim, loaded: &Loaded) {
         let lengths = loaded
             .bodies
             .iter()
             .filter_map(|body| body.range)
             .map(|(_, length)| u64::from(length));
-        self.set_claim(
-            claim,
-            claim.bytes + lengths.map(|length| MESSAGE_BYTES + length).sum::<u64>(),
-        );
+        let loaded_bytes: u64 = lengths.map(|length| MESSAGE_BYTES + length).sum();
+        self.set_claim(claim, claim.bytes + loaded_bytes);
     }
 
     fn set_claim(&mut self, claim: &mut CacheClaim, bytes: u64) {
         self.ring.unclaim(claim.buffer, claim.bytes);
-        // Recovered and large messages add to a queue's content without being cached.
+        // Limit the claim to what is cached. Recovered and large messages count toward a queue's
+        // size, although their bodies are not in the cache.
         let cached = self.ring.bytes() + self.batch.content_bytes() as u64;
         claim.bytes = bytes
             .min(cached)
@@ -78,7 +80,8 @@ impl Storage {
         while copied < COPY_BYTES
             && let Some(mut old) = self.ring.trim(self.durable())
         {
-            // The subscriptions of a topic share a body, and their entries follow each other.
+            // The subscriptions of a topic share a body, and their entries are adjacent in the
+            // list. Remember the last body's old and new place, so that it is copied only once.
             let mut last: Option<(Resident, Resident)> = None;
             let mut vacated = 0;
             for &(level, key) in &old.entries {
