@@ -90,7 +90,8 @@ pub struct Topology {
     transient_count: u64,
     /// Registry only: queues whose record is written but that are not in the directory yet.
     creating: SortedMap<Address, QueueId>,
-    /// Registry only: queues that the catalog has deleted already.
+    /// Registry only: queues that are being deleted here because the cluster's catalog says so.
+    /// Their deletion must not be recorded in the catalog again.
     evicting: SortedSet<QueueId>,
     waiters: SortedMap<Address, WaitersByUser>,
 }
@@ -147,8 +148,8 @@ impl Topology {
         }
     }
 
-    /// Replaces the address in `queues.dead_letter` by a name. That depends on which queues were
-    /// recovered.
+    /// Resolves the setting `queues.dead_letter`, which may be an address, to a queue name. Call
+    /// this after recovery, because an existing queue with exactly that name takes precedence.
     pub fn resolve_default_dead_letter_queue(&self, cx: &mut Context) {
         if let Ok(name) = self.queue_name(&cx.config.dead_letter_queue) {
             Arc::make_mut(&mut cx.config).dead_letter_queue = name.to_string();
@@ -169,7 +170,8 @@ impl Topology {
         address: Address,
         waiter: Waiter,
     ) {
-        // A name that another broker or a stored setting already has is not checked.
+        // Check the name only for an operator's command. A name that comes from another broker or
+        // from a stored setting is already in use, and must keep working.
         if let Waiter::Command(_) = waiter
             && self.directory.by_address(&address).is_none()
             && let Err(error) = check_new_name(address.name())
@@ -185,6 +187,7 @@ impl Topology {
             .entry(user.clone())
             .or_default();
         waiters.push(waiter);
+        // Further waiters share the request of the first.
         if waiters.len() == 1 {
             let request = Body::Topology(TopologyMail::Create {
                 address,
@@ -216,6 +219,8 @@ impl Topology {
         Ok(new)
     }
 
+    /// Begins to create the destination at `address`. Returns `false` if it exists or is already
+    /// being created. `own` has the settings of a queue that is declared explicitly.
     fn create(
         &mut self,
         cx: &mut Context,
@@ -260,6 +265,8 @@ impl Topology {
         self.begin_creation(cx, creator.as_ref(), address, record.settings())
     }
 
+    /// Writes the record of a new queue or topic, and tells its shard to create it once that is
+    /// durable. Checks no limits.
     fn begin_creation(
         &mut self,
         cx: &mut Context,
@@ -269,8 +276,8 @@ impl Topology {
     ) -> QueueId {
         let name = address.name();
         let mut id = self.allocate_id(address.kind());
-        // A dead-letter queue that is named after its source must not get the topic's messages as
-        // well.
+        // The name of a dead-letter queue may look like that of a virtual topic's queue, if it is
+        // named after one. It must not subscribe to the topic.
         if id.kind() == QueueKind::Queue
             && virtual_topic_of(name).is_some()
             && !self.is_dead_letter_queue(&cx.config, name)
@@ -299,7 +306,8 @@ impl Topology {
             self.record_own_settings(cx, id, own, choosers);
         }
 
-        // A dead-letter queue is never refused, but it counts for the user who asked for it.
+        // A dead-letter queue that the broker creates counts toward the queue limit of the user who
+        // configured it, although that limit never prevents its creation.
         if let Some(user) = user.or_else(|| self.chooser_of_target(name)).cloned() {
             self.creators.record(cx, id, user);
         }
@@ -327,19 +335,20 @@ impl Topology {
                 .check_queue_limit(user, self.creators.count(user))?;
         }
 
-        if kind != QueueKind::Queue || !self.is_dead_letter_queue(&cx.config, name) {
-            self.hosts.check_creation(cx, kind, name, || {
-                self.count_in_host(Host::of(name.as_str()).prefix())
-            })?;
-            if let Some(limit) = self.describe_limit() {
-                return Err(Error::new(
-                    ErrorKind::Limit,
-                    format!("cannot create {kind} \"{name}\": {limit}"),
-                ));
-            }
-            if cx.storage.pressure().low_space {
-                return Err(Error::disk_full());
-            }
+        // Failed messages need somewhere to go, so the other limits spare dead-letter queues.
+        if kind == QueueKind::Queue && self.is_dead_letter_queue(&cx.config, name) {
+            return Ok(());
+        }
+
+        let count_in_host = || self.count_in_host(Host::of(name.as_str()).prefix());
+        self.hosts.check_creation(cx, kind, name, count_in_host)?;
+
+        if let Some(limit) = self.describe_limit() {
+            let text = format!("cannot create {kind} \"{name}\": {limit}");
+            return Err(Error::new(ErrorKind::Limit, text));
+        }
+        if cx.storage.pressure().low_space {
+            return Err(Error::disk_full());
         }
         Ok(())
     }
@@ -487,8 +496,10 @@ impl Topology {
         }
     }
 
-    /// Removes a deleted queue from this shard's tables, and passes the deletion on. Other shards
-    /// learn of it from the registry, so that the name is free there when they ask for it again.
+    /// Removes a deleted queue from this shard's tables, and passes the deletion on.
+    ///
+    /// The news goes from the queue's shard to the registry, and from there to the other shards. So
+    /// the registry has freed the name before any of those can ask it to create the queue again.
     fn remove(&mut self, cx: &mut Context, id: QueueId) {
         self.creators.remove(cx, id);
         self.remove_policy(cx, id);
@@ -497,8 +508,8 @@ impl Topology {
             return;
         };
 
-        // The node that deleted the queue has removed its bindings, and later ones belong to a
-        // successor.
+        // If the deletion came from another node, that node has removed the queue's bindings. Any
+        // that exist now belong to a newer queue of the same name, and must stay.
         let has_bindings =
             cx.shard() == REGISTRY && id.kind() == QueueKind::Queue && !self.evicting.contains(&id);
         if id.kind() == QueueKind::Queue {
@@ -514,7 +525,7 @@ impl Topology {
         Topology::notify_reconciler(cx, id);
 
         if id.is_transient() {
-            // Its shard tells all others directly.
+            // The shard of a transient queue has told all other shards itself.
             return cx
                 .outbox
                 .post(Body::Links(LinksMail::QueueDeleted(id, queue.name)));
@@ -538,6 +549,8 @@ impl Topology {
             .post(Body::Links(LinksMail::QueueDeleted(id, queue.name)));
     }
 
+    /// Reports the creation or deletion of a queue to the service that keeps this node's queues in
+    /// line with the cluster's catalog.
     fn notify_reconciler(cx: &mut Context, id: QueueId) {
         if cx.shard() == REGISTRY && cx.has_catalog() {
             cx.outbox.post(DefinitionsMail::Settled(id).into());
@@ -557,6 +570,7 @@ impl Topology {
         }
     }
 
+    /// Tells each waiter that its queue has been created, or why it could not be.
     fn notify(cx: &mut Context, waiters: Vec<Waiter>, result: Result<&QueueDefinition, &Error>) {
         for waiter in waiters {
             match (waiter, result) {

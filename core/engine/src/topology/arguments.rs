@@ -44,7 +44,8 @@ fn refuse<T>(text: String) -> Result<T, Error> {
     Err(Error::new(ErrorKind::Invalid, text))
 }
 
-/// Encodes the arguments of a binding, so that equal ones have equal bytes.
+/// Encodes the arguments of a binding in a canonical form, sorted by name and with 64-bit integers,
+/// so that equal arguments have equal bytes.
 pub fn canonical(table: Table<'_>) -> bytes::Bytes {
     let mut entries = Vec::from_iter(
         table
@@ -55,6 +56,8 @@ pub fn canonical(table: Table<'_>) -> bytes::Bytes {
     Table::encode(entries).into()
 }
 
+/// Returns the arguments in `table` that may have a meaning for the broker. `owner` describes what
+/// they belong to, for error texts.
 fn significant<'a>(owner: &'a str, table: Table<'a>) -> impl Iterator<Item = Argument<'a>> {
     let counts = |name: &str| name == "alternate-exchange" || name.starts_with("x-");
     table
@@ -76,7 +79,8 @@ impl<'a> Argument<'a> {
         ))
     }
 
-    /// Refuses an argument that has no effect here, if it would have one in RabbitMQ.
+    /// Ignores an argument that Packhorse does not know. Fails instead if RabbitMQ supports it,
+    /// because the client would rely on an effect that is missing.
     fn ignore(self) -> Result<(), Error> {
         if UNSUPPORTED
             .iter()
@@ -106,7 +110,7 @@ impl<'a> Argument<'a> {
     }
 }
 
-/// Encodes a queue's arguments with the type quorum, unless they name a type.
+/// Encodes a queue's arguments, and adds `x-queue-type: quorum` unless they name a type.
 pub fn default_to_quorum(table: Table<'_>) -> Vec<u8> {
     let mut entries = Vec::from_iter(table.iter().filter(|(_, value)| *value != Value::Void));
     if !entries.iter().any(|(name, _)| *name == "x-queue-type") {
@@ -136,6 +140,7 @@ pub fn queue(
         }
     }
 
+    // RabbitMQ's length limits count only ready messages, and drop the oldest by default.
     if table
         .iter()
         .any(|(name, _)| matches!(name, "x-max-length" | "x-max-length-bytes" | "x-overflow"))
@@ -167,7 +172,8 @@ pub fn queue(
                 set("max_priority", &max)?;
                 set("prioritized", &(max > 0))?;
             }
-            // RabbitMQ counts the deliveries after the first.
+            // RabbitMQ's limit counts redeliveries, and `max_deliveries` includes the first
+            // delivery.
             ("x-delivery-limit", _) => set(
                 "max_deliveries",
                 &(argument.number(-1..=i32::MAX.into())? + 1),

@@ -50,6 +50,7 @@ impl Creators {
         if cx.shard() == REGISTRY {
             store(cx, queue, None);
         }
+        // Keep an entry only for users who still have queues.
         if let Some(count @ 2..) = self.counts.remove(&user) {
             self.counts.insert(user, count - 1);
         }

@@ -1,9 +1,9 @@
-//! The route that a queue's declaration gives its dead letters, and the users on whose rights it
-//! rests.
+//! Where the dead letters of an AMQP 0-9-1 queue go, and whose permissions allow that.
 //!
-//! A route is open while any user who has declared the queue may send there. A user who is removed
-//! keeps the rights that it had last, so that removing a user neither stops its queues
-//! nor widens their routes.
+//! The users who have declared a queue are its *declarers*. Its dead-letter route is allowed while
+//! any of them may send there. For a declarer who has been removed, the last known rights apply.
+//! Removing a user therefore neither blocks that user's queues nor lets them route to more
+//! destinations.
 
 use super::{Search, Topology};
 use crate::context::Context;
@@ -20,7 +20,7 @@ const MAX_DECLARERS: usize = 8;
 const MAX_PATTERNS: usize = 64;
 
 wire_struct! {
-    /// A user as stored data names it. A later user of the same name is a different one.
+    /// A reference to a user in stored data. It does not match a later user with the same name.
     pub struct StoredUser {
         /// See [`Principal::for_other_node`].
         pub(crate) login: String,
@@ -57,8 +57,8 @@ wire_struct! {
     /// route.
     pub struct Declarer {
         user: StoredUser,
-        /// Where the user could send when it last existed. Only kept for
-        /// [`DeadLetterRoute::ByRoutingKey`].
+        /// The patterns of the queues that the user may send to, stored for use after the user is
+        /// removed. Only kept for [`DeadLetterRoute::ByRoutingKey`].
         targets: Vec<Pattern>,
     }
 }
@@ -70,6 +70,8 @@ impl Declarer {
         queue: &str,
         declared: &DeclaredQueue,
     ) -> Option<Declarer> {
+        // With the default exchange and no fixed key, each letter's own routing key names its
+        // queue.
         let is_by_routing_key = declared.dead_letter_route()? == ("", None);
         let targets = if is_by_routing_key {
             send_patterns(access, user, Host::of(queue))
@@ -92,16 +94,19 @@ impl Declarer {
 }
 
 wire_struct! {
-    /// The users on whom the dead-letter route of one queue rests.
+    /// The users whose permissions authorize the dead-letter route of one queue.
     pub(super) struct Declarers {
         all: Vec<Declarer>,
-        /// Those who had lost the right for the route when they last existed.
+        /// The declarers who lacked the right for the route at the last check. This decides for a
+        /// declarer who has since been removed.
         revoked: Vec<StoredUser>,
     }
 }
 
 impl Declarers {
-    /// Returns whether a user has lost the right for a route that is the same for all letters.
+    /// Returns whether `user` has lost the right to send to the queue's dead-letter exchange or
+    /// fixed target queue. A route by routing key is never revoked, because it is checked per
+    /// letter.
     fn is_revoked(
         &self,
         access: &Access,
@@ -157,7 +162,7 @@ fn send_patterns(access: &Access, user: &Principal, host: Host<'_>) -> Vec<Patte
     for (pattern, rights) in account.effective_permissions() {
         let granted = FullName::parse(pattern.as_str());
         if rights.contains(Right::Send) && granted.host() == host {
-            // The default exchange leads to every queue.
+            // A right on the default exchange allows sending to every queue of the host.
             if granted.local() == "amq.default" {
                 return Vec::from_iter(Pattern::new(&host.qualify("#")));
             }
@@ -169,8 +174,8 @@ fn send_patterns(access: &Access, user: &Principal, host: Host<'_>) -> Vec<Patte
     patterns
 }
 
-/// Reads what follows a declaration in its record. A record of an earlier release names only the
-/// creator.
+/// Decodes the declarers, which follow the declaration in a queue's record. A record of an earlier
+/// release has none, and then the queue's creator is the only declarer.
 pub(super) fn read_declarers(declared: &DeclaredQueue, mut rest: &[u8]) -> Declarers {
     let mut all = Vec::<Declarer>::get(&mut rest).unwrap_or_default();
     let revoked = Vec::<StoredUser>::get(&mut rest).unwrap_or_default();
@@ -195,7 +200,7 @@ wire_enum! {
         1 => Discard,
         /// The users who declared the queue have lost the right to send there.
         2 => Denied,
-        /// Without a key, the letter keeps its own routing keys.
+        /// To this exchange. `key` replaces the letter's own routing keys if it is set.
         3 => Exchange { exchange: String, key: Option<String> },
         /// To the queues that the letter's own routing keys name, if one of these users may send
         /// there.
@@ -204,13 +209,14 @@ wire_enum! {
 }
 
 wire_struct! {
-    /// What a dead letter carries from its queue to its exchange.
+    /// The routing information that is stored with a dead letter until its exchange has routed it.
     pub struct DeadLetterMark {
-        /// Tells its virtual host from a later one of the same name.
+        /// The generation of the letter's virtual host, which keeps the letter out of a later host
+        /// with the same name.
         pub host_generation: u64,
-        /// Where it goes.
+        /// Where the letter goes.
         pub route: DeadLetterRoute,
-        /// Its queue was exclusive, so other users must not read it.
+        /// The letter comes from an exclusive queue, so other users must not read it.
         pub is_exclusive: bool,
     }
 }
@@ -229,7 +235,8 @@ impl Topology {
             key: key.map(Into::into),
         };
 
-        // A queue of the broker itself or of a guest rests on nobody's rights.
+        // A queue that the broker itself or a guest has declared has no declarers, so there are no
+        // rights to check.
         let declarers = &self.exchanges.declarers()[queue];
         if declarers.all.is_empty() {
             return allowed;
@@ -253,8 +260,9 @@ impl Topology {
             .is_some_and(|policy| policy.queue_type == Some(QueueType::Quorum))
     }
 
-    /// Returns whether the dead-letter exchange of `queue` can lead a message to a quorum queue,
-    /// whatever its headers are. `own_keys` returns its routing keys, or `None` if they can be any.
+    /// Returns whether the dead-letter exchange of `queue` could route a message to a quorum queue,
+    /// assuming that any header binding matches. `own_keys` returns the message's routing keys, or
+    /// `None` if they are unknown, in which case any queue counts as reachable.
     pub(crate) fn may_dead_letter_to_quorum_queue<'a>(
         &'a self,
         queue: &str,
@@ -304,8 +312,8 @@ impl Topology {
         self.define_route(cx, Kind::DeclaredQueue, name, record);
     }
 
-    /// Registry only: lets a queue's dead-letter route also rest on `user`, who must have the
-    /// rights for it.
+    /// Registry only: adds `user` to the declarers whose permissions authorize a queue's
+    /// dead-letter route. The caller must have checked the user's rights for that route.
     pub fn add_declarer(&mut self, cx: &mut Context, user: &Principal, name: &str) {
         let Some(declared) = self.exchanges.queues().get(name) else {
             return;
@@ -329,8 +337,8 @@ impl Topology {
         self.define_route(cx, Kind::DeclaredQueue, name, Some(record));
     }
 
-    /// Stores the rights of the declarers where they have changed, because the stored ones count
-    /// once a user is removed. Has an effect only on the registry.
+    /// Updates the stored copy of each declarer's rights, which applies once that user is removed.
+    /// Does nothing on shards other than the registry.
     pub fn record_rights_of_declarers(&mut self, cx: &mut Context) {
         // A node that has not caught up would overwrite newer declarations.
         let is_behind = cx.network.cluster.is_some() && !cx.members.is_complete;

@@ -32,8 +32,8 @@ impl Directory {
 
     pub(super) fn insert(&mut self, id: QueueId, name: QueueName, settings: Arc<QueueSettings>) {
         if let Some(names) = self.namespace(id) {
-            // A subscription and the one that it replaces may be announced by different shards, in
-            // either order.
+            // A subscription and its replacement have the same name, and different shards may
+            // announce them in either order. The name must go to the one with the higher id.
             let is_newer = |other: &QueueId| {
                 id.kind() == QueueKind::Subscription
                     && other.kind() == QueueKind::Subscription
@@ -78,6 +78,8 @@ impl Directory {
         Some(*queue)
     }
 
+    /// Adds `change` to the number of queues in the virtual host of `name`. Only stored, ordinary
+    /// queues count.
     fn count(&mut self, id: QueueId, name: &QueueName, change: isize) {
         if id.kind() == QueueKind::Queue && !id.is_transient() {
             let prefix = Host::of(name.as_str()).prefix();
@@ -111,6 +113,7 @@ impl Directory {
         self.by_id(*self.by_name.get(name)?)
     }
 
+    /// Returns the table of names for this kind of queue. Forwarders cannot be found by name.
     fn namespace(&mut self, id: QueueId) -> Option<&mut SortedMap<QueueName, QueueId>> {
         match id.kind() {
             QueueKind::Forwarder => None,

@@ -1,7 +1,7 @@
 //! Checks and records changes of exchanges and bindings, on the registry.
 //!
-//! Client libraries and applications recognize RabbitMQ's wording in some errors, so these begin as
-//! they do there.
+//! Some error texts here begin with RabbitMQ's exact words, because client libraries and
+//! applications match on them.
 
 use super::{Rule, Topology};
 use crate::context::Context;
@@ -29,7 +29,7 @@ pub struct ExchangeEditor<'a> {
     pub topology: &'a mut Topology,
 }
 
-/// Describes a full name as RabbitMQ does.
+/// Formats a queue's or exchange's full name as RabbitMQ's errors do: `'NAME' in vhost 'HOST'`.
 pub fn located(name: &str) -> String {
     format!(
         "'{}' in vhost '{}'",
@@ -53,7 +53,7 @@ pub fn missing(what: &str, name: &str) -> Error {
     Error::new(ErrorKind::NotFound, format!("no {what} {}", located(name)))
 }
 
-/// Fails if a declaration differs from what exists.
+/// Fails if the `received` value of a field in a declaration differs from the `current` value.
 pub fn check_equivalent(
     what: &str,
     name: &str,
@@ -123,6 +123,7 @@ fn check_not_reserved(name: &str) -> Result<(), Error> {
     check_not_default(name)
 }
 
+/// Returns the name of a binding's record in the catalog, which is a hash of the binding.
 fn record_name(binding: &ExchangeBinding) -> String {
     format!(
         "{:032x}",
@@ -156,7 +157,8 @@ impl ExchangeEditor<'_> {
     fn delete(&mut self, user: &Principal, name: &str, if_unused: bool) -> Result<(), Error> {
         check_not_reserved(name)?;
 
-        // The right to create is enough for the user's own exchange, and for a missing one.
+        // A user without the right to delete may still delete an exchange that this user has
+        // created, or one that does not exist. That requires the right to create.
         if let Err(error) = self.cx.access.authorize(user, Right::Delete, name) {
             let user_name = user.user().map(|name| &**name);
             if let Ok(exchange) = self.find(name)
@@ -185,9 +187,11 @@ impl ExchangeEditor<'_> {
             .is_some()
     }
 
-    /// Whoever may use a name may also learn whether it exists, and declare it again.
+    /// Fails unless the user has at least one right on `name`. Any right is enough to learn whether
+    /// the name exists, and to declare it again.
     pub fn authorize_any(&self, user: &Principal, name: &str) -> Result<(), Error> {
         if self.cx.access.rights(user, name).is_empty() {
+            // This check fails, and provides the error.
             self.cx.access.authorize(user, Right::Create, name)?;
         }
         Ok(())
@@ -308,33 +312,36 @@ impl ExchangeEditor<'_> {
         exists
     }
 
-    /// Removes an exchange, and returns the bindings that must follow it.
+    /// Removes an exchange. Returns the bindings from and to it, which the caller must remove.
     fn remove(&mut self, name: &str) -> Vec<Arc<ExchangeBinding>> {
         self.erase(Kind::Exchange, name);
-        self.topology
-            .exchanges
-            .bindings_from(name)
-            .chain(self.topology.exchanges.bindings_to(name, true))
-            .cloned()
-            .collect()
+
+        let exchanges = &self.topology.exchanges;
+        let is_exchange = true;
+        let outgoing = exchanges.bindings_from(name);
+        let incoming = exchanges.bindings_to(name, is_exchange);
+        outgoing.chain(incoming).cloned().collect()
     }
 
     /// Removes bindings, and the auto-delete exchanges that they leave unused.
     fn unbind(&mut self, mut bindings: Vec<Arc<ExchangeBinding>>) {
         while let Some(binding) = bindings.pop() {
-            if self.erase(Kind::Binding, &record_name(&binding))
-                && self
-                    .find(&binding.source)
-                    .is_ok_and(|source| source.auto_delete)
-                && !self.has_bindings(&binding.source)
-            {
+            let existed = self.erase(Kind::Binding, &record_name(&binding));
+            if !existed {
+                continue;
+            }
+
+            let is_auto_delete = self
+                .find(&binding.source)
+                .is_ok_and(|source| source.auto_delete);
+            if is_auto_delete && !self.has_bindings(&binding.source) {
                 bindings.extend(self.remove(&binding.source));
             }
         }
     }
 
-    /// Removes a virtual host that has no queues, with its exchanges and its part in forwarding
-    /// rules.
+    /// Removes a virtual host that has no queues. Also removes its exchanges, and its addresses
+    /// from the forwarding rules.
     pub fn remove_host(&mut self, prefix: &str) {
         let names = self
             .topology
@@ -385,7 +392,8 @@ impl ExchangeEditor<'_> {
 
     /// Removes all bindings to a queue.
     pub fn unbind_queue(&mut self, name: &str) {
-        let bindings = self.topology.exchanges.bindings_to(name, false);
+        let is_exchange = false;
+        let bindings = self.topology.exchanges.bindings_to(name, is_exchange);
         self.unbind(bindings.cloned().collect());
     }
 }

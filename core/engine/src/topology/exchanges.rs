@@ -21,15 +21,18 @@ const PREDEFINED: [(&str, ExchangeKind); 5] = [
 
 type Index = SortedMap<String, SortedSet<Arc<ExchangeBinding>>>;
 
-/// Records arrive from other nodes in any order, so a binding may lack its source or its
-/// destination.
+/// The exchanges, bindings and queue declarations of AMQP 0-9-1.
+///
+/// Their records arrive from other nodes in any order, so the source or the destination of a
+/// binding may not exist.
 #[derive(Debug)]
 pub struct Exchanges {
     by_name: SortedMap<Arc<str>, Exchange>,
     queues: SortedMap<String, DeclaredQueue>,
     /// The users who have declared each queue that has a dead-letter exchange.
     declarers: SortedMap<String, Declarers>,
-    /// The exclusive queues, by the number of their connection on whichever node.
+    /// The exclusive queues, as pairs of the owning connection's number and the queue's name. The
+    /// connection may be on any node.
     exclusive: SortedSet<(u64, String)>,
     /// The bindings, by the names of their records.
     bindings: Map<String, Arc<ExchangeBinding>>,
@@ -40,7 +43,7 @@ pub struct Exchanges {
     binding_bytes: usize,
 }
 
-/// Memory that successive searches share.
+/// Scratch buffers for routing a message, which are reused to avoid allocations.
 #[derive(Debug, Default)]
 pub struct Search {
     keys: KeySearch,
@@ -51,15 +54,16 @@ pub struct Search {
 }
 
 packhorse_lane::wire_struct! {
-    /// What a message of a delayed exchange carries while it waits.
+    /// The routing information that is stored with a message while a delayed exchange holds it.
     pub struct DelayedRoute {
-        /// Tells its virtual host from a later one of the same name.
+        /// The generation of the message's virtual host, which keeps the message out of a later
+        /// host with the same name.
         pub host_generation: u64,
-        /// The delay that its sender has asked for.
+        /// The delay that the sender has asked for.
         pub delay_ms: u64,
-        /// The full names of the delayed exchanges that it has reached.
+        /// The full names of the delayed exchanges that the message has reached.
         pub exchanges: Vec<String>,
-        /// Its routing key, and those in `CC` and `BCC`.
+        /// The message's routing key, and the keys in its `CC` and `BCC` headers.
         pub keys: Vec<String>,
     }
 }
@@ -71,14 +75,20 @@ impl DelayedRoute {
     }
 }
 
-/// Returns the exchange and the routing key in an address of RabbitMQ's for AMQP 1.0 or STOMP.
+/// Parses `/exchange/NAME/KEY` or `/exchanges/NAME/KEY`, RabbitMQ's addresses for STOMP and AMQP
+/// 1.0, into the exchange and the routing key.
 pub fn exchange_address(text: &str) -> Option<(String, String)> {
     let rest = text.strip_prefix("/exchange")?;
     let rest = rest.strip_prefix('s').unwrap_or(rest).strip_prefix('/')?;
     let (exchange, key) = rest.split_once('/').unwrap_or((rest, ""));
+
     let decode = |text| {
-        Some(packhorse_model::unescape(text).ok()?.into_owned())
-            .filter(|decoded| decoded.len() <= 255)
+        let decoded = packhorse_model::unescape(text).ok()?.into_owned();
+        if decoded.len() <= 255 {
+            Some(decoded)
+        } else {
+            None
+        }
     };
     decode(exchange).zip(decode(key))
 }
@@ -92,6 +102,8 @@ fn comparable(value: Value<'_>) -> Value<'_> {
     }
 }
 
+/// Returns whether a message's headers match a binding of a headers exchange. An argument without a
+/// value requires only that the header is present.
 fn matches_headers(binding: &ExchangeBinding, headers: Table<'_>) -> bool {
     let arguments = Table(&binding.arguments);
     let mode = arguments
@@ -198,6 +210,8 @@ impl Exchanges {
             .filter(move |binding| binding.to_exchange == is_exchange)
     }
 
+    /// Applies the catalog's record of an exchange, a queue declaration or a binding. `None`
+    /// removes it.
     pub(super) fn apply(&mut self, kind: Kind, name: &str, value: Option<&[u8]>) {
         let value = &mut value.unwrap_or_default();
         match kind {
@@ -212,7 +226,8 @@ impl Exchanges {
         }
     }
 
-    /// An empty record removes the declaration.
+    /// Replaces the declaration of a queue by the one in `record`, or removes it if `record` is
+    /// empty.
     fn set_queue(&mut self, name: &str, mut record: &[u8]) {
         let exclusive_key = |queue: &DeclaredQueue| {
             queue
@@ -275,10 +290,11 @@ impl Exchanges {
             .next()
     }
 
-    /// Visits the queues that a message reaches, some possibly twice. Each exchange acts once, so
-    /// loops end.
+    /// Routes a message from the exchange `first`, and calls `visit` with the name of each queue
+    /// that it reaches. A queue may be visited more than once. Each exchange routes the message
+    /// only once, so cycles of bindings are harmless.
     ///
-    /// Without `headers`, it visits all that any headers could lead to.
+    /// If `headers` is `None`, visits every queue that a message with any headers could reach.
     pub fn route(
         &self,
         first: &str,
@@ -310,6 +326,7 @@ impl Exchanges {
         let mut next = self.entry(first);
         let mut done = 0;
 
+        // Search breadth-first. `reached` is the work list, and `done` is the position in it.
         while let Some((name, exchange)) = next {
             let mut reach = |name: &str| {
                 if name != first

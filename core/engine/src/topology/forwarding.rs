@@ -143,7 +143,8 @@ impl ForwardingRule {
     /// # Errors
     /// The index of the first one that it would refuse, and why.
     pub fn check_all(all: &[&ForwardingRule]) -> Result<(), (usize, String)> {
-        // A search for a loop from each rule would take quadratic time on a long chain.
+        // Searching for a loop from every rule would take quadratic time on a long chain. So that
+        // search is skipped for the leading rules that are known to form none.
         let loop_free = count_loop_free(all);
 
         let mut rules = Rules::default();
@@ -162,7 +163,8 @@ impl ForwardingRule {
     }
 }
 
-/// Returns how many of the first definitions form no loop, even if none replaces another.
+/// Returns the length of the longest prefix of `all` whose rules are valid and form no loop. Rules
+/// with the same name all count, although the later one would replace the earlier.
 fn count_loop_free(all: &[&ForwardingRule]) -> usize {
     let valid = Vec::from_iter(
         all.iter()
@@ -179,6 +181,7 @@ fn count_loop_free(all: &[&ForwardingRule]) -> usize {
     if is_loop_free(&valid.len()) {
         return valid.len();
     }
+    // Adding rules never removes a loop, so a binary search finds the length.
     Vec::from_iter(1..valid.len()).partition_point(is_loop_free)
 }
 
@@ -243,7 +246,8 @@ impl Rules {
             .map(|key| (&key.name, &self.by_name[&key.name]))
     }
 
-    /// Fails if a rule, in place of any with its name, would close a loop or exceed a limit.
+    /// Fails if adding `rule` would create a loop or exceed the limit on rules. An existing rule
+    /// called `name` is ignored, because `rule` replaces it.
     pub fn check(&self, name: &str, rule: &Rule) -> Result<(), String> {
         self.check_count(name)?;
         self.check_no_loop(name, rule)
@@ -256,8 +260,10 @@ impl Rules {
         Ok(())
     }
 
-    /// Visits each address that the rule leads to, once.
+    /// Fails if a message that `rule` forwards can come back to an address that the rule applies
+    /// to.
     fn check_no_loop(&self, name: &str, rule: &Rule) -> Result<(), String> {
+        // The addresses still to visit, each with the name of the rule that leads there.
         let mut open = Vec::from_iter(rule.to.iter().map(|to| (to, name)));
         let mut seen = SortedSet::new();
         while let Some((address, by)) = open.pop() {
@@ -268,10 +274,11 @@ impl Rules {
                 ));
             }
             if seen.insert(address) {
-                let next = self.of(address).filter(|(other, _)| *other != name);
-                open.extend(
-                    next.flat_map(|(by, rule)| rule.to.iter().map(move |to| (to, by.as_str()))),
-                );
+                for (other_name, other) in self.of(address) {
+                    if other_name != name {
+                        open.extend(other.to.iter().map(|to| (to, other_name.as_str())));
+                    }
+                }
             }
         }
         Ok(())
@@ -309,8 +316,11 @@ impl Rules {
         false
     }
 
-    /// Returns the distinct addresses that keep a message for `sources`, of which there is at least
-    /// one. `matches` evaluates a selector, or returns `None` to allow for both results.
+    /// Applies the rules to a message that is sent to `sources`. Returns the distinct addresses
+    /// that store the message; there is always at least one.
+    ///
+    /// `matches` evaluates a rule's selector. If it returns `None` for "unknown", the result
+    /// includes the addresses for both outcomes.
     pub fn expand<'a>(
         &self,
         sources: &[Address],
@@ -345,8 +355,8 @@ impl Rules {
             seen.insert(index, address);
         }
 
-        // Only a loop of redirects leaves no address. Two nodes can create one by each defining a
-        // part of it at the same time.
+        // The result is empty only if redirects form a loop, which can happen when two nodes each
+        // define a part of it at the same time. The message then stays at its first address.
         if keepers.is_empty() {
             keepers.push(sources[0].clone());
         }

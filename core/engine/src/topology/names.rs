@@ -33,10 +33,10 @@ const SERVICES: [(&str, &str); 9] = [
     ("hornetq.management", "the management address of HornetQ"),
 ];
 
-/// Fails for the address of a service that Packhorse lacks. A queue would accept its requests and
-/// never answer them.
+/// Fails if `name` is reserved for a service, such as the management address of another broker. An
+/// ordinary queue with that name would accept the clients' requests and never answer them.
 pub fn check_not_service(name: &str) -> Result<(), Error> {
-    // Clients of Artemis 1 put these before every name.
+    // Clients of Artemis 1 put one of these prefixes before every name.
     let bare = name
         .strip_prefix("jms.queue.")
         .or(name.strip_prefix("jms.topic."))
@@ -78,7 +78,7 @@ pub enum ServiceName<'a> {
     Scheduler,
     /// Reports on the broker.
     BrokerStatistics,
-    /// Holds the rest of the name, which selects the destinations.
+    /// Reports on destinations. The field is the rest of the address, which selects them.
     DestinationStatistics(&'a str),
     /// Reports on subscriptions.
     SubscriptionStatistics,

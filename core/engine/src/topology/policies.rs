@@ -1,8 +1,11 @@
-//! Which settings are in force for each queue: the defaults, then the matching address rules, then
-//! the queue's own. Own settings that are only [a protocol's defaults](defaults) give way to the
-//! rules.
+//! Derives each queue's *policy*, the settings that are in force for it. Matching address rules
+//! override the broker's defaults, and the queue's own settings override the rules. The exception
+//! is own settings that are only [a protocol's defaults](defaults), which the rules override.
 //!
-//! Every shard derives them for all queues. Only the own settings of queues that an operator
+//! A *target* is a dead-letter or expiry queue. The *chooser* of a target is the user who
+//! configured it, and who must have the right to send there.
+//!
+//! Every shard derives the policies of all queues. Only the own settings of queues that an operator
 //! declared are stored.
 
 mod defaults;
@@ -26,7 +29,7 @@ use packhorse_store::{Meta, MetaKind};
 use std::borrow::Cow;
 use std::sync::Arc;
 
-/// Follows the name of a setting in the stored line that says who chose it.
+/// The suffix of a stored line that names the chooser of a setting, as in `dead_letter.by=alice`.
 const CHOOSER_SUFFIX: &str = ".by";
 
 /// The own settings of a queue that an operator has declared.
@@ -66,14 +69,14 @@ impl Policies {
         self.declared.get(&id).map(|declared| &declared.choosers)
     }
 
-    /// Returns the oldest queue whose own settings name `name` as a target.
+    /// Returns the oldest queue whose own settings have `name` as its dead-letter or expiry queue.
     fn source_of(&self, name: &QueueName) -> Option<QueueId> {
         let (target, source) = self.targets.range((name.clone(), QueueId(0))..).next()?;
         (target == name).then_some(*source)
     }
 
-    /// Forgets a queue's policy, and returns it along with the targets that the queue had chosen
-    /// itself.
+    /// Removes and returns a queue's policy. Also returns the dead-letter and expiry queues that
+    /// the queue's own settings named.
     fn take(&mut self, id: QueueId) -> (Option<Arc<Policy>>, Vec<QueueName>) {
         let policy = self.in_force.remove(&id);
         let mut chosen = Vec::new();
@@ -152,8 +155,8 @@ impl Topology {
         rules
     }
 
-    /// Returns what a queue's own settings override. For one that was not declared, they follow
-    /// from its record.
+    /// Returns the settings that were given to this queue itself. For a queue that was never
+    /// declared, these are the values in its stored record that differ from the defaults.
     pub fn own_settings(&self, config: &Config, queue: &QueueDefinition) -> PolicyPatch {
         if let Some(declared) = self.policies.declared.get(&queue.id) {
             return declared.own.clone();
@@ -197,7 +200,8 @@ impl Topology {
 
     fn derive_policy(&self, config: &Config, queue: &QueueDefinition, own: &PolicyPatch) -> Policy {
         if packhorse_model::is_system_queue(queue.name.as_str()) {
-            // A message that its destination refuses is tried again every second.
+            // A system queue holds messages on their way to other queues. If the destination
+            // refuses one, it is retried every second, without a limit.
             let mut policy = Policy::from(QueueSettings {
                 delivery_limit: 0,
                 ..QueueSettings::default()
@@ -212,10 +216,13 @@ impl Topology {
             ..QueueSettings::default()
         };
         let mut policy = self.apply_rules(config, queue.address(), queue.id.kind(), stored);
+
         // An address rule never deletes a declared queue, but the queue's own settings may.
         policy.auto_delete &= !is_declared;
         own.apply(&mut policy);
         policy.queue_type = self.declaration_of(queue).map(defaults::queue_type);
+
+        // Only stored queues and topics are deleted automatically.
         policy.auto_delete &= matches!(queue.id.kind(), QueueKind::Queue | QueueKind::Topic)
             && !queue.id.is_transient();
         policy
@@ -227,6 +234,7 @@ impl Topology {
         self.share(self.derive_policy(config, queue, &own))
     }
 
+    /// Wraps a policy in an `Arc`, and reuses the most recent one if it is equal.
     fn share(&self, policy: Policy) -> Arc<Policy> {
         if *self.policies.recent == policy {
             self.policies.recent.clone()
@@ -284,8 +292,8 @@ impl Topology {
         }
     }
 
-    /// Stores a queue's own settings and tells all shards. The registry does this in the batch that
-    /// creates the queue, and once that is durable, only the queue's shard does.
+    /// Stores a queue's own settings and tells all shards. For a new queue, the registry calls this
+    /// in the batch that creates the queue. After that, only the queue's own shard may call it.
     pub(super) fn record_own_settings(
         &mut self,
         cx: &mut Context,
@@ -317,8 +325,8 @@ impl Topology {
         self.refresh_policy(cx, id);
     }
 
-    /// Returns who has chosen the targets of a queue once `user` has given it the settings in
-    /// `set`.
+    /// Returns the choosers that a queue has after `user` applies `set`. The user becomes the
+    /// chooser of each dead-letter or expiry queue in `set`.
     pub(crate) fn choosers_after(
         &self,
         id: QueueId,
@@ -334,9 +342,11 @@ impl Topology {
         choosers
     }
 
-    /// As `Topology::choosers_after`, for an update. A value that it sets is no longer a
-    /// protocol's default, unless the update also unsets it, as an import of definitions does with
-    /// all settings.
+    /// As `Topology::choosers_after`, for an update that also removes the settings in `unset`.
+    ///
+    /// If the update sets a value for which the queue's protocol has a default, the value is marked
+    /// as chosen, so that address rules no longer override it. A setting that is also in `unset`
+    /// loses that mark. An import of definitions unsets all settings in this way.
     pub fn choosers_after_update(
         &self,
         id: QueueId,
@@ -374,6 +384,8 @@ impl Topology {
         self.policies.declared.contains_key(&id)
     }
 
+    /// Returns the user who chose `setting` for the queue `source`, which by default is the queue's
+    /// creator. Returns `None` if the broker itself chose it.
     pub(super) fn chooser(&self, source: QueueId, setting: &str) -> Option<&Arc<str>> {
         let choosers = self.policies.choosers(source);
         let recorded = choosers.and_then(|choosers| choosers.get(setting));
@@ -382,7 +394,8 @@ impl Topology {
             .filter(|name| !name.is_empty())
     }
 
-    /// Returns the user who chose `name` as a target of the oldest queue that has it.
+    /// Returns the user who configured `name` as a dead-letter or expiry queue. If several queues
+    /// name it, the oldest one decides.
     pub(super) fn chooser_of_target(&self, name: &QueueName) -> Option<&Arc<str>> {
         let source = self.policies.source_of(name)?;
         let is_dead_letter = self.policy(source)?.queue.dead_letter.as_ref() == Some(name);
@@ -412,7 +425,8 @@ impl Topology {
         local == config.dead_letter_queue || local == self.policies.expiry_queue.as_str()
     }
 
-    /// Returns whether a queue is declared to pass its messages on, or to end by itself.
+    /// Returns whether a queue's declaration makes it unsafe for keeping dead letters, because the
+    /// queue has its own dead-letter exchange or may be deleted automatically.
     fn is_unfit_for_letters(&self, name: &str) -> bool {
         let declaration = self.exchanges.queues().get(name);
         declaration.is_some_and(|declared| {
@@ -423,26 +437,29 @@ impl Topology {
         })
     }
 
-    /// Returns whether an application uses the name of a default dead-letter or expiry queue for an
-    /// ordinary queue. The broker's letters would not be safe there.
+    /// Returns whether an application has declared an ordinary queue under the name of the default
+    /// dead-letter or expiry queue, with options that could lose the dead letters sent there.
     pub fn is_taken_by_application(&self, config: &Config, name: &str) -> bool {
         self.is_default_target(config, name)
             && self.is_unfit_for_letters(name)
             && QueueName::new(name).is_ok_and(|name| !self.is_dead_letter_queue(config, &name))
     }
 
-    /// Returns whether any setting names this queue as a dead-letter or expiry queue. The broker's
-    /// defaults do not count for a queue that is unfit for their letters.
+    /// Returns whether any setting names this queue as a dead-letter or expiry queue. Having the
+    /// default name is not enough if the queue's declaration makes it unsafe for dead letters.
     pub fn is_dead_letter_queue(&self, config: &Config, name: &QueueName) -> bool {
         let local = FullName::parse(name.as_str()).local();
-        (self.is_default_target(config, name.as_str()) && !self.is_unfit_for_letters(name.as_str()))
-            || holds_private_letters(name.as_str())
-            || self.policies.source_of(name).is_some()
-            || self
-                .rules()
-                .iter()
-                .flat_map(|rule| rule.settings.targets())
-                .any(|target| target == name.as_str() || target == local)
+        if self.is_default_target(config, name.as_str())
+            && !self.is_unfit_for_letters(name.as_str())
+        {
+            return true;
+        }
+        if holds_private_letters(name.as_str()) || self.policies.source_of(name).is_some() {
+            return true;
+        }
+
+        let mut rule_targets = self.rules().iter().flat_map(|rule| rule.settings.targets());
+        rule_targets.any(|target| target == name.as_str() || target == local)
     }
 
     /// Returns the name of the queue that takes the messages that leave `source` for `reason`.
@@ -463,9 +480,8 @@ impl Topology {
         }
     }
 
-    /// Returns the target that the settings of `source` give for `reason`. That is the broker's
-    /// default if the user who chose another has lost the right to send there. It is always in the
-    /// source's virtual host.
+    /// Returns the dead-letter or expiry queue that the settings of `source` name for `reason`,
+    /// within the source's virtual host.
     fn configured_target<'a>(
         &'a self,
         cx: &'a Context,
@@ -475,18 +491,19 @@ impl Topology {
         let policy = self.policy(source);
         let is_expired = reason == Reason::Expired;
         let setting = if is_expired { "expiry" } else { "dead_letter" };
-        let (mut named, mut default) = if is_expired {
-            (
-                policy.and_then(|policy| policy.expiry.as_ref()),
-                self.policies.expiry_queue.as_str(),
-            )
+        let mut named = match policy {
+            Some(policy) if is_expired => policy.expiry.as_ref(),
+            Some(policy) => policy.queue.dead_letter.as_ref(),
+            None => None,
+        };
+        let mut default = if is_expired {
+            self.policies.expiry_queue.as_str()
         } else {
-            (
-                policy.and_then(|policy| policy.queue.dead_letter.as_ref()),
-                cx.config.dead_letter_queue.as_str(),
-            )
+            cx.config.dead_letter_queue.as_str()
         };
 
+        // Private messages must not go to a target that was configured for all addresses, where
+        // other users could read them.
         if self.has_private_letters(cx, source) {
             default = if is_expired {
                 PRIVATE_EXPIRY_QUEUE
@@ -506,6 +523,7 @@ impl Topology {
             return within_host(host, default);
         };
 
+        // Fall back to the default if the user who chose the target may no longer send there.
         let target = within_host(host, named.as_str());
         if named.as_str() != REROUTING_QUEUE
             && self.policies.targets.contains(&(named.clone(), source))
@@ -518,7 +536,8 @@ impl Topology {
         target
     }
 
-    /// Replaces a target that a report shows by the queue that really takes those messages.
+    /// Replaces the configured dead-letter or expiry queue in a report (`shown`) by the queue that
+    /// actually gets the messages.
     pub fn correct_target(
         &self,
         cx: &Context,
@@ -542,6 +561,7 @@ fn within_host<'a>(host: Host<'_>, name: &'a str) -> Cow<'a, str> {
         return Cow::Borrowed(name);
     }
 
+    // Shorten the name if the host's prefix would make it too long.
     let local = parsed.local();
     let length = local.floor_char_boundary(NAME_LIMIT_BYTES - host.prefix().len());
     Cow::Owned(host.qualify(&local[..length]))
@@ -587,7 +607,7 @@ pub(super) fn decode_settings(text: &[u8]) -> Option<(PolicyPatch, Choosers)> {
         {
             choosers.insert(setting.name, value.into());
         } else {
-            // A setting of a later version has no effect here.
+            // Ignore a setting that this version does not know. A later version may have stored it.
             own.set(name, value).ok();
         }
     }

@@ -11,7 +11,7 @@ use packhorse_model::{PolicyPatch, QueueId, QueueKind, SettingKind};
 /// The catalog's value for a queue, a topic or a durable subscription.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Record {
-    /// Only for a subscription.
+    /// The definition of a subscription. `None` for a queue or a topic.
     pub binding: Option<Binding>,
     /// The own settings of a declared queue, as they are stored.
     settings: Option<Bytes>,
@@ -42,7 +42,7 @@ impl Wire<'_> for Record {
 }
 
 impl Record {
-    /// Returns the value that applies on this node.
+    /// Looks a record up in the catalog. If nodes have conflicting versions, returns this node's.
     pub(crate) fn find(cx: &Context, kind: Kind, name: &str) -> Option<Record> {
         Record::decode(cx.catalog.value(kind, name)?).ok()
     }
@@ -81,7 +81,8 @@ impl SubscriptionKey {
 }
 
 impl Topology {
-    /// Returns the key of a queue's record, unless the queue belongs to this node alone.
+    /// Returns the kind and the name of a queue's record in the catalog. Returns `None` if the
+    /// queue is not shared with other nodes, and on shards other than the registry.
     pub fn record_key(&self, cx: &Context, queue: &QueueDefinition) -> Option<(Kind, String)> {
         if queue.id.is_transient() || cx.shard() != REGISTRY || !cx.has_catalog() {
             return None;
@@ -97,7 +98,7 @@ impl Topology {
         }
     }
 
-    /// Describes a queue as it is on this node.
+    /// Builds the catalog record for a queue from its current definition on this node.
     pub fn record(&self, cx: &Context, queue: &QueueDefinition) -> Record {
         let own = self.own_settings(&cx.config, queue);
         let mut choosers = Choosers::default();
@@ -133,7 +134,8 @@ impl Topology {
 
         let mut record = self.record(cx, queue);
         if change == Change::Imported {
-            // Differences without an effect must not count as conflicts.
+            // Each node imports its own version of a queue that predates the catalog. Leave out the
+            // details that have no effect, so that the versions do not conflict over them.
             if record.settings.as_ref().is_some_and(Bytes::is_empty)
                 && !self.address_policy(&cx.config, queue.address()).auto_delete
             {
@@ -150,8 +152,8 @@ impl Topology {
         cx.define(kind, &name, Some(record.encode()), change);
     }
 
-    /// Enters a new queue in the catalog. Without own settings, it must not displace one that
-    /// another node has declared.
+    /// Adds a new queue to the catalog, unless it is there already. A queue without own settings is
+    /// recorded as an implicit change, so that a concurrent declaration on another node wins.
     pub(super) fn record_creation(&self, cx: &mut Context, queue: &QueueDefinition) {
         let Some((kind, name)) = self.record_key(cx, queue) else {
             return;
@@ -177,8 +179,8 @@ impl Topology {
         }
     }
 
-    /// Says whether a deletion of the queue follows from the catalog, and so is not to be recorded
-    /// there.
+    /// Sets whether the queue is being deleted because the catalog says so. Such a deletion is not
+    /// recorded in the catalog again.
     pub fn set_evicting(&mut self, id: QueueId, is_evicting: bool) {
         if is_evicting {
             self.evicting.insert(id);
@@ -187,8 +189,8 @@ impl Topology {
         }
     }
 
-    /// Records that a subscription ends here, and on other nodes only if they have no messages for
-    /// it.
+    /// Records the end of a durable subscription as an implicit change. Other nodes then end it
+    /// only if they have no messages for it.
     pub(crate) fn record_local_unsubscription(&self, cx: &mut Context, id: QueueId) {
         if let Some(binding) = self.subscriptions.by_id(id)
             && binding.is_durable()
@@ -197,16 +199,15 @@ impl Topology {
         }
     }
 
-    /// Records the subscription that a client or an operator has asked for. That also decides
-    /// between differing filters.
+    /// Records a durable subscription in the catalog after a client or an operator has asked for
+    /// it. If nodes have conflicting filters for the subscription, this version replaces them.
     pub(crate) fn record_subscription(&self, cx: &mut Context, id: QueueId) {
-        let Some(binding) = self
-            .subscriptions
-            .by_id(id)
-            .filter(|binding| binding.is_durable() && cx.has_catalog())
-        else {
+        let Some(binding) = self.subscriptions.by_id(id) else {
             return;
         };
+        if !binding.is_durable() || !cx.has_catalog() {
+            return;
+        }
 
         let name = binding
             .key
@@ -236,7 +237,8 @@ impl Topology {
     }
 }
 
-/// Leaves a tombstone, unless the catalog has ended or replaced the subscription first.
+/// Records the deletion of a subscription in the catalog, unless the catalog already has it as
+/// deleted or with other filters.
 pub(super) fn record_unsubscription(cx: &mut Context, binding: &Binding, change: Change) {
     let name = binding
         .key
@@ -250,8 +252,9 @@ pub(super) fn record_unsubscription(cx: &mut Context, binding: &Binding, change:
     }
 }
 
-/// Returns whether every node with a catalog has this subscription itself, so that none need
-/// forward messages to it.
+/// Returns whether a subscription is durable, and the catalog has no version of it with other
+/// filters. Every node with a catalog then has its own queue for it, and need not forward topic
+/// messages to it.
 pub fn is_uniform(cx: &Context, binding: &Binding) -> bool {
     let Some(key) = binding.key.as_ref().filter(|key| key.durable) else {
         return false;

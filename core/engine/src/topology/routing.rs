@@ -11,7 +11,8 @@ use crate::mail::{AgentMail, Body, TopologyMail};
 use packhorse_catalog::{Change, Kind};
 use packhorse_model::{Address, Pattern, QueueId, QueueKind, QueueName, host_prefix};
 
-/// Prefixes that a link always interprets if the queue behind them exists.
+/// Address prefixes that take precedence over a literal queue name. For a link, `queue://a` means
+/// the queue `a` if that exists, even if another queue is called `queue://a`.
 const QUEUE_PREFIXES: [&str; 2] = ["queue://", "/queues/"];
 
 /// Where a producer's messages go.
@@ -95,7 +96,8 @@ impl Topology {
             self.on_redeclared(cx, name.as_str());
             cx.outbox.post(AgentMail::Redeclared(name).into());
         } else if let Some(prefix) = host {
-            // A node that was away may hear only of the host's successor.
+            // A node that was disconnected may miss the deletion of a host, and see only a new host
+            // of the same name. The higher generation reveals that the old one is gone.
             let is_replaced = generation.is_some_and(|old| old < self.hosts.generation(&prefix));
             if value.is_none() || is_replaced {
                 cx.outbox.post(AgentMail::HostDeleted(prefix).into());
@@ -155,6 +157,7 @@ impl Topology {
         }
     }
 
+    /// Parses an address. The exact name of an existing queue always means that queue.
     fn parse(&self, text: &str) -> Result<Address, Error> {
         match self.directory.by_name(text) {
             Some(queue) => Ok(Address::Queue(queue.name.clone())),

@@ -9,7 +9,8 @@ use packhorse_catalog::{DeclaredQueue, Exchange, ExchangeBinding, ExchangeKind};
 use packhorse_content::table::{Array, Table, Value};
 use packhorse_model::{Host, PolicyPatch, QueueName, host_prefix};
 
-/// Maximum length of a virtual host's prefix, so that a full name has room for the queue's own.
+/// Maximum length of a virtual host's prefix. It leaves room for the queue's name within the limit
+/// on a full name.
 const MAX_PREFIX_BYTES: usize = 128;
 
 fn check_short(what: &str, text: &str) -> Result<(), String> {
@@ -219,6 +220,8 @@ impl BindingDefinition {
 impl QueueDeclaration {
     #[doc(hidden)]
     pub fn of(queue: &DeclaredQueue) -> QueueDeclaration {
+        // Arguments are stored as text, so their types must be restored. A dead-letter exchange or
+        // routing key stays text even if it looks like a number.
         let typed = |(name, text): (String, String)| match text.parse() {
             _ if name.ends_with("single-active-consumer") => (name, Argument::Flag(true)),
             Ok(number) if !name.contains("dead-letter") => (name, Argument::Integer(number)),
@@ -252,8 +255,8 @@ impl QueueDeclaration {
 
     #[doc(hidden)]
     pub fn stored(&self, name: &QueueName) -> Result<(DeclaredQueue, PolicyPatch), String> {
-        // Arguments without the prefix `x-` come from a policy. They are checked with the prefix,
-        // rank below the queue's own, and are stored without it.
+        // Arguments without the prefix `x-` come from a RabbitMQ policy. Add the prefix, so that
+        // they are parsed like the queue's own arguments, which override them.
         let (own, policy): (Arguments, Arguments) = self
             .arguments
             .clone()
@@ -267,6 +270,8 @@ impl QueueDeclaration {
 
         let (mut arguments, settings) =
             arguments::queue(name, Table(&encode(&all)?)).map_err(|error| error.text)?;
+
+        // The policy's arguments are stored without the prefix.
         for (name, _) in &mut arguments {
             if !self.arguments.contains_key(name) {
                 name.replace_range(.."x-".len(), "");

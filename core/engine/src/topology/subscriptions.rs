@@ -70,11 +70,11 @@ impl Topology {
         &self.subscriptions
     }
 
-    /// Returns whether an operator has defined a subscription, so that `user` cannot change it by
+    /// Returns whether an operator has defined a subscription. If so, `user` cannot change it by
     /// subscribing, and needs the right to delete in order to remove it.
     ///
-    /// Without a record of who defined it, that holds if an administrator other than `user` has
-    /// created it.
+    /// Earlier releases did not record who defined a subscription. Such a subscription counts as an
+    /// operator's if its creator is an administrator other than `user`.
     pub fn is_configured(&self, cx: &Context, id: QueueId, user: &Principal) -> bool {
         match self
             .subscriptions
@@ -101,8 +101,8 @@ impl Topology {
         id: QueueId,
         mut binding: Option<Arc<Binding>>,
     ) {
-        // A node that has not heard of the origin, or whose release does not know origins, must not
-        // erase it.
+        // Merge the origins instead of replacing the current one. The new definition may come from
+        // a node that has not learned the origin, or whose release does not record it.
         if let Some(new) = &mut binding
             && let Some(current) = self.subscriptions.by_id(id)
             && new.origin != current.origin
@@ -141,9 +141,12 @@ impl Topology {
         }
     }
 
-    /// Registry only: defines the queue of a subscription, which the caller must create. The queue
-    /// of `replaced` gives up its name. A non-durable subscription lives on `consumer_shard`, and
-    /// durable ones take the shards in turn.
+    /// Registry only: chooses the id and the name for the queue of a new subscription. The caller
+    /// must create the queue.
+    ///
+    /// The queue may take over the name of `replaced`. A non-durable subscription is placed on
+    /// `consumer_shard`, and durable ones are spread over the shards. With `is_limited`, a durable
+    /// subscription that replaces none must be within the limits on queues.
     pub(crate) fn new_subscription(
         &mut self,
         cx: &mut Context,
@@ -153,6 +156,8 @@ impl Topology {
         replaced: Option<QueueId>,
         consumer_shard: ShardId,
     ) -> Result<QueueDefinition, Error> {
+        // The name may depend on the id. A durable id is allocated only after the limits are
+        // checked.
         let id = if binding.is_durable() {
             self.next_id
         } else {
@@ -205,7 +210,8 @@ impl Topology {
                 return readable;
             }
 
-            // The queues of one subscription pair by name, so every node must derive the same one.
+            // Nodes match their queues of one subscription by name. So prefer the hash of the key,
+            // which is the same on every node, to the local id.
             let hashed = numbered(key.digest());
             if is_free(&hashed) {
                 return hashed;
@@ -215,8 +221,8 @@ impl Topology {
     }
 
     /// Registry only: writes the record of a forwarder, which the caller must create at once.
-    /// Forwarders have an allowance of their own, of which `count` is used, so that other queues
-    /// cannot crowd them out.
+    /// Returns `None` if `count`, the number of existing forwarders, has reached
+    /// `limits.max_queues`. Other queues do not count here, so that they cannot prevent forwarding.
     pub fn new_forwarder(
         &mut self,
         cx: &mut Context,

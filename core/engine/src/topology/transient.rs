@@ -9,7 +9,8 @@ use packhorse_model::{
 };
 use std::sync::Arc;
 
-/// The ids of one run. Those of a later run are higher, so another broker never confuses them.
+/// The number of transient ids reserved for each run of the broker. Each run uses a new range, so
+/// that other brokers do not confuse a new queue with one from before a restart.
 const IDS_PER_RUN: u64 = 1 << 42;
 const RUNS: u64 = 1 << 17;
 
@@ -39,8 +40,8 @@ impl Topology {
         is_private && !cx.access.is_open()
     }
 
-    /// Returns whether `setting` was chosen for this queue or for temporary destinations, and not
-    /// for all addresses.
+    /// Returns whether `setting` comes from the queue's own settings or from an address rule for
+    /// temporary destinations, rather than from a general rule or default.
     pub(super) fn has_particular_target(
         &self,
         cx: &Context,
@@ -92,8 +93,8 @@ impl Topology {
         })
     }
 
-    /// Registry only: begins to create a proxy, if the missing temporary destination may be on
-    /// another broker.
+    /// Registry only: begins to create a *proxy*, a local queue that stands in for a temporary
+    /// destination on another broker. Fails if the destination cannot be on another broker.
     pub(super) fn create_proxy(
         &mut self,
         cx: &mut Context,
@@ -116,8 +117,9 @@ impl Topology {
     /// Returns the id for a new transient queue of shard `owner`. Fails at the limit on the number
     /// of queues.
     ///
-    /// Only the registry names another shard, and only for subscriptions, so their kind keeps these
-    /// ids apart.
+    /// Each shard counts its own ids, so the registry may produce a number that `owner` also
+    /// produces. It does that only for subscriptions, whose kind is part of the id and keeps it
+    /// unique.
     pub(super) fn new_transient_id(
         &mut self,
         cx: &Context,
@@ -133,8 +135,9 @@ impl Topology {
         self.transient_count += 1;
         let shards = u64::from(cx.config.shards);
         let first = QueueId::FIRST_TRANSIENT.0 + cx.storage.run() % RUNS * IDS_PER_RUN;
-        Ok(QueueId(
-            (first / shards + self.transient_count) * shards + u64::from(owner.0),
-        ))
+
+        // The id modulo the number of shards is the owner.
+        let index = first / shards + self.transient_count;
+        Ok(QueueId(index * shards + u64::from(owner.0)))
     }
 }

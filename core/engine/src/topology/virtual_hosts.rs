@@ -39,8 +39,8 @@ impl Topology {
         limits: HostLimits,
         defaults_to_quorum: bool,
     ) {
-        // A new generation is the version of the host's tombstone, so nodes that create the same
-        // host at once agree on it.
+        // A recreated host takes the catalog version of its predecessor's deletion as its
+        // generation. Nodes that recreate the host at the same time thus choose the same one.
         let next_generation = || {
             cx.catalog
                 .get(Kind::VirtualHost, name)
@@ -51,7 +51,8 @@ impl Topology {
             .find_generation(&host_prefix(name))
             .unwrap_or_else(next_generation);
 
-        // Joining brokers compare records as bytes, so an unset flag is omitted.
+        // Brokers that join a cluster compare records byte by byte. The flag is omitted when it is
+        // false, so that the record equals one from a release without that flag.
         let mut record = (limits, generation).encode();
         if defaults_to_quorum {
             defaults_to_quorum.put(&mut record);
@@ -94,18 +95,19 @@ impl VirtualHosts {
         self.generations.get(prefix).copied()
     }
 
-    /// Returns the generation of the host of a full name.
+    /// Returns the generation of the virtual host that the queue or exchange `name` is in.
     pub fn generation(&self, name: &str) -> u64 {
         self.find_generation(Host::of(name).prefix()).unwrap_or(0)
     }
 
-    /// Registry only: returns whether the host of a full name was deleted since it had
-    /// `generation`.
+    /// Registry only: returns whether the given `generation` of the virtual host that `name` is in
+    /// has been deleted.
     pub fn has_ended(&self, cx: &Context, name: &str, generation: u64) -> bool {
         match self.limits_for(cx, name) {
             Ok(_) => generation < self.generation(name),
             Err(error) if error.kind == ErrorKind::NotFound => true,
-            // A message can come from a node that knows more hosts, so only a tombstone is proof.
+            // This node may just not have learned of the host yet. So the host counts as deleted
+            // only if the catalog has a record of its deletion.
             Err(_) => cx
                 .catalog
                 .get(Kind::VirtualHost, &Host::of(name).name())
@@ -113,7 +115,7 @@ impl VirtualHosts {
         }
     }
 
-    /// Fails unless the host of a full name exists.
+    /// Returns the limits of the virtual host that `name` is in. Fails if that host does not exist.
     pub fn limits_for(&self, cx: &Context, name: &str) -> Result<HostLimits, Error> {
         let missing = || {
             cx.not_found(format!(
@@ -139,7 +141,8 @@ impl VirtualHosts {
         let host = Host::of(name.as_str()).name();
         let is_queue = kind == QueueKind::Queue;
         match self.limits_for(cx, name.as_str())?.queues {
-            // The wildcards of subscriptions know no hosts.
+            // Only the default host has topics, because wildcard subscriptions would match across
+            // hosts.
             _ if !is_queue && host != "/" => Err(Error::new(
                 ErrorKind::Invalid,
                 format!("cannot create {kind} \"{name}\": only the virtual host / has topics"),

@@ -65,8 +65,9 @@ pub(super) fn queue_type(declaration: &DeclaredQueue) -> QueueType {
     }
 }
 
-/// Returns whether a setting needs a chooser to tell an operator's value from the default. A target
-/// always has one.
+/// Returns whether an operator's value for `setting` must be marked with a chooser, so that it is
+/// not mistaken for the protocol's default. `dead_letter` is excluded: it names a queue, and such
+/// settings always have a chooser.
 pub(super) fn needs_chooser(setting: &str) -> bool {
     setting != "dead_letter" && DEFAULTS.iter().any(|default| default.setting == setting)
 }
@@ -78,6 +79,7 @@ pub(super) fn remove_overridden(
     declaration: &DeclaredQueue,
     rules: &[&AddressRule],
 ) {
+    // Returns the value that the rules give a setting. The last rule takes precedence.
     let ruled = |setting| {
         rules
             .iter()
@@ -105,8 +107,9 @@ pub(super) fn remove_overridden(
             continue;
         }
 
-        // An operator who names a target or limits the deliveries expects to find those messages
-        // somewhere.
+        // Some rules override a default indirectly. An operator who names a dead-letter or expiry
+        // queue, or limits the deliveries, expects those messages to be kept, whereas RabbitMQ's
+        // defaults would discard them.
         let is_implied = match setting {
             "discard_expired" => ruled("expiry").or(ruled("dead_letter")).is_some(),
             "dead_letter" => has_ruled_limit,
