@@ -12,7 +12,8 @@ pub struct CatalogReport {
     pub sent_total: u64,
     /// Records received from other nodes since the start.
     pub received_total: u64,
-    /// The first 1,000 definitions that are older than the catalog and differ between nodes.
+    /// Definitions that nodes had before they shared a catalog, and that differ between them. At
+    /// most 1,000 are listed.
     pub conflicts: Vec<CatalogConflict>,
 }
 

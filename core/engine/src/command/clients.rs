@@ -7,9 +7,10 @@ use std::fmt;
 #[derive(Clone, Debug, PartialEq, Eq)]
 #[non_exhaustive]
 pub enum ClientCommand {
-    /// Lists them in the order of their ids.
+    /// Lists the matching connections, sessions or links in the order of their ids.
     List(ClientKind, ClientFilter),
-    /// Closes one, and tells the peer this reason. The reply lists it if this shard had it.
+    /// Closes the connection, session or link with this id, and gives the peer the string as the
+    /// reason. The reply lists what was closed, and is empty if this shard did not have it.
     Close(ClientKind, ClientId, String),
 }
 
@@ -60,7 +61,8 @@ impl fmt::Display for ClientId {
 pub struct Blocked {
     /// The address of the full queue or topic, or `None` if the data disk is full.
     pub address: Option<String>,
-    /// Their links. A connection that waits only for a commit stands for itself.
+    /// The links of the blocked producers. A connection that waits only for the reply to a commit
+    /// is listed with its own id.
     pub links: Vec<ClientId>,
 }
 
@@ -85,7 +87,7 @@ pub struct ClientFilter {
     pub queue: Option<String>,
     /// Only those with a higher id.
     pub after: Option<ClientId>,
-    /// The maximum number.
+    /// Maximum number of results.
     pub limit: Option<usize>,
 }
 
@@ -93,9 +95,9 @@ pub struct ClientFilter {
 #[derive(Clone, Debug, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct ClientReport {
-    /// Its id.
+    /// The id of the connection, session or link.
     pub id: ClientId,
-    /// The connection, or the one that it belongs to.
+    /// The connection itself, or the connection that the session or link belongs to.
     pub connection: ConnectionReport,
     /// The number of links of a connection or session.
     pub links: u64,
@@ -126,7 +128,7 @@ impl ClientReport {
 pub struct ConnectionReport {
     /// The peer's network address.
     pub peer: String,
-    /// The name that it logged in with.
+    /// The user name that the client logged in with.
     pub user: String,
     /// The name that the client gave itself.
     pub container: String,
@@ -136,15 +138,15 @@ pub struct ConnectionReport {
     pub properties: Vec<(String, String)>,
     /// The protocol's name.
     pub protocol: &'static str,
-    /// Whether it arrived over TLS.
+    /// Whether the connection uses TLS.
     pub encrypted: bool,
-    /// Milliseconds since it began.
+    /// Milliseconds since the connection was opened.
     pub age_ms: u64,
     /// The number of sessions.
     pub sessions: u64,
-    /// Messages that it has published.
+    /// Messages that the client has published.
     pub published_total: u64,
-    /// Messages that were delivered to it.
+    /// Messages that were delivered to the client.
     pub delivered_total: u64,
 }
 
@@ -173,17 +175,17 @@ impl ConnectionReport {
 pub struct LinkReport {
     /// The link's session.
     pub session: ClientId,
-    /// The name that the client gave it.
+    /// The name that the client gave the link.
     pub name: String,
     /// What the peer does: `producer`, `consumer`, `browser` or `coordinator`.
     pub role: &'static str,
     /// The queue or topic. A coordinator and an anonymous producer have none.
     pub address: Option<String>,
-    /// The queue that it sends to or receives from.
+    /// The queue that the link sends to or receives from.
     pub queue: Option<String>,
     /// A consumer's selector.
     pub selector: Option<String>,
-    /// Messages that its sender may still send.
+    /// Messages that the sending end of the link may still send.
     pub credit: u64,
     /// Deliveries that wait for an acknowledgement or a confirm.
     pub unsettled: u64,

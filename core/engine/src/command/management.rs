@@ -10,7 +10,7 @@ pub const MAX_MANAGEMENT_BYTES: usize = 4 << 20;
 #[derive(Clone, Debug, PartialEq, Eq)]
 #[non_exhaustive]
 pub enum ManagementCommand {
-    /// Answered by [`ManagementReply::Nodes`].
+    /// Lists the other nodes. Answered by [`ManagementReply::Nodes`].
     Nodes,
     /// Sends a request to another node. Answered by [`ManagementReply::Response`].
     Ask {
@@ -21,8 +21,8 @@ pub enum ManagementCommand {
         /// The request.
         payload: Bytes,
     },
-    /// Waits for a request of another node, in place of any earlier `Accept`. Answered by
-    /// [`ManagementReply::Request`].
+    /// Waits for the next request from another node. It replaces any earlier `Accept` that is still
+    /// waiting. Answered by [`ManagementReply::Request`].
     Accept,
     /// Responds to the request with this number. Answered by [`ManagementReply::Sent`].
     Respond(u64, Bytes),

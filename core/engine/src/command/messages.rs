@@ -15,14 +15,14 @@ use std::borrow::Cow;
 pub enum MessageCommand {
     /// Reads the next messages and changes nothing. Answered by [`MessageReply::Slice`].
     Scan(Scan),
-    /// Finds out what one message, or else the whole queue, waits for. Answered by
-    /// [`MessageReply::Diagnosis`].
+    /// Finds out why the message with this sequence number is not being delivered. With `None`,
+    /// examines the whole queue. Answered by [`MessageReply::Diagnosis`].
     Explain(Option<Sequence>),
     /// Takes messages out of the queue, except those that are in use. Answered by
     /// [`MessageReply::Done`] when durable.
     Remove {
-        /// The queue that the sequence numbers were read from, since a name can pass to a new
-        /// queue.
+        /// The id of the queue that the sequence numbers were read from. It protects a newer queue
+        /// of the same name, in which they would mean other messages.
         queue: QueueId,
         /// The messages.
         sequences: Vec<Sequence>,
@@ -58,7 +58,7 @@ pub enum Removal {
     Retry {
         /// The queue.
         to: String,
-        /// What arrives there in place of each message.
+        /// An edited message to enqueue in place of each original.
         edited: Option<Box<NewMessage>>,
     },
 }
@@ -69,7 +69,7 @@ pub enum Removal {
 pub struct Scan {
     /// The lowest sequence number.
     pub from: Sequence,
-    /// The end of the range, which is not part of it.
+    /// The exclusive upper bound of the sequence numbers.
     pub below: Sequence,
     /// Only messages in one of these states. Empty means all that count toward the depth.
     pub states: Vec<State>,
@@ -128,7 +128,8 @@ pub struct Slice {
     pub scanned: u64,
     /// Where to continue, unless the range is exhausted.
     pub next: Option<Sequence>,
-    /// Later arrivals get at least this sequence number.
+    /// The queue's next sequence number. Messages that arrive after the scan get this or a higher
+    /// one.
     pub end: Sequence,
 }
 
@@ -166,7 +167,7 @@ pub struct MessageReport {
     pub attempts: u32,
     /// The message's dead-letter record, and annotations that consumers added.
     pub overlay: Overlay,
-    /// The consumer that has not settled it.
+    /// The consumer that has received the message and not yet settled it.
     pub holder: Option<Holder>,
     /// Milliseconds until a delayed message becomes ready.
     pub due_in_ms: Option<u64>,
@@ -297,7 +298,8 @@ pub struct Diagnosis {
     pub message: Option<MessageReport>,
     /// Whether the oldest ready message, or the one asked about, is a dead letter.
     pub is_dead_letter: bool,
-    /// A message has one cause. A queue has at least one, and the most specific comes first.
+    /// Why delivery does not proceed. A single message has exactly one cause. A whole queue has at
+    /// least one, and the most specific comes first.
     pub causes: Vec<Cause>,
     /// Set while consumers work steadily on a backlog.
     pub rates: Option<Rates>,
@@ -351,7 +353,8 @@ pub enum Cause {
     },
     /// The message matches no consumer's selector. Lists some of the selectors.
     NoMatchingSelector(Vec<String>),
-    /// Every consumer that may get the message has refused it as undeliverable, such as this one.
+    /// Every consumer that may get the message has refused it as undeliverable. The field is one of
+    /// those consumers.
     Refused(ClientId),
     /// The message's group belongs to a consumer that cannot take it.
     GroupOwner {
@@ -362,8 +365,8 @@ pub enum Cause {
     },
     /// The group with this id belongs to a consumer at another broker.
     GroupAtPeer(String),
-    /// The queue's home, which has this name, has not released the message to this node's
-    /// consumers. `None`: there is no home yet.
+    /// The queue's home node has not released the message to this node's consumers. The field is
+    /// that node's name, or `None` if the queue has no home yet.
     Home(Option<String>),
     /// The queue's exclusive consumer cannot take the message.
     ExclusiveConsumer(ClientId),

@@ -30,8 +30,8 @@ pub enum NetworkCommand {
     /// Discards the topic messages for brokers that no bridge or known node leads to. Answered by
     /// [`NetworkReply::Discarded`] when durable.
     DiscardStranded,
-    /// Starts or stops any bridge, also for later runs. Answered by [`NetworkReply::Bridge`] when
-    /// durable.
+    /// Starts or stops a bridge, including one from the configuration. The choice survives
+    /// restarts. Answered by [`NetworkReply::Bridge`] when durable.
     BridgeEnable {
         /// The bridge.
         name: String,
@@ -46,8 +46,8 @@ pub enum NetworkCommand {
     Management(super::ManagementCommand),
     /// Answered by [`NetworkReply::Catalog`].
     Catalog,
-    /// Gives all nodes one node's version of the definitions that differ. Answered by
-    /// [`NetworkReply::Catalog`].
+    /// Resolves conflicting definitions by giving all nodes the version of the node `from`.
+    /// Answered by [`NetworkReply::Catalog`].
     ResolveConflicts {
         /// The node's name or broker id.
         from: String,
@@ -64,14 +64,15 @@ pub enum NetworkCommand {
     /// Begins or continues to remove the node with this name or broker id. Answered by
     /// [`NetworkReply::Removal`].
     RemoveNode(String),
-    /// Answered by [`NetworkReply::Done`] when the other nodes have had their chance to refuse this
-    /// one as a copy, which takes at most 7 seconds. Listeners should open only then.
+    /// Waits until the other nodes have had a chance to detect that this node runs on a copied data
+    /// directory, which takes at most 7 seconds. Listeners should open only afterwards. Answered by
+    /// [`NetworkReply::Done`].
     AwaitVerification {
         /// Whether the store had messages at the start. A node without messages and peers does not
         /// wait.
         has_messages: bool,
     },
-    /// As `BridgeList`, with the bridges that only other nodes run.
+    /// As `BridgeList`, but also lists the bridges that only other nodes run.
     ClusterBridges,
     /// Shares users with the other nodes.
     Users(super::UserCommand),
@@ -127,11 +128,11 @@ pub enum NetworkReply {
     Catalog(Box<super::CatalogReport>),
     /// The progress of a node's removal.
     Removal {
-        /// What it waits for. `None` when the node is removed.
+        /// What the removal waits for. `None` when the node is removed.
         obstacle: Option<String>,
     },
-    /// Sent unasked with id 0, when a node that shares a database begins to drain because of its
-    /// removal.
+    /// This node, which shares a database with others, is being removed and has begun to drain.
+    /// This answers no command, and is sent with the command id 0.
     Leaving,
     /// The users to store and to put in force.
     Users(Box<super::StoredUsers>),
@@ -183,7 +184,7 @@ pub struct Stall {
 }
 
 impl Stall {
-    /// How the text begins when the peer has given the reason.
+    /// The prefix of `text` when the reason comes from the peer.
     #[doc(hidden)]
     pub const BY_PEER: &str = "closed by the peer: ";
 
@@ -211,7 +212,8 @@ impl Stall {
         }
     }
 
-    /// Takes over the reason with which a peer has closed a session.
+    /// Converts the reason that a peer has given for closing a session. An unknown code becomes
+    /// `connection-lost`.
     #[doc(hidden)]
     pub fn by_peer(code: &str, text: &str) -> Stall {
         let code = Stall::REFUSALS
@@ -232,7 +234,7 @@ impl Stall {
         )
     }
 
-    /// Explains a peer that has this broker's id.
+    /// Returns the reason for refusing a peer that has this broker's own id.
     #[doc(hidden)]
     pub fn same_broker(is_same_process: bool) -> Stall {
         if is_same_process {
@@ -305,25 +307,26 @@ impl Traffic {
 pub struct BridgeReport {
     /// The definition, without the password.
     pub definition: Bridge,
-    /// Whether the configuration defines it.
+    /// Whether the bridge comes from the configuration file.
     pub from_config: bool,
-    /// The node that runs it. `None` if every node does, and outside a cluster.
+    /// The node that runs the bridge. `None` if every node runs it, or if there is no cluster.
     pub node: Option<String>,
     /// The state of its connection.
     pub state: LinkState,
-    /// Why it is not up, or else why one of its lanes is stalled.
+    /// Why the bridge is not up or, if it is up, why one of its lanes is stalled.
     pub stall: Option<Stall>,
-    /// What it speaks, once it has connected.
+    /// The protocol that the bridge uses, once it has connected.
     pub protocol: Option<BridgeProtocol>,
     /// The peer's node name or container id, once it has connected.
     pub peer_name: Option<String>,
-    /// How often it has come up.
+    /// How often the bridge has connected.
     pub connects_total: u64,
-    /// Sums over its lanes. While it is down, the backlog is that of all queues that it would push.
+    /// Sums over the bridge's lanes. While the bridge is down, the backlog counts the messages of
+    /// all queues that it would forward.
     pub traffic: Traffic,
 }
 
-/// One end of a lane.
+/// One end of a lane, which carries the messages of one queue from one broker to another.
 #[derive(Clone, Debug, Default, PartialEq)]
 #[non_exhaustive]
 pub struct LaneReport {
@@ -357,13 +360,13 @@ pub struct ClusterReport {
     pub name: Option<String>,
     /// This node's name.
     pub node: String,
-    /// Where other nodes reach it.
+    /// The address at which other nodes reach this node.
     pub advertise: Option<HostPort>,
-    /// Whether it moves all messages to other nodes.
+    /// Whether this node is moving all its messages to other nodes.
     pub draining: bool,
-    /// Whether it is draining, holds no message and has no open lane.
+    /// Whether the draining is complete: the node holds no message and has no open lane.
     pub drained: bool,
-    /// Describes a bridge that keeps it from being drained.
+    /// Describes a bridge that keeps this node from being drained.
     pub drain_obstacle: Option<String>,
     /// Messages in its queues, including those of open transactions.
     pub messages: u64,
@@ -381,11 +384,11 @@ pub struct PeerReport {
     pub node: Option<String>,
     /// The identity of its store.
     pub broker: Option<BrokerId>,
-    /// Where it is dialed.
+    /// The address that this node dials to reach the peer.
     pub address: Option<HostPort>,
     /// The state of the connection.
     pub state: LinkState,
-    /// Why it is not up, or else why one of its lanes is stalled.
+    /// Why the connection is not up or, if it is up, why one of its lanes is stalled.
     pub stall: Option<Stall>,
     /// Sums over the lanes to and from it.
     pub traffic: Traffic,

@@ -51,14 +51,15 @@ pub struct VirtualHost {
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct QueueDeclaration {
-    /// Only compared between declarations, because every queue is stored.
+    /// The `durable` flag, which a repeated declaration must match. The broker stores the queue
+    /// either way.
     pub durable: bool,
     /// The queue is deleted when its last consumer leaves.
     pub auto_delete: bool,
     /// The queue belongs to one connection. This is set only in reports.
     pub exclusive: bool,
-    /// A name without `x-` is that of a policy: it has the same effect, but clients do not repeat
-    /// it.
+    /// The queue's arguments. One whose name lacks the prefix `x-` comes from a RabbitMQ policy. It
+    /// has the same effect, but clients do not repeat it when they declare the queue.
     pub arguments: Arguments,
 }
 
@@ -72,7 +73,8 @@ pub struct ExchangeDefinition {
     pub kind: String,
     /// The exchange honors the header `x-delay`.
     pub delayed: bool,
-    /// What clients must declare, although every exchange is stored.
+    /// The `durable` flag, which a repeated declaration must match. The broker stores the exchange
+    /// either way.
     pub durable: bool,
     /// The exchange is deleted with its last binding.
     pub auto_delete: bool,
@@ -125,7 +127,7 @@ pub enum RoutingCommand {
     BindingList(String, std::ops::Range<usize>),
     /// Answered by [`RoutingReply::Bindings`].
     Bind(BindingDefinition),
-    /// Takes a binding as it is listed. Answered by [`RoutingReply::Bindings`].
+    /// Removes a binding, given exactly as it is listed. Answered by [`RoutingReply::Bindings`].
     Unbind(BindingDefinition),
     /// Lists the bindings to a queue, or with `true` to an exchange. Answered by
     /// [`RoutingReply::Bindings`].
@@ -177,7 +179,8 @@ pub enum RoutingReply {
     Hosts(Vec<VirtualHost>),
     /// A virtual host, and whether the command created it.
     Host(VirtualHost, bool),
-    /// One for each queue that was named, if it was declared over AMQP 0-9-1.
+    /// The declaration of each requested queue, or `None` for one that was not declared over AMQP
+    /// 0-9-1.
     Declarations(Vec<Option<QueueDeclaration>>),
     /// The change is made.
     Done,

@@ -22,8 +22,8 @@ pub struct SurveyQuery {
     pub limit: usize,
     /// Leaves out temporary destinations and their subscriptions.
     pub hides_temporary: bool,
-    /// With [`QueueFilter::Named`]: visits no other queue, so the sums in the answer are
-    /// incomplete.
+    /// With [`QueueFilter::Named`], looks only at the named queue. The sums over all queues in the
+    /// answer are then incomplete.
     pub skips_others: bool,
 }
 
@@ -101,7 +101,8 @@ pub enum QueueOrder {
     Enqueued,
 }
 
-/// A class, and a value within it. Higher ranks come first.
+/// The sort key of a queue: a class of urgency, and a value that orders the queues within that
+/// class. Higher ranks come first.
 pub(crate) type Rank = (u8, u64);
 
 impl QueueOrder {
@@ -127,7 +128,8 @@ impl QueueOrder {
     }
 }
 
-/// The statistics of one queue, or of all: then counters are sums and ages are maxima.
+/// The statistics of one queue or of several. For several queues, the counters are sums and the
+/// ages are maxima.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct QueueFigures {
@@ -148,8 +150,8 @@ pub struct QueueFigures {
 }
 
 impl QueueFigures {
-    /// Names what suggests that the queue is stuck. This reads no message, so it cannot tell the
-    /// cause.
+    /// Returns a short label for the most serious sign that the queue is stuck, if there is any. It
+    /// looks only at the statistics, so it cannot tell the cause.
     pub fn symptom(&self) -> Option<&'static str> {
         let Counters {
             damaged,
@@ -251,8 +253,8 @@ pub struct Survey {
 }
 
 impl Survey {
-    /// Adds the statistics of another node's queues to those of the same names. A queue that only
-    /// it has gets the id 0.
+    /// Adds the statistics of another node's queues to the local queues of the same names. A queue
+    /// that exists only on the other node is appended with the id 0.
     pub fn add_node(&mut self, mut queues: SortedMap<String, QueueFigures>) {
         for SurveyedQueue { name, figures, .. } in &mut self.queues {
             let Some(other) = queues.remove(name) else {

@@ -96,21 +96,21 @@ pub struct TopicReport {
 pub struct SubscriptionDefinition {
     /// The name of a topic, or a pattern.
     pub topic: String,
-    /// `None` if it is neither durable nor shared.
+    /// The subscription's name. `None` if the subscription is neither durable nor shared.
     pub name: Option<String>,
-    /// `None` if all clients may use the name.
+    /// The client that the name belongs to. `None` if all clients may use the name.
     pub client_id: Option<String>,
     /// Whether it may have several consumers.
     pub shared: bool,
     /// The JMS selector.
     pub selector: Option<String>,
-    /// Whether its own client's messages are left out.
+    /// Whether the subscription excludes the messages that its own client publishes.
     pub no_local: bool,
-    /// Whether it belongs to a client, which can then replace or remove it with only the right to
-    /// receive.
+    /// Whether a client, not an operator, has defined the subscription. The right to receive is
+    /// then enough to replace or remove it.
     pub is_client_defined: bool,
-    /// The selector and `no_local` as a Core client has spelled them, if there are several
-    /// spellings.
+    /// The filter string as an Artemis Core client wrote it. It is kept if it cannot be rebuilt
+    /// exactly from `selector` and `no_local`.
     pub core_filter: Option<String>,
 }
 

@@ -10,14 +10,15 @@ pub enum UserCommand {
     /// Answered by [`crate::command::NetworkReply::Users`], or by `Done` if there is nothing to
     /// share.
     Exchange(Option<Box<StoredUsers>>),
-    /// As `Exchange`, while the stored users are unreadable. The result must not be stored.
+    /// As `Exchange`, for a node that cannot read its stored users. The result must not be stored.
     Read,
-    /// Says that the last result is in force. Answered by `Done` when another exchange is due, or
-    /// `Watch` is repeated.
+    /// Reports that the users from the last exchange have been applied, and waits for changes.
+    /// Answered by `Done` when another exchange is needed, or when a new `Watch` replaces this one.
     Watch,
     /// Answered by `Done` when the catalog is in force on all reachable nodes.
     AwaitReplication,
-    /// Answered by `Done`, unless the cluster may have users that this node has not heard of.
+    /// Checks whether a client without a login may make a change. Answered by `Done`, or refused if
+    /// the cluster may have users that this node has not learned of yet.
     CheckGuest {
         /// Whether the guest's change would give lasting access, as a user or a bridge does.
         grants_access: bool,
@@ -29,7 +30,8 @@ pub enum UserCommand {
 pub struct StoredUsers {
     /// The users.
     pub users: Users,
-    /// Identifies the result of an exchange. It is stored with the users, and edits keep it.
+    /// Identifies the exchange with the catalog that these users came from. It is stored with the
+    /// users, and local edits do not change it.
     pub revision: Option<u64>,
 }
 
