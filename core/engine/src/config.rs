@@ -43,8 +43,9 @@ pub struct Config {
     pub first_byte_timeout_ms: u32,
     /// Deadline for the login, from the first byte.
     pub sasl_timeout_ms: u32,
-    /// Deadline for `open`, from the login; 0 = none, because Qpid JMS sends `open` only on first
-    /// use. A peer that skips the login then has `sasl_timeout_ms`.
+    /// Time allowed between the login and the `open` frame. 0 means no limit, which suits Qpid JMS,
+    /// because it sends `open` only on first use. With 0, a peer that skips the login must still
+    /// send `open` within `sasl_timeout_ms`.
     pub open_timeout_ms: u32,
     /// Delivery limit of queues created on first use; 0 = none.
     pub delivery_limit: u32,
@@ -76,7 +77,7 @@ pub struct TransactionConfig {
     pub max_branches: u32,
     /// Timeout of a local transaction; 0 = none.
     pub local_timeout_ms: u64,
-    /// Timeout of a branch that asks for none, until it is prepared; 0 = none.
+    /// How long an XA branch may take to prepare if it sets no timeout itself; 0 = no limit.
     pub branch_timeout_ms: u64,
     /// The longest timeout that a branch may ask for. 0 means no limit.
     pub max_branch_timeout_ms: u64,
@@ -277,7 +278,8 @@ impl Config {
             64 << 10..=1 << 40,
         )?;
 
-        // The largest message that is not a file must fit, wherever its queue is.
+        // The memory is divided among the shards, and each share must hold the largest message that
+        // is kept in memory (1 MiB).
         let least = u64::from(self.shards) << 20;
         check_range(
             "transactions.max_memory_bytes",

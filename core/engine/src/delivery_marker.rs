@@ -1,5 +1,5 @@
-//! Tells a crash handler which queue a shard is delivering from, because only such a crash counts against a message
-//! (`docs/decisions/0010-poison-guard.md`).
+//! Tells a crash handler which queue a shard is delivering from, because only such a crash counts
+//! against a message (`docs/decisions/0010-poison-guard.md`).
 
 use packhorse_model::QueueId;
 use std::sync::Arc;
@@ -8,7 +8,8 @@ use std::sync::atomic::{AtomicBool, AtomicU64};
 
 /// Names the queue whose messages a shard is dispatching or encoding.
 ///
-/// Only the shard's own thread uses it. The fields are atomic so that a signal handler may read them.
+/// Only the shard's own thread uses it. The fields are atomic so that a signal handler may read
+/// them.
 #[derive(Clone, Debug, Default)]
 pub struct DeliveryMarker(Arc<State>);
 

@@ -79,7 +79,8 @@ impl Greeting {
         })
     }
 
-    /// Says that a listener for `served` has got this protocol, and what to do about it.
+    /// Returns the error text for a client that speaks this protocol to a listener for `served`,
+    /// with advice on how to connect instead.
     pub fn explain(self, served: &str) -> String {
         let (name, advice) = match self {
             Greeting::Served(Protocol::Amqp10) => (

@@ -3,8 +3,8 @@
 
 /// A slot is idle when it has not been used between two sweeps.
 const SWEEP_INTERVAL_US: u64 = 500_000;
-/// A sweep comes early once this many idle slots have been used, which bounds the spare memory of a
-/// very wide load.
+/// A sweep runs early once this many slots have become active since the last one. This bounds the
+/// spare memory when a load touches very many slots in a short time.
 const MAX_WOKEN: usize = 8_192;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -14,7 +14,7 @@ enum State {
     UnusedSinceSweep,
 }
 
-/// Watches the slots of a table. It has no deadline while all are idle.
+/// Tracks which slots of a table have been used recently. It needs no timer while all are idle.
 #[derive(Debug, Default)]
 pub struct IdleSlots {
     states: Vec<State>,

@@ -93,8 +93,8 @@ pub enum Input<'a> {
         /// The addresses of both ends.
         endpoint: Endpoint,
     },
-    /// Replaces [`Input::Accepted`] for another protocol than AMQP, and for a transport that has
-    /// completed a handshake.
+    /// As [`Input::Accepted`], for a connection that uses a protocol other than AMQP, or that has
+    /// completed a TLS or WebSocket handshake.
     Established {
         /// A fresh id.
         connection: ConnectionId,

@@ -45,7 +45,7 @@ pub struct Options {
     /// Settings by address pattern.
     pub addresses: Vec<AddressRule>,
     /// The queue that the previous run was delivering from when it crashed, if that is known.
-    /// Recovery then dead-letters no suspect of any other queue.
+    /// Recovery then dead-letters no message of any other queue as the cause of the crash.
     pub crashed_queue: Option<QueueId>,
 }
 

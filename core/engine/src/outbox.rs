@@ -1,4 +1,5 @@
-//! Everything that an owner sends upward or outward: effects for the shell, mail, and local events.
+//! Collects all that the modules of a shard send: effects for the shell, mail for other shards, and
+//! events for other modules of this shard.
 //!
 //! The shard delivers local events within the turn in which they were sent.
 
@@ -16,13 +17,14 @@ pub struct Outbox {
     shard: ShardId,
     shards: u16,
     effects: Vec<Effect>,
-    /// Delivered first: a home must learn of a failed operation before it handles a commit.
+    /// Inputs for the homes of transactions. They are delivered first, because a home must learn of
+    /// a failed operation before it handles a commit.
     home_inputs: VecDeque<HomeInput>,
-    /// Delivered after each input of the shard.
+    /// Mail for this shard's own modules, delivered after each input of the shard.
     events: VecDeque<Body>,
-    /// Delivered at the end of the turn, in bulk.
+    /// Answers for this shard's links, delivered together at the end of the turn.
     answers: Vec<(LinkRef, Answer)>,
-    /// Delivered after `answers`.
+    /// Answers about transactions for this shard's connections, delivered after `answers`.
     txn_answers: VecDeque<TxnAnswer>,
 }
 
@@ -85,12 +87,12 @@ impl Outbox {
         });
     }
 
-    /// Sends an event to an owner of this shard.
+    /// Sends mail to a module of this shard.
     pub fn post(&mut self, body: Body) {
         self.events.push_back(body);
     }
 
-    /// Sends to an owner of any shard. Messages to one shard keep their order.
+    /// Sends mail to any shard, including this one. Mail to the same shard keeps its order.
     pub fn send(&mut self, to: ShardId, body: Body) {
         if to == self.shard {
             self.post(body);
@@ -117,7 +119,7 @@ impl Outbox {
         self.post(body());
     }
 
-    /// Sends to a link of any shard.
+    /// Sends an answer to a link on any shard.
     #[inline]
     pub fn answer(&mut self, to: LinkRef, answer: Answer) {
         if to.shard == self.shard {
@@ -127,7 +129,7 @@ impl Outbox {
         }
     }
 
-    /// Sends to a connection of any shard.
+    /// Sends an answer about a transaction to a connection on any shard.
     pub fn answer_txn(&mut self, answer: TxnAnswer) {
         match answer.control().shard {
             shard if shard == self.shard => self.txn_answers.push_back(answer),
@@ -135,7 +137,7 @@ impl Outbox {
         }
     }
 
-    /// Sends to the home of a transaction, by way of this shard's `Transactions`.
+    /// Queues an input for the home of a transaction. This shard's `Transactions` routes it there.
     pub fn tell_home(&mut self, input: HomeInput) {
         self.home_inputs.push_back(input);
     }

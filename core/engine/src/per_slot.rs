@@ -3,7 +3,8 @@
 use packhorse_queue::Empty;
 use std::ops::{Index, IndexMut};
 
-/// State that one owner keeps for some of the queues. Any other queue costs it at most one word.
+/// A table of state that only some queues have, indexed by slot. A queue without such state takes
+/// at most one word.
 ///
 /// Indexing reads an absent value as [`Empty::EMPTY`], and mutable indexing allocates it.
 #[derive(Debug, Default)]

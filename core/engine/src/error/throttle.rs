@@ -5,7 +5,8 @@ use super::ErrorKind;
 /// Minimum time between two reports of the same kind of error.
 const REPORT_INTERVAL_MS: u64 = 1_000;
 
-/// The kind of the latest admitted error, and when that kind is admitted again.
+/// Rate limit for error reports. Holds the kind of the last reported error, and the time from which
+/// that kind may be reported again.
 #[derive(Debug, Default)]
 pub struct Throttle(Option<(ErrorKind, u64)>);
 

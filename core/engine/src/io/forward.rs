@@ -40,11 +40,11 @@ pub enum TxnOwner {
 pub struct ForwardedRequest {
     #[doc(hidden)]
     pub to: ReplyTo,
-    /// A node that did not answer a call may have the branch unprepared, which the database does
-    /// not show.
+    /// Another node has failed to answer, and may hold the branch unprepared. The database shows no
+    /// unprepared branches, so finding no owner there does not prove that the branch is unknown.
     #[doc(hidden)]
     pub may_be_unprepared: bool,
-    /// Where it goes.
+    /// The node that must run the request.
     pub owner: TxnOwner,
     /// The request.
     pub text: String,
@@ -60,12 +60,15 @@ impl ForwardedRequest {
 
     /// Returns the mail for the asking shard if no node owns the transaction.
     pub fn unowned(self) -> Box<Mail> {
-        let text = (!self.may_be_unprepared).then(|| Code::NotThere.name());
-        self.answer(text)
+        if self.may_be_unprepared {
+            self.answer(None)
+        } else {
+            self.answer(Some(Code::NotThere.name()))
+        }
     }
 }
 
-/// The other nodes' share of one page of XA `recover`.
+/// A request for the other nodes' branches, to complete one page of an XA `recover` reply.
 #[derive(Debug)]
 pub struct BranchScan {
     #[doc(hidden)]
@@ -81,8 +84,8 @@ pub struct BranchScan {
 }
 
 impl BranchScan {
-    /// Takes the lowest `max + 1` xids, or `None` if the database did not answer. Returns the mail
-    /// for the asking shard.
+    /// Completes the scan, and returns the mail for the asking shard. `xids` are the lowest `max +
+    /// 1` xids of the other nodes, or `None` if the database did not answer.
     pub fn answer(self, xids: Option<Vec<Xid>>) -> Box<Mail> {
         let BranchScan {
             to,
@@ -125,7 +128,8 @@ pub fn decode_answer(to: ReplyTo, is_status: bool, text: Option<&str>) -> TxnAns
             error: Error::new(ErrorKind::Unauthorized, reason.to_owned()),
         }
     } else {
-        // XAER_NOTA would tell the transaction manager that the branch is finished.
+        // A missing or unreadable answer is reported as a resource failure. It must not be
+        // XAER_NOTA, from which the transaction manager would conclude that the branch is finished.
         let code = Code::ALL
             .into_iter()
             .find(|code| code.name() == text)

@@ -10,19 +10,21 @@ use std::fmt;
 const MAX_PATTERNS: u64 = 10_000;
 const DAY_MS: u64 = 86_400_000;
 
-/// How a broker notices a restore, after which it runs no bridges and may stay out of its cluster.
+/// What a broker needs to detect that its store was restored from a backup. After a restore, it
+/// runs no bridges and may stay out of its cluster.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct RestoreOptions {
-    /// The id of the backup that the data directory began as. One that the store has not seen means
-    /// a restore.
+    /// The id of the backup that the data directory was created from. If the store has not seen
+    /// this id before, it has just been restored.
     pub backup: Option<String>,
-    /// Identifies the database that holds the store. A change means a restore.
+    /// Identifies the database that holds the store. If this changes, the store has been restored.
     pub database: Option<String>,
-    /// The machine and the addresses of this node. At the site where it last ran, a restored node
-    /// rejoins by itself.
+    /// Identifies the machine and the addresses of this node. A restored node rejoins its cluster
+    /// by itself only if they are the same as when it last ran.
     pub site: Option<String>,
-    /// The id of the restore after which an operator lets the node rejoin at another site.
+    /// The id of a restore. By setting it, an operator allows the node to rejoin its cluster after
+    /// that restore, although `site` has changed.
     pub rejoin: String,
 }
 
@@ -155,7 +157,7 @@ pub struct Bridge {
     pub name: String,
     /// The peer's AMQP listener. The host is resolved for each attempt.
     pub peer: HostPort,
-    /// `None` means plain TCP.
+    /// The TLS settings. `None` means plain TCP.
     pub tls: Option<DialTls>,
     /// The user to log in as. Without one, the bridge uses its client certificate or is anonymous.
     pub user: Option<String>,
@@ -169,14 +171,14 @@ pub struct Bridge {
     pub mode: BridgeMode,
     /// Which way to forward.
     pub direction: BridgeDirection,
-    /// What to speak.
+    /// The protocol to use with the peer.
     pub protocol: BridgeProtocol,
     /// How many hops from its first broker this bridge may take a message.
     pub max_hops: u8,
     /// Maximum unconfirmed messages per queue.
     pub window: u32,
-    /// On demand only: whether a queue keeps its messages until its own consumers have lagged for
-    /// 100 ms.
+    /// For a dynamic bridge: whether a queue forwards messages only once its local consumers have
+    /// lagged for 100 ms.
     pub prefer_local: bool,
     /// Plain AMQP only: what precedes a queue's name in the peer's addresses. `None` chooses by the
     /// peer's product.
@@ -257,16 +259,16 @@ pub struct Cluster {
     pub name: String,
     /// The shared secret, which must be the same on all nodes. It is never sent.
     pub secret: Secret,
-    /// Nodes to join through. The list may include this node, which starts the cluster alone only
-    /// if it is the first.
+    /// The nodes to contact in order to join. The list may include this node. A node starts the
+    /// cluster alone only if it is the first in the list.
     pub seeds: Vec<HostPort>,
     /// Further nodes to dial, which share this node's database. Unlike seeds, they are not needed
     /// to join.
     pub discovered: Vec<HostPort>,
-    /// Where other nodes reach this one. With an empty host they use the address that they see.
-    /// With `None` they wait for this node to dial.
+    /// The address at which other nodes reach this one. If the host is empty, they use the address
+    /// that this node connects from. With `None`, they wait for this node to dial.
     pub advertise: Option<HostPort>,
-    /// `None` means plain TCP.
+    /// The TLS settings for connections to other nodes. `None` means plain TCP.
     pub tls: Option<DialTls>,
     /// Whether this node sends messages to consumers on other nodes.
     pub redistribute: bool,
@@ -316,10 +318,11 @@ pub struct LaneOptions {
     /// How long a queue must be without active consumers before messages return to a broker that
     /// they came from.
     pub return_delay_ms: u64,
-    /// Transfers after which a message moves only to demand that has been stable for a while.
+    /// The number of transfers after which a message moves on only to consumers whose demand has
+    /// been stable for a while. This keeps it from bouncing between brokers.
     pub max_bounces: u8,
-    /// How long messages stay in doubt while their peer is away before they are delivered here,
-    /// possibly a second time. 0 means until an operator abandons the peer.
+    /// How long to wait for a disconnected peer to confirm the messages sent to it. After that they
+    /// are delivered here, possibly a second time. 0 waits until an operator abandons the peer.
     pub reclaim_after_ms: u64,
 }
 
@@ -352,14 +355,15 @@ pub struct NetworkOptions {
     pub shares_database: bool,
     /// Whether the shell follows the users in the catalog; see [`crate::command::UserCommand`].
     pub shares_users: bool,
-    /// The other nodes of that database. Messages are kept for their subscriptions, also if they
-    /// have never connected.
+    /// The other nodes that share this node's database. Messages are kept for their subscriptions,
+    /// even if those nodes have never connected.
     pub other_nodes: Vec<OtherNode>,
     /// What lets the broker notice that its store was restored from a backup.
     pub restore: RestoreOptions,
 }
 
-/// A listener of another process. A client learns only of those that match its own use of TLS.
+/// The listener of another broker, to which clients can fail over. A client is told only of the
+/// listeners that match its own use of TLS.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct FailoverServer {
     #[doc(hidden)]
