@@ -1,4 +1,4 @@
-//! Messages between the owners of broker state, as plain data.
+//! *Mail*: the internal messages that the modules of the broker send each other, as plain data.
 //!
 //! The same message serves as mail to another shard and as an event for a higher module of the same
 //! shard.
@@ -79,13 +79,13 @@ use std::sync::Arc;
 /// The shard that creates queues and is the home of XA branches and client sessions.
 pub const REGISTRY: ShardId = ShardId(0);
 
-/// The connection that the producers of the store's outbox belong to.
+/// The pseudo-connection of the producers that publish the rows of the database's outbox table.
 pub const STORE_OUTBOX: ConnectionId = ConnectionId(u64::MAX - 2);
 
 /// An input for the home of a transaction.
 pub type HomeInput = packhorse_txn::Input<TxnPart>;
 
-/// A message that is held back until a batch is durable.
+/// A reply or mail whose sending is postponed, usually until a batch is durable.
 #[derive(Debug)]
 pub enum Due {
     /// Confirms a range of a producer's tags.
@@ -105,7 +105,7 @@ impl Due {
     }
 }
 
-/// A message, by the owner that handles it.
+/// The content of a piece of mail. The variant selects the module that handles it.
 #[derive(Debug)]
 pub enum Body {
     Agent(Box<AgentMail>),
@@ -208,11 +208,12 @@ pub enum QueuesMail {
         queue: QueueId,
         is_dead_letter_queue: bool,
     },
-    /// Other settings are in force for the queue.
+    /// The queue's policy has changed.
     PolicyChanged(QueueId),
-    /// [`LinksMail::Probe`] has found nothing.
+    /// [`LinksMail::Probe`] has found no producer of this queue on any shard.
     NoProducers(QueueId),
-    /// A connection has closed that published without credit to a queue with limits.
+    /// A connection has closed, and full queues must release the answers that they withhold from
+    /// it.
     ConnectionClosed(packhorse_model::ConnectionId),
     /// The start of a large message, or `None` if its file is unreadable.
     PrefixRead(EntryKey, Option<bytes::Bytes>),
@@ -247,7 +248,8 @@ pub struct NewTemporary {
 /// Mail for a shard's transactions.
 #[derive(Debug)]
 pub enum TransactionsMail {
-    /// A reply that is to wait for the home nodes of these queues, the last one first.
+    /// The reply to a commit, which must wait until each of these queues has forwarded its messages
+    /// to its home node. The queues are handled from last to first.
     AfterHomeNodes(Box<(Vec<QueueId>, TxnAnswer)>),
     Home(HomeInput),
     /// To the registry's table of client sessions.
@@ -321,8 +323,8 @@ pub enum LinksMail {
     /// Stop reading this link's connection.
     Pause(LinkRef, Pause),
     Resume(LinkRef, Pause),
-    /// To another shard: answer with [`LinksMail::Resume`], which shows that all earlier mail was
-    /// handled.
+    /// To another shard, which answers with [`LinksMail::Resume`]. Mail keeps its order, so the
+    /// answer proves that the shard has handled all earlier mail.
     CatchUp(LinkRef),
     QueueCreated(QueueId),
     /// To all shards: a temporary destination exists, with the name that its client chose.
@@ -351,8 +353,8 @@ pub enum LinksMail {
 pub enum AdminMail {
     /// Advances the operator's command with this id.
     Step(u64, CommandStep),
-    /// A queue of this shard is gone, which ends its purges and moves.
-    /// Each purge that this interrupts is listed with the number of messages that it had removed.
+    /// A queue of this shard was deleted, which ends its purges and moves. The list has the command
+    /// id of each interrupted purge, and the number of messages that it had removed.
     QueueDeleted(QueueId, Vec<(u64, u64)>),
     /// The home has answered an operator's decision.
     Decided { question: u32, code: Code },
@@ -399,7 +401,8 @@ pub enum ReportAs {
     Changed,
 }
 
-/// The protocol that keeps link names unique. A `peer` is a network address.
+/// The mail by which shards keep link names unique. Each `peer` field is a client's network
+/// address.
 #[derive(Debug)]
 pub enum FrontendMail {
     /// A link of this shard wants the name. Answered by [`OpenStep::Resolve`].
@@ -426,6 +429,6 @@ pub enum FrontendMail {
     },
 }
 
-/// Who chose a queue's dead-letter or expiry queue, by setting. The name is empty for the broker
-/// itself. Without an entry, it was the creator of the queue.
+/// For each setting that names a dead-letter or expiry queue, the user who set it. An empty name
+/// stands for the broker itself. A setting without an entry was set by the queue's creator.
 pub(crate) type Choosers = SortedMap<&'static str, Arc<str>>;

@@ -19,53 +19,57 @@ pub const AGENT_COMMANDS: std::ops::Range<u64> = 0xa << 60..0xb << 60;
 /// Mail for the agent, the broker's own client.
 #[derive(Debug)]
 pub enum AgentMail {
-    /// A system queue may exist.
+    /// A system queue may have been created or recovered, and the agent should look for it.
     Start,
     /// The shard has read its store.
     Recovered,
     Subscribed(LinkRef, QueueId, ConsumerId),
     Declare(LinkRef, Principal, Declaration),
-    /// An operator's command with this id.
+    /// An operator's request about a queue. The first field is the command's id.
     Manage(u64, Principal, QueueName, super::QueueAction),
-    /// An operator's command with this id, and the address of its message.
+    /// An operator's request to publish: the command's id, the user, the address and the message.
     Publish(u64, Principal, String, Box<packhorse_content::NewMessage>),
     /// The virtual host with this prefix was deleted.
     HostDeleted(String),
-    /// The catalog has a new [`packhorse_catalog::DeclaredQueue`] of this name, or has lost it.
+    /// The [`packhorse_catalog::DeclaredQueue`] of this name has been added, changed or removed.
     Redeclared(QueueName),
-    /// To the queue's shard, which completes the census and responds.
+    /// To the queue's shard, which adds the queue's counts to the [`Census`] and responds to the
+    /// caller.
     Count(Caller, QueueId, Census),
-    /// A queue's last consumer on this node has left, and was one of AMQP 0-9-1.
+    /// The last consumer of a queue on this node has left, and it was an AMQP 0-9-1 consumer.
     Unused(QueueId),
-    /// A `basic.get` or a cancelled consumer has used a quorum queue until now.
+    /// A `basic.get` or a cancelled consumer has just stopped using a quorum queue. This counts as
+    /// a use for the queue's `x-expires`.
     Used(QueueId),
-    /// For a task of the declarations: visits a connection's shard, then `next`, and returns to the
-    /// registry.
+    /// Orders a request about a queue (`task`) behind the earlier mail of its connection. This mail
+    /// visits the connection's shard and then the shard `next`, and the task begins when it returns
+    /// to the registry.
     Trail {
         task: u64,
         next: Option<ShardId>,
     },
     LetterProbe(LetterProbe),
-    /// A producer waits for `LinksMail::Served`.
+    /// A producer's request to a service of the agent. Answered by `LinksMail::Served`.
     Request(LinkRef, ServiceRequest),
     /// Collects data for a request from each shard in turn, and then returns to the registry.
     Inventory(Inventory),
     CommandReply(u64, Reply),
-    /// A connection's consumers want these advisory topics. The third field has those of a new
-    /// consumer.
+    /// Sets the advisory topics that a connection's consumers subscribe to. If a consumer has just
+    /// subscribed, the third field has its key and its topics.
     Watch(LinkRef, Watcher, Option<(ConsumerKey, Vec<Pattern>)>),
-    /// To every shard: what to report from now on.
+    /// To every shard: the kinds of advisories to report from now on.
     Interest(Interest),
-    /// What a shard reports in the given period of interest. With `true`, all of its connections
-    /// and links.
+    /// Advisories from a shard, with the [`Interest::period`] that they belong to. The flag is set
+    /// if they are a snapshot of all the shard's connections and links.
     Events(u64, Vec<Advisory>, bool),
     /// An advisory whose message is not in memory, and the queue and sequence number under which it
     /// can be read.
     Unread(Advisory, QueueId, u64),
 }
 
-/// Follows the dead letters of this node on their way to their exchanges, for the removal of a
-/// route with this id.
+/// Checks whether this node's dead letters have reached their exchanges, before a route that they
+/// may need is removed. The probe takes the same path as the letters, and so arrives after them.
+/// The number in each variant identifies the removal.
 #[derive(Clone, Copy, Debug)]
 pub enum LetterProbe {
     /// To the shard of the client's connection, which sends the next probe to each shard.
@@ -73,14 +77,14 @@ pub enum LetterProbe {
     /// To a shard whose queues may have dead letters. The probe arrives after the client's
     /// rejections.
     Source(u64),
-    /// To the shard of the queue in which letters wait for their exchanges. It arrives behind a
-    /// shard's letters.
+    /// To the shard of the rerouting queue, in which dead letters wait for their exchanges. The
+    /// probe arrives after the letters of the shard that sends it.
     Waiting(u64, QueueId),
     /// To the registry: some letters have not reached the queue in which they wait for their
     /// exchanges.
     Early(u64),
-    /// To the registry, with that queue's next sequence number and the lowest one that waits for
-    /// its first attempt.
+    /// To the registry: the state of the rerouting queue. `next` is its next sequence number, and
+    /// `oldest` is the lowest one whose routing has not been attempted yet.
     Measured {
         id: u64,
         next: Sequence,
@@ -117,15 +121,17 @@ wire_struct! {
     }
 }
 
-/// The text entries of a statistics message, which identify it, and its numbers.
+/// The content of one statistics message: the text entries that identify its subject, and its
+/// numeric values.
 pub type Row = (Vec<(String, String)>, Vec<u64>);
 
-/// What the shards know for a request.
+/// The data for a scheduler or statistics request. It travels from shard to shard, and each adds
+/// its own.
 #[derive(Debug)]
 pub struct Inventory {
     pub query: Query,
     pub user: Principal,
-    /// The visits so far.
+    /// The number of shards visited so far.
     pub visited: u16,
     /// The queues and topics that may have scheduled messages.
     pub scheduled: Vec<(QueueId, Address)>,
@@ -147,7 +153,8 @@ pub struct Watcher {
 pub struct Interest {
     /// One bit for each [`AdvisoryKind`].
     pub kinds: u8,
-    /// Counts the times that `kinds` has stopped being 0.
+    /// Numbers the periods in which anybody subscribes to advisories. It increases whenever `kinds`
+    /// changes from 0, so that late reports from an earlier period can be recognized.
     pub period: u64,
 }
 
@@ -189,7 +196,8 @@ impl AdvisoryKind {
         1 << self as u8
     }
 
-    /// Returns the kinds that patterns below `ActiveMQ.Advisory` can match.
+    /// Returns the set of kinds, as bits, that subscriptions to these `ActiveMQ.Advisory` patterns
+    /// can receive.
     pub fn bits_of(topics: &[Pattern]) -> u8 {
         let is_named = |word| {
             topics
@@ -210,7 +218,8 @@ wire_struct! {
     #[derive(Default)]
     pub struct Advisory {
         pub kind: AdvisoryKind,
-        /// The connection and the link, or the queue and the sequence number.
+        /// Identifies the subject: a connection and its link, or a queue and a message's sequence
+        /// number.
         pub key: (u64, u64),
         pub has_ended: bool,
         pub destination: String,
@@ -261,7 +270,7 @@ impl Advisory {
     }
 }
 
-/// An advisory on its way to a connection.
+/// The delivery of an [`Advisory`] to one subscribed connection.
 #[derive(Debug)]
 pub struct Advice {
     pub about: Arc<Advisory>,

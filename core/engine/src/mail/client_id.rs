@@ -3,7 +3,8 @@
 use packhorse_model::{ConnectionId, ShardId};
 use std::sync::Arc;
 
-/// What happens when two connections have the same client id, and one wants it for itself.
+/// What happens when two connections have the same client id, and one of them demands sole use of
+/// it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Exclusivity {
     RefuseNew,
@@ -30,14 +31,14 @@ pub enum ClientIdMail {
 #[derive(Clone, Copy, Debug)]
 pub enum ClientIdEvent {
     Granted,
-    /// Another connection has the id. The claim is still granted if that ends before the claim is
-    /// released.
+    /// Another connection has the id. The claim stays pending, and is granted if that connection
+    /// ends before the claim is released.
     InUse,
-    /// Another connection wants this one's id. Writing to the socket reveals whether the peer has
-    /// restarted.
+    /// Another connection wants this connection's id. This one should write to its socket: if the
+    /// client has restarted, the write fails, which frees the id.
     Contested,
     /// This connection must close, because a newer one takes its id.
     Evicted,
-    /// This connection must close, because an unreachable node may have a holder of its id.
+    /// This connection must close, because its id may be in use on a node that is unreachable.
     Unavailable,
 }

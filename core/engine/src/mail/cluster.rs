@@ -29,7 +29,8 @@ impl Members {
         !member.is_synchronizing && member.path.is_some_and(|path| path.session == session)
     }
 
-    /// Returns the nodes that calls reach through a relay, and to which a circuit is about to open.
+    /// Returns the nodes that are reachable only through another node, and have no *circuit* yet. A
+    /// circuit is a session that is tunneled through that other node.
     pub fn awaiting_circuit(&self) -> impl Iterator<Item = BrokerId> {
         let is_relayed = |member: &Member| member.path.is_some_and(|path| path.relay.is_some());
         self.others
@@ -43,7 +44,8 @@ impl Members {
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Member {
     pub name: String,
-    /// `None` while the node is unreachable. After any change of it, calls may have been lost.
+    /// How calls reach the node, or `None` while it is unreachable. Calls in progress may be lost
+    /// whenever the path changes.
     pub path: Option<Path>,
     /// The node runs a version that has neither calls nor a catalog.
     pub is_legacy: bool,
@@ -54,7 +56,8 @@ pub struct Member {
 /// The way to a node.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Path {
-    /// The session to the node itself, which may be a circuit, or to the relay.
+    /// The session that calls are sent on. It leads to the relay if there is one, and otherwise to
+    /// the node itself.
     pub session: SessionRef,
     /// The node in between, and its connection to the destination.
     pub relay: Option<(BrokerId, u64)>,
@@ -120,11 +123,11 @@ impl Service {
 /// What the cluster tells a service.
 #[derive(Debug)]
 pub enum ServiceEvent {
-    /// On the registry, once per run, when the node is in a cluster: the time to import what the
-    /// catalog lacks.
+    /// On the registry, once per run, if the node is in a cluster. The service should now add its
+    /// local definitions to the catalog where they are missing.
     Started,
-    /// On the registry: another node has changed this definition. After `Started`, it comes for
-    /// every stored one.
+    /// On the registry: another node has changed this definition. The event is also sent once for
+    /// every stored definition after `Started`.
     Defined(Kind, String),
     /// On every shard: the members have changed. Carries the previous members.
     MembersChanged(Arc<Members>),
@@ -177,12 +180,13 @@ pub struct Call {
 pub struct NodeSession {
     pub node: BrokerId,
     pub incarnation: u64,
-    /// The token from its handshake, which changes when the two nodes start over.
+    /// The token from the node's handshake. It changes when the two nodes discard their shared
+    /// state and start over.
     pub token: u64,
     pub is_legacy: bool,
 }
 
-/// What the handshakes have established.
+/// What this node has learned about its cluster from the handshakes with other nodes.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct KnownNodes {
     pub names: SortedMap<BrokerId, String>,
@@ -191,7 +195,7 @@ pub struct KnownNodes {
     pub has_joined: bool,
 }
 
-/// For the registry, unless stated otherwise.
+/// Mail for the cluster module. It goes to the registry shard unless a variant says otherwise.
 #[derive(Debug)]
 pub enum ClusterMail {
     Known(KnownNodes),

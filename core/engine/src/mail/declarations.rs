@@ -40,8 +40,8 @@ pub enum QueueAction {
         if_unused: bool,
         if_empty: bool,
     },
-    /// Deletes the queue if it is exclusive to this connection, or without one, to an earlier run
-    /// of this node.
+    /// Deletes the queue if it is exclusive to the connection with this number. With `None`,
+    /// deletes it if it was exclusive to a connection of an earlier run of this node.
     Release(Option<u64>),
     /// Deletes an auto-delete queue that has no consumers.
     Collect,
@@ -54,11 +54,11 @@ pub enum QueueAction {
 pub enum Declaration {
     Exchange(ExchangeChange),
     Queue(QueueName, QueueAction),
-    /// Deletes the exclusive queues of the asking connection. Later requests wait for that, but the
-    /// answer does not.
+    /// Deletes the exclusive queues of the asking connection. The answer does not wait for the
+    /// deletions, but later requests do.
     Release,
-    /// Admits the connection to the virtual host with this prefix. It gets `Answer::Ended` if that
-    /// is deleted.
+    /// Admits the connection to the virtual host with this prefix. If the host is deleted later,
+    /// the connection gets `Answer::Ended`.
     Enter(String),
     /// Removes the connection from the virtual host with this prefix. There is no answer.
     Leave(String),
@@ -72,7 +72,8 @@ pub enum Requester {
 }
 
 wire_struct! {
-    /// The state of a queue on one node, or on all.
+    /// The message and consumer counts of a queue, on one node or summed over all nodes. Requests
+    /// of AMQP 0-9-1 report them, and check conditions such as `if-unused` against them.
     #[derive(Copy, Default)]
     pub struct Census {
         /// The messages that are ready, or that were purged.
@@ -95,8 +96,8 @@ wire_struct! {
 }
 
 impl Census {
-    /// Decodes a node's response. That of an older release ends before `unacknowledged`, and the
-    /// rest counts as zero.
+    /// Decodes a node's response. An older release omits `unacknowledged` and `is_in_doubt`, so the
+    /// payload is padded with zero values for them.
     pub fn from_response(payload: &[u8]) -> Option<Census> {
         use packhorse_lane::wire::Wire;
 

@@ -7,7 +7,7 @@ use packhorse_model::{PolicyPatch, QueueId};
 /// Mail that puts the catalog's definitions in force.
 #[derive(Debug)]
 pub enum DefinitionsMail {
-    /// To the registry: the queue has entered or left its directory.
+    /// To the registry: the queue's creation or deletion is complete on this node.
     Settled(QueueId),
     /// To the registry: a command has given the queue other settings.
     Updated(QueueId),
@@ -15,8 +15,8 @@ pub enum DefinitionsMail {
     Idle(QueueId),
     /// To the queue's shard. Answered by `Done`.
     SetSettings(QueueId, PolicyPatch, Choosers),
-    /// To each shard in turn, which looks for producers, and then to the queue's. Answered by
-    /// `Done`, or by `Settled` if the queue is deleted.
+    /// Checks whether a queue is in use. The mail visits each shard to look for producers, and then
+    /// goes to the queue's own shard. Answered by `Done`, or by `Settled` if the queue is deleted.
     CheckUse {
         id: QueueId,
         check: UseCheck,

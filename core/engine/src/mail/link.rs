@@ -27,7 +27,7 @@ pub struct LinkRef {
 }
 
 impl LinkRef {
-    /// Returns the range of all pairs that begin with `key`, for an ordered index of links.
+    /// Returns the range that covers every `(key, link)` pair in a sorted set of such pairs.
     pub fn all_under<K: Copy>(key: K) -> RangeInclusive<(K, LinkRef)> {
         let first = LinkRef {
             shard: ShardId(0),
@@ -88,7 +88,8 @@ pub struct TxnHandle(pub u64);
 pub enum OpenStep {
     /// The temporary destination that the link asked for exists.
     TemporaryCreated,
-    /// The link has its name, or the queue that it waited for exists. Look the address up.
+    /// The link should now look up its address, because its name has been granted or the queue that
+    /// it waited for has been created.
     Resolve,
     ProducerRegistered {
         queue: QueueId,
@@ -118,7 +119,8 @@ pub enum Answer {
         tag: u64,
         error: Error,
     },
-    /// A message without credit and without a tag was refused. That has been logged.
+    /// The queue has refused a message whose producer has no credit and expects no confirm. The
+    /// refusal has already been logged.
     Discarded(Error),
     Producer(ProducerSignal),
     Deliver(Deliver),
@@ -131,7 +133,8 @@ pub enum Answer {
     Settled {
         tag: u64,
     },
-    /// The closed consumer's durable subscription is gone, or stays for its other consumers.
+    /// Answers a request to end a durable subscription. The subscription was removed, or was kept
+    /// because it has other consumers.
     Unsubscribed,
     /// A chunk of a large message, or `None` if the file is unreadable.
     LargeLoaded(Option<Bytes>),
@@ -173,8 +176,8 @@ pub enum ProducerSignal {
     Backlogged,
     /// The destination of the first backlogged message has been created, unless there is an error.
     DestinationCreated(Option<Box<Error>>),
-    /// The broker's own transaction for the link has committed, or its request is done, unless
-    /// there is an error.
+    /// The work that the broker did on the link's behalf, an internal transaction or a service
+    /// request, has ended. Carries the error if it failed.
     Committed(Option<Box<Error>>),
 }
 
@@ -185,7 +188,7 @@ pub enum Pause {
     Disk,
     /// This queue has used up its overflow allowance.
     Queue(QueueId),
-    /// This shard may not have handled the connection's messages yet.
+    /// The connection waits for this shard to catch up with the messages that were sent to it.
     Shard(ShardId),
 }
 
@@ -215,8 +218,8 @@ pub struct Deliver {
     /// Number of earlier deliveries.
     pub deliveries: u32,
     pub past: packhorse_queue::Past,
-    /// This is a redelivery from a queue of AMQP 0-9-1, where a requeue is routine and only the
-    /// queue's own limit applies.
+    /// Set for a redelivery from a queue that was declared over AMQP 0-9-1. Requeuing is routine
+    /// there, so only the queue's own delivery limit applies.
     pub has_queue_type: bool,
     pub overlay: Option<Box<Overlay>>,
 }
@@ -232,11 +235,12 @@ impl Deliver {
 /// How a watched transaction came to its outcome.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum DecidedBy {
-    /// A client's request, or a failure that its next request reports.
+    /// A client has requested the outcome, or the transaction has failed in a way that the client's
+    /// next request reports.
     Client,
-    /// A timeout or an operator has undone its work.
+    /// A timeout or an operator has rolled the transaction back.
     Broker,
-    /// It was rolled back before the watch began.
+    /// The transaction was rolled back before the watch began.
     Earlier,
 }
 
@@ -249,7 +253,8 @@ pub enum TxnAnswer {
     },
     /// The user may not make this request, and nothing has changed.
     Denied { to: ReplyTo, error: Error },
-    /// A home on another shard refused work that the peer was already answered for.
+    /// A home on another shard has refused an operation, after the client had already been told
+    /// that it was accepted.
     Refused {
         control: Control,
         txn: TxnId,
@@ -278,7 +283,8 @@ impl TxnAnswer {
     }
 }
 
-/// The duplicate id of a dead letter, and the one under which it is sent back.
+/// The duplicate id that a dead letter carries, and the id that replaces it if a client sends the
+/// letter again. Under its original id, the letter would be dropped as a duplicate.
 #[derive(Clone, Copy, Debug)]
 pub struct LetterIds {
     pub stated: DuplicateId,

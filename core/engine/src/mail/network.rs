@@ -16,7 +16,8 @@ use std::sync::Arc;
 
 /// How often a broker repeats `Ready` on each session.
 pub const HEARTBEAT_MS: u64 = 2_500;
-/// Circuits take their connection ids from here on. No socket gets that far.
+/// The first connection id for *circuits*, the sessions that are tunneled through a third node. The
+/// ids of sockets never get this high.
 const FIRST_CIRCUIT: u64 = 1 << 63;
 
 /// Identifies a connection to another broker. Of two sockets or two circuits, the newer compares
@@ -77,7 +78,8 @@ pub struct Session {
     pub plain: bool,
     /// The peer's version of the lane protocol has topics.
     pub carries_topics: bool,
-    /// The peer is a node of the cluster that reports its standing and answers `Sync`.
+    /// The peer is a node of the cluster that reports its progress in joining ([`Standing`]) and
+    /// answers `Sync` frames.
     pub reports_standing: bool,
     /// The version of the lane protocol that the peer speaks, or 0 if it speaks none.
     pub lane_version: u16,
@@ -91,10 +93,10 @@ impl Session {
         self.label.peer
     }
 
-    /// Returns whether messages move without demand, given whether their source is draining into
-    /// their destination.
+    /// Returns whether messages are sent even if no consumer at the destination asks for them.
+    /// `evacuates` is whether the source node is being drained into the destination.
     pub fn is_pushed(&self, evacuates: bool) -> bool {
-        !self.terms.on_demand || evacuates && self.is_cluster()
+        !self.terms.on_demand || (evacuates && self.is_cluster())
     }
 
     /// Returns whether the session connects two nodes of a cluster, and is not a bridge.
@@ -102,7 +104,8 @@ impl Session {
         self.terms.bridge.is_none()
     }
 
-    /// Returns the terms without their patterns, for a queue that these do not apply to.
+    /// Returns the session's terms without the include and exclude patterns, for a queue that is
+    /// not selected by pattern.
     pub fn bare_terms(&self) -> Terms {
         Terms {
             bridge: self.terms.bridge.clone(),
@@ -127,7 +130,8 @@ impl Session {
     }
 }
 
-/// Returns what a session between two nodes carries.
+/// Returns the terms of a session between two nodes of a cluster: all queues, in both directions,
+/// and only on demand.
 pub fn cluster_terms() -> Terms {
     Terms {
         bridge: None,
@@ -142,7 +146,7 @@ pub fn cluster_terms() -> Terms {
     }
 }
 
-/// What operators know a session's lanes by.
+/// The peer and the bridge of a session, as reports show them for its lanes.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub struct Label {
     pub peer: BrokerId,
@@ -152,7 +156,7 @@ pub struct Label {
     pub is_local: bool,
 }
 
-/// Why this broker dials.
+/// The purpose of an outgoing connection: a bridge, or another node of the cluster.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum DialPlan {
     Bridge(Arc<Bridge>),
@@ -212,22 +216,23 @@ pub enum LanesMail {
     },
     Configure(Arc<NetworkOptions>),
     Draining(bool),
-    /// Registry only: a queue needs a home, and proposes this node.
+    /// Registry only: the queue needs a home node, and the given node is proposed.
     HomeWanted(QueueName, BrokerId),
-    /// Registry only: this node has stopped being a queue's home, in favor of another or of none.
+    /// Registry only: this node has stopped being the queue's home. Carries the successor, if any.
     HomeYielded(QueueName, Option<BrokerId>),
-    /// The catalog durably has this home for a queue.
+    /// The queue's home node has changed, and the change is durable in the catalog.
     HomeChanged(QueueName, Option<BrokerId>),
     /// Whether replies to the producers of a queue wait for another node.
     RemoteHome(QueueId, bool),
-    /// The queues that these bridges cover stay on a draining node.
+    /// The bridges whose queues keep their messages on this node while it is being drained.
     Retaining(Arc<[Terms]>),
-    /// Registry only: the database has subscriptions that a row of the outbox would miss.
+    /// Registry only: these nodes have stored subscriptions in the shared database, which a message
+    /// from the outbox table would not reach yet.
     Missed(Vec<OtherNode>),
     /// Registry only: topics that match the pattern, or their local subscriptions, have come or
     /// gone.
     TopicsChanged(Pattern),
-    /// These subscriptions may now pair with other nodes than before.
+    /// The set of nodes with which these subscriptions may exchange messages may have changed.
     PairingsChanged(Vec<QueueId>),
     /// Registry only: the durable subscription whose key has this hash has ended.
     Unsubscribed(u64),
@@ -240,13 +245,14 @@ pub enum LanesMail {
     RemoveBridge(Box<BridgeRemoval>),
     /// Registry only: the current bridges and known nodes.
     Defined(Arc<Defined>),
-    /// Registry only: runs the command with this id.
+    /// Registry only: runs [`NetworkCommand::DiscardStranded`] as the command with this id.
     DiscardStranded(u64),
     /// From a front end of this shard: the next bytes of the peer's stream.
     Received(SessionRef, Vec<u8>),
     /// From the registry to the connection's shard: the peer is verified and recorded.
     Accepted(Arc<Session>),
-    /// From the connection's shard, as are `Frames` and `Down`, so that they keep their order.
+    /// The session is ready. The connection's shard sends this, as well as `Frames` and `Down`, so
+    /// that the three arrive in order.
     Up(Arc<Session>),
     /// Whole frames for queues of the receiving shard.
     Frames(SessionRef, Vec<u8>),
@@ -259,9 +265,10 @@ pub enum LanesMail {
     Lookup(SessionRef, Box<Advert>),
     Large(QueueId, LargeEvent),
     Plain(SessionRef, QueueId, LinkRole, Box<PlainStatus>),
-    /// Visits each shard in turn, and returns to the registry.
+    /// Collects the lanes' statistics from each shard in turn, and then returns to the registry.
     Survey(Box<Survey>),
-    /// Visits each shard in turn, and returns to the registry when all is durable.
+    /// Drops the lanes to a peer on each shard in turn, and returns to the registry once that is
+    /// durable.
     Abandon(Box<Abandonment>),
 }
 
@@ -322,11 +329,12 @@ pub enum PeersMail {
     Heard(SessionRef, Standing),
     /// Whether all definitions that a node has are in force here.
     CaughtUp(SessionRef, bool),
-    /// The catalog that this node started with is in force.
+    /// The definitions in the catalog that this node recovered at startup have been applied.
     InForce,
     /// One shard has closed the session's lanes.
     Quiet(SessionRef),
-    /// `dial` is the token of the attempt, if this broker dialed.
+    /// A connection to another broker has closed. `dial` is the token of the connection attempt, if
+    /// this broker dialed.
     Closed {
         session: SessionRef,
         dial: Option<u64>,
@@ -397,7 +405,8 @@ pub struct Abandonment {
 /// Why the lanes to a peer are abandoned.
 #[derive(Clone, Copy, Debug)]
 pub enum AbandonCause {
-    /// With the id of an operator's command, unless the peer was removed from the cluster.
+    /// An operator has abandoned the peer with the command of this id. `None` if the peer was
+    /// removed from the cluster instead.
     Command(Option<u64>),
     /// The peer has abandoned this broker, and has presented a new token on this session.
     NewToken(SessionRef, u64),

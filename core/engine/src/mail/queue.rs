@@ -12,7 +12,8 @@ use packhorse_queue::{ConsumerId, ConsumerOptions, DeliveryKey, Input};
 #[derive(Debug)]
 pub enum Request {
     Publish(Message<'static>),
-    /// Answered by `ProducerRegistered` once the queue would know the producer after a crash.
+    /// Registers a producer that numbers its messages. Answered by `ProducerRegistered` once the
+    /// registration is durable.
     OpenProducer {
         from: LinkRef,
         numbering: Numbering,
@@ -27,14 +28,14 @@ pub enum Request {
     CloseProducer {
         from: LinkRef,
     },
-    /// Passes the answer to a commit on when the queue has capacity for what it holds now.
+    /// Holds back the reply to a commit until the messages now in the queue are within its limits.
     WithholdCommit(Box<TxnAnswer>),
     /// Answered by `Confirmed` when the queue is not full.
     AwaitCapacity(Receipt),
     /// As `AwaitCapacity`, but answered by `Rejected` if the queue is full and rejects messages.
     AwaitCredit(Receipt),
-    /// Pauses the link's connection if the overflow allowance is used up. A staged message does not
-    /// name its link.
+    /// Pauses the link's connection if the queue's overflow allowance is used up. This is a
+    /// separate request because a message in a transaction does not say which link sent it.
     PauseIfExhausted(LinkRef),
     /// Answered by `Subscribed` or `Ended`.
     Subscribe {
@@ -48,8 +49,8 @@ pub enum Request {
         consumer: ConsumerId,
         answer_to: LinkRef,
     },
-    /// `limit` counts all deliveries since the consumer subscribed. A drain is answered by
-    /// `Drained`.
+    /// Sets a consumer's credit. `limit` is the total number of deliveries allowed since the
+    /// consumer subscribed. With `drain`, the request is answered by `Drained`.
     Credit {
         consumer: ConsumerId,
         limit: u64,
@@ -78,13 +79,14 @@ pub enum Request {
         txn: TxnId,
         keys: Vec<DeliveryKey>,
     },
-    /// The home asks for the queue's part, once that has `operations` operations.
+    /// The transaction's home asks for the work that is staged in this queue. The queue answers
+    /// once all `operations` operations have arrived.
     Gather {
         txn: TxnId,
         operations: u64,
         purpose: Purpose,
     },
-    /// The home has decided.
+    /// The transaction's home tells the queue the result of a prepare, commit or rollback.
     Apply {
         txn: TxnId,
         operations: u64,
@@ -102,7 +104,8 @@ pub enum Request {
 pub struct Claim {
     pub from: LinkRef,
     pub mean_bytes: u64,
-    /// The link belongs to a bridge, which waits even if the queue rejects clients.
+    /// The link belongs to a bridge. A bridge waits for capacity even if the queue is set to reject
+    /// messages when full.
     pub bridges: bool,
 }
 
@@ -147,7 +150,8 @@ impl Message<'_> {
 pub enum OnDuplicate {
     /// Completes the publish without storing the message.
     Skip,
-    /// Fails the message's transaction, so that an id on one message protects all the others.
+    /// Fails the message's whole transaction. A duplicate id on one message then keeps the other
+    /// messages of a repeated transaction from being stored twice.
     FailTransaction,
 }
 
@@ -160,12 +164,13 @@ pub enum Pacing {
     /// The sender has no credit and does not wait, so the last resort is to stop reading its
     /// connection.
     Unrefusable,
-    /// As `Unrefusable`, for another broker that has one window for all queues. Withheld confirms
-    /// would use that up, so they begin only at half of the overflow allowance.
+    /// As `Unrefusable`, for another broker that has one window of unconfirmed messages for all
+    /// queues. Withheld confirms would fill that window and stall its other queues, so they are
+    /// withheld only once half of the overflow allowance is used.
     Bridged,
-    /// As `Refusable`, for a client that waits for [`Request::AwaitCredit`] and times out on a
-    /// withheld answer. Its confirms are withheld only from half of the overflow allowance, and its
-    /// commits never.
+    /// As `Refusable`, for a client that is slowed down by [`Request::AwaitCredit`], and that times
+    /// out if an answer is withheld. Its confirms are withheld only once half of the overflow
+    /// allowance is used, and the replies to its commits are never withheld.
     Windowed,
 }
 
@@ -288,8 +293,8 @@ impl Receipt {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum CloseReason {
     Clean,
-    /// The broker is stopping. What the peer has not settled is flagged, and uses no delivery
-    /// attempt.
+    /// The broker is stopping. Unsettled deliveries are flagged as redelivered, but do not count
+    /// toward the delivery limit.
     Shutdown,
     /// The peer closed the link with an error.
     PeerError,

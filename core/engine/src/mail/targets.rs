@@ -13,10 +13,11 @@ pub enum TargetMail {
     Create(QueueDefinition),
     /// The definition of the subscription is durable.
     Announce(QueueDefinition),
-    /// The subscription has a name, and may exchange messages with its namesakes on all nodes but
-    /// these.
+    /// The subscription has a name, and may exchange messages with the subscription of the same
+    /// name on any node except the listed ones, where the definition differs.
     Pair(QueueId, Vec<BrokerId>),
-    /// These subscriptions differ from their namesakes on a node. `None` if its list is unknown.
+    /// The subscriptions whose definition differs from the one of the same name on the given node.
+    /// `None` if that node's subscriptions are unknown.
     NodeList(BrokerId, Option<SortedSet<QueueId>>),
     Subscribe(QueueId, Box<Join>),
     /// Ends the consumers, and deletes the queue once its work in progress is over.
@@ -29,7 +30,8 @@ pub enum TargetMail {
         source: QueueId,
         producers: u64,
     },
-    /// Passes a message on, behind all that the receiver has sent to that shard.
+    /// Asks the receiver to send the mail on to the given shard. It then arrives after all mail
+    /// that the receiver has sent there before.
     Forward(ShardId, Box<Body>),
 }
 
@@ -49,8 +51,9 @@ pub struct Report {
 /// How full a queue is.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(crate) struct Fill {
-    /// The queue's messages and bytes, minus those of all copies that it has received, modulo 2^64.
-    /// The publishing shard adds the copies that it has sent, which also counts those in transit.
+    /// The queue's current messages and bytes, minus the totals of all copies that it has received,
+    /// with wrapping subtraction. The registry adds the totals of the copies that it has sent. The
+    /// result is the queue's occupancy including the copies in transit.
     pub(crate) offset: (u64, u64),
     pub(crate) drops_oldest: bool,
 }

@@ -18,7 +18,7 @@ impl ClientKey {
     /// The publisher of a message that no local client has sent.
     pub const NONE: ClientKey = ClientKey(0);
 
-    /// Returns the key of a client id, which is never that of no client.
+    /// Returns the key of a client id. The result is never [`ClientKey::NONE`].
     pub fn of(client_id: &str) -> ClientKey {
         ClientKey(stable_hash(client_id.as_bytes()).max(1))
     }
@@ -40,8 +40,9 @@ wire_struct! {
 pub const MAX_MEMBERS: usize = 256;
 
 impl SubscriptionKey {
-    /// Returns the key of one topic of a durable composite. A control character keeps it apart from
-    /// users' names.
+    /// Returns the key for member `index` of a durable subscription to a composite destination. The
+    /// first member has the plain name. The others append a control character and the index, so
+    /// that they do not collide with ordinary names.
     pub fn of_member(client_id: Option<&str>, name: &str, index: usize) -> SubscriptionKey {
         let name = if index == 0 {
             name.into()
@@ -95,7 +96,7 @@ wire_enum! {
     /// Who has defined a subscription. A later variant overrides an earlier one.
     #[derive(Copy, Default, PartialOrd, Ord)]
     pub enum Definer {
-        /// It was stored by a release that did not record this.
+        /// The subscription was stored by a release that did not record its definer.
         #[default]
         0 => Unknown,
         1 => Client,
@@ -104,18 +105,21 @@ wire_enum! {
 }
 
 wire_struct! {
-    /// How a subscription came about. This does not affect which messages it takes, and so is no
-    /// part of the encoding of a [`Binding`], by which nodes identify the subscription.
+    /// Who defined a subscription, and how. This does not affect which messages the subscription
+    /// takes. It is therefore left out of the encoding of a [`Binding`], whose hash identifies the
+    /// subscription among nodes.
     #[derive(Default)]
     pub struct Origin {
         pub definer: Definer,
-        /// The filter as a Core client wrote it, if the selector leaves its spelling open.
+        /// The filter as an Artemis Core client wrote it, if it cannot be rebuilt exactly from the
+        /// selector.
         pub core_filter: Option<String>,
     }
 }
 
 impl Origin {
-    /// Combines two accounts of the same subscription.
+    /// Merges two origins of the same subscription: keeps the higher-ranking definer, and the newer
+    /// filter if there is one.
     pub(crate) fn merge(&self, newer: &Origin) -> Origin {
         Origin {
             definer: self.definer.max(newer.definer),
@@ -158,8 +162,8 @@ impl Binding {
         })
     }
 
-    /// Returns the selector without what a protocol has added and without surrounding blanks. It is
-    /// empty for none.
+    /// Returns the selector as the client wrote it, trimmed and without anything that a protocol
+    /// has added. Returns an empty string if there is no selector.
     pub fn written_selector(&self) -> &str {
         self.selector
             .as_deref()
@@ -177,16 +181,16 @@ impl Binding {
         self.selector.as_deref().map(Selector::text)
     }
 
-    /// Identifies a named subscription in a cluster. One name with different filters makes
-    /// different subscriptions.
+    /// Returns the hash that identifies a named subscription in a cluster, or `None` if it has no
+    /// name. The hash covers the name, the topic and the filters, but not `shared`.
     pub fn digest(&self) -> Option<u64> {
-        self.key.is_some().then(|| {
-            let unshared = Binding {
-                shared: false,
-                ..self.clone()
-            };
-            stable_hash(&unshared.encode())
-        })
+        self.key.as_ref()?;
+
+        let unshared = Binding {
+            shared: false,
+            ..self.clone()
+        };
+        Some(stable_hash(&unshared.encode()))
     }
 
     /// Returns whether both have the same topic, selector and no-local client.
@@ -236,8 +240,8 @@ pub struct Join {
     pub keeps_existing: bool,
     /// A new subscription begins with the messages that its topics have retained.
     pub is_retroactive: bool,
-    /// The earlier members of a composite destination. The subscription leaves their topics to
-    /// them.
+    /// The patterns of the earlier members of a composite destination. The subscription skips the
+    /// topics that they match, so that the consumer gets each message once.
     pub preceding: Vec<Pattern>,
     pub subscription: Subscription,
     pub options: ConsumerOptions,
@@ -256,8 +260,8 @@ pub enum TopicsMail {
     End(QueueId, DiscardReason),
     /// Ends a durable subscription for a client, and fails if it has a consumer.
     Remove(Box<SubscriptionKey>, Principal, Receipt),
-    /// A `Join`, `EndUnused` or `Remove` for this subscription that has passed through the shards
-    /// of its consumers, and so follows any `Left` from them.
+    /// A `Join`, `EndUnused` or `Remove` that returns from a detour through the shards of the
+    /// subscription's consumers. Any `Left` that was already on its way has arrived before it.
     Synchronized(Box<(SubscriptionKey, TopicsMail)>),
     /// The record of a new queue of a virtual topic is durable.
     CreateVirtual(QueueDefinition),
@@ -265,8 +269,8 @@ pub enum TopicsMail {
     Left(QueueId),
     /// The shard of a subscription or a virtual-topic queue has deleted it.
     Deleted(QueueId),
-    /// Answered by `Polled`, behind the copies of all messages that have been accepted for this
-    /// queue.
+    /// Asks the registry to answer with `Polled` once it has sent this queue the copies of all
+    /// messages accepted so far.
     Poll(QueueId),
     Report(Box<Report>),
 }

@@ -46,6 +46,7 @@ pub struct XaRequest {
 #[derive(Debug)]
 pub enum XaMail {
     Request(XaRequest),
-    /// The link that asked for this start has closed. A branch that began now would outlive it.
+    /// Cancels a pending XA start, because the link that asked for it has closed. The branch would
+    /// otherwise begin after its link is gone.
     CancelStart(ReplyTo),
 }
