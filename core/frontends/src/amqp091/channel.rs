@@ -20,7 +20,7 @@ const ROLLBACK: u64 = 2;
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub(super) enum State {
     Open,
-    /// Its links are closed, and only the handshake of the close is left.
+    /// The channel's links are closed, but `channel.close-ok` has not been exchanged yet.
     Closing,
     Closed,
 }
@@ -37,7 +37,8 @@ pub(super) struct Channel {
     txn: Option<TxnHandle>,
 }
 
-fn failure(requeue: bool) -> Outcome {
+/// Returns the outcome that a `basic.nack` or `basic.reject` asks for.
+fn nack_outcome(requeue: bool) -> Outcome {
     if requeue {
         RETURN_SEEN
     } else {
@@ -61,7 +62,8 @@ impl Channel {
         }
     }
 
-    /// Runs a frame. `failed` is the error in what the frame has waited for.
+    /// Runs a frame of this channel. `failed` is set if the frame has been waiting for a request to
+    /// the broker, and that request has failed.
     #[inline]
     pub(super) fn run(
         &mut self,
@@ -113,11 +115,11 @@ impl Channel {
                     multiple,
                     requeue,
                 } => {
-                    let outcome = failure(requeue);
+                    let outcome = nack_outcome(requeue);
                     consumers.acknowledge(broker, shared, tag, multiple, &outcome, defers)?
                 }
                 Method::Reject { tag, requeue } => {
-                    let outcome = failure(requeue);
+                    let outcome = nack_outcome(requeue);
                     consumers.acknowledge(broker, shared, tag, false, &outcome, defers)?
                 }
                 _ if shared.streaming.is_some() => return shared.retry_after(Wait::Streaming),
@@ -182,6 +184,7 @@ impl Channel {
             }
             Method::CancelOk { .. } => None,
             Method::Recover { requeue: true } | Method::RecoverAsync { requeue: true } => {
+                // Tag 0 with `multiple` covers every unacknowledged delivery of the channel.
                 consumers.acknowledge(broker, shared, 0, true, &RETURN_SEEN, false)?;
                 matches!(method, Method::Recover { .. }).then_some(Method::RecoverOk)
             }
@@ -240,11 +243,12 @@ impl Channel {
         };
         shared.session.txns.transact(broker, asker, request);
         self.txn = None;
-        shared.is_dirty = true;
+        shared.needs_barrier = true;
         Ok(())
     }
 
-    /// Returns the transaction of a transacted channel, which begins when it is first needed.
+    /// Returns the channel's transaction, or `None` if the channel is not transacted. If no
+    /// transaction is open yet, requests one and makes the frame run again.
     #[inline]
     fn enlist(
         &mut self,
@@ -304,7 +308,7 @@ impl Channel {
         self.consumers.handle(broker, shared, link, answer)
     }
 
-    /// Lets a link write that has waited for the output.
+    /// Gives the output to `link`, which has been waiting to write.
     pub(super) fn take_turn(
         &mut self,
         broker: &mut Broker<'_>,
@@ -336,7 +340,11 @@ impl Channel {
             Wait::Transaction(self.id),
             Wait::Return(self.id),
         ];
-        shared.wait.take_if(|wait| own_waits.contains(wait));
+        if let Some(wait) = shared.wait
+            && own_waits.contains(&wait)
+        {
+            shared.wait = None;
+        }
 
         self.publisher.shut(broker, shared);
         self.consumers.shut(broker, shared, reason);
@@ -345,26 +353,19 @@ impl Channel {
         }
     }
 
+    /// Describes the channel's links for operators.
     pub(super) fn links(&self) -> impl Iterator<Item = Part<'_>> {
-        let relay = self.publisher.relay.iter().map(|relay| {
-            (
-                relay.producer_state().link.generation,
-                LinkEnd::Producer(relay, 0),
-                "",
-                0,
-            )
+        let session = self.link.generation;
+        let relay = self.publisher.relay.iter().map(move |relay| Part {
+            number: relay.producer_state().link.generation,
+            links: 0,
+            link: Some(LinkPart {
+                end: LinkEnd::Producer(relay, 0),
+                session,
+                name: String::new(),
+                credit: 0,
+            }),
         });
-        relay
-            .chain(self.consumers.describe())
-            .map(|(number, end, name, credit)| Part {
-                number,
-                links: 0,
-                link: Some(LinkPart {
-                    end,
-                    session: self.link.generation,
-                    name: name.into(),
-                    credit,
-                }),
-            })
+        relay.chain(self.consumers.describe(session))
     }
 }

@@ -27,7 +27,7 @@ const MAX_LOGIN_BYTES: usize = 40 << 10;
 const MAX_STALLED_BYTES: usize = 256 << 10;
 /// How long the client has to answer the broker's `connection.close`.
 const CLOSE_TIMEOUT_MS: u64 = 1_000;
-/// The ids in a close that no method has caused.
+/// The class id and method id to report in a close that no method has caused.
 const NO_METHOD: (u16, u16) = (0, 0);
 
 #[derive(Clone, Copy, PartialEq, Eq)]
@@ -35,7 +35,7 @@ enum Phase {
     Header,
     Handshake,
     Open,
-    /// The client's answer is due by this monotonic time.
+    /// The broker has sent `connection.close`, and waits for `close-ok` until this monotonic time.
     Closing(u64),
     Closed,
 }
@@ -45,7 +45,7 @@ pub struct Connection {
     pub(super) shared: Shared,
     channels: SortedMap<u16, Box<Channel>>,
     phase: Phase,
-    /// An incomplete frame, or the one that waits and all behind it.
+    /// Input that has not run yet: an incomplete frame, or a waiting frame and all input after it.
     unread: BytesMut,
     login: Login,
     is_blocked: bool,
@@ -68,7 +68,8 @@ impl Connection {
         matches!(self.phase, Phase::Closing(_) | Phase::Closed)
     }
 
-    /// Returns the input that must be kept.
+    /// Runs frames until one is incomplete or must wait. Returns the rest of the input, which the
+    /// caller must keep.
     fn run_frames<'i>(&mut self, broker: &mut Broker<'_>, mut input: &'i [u8]) -> &'i [u8] {
         if self.phase == Phase::Header {
             let Some(header) = input.split_off(..PROTOCOL_HEADER.len()) else {
@@ -171,7 +172,7 @@ impl Connection {
                     return refuse(NOT_ALLOWED, text);
                 }
                 self.channels
-                    .insert(id, Box::new(Channel::new(id, shared.draw_link(id)?)));
+                    .insert(id, Box::new(Channel::new(id, shared.next_link(id)?)));
                 shared.write(id, Method::ChannelOpenOk);
             }
             (Phase::Open, 1.., _) => return refuse(CHANNEL_ERROR, "expected 'channel.open'"),
@@ -199,7 +200,8 @@ impl Connection {
         }
     }
 
-    /// Closes the channel or the connection, as the code requires.
+    /// Reports an error. A code from 400 to 499 closes the channel `id`, and any other code closes
+    /// the connection.
     #[cold]
     fn raise(
         &mut self,
@@ -259,6 +261,7 @@ impl Connection {
         }
     }
 
+    /// Closes all channels, and releases what the connection holds in the broker.
     fn shut(&mut self, broker: &mut Broker<'_>, reason: CloseReason) {
         self.phase = Phase::Closed;
         self.shared.wait = None;
@@ -275,16 +278,17 @@ impl Connection {
         self.shared.session.log_out(broker);
     }
 
-    /// Reads more of a large message, or lets the waiting subscribers write.
+    /// Continues the large message that is being sent, if any. Then lets the waiting links write,
+    /// for as long as the output is free.
     fn take_turns(&mut self, broker: &mut Broker<'_>) {
-        let mut first = self.shared.streaming;
+        let mut streaming = self.shared.streaming;
         let shared = &mut self.shared;
         for _ in 0..=shared.turns.len() {
             let may_write = shared.output.fill().is_ready && shared.streaming.is_none();
-            let next = match first.take() {
-                None if may_write => shared.turns.pop_front(),
-                streaming => streaming,
-            };
+            let mut next = streaming.take();
+            if next.is_none() && may_write {
+                next = shared.turns.pop_front();
+            }
             let Some(link) = next else {
                 break;
             };
@@ -352,7 +356,8 @@ impl Frontend for Connection {
 
     /// Takes new input, if any, and runs frames until one must wait.
     fn receive(&mut self, broker: &mut Broker<'_>, fresh: &[u8]) {
-        // No event ends this wait, so its frame looks again.
+        // No event announces the end of a large message. Clear the wait, so that the waiting frame
+        // runs and checks again.
         if self.shared.wait == Some(Wait::Streaming) {
             self.shared.wait = None;
         }
@@ -368,12 +373,13 @@ impl Frontend for Connection {
             self.unread = unread;
         }
 
-        if self.shared.session.peer.is_lost
-            && matches!(
-                self.shared.wait,
-                None | Some(Wait::Streaming | Wait::Return(_) | Wait::Login)
-            )
-        {
+        // After the socket is lost, the frames that have arrived still run. The connection ends
+        // when none is left, or when the next one waits for the output or for the login.
+        let is_input_finished = matches!(
+            self.shared.wait,
+            None | Some(Wait::Streaming | Wait::Return(_) | Wait::Login)
+        );
+        if self.shared.session.peer.is_lost && is_input_finished {
             self.shut(broker, CloseReason::Lost);
         }
     }
@@ -385,11 +391,15 @@ impl Frontend for Connection {
             Event::Declared(..) | Event::Link(_, Answer::Settled { .. })
                 if let Some(Wait::Answers(count)) = shared.wait =>
             {
-                shared.wait = (count > 1).then(|| Wait::Answers(count - 1));
+                shared.wait = if count > 1 {
+                    Some(Wait::Answers(count - 1))
+                } else {
+                    None
+                };
                 if let Event::Declared(result) = event {
-                    shared.census = None;
+                    shared.queue_stats = None;
                     match *result {
-                        Ok(census) => shared.census = Some(census),
+                        Ok(queue_stats) => shared.queue_stats = Some(queue_stats),
                         Err(error) if self.phase == Phase::Open => {
                             shared.failure = Some(error.into())
                         }
@@ -485,8 +495,10 @@ impl Frontend for Connection {
         }
 
         let now_ms = broker.env().mono_ms;
-        if self.shared.timeouts_ms.is_some_and(|at_ms| at_ms <= now_ms) {
-            self.shared.timeouts_ms = None;
+        if let Some(at_ms) = self.shared.next_timeout_check_ms
+            && at_ms <= now_ms
+        {
+            self.shared.next_timeout_check_ms = None;
             self.close_late_channels(broker, now_ms);
             self.receive(broker, &[]);
         }
@@ -536,7 +548,7 @@ impl Frontend for Connection {
         let deadline_ms = match self.phase {
             Phase::Closing(at_ms) => Some(at_ms),
             _ if shared.wait == Some(Wait::NextTurn) => Some(broker.env().mono_ms + 1),
-            _ => shared.timeouts_ms,
+            _ => shared.next_timeout_check_ms,
         };
 
         let turn = Turn {
@@ -624,11 +636,13 @@ impl Inspect for Connection {
         }
     }
 
-    /// Closes the channel that has this number or link, or else the connection.
+    /// Closes the channel that has this `number`, or that owns the link with it. If there is no
+    /// such channel, closes the connection.
     fn dismiss(&mut self, broker: &mut Broker<'_>, _: ClientKind, number: u32, reason: &str) {
-        match self.channels.iter().find(|(_, channel)| {
+        let found = self.channels.iter().find(|(_, channel)| {
             channel.link.generation == number || channel.links().any(|part| part.number == number)
-        }) {
+        });
+        match found {
             Some((&id, _)) => self.raise(broker, id, super::PRECONDITION_FAILED, reason, NO_METHOD),
             None => self.fail(broker, CONNECTION_FORCED, reason, NO_METHOD),
         }

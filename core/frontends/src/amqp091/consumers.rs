@@ -6,7 +6,7 @@ use super::declare::generated_name;
 use super::shared::Shared;
 use super::subscriber::{Ledger, MAX_PREFETCH, Mode, Sent, Subscriber, Terms};
 use super::{
-    ACCESS_REFUSED, COMMAND_INVALID, NOT_ALLOWED, PRECONDITION_FAILED, Stop, refuse, shown,
+    ACCESS_REFUSED, COMMAND_INVALID, NOT_ALLOWED, PRECONDITION_FAILED, Stop, refuse, wire_count,
 };
 use packhorse_amqp091::Method;
 use packhorse_content::amqp091::DIRECT_REPLY_TO;
@@ -20,16 +20,18 @@ use packhorse_session::links::arguments::consumer_options;
 use packhorse_session::links::{
     Broker, ConsumerSpec, LinkSpec, Producer, RETURN_SEEN, Settlement, located,
 };
-use packhorse_session::session::{Link, LinkEnd};
+use packhorse_session::session::{Link, LinkEnd, LinkPart, Part};
 
 const POLLING: ConsumerRole = ConsumerRole::Passive(Passive::Polling);
 const IDLE: ConsumerRole = ConsumerRole::Passive(Passive::Idle);
 
-/// What was delivered up to `tag` must be acknowledged by the monotonic time `due_ms`, when the
-/// next period begins.
+/// Enforces a consumer's `x-consumer-timeout`, with one check per period.
 struct Timeout {
     period_ms: u64,
+    /// The monotonic time of the next check.
     due_ms: u64,
+    /// The channel's latest delivery tag at the previous check. The consumer must have acknowledged
+    /// its deliveries up to this tag by `due_ms`.
     tag: u64,
 }
 
@@ -45,10 +47,11 @@ pub(super) struct Consumers {
     ledger: Ledger,
     /// The prefetch count for the next consumer.
     prefetch: u32,
-    /// What the open transaction settles.
+    /// The acks and nacks of the open transaction, which take effect when it commits.
     deferred: Vec<(Sent, Outcome)>,
-    /// The settlements from a commit's first requeue on. Their credit waits for the commit, or a
-    /// later message would overtake the requeued one.
+    /// Deliveries that count against the prefetch until the running commit completes: the first one
+    /// that the transaction requeues, and all that it settles after that. Freeing their credit
+    /// sooner would let a later message overtake the requeued one.
     committing: Vec<Sent>,
     /// The temporary queue for direct replies, and the link that keeps it once that is open.
     replies: Option<(QueueName, Option<Box<Producer>>)>,
@@ -67,20 +70,31 @@ impl Consumers {
         self.replies.as_ref().map(|(name, _)| name)
     }
 
-    /// Returns each link with its number, its tag and its credit.
-    pub(super) fn describe(&self) -> impl Iterator<Item = (u32, LinkEnd<'_>, &str, u32)> {
+    /// Describes the consumers' links for operators, who know the channel by the number `session`.
+    pub(super) fn describe(&self, session: u32) -> impl Iterator<Item = Part<'_>> {
         self.all
             .iter()
-            .map(|(number, Subscriber { pump, terms, .. })| {
+            .map(move |(number, Subscriber { pump, terms, .. })| {
                 let tag = match &terms.mode {
                     Mode::Consuming(tag) => &**tag,
                     Mode::Fetching(_) | Mode::Idle => "",
                 };
                 let credit = terms.allowed(&self.ledger);
-                (*number, LinkEnd::Consumer(pump), tag, credit)
+                let link = LinkPart {
+                    end: LinkEnd::Consumer(pump),
+                    session,
+                    name: tag.into(),
+                    credit,
+                };
+                Part {
+                    number: *number,
+                    links: 0,
+                    link: Some(link),
+                }
             })
     }
 
+    /// Runs `basic.qos`. A `count` of 0 means no limit.
     pub(super) fn set_prefetch(
         &mut self,
         broker: &mut Broker<'_>,
@@ -102,7 +116,8 @@ impl Consumers {
         self.run_all(broker, shared);
     }
 
-    /// Returns the number of a new, idle subscriber.
+    /// Opens a consumer link. When the frame runs again with the open link, adds an idle subscriber
+    /// for it and returns the subscriber's number.
     fn open(
         &mut self,
         broker: &mut Broker<'_>,
@@ -123,13 +138,13 @@ impl Consumers {
                 topic: Box::default(),
                 default_outcome: Outcome::Acknowledge,
             };
-            let link = shared.draw_link(self.channel)?;
+            let link = shared.next_link(self.channel)?;
             return shared.begin_open(broker, link, Some(&queue), LinkSpec::Consumer(spec));
         };
 
         pump.consumer.set_role(broker, role);
         let link = pump.consumer.state().link;
-        let shows_count = shared.census.is_some_and(|census| !census.is_classic);
+        let shows_count = shared.queue_stats.is_some_and(|stats| !stats.is_classic);
         let terms = Terms {
             link,
             queue,
@@ -148,6 +163,7 @@ impl Consumers {
         Ok(link.generation)
     }
 
+    /// Starts deliveries to an idle subscriber.
     fn activate(
         &mut self,
         broker: &mut Broker<'_>,
@@ -196,11 +212,11 @@ impl Consumers {
         if FullName::parse(queue.as_str()).local() == DIRECT_REPLY_TO {
             queue = self.open_replies(broker, shared, no_ack)?;
         } else {
-            let census = shared.declare(
+            let queue_stats = shared.declare(
                 broker,
                 Declaration::Queue(queue.clone(), QueueAction::Consume),
             )?;
-            if census.has_sole_consumer || exclusive && census.consumers > 0 {
+            if queue_stats.has_sole_consumer || (exclusive && queue_stats.consumers > 0) {
                 let text = format!("queue {} in exclusive use", located(queue.as_str()));
                 return refuse(ACCESS_REFUSED, text);
             }
@@ -213,14 +229,16 @@ impl Consumers {
         };
         let (options, timeout_ms) = consumer_options(arguments, exclusive)?;
         let number = self.open(broker, shared, queue, options, role)?;
-        if let Some(ms) = timeout_ms.or(shared.census.and_then(|census| census.timeout_ms)) {
+
+        let queue_timeout_ms = shared.queue_stats.and_then(|stats| stats.timeout_ms);
+        if let Some(ms) = timeout_ms.or(queue_timeout_ms) {
             let timeout = Timeout {
                 period_ms: ms.max(1_000),
                 due_ms: 0,
                 tag: 0,
             };
             self.timeouts.insert(number, timeout);
-            shared.timeouts_ms = Some(broker.env().mono_ms);
+            shared.next_timeout_check_ms = Some(broker.env().mono_ms);
         }
 
         let tag: Box<str> = if consumer.is_empty() {
@@ -241,7 +259,8 @@ impl Consumers {
         Ok(())
     }
 
-    /// Returns the timeout that a consumer has exceeded, if any.
+    /// Runs the timeout checks that are due, and schedules the next ones. If a consumer has
+    /// exceeded its timeout, returns that timeout in milliseconds.
     pub(super) fn find_late(&mut self, shared: &mut Shared, now_ms: u64) -> Option<u64> {
         for (number, timeout) in self.timeouts.iter_mut() {
             if timeout.due_ms <= now_ms {
@@ -256,7 +275,9 @@ impl Consumers {
                 timeout.due_ms = now_ms + timeout.period_ms;
                 timeout.tag = self.ledger.last_tag;
             }
-            shared.timeouts_ms = Some(shared.timeouts_ms.unwrap_or(u64::MAX).min(timeout.due_ms));
+
+            let scheduled_ms = shared.next_timeout_check_ms.unwrap_or(u64::MAX);
+            shared.next_timeout_check_ms = Some(scheduled_ms.min(timeout.due_ms));
         }
         None
     }
@@ -283,7 +304,7 @@ impl Consumers {
                 Ok(name.clone())
             }
             None => {
-                let link = shared.draw_link(self.channel)?;
+                let link = shared.next_link(self.channel)?;
                 let (name, _) = self
                     .replies
                     .insert((broker.name_temporary(link, false), None));
@@ -331,7 +352,7 @@ impl Consumers {
             broker,
             shared,
             number,
-            Mode::Fetching(shown(ready.messages.saturating_sub(1))),
+            Mode::Fetching(wire_count(ready.messages.saturating_sub(1))),
             no_ack,
         );
         Ok(())
@@ -343,7 +364,7 @@ impl Consumers {
         {
             subscriber.pump.consumer.set_role(broker, IDLE);
             subscriber.terms.mode = Mode::Idle;
-            shared.is_dirty = true;
+            shared.needs_barrier = true;
             self.ledger.release_claim(number);
             self.run(broker, shared, number, None);
         }
@@ -385,7 +406,8 @@ impl Consumers {
     fn run_all(&mut self, broker: &mut Broker<'_>, shared: &mut Shared) {
         self.ledger.has_released_claim = false;
 
-        // Starting behind the latest one to get a message shares a global limit fairly.
+        // Go round the subscribers, beginning after the one that got the latest message. In this
+        // way they share a global prefetch limit fairly.
         let latest = self.ledger.unacked.back().map_or(0, |sent| sent.subscriber);
         for is_later in [true, false] {
             let consuming = self.all.iter_mut().filter(|(number, subscriber)| {
@@ -397,7 +419,8 @@ impl Consumers {
             }
         }
 
-        // The recursion ends, because no claim is added here.
+        // A released claim frees credit for subscribers that have run already, so all run again.
+        // The recursion ends, because this function never adds a claim.
         if self.ledger.has_released_claim {
             self.run_all(broker, shared);
         }
@@ -432,7 +455,8 @@ impl Consumers {
             }
             Answer::Drained { .. } => {
                 self.run(broker, shared, link.generation, Some(answer));
-                // The queue has voided the credit, which a consumer still needs.
+                // The drain has used up the link's credit at the queue. A consumer still wants
+                // messages, so it runs again to renew the credit.
                 if self
                     .all
                     .get(&link.generation)
@@ -465,7 +489,8 @@ impl Consumers {
         Ok(())
     }
 
-    /// Settles one delivery, or all up to a tag. With `defers`, that waits for the commit.
+    /// Settles the delivery `tag`, and with `is_multiple` all earlier ones too. If `defers` is set,
+    /// the settlements wait until the channel's transaction commits.
     pub(super) fn acknowledge(
         &mut self,
         broker: &mut Broker<'_>,
@@ -501,8 +526,9 @@ impl Consumers {
             }
         }
 
-        // The credit must reach the queue together with a returned message, or a consumer of lower
-        // priority gets it.
+        // Credit normally waits for the end of the turn. After a requeue it must reach the queue at
+        // once, or the queue would give the message to a consumer of lower priority. Under a global
+        // prefetch, the freed credit concerns all subscribers.
         let has_requeued = !defers && *outcome == RETURN_SEEN;
         if has_requeued || self.ledger.global_prefetch != u32::MAX {
             self.run_all(broker, shared);
@@ -530,7 +556,7 @@ impl Consumers {
         };
         pump.consumer
             .settle(broker, &mut shared.session.txns, settlement);
-        shared.is_dirty = true;
+        shared.needs_barrier = true;
     }
 
     /// Stops counting a settled delivery against the prefetch limits.
@@ -563,8 +589,8 @@ impl Consumers {
         self.run_all(broker, shared);
     }
 
-    /// Passes the deferred settlements to the transaction that commits, or else makes their
-    /// messages unacknowledged again.
+    /// Ends the transaction's deferred settlements. For a commit, `commits` is the transaction that
+    /// takes them. For a rollback it is `None`, and the deliveries become unacknowledged again.
     pub(super) fn end_transaction(
         &mut self,
         broker: &mut Broker<'_>,
@@ -603,6 +629,7 @@ impl Consumers {
             .sort_unstable_by_key(|sent| sent.tag);
     }
 
+    /// Closes a subscriber's link. Returns the mode that the subscriber had, if it existed.
     fn remove(
         &mut self,
         broker: &mut Broker<'_>,
@@ -625,8 +652,8 @@ impl Consumers {
         }
 
         pump.consumer.revoke_credit(broker);
-        // Later messages may have reached the client's next connection, so these must not pass for
-        // first deliveries.
+        // After a loss, even unsent deliveries return flagged as redelivered. The client may have
+        // received later messages on a new connection, and only a redelivery may be out of order.
         let is_lost = matches!(reason, CloseReason::Lost | CloseReason::Stolen);
         if is_lost {
             pump.consumer.abandon_pending(broker);
@@ -635,7 +662,7 @@ impl Consumers {
         }
 
         let reason = match (reason, terms.unacked) {
-            // The messages return flagged, but without using an attempt.
+            // With `Stolen`, the messages are flagged as redelivered but use no delivery attempt.
             (CloseReason::Clean, 1..) | (CloseReason::Lost, 0) => CloseReason::Stolen,
             _ => reason,
         };
@@ -652,10 +679,10 @@ impl Consumers {
         }
     }
 
-    /// Returns the unacknowledged messages of quorum queues as failed, because those count every
-    /// delivery.
+    /// Returns the unacknowledged messages of quorum queues as failed deliveries, because a quorum
+    /// queue counts every delivery as an attempt.
     fn fail_quorum_deliveries(&mut self, broker: &mut Broker<'_>, shared: &mut Shared) {
-        // Otherwise the queues would dispatch the messages to this channel again.
+        // Revoke the credit first, or the queues would send the returned messages straight back.
         for subscriber in self.all.values_mut() {
             subscriber.pump.consumer.revoke_credit(broker);
         }
@@ -675,7 +702,7 @@ impl Consumers {
                     .pump
                     .consumer
                     .settle(broker, &mut shared.session.txns, settlement);
-                shared.is_dirty = true;
+                shared.needs_barrier = true;
             }
         }
     }

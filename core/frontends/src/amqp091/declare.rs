@@ -1,7 +1,7 @@
 //! The methods of the classes `exchange` and `queue`.
 
 use super::shared::Shared;
-use super::{ACCESS_REFUSED, COMMAND_INVALID, NOT_FOUND, Stop, refuse, shown};
+use super::{ACCESS_REFUSED, COMMAND_INVALID, NOT_FOUND, Stop, refuse, wire_count};
 use packhorse_amqp091::{Method, Table};
 use packhorse_catalog::{DeclaredQueue, Exchange, ExchangeBinding};
 use packhorse_content::amqp091::DIRECT_REPLY_TO;
@@ -178,7 +178,7 @@ impl Declarer {
         method: Method<'a>,
     ) -> Result<Option<Method<'a>>, Stop> {
         let (no_wait, reply) = match method {
-            // This is how clients find out that direct replies work.
+            // Clients declare this pseudo-queue to test whether the broker supports direct replies.
             Method::QueueDeclare {
                 queue: queue @ DIRECT_REPLY_TO,
                 no_wait,
@@ -201,8 +201,10 @@ impl Declarer {
                 arguments,
             } => {
                 shared.synchronize(broker)?;
-                let is_new = queue.is_empty() && !passive && shared.census.is_none();
-                let name = if is_new {
+                // Generate a name only before the declaration is sent. When the frame runs again
+                // with the result, the empty name resolves to `self.latest`.
+                let needs_name = queue.is_empty() && !passive && shared.queue_stats.is_none();
+                let name = if needs_name {
                     self.queue(shared, &generated_name(broker, "gen"))?
                 } else {
                     self.queue(shared, queue)?
@@ -215,8 +217,9 @@ impl Declarer {
                 let action = if passive {
                     QueueAction::Inspect
                 } else if local.starts_with("amq.") && !queue.is_empty() {
-                    // Generated names are refused too, or another user could get the replies to one
-                    // who is away.
+                    // A client may not declare a name that the broker has generated either.
+                    // Otherwise it could recreate the reply queue of a disconnected user, and
+                    // receive that user's replies.
                     let text = format!("queue name '{local}' contains reserved prefix 'amq.*'");
                     return refuse(ACCESS_REFUSED, text);
                 } else {
@@ -245,19 +248,20 @@ impl Declarer {
                     )
                 };
 
-                let census = shared.declare(broker, Declaration::Queue(name.clone(), action))?;
+                let queue_stats =
+                    shared.declare(broker, Declaration::Queue(name.clone(), action))?;
                 (
                     no_wait,
                     Method::QueueDeclareOk {
                         queue: local,
-                        messages: shown(census.messages),
-                        consumers: shown(census.consumers),
+                        messages: wire_count(queue_stats.messages),
+                        consumers: wire_count(queue_stats.consumers),
                     },
                 )
             }
             Method::QueuePurge { queue, no_wait } => {
                 let request = Declaration::Queue(self.queue(shared, queue)?, QueueAction::Purge);
-                let messages = shown(shared.declare(broker, request)?.messages);
+                let messages = wire_count(shared.declare(broker, request)?.messages);
                 (no_wait, Method::QueuePurgeOk { messages })
             }
             Method::QueueDelete {
@@ -271,7 +275,7 @@ impl Declarer {
                     if_empty,
                 };
                 let request = Declaration::Queue(self.queue(shared, queue)?, action);
-                let messages = shown(shared.declare(broker, request)?.messages);
+                let messages = wire_count(shared.declare(broker, request)?.messages);
                 (no_wait, Method::QueueDeleteOk { messages })
             }
             _ => {

@@ -22,13 +22,17 @@ const CAPABILITIES: [&str; 9] = [
     "direct_reply_to",
 ];
 
-/// What the handshake has reached.
+/// The progress of the handshake.
 #[derive(Clone, Copy, Default, PartialEq, Eq)]
 enum Stage {
+    /// The broker has sent `connection.start`.
     #[default]
     Started,
+    /// The client's credentials are valid.
     Accepted,
+    /// The broker has sent `connection.tune`.
     Proposed,
+    /// The client has sent `connection.tune-ok`.
     Tuned,
 }
 
@@ -83,7 +87,7 @@ impl Login {
         shared: &mut Shared,
         method: Method<'_>,
     ) -> Result<bool, Stop> {
-        // By default this is RabbitMQ's 2,047.
+        // The highest channel number. With the default settings it is 2,047, as in RabbitMQ.
         let limit = broker.env().config.max_sessions.saturating_mul(2) - 1;
         match (self.stage, method) {
             (
@@ -144,8 +148,8 @@ impl Login {
                     .admit(broker, XaMode::Explicit)
                     .or_else(|error| refuse(NOT_ALLOWED, error.text))?;
 
-                // RabbitMQ notices silence after two to three intervals, and clients that block
-                // rely on that.
+                // Allow three silent intervals. RabbitMQ allows two to three, and clients that send
+                // no heartbeats while their application blocks rely on that.
                 let intervals = Intervals {
                     send_ms: self.heartbeat_ms / 2,
                     timeout_ms: 3 * self.heartbeat_ms,
@@ -166,12 +170,12 @@ impl Login {
     }
 
     fn read_client_properties(&mut self, shared: &mut Shared, properties: Table<'_>) {
-        let can = |name| match properties.get("capabilities") {
+        let has_capability = |name| match properties.get("capabilities") {
             Some(Value::Table(capabilities)) => capabilities.get(name) == Some(Value::Bool(true)),
             _ => false,
         };
-        shared.wants_cancel = can("consumer_cancel_notify");
-        self.wants_blocked = can("connection.blocked");
+        shared.wants_cancel = has_capability("consumer_cancel_notify");
+        self.wants_blocked = has_capability("connection.blocked");
 
         let name = ["connection_name", "product"]
             .iter()
@@ -194,7 +198,7 @@ impl Login {
             Ok(_) => return shared.retry_after(Wait::Login),
             Err(error) if error.kind == ErrorKind::Limit => return refuse(NOT_ALLOWED, error.text),
             Err(error) => {
-                // The reason would tell the client whether the user exists.
+                // Only the log gets the reason, which would reveal whether the user exists.
                 let peer = &shared.session.peer;
                 let text = format!("login from {} refused: {}", peer.address, error.text);
                 broker.log(Level::Warn, peer.origin.connection, text);
@@ -210,6 +214,7 @@ impl Login {
 
 fn credentials<'a>(mechanism: &str, response: &'a [u8]) -> Result<Credentials<'a>, Stop> {
     let field = |name| Table(response).get(name)?.as_text();
+    // A PLAIN response is `authzid NUL user NUL password`. The first part is ignored.
     let mut parts = str::from_utf8(response)
         .unwrap_or_default()
         .splitn(3, '\0')

@@ -1,8 +1,9 @@
 //! The AMQP 0-9-1 front end (`docs/decisions/0053-amqp-0-9-1.md`).
 //!
-//! A connection's frames run in order. One that needs a login, a link, a transaction or a
-//! declaration stays in the input, and runs again when that is there. Durability and full queues
-//! only delay a confirm.
+//! A connection's frames run in order. If a frame needs a login, a link, a transaction or a
+//! declaration, it requests that and stays in the input. When the broker has answered, the frame
+//! runs again from the start. The wait for durability or for a full queue only delays a publish's
+//! confirm, and does not hold back the input.
 
 mod channel;
 mod connection;
@@ -38,9 +39,10 @@ const NOT_IMPLEMENTED: Code = (540, "NOT_IMPLEMENTED");
 
 /// Why a frame has not completed.
 enum Stop {
-    /// It runs again after the connection's wait.
+    /// The frame stays in the input, and runs again when the connection's wait has ended.
     Again,
-    /// Codes from 400 to 499 close a channel, and the others the connection.
+    /// The frame has failed. Codes from 400 to 499 close its channel, and all others close the
+    /// connection.
     Failed(Code, String),
 }
 
@@ -61,7 +63,7 @@ fn refuse<T>(code: Code, text: impl Into<String>) -> Result<T, Stop> {
     Err(Stop::Failed(code, text.into()))
 }
 
-/// Counts in replies have 32 bits, which some clients read as signed.
-fn shown(count: u64) -> u32 {
+/// Caps a count for a reply. The field has 32 bits, which some clients read as signed.
+fn wire_count(count: u64) -> u32 {
     count.min(i32::MAX as u64) as u32
 }

@@ -16,27 +16,31 @@ use packhorse_model::{Host, Identity, QueueName};
 use packhorse_session::links::{Broker, LARGE_FROM_BYTES, LinkSpec, Producer, Published, Spool};
 use packhorse_session::session::{Body, Link, Message, Upload};
 
-/// The ids of `basic.publish`.
+/// The class id and method id of `basic.publish`.
 pub(super) const PUBLISH: (u16, u16) = (60, 40);
 const MAX_BODY_BYTES: u64 = 128 << 20;
-/// After copies of this size, a connection lets the store take the turn's batch.
+/// Once a connection has published this many bytes in one turn, counting each queue's copy, its
+/// input waits for the next turn. The store can then write the batch.
 const TURN_BYTES: usize = 8 << 20;
-/// A channel keeps no larger buffer between messages.
+/// The maximum buffer capacity that a channel keeps between messages.
 const KEPT_BYTES: usize = 256 << 10;
 
-/// What becomes of a body.
-enum Fate {
-    /// So many queues get it.
+/// How the body of an arriving message is handled. Routing decides this before the body arrives.
+enum BodyHandling {
+    /// The body is collected in memory, and published to this number of queues.
     Stored(usize),
-    /// It is large, and streams into the files of its queues.
+    /// The body is large, and streams into the files of its queues.
     Uploaded,
+    /// The message is mandatory and unroutable, so it goes back to the client.
     Returned,
-    /// It is large, and returns when it is complete.
+    /// As `Returned`, for a large body, which is spooled until it is complete.
     Spooled(Box<Spool>),
+    /// The message is unroutable, and is discarded.
     Dropped,
     Refused(Box<Error>),
 }
 
+/// The next frame that the publisher expects.
 #[derive(Default)]
 enum Expects {
     #[default]
@@ -47,11 +51,11 @@ enum Expects {
     Body {
         arrival: Arrival,
         missing: usize,
-        fate: Fate,
+        handling: BodyHandling,
     },
 }
 
-/// A message that counts as published once it has returned.
+/// A large unroutable message that is being sent back. It is confirmed only after that.
 struct Returning {
     frames: LargeReturn,
     arrival: Arrival,
@@ -67,15 +71,17 @@ pub(super) struct Publisher {
     returning: Option<Box<Returning>>,
     exchange: String,
     key: String,
-    /// The stored form of the arriving message as far as it is not in a file, or the frames of its
-    /// return.
+    /// The part of the arriving message that is in memory, in its stored form. For a message that
+    /// goes back to the client, this holds the frames of `basic.return` instead.
     content: Vec<u8>,
-    /// The messages since `confirm.select`, how many of them are answered, and the latest of those.
+    /// The number of messages since `confirm.select`, which is also the latest confirm tag.
     published: u64,
+    /// The number of messages that have been acked or nacked.
     answered: u64,
+    /// The highest tag that has been acked or nacked.
     highest: u64,
-    /// The latest mandatory message that went to a single queue.
-    last_required: u64,
+    /// The confirm tag of the latest mandatory message that went to exactly one queue.
+    last_mandatory_tag: u64,
 }
 
 impl Publisher {
@@ -103,7 +109,7 @@ impl Publisher {
     pub(super) fn buffered_bytes(&self) -> usize {
         match &self.expects {
             Expects::Body {
-                fate: Fate::Spooled(body),
+                handling: BodyHandling::Spooled(body),
                 ..
             } => self.content.len() + body.buffered_bytes(),
             _ => self.content.len(),
@@ -124,7 +130,7 @@ impl Publisher {
     ) -> Result<(), Stop> {
         if self.relay.is_none() {
             let Some(Link::Producer(relay)) = shared.opened.take() else {
-                let link = shared.draw_link(self.channel)?;
+                let link = shared.next_link(self.channel)?;
                 return shared.begin_open(broker, link, None, LinkSpec::PRODUCER);
             };
             self.relay = Some(relay);
@@ -174,29 +180,36 @@ impl Publisher {
                 );
                 return refuse(FRAME_ERROR, text);
             }
-            (Expects::Body { missing, fate, .. }, Frame::Body(part)) => {
+            (
+                Expects::Body {
+                    missing, handling, ..
+                },
+                Frame::Body(part),
+            ) => {
                 *missing -= part.len();
-                match fate {
-                    Fate::Stored(_) => self.content.extend_from_slice(part),
-                    Fate::Uploaded => {
+                match handling {
+                    BodyHandling::Stored(_) => self.content.extend_from_slice(part),
+                    BodyHandling::Uploaded => {
                         self.content.extend_from_slice(part);
                         if *missing == 0 || self.content.len() as u64 >= CHUNK_BYTES {
                             let relay = self.relay.as_mut().expect("the message has begun");
                             let chunk = Upload::Append(Bytes::copy_from_slice(&self.content));
                             self.content.clear();
                             if let Err(error) = shared.session.upload(broker, relay, chunk) {
-                                *fate = Fate::Refused(error.into());
+                                *handling = BodyHandling::Refused(error.into());
                             }
                         }
                     }
-                    Fate::Spooled(body) => body.append(broker, shared.session.peer.origin, part),
-                    Fate::Returned => Frame::encode_body(
+                    BodyHandling::Spooled(body) => {
+                        body.append(broker, shared.session.peer.origin, part)
+                    }
+                    BodyHandling::Returned => Frame::encode_body(
                         part,
                         shared.frame_bytes,
                         self.channel,
                         &mut self.content,
                     ),
-                    Fate::Dropped | Fate::Refused(_) => {}
+                    BodyHandling::Dropped | BodyHandling::Refused(_) => {}
                 }
             }
             _ => {
@@ -208,15 +221,17 @@ impl Publisher {
         }
 
         if let Expects::Body { missing: 0, .. } = self.expects
-            && let Expects::Body { arrival, fate, .. } = std::mem::take(&mut self.expects)
+            && let Expects::Body {
+                arrival, handling, ..
+            } = std::mem::take(&mut self.expects)
         {
-            self.finish(broker, shared, arrival, fate, txn)?;
+            self.finish(broker, shared, arrival, handling, txn)?;
         }
         Ok(())
     }
 
-    /// Routes a message by its header, which decides what becomes of its body, and encodes what
-    /// precedes that.
+    /// Routes a message when its content header arrives, and encodes all but the body into
+    /// `content`. Returns the state in which the body is received.
     fn route(
         &mut self,
         broker: &mut Broker<'_>,
@@ -234,20 +249,20 @@ impl Publisher {
             .check_message(relay, None, || properties.user_id)
             .or_else(|error| refuse(PRECONDITION_FAILED, error.text))?;
 
-        let fate = match relay.address_exchange(
+        let handling = match relay.address_exchange(
             broker,
             (&shared.session.peer.host_prefix, envelope),
             properties.headers.unwrap_or_default(),
             &[],
         ) {
-            Ok(routing) if routing.copies > 0 => Fate::Stored(routing.copies),
-            Ok(_) if is_mandatory => Fate::Returned,
-            Ok(_) => Fate::Dropped,
-            Err(error) if error.kind == ErrorKind::NotJoined => Fate::Refused(error.into()),
+            Ok(routing) if routing.copies > 0 => BodyHandling::Stored(routing.copies),
+            Ok(_) if is_mandatory => BodyHandling::Returned,
+            Ok(_) => BodyHandling::Dropped,
+            Err(error) if error.kind == ErrorKind::NotJoined => BodyHandling::Refused(error.into()),
             Err(error) => return Err(error.into()),
         };
-        if is_mandatory && matches!(fate, Fate::Stored(1)) {
-            self.last_required = self.published + u64::from(self.confirms);
+        if is_mandatory && matches!(handling, BodyHandling::Stored(1)) {
+            self.last_mandatory_tag = self.published + u64::from(self.confirms);
         }
 
         let mut stored = properties;
@@ -265,20 +280,20 @@ impl Publisher {
         let arrival = incoming
             .encode(&mut shared.buffers, &mut self.content)
             .map_err(Error::from)?;
-        if let Fate::Returned = fate {
+        if let BodyHandling::Returned = handling {
             self.encode_return(properties, length);
         }
 
         let is_large = length > 0 && self.content.len() + length as usize > LARGE_FROM_BYTES;
-        let fate = match fate {
-            Fate::Stored(_) if is_large => Fate::Uploaded,
-            Fate::Returned if is_large => Fate::Spooled(Box::default()),
-            fate => fate,
+        let handling = match handling {
+            BodyHandling::Stored(_) if is_large => BodyHandling::Uploaded,
+            BodyHandling::Returned if is_large => BodyHandling::Spooled(Box::default()),
+            handling => handling,
         };
         Ok(Expects::Body {
             arrival,
             missing: length as usize,
-            fate,
+            handling,
         })
     }
 
@@ -303,36 +318,38 @@ impl Publisher {
         Frame::Header(length.into(), returned).encode(self.channel, &mut self.content);
     }
 
-    /// Publishes a complete message. One without a queue is published too, so that it gets its
-    /// confirm.
+    /// Publishes a complete message. An unroutable message is published too, with an empty body, so
+    /// that it is confirmed like any other.
     fn finish(
         &mut self,
         broker: &mut Broker<'_>,
         shared: &mut Shared,
         arrival: Arrival,
-        fate: Fate,
+        handling: BodyHandling,
         txn: Option<TxnHandle>,
     ) -> Result<(), Stop> {
-        if let Fate::Spooled(body) = fate {
+        if let BodyHandling::Spooled(body) = handling {
             return self.begin_return(broker, shared, arrival, *body, txn);
         }
 
         self.published += u64::from(self.confirms);
         let confirm = self.confirms.then_some(self.published);
         let relay = self.relay.as_mut().expect("the message has begun");
-        let body = match fate {
-            Fate::Stored(copies) => {
+        let body = match handling {
+            BodyHandling::Stored(copies) => {
                 shared.copied_bytes += copies * self.content.len();
                 Ok(Body::Small(Payload::Slice(&self.content)))
             }
-            Fate::Uploaded => Ok(Body::Uploaded),
-            Fate::Returned => {
+            BodyHandling::Uploaded => Ok(Body::Uploaded),
+            BodyHandling::Returned => {
                 shared.excess_bytes += self.content.len();
                 shared.output.next_frame().append(&mut self.content);
                 Ok(Body::Small(Payload::Slice(&[])))
             }
-            Fate::Spooled(_) | Fate::Dropped => Ok(Body::Small(Payload::Slice(&[]))),
-            Fate::Refused(error) => Err(*error),
+            BodyHandling::Spooled(_) | BodyHandling::Dropped => {
+                Ok(Body::Small(Payload::Slice(&[])))
+            }
+            BodyHandling::Refused(error) => Err(*error),
         };
 
         let detects_duplicates = broker.env().config.duplicate_ids.max > 0;
@@ -358,7 +375,7 @@ impl Publisher {
             shared.session.publish(broker, relay, message)
         });
 
-        shared.is_dirty = true;
+        shared.needs_barrier = true;
         shared.wait = if relay.producer_state().has_backlog {
             Some(Wait::Backlog(self.channel))
         } else if shared.copied_bytes > TURN_BYTES {
@@ -380,8 +397,8 @@ impl Publisher {
         Ok(())
     }
 
-    /// Holds back the connection's input until a large message has returned, which must precede its
-    /// confirm.
+    /// Begins to send a large unroutable message back. The connection's input waits meanwhile,
+    /// because the return must precede the message's confirm.
     #[cold]
     fn begin_return(
         &mut self,
@@ -397,7 +414,13 @@ impl Publisher {
         let reader = match reader {
             Ok(reader) => reader,
             Err(error) => {
-                return self.finish(broker, shared, arrival, Fate::Refused(error.into()), txn);
+                return self.finish(
+                    broker,
+                    shared,
+                    arrival,
+                    BodyHandling::Refused(error.into()),
+                    txn,
+                );
             }
         };
 
@@ -440,7 +463,7 @@ impl Publisher {
                 broker,
                 shared,
                 returning.arrival,
-                Fate::Dropped,
+                BodyHandling::Dropped,
                 returning.txn,
             );
         }
@@ -476,13 +499,14 @@ impl Publisher {
         Ok(())
     }
 
-    /// Confirms a range of messages. One frame can stand for several only if all before them are
-    /// answered.
+    /// Confirms the tags from `first` to `last`. An ack with `multiple` also covers all earlier
+    /// tags, so it is used only if those are answered. Otherwise each tag gets its own frame.
     fn confirm(&mut self, shared: &mut Shared, first: u64, last: u64) {
         self.answered += last - first + 1;
         self.highest = self.highest.max(last);
 
-        if self.answered == last && self.highest == last {
+        let has_no_gaps = self.answered == last && self.highest == last;
+        if has_no_gaps {
             let method = Method::Ack {
                 tag: last,
                 multiple: first < last,
@@ -506,12 +530,14 @@ impl Publisher {
         confirm: Option<u64>,
         error: &Error,
     ) {
-        // It is as if the queue had been deleted just after the message arrived. Its other queues
-        // have stored it. But a mandatory message may then be in no queue, and it is too late to
-        // return it.
-        if matches!(error.kind, ErrorKind::Deleted | ErrorKind::Lapsed)
-            && confirm.is_none_or(|tag| tag > self.last_required)
-        {
+        // A message whose queue was deleted is still confirmed, as if the deletion had come just
+        // after it. Any other queues have stored their copies.
+        //
+        // The exception is a mandatory message that had only this queue. It is too late to return
+        // it, so it gets a nack. Any tag up to `last_mandatory_tag` may be such a message.
+        let is_queue_gone = matches!(error.kind, ErrorKind::Deleted | ErrorKind::Lapsed);
+        let may_be_mandatory = confirm.is_some_and(|tag| tag <= self.last_mandatory_tag);
+        if is_queue_gone && !may_be_mandatory {
             if let Some(tag) = confirm {
                 self.confirm(shared, tag, tag);
             }
@@ -539,7 +565,7 @@ impl Publisher {
             ..
         } = std::mem::take(self);
         if let Expects::Body {
-            fate: Fate::Spooled(mut body),
+            handling: BodyHandling::Spooled(mut body),
             ..
         } = expects
         {

@@ -55,8 +55,10 @@ impl LargeReturn {
         }
     }
 
-    /// Returns whether the return has ended. If the body is unreadable, the output stays in the
-    /// middle of a frame, which closes the connection.
+    /// Writes a chunk that was read from the spool. Returns whether the return has ended.
+    ///
+    /// A missing or short chunk ends it too. The output is then left in the middle of a message,
+    /// and the connection closes at the end of the turn.
     pub(super) fn on_read(&mut self, shared: &mut Shared, chunk: Option<Bytes>) -> bool {
         let range = self.next_read();
         let Some(chunk) = chunk.filter(|chunk| chunk.len() as u64 == range.end - range.start)

@@ -20,16 +20,16 @@ pub(super) const MAX_FRAME_BYTES: usize = 128 << 10;
 pub(super) enum Wait {
     Login,
     Open(LinkRef),
-    /// So many answers to barriers and declarations.
+    /// This number of answers to barriers and declarations is outstanding.
     Answers(u32),
     /// A message of this channel has not reached its queue.
     Backlog(u16),
     Transaction(u16),
     /// A large message of this channel is on its way back.
     Return(u16),
-    /// The end of the large message that is being sent.
+    /// A large message is being sent, and the frame must not interrupt it.
     Streaming,
-    /// A later turn, because this one has made enough copies.
+    /// The connection has published its limit of bytes for this turn.
     NextTurn,
 }
 
@@ -38,25 +38,29 @@ pub(crate) struct Shared {
     pub(crate) output: Output,
     pub(super) frame_bytes: usize,
     pub(super) wait: Option<Wait>,
-    /// The results of waits, for the next run of the frame.
+    /// The link that the waiting frame has requested. The frame takes it when it runs again.
     pub(super) opened: Option<Link>,
-    pub(super) census: Option<Census>,
+    /// The result of the waiting frame's declaration, with the queue's statistics.
+    pub(super) queue_stats: Option<Census>,
+    /// The error with which the waiting frame's request has failed.
     pub(super) failure: Option<Stop>,
-    /// Queues may not have seen all of the client's messages and acknowledgements.
-    pub(super) is_dirty: bool,
-    /// The link whose large message is being sent, and those that wait for the output.
+    /// The client has published, settled or closed a link since the last barrier, so the queues may
+    /// not have seen all of its work yet.
+    pub(super) needs_barrier: bool,
+    /// The link whose large message is being sent.
     pub(super) streaming: Option<LinkRef>,
+    /// The links that wait for their turn to write, oldest first.
     pub(super) turns: VecDeque<LinkRef>,
     pub(super) has_exclusive_queues: bool,
     has_entered: bool,
-    /// The monotonic time at which the first consumer with a timeout is examined.
-    pub(super) timeouts_ms: Option<u64>,
-    /// The bytes of replies that were added to a full output, and those of the copies that this
-    /// turn has published.
+    /// The monotonic time of the next check for an exceeded `x-consumer-timeout`.
+    pub(super) next_timeout_check_ms: Option<u64>,
+    /// The bytes of replies that were added since the output last had space.
     pub(super) excess_bytes: usize,
+    /// The bytes published in this turn, counting each queue's copy.
     pub(super) copied_bytes: usize,
     pub(super) wants_cancel: bool,
-    /// The channels and tags of the consumers whose queues have ended during the wait.
+    /// The channel and consumer tag of each `basic.cancel` to send after the waiting frame's reply.
     pub(super) cancelled: Vec<(u16, Box<str>)>,
     pub(super) buffers: Buffers,
     pub(super) open_links: usize,
@@ -72,14 +76,14 @@ impl Shared {
             frame_bytes: MAX_FRAME_BYTES,
             wait: None,
             opened: None,
-            census: None,
+            queue_stats: None,
             failure: None,
-            is_dirty: false,
+            needs_barrier: false,
             streaming: None,
             turns: VecDeque::new(),
             has_exclusive_queues: false,
             has_entered: false,
-            timeouts_ms: None,
+            next_timeout_check_ms: None,
             excess_bytes: 0,
             copied_bytes: 0,
             wants_cancel: false,
@@ -95,6 +99,7 @@ impl Shared {
         self.excess_bytes += Frame::Method(method).encode(channel, self.output.next_frame());
     }
 
+    /// Stops the running frame, which runs again from the start when `wait` has ended.
     pub(super) fn retry_after<T>(&mut self, wait: Wait) -> Result<T, Stop> {
         self.wait = Some(wait);
         Err(Stop::Again)
@@ -107,7 +112,7 @@ impl Shared {
 
     /// Waits until what the client has sent so far is durable, and so visible to what it asks next.
     pub(super) fn synchronize(&mut self, broker: &mut Broker<'_>) -> Result<(), Stop> {
-        if !std::mem::take(&mut self.is_dirty) {
+        if !std::mem::take(&mut self.needs_barrier) {
             return Ok(());
         }
         let answers = broker.barrier(Receipt {
@@ -123,8 +128,8 @@ impl Shared {
         broker: &mut Broker<'_>,
         request: Declaration,
     ) -> Result<Census, Stop> {
-        if let Some(census) = self.census {
-            return Ok(census);
+        if let Some(queue_stats) = self.queue_stats {
+            return Ok(queue_stats);
         }
 
         self.synchronize(broker)?;
@@ -146,8 +151,8 @@ impl Shared {
         }
     }
 
-    /// Returns the full name for one that the client uses. As in RabbitMQ, line ends are no part of
-    /// it.
+    /// Adds the virtual host's prefix to a client's name for a queue or exchange. Line breaks are
+    /// removed, as in RabbitMQ.
     pub(super) fn qualify(&self, name: &str) -> Result<String, Stop> {
         let prefix = &*self.session.peer.host_prefix;
         let full = Host::of(prefix).qualify(&name.replace(['\r', '\n'], ""));
@@ -172,7 +177,7 @@ impl Shared {
     }
 
     /// Returns a new address for the broker's answers to a channel.
-    pub(super) fn draw_link(&mut self, channel: u16) -> Result<LinkRef, Stop> {
+    pub(super) fn next_link(&mut self, channel: u16) -> Result<LinkRef, Stop> {
         let Some(generation) = self.last_link.checked_add(1) else {
             return refuse(
                 RESOURCE_ERROR,
@@ -216,9 +221,10 @@ impl Shared {
     }
 
     pub(super) fn end_link(&mut self, broker: &mut Broker<'_>, link: Link, reason: CloseReason) {
-        self.is_dirty = true;
+        self.needs_barrier = true;
         self.open_links -= 1;
-        // The link layer takes over the backlog of a lost producer.
+        // A producer always closes as `Lost`, because the link layer then publishes the messages
+        // that still wait in its backlog.
         let reason = if let Link::Producer(_) = link {
             CloseReason::Lost
         } else {
@@ -227,8 +233,8 @@ impl Shared {
         self.session.close_link(broker, link, reason);
     }
 
-    /// Tells the client that a consumer has ended. If the client is deleting the queue, it expects
-    /// the reply first.
+    /// Tells the client that a consumer has ended. While a request waits for its reply, the notice
+    /// is postponed: a client that is deleting the queue expects `queue.delete-ok` first.
     pub(super) fn notify_cancel(&mut self, channel: u16, tag: Box<str>) {
         if let Some(Wait::Answers(_)) = self.wait {
             self.cancelled.push((channel, tag))
@@ -241,10 +247,11 @@ impl Shared {
         }
     }
 
-    /// Drops the results that the frame has not taken.
+    /// Cleans up after a frame: forgets its declaration's result, sends the postponed
+    /// `basic.cancel` notices, and closes a link that it has opened but not used.
     #[inline]
     pub(super) fn finish_frame(&mut self, broker: &mut Broker<'_>) {
-        self.census = None;
+        self.queue_stats = None;
         while let Some((channel, tag)) = self.cancelled.pop() {
             let method = Method::Cancel {
                 consumer: &tag,

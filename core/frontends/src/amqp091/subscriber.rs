@@ -19,36 +19,40 @@ pub(super) const MAX_PREFETCH: u32 = 1 << 20;
 pub(super) enum Mode {
     /// The link serves the consumer with this tag.
     Consuming(Box<str>),
-    /// A `basic.get` waits, and so many other messages were ready.
+    /// A `basic.get` waits for its message. The number is the count of remaining messages to
+    /// report.
     Fetching(u32),
     /// The link only holds unacknowledged messages.
     Idle,
 }
 
+/// A subscriber's settings, and its count of unacknowledged deliveries.
 pub(super) struct Terms {
     pub(super) link: LinkRef,
     pub(super) queue: QueueName,
     pub(super) mode: Mode,
     pub(super) no_ack: bool,
+    /// Whether redeliveries carry the header `x-delivery-count`.
     pub(super) shows_count: bool,
     /// The channel's prefetch count when the subscriber began.
     pub(super) prefetch: u32,
     pub(super) unacked: u32,
 }
 
+/// A delivery that the client has to acknowledge.
 #[derive(Clone, Copy)]
 pub(super) struct Sent {
     pub(super) tag: u64,
     pub(super) subscriber: u32,
     pub(super) delivery: DeliveryId,
-    /// It went to a consumer. What `basic.get` has fetched does not count towards the global
-    /// prefetch.
+    /// Whether the message went to a consumer rather than to `basic.get`. Only such deliveries
+    /// count towards the global prefetch.
     pub(super) is_consumed: bool,
 }
 
 /// A channel's deliveries, and its limits on them.
 pub(super) struct Ledger {
-    /// In the order of their tags.
+    /// The unacknowledged deliveries, in the order of their tags.
     pub(super) unacked: VecDeque<Sent>,
     pub(super) last_tag: u64,
     /// The large message that is being sent. It cannot be acknowledged yet.
@@ -56,13 +60,15 @@ pub(super) struct Ledger {
     pub(super) global_prefetch: u32,
     /// The unsettled deliveries that count towards the global prefetch.
     pub(super) consumed: u32,
-    /// The subscribers that had to return a message because of the global prefetch. Each has a
-    /// claim on the next free place.
+    /// The subscribers that had to give a message back because the global prefetch was used up.
+    /// Each holds a *claim*: one unit of the credit that becomes free is reserved for it, in this
+    /// order.
     pub(super) passed_over: VecDeque<u32>,
     /// A subscriber has given up its claim, so the others may have more credit.
     pub(super) has_released_claim: bool,
-    /// A count that was set after the latest consumer began, and so is meant for those that run.
-    /// It only raises their own counts, or messages could expire that RabbitMQ delivers.
+    /// A prefetch count that was set after the latest `basic.consume`, and therefore applies to the
+    /// running consumers. It can only raise their limits. With a lower limit, messages that
+    /// RabbitMQ would deliver could expire in the queue.
     pub(super) late_prefetch: Option<u32>,
 }
 
@@ -121,6 +127,7 @@ impl Terms {
             .saturating_sub(self.unacked)
     }
 
+    /// Returns how many more messages the subscriber may be sent now.
     pub(super) fn allowed(&self, ledger: &Ledger) -> u32 {
         match self.mode {
             Mode::Idle => 0,
@@ -174,16 +181,17 @@ impl Subscriber {
             turns.push_back(self.terms.link);
         }
 
-        // More messages may be on their way, and would overtake those that are returned now. So the
-        // queue stops first.
+        // Surplus messages go back to the queue, but deliveries that are still on their way would
+        // overtake them. So halt the link first; `on_halted` then returns the surplus.
         if self.has_surplus(ledger) && !self.pump.consumer.state().is_halted {
             self.pump.consumer.halt(broker, self.terms.link);
         }
     }
 
-    /// Returns whether the link holds messages beyond the prefetch. Under a global prefetch, each
-    /// consumer has credit for all free places, because any of the queues may be the next to have a
-    /// message.
+    /// Returns whether the link holds messages that the prefetch does not allow it to send.
+    ///
+    /// This happens under a global prefetch. Any queue may be the next to have a message, so each
+    /// is offered all free credit, and together they can deliver too many.
     #[inline]
     fn has_surplus(&self, ledger: &Ledger) -> bool {
         self.pump.consumer.has_pending()
@@ -206,7 +214,8 @@ impl Subscriber {
             let number = self.terms.link.generation;
             if self.terms.own_credit(ledger) > 0 && !ledger.passed_over.contains(&number) {
                 ledger.passed_over.push_back(number);
-                // This forgets the answer to an earlier drain.
+                // The claim lasts until a drain finds the queue empty, so the result of an earlier
+                // drain must be forgotten.
                 self.pump.consumer.on_credit(&mut shared.session.txns, None);
             }
         }
@@ -305,7 +314,8 @@ impl Writer<'_> {
         }))
     }
 
-    /// A waiting method and the other subscribers come before this one's next message.
+    /// Frees the output after a large message. This subscriber stops writing for now, so that a
+    /// waiting method and the other subscribers go first.
     fn end_streaming(&mut self) {
         *self.streaming = None;
         self.may_write = false;
@@ -320,7 +330,8 @@ impl Sink for Writer<'_> {
 
     fn window(&self) -> Window {
         let credit = self.terms.allowed(self.ledger);
-        // A claim ends if the queue turns out to be empty.
+        // A subscriber with a claim asks for a drain. If its queue turns out to be empty, `drained`
+        // releases the claim, and others can use the credit.
         let uses_claim = credit > 0
             && self
                 .ledger
