@@ -25,8 +25,8 @@ use packhorse_session::links::{
 use packhorse_session::session::{self, Peer, Pump, clip};
 use std::sync::Arc;
 
-/// A JMS client states the kind of destination and a default outcome. Other clients rarely state
-/// both.
+/// Guesses whether a consumer is a JMS client. Such a client states both the kind of destination
+/// and a default outcome, which other clients rarely do.
 fn follows_jms_mapping(source: &Source<'_>) -> bool {
     let kinds = ["queue", "topic", "temporary-queue", "temporary-topic"];
     source.default_outcome.is_some() && kinds.iter().any(|kind| source.capabilities.contains(kind))
@@ -141,7 +141,8 @@ impl Request<'_> {
         };
         self.open(broker, &node, &found, LinkSpec::Consumer(spec))?;
 
-        // Pre-settled deliveries cannot be taken back.
+        // A consumer that pre-settles takes no part in the rollback extension, because its
+        // deliveries cannot be taken back.
         let tags = match Enrollment::read(attach.properties) {
             Some(enrollment) if !pre_settled => Some(Box::new(Tags::new(enrollment))),
             _ => None,
@@ -228,7 +229,7 @@ impl Connection {
             peer: &self.session.peer,
             max_frame,
         };
-        // The event's role is the broker's.
+        // `event.role` is the broker's role, so `Receiver` means that the peer is a producer.
         let opening = match (event.role, attach.target) {
             (Role::Receiver, Some(AttachTarget::Coordinator(_))) => {
                 return self.accept_coordinator(token, &attach);
@@ -297,8 +298,8 @@ impl Connection {
         self.use_credit(broker, token, credit_txn.as_deref(), false);
     }
 
-    /// Takes what a link has kept from the peer's `attach`. A bridge's link, which the peer has not
-    /// asked for, has the default.
+    /// Takes what a link has kept from the peer's `attach`. Returns the default for a bridge's
+    /// link, because this broker has attached that link itself.
     fn take_opening(&mut self, token: u64) -> Opening {
         match self.links.get(token).map(|link| &mut link.kind) {
             Some(Kind::Opening(opening)) => std::mem::take(opening),
@@ -306,6 +307,8 @@ impl Connection {
         }
     }
 
+    /// Stores a link that the broker has opened, and answers the peer's `attach`. A bridge's link
+    /// needs no answer.
     fn accept(
         &mut self,
         broker: &mut Broker<'_>,
@@ -319,7 +322,8 @@ impl Connection {
             && outbound.tags.is_some()
         {
             offered.push(rollback::CAPABILITY);
-            // Only clients that know one extension are told of another.
+            // This capability is a Packhorse extension, so it is offered only to clients that use
+            // the rollback extension.
             if outbound.pump.consumer.has_created {
                 offered.push(packhorse_amqp10::CREATED_CAPABILITY);
             }

@@ -30,10 +30,10 @@ const DIAL_IDLE_MS: u32 = 15_000;
 pub(super) struct Listener {
     /// The broker's address that the peer connected to.
     pub(super) address: String,
-    /// Whether the peer needs failover servers with TLS. `None` over WebSocket, for which none are
-    /// known.
+    /// Whether the failover servers announced to the peer must be those with TLS. `None` for a
+    /// WebSocket connection, to which no servers are announced.
     pub(super) failover_tls: Option<bool>,
-    /// The other protocol that the peer has begun with.
+    /// Set if the peer's first bytes belong to another protocol than AMQP 1.0.
     pub(super) foreign: Option<Greeting>,
 }
 
@@ -58,7 +58,8 @@ pub struct Connection {
     pub(super) outcomes: Vec<DeliveryOutcome>,
     /// Input that the engine has not consumed.
     pub(super) unread: Vec<u8>,
-    /// While a login or a claim to the container id is being checked: the input that followed it.
+    /// Set while a login or a claim to the container id is being checked. It collects the input
+    /// that arrives meanwhile, which runs after the check.
     pub(super) pipelined: Option<Vec<u8>>,
 }
 
@@ -364,8 +365,8 @@ impl Frontend for Connection {
             self.engine.flush(now_ms);
             turn.has_output = self.engine.output_len() > 0;
             turn.pause = match &self.pipelined {
-                // A silent peer is still read while its login is checked, so that hanging up
-                // cancels the check.
+                // During a login check, reading pauses only once further input has arrived. Until
+                // then the broker must notice a hang-up, which cancels the check.
                 Some(bytes) if !bytes.is_empty() => Some(Pause::Broker),
                 None if !self.engine.wants_read() => Some(Pause::Peer),
                 _ => None,
@@ -390,7 +391,8 @@ impl Frontend for Connection {
 
         self.engine
             .set_reading(self.session.peer.pause != Some(Pause::Broker), now_ms);
-        // The engine's timeout for the `open` must not cut an admission or a claim short.
+        // While the session layer waits to admit the client or to grant its container id, its
+        // deadline replaces the engine's. The engine's timeout for `open` could end the wait early.
         Status::Open {
             deadline_ms: earliest(
                 admission_ms.or(self.engine.next_deadline()),

@@ -68,25 +68,22 @@ struct Sending {
     chunk: Bytes,
     /// Nothing follows `chunk`.
     is_last: bool,
-    /// The source of a large message's header, and its length, until the first chunk has been read.
+    /// The data from which a large message's header is encoded, and the length of the stored
+    /// content. Encoding needs the first chunk, so this is kept until that has been read.
     unrendered: Option<(Front, u64)>,
 }
 
 impl Sending {
-    /// Takes the next chunk. `length` overrides that of the stored content, if the header is still
-    /// to be rendered.
+    /// Sets the next chunk to send. With the first chunk, this also encodes the header. `length` is
+    /// then used in place of the stored content's length, if it is given.
     fn push(&mut self, chunk: Bytes, length: Option<u64>, broker_ms: u64, limits: &Limits) {
-        let skip = self.unrendered.take().and_then(|(front, stored)| {
-            put_front(
-                &mut self.header,
-                &front,
-                &chunk,
-                length.unwrap_or(stored),
-                broker_ms,
-                limits,
-            )
-        });
-        self.chunk = chunk.slice(skip.unwrap_or(0)..);
+        let mut skip = 0;
+        if let Some((front, stored_length)) = self.unrendered.take() {
+            let length = length.unwrap_or(stored_length);
+            skip =
+                put_front(&mut self.header, &front, &chunk, length, broker_ms, limits).unwrap_or(0);
+        }
+        self.chunk = chunk.slice(skip..);
     }
 
     /// Sends as much as the engine takes. Returns whether the delivery is complete.
@@ -154,8 +151,8 @@ struct Sender<'a> {
 }
 
 impl Sender<'_> {
-    /// Calls `send` with the fields of a delivery's first `transfer`, and with the source of its
-    /// header.
+    /// Prepares the fields of a delivery's first `transfer` and the data for its message header,
+    /// and calls `send` with both.
     #[inline]
     fn with_params(
         &mut self,
@@ -415,8 +412,8 @@ impl Connection {
         }
     }
 
-    /// Records the transaction that the link's credit is for, and uses the credit unless the link
-    /// awaits its turn.
+    /// Records the transaction that the link's credit is for, and sends what the credit allows. If
+    /// `takes_turns` is set, a blocked link sends nothing now, and waits for `unblock`.
     pub(super) fn use_credit(
         &mut self,
         broker: &mut Broker<'_>,
@@ -439,13 +436,14 @@ impl Connection {
         };
 
         outbound.pump.consumer.on_credit(txns, txn);
-        if !(takes_turns && outbound.is_blocked) {
+        let awaits_turn = takes_turns && outbound.is_blocked;
+        if !awaits_turn {
             self.run_pump(broker, token, None);
         }
     }
 
-    /// Passes an answer to a link's pump. Without one, sends what waits and passes the peer's
-    /// credit on.
+    /// Runs a link's pump with an `answer` from its queue. Without an answer, the pump sends the
+    /// waiting deliveries and passes the peer's credit on to the queue.
     #[inline]
     pub(super) fn run_pump(&mut self, broker: &mut Broker<'_>, token: u64, answer: Option<Answer>) {
         // The queue takes back the deliveries of a closed link.
@@ -498,8 +496,8 @@ impl Connection {
         }
     }
 
-    /// Resumes the blocked links of one session, or of all. The first that sends may fill the
-    /// window, so it comes last next time.
+    /// Resumes the blocked links of one session, or of all sessions. The first link that sends may
+    /// use up the whole window, so for fairness it moves to the end of the list.
     pub(super) fn unblock(&mut self, broker: &mut Broker<'_>, session: Option<SessionId>) {
         let mut first = None;
         for token in std::mem::take(&mut self.outflow.blocked) {

@@ -37,8 +37,8 @@ const REQUEST_BYTES: u64 = 16 << 10;
 pub(super) struct Coordinator {
     /// The frames so far of the request in progress.
     partial: Vec<u8>,
-    /// Tags and bytes of complete requests. The first may wait for a producer's backlog, and none
-    /// overtakes it.
+    /// The delivery id and bytes of each request that is yet to be submitted. Requests run in
+    /// order, so all wait if the first must wait for a producer's backlog.
     pub(super) requests: VecDeque<(u64, Vec<u8>)>,
 }
 
@@ -47,8 +47,8 @@ pub(super) struct Coordinator {
 pub(super) struct Coordinators {
     /// Links with a request that waits for a producer's backlog.
     stalled: SortedSet<u64>,
-    /// The newest transaction that has had a multi-frame delivery. Newer ones have no incomplete
-    /// delivery.
+    /// The newest transaction that has had a delivery of several frames. A newer transaction cannot
+    /// have an incomplete delivery, so its end needs no search through the links.
     newest_fragmented_txn: Option<TxnHandle>,
 }
 
@@ -127,8 +127,8 @@ impl Link {
 }
 
 impl Connection {
-    /// Transactions belong to their connection, so a coordinator link has no address and steals no
-    /// name.
+    /// Accepts a link to the coordinator at once. Transactions belong to their connection, so there
+    /// is no address to resolve and no link name to take over.
     pub(super) fn accept_coordinator(&mut self, token: u64, attach: &Attach<'_>) {
         let Some(link) = self.links.get(token) else {
             return;
@@ -219,7 +219,7 @@ impl Connection {
         }
     }
 
-    /// Returns false if the request must wait.
+    /// Decodes a request and submits it. Returns false if it must wait for a producer's backlog.
     fn try_submit(
         &mut self,
         broker: &mut Broker<'_>,
@@ -275,6 +275,7 @@ impl Connection {
         )
     }
 
+    /// Passes a transaction's event to the session layer, and sends the peer any response.
     pub(super) fn on_txn_event(&mut self, broker: &mut Broker<'_>, event: TxnEvent) {
         let closed = if let TxnEvent::ControlClosed(link) = event {
             Some(token_of(link))

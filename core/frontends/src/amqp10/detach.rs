@@ -15,9 +15,10 @@ use packhorse_session::links::{Broker, TxnMark};
 use packhorse_session::session::{self, TxnEvent, clip};
 use packhorse_txn::Cause;
 
-/// Tags of the barriers that the reply to a link's or the connection's close waits for. No delivery
-/// id is this large.
+/// The tag of the barrier that delays the reply to a `detach` or `end`. Other tags are delivery
+/// ids, which have only 32 bits.
 pub(super) const LINK_BARRIER: u64 = u64::MAX;
+/// The tag of the barrier that delays the reply to a `close`.
 pub(super) const CONNECTION_BARRIER: u64 = u64::MAX - 1;
 
 /// A reply that waits until the affected links have no pending work.
@@ -32,8 +33,8 @@ enum DeferredClose {
 #[derive(Default)]
 pub(super) struct Teardown {
     deferred: Vec<DeferredClose>,
-    /// Consumer links whose deliveries the broker has taken back, until the peer's `detach` shows
-    /// that it knows.
+    /// The session and token of each consumer link whose deliveries the broker has taken back. The
+    /// peer may try to settle those deliveries until it has sent its own `detach`.
     revoked: SortedSet<(SessionId, u64)>,
     /// A consumer link has closed, whose settlements may not be durable yet.
     has_consumed: bool,
@@ -132,7 +133,8 @@ impl Connection {
         let reason = self.peer_reason(broker, format_args!("closed"), error);
         self.close_links(broker, None, reason);
         if !answered {
-            // This also covers links that the broker has detached.
+            // The reply waits until all settlements are durable. One barrier for the connection
+            // also covers the links that the broker has detached earlier.
             if self.teardown.has_consumed {
                 let receipt = Receipt {
                     link: self.links.link_ref(0),
@@ -190,7 +192,7 @@ impl Connection {
         self.links.answered(token, 1);
     }
 
-    /// Logs the error that the peer gave for `action`, if any.
+    /// Returns the reason for a close by the peer, and logs the peer's error if it gave one.
     fn peer_reason(
         &self,
         broker: &mut Broker<'_>,
@@ -212,7 +214,8 @@ impl Connection {
             .map_or("", |link| clip(&link.wire.name));
         let text = format!("link \"{name}\" ended: {fault}");
         broker.log(Level::Warn, self.id, text);
-        // The frame that the engine refused may have been a settlement in any transaction.
+        // The refused frame may have been a settlement in any of the connection's transactions, so
+        // none of them may commit.
         if self.links.outbound(token).is_some() {
             self.session
                 .txns
@@ -228,8 +231,8 @@ impl Connection {
         fault: &Fault,
     ) {
         broker.log(Level::Warn, self.id, format!("session ended: {fault}"));
-        // The engine drops the frames that follow on this session, which may be work for any
-        // coordinator.
+        // The engine drops all further frames of this session. They may carry work for any of the
+        // connection's transactions, so none of those may commit.
         self.session
             .txns
             .mark_txn(broker, TxnMark::AllFailed(Cause::OperationFailed));
@@ -250,11 +253,11 @@ impl Connection {
             _ => format!("connection from {peer} ended: {fault}"),
         };
 
-        if self
+        let is_incoming = self
             .remote
             .as_ref()
-            .is_none_or(|remote| remote.dialing.is_none())
-        {
+            .is_none_or(|remote| remote.dialing.is_none());
+        if is_incoming {
             broker.log(Level::Warn, self.id, text);
         }
         self.note_failure(|| {
@@ -301,12 +304,8 @@ impl Connection {
         self.note_failure(|| lost(why.to_string()));
         self.close_links(broker, None, reason);
         // Before the protocol headers are exchanged there is no `close` to send.
-        if self
-            .engine
-            .close(Some(&why.error()), broker.env().mono_ms)
-            .is_err()
-            && !self.engine.wants_close()
-        {
+        let sent = self.engine.close(Some(&why.error()), broker.env().mono_ms);
+        if sent.is_err() && !self.engine.wants_close() {
             self.close_links(broker, None, CloseReason::Lost);
             self.closed = true;
         }
@@ -331,8 +330,8 @@ impl Connection {
                 self.close_link(broker, token, CloseReason::Stolen);
                 let _ = self.engine.steal(id);
             }
-            // No transaction fails: whatever is still on its way would have been deleted with the
-            // queue.
+            // Close cleanly, so that no transaction fails. Work that is still on its way would have
+            // been deleted with the queue anyway.
             _ if error.kind == ErrorKind::Lapsed => {
                 self.detach(broker, token, CloseReason::Clean, &error.into())
             }
@@ -438,6 +437,7 @@ impl Connection {
         self.teardown.deferred = deferred;
     }
 
+    /// Sends a deferred reply. Returns false if it must wait longer.
     fn try_send_close(&mut self, broker: &mut Broker<'_>, close: DeferredClose) -> bool {
         match close {
             DeferredClose::Detach { token, closed } => {
@@ -464,11 +464,12 @@ impl Connection {
             }
             DeferredClose::End(session) => {
                 let mut tokens = self.links.tokens(Some(session)).into_iter();
-                if tokens.any(|token| {
+                let has_pending_work = tokens.any(|token| {
                     self.links
                         .get(token)
                         .is_some_and(|link| link.has_pending_work())
-                }) {
+                });
+                if has_pending_work {
                     return false;
                 }
 

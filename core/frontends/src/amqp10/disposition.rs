@@ -49,8 +49,9 @@ impl Connection {
         self.outcomes = outcomes;
     }
 
-    /// Acknowledges the leading settled deliveries of one link together. Returns how many those
-    /// are.
+    /// Acknowledges a batch of deliveries in the transaction `id`. The batch is the run at the
+    /// start of `outcomes` that belongs to one link and is settled. Returns how many outcomes were
+    /// handled.
     fn accept_in_txn(
         &mut self,
         broker: &mut Broker<'_>,
@@ -121,8 +122,9 @@ impl Connection {
             (decision, ..) => (None, outcome(decision, state)),
         };
 
-        // Outside transactions the engine has already applied the default outcome.
-        if outcome.is_some() || txn.is_some() && given.settled {
+        // In a transaction, a delivery that is settled without an outcome still needs the link's
+        // default outcome. Outside transactions, the engine has filled that in already.
+        if outcome.is_some() || (txn.is_some() && given.settled) {
             let settlement = Settlement {
                 delivery,
                 outcome,
@@ -139,8 +141,8 @@ impl Connection {
         Ok(())
     }
 
-    /// Fails a transaction that tries to settle a delivery that is gone: its other work relies on
-    /// that settlement.
+    /// Handles a disposition for a delivery that no longer exists. If it names a transaction, that
+    /// transaction fails, because its other work must not commit without the settlement.
     pub(super) fn on_stale_disposition(
         &mut self,
         broker: &mut Broker<'_>,

@@ -12,7 +12,7 @@ use packhorse_session::session::clip;
 pub(super) struct Refused {
     condition: &'static str,
     pub(super) description: String,
-    /// An encoded map, or nothing.
+    /// The error's `info` field as an encoded map. Empty if there is none.
     info: Box<[u8]>,
 }
 

@@ -3,7 +3,7 @@
 use packhorse_amqp10::codec::{self, ValueWriter};
 use packhorse_engine::options::FailoverServer;
 
-/// The rest of the `open` frame fits in this.
+/// An upper bound for the size of the `open` frame without the server list.
 const OTHER_FIELDS_BYTES: usize = 512;
 /// Peers may limit the size of the `open` more tightly than that of later frames.
 const MAX_OPEN_BYTES: usize = 4096;

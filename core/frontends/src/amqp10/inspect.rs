@@ -45,13 +45,13 @@ impl Connection {
             return;
         };
 
-        // A bridge would not attach the links of this session again.
+        // A bridge would not reattach the links of an ended session, so close its whole connection.
         if self.remote.is_some() {
             return self.force_close(broker, CloseReason::Stolen, reason);
         }
 
-        // The engine drops the frames that follow on this session, which may be work for any
-        // coordinator.
+        // The engine drops all further frames of this session. They may carry work for any of the
+        // connection's transactions, so none of those may commit.
         self.session
             .txns
             .mark_txn(broker, TxnMark::AllFailed(Cause::OperationFailed));

@@ -13,7 +13,8 @@ use packhorse_session::session::{Credentials, Introduction, LoginStep, NodeLogin
 
 /// Returns the names of the mechanisms to offer.
 pub(super) fn offer(mechanisms: &[Mechanism], is_clustered: bool) -> Vec<&'static str> {
-    // The offer must not be empty, and this one makes no client send its password.
+    // SASL requires at least one mechanism. If none is available, offer EXTERNAL, because a client
+    // sends no password with it.
     let offer = if mechanisms.is_empty() {
         &[Mechanism::External]
     } else {
@@ -69,8 +70,8 @@ impl Connection {
             }
             Ok(LoginStep::Pending) => self.pipelined = Some(Vec::new()),
             Ok(LoginStep::Accepted(_, final_data)) => {
-                // A SASL outcome cannot carry a reason, so a refusal waits for the peer's `open` or
-                // for the timeout.
+                // Ignore a failed admission here, because a SASL outcome cannot carry the reason.
+                // The admission is repeated at the peer's `open` or at the login timeout.
                 let _ = self.session.admit_client(broker, Introduction::default());
                 self.session.peer.is_authenticated = true;
                 let _ = self
@@ -117,8 +118,8 @@ impl Connection {
                 self.accept_open(broker, &super::open::CAPABILITIES);
                 self.resume_input(broker);
             }
-            // A silent holder keeps its id until its idle timeout, because Qpid JMS answers no
-            // `echo` even when healthy.
+            // The connection that holds the id keeps it until its idle timeout, even if it is dead.
+            // The broker cannot probe it, because even a healthy Qpid JMS answers no `echo`.
             Notice::ClientIdInUse => {
                 let text = format!(
                     "the container id (JMS client id) \"{}\" is in use by another connection; close that or choose another id",
@@ -158,6 +159,7 @@ impl Connection {
         self.receive(broker, &pipelined);
     }
 
+    /// Logs `why` and closes the connection with it. No unsettled message uses a delivery attempt.
     pub(super) fn expel(&mut self, broker: &mut Broker<'_>, why: &Refused) {
         let text = format!(
             "connection from {} closed: {}",

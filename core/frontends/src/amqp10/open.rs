@@ -57,7 +57,8 @@ impl Connection {
                 packhorse_engine::mail::Principal::External(_)
             )
         {
-            // The bridge's rights are needed while it is away, to keep topic messages for it.
+            // The broker keeps topic messages for a disconnected bridge, and needs the bridge's
+            // rights for that. So those rights must not depend on an external login.
             let text =
                 "a bridge must log in with an account of this broker, not through OIDC or LDAP";
             self.refuse_open(broker, &Refused::new("amqp:unauthorized-access", text));

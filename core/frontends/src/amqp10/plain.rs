@@ -48,13 +48,21 @@ const TRANSIENT: [&str; 6] = [
 /// A queue, and the peer's role towards it.
 type Key = (QueueId, LinkRole);
 
+/// The flow state of an open link, for the bridge's status.
+#[derive(Clone, Copy, Default)]
+struct LinkFlow {
+    credit: u64,
+    /// The number of messages that were sent and are not settled.
+    moving: u64,
+}
+
 #[derive(Default)]
 pub(super) struct Plain {
     prefix: String,
     is_rabbitmq: bool,
     links: SortedMap<Key, BridgeLink>,
     by_token: SortedMap<u64, Key>,
-    /// Links to look at, each from some monotonic time on.
+    /// The links that need a visit at the end of a turn, each with the earliest monotonic time.
     due: SortedSet<(u64, Key)>,
     /// The sessions that links share, each with its number of links.
     sessions: Vec<(SessionId, u32)>,
@@ -66,10 +74,12 @@ pub(super) struct Plain {
 impl Plain {
     pub(super) fn new(bridge: &Bridge, product: &str, version: &str) -> Plain {
         let is_rabbitmq = product == "RabbitMQ";
-        let prefix = match is_rabbitmq {
-            true if version.starts_with("3.") => "/amq/queue/",
-            true => "/queues/",
-            false => "",
+        let prefix = if !is_rabbitmq {
+            ""
+        } else if version.starts_with("3.") {
+            "/amq/queue/"
+        } else {
+            "/queues/"
         };
         Plain {
             prefix: bridge.address_prefix.as_deref().unwrap_or(prefix).into(),
@@ -112,8 +122,9 @@ impl Plain {
         }
     }
 
-    /// Returns the outcome of a pushed message, or why the peer does not take it now.
-    fn judge(
+    /// Translates the peer's answer to a message that the bridge has sent. Returns an error if the
+    /// refusal is temporary, so that the message is sent again later.
+    fn translate_answer(
         &self,
         decision: Decision,
         state: Option<&DeliveryState<'_>>,
@@ -267,7 +278,8 @@ impl Plain {
         link.own_session = link
             .own_session
             .filter(|session| engine.session_token(*session).is_some());
-        // Once the peer's sessions are used up, the link has to share one again.
+        // A link that was refused retries on its own session, because some brokers refuse a link by
+        // ending the session. If the peer allows no more sessions, the link shares one again.
         if link.own_session.is_none() && link.was_refused && !self.sessions.is_empty() {
             link.own_session = engine.begin(0).ok();
         }
@@ -296,7 +308,8 @@ impl Connection {
         self.remote.as_mut()?.plain.as_mut()
     }
 
-    /// Returns whether the event needs no further handling.
+    /// Handles an engine event for the bridge. Returns false if the event must also be handled like
+    /// that of a client.
     pub(super) fn on_plain_event(&mut self, broker: &mut Broker<'_>, event: &Event<'_>) -> bool {
         let reason = |error: &Option<codec::Error<'_>>| {
             error.as_ref().map_or("the peer ended it".into(), describe)
@@ -310,8 +323,8 @@ impl Connection {
         };
 
         match event {
-            // The peer must not get at any queue by itself, because this connection has every
-            // permission.
+            // Refuse links that the peer initiates. This connection has every permission, so they
+            // would give the peer access to any queue.
             Event::Attach(attach) if !attach.answer => {
                 let error = codec::Error {
                     condition: "amqp:not-allowed",
@@ -393,7 +406,7 @@ impl Connection {
                 let _ = self.engine.settle_outgoing(session, given.delivery_id);
             }
 
-            let outcome = plain.judge(given.state, state);
+            let outcome = plain.translate_answer(given.state, state);
             let token = given.link_token;
             let now_ms = broker.env().mono_ms;
             let (Some(link), Some((wire, outbound))) =
@@ -529,7 +542,7 @@ impl Connection {
             (None, Some(_)) => LinkState::Refused,
             (None, None) => LinkState::Handshaking,
         };
-        let (credit, moving) = flow.unwrap_or_default();
+        let LinkFlow { credit, moving } = flow.unwrap_or_default();
         let mut traffic = std::mem::take(&mut link.traffic);
         traffic.moving = moving;
         let status = Box::new(PlainStatus {
@@ -554,13 +567,14 @@ impl Connection {
         Some(())
     }
 
-    /// Returns the credit and the unsettled messages of a link that is open.
+    /// Limits a link to `limit` messages in flight. Returns its flow state, or `None` if it is not
+    /// open.
     fn apply_window(
         &mut self,
         broker: &mut Broker<'_>,
         token: u64,
         limit: u32,
-    ) -> Option<(u64, u64)> {
+    ) -> Option<LinkFlow> {
         let Link { wire, kind, .. } = self.links.get(token)?;
         let window = window(&self.engine, wire.id);
         let moving = match kind {
@@ -577,6 +591,9 @@ impl Connection {
             }
             _ => return None,
         };
-        Some((window.credit.into(), moving))
+        Some(LinkFlow {
+            credit: window.credit.into(),
+            moving,
+        })
     }
 }

@@ -44,8 +44,8 @@ impl Inbound {
 }
 
 impl Link {
-    /// Sends the outcome of a delivery. A nonzero `state_key` lets the engine merge equal states
-    /// without comparing.
+    /// Sends the outcome of a delivery. If `state_key` is not 0, equal keys must mean equal states.
+    /// The engine can then merge dispositions without comparing their states.
     #[inline]
     pub(super) fn settle_incoming(
         &mut self,
@@ -79,12 +79,8 @@ impl Connection {
             return self.renew_producer_credit(broker, token);
         }
 
-        if wire.settles_second
-            && frame.settle_first
-            && frame.last
-            && !frame.settled
-            && (frame.first || inbound.partial.is_some())
-        {
+        let completes_delivery = frame.last && (frame.first || inbound.partial.is_some());
+        if wire.settles_second && frame.settle_first && completes_delivery && !frame.settled {
             inbound.settle_first.insert(frame.delivery_id);
         }
 
@@ -146,7 +142,7 @@ impl Connection {
         };
 
         let updated = partial.envelope.update(broker, &self.session.txns, frame);
-        match updated.and_then(|()| {
+        let pushed = updated.and_then(|()| {
             partial.push(
                 broker,
                 &mut self.session,
@@ -154,7 +150,8 @@ impl Connection {
                 frame,
                 &self.limits,
             )
-        }) {
+        });
+        match pushed {
             Ok(None) => {
                 self.coordinators
                     .note_partial_delivery(partial.envelope.txn);
@@ -226,7 +223,8 @@ impl Connection {
         tag: &[u8],
         mut why: Refused,
     ) {
-        // If the refusal detaches a relay, only the tag tells which destination was at fault.
+        // A relay carries messages for many destinations. If the refusal detaches it, the peer
+        // needs the delivery tag to tell which message was at fault.
         if self
             .links
             .inbound(token)
@@ -262,6 +260,7 @@ impl Connection {
             broker.log(Level::Warn, self.id, text);
         }
 
+        // A bridge releases the message instead of rejecting it, so that the peer keeps it.
         if logged_by_queue
             && self.plain().is_some()
             && let Some(link) = self.links.get(token)
@@ -384,6 +383,8 @@ impl Connection {
                 .mark_txn(broker, TxnMark::Failed(handle, Cause::OperationFailed));
         }
 
+        // A producer that still has a backlog is handed back. It stays in the table until that is
+        // published.
         if let Some(producer) =
             self.session
                 .close_link(broker, session::Link::Producer(inbound.producer), reason)

@@ -23,6 +23,7 @@ pub(super) struct Remote {
     pub(super) plain: Option<Plain>,
     /// The first reason for the end of the connection.
     failure: Option<Stall>,
+    /// Whether the end of the connection has been reported to the registry.
     reported: bool,
 }
 
@@ -70,8 +71,8 @@ impl Remote {
 }
 
 impl Connection {
-    /// Sees each event before the handling for clients does. Returns whether it has dealt with the
-    /// event.
+    /// Handles an engine event on a connection to another broker. Returns false if the event must
+    /// also be handled like that of a client.
     #[inline(never)]
     pub(super) fn intercept(&mut self, broker: &mut Broker<'_>, event: &Event<'_>) -> bool {
         let Some(remote) = self.remote.as_deref_mut() else {

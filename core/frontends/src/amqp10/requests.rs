@@ -15,8 +15,9 @@ use packhorse_session::session::Session;
 use packhorse_txn::state::Verb;
 use packhorse_txn::{Code, Reply, TxStatus};
 
-/// Size of a `recover` response without its branches, and maximum size of one branch.
+/// The size of a `recover` response without its branches.
 const PAGE_OVERHEAD_BYTES: u32 = 128;
+/// The maximum size of one branch in a `recover` response.
 const BRANCH_BYTES: u32 = 160;
 
 pub(super) enum BadRequest {

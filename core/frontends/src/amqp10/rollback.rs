@@ -15,8 +15,9 @@ use packhorse_model::SortedMap;
 use packhorse_session::links::{Asker, Broker, DeliveryId};
 use packhorse_session::session::TxnCommand;
 
-/// Size of an answer without its delivery counts, and maximum size of one count.
+/// The size of a rollback's answer without its delivery counts.
 const RESULT_OVERHEAD_BYTES: usize = 128;
+/// The maximum size of one encoded delivery count.
 const COUNT_BYTES: usize = 5;
 
 /// The delivery tags of a consumer that takes part in rollbacks.
@@ -71,7 +72,8 @@ impl Rollbacks {
         self.0.len()
     }
 
-    /// Returns whether the response to this request is that of a rollback's transaction.
+    /// Returns whether the request `tag` on the coordinator link `token` is a rollback that only
+    /// waits for its transaction to end.
     pub(super) fn awaits_discharge(&self, token: u64, tag: u64) -> bool {
         self.0
             .get(&token)
@@ -121,7 +123,8 @@ fn find_consumers(
 }
 
 impl Connection {
-    /// Returns false if the request must wait for a producer's backlog.
+    /// Begins a rollback by halting its consumers. Returns false if the request must first wait for
+    /// a producer's backlog.
     pub(super) fn begin_rollback(
         &mut self,
         broker: &mut Broker<'_>,
@@ -192,7 +195,8 @@ impl Connection {
             return;
         };
 
-        // The transaction holds the older messages, so it goes first.
+        // Roll the transaction back first. Its messages are older than those that the consumers
+        // still hold, and must return to their queues before them.
         if let Some(handle) = txn {
             let asker = Asker {
                 link: self.links.link_ref(token),

@@ -1,5 +1,5 @@
-//! Subscriptions in the AMQP JMS mapping. The link's name up to a `|` names one, within the peer's
-//! container id or, with the capability `global`, for all clients.
+//! Subscriptions in the AMQP JMS mapping. A subscription's name is the link's name up to a `|`. The
+//! name is private to the peer's container id, unless the link has the capability `global`.
 
 use super::errors::Refused;
 use super::filter;

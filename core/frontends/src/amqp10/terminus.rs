@@ -39,7 +39,8 @@ impl Node<'_> {
         self.capabilities.contains("topic") || self.capabilities.contains("temporary-topic")
     }
 
-    /// Returns whether an address without a prefix means a topic, if the capabilities say.
+    /// Returns whether an address without a prefix means a topic, or `None` if the capabilities do
+    /// not tell.
     pub(super) fn bare_is_topic(&self) -> Option<bool> {
         if self.wants_topic() {
             Some(true)
@@ -137,8 +138,8 @@ pub(super) struct Termini {
 }
 
 impl Termini {
-    /// `node` is `None` for the transaction coordinator. `max_frame` is the peer's frame size
-    /// limit.
+    /// Encodes the termini for the reply to a producer. `node` is `None` for the transaction
+    /// coordinator. `max_frame` is the peer's frame size limit.
     pub(super) fn for_producer(
         attach: &Attach<'_>,
         node: Option<&Node<'_>>,

@@ -36,7 +36,8 @@ impl Envelope {
         }
     }
 
-    /// Takes in a frame's settlement and transaction. Any frame may be the first to give them.
+    /// Records whether a frame settles the delivery, and which transaction it names. Any frame of a
+    /// delivery may be the first to state these.
     #[inline]
     pub(super) fn update(
         &mut self,
@@ -76,7 +77,8 @@ impl Envelope {
             0 => self.read_sections(broker, producer, &MessageView::parse(bytes, limits)?),
             _ if producer.producer_state().is_relay => Err(no_destination()),
             format => {
-                // Many clients ignore the format and decode the sections anyway.
+                // The broker does not read other formats, but it still checks the user id. Many
+                // consumers ignore the format, decode the sections, and would trust that id.
                 let durable = broker
                     .check_message(producer, None, || content::opaque_user_id(bytes, limits))?;
                 Ok((

@@ -17,13 +17,14 @@ use std::collections::VecDeque;
 
 pub(super) const CAPABILITY: &str = "packhorse:lanes";
 const ADDRESS: Option<&str> = Some("$lanes");
-/// "PHL" and the version, because the payload is no AMQP message.
+/// The letters "PHL" and a version. The payload is not an AMQP message, so it has its own format.
 const MESSAGE_FORMAT: u32 = 0x5048_4c01;
 const CREDIT: u32 = 1 << 20;
 const DELIVERY_BYTES: usize = 64 << 10;
 /// Space for the `transfer` in a frame.
 const OVERHEAD_BYTES: usize = 128;
-/// Lanes limit their bytes in flight, so only a peer that confirms without reading gets this far.
+/// The limit on unsent bytes, above which the connection closes. Each lane limits its own bytes in
+/// flight, so only a peer that confirms messages without reading them can reach this.
 const MAX_UNSENT_BYTES_PER_SHARD: usize = 128 << 20;
 const SILENCE_MS: u64 = 10_000;
 
@@ -160,8 +161,8 @@ impl Tunnel {
         !self.unsent.is_empty()
     }
 
-    /// Sends as much as the output takes. That stays below twice its limit, at which the socket
-    /// would not be read.
+    /// Sends as many waiting frames as the output takes. The pieces are small enough to keep the
+    /// output below twice its limit, because at that size the broker would stop reading the socket.
     pub(super) fn write(&mut self, engine: &mut Connection, broker: &Broker<'_>) {
         let frame_bytes = engine.peer_max_frame_size() as usize - OVERHEAD_BYTES;
         let max_bytes = DELIVERY_BYTES

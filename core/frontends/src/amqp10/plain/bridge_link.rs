@@ -7,8 +7,8 @@ use packhorse_model::Outcome;
 /// The first and the longest delay of the back-off.
 const MIN_RETRY_MS: u64 = 100;
 const MAX_RETRY_MS: u64 = 5_000;
-/// After so many rejections in a row the fault is probably the peer's, and dead-lettering slows to
-/// one per back-off.
+/// After this many rejections in a row, the fault is probably the peer's and not the messages'. The
+/// link then backs off after each rejection, which slows down the dead-lettering.
 const MAX_REJECTIONS: u32 = 10;
 
 #[derive(Default)]
