@@ -34,13 +34,15 @@ pub(super) struct Channel {
     work: Work,
     confirmations: Option<Confirmations>,
     version: i32,
-    /// The queue that the client asked about last.
+    /// The digest of the queue name that the client asked about last.
     queried: Option<DuplicateId>,
-    /// How the client has acknowledged so far.
+    /// Whether the client's latest ack asked for a response.
     has_blocking_acks: bool,
+    /// Whether the client has ever sent an ack that also covers earlier messages.
     has_cumulative_acks: bool,
 }
 
+/// Translates a request to create a queue, and refuses the attributes that a client cannot set.
 fn declaration(
     queue: &NewQueue<'_>,
     routing: i8,
@@ -61,11 +63,8 @@ fn declaration(
     }
 
     let text = queue.filter.map(|text| text.to_string());
-    if let Some(length) = text
-        .as_ref()
-        .map(String::len)
-        .filter(|length| *length > Filter::MAX_BYTES)
-    {
+    let length = text.as_ref().map_or(0, String::len);
+    if length > Filter::MAX_BYTES {
         let text = format!(
             "a filter must have at most {} bytes, got {length}",
             Filter::MAX_BYTES
@@ -123,24 +122,27 @@ impl Channel {
         }
     }
 
-    /// Returns whether a full queue may keep the channel waiting. A transaction that consumes may
-    /// be what frees the space.
+    /// Returns whether producer credit may be withheld while a queue is full. It may not if the
+    /// channel consumes in a transaction: its commit may be what frees the space, so it could
+    /// deadlock.
     pub(super) fn may_wait_for_credit(&self) -> bool {
         !self.work.holds_acks()
             || !self
                 .consumers
                 .all
                 .values()
-                .any(|consumer| consumer.has_held() || consumer.has_unacknowledged())
+                .any(|consumer| consumer.has_held_acks() || consumer.has_unacknowledged())
     }
 
     /// Returns the correlation id of a packet's response, or `None` if it gets none.
     fn correlation(&self, shared: &Shared, packet: &Packet<'_>) -> Option<i64> {
         if self.version < VERSION && matches!(packet, Packet::Commit { .. }) {
-            // `Message.acknowledge` does not wait, and an old client would take the response for
-            // that of its next call.
-            return (!shared.is_jms || self.work.transacts_sends || self.has_blocking_acks)
-                .then_some(UNCORRELATED);
+            // JMS's `Message.acknowledge` sends a commit without waiting for a response. An old
+            // client has no correlation ids, and would mistake a response for that of its next
+            // call.
+            let client_waits =
+                !shared.is_jms || self.work.transacts_sends || self.has_blocking_acks;
+            return client_waits.then_some(UNCORRELATED);
         }
         packet.correlation()
     }
@@ -239,7 +241,7 @@ impl Channel {
                 };
                 let needs_barrier = subscriber.pump.consumer.state().has_consumed
                     || subscriber.source.subscription.is_some();
-                if subscriber.has_held() {
+                if subscriber.has_held_acks() {
                     self.transactor(broker, shared, names).keep_acks(consumer)?;
                 }
                 self.consumers
@@ -260,9 +262,10 @@ impl Channel {
                     .commit(confirm.is_some());
             }
             Packet::Rollback { has_seen_next } => {
-                // With CLIENT_ACKNOWLEDGE, the client has reported all that was seen.
+                // With CLIENT_ACKNOWLEDGE, the client has already sent an ack for each message that
+                // its application has seen. No further message must then be marked as seen.
                 let is_reported = self.work.transacts_acks
-                    && (self.has_cumulative_acks || self.consumers.has_held());
+                    && (self.has_cumulative_acks || self.consumers.has_held_acks());
                 return self
                     .transactor(broker, shared, names)
                     .roll_back(has_seen_next && !is_reported);
@@ -380,7 +383,7 @@ impl Channel {
             Packet::DeleteQueue { name } => {
                 names.delete(broker, shared, replies, &name.to_string())
             }
-            // An anycast address exists with its queue.
+            // An anycast address exists whenever its queue does, so there is nothing to create.
             Packet::CreateAddress { ref routing, .. } if !routing.contains(&MULTICAST) => {
                 Ok(Reply::DONE)
             }
@@ -409,8 +412,8 @@ impl Channel {
                 new.is_restored = !responds;
                 new.is_durable &= !temporary;
 
-                // A JMS producer would recreate a missing temporary queue, and send where nobody
-                // reads.
+                // A JMS producer queries its queue, and creates it if it is missing. Refuse that
+                // for a temporary queue, because nobody would read the recreated one.
                 if temporary
                     && shared.is_jms
                     && self.queried == Some(DuplicateId::of(new.name.as_bytes()))
@@ -502,8 +505,8 @@ impl Channel {
             Packet::CloseConsumer { consumer } => {
                 self.end_consumer(broker, shared, names, *consumer, error)
             }
-            // Only the topic's shard knows for certain that other consumers keep a different
-            // subscription of this name.
+            // `Locked` means here that other consumers use a different subscription of this name.
+            // Only the topic's shard can detect that, so the code is corrected afterwards.
             Packet::CreateSharedQueue { queue, .. }
                 if !queue.durable && error.kind == ErrorKind::Locked =>
             {
@@ -536,7 +539,7 @@ impl Channel {
             .consumers
             .all
             .get(&consumer)
-            .is_some_and(Subscriber::has_held)
+            .is_some_and(Subscriber::has_held_acks)
         {
             self.work.fail(broker, shared, why);
         }
@@ -578,7 +581,11 @@ impl Channel {
                 self.replies.answer_with(shared, tag, refusal(&error))
             }
             Answer::Halted if let Some(Wait::Halts(count)) = shared.wait => {
-                shared.wait = (count > 1).then(|| Wait::Halts(count - 1))
+                shared.wait = if count > 1 {
+                    Some(Wait::Halts(count - 1))
+                } else {
+                    None
+                }
             }
             Answer::Ended(error) if let Some(id) = self.consumers.id_of(link.generation) => {
                 self.end_consumer(broker, shared, names, id, &error)

@@ -25,7 +25,7 @@ use packhorse_session::session::{
 
 /// The limit for a packet before the login. The longest token fits as UTF-16.
 const MAX_LOGIN_BYTES: usize = 72 << 10;
-/// The limit after the login. A larger body is taken out of its packet.
+/// The size limit for a packet after the login. A large body goes to a spool, and does not count.
 const MAX_PACKET_BYTES: usize = LARGE_FROM_BYTES + MAX_FIELDS_BYTES;
 /// The socket is not read while this much input waits behind a packet.
 const MAX_STALLED_BYTES: usize = 64 << 10;
@@ -53,7 +53,8 @@ pub struct Connection {
     pub(super) channels: SortedMap<u32, Box<Channel>>,
     pub(super) names: Destinations,
     phase: Phase,
-    /// An incomplete packet, or the one that waits and all behind it.
+    /// Input that has not run yet: an incomplete packet, or a waiting packet and all input after
+    /// it.
     unread: BytesMut,
     /// The large packet that is arriving or waiting. It precedes `unread`.
     split: Option<Box<SplitPacket>>,
@@ -102,7 +103,7 @@ impl Connection {
         matches!(self.phase, Phase::Draining | Phase::Closed)
     }
 
-    /// Returns how much of the input is done with.
+    /// Runs packets until one is incomplete or must wait. Returns the number of bytes consumed.
     fn run_frames(&mut self, broker: &mut Broker<'_>, input: &[u8]) -> usize {
         let mut used = 0;
         if self.phase == Phase::Handshake && input.starts_with(HANDSHAKE) {
@@ -173,7 +174,8 @@ impl Connection {
         Ok(has_run)
     }
 
-    /// As [`Connection::run_next`]. Keeps an unfinished `split`.
+    /// Spools more of a large packet, and runs the packet once it is complete. Returns whether it
+    /// has run. If not, `split` is stored for the next call.
     fn continue_split(
         &mut self,
         broker: &mut Broker<'_>,
@@ -328,7 +330,8 @@ impl Connection {
             Packet::CheckFailover { .. } => {
                 shared.write(CONTROL_CHANNEL, &Packet::FailoverChecked { is_ok: true })
             }
-            // The client then creates the session and its consumers again.
+            // The broker keeps no sessions to reattach to. After this refusal, the client creates
+            // its session and consumers again.
             Packet::Reattach { .. } => {
                 shared.has_reconnected = true;
                 let packet = Packet::Reattached {
@@ -353,7 +356,7 @@ impl Connection {
                     return refuse(ErrorKind::Invalid, text);
                 };
 
-                let channel = Channel::new(shared.draw_link(id)?, session, shared.has_reconnected);
+                let channel = Channel::new(shared.next_link(id)?, session, shared.has_reconnected);
                 self.channels.insert(id, Box::new(channel));
                 let packet = Packet::SessionCreated {
                     version: session.version.min(VERSION),
@@ -381,7 +384,8 @@ impl Connection {
     }
 
     fn shut(&mut self, broker: &mut Broker<'_>, mut reason: CloseReason) {
-        // A client that reconnects has survived its earlier deliveries, so they use no attempt.
+        // A client that has reconnected was evidently not crashed by its messages. If it is lost
+        // again, close as `Stolen`, so that they use no delivery attempt.
         if reason == CloseReason::Lost && self.shared.has_reconnected {
             reason = CloseReason::Stolen;
         }
@@ -422,7 +426,8 @@ impl Frontend for Connection {
 
     /// Takes new input, if any, and runs packets until one must wait.
     fn receive(&mut self, broker: &mut Broker<'_>, fresh: &[u8]) {
-        // No event ends this wait, so its packet looks again.
+        // No event announces the end of a large message. Clear the wait, so that the waiting packet
+        // runs and checks again.
         if self.shared.wait == Some(Wait::Streaming) {
             self.shared.wait = None;
         }
@@ -435,6 +440,7 @@ impl Frontend for Connection {
             unread.extend_from_slice(fresh);
             let used = self.run_frames(broker, &unread);
             unread.advance(used);
+            // After a large input, copy the rest into a new buffer, so that the large one is freed.
             self.unread = if used > KEPT_BYTES {
                 unread[..].into()
             } else {
@@ -442,12 +448,13 @@ impl Frontend for Connection {
             };
         }
 
-        if self.shared.session.peer.is_lost
-            && matches!(
-                self.shared.wait,
-                None | Some(Wait::Streaming | Wait::Login | Wait::Until(_))
-            )
-        {
+        // After the socket is lost, the packets that have arrived still run. The connection ends
+        // when none is left, or when the next one waits for the output, the login or a retry.
+        let is_input_finished = matches!(
+            self.shared.wait,
+            None | Some(Wait::Streaming | Wait::Login | Wait::Until(_))
+        );
+        if self.shared.session.peer.is_lost && is_input_finished {
             self.shut(broker, CloseReason::Lost);
         }
     }
@@ -588,8 +595,8 @@ impl Frontend for Connection {
             !channel.is_closed || channel.replies.waiting_bytes() > 0
         });
 
-        let is_stalled = shared.wait.is_some() && self.unread.len() > MAX_STALLED_BYTES
-            || reply_bytes > MAX_REPLY_BYTES;
+        let is_input_full = shared.wait.is_some() && self.unread.len() > MAX_STALLED_BYTES;
+        let is_stalled = is_input_full || reply_bytes > MAX_REPLY_BYTES;
         let pause = if shared.excess_bytes > broker.env().config.max_output_bytes {
             Some(Pause::Peer)
         } else if is_stalled {
@@ -615,7 +622,7 @@ impl Frontend for Connection {
             pause,
             deadline_ms,
             is_finished: self.phase == Phase::Closed
-                || self.phase == Phase::Draining && reply_bytes == 0,
+                || (self.phase == Phase::Draining && reply_bytes == 0),
         };
         self.shared.session.end_turn(broker, turn)
     }

@@ -36,8 +36,8 @@ impl Consumers {
         self.ids.get(&generation).copied()
     }
 
-    pub(super) fn has_held(&self) -> bool {
-        self.all.values().any(Subscriber::has_held)
+    pub(super) fn has_held_acks(&self) -> bool {
+        self.all.values().any(Subscriber::has_held_acks)
     }
 
     /// Opens a consumer's link, and adds the consumer when the packet runs again with that link.
@@ -56,7 +56,7 @@ impl Consumers {
 
         let source = names.require(broker, shared, &new.queue.to_string())?;
         let Some(Link::Consumer(pump)) = shared.opened.take() else {
-            let link = shared.draw_link(channel)?;
+            let link = shared.next_link(channel)?;
             let address = names.address_of(broker, shared, &source);
             let spec = source.consumer_spec(&filter_of(new.filter), new.browses, new.priority)?;
             return shared.begin_open(broker, link, Some(&address), None, spec);
@@ -71,6 +71,7 @@ impl Consumers {
         Ok(())
     }
 
+    /// Closes the consumer `id`, which returns its unsettled messages to their queue.
     pub(super) fn discard(
         &mut self,
         broker: &mut Broker<'_>,
@@ -92,7 +93,7 @@ impl Consumers {
         if reason == CloseReason::Clean {
             subscriber.settle_deferred(broker, shared);
         }
-        let reason = if reason == CloseReason::Clean && subscriber.has_held() {
+        let reason = if reason == CloseReason::Clean && subscriber.has_held_acks() {
             CloseReason::Stolen
         } else {
             reason
@@ -117,7 +118,8 @@ impl Consumers {
         }
     }
 
-    /// Completes when no delivery is on its way from a queue.
+    /// Tells the queues to stop delivering. The packet waits until all have confirmed that, so `Ok`
+    /// means that no delivery is on its way.
     pub(super) fn halt(
         &mut self,
         broker: &mut Broker<'_>,
@@ -141,7 +143,8 @@ impl Consumers {
         }
     }
 
-    /// Completes when all acknowledged messages are written to their end.
+    /// Makes the packet wait while a large message that the client has already acknowledged is only
+    /// partly written.
     pub(super) fn finish_streams(
         &mut self,
         broker: &mut Broker<'_>,
@@ -149,7 +152,7 @@ impl Consumers {
         names: &Destinations,
     ) -> Result<(), Stop> {
         for subscriber in self.all.values_mut() {
-            if subscriber.hurry() {
+            if subscriber.expedite_acked_stream() {
                 subscriber.run(broker, shared, names, None);
                 return shared.retry_after(Wait::Streaming);
             }
@@ -188,8 +191,9 @@ impl Consumers {
 
     /// Makes the consumers resume in the order of their latest failures.
     ///
-    /// A healthy listener then runs before the failing one. A consumer that nobody reads looks like
-    /// a failing listener, so the two alternate, and it uses no more attempts than that listener.
+    /// A healthy listener then runs before the failing one. The broker cannot tell a consumer that
+    /// nobody reads from a failing listener. With this order the two are blamed in turn, so the
+    /// unread consumer's message uses no more delivery attempts than the failing one's.
     fn order_resumption(&mut self) {
         let mut order = Vec::new();
         for (id, subscriber) in self

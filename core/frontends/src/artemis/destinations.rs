@@ -20,7 +20,8 @@ use packhorse_session::session::{Link, clip};
 
 /// The JMS client creates a temporary topic as a queue with this filter.
 const NO_MESSAGES: &str = "_AMQX=-1";
-/// How a client that has reconnected waits for its old connection's temporary destinations to end.
+/// The interval at which a reconnected client's request is retried, while its old connection still
+/// owns the temporary destination.
 const RETRY_MS: u64 = 20;
 const MAX_RETRIES: u32 = 250;
 const UUID_BYTES: usize = 36;
@@ -63,11 +64,12 @@ struct OwnTemporary {
     owner: Link,
 }
 
+/// A non-durable subscription that this connection has created or joined.
 struct Transient {
     source: Source,
-    /// A consumer without credit, which keeps the subscription until the client's own consumer
-    /// opens. The Core API can use a temporary queue for several consumers in turn, so there the
-    /// anchor stays.
+    /// A consumer link without credit, which keeps the subscription alive until the client's own
+    /// consumer opens. For a temporary queue of the Core API it stays open even then, because such
+    /// a queue can serve several consumers one after the other.
     anchor: Option<Link>,
 }
 
@@ -163,15 +165,16 @@ impl Source {
         }
     }
 
-    /// Returns whether a resource adapter has met an operator's subscription. Unlike the JMS
-    /// client, the adapter tries to delete and create one whose filter differs. Both requests then
-    /// succeed without an effect.
+    /// Returns whether this is an operator's subscription and the client is the resource adapter.
+    ///
+    /// Unlike the JMS client, the adapter deletes and recreates such a subscription if its filter
+    /// differs. To protect the subscription, both requests succeed without an effect.
     fn is_kept_from_adapter(&self, shared: &Shared) -> bool {
         self.is_configured && shared.is_resource_adapter
     }
 
-    /// Checks a request for a queue whose name this one has already. `is_queue` tells whether the
-    /// request is for an anycast queue.
+    /// Checks a request to create a queue with the same name as this one. `is_queue` tells whether
+    /// the request is for an anycast queue rather than a subscription.
     fn check_redeclaration(
         &self,
         shared: &Shared,
@@ -180,7 +183,8 @@ impl Source {
     ) -> Result<(), Stop> {
         let name = clip(&new.name);
         let is_subscription = self.subscription.is_some();
-        if is_subscription == is_queue && !self.is_temporary {
+        let is_other_kind = is_subscription == is_queue;
+        if is_other_kind && !self.is_temporary {
             let text =
                 format!("over Core, a queue and a subscription cannot both be named \"{name}\"");
             return refuse(ErrorKind::Locked, text);
@@ -219,7 +223,8 @@ impl Source {
         ))
     }
 
-    /// Returns what to ask for a consumer that has its own `filter`.
+    /// Returns the link specification for a consumer of this queue. `filter` is the consumer's own
+    /// filter, as opposed to the subscription's.
     pub(super) fn consumer_spec(
         &self,
         filter: &Filter,
@@ -281,26 +286,32 @@ impl Source {
 }
 
 impl Destinations {
-    /// The reverse of [`Destinations::temporary`].
+    /// Returns the client's name for the temporary destination that the broker calls `name`. This
+    /// is the reverse of [`Destinations::temporary`].
     pub(super) fn client_name<'a>(
         &'a self,
         broker: &'a Broker<'_>,
         user: &Principal,
         name: &str,
     ) -> Option<&'a str> {
-        // A producer would create an ordinary topic under the client's name for one that has ended.
+        // Another connection's temporary topic is not translated. Once that topic has ended, a
+        // producer that sends to the client's name for it would create an ordinary topic.
         let is_queue = !Temporary::parse(name)?.is_topic;
-        let of_other = || {
-            broker
-                .find_existing(user, name, None)
-                .own_alias
-                .filter(|alias| is_queue && ends_with_uuid(alias))
-        };
-        self.aliases.get(name).map(String::as_str).or_else(of_other)
+        if let Some(alias) = self.aliases.get(name) {
+            return Some(alias.as_str());
+        }
+
+        let alias = broker.find_existing(user, name, None).own_alias?;
+        if is_queue && ends_with_uuid(alias) {
+            Some(alias)
+        } else {
+            None
+        }
     }
 
-    /// Returns the temporary destination that a name stands for. Another connection's must end with
-    /// a UUID and have the same user.
+    /// Returns the broker's name for the temporary destination `alias`, and whether it is a topic.
+    /// Another connection's destination is found only if the alias ends with a UUID and both
+    /// connections have the same user.
     fn temporary(
         &self,
         broker: &Broker<'_>,
@@ -376,13 +387,12 @@ impl Destinations {
         source: &Source,
     ) -> String {
         let temporary = self.temporary(broker, shared, &source.address);
-        [
-            prefix(source.subscription.is_some()),
-            temporary
-                .as_ref()
-                .map_or(&*source.address, |(name, _)| name.as_str()),
-        ]
-        .concat()
+        let name = match &temporary {
+            Some((name, _)) => name.as_str(),
+            None => source.address.as_str(),
+        };
+        let is_topic = source.subscription.is_some();
+        [prefix(is_topic), name].concat()
     }
 
     /// Looks up `QUEUE` or `ADDRESS::QUEUE`.
@@ -604,7 +614,8 @@ impl Destinations {
             return Ok(Reply::After(1));
         }
 
-        // The client restores a subscription, but not its temporary topic.
+        // After a reconnect, the client recreates a subscription but not the temporary topic that
+        // it belongs to. So the broker recreates the topic here.
         if new.is_restored
             && !is_topic
             && parse_uuid(&new.address).is_some()
@@ -613,8 +624,8 @@ impl Destinations {
             self.open_temporary(broker, shared, replies, &new.address, true)?;
         }
 
-        // Artemis keeps a queue that is neither durable nor temporary until it restarts, also
-        // without a connection.
+        // In Artemis, a queue that is neither durable nor temporary outlives its connection, until
+        // the broker restarts. Here only a durable subscription can do that.
         let outlives_connection = !new.is_temporary && !new.is_shared && !new.is_restored;
         new.is_durable |=
             outlives_connection && self.temporary(broker, shared, &new.address).is_none();
@@ -641,7 +652,8 @@ impl Destinations {
         alias: &str,
         is_topic: bool,
     ) -> Result<(), Stop> {
-        // Names with a colon are those of OpenWire clients, which others can predict.
+        // OpenWire's temporary destinations have a colon in their names, and those names are
+        // predictable. A Core client must not be able to take one.
         if alias.contains(':') || QueueName::new(alias).is_err() {
             let text = format!(
                 "a temporary destination needs a valid queue name without a colon, got {:?}",
@@ -658,7 +670,7 @@ impl Destinations {
                     format!("the temporary destination \"{alias}\" belongs to another connection");
                 return refuse(ErrorKind::Locked, text);
             }
-            let link = shared.draw_link(replies.receipt().link.link)?;
+            let link = shared.next_link(replies.receipt().link.link)?;
             broker.adopt_temporary(link, name.clone(), alias.into());
             return shared.begin_open(broker, link, Some(name.as_str()), None, LinkSpec::PRODUCER);
         };
@@ -715,7 +727,7 @@ impl Destinations {
                     format!("a connection may have {limit} non-durable queues (limits.max_links)");
                 return refuse(ErrorKind::Limit, text);
             }
-            let link = shared.draw_link(replies.receipt().link.link)?;
+            let link = shared.next_link(replies.receipt().link.link)?;
             let address = self.address_of(broker, shared, &source);
             return shared.begin_open(
                 broker,
@@ -763,7 +775,7 @@ impl Destinations {
         }
     }
 
-    /// A non-durable subscription ends with its last consumer.
+    /// Counts a consumer as closed, and forgets a non-durable subscription that has ended with it.
     pub(super) fn on_consumer_closed(&mut self, source: &Source) {
         let count = self
             .consumers
@@ -780,8 +792,8 @@ impl Destinations {
         }
     }
 
-    /// Deletes what a Core queue stands for. The JMS client deletes only subscriptions and
-    /// temporary destinations, so it must have mistaken any other queue for one.
+    /// Deletes what a Core queue stands for. A JMS client may not delete an ordinary queue: JMS can
+    /// only delete subscriptions and temporary destinations, so such a request is a mistake.
     pub(super) fn delete(
         &mut self,
         broker: &mut Broker<'_>,

@@ -78,7 +78,8 @@ impl Inspect for Connection {
         parts
     }
 
-    /// The protocol can end a single consumer, but no session or producer.
+    /// Closes the consumer with this `number`. For a session or a producer it closes the
+    /// connection, because the protocol cannot end those alone.
     fn dismiss(&mut self, broker: &mut Broker<'_>, _: ClientKind, number: u32, reason: &str) {
         let found = self
             .channels

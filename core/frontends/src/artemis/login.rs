@@ -16,18 +16,20 @@ use packhorse_session::session::{Credentials, Intervals, LoginStep, clip};
 const CLIENT_ID: &str = "jms-client-id";
 const DEFAULT_TTL_MS: u64 = 60_000;
 const MAX_TTL_MS: u64 = 86_400_000;
-/// The client expects data within each of its check periods, also while its pings are not read.
+/// The longest interval between the broker's own pings. The client expects data in each of its
+/// check periods, even while the broker has paused reading and cannot answer the client's pings.
 const MAX_PING_INTERVAL_MS: u64 = 10_000;
 const MIN_PING_INTERVAL_MS: u64 = 100;
 
+/// The state of the connection's claim to its JMS client id.
 #[derive(Clone, Copy, Default, PartialEq, Eq)]
 enum Claim {
     #[default]
     None,
     /// The running packet has asked for the id.
     Asked,
-    /// A client that has reconnected does not ask again, and works whether or not its id is still
-    /// free.
+    /// The broker claims the id again for a client that has reconnected. The client continues even
+    /// if that fails.
     Restoring,
     Decided,
 }
@@ -42,7 +44,7 @@ pub(super) struct Login {
     is_encrypted: bool,
     /// The highest version that the client speaks.
     client_version: i32,
-    /// What the client was last told.
+    /// The topology that was last sent to the client.
     topology: Option<Topology>,
 }
 
@@ -72,8 +74,8 @@ impl Login {
             ));
         }
 
-        // Newer clients do not try to reattach. They restore a session with the version that it had
-        // negotiated.
+        // Newer clients send no `Reattach` after a reconnect. They are recognized by their
+        // session's version, which is the one negotiated earlier and so lower than their own.
         shared.has_reconnected |= new.version < self.client_version;
         let user = new.user.as_deref();
         let password = new.password.as_deref();
@@ -110,7 +112,7 @@ impl Login {
             Ok(_) => return shared.retry_after(Wait::Login),
             Err(error) if error.kind == ErrorKind::Limit => return Err(error.into()),
             Err(error) => {
-                // The reason would tell the client whether the user exists.
+                // Only the log gets the reason, which would reveal whether the user exists.
                 let peer = &shared.session.peer;
                 let text = format!("login from {} refused: {}", peer.address, error.text);
                 broker.log(Level::Warn, peer.origin.connection, text);
@@ -153,7 +155,8 @@ impl Login {
         shared.write(PING_CHANNEL, &Packet::Ping { ttl_ms });
     }
 
-    /// Names this node without an address, so that the client keeps the one that it has dialed.
+    /// Answers a subscription to the topology. The answer names this node without an address, so
+    /// that the client keeps the address that it has dialed.
     pub(super) fn on_subscribe(&mut self, broker: &Broker<'_>, shared: &mut Shared, version: i32) {
         self.client_version = version;
         let node = format!("{:032x}", u128::from_be_bytes(broker.env().id.0));
@@ -195,7 +198,8 @@ impl Login {
         }
     }
 
-    /// Metadata other than the client id only labels a session for Artemis's own console.
+    /// Handles session metadata, which may set the JMS client id. Other metadata only labels a
+    /// session in Artemis's console, and is ignored unless it must be unique.
     pub(super) fn on_metadata(
         &mut self,
         broker: &mut Broker<'_>,

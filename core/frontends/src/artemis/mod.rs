@@ -1,8 +1,9 @@
 //! The Artemis Core front end (`docs/decisions/0052-artemis-core.md`).
 //!
-//! A connection's packets run in order. One that needs a link, a transaction or a login stays in
-//! the input, and runs again when that is there. Durability and full queues only delay a response
-//! or a grant of credit.
+//! A connection's packets run in order. If a packet needs a link, a transaction or a login, it
+//! requests that and stays in the input. When the broker has answered, the packet runs again from
+//! the start. The wait for durability or for a full queue only delays a response or a grant of
+//! credit, and does not hold back the input.
 
 mod channel;
 mod connection;
@@ -20,7 +21,7 @@ pub use connection::Connection;
 
 use packhorse_engine::error::{Error, ErrorKind};
 
-/// The client's exception types, as far as no [`ErrorKind`] implies them.
+/// Codes of the client's exception types that have no matching [`ErrorKind`].
 const QUEUE_EXISTS: i32 = 101;
 const INVALID_FILTER: i32 = 103;
 const INCOMPATIBLE_VERSION: i32 = 108;
@@ -29,12 +30,13 @@ const SUBSCRIPTION_DIFFERS: i32 = 118;
 
 /// Why a packet has not completed.
 enum Stop {
-    /// It runs again after the connection's wait.
+    /// The packet stays in the input, and runs again when the connection's wait has ended.
     Again,
     /// The packet has failed, and the client gets an exception of this type.
     Failed(i32, Error),
 }
 
+/// Returns the code of the client's `ActiveMQExceptionType` for an error.
 fn exception_type(error: &Error) -> i32 {
     match error.kind {
         ErrorKind::NotFound | ErrorKind::Deleted => 100,

@@ -10,11 +10,11 @@ use std::collections::VecDeque;
 /// Estimated memory of a waiting response without its packet.
 const ENTRY_BYTES: usize = 64;
 
-/// What a packet that has run is owed.
+/// The response that a packet still needs after it has run.
 pub(super) enum Reply {
-    /// An empty response after so many answers to [`Replies::receipt`].
+    /// An empty response, once the broker has sent this number of answers to [`Replies::receipt`].
     After(u32),
-    /// Nothing more.
+    /// No response, because it has been sent or queued already, or none is expected.
     Given,
 }
 
@@ -26,7 +26,7 @@ struct Entry {
     /// `None` if the client wants no response.
     correlation: Option<i64>,
     unanswered: u32,
-    /// Takes the place of an empty response.
+    /// The encoded packet to send in place of an empty response, if any.
     encoded: Vec<u8>,
 }
 
@@ -39,7 +39,8 @@ pub(super) struct Replies {
 }
 
 impl Replies {
-    /// The tags differ from those of an earlier channel with the same id.
+    /// Creates the response queue of a channel. Tags start from the link's generation, so that a
+    /// late answer for an earlier channel with the same id matches no entry.
     pub(super) fn new(link: LinkRef) -> Replies {
         Replies {
             link,
@@ -57,7 +58,8 @@ impl Replies {
         }
     }
 
-    /// Returns a reply that waits until all that this shard has asked of any queue is durable.
+    /// Requests a barrier, and returns a reply that waits for it. The client then gets its response
+    /// once this shard's earlier work is durable.
     pub(super) fn when_durable(&self, broker: &mut Broker<'_>) -> Reply {
         Reply::After(broker.barrier(self.receipt()))
     }

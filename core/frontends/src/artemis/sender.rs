@@ -26,8 +26,8 @@ fn max_encoded_bytes(broker: &Broker<'_>) -> u64 {
         .min(MAX_WHOLE_BYTES)
 }
 
-/// Adds to a body, which is only counted once it exceeds the limit. `link` is any address of the
-/// connection.
+/// Appends bytes to a spooled body. A body that exceeds the size limit is refused, and its further
+/// bytes are only counted. `link` may be any link of the connection.
 pub(super) fn append_body(broker: &mut Broker<'_>, link: LinkRef, body: &mut Spool, bytes: &[u8]) {
     let limit = max_encoded_bytes(broker);
     let length = body.length() + bytes.len() as u64;
@@ -53,8 +53,9 @@ enum SentBody<'a> {
 }
 
 impl SentBody<'_> {
-    /// As [`Incoming::encode`]. For a large body, `out` gets only the fields, and there is an
-    /// importer.
+    /// Encodes the message's stored form into `out`. Returns its metadata, the offset of its
+    /// content in `out`, and for a large body an importer. In that case `out` holds only the
+    /// fields, and the importer converts the body later.
     #[inline]
     fn encode(
         &self,
@@ -98,8 +99,8 @@ impl Sender {
             .map_or(0, |large| large.header.len() + large.body.buffered_bytes())
     }
 
-    /// Opens the channel's producer, unless it is open. It takes the id by which the client's
-    /// `noLocal` subscriptions know their connection.
+    /// Opens the channel's producer, unless it is open. The connection id in the message's `header`
+    /// becomes the producer's client id, because `noLocal` subscriptions filter by that id.
     pub(super) fn open_relay(
         &mut self,
         broker: &mut Broker<'_>,
@@ -116,7 +117,7 @@ impl Sender {
                 .find(property::CONNECTION_ID)
                 .and_then(Value::as_text)
                 .map(|id| format!("{id:.1024}"));
-            let link = shared.draw_link(channel)?;
+            let link = shared.next_link(channel)?;
             return shared.begin_open(broker, link, None, id, LinkSpec::PRODUCER);
         };
 
@@ -306,8 +307,8 @@ struct CreditRequest {
     address: Vec<u8>,
 }
 
-/// The grants of credit that wait for full queues. A client waits for credit without a timeout,
-/// unlike for a response.
+/// Requests for producer credit that wait for space in a queue. Producers are slowed down in this
+/// way because a client waits for credit indefinitely, whereas a late response times out.
 #[derive(Default)]
 pub(super) struct Grants {
     /// The requests, by the tag of their answers.
@@ -316,7 +317,7 @@ pub(super) struct Grants {
 }
 
 impl Grants {
-    /// Keeps these tags apart from those of responses.
+    /// The tags of credit requests start here, above those of responses.
     pub(super) const FIRST_TAG: u64 = 1 << 63;
 
     /// Grants credit at once, or asks the address's queue first if that has limits.
@@ -360,7 +361,8 @@ impl Grants {
         });
     }
 
-    /// The client's next send to the address throws, and the one after that asks for credit again.
+    /// Refuses a request for credit. The client's next send to the address then throws, and the
+    /// send after that asks for credit again.
     pub(super) fn on_rejected(&mut self, shared: &mut Shared, tag: u64) {
         self.answer(shared, tag, |bytes, address| {
             Packet::ProducerCreditRefused { bytes, address }

@@ -20,7 +20,7 @@ pub(super) enum Wait {
     /// A message has not reached its queue.
     Backlog,
     Transaction,
-    /// So many queues have yet to confirm that they deliver no more.
+    /// This number of queues has yet to confirm that deliveries have stopped.
     Halts(usize),
     /// The end of a large message that the client has acknowledged already.
     Streaming,
@@ -32,8 +32,9 @@ pub(crate) struct Shared {
     pub(crate) session: Session,
     pub(crate) output: Output,
     pub(super) wait: Option<Wait>,
-    /// The results of the wait, for the next run of the packet.
+    /// The link that the waiting packet has requested. The packet takes it when it runs again.
     pub(super) opened: Option<Link>,
+    /// The error with which the waiting packet's request has failed.
     pub(super) failure: Option<Stop>,
     /// The client continues after a lost connection.
     pub(super) has_reconnected: bool,
@@ -98,13 +99,14 @@ impl Shared {
         self.excess_bytes += packet.encode(channel.into(), self.output.next_frame());
     }
 
+    /// Stops the running packet, which runs again from the start when `wait` has ended.
     pub(super) fn retry_after<T>(&mut self, wait: Wait) -> Result<T, Stop> {
         self.wait = Some(wait);
         Err(Stop::Again)
     }
 
     /// Returns a new address for the broker's answers to a channel.
-    pub(super) fn draw_link(&mut self, channel: u32) -> Result<LinkRef, Stop> {
+    pub(super) fn next_link(&mut self, channel: u32) -> Result<LinkRef, Stop> {
         let Some(generation) = self.last_link.checked_add(1) else {
             return refuse(
                 ErrorKind::Limit,
@@ -144,7 +146,8 @@ impl Shared {
 
     pub(super) fn end_link(&mut self, broker: &mut Broker<'_>, link: Link, reason: CloseReason) {
         self.open_links -= 1;
-        // The link layer takes over the backlog of a lost producer.
+        // A producer always closes as `Lost`, because the link layer then publishes the messages
+        // that still wait in its backlog.
         let reason = if let Link::Producer(_) = link {
             CloseReason::Lost
         } else {

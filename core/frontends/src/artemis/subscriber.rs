@@ -46,10 +46,13 @@ struct Flow {
     needs_no_acks: bool,
     /// The credit in bytes. A packet may begin while this is positive.
     credit: i64,
-    /// The client has withdrawn its credit, and may not receive again for long.
+    /// The client has withdrawn its credit. It may not ask again for a long time, so unsent
+    /// deliveries go back to the queue.
     is_withdrawn: bool,
-    mean_bytes: Option<i64>,
-    /// The number of the request to say when the queue has nothing more.
+    /// The estimated size of a message. It rises at once with a larger message, and decays slowly.
+    estimated_bytes: Option<i64>,
+    /// The sequence number of a pending `ForceDelivery`, with which the client asks to be told if
+    /// the queue is empty.
     forced: Option<i64>,
     sent: VecDeque<Sent>,
     /// The large message that is partly written.
@@ -64,8 +67,8 @@ impl Flow {
     /// Estimates how many messages the credit covers.
     fn allowed(&self) -> u32 {
         let messages = self
-            .mean_bytes
-            .map_or(1, |mean| (self.credit - 1) / mean + 1);
+            .estimated_bytes
+            .map_or(1, |estimate| (self.credit - 1) / estimate + 1);
         if self.is_stopped || self.credit <= 0 {
             0
         } else {
@@ -104,12 +107,14 @@ pub(super) struct Subscriber {
     pub(super) pump: Pump,
     pub(super) source: Source,
     pub(super) awaits_turn: bool,
-    /// The number of the latest delivery that was taken for a listener's failure, or 0.
+    /// The number of the latest delivery that was blamed for a listener's failure, or 0.
     pub(super) last_failed: i64,
     flow: Flow,
-    /// Acknowledged, but neither settled nor part of a transaction yet.
+    /// Deliveries that the client has acknowledged, and that are neither settled nor part of a
+    /// transaction yet.
     held: Vec<DeliveryId>,
-    /// A large message that is to be settled when it is written, because that deletes its file.
+    /// An acknowledged large message that is still being written. Settling it would delete its
+    /// file, so that waits for the last chunk.
     deferred: Option<DeliveryId>,
 }
 
@@ -153,7 +158,7 @@ impl Subscriber {
         self.flow.is_broken
     }
 
-    pub(super) fn has_held(&self) -> bool {
+    pub(super) fn has_held_acks(&self) -> bool {
         !self.held.is_empty()
     }
 
@@ -161,7 +166,8 @@ impl Subscriber {
         !self.flow.sent.is_empty()
     }
 
-    /// A browser works in a stopped session too.
+    /// Stops or starts deliveries. A browser never stops, because it must work in a stopped
+    /// session.
     pub(super) fn set_stopped(&mut self, is_stopped: bool) {
         self.flow.is_stopped = is_stopped && !self.browses();
     }
@@ -194,11 +200,12 @@ impl Subscriber {
         true
     }
 
+    /// Adds credit in bytes. A negative number means unlimited credit, and 0 withdraws the credit.
     pub(super) fn add_credit(&mut self, broker: &mut Broker<'_>, shared: &mut Shared, bytes: i32) {
         // A drain that has used up the earlier credit does not show that the queue is empty.
         self.pump.consumer.on_credit(&mut shared.session.txns, None);
         // A client without a window asks for each message with one byte.
-        if bytes == 1 && self.flow.mean_bytes.is_none() && !self.browses() {
+        if bytes == 1 && self.flow.estimated_bytes.is_none() && !self.browses() {
             self.pump.consumer.mark_exactly(broker);
         }
 
@@ -219,7 +226,7 @@ impl Subscriber {
         self.pump.consumer.on_credit(&mut shared.session.txns, None);
     }
 
-    /// Handles an answer, or sends what waits.
+    /// Runs the pump with an `answer` from the queue. Without one, sends the waiting deliveries.
     pub(super) fn run(
         &mut self,
         broker: &mut Broker<'_>,
@@ -294,7 +301,8 @@ impl Subscriber {
             .ok()
     }
 
-    /// Returns false if there is no such delivery.
+    /// Moves the delivery `number` to `held`, and with `is_cumulative` all earlier ones too.
+    /// Returns false if the ack is stale, because there is no such delivery.
     pub(super) fn acknowledge(&mut self, number: i64, is_cumulative: bool) -> bool {
         let Some(last) = self.position(number) else {
             return self.flow.needs_no_acks;
@@ -305,7 +313,8 @@ impl Subscriber {
         true
     }
 
-    /// The client has discarded a message. Returns false if that must be written to its end first.
+    /// Handles a message that the client has discarded as expired. Returns false if the message is
+    /// only partly written, in which case the caller must try again.
     pub(super) fn expire(&mut self, broker: &mut Broker<'_>, number: i64) -> bool {
         let Some(index) = self.position(number) else {
             return true;
@@ -322,7 +331,7 @@ impl Subscriber {
     }
 
     /// Returns whether an acknowledged message is partly written, and lets it go on without credit.
-    pub(super) fn hurry(&mut self) -> bool {
+    pub(super) fn expedite_acked_stream(&mut self) -> bool {
         self.flow.must_finish = self
             .flow
             .streaming
@@ -369,8 +378,8 @@ impl Subscriber {
         self.flow.sent.front().map(|sent| sent.number)
     }
 
-    /// Returns the oldest unacknowledged delivery flagged as redelivered, unless it has the flag
-    /// already. This uses no attempt.
+    /// Gives the oldest unacknowledged delivery back to its queue, flagged as redelivered, unless
+    /// it is a redelivery already. This uses no delivery attempt.
     pub(super) fn flag_next(&mut self, broker: &mut Broker<'_>, shared: &mut Shared) {
         if let Some(Sent { delivery, .. }) = self.flow.sent.pop_front_if(|sent| sent.is_first) {
             let outcome = Some(Outcome::ReturnLost { attempted: false });
@@ -475,10 +484,13 @@ impl Writer<'_> {
         let size = packet.encode(flow.channel.into(), self.output.next_frame()) as i64;
         flow.credit -= size;
         flow.resumption = Resumption::Done;
-        let decayed = flow.mean_bytes.map_or(0, |mean| mean - mean / 8);
-        flow.mean_bytes = Some(decayed.max(size + unsent));
+        let decayed = flow
+            .estimated_bytes
+            .map_or(0, |estimate| estimate - estimate / 8);
+        flow.estimated_bytes = Some(decayed.max(size + unsent));
 
-        // The message ends the client's wait, unless it expires first.
+        // A message answers a forced delivery. A message that can expire does not, because the
+        // client may discard it and go on waiting.
         if flow.forced.is_some() && head.expires_ms().is_none() {
             flow.forced = None;
         }
@@ -499,8 +511,8 @@ impl Sink for Writer<'_> {
         Target::Core
     }
 
-    /// A request to drain can overtake the credit that the client has granted before it, so it
-    /// waits for credit.
+    /// Returns the credit for the queue. A drain is requested only once there is credit, because
+    /// the client's `ForceDelivery` can arrive before the credit that it has granted earlier.
     fn window(&self) -> Window {
         let credit = self.flow.allowed();
         let is_awaited = self.flow.forced.is_some() || self.flow.resumption == Resumption::Leading;

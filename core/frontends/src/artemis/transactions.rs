@@ -18,8 +18,9 @@ use packhorse_txn::{Cause, Code};
 
 /// The most xids in the response to a recovery.
 const RECOVER_MAX: u32 = 1 << 16;
-/// The tags of the requests that have no response of their own.
+/// The tag of the request that begins a local transaction. The client gets no response to it.
 const DECLARE: u64 = 0;
+/// The tag of requests whose results are ignored.
 const UNANSWERED: u64 = 1;
 
 #[derive(Default)]
@@ -34,6 +35,7 @@ enum State {
     Interrupted,
 }
 
+/// The transaction state of a channel.
 #[derive(Default)]
 pub(super) struct Work {
     state: State,
@@ -41,10 +43,11 @@ pub(super) struct Work {
     pub(super) transacts_acks: bool,
     /// Why the local transaction cannot commit.
     failure: Option<Error>,
-    /// The tag of a rollback, and the failure that has turned a commit into it.
+    /// A commit that runs as a rollback because part of its work has failed: its tag, and the error
+    /// to report to the client.
     failed_commit: Option<(u64, Error)>,
-    /// The tag of an XA rollback. The branch's messages are older than the consumers', and so
-    /// return first.
+    /// The tag of the XA rollback in progress. The consumers give their messages back only when it
+    /// has completed, because the branch's messages are older and must return first.
     rollback: Option<u64>,
     /// The tag of the latest recovery.
     recovery: Option<u64>,
@@ -53,7 +56,8 @@ pub(super) struct Work {
 }
 
 impl Work {
-    /// Outside a branch, an XA session is not transacted.
+    /// Creates the state of a new session. An XA session is transacted only while it is in a
+    /// branch.
     pub(super) fn new(new: &NewSession) -> Work {
         Work {
             transacts_sends: !new.xa && !new.auto_commit_sends,
@@ -71,7 +75,7 @@ impl Work {
         self.transacts_acks || matches!(self.state, State::Branch(..) | State::Interrupted)
     }
 
-    /// Keeps the transaction from committing without a part of its work.
+    /// Records that a send or an ack has failed, so that the transaction cannot commit without it.
     pub(super) fn fail(&mut self, broker: &mut Broker<'_>, shared: &Shared, error: &Error) {
         match self.state {
             State::Branch(_, handle) => shared
@@ -141,6 +145,7 @@ impl Transactor<'_, '_> {
         self.shared.retry_after(Wait::Transaction)
     }
 
+    /// Returns the transaction that a send belongs to, if any.
     pub(super) fn for_send(&mut self) -> Result<Option<TxnHandle>, Stop> {
         match self.work.state {
             State::Branch(_, handle) => Ok(Some(handle)),
@@ -172,7 +177,8 @@ impl Transactor<'_, '_> {
         }
     }
 
-    /// Keeps the acknowledgements of a consumer that closes, which its session can still commit.
+    /// Moves the acks of a closing consumer into the transaction, because its session can still
+    /// commit them.
     pub(super) fn keep_acks(&mut self, consumer: i64) -> Result<(), Stop> {
         if self.work.transacts_acks {
             self.local()?;
@@ -188,7 +194,9 @@ impl Transactor<'_, '_> {
 
         self.consumers
             .finish_streams(self.broker, self.shared, self.names)?;
-        if self.work.transacts_sends && (self.consumers.has_held() || self.work.failure.is_some()) {
+        if self.work.transacts_sends
+            && (self.consumers.has_held_acks() || self.work.failure.is_some())
+        {
             self.local()?;
         }
         self.pass_acks(None);
@@ -279,7 +287,7 @@ impl Transactor<'_, '_> {
             None => current.clone().ok_or(Code::Protocol),
         };
 
-        let ends = matches!(verb, Verb::End | Verb::Fail | Verb::Suspend);
+        let ends_association = matches!(verb, Verb::End | Verb::Fail | Verb::Suspend);
         let is_interrupted = matches!(self.work.state, State::Interrupted);
         if verb == Verb::Rollback {
             self.consumers
@@ -287,13 +295,13 @@ impl Transactor<'_, '_> {
         }
 
         let code = match named {
-            _ if ends && is_interrupted => {
+            _ if ends_association && is_interrupted => {
                 self.leave_branch()?;
                 Code::RolledBackCommunication
             }
             Err(code) => code,
             Ok(xid) if !matches!(verb, Verb::Start | Verb::Join | Verb::Resume) => {
-                if ends && current.as_ref() == Some(&xid) {
+                if ends_association && current.as_ref() == Some(&xid) {
                     self.leave_branch()?;
                 } else if verb == Verb::Rollback {
                     self.work.rollback = Some(self.replies.receipt().tag);
@@ -302,8 +310,9 @@ impl Transactor<'_, '_> {
             }
             Ok(_) if self.work.transacts_sends || self.work.transacts_acks => Code::Outside,
             Ok(_) if matches!(self.work.state, State::Starting(_)) => Code::Protocol,
-            // A client repeats a start that a reconnect has interrupted, but reports it as failed,
-            // and never ends it.
+            // A start within a branch is an error, except after a reconnect. The client then
+            // repeats an interrupted start, but reports it as failed and never ends that branch.
+            // The next arm fails such a leftover branch.
             Ok(xid) if current.is_some() && !self.shared.has_reconnected => {
                 if current == Some(xid) && verb == Verb::Start {
                     Code::Duplicate
@@ -346,7 +355,8 @@ impl Transactor<'_, '_> {
         Ok(())
     }
 
-    /// The client empties its buffers for the rollback of any branch, whatever the result.
+    /// Returns all deliveries to their queues after an XA rollback. The client empties its
+    /// consumers' buffers when it rolls back any branch, even if the rollback fails.
     fn end_rollback(&mut self) {
         if let State::Branch(..) = self.work.state {
             self.pass_acks(None);
@@ -405,8 +415,8 @@ impl Transactor<'_, '_> {
                     xids: xids.collect(),
                 });
             }
-            // Only an exception can answer a recovery, and the client turns one into a code that
-            // asks for a retry.
+            // The response to a recovery has no field for an error, so a failure is sent as an
+            // exception. The client turns that into an XA code that asks for a retry.
             TxnResponse::Xa(reply) if self.work.recovery == Some(tag) => {
                 let text = format!("the recovery failed: {}", reply.code());
                 let error = Error::new(ErrorKind::NotJoined, text);
