@@ -5,6 +5,7 @@ use super::deliveries::{self, Deliveries, State};
 use super::output::Output;
 use super::redelivery::{Duplicate, RENUMBER};
 use super::subscriber::Subscriber;
+use super::transactions::WorkKind;
 use super::{Connection, Key, deferred};
 use packhorse_engine::error::{Error, ErrorKind};
 use packhorse_engine::mail::{DecidedBy, TxnHandle};
@@ -14,7 +15,8 @@ use packhorse_session::links::{Broker, Settlement, TxnMark, TxnWork};
 use packhorse_txn::Cause;
 use std::ops::RangeInclusive;
 
-/// Returns the sequence numbers that an ack covers, or `None` if it is stale.
+/// Returns the sequence numbers that an ack covers, or `None` if the ack is stale. With
+/// `needs_first`, an ack is also stale if its first message is not among the deliveries.
 fn covered(
     deliveries: &Deliveries,
     ack: &MessageAck<'_>,
@@ -26,22 +28,25 @@ fn covered(
     }
 
     match ack.first_message_id.map(|id| deliveries.find(&id)) {
-        // If the client has reordered its messages, it may not have seen those between the two.
+        // The first message was dispatched after the last, so the client has reordered them. It may
+        // not have seen the messages in between, and the transaction must not commit.
         Some(Some(first)) if first > last && ack.transaction_id.is_some() => None,
         Some(Some(first)) => Some(first.min(last)..=last),
         Some(None) if needs_first => None,
-        // These remove messages from their queue, so they must not reach back to ones that the
-        // client still holds.
+        // Expired and poison acks remove messages that were not processed. They cover only
+        // `message_count` deliveries, because the client may still hold earlier ones.
         _ if matches!(ack.kind, AckKind::Expired | AckKind::Poison) => {
             Some(deliveries.first_of_run(last, ack.message_count.max(1) as usize)..=last)
         }
-        // After a suspended branch, the client repeats deliveries that have been committed.
+        // Without a known first message, the ack covers everything up to the last. After a
+        // suspended branch, for example, the client names a first message that is committed
+        // already.
         _ => Some(i64::MIN..=last),
     }
 }
 
-/// Returns whether the client has hidden a redelivery from its application, which had the message
-/// before a failover.
+/// Returns whether the ack reports a suppressed duplicate. That is a redelivery which the client
+/// has not passed on, because its application had received the message before a failover.
 fn suppresses_duplicate(ack: &MessageAck<'_>) -> bool {
     let cause = ack.poison_cause.and_then(|cause| cause.message);
     match ack.kind {
@@ -51,16 +56,16 @@ fn suppresses_duplicate(ack: &MessageAck<'_>) -> bool {
                 .iter()
                 .any(|start| text.as_bytes().starts_with(start.as_bytes()))
         }),
-        // The open transaction has received it already. The client's other acks of this kind name a
-        // first message.
+        // The client sends such an ack for a duplicate that its open transaction has received
+        // already. All its other `Delivered` acks name a first message.
         AckKind::Delivered => ack.first_message_id.is_none(),
         _ => false,
     }
 }
 
 impl Subscriber {
-    /// Decides whether the next messages are deferred, from what the consumer has `acknowledged` in
-    /// a transaction.
+    /// Decides whether the consumer holds enough messages that further ones can be batched.
+    /// `acknowledged` is the range of its latest ack, if that was in a transaction.
     fn note_backlog(&mut self, output: &mut Output, acknowledged: Option<&RangeInclusive<i64>>) {
         let unsent = output.deferred.first_sequence().unwrap_or(i64::MAX);
         self.has_backlog = acknowledged.is_some_and(|range| {
@@ -128,7 +133,7 @@ impl Connection {
         let mut is_first_standard = false;
 
         let acks_individually = self.consumers.acks_individually;
-        if let Some(subscriber) = self.consumers.touch(key) {
+        if let Some(subscriber) = self.consumers.wake(key) {
             if let Some(TransactionId::Local(_)) = ack.transaction_id {
                 subscriber.is_transacted = true;
             }
@@ -149,9 +154,10 @@ impl Connection {
             }
 
             if subscriber.has_suppressed && txn.is_some() {
-                // A commit is durable, so a message that a transacted session hides was never
-                // committed. It is delivered again, unless the ack names it as an end of its range,
-                // which shows that the application has it.
+                // A committed message is never redelivered. So a duplicate that a transacted
+                // session suppresses was not committed, and must be delivered again under a new
+                // number. The first and last message of this ack are exceptions: by naming them,
+                // the client shows that its application has them.
                 let ends: Vec<_> = range
                     .iter()
                     .flat_map(|range| [*range.start(), *range.end()])
@@ -187,7 +193,7 @@ impl Connection {
         }
 
         if suppresses_duplicate(ack)
-            && let Some(subscriber) = self.consumers.touch(key)
+            && let Some(subscriber) = self.consumers.wake(key)
         {
             subscriber.resume_pull();
         }
@@ -207,7 +213,7 @@ impl Connection {
         ack: &MessageAck<'_>,
         id: &TransactionId<'_>,
     ) -> Result<(), Error> {
-        match (self.transactions.work_in(id, true), range) {
+        match (self.transactions.work_in(id, WorkKind::Ack), range) {
             (Ok(Some(handle)), Some(range)) => self.enlist(broker, key, range, handle),
             // Advisories are no deliveries, so their acks cover nothing.
             (Ok(Some(_)), None) if self.listeners.contains(key) => {}
@@ -238,11 +244,12 @@ impl Connection {
         range: RangeInclusive<i64>,
         ack: &MessageAck<'_>,
     ) {
-        // A duplicate that an ordered session reports after a restart is known to be acknowledged.
+        // A restart can lose acks. A session that acknowledges in order suppresses only messages
+        // that it has finished with, so its report of a duplicate can replace the lost ack.
         let trusts_report = ack.kind == AckKind::Poison
             && !self.consumers.acks_individually
             && broker.is_ordered_session(self.output.session_digest(key));
-        let Some(subscriber) = self.consumers.touch(key) else {
+        let Some(subscriber) = self.consumers.wake(key) else {
             return;
         };
 
@@ -325,13 +332,15 @@ impl Connection {
             self.session.txns.mark_txn(broker, TxnMark::Watched(handle));
         }
         let all = ranges.entry(key).or_insert(range.clone());
-        *all = *all.start().min(range.start())..=*all.end().max(range.end());
+        let first = *all.start().min(range.start());
+        let last = *all.end().max(range.end());
+        *all = first..=last;
 
         let Some(Subscriber {
             deliveries,
             sources,
             ..
-        }) = self.consumers.touch(key)
+        }) = self.consumers.wake(key)
         else {
             return;
         };
@@ -345,9 +354,10 @@ impl Connection {
             Some(State::Enlisted(handle))
         });
 
-        for run in accepted.chunk_by(|a, b| a.0 == b.0) {
+        for run in accepted.chunk_by(|(link, _), (next_link, _)| link == next_link) {
+            let (link, _) = run[0];
             let ids = run.iter().map(|(_, id)| *id);
-            match sources.get_mut(&run[0].0) {
+            match sources.get_mut(&link) {
                 Some(source) => source.pump.consumer.accept_retained(
                     broker,
                     &mut self.session.txns,
@@ -376,7 +386,7 @@ impl Connection {
                 deliveries,
                 sources,
                 ..
-            }) = self.consumers.touch(key)
+            }) = self.consumers.wake(key)
             else {
                 continue;
             };

@@ -23,8 +23,7 @@ use std::sync::Arc;
 
 /// A connection that leaves this many bytes of advisories unread is closed.
 const UNREAD_BYTES: usize = 64 << 20;
-/// By whether it is temporary and whether it is a topic: the kind of a destination, and its
-/// advisory topic.
+/// The kind of each destination and its advisory topic, indexed as `[is_temporary][is_topic]`.
 const KINDS: [[(DestinationKind, &str); 2]; 2] = [
     [
         (DestinationKind::Queue, "ActiveMQ.Advisory.Queue"),
@@ -36,6 +35,7 @@ const KINDS: [[(DestinationKind, &str); 2]; 2] = [
     ],
 ];
 
+/// A consumer of advisory topics.
 #[derive(Debug)]
 struct Listener {
     topics: Vec<Pattern>,
@@ -45,7 +45,7 @@ struct Listener {
 #[derive(Debug, Default)]
 pub(super) struct Listeners(SortedMap<Key, Listener>);
 
-/// What an advisory message has beside its identity.
+/// The content of an advisory message. Its id is added when it is sent.
 struct Notice<'a> {
     topic: &'a str,
     subject: Option<Command<'a>>,
@@ -75,7 +75,8 @@ fn is_safe(name: &str) -> bool {
 }
 
 impl Listeners {
-    /// Tells the agent, if any of the `changed` topics is its concern.
+    /// Tells the broker which advisory topics the connection now consumes. Does nothing if none of
+    /// the `changed` topics needs such a watch. `new` is the consumer that was just added, if any.
     fn update_watch(
         &self,
         broker: &mut Broker<'_>,
@@ -126,9 +127,11 @@ impl Listeners {
             writer.put(name, value);
         }
 
-        let listeners = self
-            .0
-            .range(only.map_or(Key::MIN..=Key::MAX, |key| key..=key));
+        let keys = match only {
+            Some(key) => key..=key,
+            None => Key::MIN..=Key::MAX,
+        };
+        let listeners = self.0.range(keys);
         for (key, listener) in listeners {
             if !listener
                 .topics
@@ -167,6 +170,7 @@ impl Listeners {
         }
     }
 
+    /// Sends the advisory that a destination was created or deleted.
     fn send_change(
         &self,
         broker: &Broker<'_>,
@@ -216,7 +220,7 @@ fn matches(selector: &Selector, message: &Message<'_>) -> bool {
 
 /// Describes the start or the end of a connection or a link.
 fn presence<'a>(
-    advice: &'a Advice,
+    advisory: &'a Advice,
     connection: &'a str,
     destination: Destination<'a>,
 ) -> Notice<'a> {
@@ -225,7 +229,7 @@ fn presence<'a>(
         topic,
         count,
         ..
-    } = advice;
+    } = advisory;
     let connection_id = connection.into();
     let Key {
         session: session_id,
@@ -327,10 +331,10 @@ impl Connection {
         }
 
         for (watch, kinds) in [Watch::Ordinary, Watch::Temporaries].into_iter().zip(KINDS) {
-            if kinds
+            let is_subscribed = kinds
                 .iter()
-                .any(|(_, name)| topics.iter().any(|topic| topic.matches(name)))
-            {
+                .any(|(_, name)| topics.iter().any(|topic| topic.matches(name)));
+            if is_subscribed {
                 for event in broker.watch_directory(self.id, &self.session.peer.user, watch)? {
                     self.listeners
                         .send_change(broker, &mut self.output, Some(consumer), &event);
@@ -357,14 +361,16 @@ impl Connection {
         self.check_unread_advisories(broker);
     }
 
-    pub(super) fn on_advice(&mut self, broker: &mut Broker<'_>, advice: &Advice) {
+    /// Turns the broker's report about a connection, a link or a message into an advisory message,
+    /// and sends that to the consumers of its topic.
+    pub(super) fn on_advisory(&mut self, broker: &mut Broker<'_>, advisory: &Advice) {
         let Advice {
             about,
             topic,
             node,
             only,
             ..
-        } = advice;
+        } = advisory;
         let env = broker.env();
         let mut scratch = Scratch::default();
         let name = about.shown_destination();
@@ -440,7 +446,7 @@ impl Connection {
                 )
             },
             _ => presence(
-                advice,
+                advisory,
                 about.connection_id.as_ref().unwrap_or(&generic_id),
                 destination,
             ),

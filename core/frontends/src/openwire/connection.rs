@@ -30,13 +30,13 @@ const STALLED_BYTES: usize = 64 << 10;
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Phase {
     Negotiating,
-    /// This has no timeout, because a Java client logs in only when its application first uses the
-    /// connection.
+    /// The broker waits for a login. This phase has no timeout, because a Java client logs in only
+    /// when its application first uses the connection.
     LoggedOut,
     Authenticating,
-    /// Waits for the connection id.
+    /// The login waits for its claim to the connection id, which closes any older socket with it.
     Fencing,
-    /// Waits for the client id.
+    /// The login waits for its claim to the client id.
     Claiming,
     Refused,
     Open,
@@ -51,7 +51,7 @@ pub struct Connection {
     pub(super) phase: Phase,
     /// The monotonic time at which a refused or closing connection ends.
     phase_deadline_ms: Option<u64>,
-    /// Set until the broker's wire format is sent.
+    /// The monotonic time by which the broker sends its `WireFormatInfo`. `None` once that is sent.
     offer_at_ms: Option<u64>,
     pub(super) session: Session,
     pub(super) client: Client,
@@ -124,7 +124,7 @@ impl Connection {
                 self.links.is_opening()
                     || self.producers.is_backlogged()
                     || self.transactions.stalls_input()
-                    || self.input.awaits_frame && self.streams_to().is_some()
+                    || (self.input.awaits_frame && self.streams_to().is_some())
             }
             Phase::Authenticating
             | Phase::Fencing
@@ -185,7 +185,8 @@ impl Connection {
         };
 
         let awaits_disk = self.producers.is_backlogged() && broker.pauses_connection(self.id);
-        if self.phase != Phase::Open || !self.is_stalled() || awaits_disk {
+        let has_waiting_commands = self.phase == Phase::Open && self.is_stalled();
+        if !has_waiting_commands || awaits_disk {
             self.on_lost(broker, &why);
         }
     }
@@ -230,7 +231,9 @@ impl Connection {
         self.enter(Phase::Closing, Some(broker.env().mono_ms + LINGER_MS));
     }
 
-    /// Ends all that the login has opened. The ids go last, because a successor waits for them.
+    /// Closes all links, abandons the transactions and logs out. The connection id and client id
+    /// are released last, because a new connection of the same client proceeds as soon as they are
+    /// free.
     pub(super) fn log_out(&mut self, broker: &mut Broker<'_>, departure: Departure) {
         self.close_all_links(broker, departure);
         self.transactions.abandon();
@@ -282,7 +285,7 @@ impl Frontend for Connection {
             Event::ProducerOpened { producer, .. } => self.on_producer_opened(broker, producer),
             Event::ConsumerOpened(consumer) => self.on_consumer_opened(broker, consumer.into()),
             Event::Declared(..) => {}
-            Event::Advice(advice) => self.on_advice(broker, &advice),
+            Event::Advice(advisory) => self.on_advisory(broker, &advisory),
             Event::Directory(event) => {
                 if let DirectoryEvent::Ordinary {
                     name,
@@ -344,12 +347,12 @@ impl Frontend for Connection {
             self.output.send_probe();
         }
 
-        let is_settled = self.replies.is_empty() && !self.transactions.has_questions();
+        let is_settled = self.replies.is_empty() && !self.transactions.has_pending_requests();
         let pause = if self.is_stalled() && self.input.buffered() > STALLED_BYTES {
             Some(Pause::Broker)
         } else if self.output.excess() > broker.env().config.max_output_bytes {
-            // Unread messages alone must not pause: the client's reading thread also writes acks,
-            // and would deadlock.
+            // Only `excess` pauses reading, and not an output that is merely full of messages. The
+            // client writes acks on its reading thread, so it would deadlock if they were not read.
             Some(Pause::Peer)
         } else {
             None
@@ -380,7 +383,7 @@ impl Frontend for Connection {
         self.output.on_written();
         if has_made_space {
             match self.output.mid_frame() {
-                Some(key) => _ = self.consumers.touch(key),
+                Some(key) => _ = self.consumers.wake(key),
                 None => self.consumers.unblock(),
             }
             self.serve_consumers(broker);

@@ -77,8 +77,8 @@ impl Consumers {
         self.slots.get(&key).map(|slot| &slot.subscriber)
     }
 
-    /// Returns a consumer, which is served after the current input or event.
-    pub(super) fn touch(&mut self, key: Key) -> Option<&mut Subscriber> {
+    /// Returns a consumer, and schedules it to be served after the current input or event.
+    pub(super) fn wake(&mut self, key: Key) -> Option<&mut Subscriber> {
         let slot = self.slots.get_mut(&key)?;
         if !slot.is_due {
             slot.is_due = true;
@@ -99,32 +99,32 @@ impl Consumers {
         while self.deadline_ms().is_some_and(|at_ms| at_ms <= now_ms)
             && let Some((_, key)) = self.timers.pop_first()
         {
-            self.touch(key);
+            self.wake(key);
         }
     }
 
     pub(super) fn pull(&mut self, output: &mut Output, pull: &MessagePull<'_>, now_ms: u64) {
-        match self.touch(pull.consumer_id.into()) {
+        match self.wake(pull.consumer_id.into()) {
             Some(subscriber) => subscriber.pull(pull.timeout, now_ms),
             None => output.dispatch(pull.consumer_id.into(), None),
         }
     }
 
     pub(super) fn set_prefetch(&mut self, control: &ConsumerControl<'_>) {
-        if let Some(subscriber) = self.touch(control.consumer_id.into()) {
+        if let Some(subscriber) = self.wake(control.consumer_id.into()) {
             subscriber.set_prefetch(control.prefetch);
         }
     }
 
-    /// Makes the blocked consumers due. The first one may fill the output again, so that position
-    /// rotates.
+    /// Schedules the consumers that waited for space in the output. The first may fill the output
+    /// again, so for fairness a different one goes first each time.
     pub(super) fn unblock(&mut self) {
         self.blocked.rotate_left(self.blocked.len().min(1));
         while let Some(key) = self.blocked.pop_front() {
             if let Some(slot) = self.slots.get_mut(&key) {
                 slot.is_blocked = false;
             }
-            self.touch(key);
+            self.wake(key);
         }
     }
 
@@ -161,8 +161,8 @@ fn queue(name: &QueueName) -> Member<'static> {
     }
 }
 
-/// Drops the members that another one covers. The client would dead-letter their messages as
-/// duplicates.
+/// Drops each member of a composite that another member's wildcard covers. Its messages would
+/// arrive twice, and the client would dead-letter them as duplicates.
 fn without_overlaps(members: Vec<Member<'static>>) -> Vec<Member<'static>> {
     let mut kept: Vec<Member<'static>> = Vec::new();
     for member in members {
@@ -253,7 +253,7 @@ impl Connection {
             }
         }
         self.consumers
-            .touch(key)
+            .wake(key)
             .expect("the consumer was just added")
             .unopened = members.len();
 
@@ -322,11 +322,13 @@ impl Connection {
         }
     }
 
-    /// A durable composite has a subscription per topic.
+    /// Returns the key of a durable subscription. A consumer of a composite destination has one
+    /// subscription per topic, and `index` selects among them.
     fn subscription_key(&self, name: Text<'_>, index: usize) -> SubscriptionKey {
         SubscriptionKey::of_member(Some(&self.session.peer.client_id), &name.to_str(), index)
     }
 
+    /// Removes the durable subscriptions called `name`, from the topic at `from_index` on.
     pub(super) fn remove_subscriptions(
         &mut self,
         broker: &mut Broker<'_>,
@@ -364,7 +366,7 @@ impl Connection {
             if was_mid_frame && !self.output.is_full() {
                 self.consumers.unblock();
             }
-            self.consumers.touch(key);
+            self.consumers.wake(key);
         }
     }
 
@@ -401,8 +403,9 @@ impl Connection {
         }
     }
 
-    /// A wildcard consumer outlives the deletion of a queue. Otherwise the consumer ends with any
-    /// of its links.
+    /// Handles the end of one of a consumer's links. If a wildcard had matched the queue and the
+    /// queue was deleted, the consumer continues without it. Otherwise the whole consumer is
+    /// closed.
     pub(super) fn on_source_ended(
         &mut self,
         broker: &mut Broker<'_>,
@@ -421,7 +424,7 @@ impl Connection {
             self.revoke_consumer(broker, key, error);
         } else if let Some(source) = self
             .consumers
-            .touch(key)
+            .wake(key)
             .and_then(|subscriber| subscriber.detach(link))
         {
             self.links.open.remove(&link);
@@ -473,7 +476,8 @@ impl Connection {
             Departure::Orderly { last_seen } => (last_seen, CloseReason::Clean),
             Departure::Abrupt(reason) => (-1, reason),
         };
-        // A transacted session begins its transaction before the application gets a message.
+        // A transacted session begins a transaction before its application gets a message. So if
+        // none is open, the application was not processing any.
         let was_idle = is_transacted && !self.transactions.any_open();
         let has_read_all = self.client.has_reconnected && self.output.probe.is_settled();
         if reason == CloseReason::Lost && (was_idle || has_read_all) {
@@ -489,8 +493,8 @@ impl Connection {
         let mut served = SortedSet::new();
         deliveries.update(deliveries::ALL, |delivery| {
             served.insert(delivery.link);
-            // The oldest delivery of a lost consumer uses an attempt only if the client has
-            // reported none as seen.
+            // Closing as `Lost` charges the oldest delivery with an attempt. That guess is needed
+            // only if the client has not reported which deliveries it has seen.
             if reason == CloseReason::Lost && delivery.state != State::Prefetched {
                 reason = CloseReason::Stolen;
             }
@@ -518,8 +522,8 @@ impl Connection {
 
         for (number, mut source) in sources {
             self.links.open.remove(&number);
-            // Later messages may have gone to others meanwhile, so those of a lost consumer return
-            // flagged even if unsent.
+            // The unsent deliveries of a lost consumer stay with the link, whose close flags them
+            // as redelivered. They need the flag, because later messages may have overtaken them.
             if !is_lost {
                 source.pump.consumer.return_pending(broker);
             }

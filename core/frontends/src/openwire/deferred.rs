@@ -8,8 +8,9 @@
 /// larger.
 const MAX_DELAY_MS: u64 = 50;
 const MAX_BYTES: usize = 64 << 10;
-/// The least backlog, in messages and in transactions of the latest size.
+/// Messages are batched only for a consumer that holds at least this many.
 const MIN_BACKLOG: usize = 16;
+/// The consumer must also hold enough messages for this many transactions like its latest one.
 const MIN_TRANSACTIONS: usize = 4;
 
 /// Returns whether messages can wait for a consumer that has `acknowledged` some in a transaction
@@ -23,14 +24,25 @@ pub(super) fn can_wait(acknowledged: usize, backlog: usize) -> bool {
 #[derive(Debug, Default)]
 pub(super) struct Deferred {
     bytes: Vec<u8>,
-    /// The sequence number of the first message, and when the batch is due.
-    first: Option<(i64, u64)>,
+    /// Set while the batch has messages.
+    first: Option<BatchStart>,
+}
+
+#[derive(Clone, Copy, Debug)]
+struct BatchStart {
+    /// The sequence number of the batch's first message.
+    sequence: i64,
+    /// The monotonic time by which the batch must be sent.
+    due_ms: u64,
 }
 
 impl Deferred {
     /// Returns the buffer for the dispatch with this sequence number.
     pub(super) fn buffer(&mut self, sequence: i64, now_ms: u64) -> &mut Vec<u8> {
-        self.first.get_or_insert((sequence, now_ms + MAX_DELAY_MS));
+        self.first.get_or_insert(BatchStart {
+            sequence,
+            due_ms: now_ms + MAX_DELAY_MS,
+        });
         &mut self.bytes
     }
 
@@ -40,11 +52,11 @@ impl Deferred {
     }
 
     pub(super) fn first_sequence(&self) -> Option<i64> {
-        self.first.map(|(sequence, _)| sequence)
+        self.first.map(|first| first.sequence)
     }
 
     pub(super) fn deadline_ms(&self) -> Option<u64> {
-        self.first.map(|(_, due_ms)| due_ms)
+        self.first.map(|first| first.due_ms)
     }
 
     pub(super) fn move_to(&mut self, output: &mut Vec<u8>) {

@@ -14,13 +14,14 @@ pub(super) const ALL: RangeInclusive<i64> = i64::MIN..=i64::MAX;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum State {
-    /// No ack has covered it, so it counts against the prefetch.
+    /// No ack has covered the delivery yet, so it counts against the prefetch.
     Prefetched,
-    /// The application has seen it since the queue last counted a delivery.
+    /// The application has seen the message, and the queue has not counted that attempt yet.
     Seen,
-    /// It is acknowledged in an undecided transaction.
+    /// The delivery is acknowledged in a transaction that has no outcome yet.
     Enlisted(TxnHandle),
-    /// A rollback has counted the redelivery that the client may report next.
+    /// A rollback has counted a delivery attempt. If the client reports its local redelivery next,
+    /// that must not be counted again.
     RolledBack,
     /// The client has reported a redelivery, and that is counted.
     Redelivered,
@@ -44,7 +45,8 @@ pub(super) struct Delivery {
 #[derive(Debug, Default)]
 pub(super) struct Deliveries {
     list: VecDeque<Delivery>,
-    /// How many are in the state `Prefetched`. The counts in acks play no part in it.
+    /// The number of deliveries in the state `Prefetched`. It is derived from the list, and never
+    /// from the message counts in the client's acks.
     prefetched: u32,
 }
 
@@ -60,8 +62,9 @@ impl Deliveries {
 
     /// Returns the sequence number of a message's delivery.
     ///
-    /// The number in the id tells apart the copies from several queues, but may stem from an
-    /// earlier connection.
+    /// The sequence number in `id` is tried first, because it tells apart copies of one message
+    /// from several queues. It may stem from an earlier connection, so the whole list is searched
+    /// next.
     pub(super) fn find(&self, id: &MessageId<'_>) -> Option<i64> {
         let message = digest(id);
         let hint = self.list.get(self.index_of(id.broker_sequence_id));
@@ -83,11 +86,13 @@ impl Deliveries {
         self.list[(self.index_of(last) + 1).saturating_sub(count)].sequence
     }
 
+    /// Returns the index of the first delivery whose number is at least `sequence`.
     fn index_of(&self, sequence: i64) -> usize {
         let (Some(first), Some(last)) = (self.list.front(), self.list.back()) else {
             return 0;
         };
-        // The numbers of a connection's only consumer usually have no gaps.
+        // If the numbers have no gaps, the index follows without a search. That is the usual case
+        // for a connection with one consumer.
         if (last.sequence - first.sequence) as usize == self.list.len() - 1 {
             return (sequence.clamp(first.sequence, last.sequence + 1) - first.sequence) as usize;
         }
@@ -95,7 +100,8 @@ impl Deliveries {
             .partition_point(|delivery| delivery.sequence < sequence)
     }
 
-    /// Gives each delivery in a range of sequence numbers its next state, or removes it.
+    /// Calls `next` for each delivery in a range of sequence numbers. It returns the delivery's new
+    /// state, or `None` to remove the delivery.
     pub(super) fn update(
         &mut self,
         range: RangeInclusive<i64>,

@@ -40,9 +40,9 @@ pub(super) fn temporary_reply_to(
 
 /// Returns the form in which a consumer can reply to the temporary destination `name`.
 ///
-/// A client refuses to send to a temporary destination that no advisory has announced. That of
-/// another user is therefore an ordinary queue or topic, which works on every connection of the
-/// service.
+/// A client refuses to send to a temporary destination that no advisory has announced to it. So
+/// another user's temporary destination is presented as an ordinary queue or topic, under the
+/// broker's name for it. The replying service can use that name on any of its connections.
 pub(super) fn present_reply_to<'a>(
     broker: &'a Broker<'_>,
     consumer: LinkRef,

@@ -22,6 +22,7 @@ impl Groups {
         };
 
         let group = (link, DuplicateId::of(id.as_bytes()));
+        // The message closes its group. It is also the group's first if the group was not open.
         if message.group_sequence == LAST_IN_GROUP {
             return !self.0.remove(&group);
         }

@@ -22,13 +22,14 @@ const COMMAND_FRAME_BYTES: usize = 1 << 20;
 pub(super) struct Input {
     bytes: Vec<u8>,
     consumed: usize,
-    /// The remaining bytes of an oversized message.
+    /// The number of input bytes to skip, because their frame has run or was refused as too large.
     to_skip: usize,
     /// A message frame with a large content, until its command has run. The content goes to
     /// `spool`.
     split: Option<SplitFrame>,
     pub(super) spool: Spool,
-    /// The running command has only opened what it needs, and runs again.
+    /// The running command has requested a link or a transaction, and must run again once it has
+    /// that.
     repeats: bool,
     /// The next command would close a consumer whose message is partly written.
     pub(super) awaits_frame: bool,
@@ -151,8 +152,8 @@ impl Connection {
         }
     }
 
-    /// Returns how many bytes of the first frame it has taken, or `None` if more of them are
-    /// needed.
+    /// Handles the first frame in `bytes`. Returns the number of bytes to consume, or `None` if the
+    /// frame is incomplete or must wait.
     fn run_frame(&mut self, broker: &mut Broker<'_>, bytes: &[u8]) -> Result<Option<usize>, Error> {
         let Some(length) = frame_length(bytes).map_err(violation)? else {
             return Ok(None);
@@ -209,9 +210,10 @@ impl Connection {
         Ok(Some(length))
     }
 
-    /// Splits a message frame with a large content, or refuses one with too many other bytes.
-    /// Returns how many of its `length` bytes that has taken, or `None` if the frame is buffered
-    /// further.
+    /// Examines the start of a long message frame. Begins to spool its content if that is large,
+    /// and refuses the message if its headers and properties are too large.
+    ///
+    /// Returns the number of bytes to consume, or `None` if the frame should go on being buffered.
     fn begin_large_message(
         &mut self,
         broker: &mut Broker<'_>,
@@ -270,6 +272,7 @@ impl Connection {
         self.replies.end_command(broker, &mut self.output, result);
     }
 
+    /// Returns whether the command would close the consumer whose large message is partly written.
     fn would_interrupt_frame(&self, command: &Command<'_>) -> bool {
         let (Command::RemoveInfo(info), Some(key)) = (command, self.streams_to()) else {
             return false;
@@ -361,6 +364,7 @@ impl Connection {
     }
 
     fn remove(&mut self, broker: &mut Broker<'_>, info: &RemoveInfo<'_>) {
+        // A number below -1 means that the client does not say what its application has seen.
         let departure = match info.last_delivered_sequence_id {
             ..-1 => Departure::Abrupt(CloseReason::Lost),
             last_seen => Departure::Orderly { last_seen },

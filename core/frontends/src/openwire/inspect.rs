@@ -94,8 +94,8 @@ impl Inspect for Connection {
         }
     }
 
-    /// The protocol cannot end a session or a producer from the broker's side, so those close their
-    /// connection.
+    /// Closes the consumer with this `number`. For a session or a producer it closes the
+    /// connection, because the protocol cannot end those alone.
     fn dismiss(&mut self, broker: &mut Broker<'_>, kind: ClientKind, number: u32, reason: &str) {
         let error = Error::new(ErrorKind::Stolen, reason);
         let (ClientKind::Link, Some(&Owner::Consumer(key))) = (kind, self.links.open.get(&number))

@@ -25,11 +25,12 @@ pub(super) enum Owner {
 struct Opening {
     owner: Owner,
     member: Option<Member<'static>>,
-    /// The command that waits for the link.
+    /// The reply tag of the command that waits for the link, if any.
     tag: Option<u64>,
 }
 
-/// Links, sessions and transactions draw their numbers from one sequence.
+/// A connection's links and sessions. Their numbers, and those of transactions, come from one
+/// sequence.
 #[derive(Debug)]
 pub(super) struct LinkTable {
     origin: LinkRef,
@@ -51,7 +52,8 @@ impl LinkTable {
         }
     }
 
-    pub(super) fn draw(&mut self) -> LinkRef {
+    /// Returns a link reference whose number no open link has.
+    pub(super) fn next_link(&mut self) -> LinkRef {
         loop {
             self.last_number = self.last_number.checked_add(1).unwrap_or(1);
             if !self.open.contains_key(&self.last_number) {
@@ -74,7 +76,7 @@ impl LinkTable {
                 config.max_sessions.into(),
                 "sessions (limits.max_sessions)",
             )?;
-            let number = self.draw().generation;
+            let number = self.next_link().generation;
             self.sessions.insert(session, number);
         }
         Ok(())
@@ -106,7 +108,7 @@ impl Connection {
             "links (limits.max_links)",
         )?;
 
-        let link = self.links.draw();
+        let link = self.links.next_link();
         let address = member.as_ref().map(|member| member.address(broker));
         if let (Owner::Temporary(alias), Some(member)) = (&owner, &member) {
             broker.adopt_temporary(link, member.temporary_name(broker), alias.clone());
@@ -156,10 +158,8 @@ impl Connection {
     }
 
     pub(super) fn on_producer_opened(&mut self, broker: &mut Broker<'_>, producer: Box<Producer>) {
-        match self
-            .finish_opening(broker, producer.producer_state().link)
-            .owner
-        {
+        let opening = self.finish_opening(broker, producer.producer_state().link);
+        match opening.owner {
             Owner::Producer(key) => self.producers.attach(key, producer),
             Owner::Temporary(alias) => self.temporaries.attach(alias, producer),
             Owner::Consumer(_) => unreachable!("a consumer opens no producer"),
@@ -180,7 +180,7 @@ impl Connection {
         pump.consumer.retain_on_rollback(broker);
         let subscriber = self
             .consumers
-            .touch(key)
+            .wake(key)
             .expect("closing a consumer cancels its links");
         subscriber.attach(link.generation, pump, member, tag.is_some());
     }
@@ -222,12 +222,9 @@ impl Connection {
     /// Cancels the links that a closed consumer was still opening.
     pub(super) fn cancel_openings(&mut self, broker: &mut Broker<'_>, consumer: Key) {
         let is_own = |_: &u32, link: &mut Opening| matches!(link.owner, Owner::Consumer(key) if key == consumer);
-        for (generation, opening) in self
-            .links
-            .opening
-            .extract_if(.., is_own)
-            .collect::<Vec<_>>()
-        {
+        let cancelled: Vec<_> = self.links.opening.extract_if(.., is_own).collect();
+
+        for (generation, opening) in cancelled {
             self.cancel_opening(broker, generation);
             if let Some(tag) = opening.tag {
                 self.replies.complete(broker, &mut self.output, tag, Ok(()));
@@ -261,10 +258,10 @@ impl Connection {
         departure: Departure,
     ) {
         let consumers = self.consumers.keys(keys.clone()).map(Owner::Consumer);
-        for owner in consumers
-            .chain(self.producers.keys(keys).map(Owner::Producer))
-            .collect::<Vec<_>>()
-        {
+        let producers = self.producers.keys(keys).map(Owner::Producer);
+        let owners: Vec<_> = consumers.chain(producers).collect();
+
+        for owner in owners {
             self.close_owner(broker, owner, departure);
         }
     }

@@ -59,8 +59,9 @@ impl Connection {
         self.client.expects = self.replies.take_over();
         self.transactions = Default::default();
         if info.failover_reconnect {
-            // A consumer remembers the last number that it saw on the old socket, which must cover
-            // nothing here.
+            // A closing consumer reports the last sequence number that it has seen, which may be
+            // from the old socket. Start above all such numbers, so that no new delivery counts as
+            // seen.
             self.output.sequence = broker.env().wall_ms.saturating_mul(SEQUENCES_PER_MS);
         }
 
@@ -135,7 +136,8 @@ impl Connection {
                 let text = "a newer connection of the same client has taken over";
                 self.fail(broker, &Error::new(ErrorKind::Stolen, text));
             }
-            // A heartbeat could only follow a frame that is partly written.
+            // No heartbeat is sent during a large message, because it could not interrupt that
+            // frame.
             (Notice::HeartbeatDue, _) if self.streams_to().is_none() => {
                 self.output.send(Command::KeepAliveInfo)
             }
@@ -149,8 +151,8 @@ impl Connection {
         self.resume(broker, was_stalled);
     }
 
-    /// Admits the client and answers its login. The user's connection limit applies only now, when
-    /// a fenced connection no longer counts.
+    /// Admits the client and answers its login. The user's connection limit is checked this late so
+    /// that the client's old socket, which is closed by now, does not count.
     fn finish_login(&mut self, broker: &mut Broker<'_>) {
         let xa_mode = if self.client.has_reconnected {
             XaMode::Replaying
@@ -201,8 +203,8 @@ impl Connection {
         );
         self.session.log_out(broker);
 
-        // A client that did not wait for the refusal, such as a replaying one, tries again only on
-        // a new socket.
+        // A client that waits for the response may try another id on this socket. One that does not
+        // wait, as after a failover, retries only on a new socket, so this one is closed.
         if self.client.has_reconnected || self.phase == Phase::Fencing || self.input.buffered() > 0
         {
             self.enter(Phase::Refused, Some(broker.env().mono_ms + REFUSED_MS));

@@ -106,8 +106,8 @@ impl<'a> Member<'a> {
             && !self.is_virtual_topic_queue()
     }
 
-    /// `Consumer.A.VirtualTopic.>` is one queue. Its wildcards select the topics that it subscribes
-    /// to.
+    /// Returns whether this is the queue of a virtual topic. A name such as
+    /// `Consumer.A.VirtualTopic.>` is one queue and not a pattern: its wildcards select topics.
     fn is_virtual_topic_queue(&self) -> bool {
         self.kind == DestinationKind::Queue
             && self.name.split('.').nth(1) != Some("*")
@@ -124,15 +124,20 @@ impl<'a> Member<'a> {
 
     /// Returns whether this member gets every message that `other` gets.
     pub(super) fn covers(&self, other: &Member<'_>) -> bool {
-        let covers = |pattern: Pattern| {
-            pattern.covers(
-                other
-                    .pattern()
-                    .as_ref()
-                    .map_or(&other.name, Pattern::as_str),
-            )
+        if self == other {
+            return true;
+        }
+        if self.kind != other.kind {
+            return false;
+        }
+
+        let Some(pattern) = self.pattern() else {
+            return false;
         };
-        self == other || self.kind == other.kind && self.pattern().is_some_and(covers)
+        match other.pattern() {
+            Some(other_pattern) => pattern.covers(other_pattern.as_str()),
+            None => pattern.covers(&other.name),
+        }
     }
 
     /// Returns the address for the link layer.

@@ -8,7 +8,8 @@ use packhorse_openwire::{BrokerId, BrokerInfo, MIN_VERSION, VERSION, WireFormatI
 use packhorse_session::links::Broker;
 use packhorse_session::session::Intervals;
 
-/// The offer waits this long for the client's first bytes, because a Core client could not read it.
+/// How long the broker waits for the client's first bytes before it sends its `WireFormatInfo`. The
+/// port also serves Artemis Core clients, which could not read that frame.
 pub(super) const OFFER_DELAY_MS: u64 = 3_000;
 const MAX_INACTIVITY_MS: i64 = 30_000;
 /// The time that a client has to start its heartbeats.
@@ -80,7 +81,8 @@ impl Connection {
         });
     }
 
-    /// A network connector of ActiveMQ Classic introduces itself, and then acts as a producer.
+    /// Handles the `BrokerInfo` with which a network connector of ActiveMQ Classic introduces
+    /// itself. The connector then acts as a producer.
     pub(super) fn on_broker_info(&mut self, broker: &mut Broker<'_>, info: &BrokerInfo<'_>) {
         self.client.is_broker = true;
         if info.duplex_connection {
@@ -98,8 +100,8 @@ fn needs_jakarta(broker: &Broker<'_>, version: &str) -> bool {
         .map(|number| number.parse::<u32>().ok());
     match [numbers.next(), numbers.next(), numbers.next()].map(Option::flatten) {
         [Some(6), Some(0), _] => true,
-        // These were released for both packages, and the two builds introduce themselves with the
-        // same bytes.
+        // These versions exist as both a `javax` and a `jakarta` build, which look the same on the
+        // wire. So a broker setting decides.
         [Some(5), Some(18), Some(0..=3)] => !broker.env().javax_exceptions,
         _ => false,
     }

@@ -179,8 +179,8 @@ impl Output {
             ErrorKind::RolledBack | ErrorKind::TimedOut | ErrorKind::UnknownTransaction => {
                 "TransactionRolledBackException"
             }
-            // Applications compare the whole text with Classic's. The log has the limit and the
-            // value.
+            // Applications compare this text with ActiveMQ Classic's, so it is sent without our
+            // details. The log has the limit and the value.
             ErrorKind::Invalid if error.text.starts_with(REPEAT_TOO_LARGE) => {
                 return self.jms_error(command, "MessageFormatException", REPEAT_TOO_LARGE);
             }

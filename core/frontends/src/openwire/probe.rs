@@ -1,8 +1,9 @@
 //! Tells a network fault from a message that breaks the connection of a `failover:` client.
 //!
-//! A client that has reconnected has survived its earlier deliveries, so losing it again charges no
-//! attempt. The exception is a client that drops the socket because it cannot read a message. To
-//! detect that, each run of redeliveries is followed by a keep-alive that asks for a response.
+//! A client that has reconnected was evidently not crashed by its messages, so they use no delivery
+//! attempt if it is lost again. But a client also drops its socket when it cannot read a message,
+//! and that message must use attempts. To tell the cases apart, the broker follows each run of
+//! redeliveries with a *probe*: a keep-alive that asks for a response.
 
 #[derive(Debug, Default)]
 pub(super) struct Probe {
@@ -32,7 +33,7 @@ impl Probe {
         self.is_unanswered = false;
     }
 
-    /// Returns whether the client is known to have read all that it was sent again.
+    /// Returns whether an answered probe shows that the client has read every redelivery.
     pub(super) fn is_settled(&self) -> bool {
         !self.is_due && !self.is_unanswered
     }

@@ -3,6 +3,7 @@
 use super::links::{Owner, check_count};
 use super::members::{self, Member};
 use super::replies::Expects;
+use super::transactions::WorkKind;
 use super::{Connection, Key};
 use bytes::Bytes;
 use packhorse_content::openwire as content;
@@ -16,8 +17,8 @@ use packhorse_session::session::{self, Body, KEPT_BYTES, Link};
 use packhorse_txn::Cause;
 use std::ops::RangeInclusive;
 
-/// The link for messages whose producer has none: its queue was deleted, or it closed before a
-/// failover.
+/// The key of the relay that carries messages whose producer has no link. That happens if the
+/// producer's queue was deleted, or if the producer was closed before a failover.
 const FALLBACK: Key = Key::MIN;
 
 #[derive(Debug, Default)]
@@ -91,11 +92,10 @@ impl Connection {
             "producers (limits.max_links)",
         )?;
 
-        let mut members = info
-            .destination
-            .map(members::split)
-            .transpose()?
-            .unwrap_or_default();
+        let mut members = match info.destination {
+            Some(destination) => members::split(destination)?,
+            None => Vec::new(),
+        };
         self.check_targets(broker, &members)?;
 
         // The producer of a composite is a relay, which addresses each copy.
@@ -157,16 +157,17 @@ impl Connection {
         }
     }
 
-    /// Makes an asynchronous send return its share of the producer's window, whatever its result.
+    /// Arranges a `ProducerAck` of `size` bytes for an asynchronous send, if its producer has a
+    /// window. The ack is sent even if the send fails.
     fn charge_window(&mut self, key: Key, size: i32) {
-        // A failover client keeps using a producer whose replay has failed, and ignores an ack that
-        // it does not need.
-        let is_replayed = self.client.has_reconnected;
+        // After a failover, the client keeps using a producer even if the broker has refused to
+        // recreate it. Assume that such a producer has a window; the client ignores a needless ack.
+        let assumes_window = self.client.has_reconnected;
         let has_window = || {
             self.producers
                 .senders
                 .get(&key)
-                .map_or(is_replayed, |sender| sender.has_window)
+                .map_or(assumes_window, |sender| sender.has_window)
         };
         if self.replies.current == Expects::Nothing && has_window() {
             self.replies.current = Expects::Window(key, size);
@@ -187,7 +188,7 @@ impl Connection {
         let Some(id) = &message.transaction_id else {
             return self.route(broker, message, None);
         };
-        let Some(handle) = self.transactions.work_in(id, false)? else {
+        let Some(handle) = self.transactions.work_in(id, WorkKind::Send)? else {
             return Ok(());
         };
 
@@ -234,7 +235,8 @@ impl Connection {
             return self.publish(broker, message, &sending);
         }
 
-        // Outside a transaction, one of its own makes the send atomic.
+        // All members must get the message or none. If the client has no transaction, the broker
+        // begins one for this send.
         if txn.is_none() {
             let Some(handle) = self.begin_atomic_send(broker)? else {
                 return Ok(());
@@ -301,7 +303,8 @@ impl Connection {
         };
 
         let message = match broker.check_message(link, None, || content::user_id(message)) {
-            // A network connector would retry a refused message forever.
+            // A network connector would retry a refused message forever. So the message is
+            // accepted, and its unverified user id moves to an ordinary property.
             Err(_) if self.client.is_broker => {
                 &content::with_unverified_user_id(message, &mut properties)?
             }
@@ -340,7 +343,8 @@ impl Connection {
         };
         let result = self.session.publish(broker, link, message);
         *backlogged = link.producer_state().has_backlog.then_some(sending.via);
-        // No answer will come for the tag. The command itself reports the error.
+        // After a failed publish no confirm will come, so stop waiting for it. The error reaches
+        // the client as the result of this function.
         if let (Err(_), Some(tag)) = (&result, confirm) {
             self.replies.complete(broker, &mut self.output, tag, Ok(()));
         }
@@ -357,10 +361,12 @@ impl Connection {
         if broker.env().config.duplicate_ids.max == 0 {
             return Ok(None);
         }
-        let by_message_id = || self.client.resends.then(|| digest(&message.message_id));
-        Ok(content::duplicate_id(message)?
-            .or_else(by_message_id)
-            .map(Identity::Id))
+
+        let mut id = content::duplicate_id(message)?;
+        if id.is_none() && self.client.resends {
+            id = Some(digest(&message.message_id));
+        }
+        Ok(id.map(Identity::Id))
     }
 
     fn after_publish(&mut self, broker: &mut Broker<'_>, confirm: Option<u64>, result: Published) {
@@ -386,14 +392,15 @@ impl Connection {
         start: &MessageStart<'_>,
         length: usize,
     ) {
-        // The exact size is unknown, and returning too little would shrink the window for good.
+        // The message was not decoded, so its share of the producer's window is unknown. Estimate
+        // high, because returning too little would shrink the window permanently.
         let size = Message::default()
             .window_size()
             .saturating_add(length.try_into().unwrap_or(i32::MAX));
         self.charge_window(start.producer_id.into(), size);
-        if let Some(Ok(Some(handle))) = start
-            .transaction_id
-            .map(|id| self.transactions.work_in(&id, false))
+
+        if let Some(id) = &start.transaction_id
+            && let Ok(Some(handle)) = self.transactions.work_in(id, WorkKind::Send)
         {
             self.session
                 .txns

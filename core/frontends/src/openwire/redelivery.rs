@@ -1,7 +1,8 @@
-//! Keeps activemq-client from dead-lettering healthy messages unseen, by its redelivery limit or
-//! its duplicate audit.
+//! Keeps activemq-client from dead-lettering healthy messages that its application has not seen.
+//! Two of its features can do that: the redelivery limit and the duplicate audit.
 //!
-//! The limit does not apply on arrival to a message with the property `redeliveryDelay`.
+//! The client checks the redelivery limit when a message arrives, unless the message has the
+//! property `redeliveryDelay`. The broker adds that property where the check would be wrong.
 //!
 //! Under `failover:`, the audit remembers the producer and number of each message per queue, and
 //! reports a second arrival with a poison ack. That may be a message whose acknowledgement was
@@ -16,15 +17,15 @@ use packhorse_model::{HeadFlags, Outcome};
 use packhorse_openwire::{MapWriter, Message, MessageId, Primitive, ProducerId, Text};
 
 const REDELIVERY_DELAY: &str = "redeliveryDelay";
-/// An overlay's annotations with one entry: a symbol and `true`.
+/// The encoded AMQP map `{x-opt-packhorse-renumbered: true}`, which marks a renumbered message.
 const RENUMBERED: &[u8] = b"\xc1\x1e\x02\xa3\x1ax-opt-packhorse-renumbered\x41";
 /// The size of the map's header, which changes when other annotations are merged in.
 const MAP_HEADER_BYTES: usize = 3;
 /// The client's audit takes numbers as `int`.
 const NUMBER_BITS: u32 = 30;
 
-/// Returns a delivery so that it gets a new number. This is durable, so that later deliveries keep
-/// that number.
+/// The outcome that gives a message back to its queue, to be delivered under a new number. The
+/// annotation is stored, so later deliveries keep that number.
 pub(super) const RENUMBER: Outcome = Outcome::ReturnModified {
     undeliverable_here: false,
     annotations: Bytes::from_static(RENUMBERED),
@@ -104,7 +105,8 @@ pub(super) fn adapt<'a>(
         producer,
     } = buffers;
 
-    // Either the message has never failed, or the queue's settings govern its retries.
+    // Adding `redeliveryDelay` turns off the client's check of its redelivery limit. Do that if the
+    // message has never failed, or if the queue's own settings govern its retries.
     let queue_governs_retries = deliver.past.delay_ms > 0 || deliver.has_queue_type;
     if deliver.deliveries > 0 && (!deliver.past.has_failed || queue_governs_retries) {
         let mut map = MapWriter::new(properties);

@@ -16,7 +16,7 @@ pub(super) enum Expects {
     #[default]
     Nothing,
     Response(i32),
-    /// This many bytes of a producer's window.
+    /// A `ProducerAck` that returns this many bytes to the producer's window.
     Window(Key, i32),
 }
 
@@ -88,7 +88,8 @@ impl Replies {
         (self.current != Expects::Nothing).then(|| self.tag())
     }
 
-    /// Leaves the running command's reply to the caller.
+    /// Returns what the running command expects, and cancels the automatic reply. The caller
+    /// becomes responsible for answering.
     pub(super) fn take_over(&mut self) -> Expects {
         std::mem::take(&mut self.current)
     }

@@ -1,8 +1,9 @@
 //! Dispatching to one consumer, which has a link to each queue or subscription that its destination
 //! names.
 //!
-//! Several links cannot know which of them will use the consumer's credit, so each reads ahead by a
-//! share of the prefetch. What the consumer does not take soon goes back to its queue.
+//! With several links, it is not known in advance which queue will have the next message. So each
+//! link reads ahead by a share of the prefetch. Messages that the consumer has no credit for are
+//! the *surplus*, which goes back to its queue after a short time.
 
 use super::deliveries::{self, Deliveries, State};
 use super::groups::Groups;
@@ -39,6 +40,7 @@ pub(super) struct Source {
     is_exhausted: bool,
 }
 
+/// A request for one message, from a consumer whose prefetch is 0.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Pull {
     Waiting {
@@ -55,7 +57,7 @@ struct Loading {
     has_begun: bool,
 }
 
-/// What the client has asked for, and what limits the consumer's links besides.
+/// The state that decides how much credit the consumer's links get.
 #[derive(Debug, Default)]
 struct Demand {
     prefetch: u32,
@@ -65,6 +67,7 @@ struct Demand {
     loading: Option<Loading>,
     /// The surplus was returned, and the links do not read ahead until the consumer has credit.
     is_idle: bool,
+    /// The links' credit may have changed, and must be passed to their queues again.
     grants_are_stale: bool,
 }
 
@@ -92,13 +95,13 @@ pub(super) struct Subscriber {
     pub(super) browses: bool,
     pub(super) sources: SortedMap<u32, Source>,
     pub(super) deliveries: Deliveries,
-    /// Its latest ack has shown that further messages can be deferred.
+    /// The consumer holds so many messages that further ones can be batched.
     pub(super) has_backlog: bool,
-    /// It has acknowledged a message in a local transaction.
+    /// The consumer has acknowledged a message in a local transaction.
     pub(super) is_transacted: bool,
     /// Some deliveries may be in the state `Suppressed`.
     pub(super) has_suppressed: bool,
-    /// It has sent a standard ack on this socket.
+    /// The consumer has sent a standard (cumulative) ack on this socket.
     pub(super) acks_in_order: bool,
     groups: Groups,
     /// Links that must open before the first dispatch.
@@ -212,7 +215,7 @@ impl Subscriber {
         [pull_ms, self.surplus_until_ms].into_iter().flatten().min()
     }
 
-    /// Returns whether [`Subscriber::serve`] is due.
+    /// Handles an answer from the queue of `link`. Returns whether [`Subscriber::serve`] must run.
     pub(super) fn on_answer(
         &mut self,
         outlet: &mut Outlet<'_, '_>,
@@ -251,8 +254,8 @@ impl Subscriber {
         true
     }
 
-    /// Runs a link's pump, which passes the link's window on and `may_send` one message. Returns
-    /// whether more are pending.
+    /// Runs a link's pump, which passes the link's credit to its queue. With `may_send`, it also
+    /// sends up to one message. Returns whether the link has further deliveries to send.
     fn run(
         &mut self,
         outlet: &mut Outlet<'_, '_>,
@@ -295,7 +298,10 @@ impl Subscriber {
             return;
         }
 
-        if matches!(self.demand.pull, Some(Pull::Waiting { until_ms: Some(at_ms) }) if at_ms <= outlet.broker.env().mono_ms)
+        if let Some(Pull::Waiting {
+            until_ms: Some(at_ms),
+        }) = self.demand.pull
+            && at_ms <= outlet.broker.env().mono_ms
         {
             self.set_pull(Some(Pull::Draining));
         }
@@ -339,7 +345,7 @@ impl Subscriber {
     /// Tells the client that its pull or browse has ended, once no queue has anything more.
     fn end_drain(&mut self, output: &mut Output) {
         let is_awaited =
-            self.demand.pull.is_some() || self.demand.prefetch > 0 && !self.has_ended_browse;
+            self.demand.pull.is_some() || (self.demand.prefetch > 0 && !self.has_ended_browse);
         if self.is_draining()
             && is_awaited
             && self.ready.is_empty()
@@ -406,13 +412,16 @@ impl Sink for Dispatcher<'_> {
     }
 
     fn window(&self) -> Window {
-        let credit = match self.links {
-            _ if self.demand.loading.is_some() || self.is_exhausted => 0,
-            count @ 2.. if !self.demand.is_idle && self.demand.prefetch > 0 => {
-                self.demand.prefetch.div_ceil(count)
-            }
-            _ => self.demand.credit(self.deliveries),
+        let demand = &*self.demand;
+        let reads_ahead = self.links > 1 && !demand.is_idle && demand.prefetch > 0;
+        let credit = if demand.loading.is_some() || self.is_exhausted {
+            0
+        } else if reads_ahead {
+            demand.prefetch.div_ceil(self.links)
+        } else {
+            demand.credit(self.deliveries)
         };
+
         Window {
             credit,
             drain: credit > 0 && (self.browses || self.demand.pull == Some(Pull::Draining)),
@@ -425,8 +434,8 @@ impl Sink for Dispatcher<'_> {
 
     fn can_continue(&self) -> bool {
         let fill = self.output.buffer.fill();
-        fill.is_ready
-            || fill.has_space && self.demand.loading.is_some_and(|loading| loading.has_begun)
+        let is_mid_frame = self.demand.loading.is_some_and(|loading| loading.has_begun);
+        fill.is_ready || (fill.has_space && is_mid_frame)
     }
 
     fn send(
@@ -471,7 +480,8 @@ impl Sink for Dispatcher<'_> {
         Ok(())
     }
 
-    /// If the frame has begun, it stays open, and the connection ends for that reason.
+    /// Gives up the large message. If part of its frame is written, the frame cannot be completed,
+    /// and the connection closes at the end of the turn.
     fn abort(&mut self) {
         self.demand.set_loading(None);
     }

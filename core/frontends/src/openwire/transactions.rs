@@ -18,6 +18,13 @@ use std::fmt::Arguments;
 /// The most xids that one response can carry.
 const RECOVER_MAX: u32 = i16::MAX as u32;
 
+/// What a client does in a transaction.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(super) enum WorkKind {
+    Send,
+    Ack,
+}
+
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
 enum Name {
     Local(i64),
@@ -48,9 +55,11 @@ fn wire_xid(xid: &Xid) -> XaTransactionId<'_> {
 #[derive(Debug)]
 enum State {
     Active(TxnHandle),
-    /// The broker already knows how the branch's work has ended, so its replay is discarded.
+    /// After a failover, the client replays a branch whose work has ended already. The replayed
+    /// work is discarded.
     Replayed,
-    /// A begin has no response, so its failure is reported at the end.
+    /// The begin has failed with this response. The client does not wait for a begin, so the
+    /// failure is reported when it ends the transaction.
     Failed(Box<TxnResponse>),
 }
 
@@ -78,8 +87,10 @@ enum AtomicSend {
     Ending(TxnHandle),
 }
 
+/// A request to the transaction layer that awaits its response, with what is needed to answer the
+/// client.
 #[derive(Debug)]
-enum Question {
+enum PendingRequest {
     Begin(Name, Expects),
     End {
         xid: Xid,
@@ -95,7 +106,7 @@ enum Question {
     },
     Decide(Xid, Verb, Expects),
     Recover(Expects),
-    /// Completes this tag.
+    /// The commit or rollback of a local transaction, with the reply tag of its command.
     Discharge(u64),
     BeginAtomicSend,
     EndAtomicSend(u64),
@@ -106,7 +117,7 @@ pub(super) struct Transactions {
     open: SortedMap<Name, Association>,
     /// The name in the latest send or ack, so that a branch's name is not allocated for each.
     latest: Option<Name>,
-    questions: slab::Slab<Question>,
+    pending_requests: slab::Slab<PendingRequest>,
     is_beginning: bool,
     atomic_send: Option<AtomicSend>,
 }
@@ -121,18 +132,18 @@ impl Transactions {
     }
 
     pub(super) fn any_open(&self) -> bool {
-        !self.open.is_empty() || self.has_questions()
+        !self.open.is_empty() || self.has_pending_requests()
     }
 
-    pub(super) fn has_questions(&self) -> bool {
-        !self.questions.is_empty()
+    pub(super) fn has_pending_requests(&self) -> bool {
+        !self.pending_requests.is_empty()
     }
 
-    /// Forgets the open transactions, which the link layer rolls back. Questions are still
-    /// answered.
+    /// Forgets the open transactions, which the link layer rolls back. Pending requests are kept,
+    /// because their responses still arrive.
     pub(super) fn abandon(&mut self) {
         *self = Transactions {
-            questions: std::mem::take(&mut self.questions),
+            pending_requests: std::mem::take(&mut self.pending_requests),
             ..Transactions::default()
         };
     }
@@ -141,7 +152,7 @@ impl Transactions {
     pub(super) fn work_in(
         &mut self,
         id: &TransactionId<'_>,
-        is_ack: bool,
+        kind: WorkKind,
     ) -> Result<Option<TxnHandle>, Error> {
         let is_latest = match (&self.latest, id) {
             (Some(Name::Branch(xid)), TransactionId::Xa(id)) => wire_xid(xid) == *id,
@@ -156,7 +167,7 @@ impl Transactions {
             .as_ref()
             .and_then(|name| self.open.get_mut(name))
             .ok_or(NoWork::Unknown)?;
-        association.has_acks |= is_ack;
+        association.has_acks |= kind == WorkKind::Ack;
         match association.state {
             State::Active(handle) => Ok(Some(handle)),
             State::Replayed | State::Failed(_) => Ok(None),
@@ -187,12 +198,12 @@ impl Connection {
         info: &TransactionInfo<'_>,
     ) -> Result<(), Error> {
         if info.operation == Operation::Recover {
-            let question = Question::Recover(self.replies.take_over());
+            let pending = PendingRequest::Recover(self.replies.take_over());
             let request = TxnRequest::Recover {
                 after: None,
                 max: RECOVER_MAX,
             };
-            self.ask(broker, self.session.peer.origin, question, request);
+            self.ask(broker, self.session.peer.origin, pending, request);
             return Ok(());
         }
 
@@ -231,10 +242,10 @@ impl Connection {
         &mut self,
         broker: &mut Broker<'_>,
         link: LinkRef,
-        question: Question,
+        pending: PendingRequest,
         request: TxnRequest,
     ) {
-        let tag = self.transactions.questions.insert(question) as u64;
+        let tag = self.transactions.pending_requests.insert(pending) as u64;
         self.session
             .txns
             .transact(broker, Asker { link, tag }, request);
@@ -246,8 +257,8 @@ impl Connection {
             return Ok(());
         }
 
-        // The home limits the transactions that have begun. This limit also counts those that were
-        // refused.
+        // The transaction layer limits only the transactions that have begun. This table also keeps
+        // the refused ones, so it needs a limit of its own.
         let limit = broker
             .env()
             .config
@@ -269,7 +280,7 @@ impl Connection {
         let (control, request) = match &name {
             Name::Local(_) => (self.session.peer.origin, TxnRequest::Declare { client }),
             Name::Branch(xid) => (
-                self.links.draw(),
+                self.links.next_link(),
                 TxnRequest::Start {
                     xid: xid.clone(),
                     verb: Verb::Start,
@@ -280,8 +291,8 @@ impl Connection {
         };
 
         self.transactions.is_beginning = true;
-        let question = Question::Begin(name, self.replies.take_over());
-        self.ask(broker, control, question, request);
+        let pending = PendingRequest::Begin(name, self.replies.take_over());
+        self.ask(broker, control, pending, request);
         Ok(())
     }
 
@@ -295,21 +306,18 @@ impl Connection {
         }
     }
 
+    /// Commits a local transaction, or with `fail` rolls it back.
     fn discharge(&mut self, broker: &mut Broker<'_>, name: &Name, fail: bool) -> Result<(), Error> {
-        match self
-            .transactions
-            .open
-            .remove(name)
-            .map(|association| association.state)
-        {
+        let association = self.transactions.open.remove(name);
+        match association.map(|association| association.state) {
             Some(State::Active(handle)) => {
-                let question = Question::Discharge(self.replies.tag());
+                let pending = PendingRequest::Discharge(self.replies.tag());
                 let request = TxnRequest::Discharge {
                     handle,
                     fail,
                     token: None,
                 };
-                self.ask(broker, self.session.peer.origin, question, request);
+                self.ask(broker, self.session.peer.origin, pending, request);
                 Ok(())
             }
             _ if fail => Ok(()),
@@ -322,11 +330,11 @@ impl Connection {
     }
 
     fn decide(&mut self, broker: &mut Broker<'_>, xid: Xid, verb: Verb) {
-        let question = Question::Decide(xid.clone(), verb, self.replies.take_over());
+        let pending = PendingRequest::Decide(xid.clone(), verb, self.replies.take_over());
         self.ask(
             broker,
             self.session.peer.origin,
-            question,
+            pending,
             TxnRequest::Branch { xid, verb },
         );
     }
@@ -351,7 +359,7 @@ impl Connection {
             None => (self.session.peer.origin, false),
         };
 
-        let question = Question::End {
+        let pending = PendingRequest::End {
             xid: xid.clone(),
             expects: self.replies.take_over(),
             has_acks,
@@ -360,11 +368,13 @@ impl Connection {
             xid,
             verb: Verb::End,
         };
-        self.ask(broker, control, question, request);
+        self.ask(broker, control, pending, request);
     }
 
-    /// A transaction manager may ignore the failure and commit on another connection, so the branch
-    /// must fail first.
+    /// Ends a branch whose begin has failed, and whose work was therefore dropped.
+    ///
+    /// The branch is marked as failed before the client gets the error, because a transaction
+    /// manager may ignore that error and commit the branch on another connection.
     fn end_dropped_work(
         &mut self,
         broker: &mut Broker<'_>,
@@ -384,7 +394,7 @@ impl Connection {
             return self.on_ended(broker, &xid, expects, has_acks, *failure);
         }
 
-        let question = Question::EndDropped {
+        let pending = PendingRequest::EndDropped {
             xid: xid.clone(),
             expects,
             has_acks,
@@ -393,7 +403,7 @@ impl Connection {
         self.ask(
             broker,
             self.session.peer.origin,
-            question,
+            pending,
             TxnRequest::WorkDropped(xid),
         );
     }
@@ -463,12 +473,15 @@ impl Connection {
         else {
             return;
         };
-        match (self.transactions.questions.remove(tag as usize), response) {
-            (Question::Begin(name, expects), response) => {
+        match (
+            self.transactions.pending_requests.remove(tag as usize),
+            response,
+        ) {
+            (PendingRequest::Begin(name, expects), response) => {
                 self.on_begun(broker, name, link, expects, response)
             }
             (
-                Question::End {
+                PendingRequest::End {
                     xid,
                     expects,
                     has_acks,
@@ -476,7 +489,7 @@ impl Connection {
                 response,
             ) => self.on_ended(broker, &xid, expects, has_acks, response),
             (
-                Question::EndDropped {
+                PendingRequest::EndDropped {
                     xid,
                     expects,
                     has_acks,
@@ -485,20 +498,20 @@ impl Connection {
                 _,
             ) => self.on_ended(broker, &xid, expects, has_acks, *failure),
             (
-                Question::Decide(_, Verb::Prepare, Expects::Response(correlation_id)),
+                PendingRequest::Decide(_, Verb::Prepare, Expects::Response(correlation_id)),
                 TxnResponse::Xa(Reply::Code(vote @ (Code::Ok | Code::ReadOnly))),
             ) => self.output.send(IntegerResponse {
                 correlation_id,
                 result: vote.wire(),
             }),
-            (Question::Decide(xid, verb, expects), response) => self.answer(
+            (PendingRequest::Decide(xid, verb, expects), response) => self.answer(
                 broker,
                 expects,
                 format_args!("{verb:?} of branch {xid}"),
                 response,
             ),
             (
-                Question::Recover(Expects::Response(correlation_id)),
+                PendingRequest::Recover(Expects::Response(correlation_id)),
                 TxnResponse::Xa(Reply::Xids(page)),
             ) => {
                 let mut buffer = Vec::new();
@@ -508,10 +521,10 @@ impl Connection {
                     data,
                 });
             }
-            (Question::Recover(expects), response) => {
+            (PendingRequest::Recover(expects), response) => {
                 self.answer(broker, expects, format_args!("Recover"), response)
             }
-            (Question::EndAtomicSend(tag), TxnResponse::Failed(error))
+            (PendingRequest::EndAtomicSend(tag), TxnResponse::Failed(error))
                 if error == Cause::Full.into() =>
             {
                 let text = "the message was not sent, because a member of its composite destination is full";
@@ -522,10 +535,10 @@ impl Connection {
                     Err(Error::new(ErrorKind::Full, text)),
                 );
             }
-            (Question::Discharge(tag) | Question::EndAtomicSend(tag), response) => self
+            (PendingRequest::Discharge(tag) | PendingRequest::EndAtomicSend(tag), response) => self
                 .replies
                 .complete(broker, &mut self.output, tag, into_result(response)),
-            (Question::BeginAtomicSend, response) => {
+            (PendingRequest::BeginAtomicSend, response) => {
                 self.transactions.is_beginning = false;
                 self.transactions.atomic_send = Some(AtomicSend::Begun(match response {
                     TxnResponse::Begun(_, handle) => Ok(handle),
@@ -577,8 +590,8 @@ impl Connection {
             .reply(broker, &mut self.output, expects, Ok(()));
     }
 
-    /// Returns the transaction for the running send. With `None`, the command runs again when that
-    /// has begun.
+    /// Returns the transaction for a send to a composite destination. The first call requests it
+    /// and returns `None`. The command then runs again when the transaction has begun.
     pub(super) fn begin_atomic_send(
         &mut self,
         broker: &mut Broker<'_>,
@@ -594,7 +607,7 @@ impl Connection {
         self.ask(
             broker,
             self.session.peer.origin,
-            Question::BeginAtomicSend,
+            PendingRequest::BeginAtomicSend,
             request,
         );
         self.repeat_command();
@@ -615,11 +628,13 @@ impl Connection {
         self.continue_atomic_send(broker);
     }
 
+    /// Ends the transaction of a composite send, once all copies have left the producer's backlog.
     pub(super) fn continue_atomic_send(&mut self, broker: &mut Broker<'_>) {
         if let Some(AtomicSend::Sent { handle, fail, tag }) = self.transactions.atomic_send
             && !self.producers.is_backlogged()
         {
-            // A full queue can withhold the answer to the commit, but not the outcome.
+            // A full queue can delay the commit's response, and the input must not wait for that.
+            // So watch for the transaction's outcome, which is reported regardless.
             self.session.txns.mark_txn(broker, TxnMark::Watched(handle));
             self.transactions.atomic_send = Some(AtomicSend::Ending(handle));
             let request = TxnRequest::Discharge {
@@ -630,7 +645,7 @@ impl Connection {
             self.ask(
                 broker,
                 self.session.peer.origin,
-                Question::EndAtomicSend(tag),
+                PendingRequest::EndAtomicSend(tag),
                 request,
             );
         }
