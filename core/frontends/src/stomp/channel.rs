@@ -1,8 +1,8 @@
 //! A channel runs the commands of a STOMP client, which knows neither links nor credit.
 //!
-//! Such a client need not wait for any answer, so its commands run strictly in order: one that
-//! depends on the broker holds back those behind it. Only durability and full queues, which delay a
-//! receipt, never do that.
+//! A client may send commands without waiting for answers, so they run strictly in order. A command
+//! that waits for the broker holds back all later ones. The wait for durability or for a full queue
+//! is different: it only delays the command's receipt.
 
 mod exchanges;
 mod groups;
@@ -15,7 +15,7 @@ pub(crate) use groups::{Member, Sources};
 pub(crate) use links::Temporaries;
 pub(crate) use receipts::Reply;
 pub(crate) use subscriptions::{
-    AckMode, AckTarget, Durable, Encoder, Found, Heading, SubscriberTarget, Terms,
+    AckMode, AckTarget, Durable, Encoder, Found, Heading, SubscriberTarget, Terms, WrittenMessage,
 };
 pub(crate) use unacked::AckId;
 
@@ -54,7 +54,7 @@ pub(crate) enum Command<'a> {
     OpenRelay,
     /// Appends to the large message that is arriving.
     Upload(Bytes),
-    /// The channel sets the message's `confirm` and `pacing`.
+    /// Publishes a message. The channel overwrites its `confirm` and `pacing`.
     Publish(Message<'a>),
     Subscribe {
         sources: Sources,
@@ -66,7 +66,8 @@ pub(crate) enum Command<'a> {
         subscriber: Option<u32>,
         durable: Option<Durable>,
     },
-    /// Settles a delivery, and in the cumulative mode all before it. `None` acknowledges.
+    /// Settles the delivery `last`, and in the cumulative mode all before it. `failure` is the
+    /// outcome of a `NACK`, or `None` for an `ACK`.
     Settle {
         last: AckId,
         failure: Option<Outcome>,
@@ -85,7 +86,8 @@ pub(crate) enum Command<'a> {
 /// Why a channel closes with an error.
 pub(crate) struct Failure<'a> {
     pub(crate) text: &'a str,
-    /// If the running command has caused it: the receipt that the command has asked for.
+    /// Set if the running command has caused the failure. The inner value is the id of the receipt
+    /// that the command has asked for, if any.
     pub(crate) of_command: Option<Option<&'a str>>,
 }
 
@@ -288,7 +290,8 @@ impl Channel {
             Command::Nothing => {}
             Command::Close => {
                 self.close_channel(broker, CloseReason::Clean, None);
-                // Without a receipt, the end of the socket is the reply.
+                // Wait for durability even if no receipt was requested, because the client then
+                // takes the close of the socket as its confirmation.
                 self.receipts
                     .force_barrier(broker, self.session.peer.origin, self.command);
             }
@@ -383,7 +386,7 @@ impl Channel {
         })
     }
 
-    /// Opens a link under a name that takes over no other.
+    /// Begins to open a link, and makes the running command wait for it.
     fn open(
         &mut self,
         broker: &mut Broker<'_>,
@@ -406,6 +409,7 @@ impl Channel {
         Ok(())
     }
 
+    /// Begins to open a link. Its name is unique, so it never takes over another link.
     fn begin_open(
         &self,
         broker: &mut Broker<'_>,
@@ -487,8 +491,8 @@ impl Channel {
         }
     }
 
-    /// Puts an error in the place of a command's receipt. The number of a publish without one may
-    /// be unknown.
+    /// Logs an error, and sends it in place of the command's receipt. `command` is `None` if its
+    /// number is unknown, as for a publish that has asked for no receipt.
     #[cold]
     fn refuse(&mut self, broker: &mut Broker<'_>, command: Option<u64>, error: &Error) {
         if self.logged.admit(error.kind, broker.mono_ms()) {
@@ -540,7 +544,8 @@ impl Channel {
             }
             Event::ConsumerOpened(consumer) => {
                 if self.unbound.is_some() {
-                    // Only such a consumer takes an auto-delete queue with it.
+                    // An auto-delete queue is deleted after its last consumer only if that consumer
+                    // has a role.
                     consumer.set_role(broker, ConsumerRole::Shared);
                 }
                 self.add_subscriber(broker, consumer.into())
@@ -633,8 +638,8 @@ impl Channel {
     }
 
     fn on_txn_answer(&mut self, broker: &mut Broker<'_>, answer: TxnAnswer) {
-        // No delivery waits for the outcome, because acknowledgements in a transaction ask for no
-        // confirm.
+        // The first result can be ignored. It concerns settlements that wait for a confirm, and
+        // STOMP's acks in a transaction ask for none.
         let (_, response) = self.session.txns.on_txn_answer(broker, answer);
         match response {
             Some((_, TxnResponse::Begun(_, handle)))
@@ -675,8 +680,8 @@ impl Channel {
         let is_finished =
             self.is_closing && (self.session.peer.is_lost || !self.receipts.has_barriers());
         if is_finished {
-            // The output keeps these back if a message is incomplete, or the client would take them
-            // for its body.
+            // Write the last replies. If a message is only partly written, the output withholds
+            // them, because the client would read them as part of its body.
             while let Some(reply) = self
                 .receipts
                 .pop_due()
@@ -689,7 +694,11 @@ impl Channel {
             self.flush(broker);
         }
 
-        let pause = (has_unread || self.receipts.is_full()).then_some(Pause::Broker);
+        let pause = if has_unread || self.receipts.is_full() {
+            Some(Pause::Broker)
+        } else {
+            None
+        };
         let has_output = !self.output.fill().is_empty;
         let turn = Turn {
             has_output,
@@ -753,13 +762,8 @@ impl Channel {
 
         self.cancel_wait(broker);
         self.close_subscribers(broker, reason);
-        for producer in self
-            .producers
-            .relay
-            .take()
-            .into_iter()
-            .chain(self.producers.owners.drain(..))
-        {
+        let relay = self.producers.relay.take();
+        for producer in relay.into_iter().chain(self.producers.owners.drain(..)) {
             let kept = self
                 .session
                 .close_link(broker, Link::Producer(producer), CloseReason::Lost);

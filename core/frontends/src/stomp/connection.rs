@@ -90,9 +90,10 @@ impl Connection {
             return;
         }
 
-        // A transaction must not commit without part of its work. The exception is a reply whose
-        // requester has left: it would have ended with its temporary destination, and a rollback
-        // would only dead-letter the request.
+        // A failed send or ack fails its transaction, which must not commit without it. The
+        // exception is a reply to a temporary destination that no longer exists. That reply would
+        // have been deleted with the destination, and a rollback would only dead-letter the
+        // request.
         let fails_transaction = match self.frame.command() {
             Command::Send => error.kind != ErrorKind::NotFound || !is_remote(&self.frame),
             command => matches!(command, Command::Ack | Command::Nack),

@@ -1,6 +1,6 @@
 //! `MESSAGE`, `RECEIPT` and `ERROR`.
 
-use super::channel::{AckMode, Encoder, Heading, Reply, Terms};
+use super::channel::{AckMode, Encoder, Heading, Reply, Terms, WrittenMessage};
 use super::rabbitmq::TOPIC_EXCHANGE;
 use packhorse_catalog::stable_hash;
 use packhorse_content as content;
@@ -22,7 +22,7 @@ impl Encoder for ServerEncoder {
         output: &mut Output,
         heading: Heading<'_>,
         stored: Stored<'_>,
-    ) -> (u64, u64) {
+    ) -> WrittenMessage {
         let Heading {
             id,
             terms,
@@ -50,8 +50,8 @@ impl Encoder for ServerEncoder {
         };
         message.transform(terms.transformation.as_deref());
 
-        // Before version 1.2 an `ACK` has only this id, so one that a producer has repeated would
-        // name the wrong message.
+        // Before STOMP 1.2, an `ACK` names a message only by its id. If an unacknowledged message
+        // has the same id, generate a new one, or the `ACK` could settle the wrong message.
         let is_ambiguous = |id: &str| self.version < Version::V1_2 && is_outstanding(id);
         let message_id = message
             .message_id()
@@ -112,12 +112,15 @@ impl Encoder for ServerEncoder {
             });
         }
 
-        let hash = if terms.ack == AckMode::Auto {
+        let id_hash = if terms.ack == AckMode::Auto {
             0
         } else {
             stable_hash(message_id.as_bytes())
         };
-        (hash, message.body.len() as u64 + message.unread)
+        WrittenMessage {
+            id_hash,
+            body_bytes: message.body.len() as u64 + message.unread,
+        }
     }
 
     fn queue_destination(queue: &QueueName) -> Box<str> {

@@ -39,7 +39,8 @@ pub(super) fn is_remote(frame: &Frame) -> bool {
     text.starts_with(REMOTE) || Temporary::parse(Target::parse(text, false).name).is_some()
 }
 
-/// Returns the command that creates a temporary destination which the frame is the first to name.
+/// If the frame names a temporary destination that does not exist yet, returns the command that
+/// creates it.
 pub(super) fn new_temporary(
     temporaries: &Temporaries,
     frame: &Frame,
@@ -60,7 +61,7 @@ pub(super) fn new_temporary(
     }))
 }
 
-/// Splits a composite destination. Any other is its only member.
+/// Splits a composite destination into its members. Any other destination yields just itself.
 fn split(text: &str) -> impl Iterator<Item = &str> + Clone {
     let is_list = is_composite(split_options(text.trim()).0);
     text.split(move |character| is_list && character == ',')
@@ -78,8 +79,8 @@ pub(super) fn members(frame: &Frame) -> Result<impl Iterator<Item = &str> + Clon
     }
 }
 
-/// Returns one destination of a `SEND` or `SUBSCRIBE` without options, and replaces `address` with
-/// its form for the link layer, which keeps them.
+/// Resolves `text`, which is one destination of a `SEND` or `SUBSCRIBE`. Returns the destination
+/// without its options, and overwrites `address` with the link layer's address, including options.
 pub(super) fn destination<'a>(
     broker: &Broker<'_>,
     temporaries: &'a Temporaries,
@@ -106,13 +107,15 @@ pub(super) fn destination<'a>(
 
     let prefix = match target {
         Target { is_topic: true, .. } => "topic://",
-        // The link layer refuses bare names that mean something else on other brokers.
+        // A name without a prefix stays bare, so that the link layer can refuse those that mean
+        // something else on other brokers.
         Target { name, .. } if name == plain => "",
         _ => "queue://",
     };
     address.clear();
     address.extend([prefix, target.name, options]);
 
+    // If the broker does not read the suffix as options, it is part of the name.
     let is_literal = !options.is_empty() && broker.options_in(address).is_empty();
     Ok(if is_literal {
         Target::parse(text, target.is_topic)

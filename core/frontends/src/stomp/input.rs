@@ -88,7 +88,8 @@ impl Connection {
         self.phase == Phase::Admitting || self.channel.channel_state().is_waiting
     }
 
-    /// Returns the input that must be kept.
+    /// Runs frames until one is incomplete or must wait. Returns the rest of the input, which the
+    /// caller must keep.
     fn run_frames<'i>(&mut self, broker: &mut Broker<'_>, mut input: &'i [u8]) -> &'i [u8] {
         while !self.channel.channel_state().is_closing {
             let needs_input = matches!(self.input.step, Step::Decode | Step::Skip);
@@ -146,6 +147,7 @@ impl Connection {
         }
     }
 
+    /// Checks that a frame is allowed in this phase, and opens the next link that its headers need.
     fn prepare(&mut self, broker: &mut Broker<'_>) -> Result<(), Error> {
         match (self.frame.command(), self.phase) {
             (Command::Connect, Phase::Connecting) => Ok(()),
@@ -166,7 +168,7 @@ impl Connection {
         }
     }
 
-    /// Returns false if the frame must run again.
+    /// Runs a complete frame. Returns false if it must wait and then run again.
     fn run(&mut self, broker: &mut Broker<'_>) -> Result<bool, Error> {
         let transaction = || self.frame.required("transaction");
         let command = match self.frame.command() {

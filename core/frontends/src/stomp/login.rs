@@ -15,10 +15,10 @@ const MIN_HEART_BEAT_MS: u64 = 100;
 /// What `CONNECT` has established.
 #[derive(Default)]
 pub(super) struct Handshake {
-    /// Unique among all connections, and the prefix of the ids of this one's messages. Empty before
-    /// the login.
+    /// The session id, which is unique among all connections. It is also the prefix of the ids of
+    /// this connection's messages. Empty before the login.
     pub(super) session: Arc<str>,
-    /// The client has chosen its id. Otherwise that is `session`.
+    /// Whether the client has chosen a client id. If not, the session id serves as one.
     pub(super) has_client_id: bool,
     /// The credentials are being checked without their escapes. If that fails, they are checked as
     /// written.
@@ -38,7 +38,9 @@ impl Connection {
         self.authenticate(broker, true)
     }
 
-    /// `CONNECT` has no escapes, but some clients use them and ActiveMQ Classic decodes them.
+    /// Checks the credentials of `CONNECT`. With `may_unescape`, escapes in them are decoded first.
+    /// The standard has no escapes in this frame, but some clients use them, and ActiveMQ Classic
+    /// decodes them.
     fn authenticate(&mut self, broker: &mut Broker<'_>, may_unescape: bool) -> Result<(), Error> {
         let is_padded = self.channel.encoder.version == Version::V1_0;
         let get = |name| {
@@ -75,7 +77,7 @@ impl Connection {
             Err(error) if error.kind == ErrorKind::Limit => return Err(error),
             Err(_) if self.handshake.tries_unescaped => return self.authenticate(broker, false),
             Err(error) => {
-                // The reason would tell the client whether the user exists.
+                // Only the log gets the reason, which would reveal whether the user exists.
                 let text = format!(
                     "login from {} refused: {}",
                     session.peer.address, error.text
@@ -103,14 +105,16 @@ impl Connection {
             .identifier("client-id")?
             .map(str::trim)
             .filter(|text| !text.is_empty());
-        let unescaped = written
-            .filter(|id| !broker.has_durable_subscriptions(id))
-            .and_then(guess_unescaped);
+        // An id that has durable subscriptions stays as written, so that the client finds them.
+        let unescaped = match written {
+            Some(id) if !broker.has_durable_subscriptions(id) => guess_unescaped(id),
+            _ => None,
+        };
         let chosen = unescaped.as_deref().or(written).map(Arc::<str>::from);
         self.handshake.has_client_id = chosen.is_some();
         session.peer.client_id = chosen.as_ref().unwrap_or(&self.handshake.session).clone();
 
-        // Any other header may be a credential.
+        // Operators see only these headers, because any other may hold a credential.
         let shown = ["accept-version", "heart-beat", "host", "user-agent"];
         session.peer.properties = self
             .frame

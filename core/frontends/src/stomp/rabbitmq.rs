@@ -34,8 +34,8 @@ pub(super) fn topic_address(name: &str) -> String {
 
 /// Returns the time to live in the header `expiration` of a `SEND`.
 pub(super) fn ttl_ms(frame: &Frame) -> Result<Option<u64>, Error> {
-    // Every `MESSAGE` has these headers. A client that repeats one forwards a message, whose
-    // `expiration` is an old property.
+    // The broker puts these headers on every `MESSAGE`, so a `SEND` with one of them forwards a
+    // received message. Its `expiration` is then a copied property, and not a request for a TTL.
     if frame.get("expires").is_some() || frame.get("message-id").is_some() {
         return Ok(None);
     }
@@ -52,9 +52,8 @@ pub(super) fn has_durable_header(frame: &Frame) -> bool {
     frame.flag("durable") == Some(true) || frame.flag("persistent") == Some(true)
 }
 
-/// Returns what keeps the messages of a `SUBSCRIBE` that asks for durability.
-///
-/// The destination and the id identify it together, and all clients that give them share it.
+/// Returns the queue or subscription that keeps the messages, if a `SUBSCRIBE` asks for durability
+/// with RabbitMQ's headers. All clients that give the same destination and id share it.
 pub(super) fn durable(
     frame: &Frame,
     id: &str,

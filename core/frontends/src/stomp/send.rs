@@ -21,7 +21,7 @@ use std::fmt::Write;
 pub(crate) struct Sender {
     /// Set while a body streams into its file.
     streaming: Option<Arrival>,
-    /// Any other body.
+    /// Collects a body that does not stream into its file.
     body: Spool,
     /// Reused buffers.
     content: Vec<u8>,
@@ -188,8 +188,8 @@ impl Connection {
         Ok(arrival)
     }
 
-    /// Addresses a message whose body is in a spool's file. Only its import finds out whether that
-    /// is UTF-8.
+    /// Addresses a message whose body is in a spool's file. Whether the body is valid UTF-8 is
+    /// known only when it is imported, so the fields are encoded twice: for bytes and for text.
     fn encode_spooled(
         &mut self,
         broker: &mut Broker<'_>,

@@ -25,7 +25,8 @@ fn is_set(frame: &Frame, header: &str) -> bool {
     frame.flag(header).unwrap_or(false)
 }
 
-/// Without RabbitMQ's header `requeue`, the effect of a `NACK` depends on the queue.
+/// Returns the outcome of a `NACK`. Without RabbitMQ's header `requeue` it is `Fail`, whose effect
+/// depends on the kind of queue.
 fn nack_outcome(frame: &Frame) -> Result<Outcome, Error> {
     Ok(match frame.value("requeue", "true or false")? {
         Some(true) => RETURN_SEEN,
@@ -240,8 +241,8 @@ impl Connection {
                 key,
                 shared: terms.durable.is_some(),
                 no_local,
-                // Classic replaces a subscription that differs. Artemis, whose headers are the
-                // others, does not.
+                // ActiveMQ Classic replaces an existing subscription that differs, and Artemis
+                // keeps it. Only a client that uses Classic's header gets Classic's behavior.
                 keeps_existing: self.frame.get("activemq.subscriptionName").is_none(),
                 is_retroactive: is_set(&self.frame, "activemq.retroactive"),
                 ..TopicSpec::default()
@@ -318,8 +319,8 @@ impl Connection {
         })
     }
 
-    /// Translates `ACK` or `NACK`. Outside a transaction, a delivery that may be over is not an
-    /// error.
+    /// Translates `ACK` or `NACK`. Outside a transaction, the frame is ignored if its delivery may
+    /// have been settled already.
     pub(super) fn acknowledge(&self) -> Result<Command<'static>, Error> {
         let command = self.frame.command();
         let version = self.channel.encoder.version;

@@ -11,9 +11,9 @@ use packhorse_stomp::ServerEncoder;
 /// A destination of a subscription.
 #[derive(Clone)]
 pub(crate) struct Member {
-    /// For the link layer.
+    /// The destination as the link layer names it.
     pub address: String,
-    /// For the client.
+    /// The destination as the client names it.
     pub destination: Box<str>,
     pub has_wildcards: bool,
 }
@@ -70,13 +70,15 @@ impl Group {
 pub(super) struct Groups {
     /// The groups, each under a number that no link has.
     all: SortedMap<u32, Group>,
-    /// The group of each link, and the member of one that is opening.
+    /// The number of each link's group, by the link's generation.
     links: SortedMap<u32, u32>,
+    /// The members whose links are still opening, by the link's generation.
     opening: SortedMap<u32, Member>,
 }
 
 impl Groups {
-    /// Counts what uses up the limit on links, beside the open subscribers.
+    /// Returns the number of groups and opening members. Both count towards `limits.max_links`, in
+    /// addition to the open subscribers.
     pub(super) fn len(&self) -> usize {
         self.all.len() + self.opening.len()
     }
@@ -174,7 +176,8 @@ impl Channel {
         )?;
 
         let group = self.groups.all.get_mut(&number).expect("the group is open");
-        // Overlapping topics give a message once.
+        // Later members skip the messages that this topic matches, so that the client gets each
+        // message once even if its topics overlap.
         if let Some(name) = member.address.strip_prefix("topic://")
             && let Ok(topic) = QueueName::new(name)
         {
@@ -187,6 +190,7 @@ impl Channel {
         Ok(())
     }
 
+    /// Adds a new queue to each group that has a matching pattern.
     pub(super) fn extend_groups(&mut self, broker: &mut Broker<'_>, queue: &QueueName) {
         let members = self
             .groups
@@ -199,8 +203,9 @@ impl Channel {
         }
     }
 
-    /// Returns whether the subscription continues without a link that has ended, because its
-    /// pattern had found the queue.
+    /// Removes a member whose link has ended, and returns true if the subscription can continue. It
+    /// cannot if the client has named that destination itself, rather than through a wildcard, or
+    /// if the link is in the middle of a large message.
     pub(super) fn drop_member(&mut self, broker: &mut Broker<'_>, generation: u32) -> bool {
         let Some(group) = self.groups.of_link(generation) else {
             return false;

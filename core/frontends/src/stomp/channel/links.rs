@@ -14,13 +14,13 @@ pub(crate) struct Producers {
         reason = "the link layer hands out and takes back boxes"
     )]
     pub(super) owners: Vec<Box<Producer>>,
-    /// The client's name and the real one of the latest destination to be created.
+    /// The client's name and the broker's name for the temporary destination that is being created.
     pub(super) creating: Option<(Arc<str>, QueueName)>,
 }
 
 impl Producers {
-    /// Sets the destinations of the next message. Returns whether that is persistent if it does not
-    /// say.
+    /// Sets the destinations of the next message. Returns whether the message is persistent by
+    /// default.
     pub(crate) fn address_next(
         &mut self,
         broker: &Broker<'_>,

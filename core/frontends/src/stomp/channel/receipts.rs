@@ -1,9 +1,9 @@
 //! The receipts and errors that answer commands. A command's number is the tag of the broker's
 //! answers.
 //!
-//! A receipt waits for a barrier behind its command, so it shows that all earlier commands are
-//! durable too, and receipts keep their order. One that still lacks an answer at its barrier is
-//! withheld by a full queue, and lets the others pass.
+//! A receipt waits for a barrier that follows its command. It therefore shows that all earlier
+//! commands are durable too, and receipts keep their order. The exception is a command that a full
+//! queue has not confirmed when its barrier completes. Later receipts overtake that one.
 
 use packhorse_engine::mail::{LinkRef, Receipt};
 use packhorse_model::SortedMap;
@@ -67,8 +67,8 @@ impl Receipts {
         self.waiting.insert(command, entry);
     }
 
-    /// Puts an error in the place of a command's receipt. If the command is unknown, it precedes
-    /// all waiting receipts.
+    /// Replaces a command's receipt with an error. If the command is unknown, the error is sent
+    /// before all waiting receipts.
     pub(super) fn fail(&mut self, command: Option<u64>, text: &str) {
         let receipt = command.and_then(|command| self.cancel(command)?.receipt);
         let reply = Reply {
@@ -77,21 +77,23 @@ impl Receipts {
         };
         self.bytes += reply.bytes();
 
+        // The error must not overtake an earlier receipt that still waits for its barrier.
         let must_wait = |command: &u64| {
             self.waiting
                 .range(..command)
                 .next_back()
                 .is_some_and(|(at, _)| *at > self.durable)
         };
-        match command.filter(must_wait) {
-            Some(command) => {
-                let entry = Entry {
-                    reply,
-                    unanswered: 0,
-                };
-                self.waiting.insert(command, entry);
-            }
-            None => self.due.push_back(reply),
+        if let Some(command) = command
+            && must_wait(&command)
+        {
+            let entry = Entry {
+                reply,
+                unanswered: 0,
+            };
+            self.waiting.insert(command, entry);
+        } else {
+            self.due.push_back(reply);
         }
     }
 
@@ -141,6 +143,8 @@ impl Receipts {
         self.barriers.push_back(Barrier { last, unanswered });
     }
 
+    /// Counts an answer to the barrier after the command `last`, and releases the receipts of all
+    /// barriers that are now complete.
     pub(super) fn on_barrier(&mut self, last: u64) {
         if let Ok(index) = self
             .barriers

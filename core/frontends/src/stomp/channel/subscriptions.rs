@@ -25,8 +25,8 @@ const OPEN: &str = "deliveries end with their subscriber";
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum AckMode {
-    /// A message is acknowledged when it is written. Unlike pre-settling, that loses none that was
-    /// only dispatched.
+    /// The broker acknowledges a message when it writes it to the output. Unlike with pre-settling,
+    /// a message that was dispatched but never written returns to its queue.
     Auto,
     Cumulative,
     Individual,
@@ -44,7 +44,7 @@ pub(crate) enum Durable {
 #[derive(Clone)]
 pub(crate) struct Terms {
     pub(crate) name: Arc<str>,
-    /// As the client wrote it, without options.
+    /// The destination as the client wrote it, without options.
     pub(crate) destination: Box<str>,
     pub(crate) has_wildcards: bool,
     /// The form in which the client wants bodies.
@@ -74,11 +74,12 @@ pub(crate) enum AckTarget<'a> {
     },
 }
 
+/// The result of looking up the delivery that an `ACK` or `NACK` names.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Found {
     Unacknowledged(AckId),
-    /// The delivery may be over: a cumulative acknowledgement or an unsubscribe can overtake the
-    /// thread that processes it.
+    /// The delivery is not outstanding, but may have been. Another thread of the client may have
+    /// ended it with a cumulative ack or an unsubscribe while it was being processed.
     PossiblyLate,
     Unknown,
 }
@@ -93,21 +94,28 @@ pub(crate) struct Heading<'a> {
     pub(crate) is_outstanding: &'a dyn Fn(&str) -> bool,
 }
 
+/// What a channel must remember about a message that it has written.
+pub(crate) struct WrittenMessage {
+    /// The `stable_hash` of the message id, or 0 if the message needs no ack.
+    pub(crate) id_hash: u64,
+    pub(crate) body_bytes: u64,
+}
+
 /// Extends the codec's encoder with the frames that a channel writes.
 pub(crate) trait Encoder {
     /// The protocol's name in the log.
     const PROTOCOL: &str;
     const TARGET: Target;
 
-    /// Writes a message, or opens its frame if the body follows. Returns the `stable_hash` of its
-    /// id and its length.
+    /// Writes a message. For a large message it only opens the frame, and the body follows in
+    /// chunks.
     fn message(
         &self,
         broker: &Broker<'_>,
         output: &mut Output,
         heading: Heading<'_>,
         stored: Stored<'_>,
-    ) -> (u64, u64);
+    ) -> WrittenMessage;
 
     /// Returns how a client names a queue.
     fn queue_destination(queue: &QueueName) -> Box<str>;
@@ -127,7 +135,8 @@ struct Prefetch {
 impl Prefetch {
     fn window(&self) -> Window {
         let free_bytes = self.terms.window_bytes.saturating_sub(self.unacked_bytes);
-        // The unacknowledged messages are the only clue to the size of the next ones.
+        // Credit counts messages, so estimate how many fit into the free bytes from the mean size
+        // of the unacknowledged ones. If there are none, allow one message.
         let by_size = match self.unacked_bytes.checked_div(self.unacked.into()) {
             _ if self.terms.window_bytes == u64::MAX => u64::MAX,
             Some(mean_bytes) => free_bytes.div_ceil(mean_bytes.max(1)),
@@ -158,7 +167,7 @@ struct Subscriber {
 
 #[derive(Default)]
 pub(super) struct Subscriptions {
-    /// By the generation of their links.
+    /// The subscribers, by the generation of their links.
     subscribers: SortedMap<u32, Subscriber>,
     /// The subscriber or the group of each subscription.
     pub(super) by_name: SortedMap<Arc<str>, u32>,
@@ -294,7 +303,7 @@ impl Channel {
                 id.number <= unacked.last_number(),
             ),
             AckTarget::Message { id, subscription } => {
-                // No subscriber has the generation 0.
+                // An unknown subscription name becomes generation 0, which matches no subscriber.
                 let named = subscription.map(|name| by_name.get(name).copied().unwrap_or(0));
                 let terms = named.and_then(|named| self.subscriptions.terms(named));
                 let is_exact =
@@ -417,7 +426,8 @@ impl Channel {
         }
     }
 
-    /// Settles `last` and what its mode includes, for the running command.
+    /// Settles the delivery `last`. In the cumulative mode this includes all earlier deliveries of
+    /// the subscription, from each of its destinations.
     pub(super) fn settle(
         &mut self,
         broker: &mut Broker<'_>,
@@ -452,7 +462,8 @@ impl Channel {
             .get_mut(&last.subscriber)
             .expect(OPEN);
 
-        // RabbitMQ requeues by default, and its queues discard what is rejected.
+        // On a queue with a RabbitMQ queue type, a plain `NACK` requeues the message, as in
+        // RabbitMQ. Such a queue could discard a rejected message.
         let failure = match failure {
             Some(Outcome::Fail { .. }) if broker.has_queue_type(pump.consumer.state().queue) => {
                 &Some(RETURN_SEEN)
@@ -475,7 +486,8 @@ impl Channel {
                 continue;
             }
 
-            // A barrier does not cover the move to the dead-letter queue.
+            // The receipt for a `NACK` waits for a confirm of its own, because a barrier does not
+            // cover the message's move to the dead-letter queue.
             let confirm = if failure.is_some() {
                 self.receipts.expect_answer(self.command)
             } else {
@@ -520,12 +532,13 @@ impl Channel {
                 .prefetch
                 .charge(sent.bytes);
             self.subscriptions.unacked.put(id, sent);
-            // The window has shrunk. With its former credit, the queue would assign messages that
-            // cannot be sent.
-            if restored
+            // The restored deliveries count against the prefetch again. After a subscriber's last
+            // one, tell its queue the lower credit, or it would dispatch messages that cannot be
+            // sent.
+            let is_last_of_subscriber = restored
                 .peek()
-                .is_none_or(|(next, ..)| next.subscriber != id.subscriber)
-            {
+                .is_none_or(|(next, ..)| next.subscriber != id.subscriber);
+            if is_last_of_subscriber {
                 self.serve(broker, id.subscriber, None);
             }
         }
@@ -619,7 +632,7 @@ struct Writer<'a> {
     generation: u32,
     prefetch: &'a mut Prefetch,
     may_write: bool,
-    /// Other subscribers have the same name.
+    /// The subscriber belongs to a group, whose members share one subscription name.
     is_member: bool,
 }
 
@@ -639,23 +652,23 @@ impl Writer<'_> {
             temporaries: self.temporaries,
             is_outstanding,
         };
-        let (message, bytes) = self.encoder.message(broker, self.output, heading, stored);
+        let written = self.encoder.message(broker, self.output, heading, stored);
 
         if let Some(delivery) = delivery.id
             && !self.settles_when_written()
         {
             let sent = Sent {
                 delivery,
-                bytes,
-                message,
+                bytes: written.body_bytes,
+                message: written.id_hash,
             };
             self.unacked.put(id, sent);
-            self.prefetch.charge(bytes);
+            self.prefetch.charge(written.body_bytes);
         }
     }
 
-    /// A waiting command, receipts and the other subscribers all come before this one's next
-    /// message.
+    /// Frees the output after a large message. This subscriber stops writing for now, so that a
+    /// waiting command, receipts and the other subscribers go first.
     fn end_streaming(&mut self) {
         *self.streaming = None;
         self.may_write = false;
