@@ -6,6 +6,18 @@
 //! [`packhorse_session::frontend::Frontend`]. [`StoreOutbox`] publishes the rows of a database
 //! table, and has no socket.
 //!
+//! All front ends use these terms:
+//!
+//! A *link* is a producer or a consumer in the broker. A *relay* is a producer without a fixed
+//! address, so each of its messages names a destination. A *pump* takes a consumer's deliveries
+//! from its queue and passes them to a *sink*, which encodes them.
+//!
+//! A *barrier* is a request that the broker answers once all earlier work is durable. A *turn* is
+//! one pass of the shard's event loop.
+//!
+//! `CloseReason::Stolen` is not only for links that were taken over. Front ends also choose it
+//! whenever unsettled messages should be redelivered without using a delivery attempt.
+//!
 //! Start reading at `stomp/connection.rs`, which has the simplest protocol.
 
 pub mod amqp091;

@@ -102,12 +102,11 @@ impl LinkNames {
             return report_vacated(outbox, by);
         };
 
-        // If claims of two shards have crossed, the newer connection wins. Otherwise both links
-        // would end.
-        if by.shard != old.shard
-            && claim.awaited_shards & bit(by.shard) != 0
-            && old.connection > by.connection
-        {
+        // Two shards may claim the same name at the same time, and each would end the other's link.
+        // To prevent that, the link of the newer connection stays.
+        let claims_have_crossed =
+            by.shard != old.shard && claim.awaited_shards & bit(by.shard) != 0;
+        if claims_have_crossed && old.connection > by.connection {
             return report_vacated(outbox, by);
         }
 

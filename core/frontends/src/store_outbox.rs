@@ -32,7 +32,8 @@ struct Feed {
     producer: Option<Box<Producer>>,
     credit: u32,
     state: State,
-    /// Set when no more rows will be fetched, with the error for those that remain.
+    /// Set when no more rows will be fetched. The inner value is the error to record with the
+    /// remaining rows, or `None` if they should be tried again.
     end: Option<Option<String>>,
 }
 
@@ -52,7 +53,7 @@ fn refusal(error: Error) -> Option<String> {
         error.kind,
         ErrorKind::Deleted | ErrorKind::DiskFull | ErrorKind::NotJoined
     ) || error == Error::deleted_while_opening();
-    (!is_temporary).then_some(error.text)
+    if is_temporary { None } else { Some(error.text) }
 }
 
 impl StoreOutbox {
@@ -72,7 +73,8 @@ impl StoreOutbox {
                 None => self.open(broker, address),
             },
             OutboxEvent::Found { queue, topic } => match broker.unknown_topic(&address) {
-                // The store offers the address again, by when the topic exists here too.
+                // The store knows a topic that this broker does not have yet. Copy the topic and
+                // close the offer. The store offers the address again later.
                 Some(name)
                     if topic && (!queue || broker.addresses().means_topic(&address, false)) =>
                 {
@@ -180,7 +182,8 @@ impl StoreOutbox {
         self.feeds.insert(link, feed);
     }
 
-    /// Changes a feed, and takes its next step unless it waits for rows or answers.
+    /// Applies `change` to a feed. Unless the feed then waits for rows or confirms, finishes its
+    /// batch, and either closes the feed or fetches more rows.
     fn update(
         &mut self,
         broker: &mut Broker<'_>,

@@ -16,6 +16,7 @@ const QUIET_MS: u64 = 120_000;
 const MAX_NAMES: usize = 256;
 const MAX_ALARMS: usize = 10;
 
+/// The recent takeovers of one link name.
 #[derive(Debug)]
 struct Contest {
     count: u64,
@@ -31,6 +32,8 @@ pub(super) struct Takeovers {
 }
 
 impl Takeovers {
+    /// Counts a takeover, and logs a warning when the count reaches [`ALARM_COUNT`]. `peers` has
+    /// the addresses of the loser and the winner.
     pub(super) fn record(
         &mut self,
         outbox: &mut Outbox,
