@@ -13,7 +13,7 @@ use crate::entry::State;
 use crate::footprint::{Empty, Lazy};
 use crate::history::{Histories, History, NONE};
 use crate::input::{DeliveryKey, Turn};
-use crate::limits::Capacity;
+use crate::limits::{Capacity, Usage};
 use crate::list::{List, Place};
 use crate::returns::ReturnOrder;
 use crate::settle::Past;
@@ -84,6 +84,8 @@ struct Rare {
     /// Origins of the live entries that arrived over a lane.
     origins: Runs<Bytes>,
     return_order: ReturnOrder,
+    /// The reserved copies that have been neither released nor abandoned.
+    undecided_copies: Usage,
 }
 
 impl Empty for Rare {
@@ -93,6 +95,10 @@ impl Empty for Rare {
         discards: Discards::NONE,
         origins: Runs::new(),
         return_order: ReturnOrder::EMPTY,
+        undecided_copies: Usage {
+            messages: 0,
+            bytes: 0,
+        },
     };
 }
 
@@ -106,8 +112,10 @@ impl Rare {
             discards,
             origins,
             return_order,
+            undecided_copies,
         } = self;
-        held.is_empty()
+        undecided_copies.messages == 0
+            && held.is_empty()
             && damaged.is_empty()
             && discards.total() == 0
             && origins.is_empty()

@@ -45,7 +45,7 @@ impl Intake<'_, '_> {
         let deliveries = 0;
         let entries = &mut self.entries.base;
         let sequence = entries.reserve(head, content, is_stored, deliveries, overlay, self.turn);
-        entries.stage_copy(&head, sequence);
+        entries.stage_copy(&head, sequence, content.length());
 
         if head.persistent() && head.due_ms().is_none() {
             self.marks.on_stored(self.entries, sequence, self.turn);

@@ -1326,6 +1326,12 @@ impl Queue {
         self.entries.base.next_sequence()
     }
 
+    /// Counts the entries that wait for a flush, here or on another shard. Some of them may be
+    /// confirmed already.
+    pub fn count_unflushed(&self) -> u64 {
+        self.entries.base.count_unflushed()
+    }
+
     /// Returns whether consumers wait for the end of an [`Input::ReserveCopy`].
     pub fn awaits_copy(&self) -> bool {
         self.entries.base.awaits_copy()

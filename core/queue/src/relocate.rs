@@ -357,9 +357,11 @@ impl Relocations {
     /// Returns whether the queue must drop an entry, and can. Consumers have credit for `awaited`
     /// entries.
     pub(crate) fn may_drop(&self, entries: &Entries, awaited: u64) -> bool {
+        // A copy that may yet be abandoned must not push a message out.
+        let undecided = entries.undecided_copies();
         let leaving = Usage {
-            messages: self.pending.len() as u64,
-            bytes: self.bytes,
+            messages: self.pending.len() as u64 + undecided.messages,
+            bytes: self.bytes + undecided.bytes,
         };
         entries.capacity.overflows(leaving, awaited) && !self.is_target_full()
     }

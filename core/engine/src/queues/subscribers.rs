@@ -320,9 +320,17 @@ impl Consumers<'_> {
         let queue = &self.driver.slots[slot];
         let active = || self.driver.subscribers.active(slot);
         let stats = queue.stats();
+
+        // Confirmed messages may wait behind a copy that another shard has yet to release.
+        let hidden = if queue.awaits_copy() {
+            queue.count_unflushed()
+        } else {
+            0
+        };
+
         Some(Census {
-            messages: queue.ready(),
-            depth: stats.depth,
+            messages: queue.ready() + hidden,
+            depth: stats.depth + hidden,
             unacknowledged: stats.acquired,
             is_in_doubt: queue.in_doubt(),
             consumers: active().count() as u64,

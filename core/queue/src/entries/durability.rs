@@ -2,8 +2,9 @@
 
 use super::{Entries, Hold};
 use crate::input::Turn;
+use crate::limits::Usage;
 use crate::list::Place;
-use crate::slot::Flag;
+use crate::slot::{Flag, Packed};
 use packhorse_model::{Head, Sequence};
 use packhorse_store::{Op, Ticket};
 
@@ -16,7 +17,10 @@ pub(super) const NO_BATCH: Ticket = Ticket(0);
 
 impl Entries {
     /// Makes the newest entry, which is a reserved copy, hold back all later entries of its level.
-    pub(crate) fn stage_copy(&mut self, head: &Head, sequence: Sequence) {
+    pub(crate) fn stage_copy(&mut self, head: &Head, sequence: Sequence, length: u64) {
+        self.rare.undecided_copies.messages += 1;
+        self.rare.undecided_copies.bytes += length;
+
         if head.due_ms().is_some() {
             self.counts_mut().unflushed_delayed += 1;
         }
@@ -31,6 +35,7 @@ impl Entries {
             return false;
         };
         self.level_mut(level).staged[index] = (NO_BATCH, sequence);
+        self.count_as_decided(level, sequence);
         true
     }
 
@@ -41,10 +46,7 @@ impl Entries {
         };
         self.level_mut(level).staged.remove(index);
 
-        let place = self
-            .find(level, sequence)
-            .expect("a staged entry is in its list");
-        let packed = self.slot(level, place).packed;
+        let packed = self.count_as_decided(level, sequence);
         if packed.head().due_ms().is_some() {
             let delayed = &mut self.counts_mut().unflushed_delayed;
             *delayed = delayed.saturating_sub(1);
@@ -58,6 +60,18 @@ impl Entries {
                 last: sequence,
             });
         }
+    }
+
+    /// Takes a reserved copy out of the undecided ones, and returns its entry.
+    fn count_as_decided(&mut self, level: u8, sequence: Sequence) -> Packed {
+        let place = self
+            .find(level, sequence)
+            .expect("a staged entry is in its list");
+        let packed = self.slot(level, place).packed;
+
+        self.rare.undecided_copies.messages -= 1;
+        self.rare.undecided_copies.bytes -= packed.length();
+        packed
     }
 
     /// Returns the index of a reserved copy among the staged entries of its level.
@@ -76,11 +90,21 @@ impl Entries {
         (ticket == RECORDED_ELSEWHERE).then_some(index)
     }
 
-    /// Returns whether the first staged entry of any level is a reserved copy.
-    pub(crate) fn awaits_copy(&self) -> bool {
+    /// Returns the reserved copies that may still be abandoned.
+    pub(crate) fn undecided_copies(&self) -> Usage {
+        self.rare.undecided_copies
+    }
+
+    /// Counts the entries that wait for a flush or for a reserved copy, and those copies.
+    pub(crate) fn count_unflushed(&self) -> u64 {
         self.used_levels()
-            .filter_map(|level| level.staged.front())
-            .any(|(ticket, _)| *ticket == RECORDED_ELSEWHERE)
+            .map(|level| level.staged.len() as u64)
+            .sum()
+    }
+
+    /// Returns whether a reserved copy holds back the entries behind it.
+    pub(crate) fn awaits_copy(&self) -> bool {
+        self.undecided_copies().messages > 0
     }
 
     /// Returns whether an entry waits for a flush.

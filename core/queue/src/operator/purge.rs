@@ -93,7 +93,13 @@ impl Commands {
                 purge.count += 1;
             }
 
-            if cx.entries.want_page_below(purge.below) {
+            // A reserved copy may hide messages that were confirmed before the request.
+            let entries = &cx.entries.base;
+            let has_hidden = entries.awaits_copy()
+                && entries
+                    .first_staged()
+                    .is_some_and(|sequence| sequence < purge.below);
+            if has_hidden || cx.entries.want_page_below(purge.below) {
                 return Progress::Blocked;
             }
             cx.out.push(Effect::Purged {
