@@ -1,8 +1,10 @@
 //! A target shard's side of the rounds: what its queues have promised, until the release.
 
 use crate::context::Context;
-use crate::mail::{CopyVerdict, RoundContents, RoundId, RoundMail, Vote};
-use packhorse_model::{DuplicateId, QueueId, Sequence, SortedMap, SortedSet};
+use crate::mail::{
+    Answer, CopyVerdict, OnRefusal, Receipt, RoundContents, RoundId, RoundMail, Vote,
+};
+use packhorse_model::{DuplicateId, Identity, QueueId, Sequence, SortedMap};
 use std::sync::Arc;
 
 /// A copy that waits for the release of its round.
@@ -30,12 +32,21 @@ pub(crate) struct ReservedRound {
     pub(crate) reservations: Vec<Reservation>,
 }
 
+/// A duplicate id that a reserved copy has.
+#[derive(Debug)]
+struct Claim {
+    /// Says whether another target can still make the round abandon the copy.
+    on_refusal: OnRefusal,
+    /// The duplicates that are confirmed when the copy is released.
+    duplicates: Vec<Receipt>,
+}
+
 #[derive(Debug, Default)]
 pub(crate) struct Reservations {
     rounds: SortedMap<RoundId, ReservedRound>,
     /// The duplicate ids of reserved copies. A queue learns such an id only at the release, because
     /// the message may still be abandoned.
-    claimed_ids: SortedSet<(QueueId, DuplicateId)>,
+    claimed_ids: SortedMap<(QueueId, DuplicateId), Claim>,
     /// The votes of this turn.
     unsent: Vec<(RoundId, Vec<Vote>)>,
 }
@@ -53,16 +64,49 @@ impl Reservations {
         self.rounds.remove(&id)
     }
 
-    pub(crate) fn claim_id(&mut self, queue: QueueId, id: DuplicateId) {
-        self.claimed_ids.insert((queue, id));
+    pub(crate) fn claim_id(&mut self, queue: QueueId, id: DuplicateId, on_refusal: OnRefusal) {
+        let claim = Claim {
+            on_refusal,
+            duplicates: Vec::new(),
+        };
+        self.claimed_ids.insert((queue, id), claim);
     }
 
-    pub(crate) fn release_id(&mut self, queue: QueueId, id: DuplicateId) {
-        self.claimed_ids.remove(&(queue, id));
+    /// Ends a claim, and confirms the duplicates that have waited for it.
+    pub(crate) fn release_id(&mut self, cx: &mut Context, queue: QueueId, id: DuplicateId) {
+        let Some(claim) = self.claimed_ids.remove(&(queue, id)) else {
+            return;
+        };
+        for Receipt { link, tag } in claim.duplicates {
+            cx.outbox.answer(link, Answer::confirmed(tag));
+        }
     }
 
-    pub(crate) fn is_claimed(&self, queue: QueueId, id: DuplicateId) -> bool {
-        self.claimed_ids.contains(&(queue, id))
+    /// If a reserved copy has this identity, returns what another target's refusal does to it.
+    #[inline]
+    pub(crate) fn claim(&self, queue: QueueId, identity: &Identity) -> Option<OnRefusal> {
+        let Identity::Id(id) = identity else {
+            return None;
+        };
+        Some(self.claimed_ids.get(&(queue, *id))?.on_refusal)
+    }
+
+    /// Confirms a duplicate when its original is durable, whichever shard writes that.
+    pub(crate) fn confirm_duplicate(
+        &mut self,
+        cx: &mut Context,
+        queue: QueueId,
+        identity: &Identity,
+        receipt: Receipt,
+    ) {
+        if let Identity::Id(id) = identity
+            && let Some(claim) = self.claimed_ids.get_mut(&(queue, *id))
+        {
+            claim.duplicates.push(receipt);
+        } else {
+            cx.storage
+                .confirm(receipt.link, receipt.tag, &mut cx.outbox);
+        }
     }
 
     pub(crate) fn has_unsent_votes(&self) -> bool {

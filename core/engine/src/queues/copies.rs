@@ -6,11 +6,13 @@ mod intake;
 use super::driver::Driver;
 use super::publish::Publisher;
 use crate::context::Context;
-use crate::mail::{Answer, Completion, CopyVerdict, Message, Payload, RoundMail, RoutedSend};
+use crate::mail::{
+    Answer, Completion, CopyVerdict, Message, Payload, Receipt, RoundMail, RoutedSend,
+};
 use crate::publish::{LastRound, Outcome, SharedBody, annotate, overlay_of};
 use crate::topology::Route;
 use bytes::Bytes;
-use packhorse_model::{EntryKey, Head, QueueId, QueueKind};
+use packhorse_model::{EntryKey, Head, Identity, QueueId, QueueKind};
 use packhorse_queue::{Enqueue, Input};
 
 /// A queue of this shard that has checked its copy.
@@ -70,7 +72,7 @@ impl Copier<'_> {
 
         for &Route { queue, .. } in targets {
             let slot = publisher.driver.slots.find(queue);
-            let verdict = check_copy(publisher, cx, slot, &mut copy_for(queue));
+            let verdict = check_copy(publisher, cx, slot, send, &mut copy_for(queue));
             self.checked.push(CheckedTarget {
                 queue,
                 slot,
@@ -127,6 +129,7 @@ fn check_copy(
     publisher: &mut Publisher<'_>,
     cx: &mut Context,
     slot: Option<usize>,
+    send: &RoutedSend,
     copy: &mut Message<'_>,
 ) -> CopyVerdict {
     let Some(slot) = slot else {
@@ -134,7 +137,7 @@ fn check_copy(
     };
     publisher.driver.slots[slot].apply_durability(&mut copy.head);
 
-    match publisher.check_routed(cx, slot, copy) {
+    match publisher.check_routed(cx, slot, send, copy) {
         Ok(verdict) => verdict,
         Err(rejection) => {
             let queue = &publisher.driver.slots[slot];
@@ -197,8 +200,16 @@ fn delay_confirm(
         return;
     };
     let queue = slots[slot].id();
-    if matches!(verdict, CopyVerdict::Duplicate) {
-        cx.storage.confirm(send.link, tag, &mut cx.outbox);
+    if matches!(verdict, CopyVerdict::Duplicate)
+        && let Some(id) = send.duplicate_id
+    {
+        let receipt = Receipt {
+            link: send.link,
+            tag,
+        };
+        publisher
+            .reservations
+            .confirm_duplicate(cx, queue, &Identity::Id(id), receipt);
     } else if cx.remote_homes.contains(queue) {
         cx.remote_homes.confirm(queue, send.link, tag);
     } else {

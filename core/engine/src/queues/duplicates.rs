@@ -6,7 +6,9 @@ use super::publish::Publisher;
 use super::slots::Slots;
 use crate::context::{Context, Notice};
 use crate::error::{Error, ErrorKind};
-use crate::mail::{Answer, Completion, LinkRef, Message, Numbering, OnDuplicate, OpenStep};
+use crate::mail::{
+    Answer, Completion, LinkRef, Message, Numbering, OnDuplicate, OnRefusal, OpenStep, Receipt,
+};
 use packhorse_model::{DuplicateId, Identity, Planted, QueueId, SortedSet, planted};
 use packhorse_queue::{self as queue, Input, Known};
 use packhorse_txn::Cause;
@@ -207,21 +209,18 @@ impl Publisher<'_> {
             unreachable!("a queue answers a lookup with what it knows")
         };
 
+        // The queue does not know the ids of reserved copies yet. A duplicate may rely on such a
+        // copy if nothing can abandon it, and if the duplicate's confirm can wait for it.
+        let known = match self
+            .reservations
+            .claim(self.driver.slots[slot].id(), identity)
+        {
+            None => known,
+            Some(OnRefusal::StoreOthers) if txn.is_none() => Known::Stored,
+            Some(_) => return Err(Rejection::id_is_claimed()),
+        };
+
         let (kind, cause, problem) = match known {
-            Known::New
-                if let Identity::Id(id) = *identity
-                    && self
-                        .reservations
-                        .is_claimed(self.driver.slots[slot].id(), id) =>
-            {
-                let problem =
-                    "another producer's message with that id is being stored; send it again";
-                (
-                    ErrorKind::DuplicateUndecided,
-                    Cause::NumberUndecided,
-                    problem.to_string(),
-                )
-            }
             Known::New => {
                 if let Identity::Id(_) = identity {
                     self.id_budget.enforce(cx, &mut self.driver.slots, slot);
@@ -292,7 +291,12 @@ impl Publisher<'_> {
             Completion::Enqueue {
                 from,
                 confirm: Some(tag),
-            } => cx.storage.confirm(from, tag, &mut cx.outbox),
+            } => {
+                let queue = self.driver.slots[slot].id();
+                let receipt = Receipt { link: from, tag };
+                self.reservations
+                    .confirm_duplicate(cx, queue, identity, receipt);
+            }
             Completion::Enqueue { confirm: None, .. } => {}
             Completion::Stage(txn) => {
                 let bytes = message.payload.length();

@@ -26,6 +26,17 @@ impl Rejection {
         }
     }
 
+    /// Returns the rejection of a message whose duplicate id a reserved copy has.
+    #[cold]
+    pub(super) fn id_is_claimed() -> Rejection {
+        let text = "the message with this duplicate id was not stored: another message with that \
+                    id is being stored; send it again";
+        Rejection {
+            error: Error::new(ErrorKind::DuplicateUndecided, text),
+            cause: Cause::NumberUndecided,
+        }
+    }
+
     /// Logs the rejection, if an operator should know of it.
     #[cold]
     pub(super) fn record(

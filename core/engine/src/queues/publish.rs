@@ -11,7 +11,7 @@ use super::topics::{Topics, TopicsMut};
 use super::{DISPATCH_RUN, forward};
 use crate::context::Context;
 use crate::mail::{
-    AdvisoryKind, Answer, ClientKey, Completion, CopyVerdict, Message, Pacing, Request,
+    AdvisoryKind, Answer, ClientKey, Completion, CopyVerdict, Message, Pacing, Request, RoutedSend,
     STORE_OUTBOX,
 };
 use crate::publish::{Reservations, SharedBody};
@@ -195,6 +195,7 @@ impl Publisher<'_> {
         &mut self,
         cx: &mut Context,
         slot: usize,
+        send: &RoutedSend,
         copy: &Message<'_>,
     ) -> Result<CopyVerdict, Rejection> {
         let id = self.driver.slots[slot].id();
@@ -206,6 +207,10 @@ impl Publisher<'_> {
         if let Some(identity) = &copy.identity
             && self.is_duplicate(cx, slot, identity, copy)?
         {
+            // An original that is only reserved counts only if the confirm can wait for it.
+            if !send.may_delay_confirm && self.reservations.claim(id, identity).is_some() {
+                return Err(Rejection::id_is_claimed());
+            }
             return Ok(CopyVerdict::Duplicate);
         }
 

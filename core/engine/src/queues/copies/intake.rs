@@ -72,7 +72,7 @@ impl Intake<'_, '_> {
         let mut message = send.copy_for(copy.to, offered.head, payload, self.cx.broker_ms());
 
         let slot = self.publisher.driver.slots.find(copy.to);
-        let verdict = check_copy(self.publisher, self.cx, slot, &mut message);
+        let verdict = check_copy(self.publisher, self.cx, slot, send, &mut message);
         let Some(slot) = slot else {
             return self.vote(copy, verdict, None);
         };
@@ -89,7 +89,9 @@ impl Intake<'_, '_> {
                 .expect_topic_entry(self.cx, slot, send.client);
         }
         if let Some(id) = send.duplicate_id {
-            self.publisher.reservations.claim_id(copy.to, id);
+            self.publisher
+                .reservations
+                .claim_id(copy.to, id, send.on_refusal);
         }
         self.reserve_position(slot, copy, message.head, verdict, None);
     }
@@ -270,7 +272,7 @@ pub(super) fn release(
         if reservation.entry.is_some()
             && let Some(id) = send.duplicate_id
         {
-            publisher.reservations.release_id(reservation.queue, id);
+            publisher.reservations.release_id(cx, reservation.queue, id);
         }
         if is_stored {
             let length = message.content.length();
