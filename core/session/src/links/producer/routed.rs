@@ -8,15 +8,15 @@ use super::{Producer, Publish};
 use crate::links::relay::{Addressee, Delayed, Recipient, Relay};
 use crate::links::{Addresses, Broker, LARGE_FROM_BYTES};
 use packhorse_access::Right;
-use packhorse_amqp091::Table;
 use packhorse_content::amqp091::{Buffers, Envelope, describe, queue_of, readdress, routing_keys};
 use packhorse_content::is_standard;
-use packhorse_content::stomp::Outgoing;
+use packhorse_content::table::Table;
+use packhorse_content::view::Outgoing;
 use packhorse_engine::error::{Error, ErrorKind};
 use packhorse_engine::mail::{LinkRef, Pacing, Payload, Principal};
 use packhorse_engine::topology::{DelayedRoute, Route, Search, exchange_address, located, missing};
 use packhorse_model::{
-    Address, Head, Identity, QueueKind, QueueName, Temporary, is_system_queue, split_host,
+    Address, FullName, Head, Identity, QueueKind, QueueName, Temporary, is_system_queue,
 };
 use std::sync::Arc;
 
@@ -42,8 +42,9 @@ fn qualify<'a>(prefix: &str, name: &'a str, buffer: &'a mut String) -> &'a str {
 /// Returns the prefix of the virtual host, and the envelope, for the exchange and the key in an
 /// address.
 fn envelope_of((exchange, key): &(String, String)) -> (&str, Envelope<'_>) {
-    let (prefix, exchange) = split_host(exchange);
-    (prefix, Envelope { exchange, key })
+    let name = FullName::parse(exchange);
+    let exchange = name.local();
+    (name.host().prefix(), Envelope { exchange, key })
 }
 
 /// Returns the headers that exchanges see in a message of another protocol, as a field table.
@@ -102,7 +103,7 @@ impl Addresses<'_> {
     /// Checks that a user may publish to an exchange. The default exchange needs a right on each
     /// queue instead.
     fn check_exchange(&self, user: &Principal, name: &str) -> Result<(), Error> {
-        if split_host(name).1.is_empty() || *user == Principal::System {
+        if FullName::parse(name).local().is_empty() || *user == Principal::System {
             return Ok(());
         }
 
@@ -148,7 +149,7 @@ impl Addresses<'_> {
     /// Returns the queues that a message can reach, whatever its headers are.
     pub(super) fn possible_queues(&self, exchange: &str, key: &str) -> Vec<Address> {
         let mut names = Vec::new();
-        let is_default_exchange = split_host(exchange).1.is_empty();
+        let is_default_exchange = FullName::parse(exchange).local().is_empty();
         if is_default_exchange && let Ok(name) = QueueName::new(&[exchange, key].concat()) {
             names.push(name);
         }
@@ -201,8 +202,8 @@ impl Relay {
 
         routes.clear();
         let mut add = |queue: &str| {
-            let (own_prefix, local) = split_host(queue);
-            if own_prefix == prefix && !avoided.contains(&local) {
+            let name = FullName::parse(queue);
+            if name.is_in(prefix) && !avoided.contains(&name.local()) {
                 routes.extend(addresses.route_to(queue));
             }
         };
