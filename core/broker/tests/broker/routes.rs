@@ -4,6 +4,7 @@
 //! [`cases`] is written once, and each cell is a test named `routes::ROUTE::CASE::SHARDS`.
 
 mod cases;
+mod interleavings;
 mod producers;
 mod rig;
 mod route;

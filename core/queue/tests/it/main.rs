@@ -1,6 +1,7 @@
 //! Integration tests of the queue.
 
 mod browse;
+mod copies;
 mod cost;
 mod dispatch_model;
 mod lanes;
