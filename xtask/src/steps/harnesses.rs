@@ -44,16 +44,23 @@ fn remove_stale(path: &Path) -> Result<(), String> {
 }
 
 pub(super) fn crash_points(context: &mut Context) -> Result<Outcome, String> {
-    let mut harness = Command::new(program(context, "crash_points")?);
-    if context.sample {
-        // A test of the journal already covers every point of every workload with the default seed.
-        harness.args(["--workload", "everything", "--seed", "2"]);
+    let program = program(context, "crash_points")?;
+    let run_with = |arguments: &[&str], log: &str| {
+        let mut harness = Command::new(&program);
+        harness.args(arguments).args(&context.passed_on);
+        run(context, &mut harness, log).and_then(summary)
+    };
+
+    if !context.sample {
+        return run_with(&[], "crash-points");
     }
-    summary(run(
-        context,
-        harness.args(&context.passed_on),
-        "crash-points",
-    )?)
+    joined(vec![
+        run_with(&["--seed", "1"], "crash-points"),
+        run_with(
+            &["--workload", "everything", "--seed", "2"],
+            "crash-points-2",
+        ),
+    ])
 }
 
 pub(super) fn client(context: &mut Context) -> Result<Outcome, String> {

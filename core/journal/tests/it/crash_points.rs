@@ -4,6 +4,7 @@ use packhorse_journal::sim::{
     Points, back_up_under_load, crash_everywhere, crash_salvages, crash_upgrades, workloads,
 };
 
+/// Tries every seventh operation. `cargo xtask test crash-points` tries all, which takes minutes.
 #[test]
 fn a_crash_at_any_disk_operation_leaves_a_durable_prefix() {
     let mut recoveries = 0;
@@ -13,7 +14,7 @@ fn a_crash_at_any_disk_operation_leaves_a_durable_prefix() {
     let all = workloads();
     assert!(all.len() >= 6);
     for workload in &all {
-        let tally = crash_everywhere(workload, 1, Points::All);
+        let tally = crash_everywhere(workload, 1, Points::Each(7));
         assert!(tally.disk_ops > 20, "{}: {tally:?}", workload.name);
         assert!(
             !workload.name.starts_with("compaction") || tally.compacted >= 4,
@@ -31,7 +32,7 @@ fn a_crash_at_any_disk_operation_leaves_a_durable_prefix() {
         failures.len(),
         failures[0]
     );
-    assert!(recoveries >= 2000, "only {recoveries} recoveries");
+    assert!(recoveries >= 2000 / 7, "only {recoveries} recoveries");
     assert!(
         checkpoints >= 20 && recycled >= 10,
         "{checkpoints} checkpoints, {recycled} segments used again"
