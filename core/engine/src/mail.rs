@@ -215,6 +215,8 @@ pub enum QueuesMail {
     /// A connection has closed, and full queues must release the answers that they withhold from
     /// it.
     ConnectionClosed(packhorse_model::ConnectionId),
+    /// As `ConnectionClosed`, for one producer whose close is answered only after its confirms.
+    ProducerClosed(LinkRef),
     /// The start of a large message, or `None` if its file is unreadable.
     PrefixRead(EntryKey, Option<bytes::Bytes>),
     /// This entry is ready to relocate, and its target must be looked up.

@@ -734,6 +734,11 @@ impl QueueSet {
                 .backpressure
                 .overflows
                 .release_connection(cx, &mut self.driver.slots, connection),
+            QueuesMail::ProducerClosed(link) => {
+                self.backpressure
+                    .overflows
+                    .release_producer(cx, &mut self.driver.slots, link)
+            }
             QueuesMail::PrefixRead(key, start) => {
                 if let Some(is_read) = self.driver.prefixes.on_read(cx, key, start) {
                     self.driver.change(cx, key.queue, |queue, turn, out| {

@@ -213,3 +213,47 @@ fn a_duplicate_is_recognized_per_source() {
         drain(world, "b", "1, 2");
     });
 }
+
+#[test]
+fn a_closing_producer_stops_waiting_for_a_full_target() {
+    each(|world| {
+        limit(world, "full", OnFull::Block);
+        define(world, "in + full");
+        let client = world.client("c");
+        let link = world[client].sender("in");
+        world.run();
+
+        for number in 0..5 {
+            world[client].send(link, Msg::new(number).durable(true).bytes());
+        }
+        world.run();
+        assert_eq!(world[client].confirmed(link).len(), 2);
+
+        world[client].detach(link, true);
+        world.run();
+        assert_eq!(world.queue("full").counters.blocked_producers, 0);
+        assert_eq!(numbers(world, "full"), [0, 1, 2, 3, 4]);
+    });
+}
+
+#[test]
+fn concurrent_sends_of_one_id_to_a_single_target_are_all_confirmed() {
+    each(|world| {
+        world.declare("in");
+        world.declare("out");
+        define(world, "in > out");
+        let producers = [(); 4].map(|()| world.stomp(""));
+
+        world.hold_store();
+        for producer in producers {
+            let frame = "SEND destination:in _AMQ_DUPL_ID:x persistent:true receipt:1|1";
+            producer.expect(world, frame, "");
+        }
+
+        world.free_store();
+        for producer in producers {
+            producer.expect(world, "", "RECEIPT 1");
+        }
+        drain(world, "out", "1");
+    });
+}

@@ -281,10 +281,29 @@ impl Overflows {
         slots: &mut Slots,
         connection: ConnectionId,
     ) {
-        for (slot, overflow) in self.queues.iter_mut() {
+        for (_, overflow) in self.queues.iter_mut() {
             overflow.paused.remove(&connection);
+        }
+        self.release_matching(cx, slots, |answer| answer.connection() == connection);
+    }
 
-            let is_closed = |(_, answer): &(_, Withheld)| answer.connection() == connection;
+    /// Stops withholding the confirms of a closed producer.
+    pub(super) fn release_producer(&mut self, cx: &mut Context, slots: &mut Slots, link: LinkRef) {
+        self.release_matching(
+            cx,
+            slots,
+            |answer| matches!(answer, Withheld::Confirm(to, _) if *to == link),
+        );
+    }
+
+    fn release_matching(
+        &mut self,
+        cx: &mut Context,
+        slots: &mut Slots,
+        matches: impl Fn(&Withheld) -> bool,
+    ) {
+        for (slot, overflow) in self.queues.iter_mut() {
+            let is_closed = |(_, answer): &(_, Withheld)| matches(answer);
             if overflow.withheld.iter().any(is_closed) {
                 let (closed, open): (VecDeque<_>, _) =
                     overflow.withheld.drain(..).partition(is_closed);

@@ -21,7 +21,8 @@ use import::Import;
 use packhorse_engine::error::{Error, ErrorKind};
 use packhorse_engine::mail::{
     AgentMail, Answer, Body, ClientKey, CloseReason, Completion, LinkRef, LinksMail, Message,
-    OnDuplicate, Pacing, Payload, Principal, ProducerSignal, REGISTRY, ServiceRequest, TxnHandle,
+    OnDuplicate, Pacing, Payload, Principal, ProducerSignal, QueuesMail, REGISTRY, ServiceRequest,
+    TxnHandle,
 };
 use packhorse_engine::publish::LastRound;
 use packhorse_engine::topology::Route;
@@ -783,6 +784,13 @@ impl Broker<'_> {
         producer.release_credit(self);
         if let Some(relay) = &mut producer.relay {
             self.leave_limited(link, relay);
+        }
+
+        // The close of a link with credit is answered after its confirms, which a full target of a
+        // rule or an exchange may be withholding.
+        if producer.uses_credit && txns.may_be_blocked {
+            let closed = || Body::Queues(QueuesMail::ProducerClosed(link));
+            self.queues.rounds_mut().broadcast_behind(self.cx, closed);
         }
 
         self.abort_large(producer);

@@ -97,7 +97,8 @@ impl Copies {
             self.withhold_credit(broker, from);
         }
 
-        // The next message reuses the list, in the place where it was filled.
+        // The next message reuses the list. If the relay has none, an exchange has taken this one
+        // from it.
         match &mut from.relay {
             Some(relay) if relay.routes.capacity() == 0 => relay.routes = self.routes,
             _ => broker.links.plan_buffers.recycle(self.routes),

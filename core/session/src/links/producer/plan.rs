@@ -208,8 +208,14 @@ impl Planner<'_, '_, '_> {
             self.producer
                 .identify_copies(self.broker, &sources[0], self.message);
 
+        // Nothing can overrule a single target, so duplicates may rely on its reserved copy.
+        let on_refusal = if targets.len() == 1 {
+            OnRefusal::StoreOthers
+        } else {
+            OnRefusal::StoreNone
+        };
         let routes = self.broker.links.plan_buffers.take_routes();
-        let mut copies = Copies::new(routes, OnRefusal::StoreNone);
+        let mut copies = Copies::new(routes, on_refusal);
         copies.is_delayed_by_exchange =
             self.message.head.due_ms().is_some() && sources.contains(&delay_queue());
 
