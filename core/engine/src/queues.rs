@@ -29,6 +29,7 @@ mod staged;
 mod subscribers;
 mod temporary;
 mod topics;
+mod unchecked_ids;
 mod waiting;
 mod watch;
 
@@ -56,6 +57,7 @@ use driver::{Action, Driver};
 use duplicates::IdBudget;
 use memory::Memory;
 use operator::Operator;
+use packhorse_lane::wire::Wire;
 use packhorse_model::{OnFull, QueueId, QueueKind, Seed, Sequence, TxnId};
 use packhorse_queue::suspects::CRASHES;
 use packhorse_queue::{
@@ -69,6 +71,7 @@ use retired::Retired;
 use subscribers::Consumers;
 use temporary::ReservedIds;
 use topics::{TopicView, Topics, TopicsMut};
+use unchecked_ids::UncheckedIds;
 use watch::Watches;
 
 /// Maximum entries per dispatch call, so that links can send and renew credit between calls.
@@ -93,6 +96,7 @@ pub struct QueueSet {
     driver: Driver,
     backpressure: Backpressure,
     id_budget: IdBudget,
+    unchecked_ids: UncheckedIds,
     reservations: Reservations,
     /// The buffer of a [`Copier`].
     checked_targets: Vec<CheckedTarget>,
@@ -533,6 +537,7 @@ impl QueueSet {
         self.auto_delete.remove_queue(slot);
         self.deletions.remove_queue(id);
         self.exclusive.remove(&id);
+        self.unchecked_ids.remove_queue(&mut cx.storage, id);
         self.watches.remove_queue(slot, id);
         self.backpressure.capacity.remove_queue(slot);
         self.backpressure
@@ -667,6 +672,20 @@ impl QueueSet {
         self.reserved_ids.recover(meta);
     }
 
+    /// Returns whether distinct messages of a queue may state the same duplicate id.
+    pub fn has_unchecked_ids(&self, id: QueueId) -> bool {
+        self.unchecked_ids.contains(id)
+    }
+
+    /// Restores [`QueueSet::has_unchecked_ids`] for a queue, if that is on this shard.
+    pub fn recover_unchecked_ids(&mut self, cx: &Context, meta: &Meta) {
+        if let Ok(id) = QueueId::decode(&meta.key)
+            && cx.owns(id)
+        {
+            self.unchecked_ids.recover_queue(id);
+        }
+    }
+
     /// Restores a redelivery delay, if its queue is on this shard.
     pub fn recover_backoff(&mut self, cx: &mut Context, meta: &Meta) {
         if let Some(backoff) = Backoff::decode(meta) {
@@ -765,6 +784,11 @@ impl QueueSet {
 
         match request {
             Request::Publish(message) => self.publish(cx, id, message),
+            Request::ExpectUncheckedId => {
+                if self.get(id).is_some() {
+                    self.unchecked_ids.add_queue(&mut cx.storage, id);
+                }
+            }
             Request::OpenProducer { from, numbering } => self
                 .publisher()
                 .open_numbered_producer(cx, id, from, numbering),

@@ -70,6 +70,8 @@ meta_kinds! {
     Forwarder = 35,
     /// The time before which a topic has forgotten its duplicate ids.
     ForgottenIds = 36,
+    /// Marks a queue whose home node must not check the duplicate ids of this node's messages.
+    UncheckedIds = 37,
     /// A queue's own settings.
     QueueSettings = 40,
     /// The time at which an entry's redelivery delay ends.

@@ -108,6 +108,7 @@ fn restore_meta(owners: &mut Owners, meta: &Meta) {
         Some(MetaKind::CommitTime) => queues.recover_commit_time(cx, meta),
         Some(MetaKind::Publisher) => queues.topics_mut().recover_publisher(meta),
         Some(MetaKind::ForgottenIds) => queues.topics_mut().recover_forgotten_ids(meta),
+        Some(MetaKind::UncheckedIds) => queues.recover_unchecked_ids(cx, meta),
         Some(MetaKind::Paused) => queues.operator(cx).recover_paused(meta),
         Some(MetaKind::Interests | MetaKind::Forwarder) => lanes.recover_topics(cx, queues, meta),
         Some(MetaKind::Loan) => lanes.recover_loan(cx, meta),

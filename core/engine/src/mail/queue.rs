@@ -12,6 +12,8 @@ use packhorse_queue::{ConsumerId, ConsumerOptions, DeliveryKey, Input};
 #[derive(Debug)]
 pub enum Request {
     Publish(Message<'static>),
+    /// Announces a message that is not checked under the duplicate id in its content.
+    ExpectUncheckedId,
     /// Registers a producer that numbers its messages. Answered by `ProducerRegistered` once the
     /// registration is durable.
     OpenProducer {

@@ -15,8 +15,8 @@ use packhorse_lane::wire::{
 };
 use packhorse_lane::{Action, Route, Target, TargetAction, TargetRecord};
 use packhorse_model::{
-    DuplicateId, EntryKey, HeadFlags, LaneId, LargeId, Origin, Planted, QueueName, Sequence,
-    planted,
+    DuplicateId, EntryKey, HeadFlags, LaneId, LargeId, Origin, Overlay, Planted, QueueName,
+    Sequence, planted,
 };
 use packhorse_queue::entry::State;
 use packhorse_queue::{Arrival, Arrived, Enqueue};
@@ -231,6 +231,15 @@ impl Incoming {
         }
         let is_checked = via.is_some_and(|via| via.restrictions.intake == Intake::Deduplicated)
             && is_new(&transfer);
+
+        // An empty overlay serves only to exempt its message from that check.
+        if transfer
+            .overlay
+            .as_deref()
+            .is_some_and(|overlay| *overlay == Overlay::default())
+        {
+            transfer.overlay = None;
+        }
 
         if self.route != transfer.route {
             self.is_returning = Route::decode(transfer.route)

@@ -18,17 +18,18 @@ use super::relay::{Addressee, Recipient, Relay};
 use super::{Broker, Event, ProducerSpec, TxnMark, TxnWork};
 use copies::Copies;
 use import::Import;
+use packhorse_content::stored_duplicate_id;
 use packhorse_engine::error::{Error, ErrorKind};
 use packhorse_engine::mail::{
-    AgentMail, Answer, Body, ClientKey, CloseReason, Completion, LinkRef, LinksMail, Message,
-    OnDuplicate, Pacing, Payload, Principal, ProducerSignal, QueuesMail, REGISTRY, ServiceRequest,
-    TxnHandle,
+    AGENT, AgentMail, Answer, Body, ClientKey, CloseReason, Completion, LinkRef, LinksMail,
+    Message, OnDuplicate, Pacing, Payload, Principal, ProducerSignal, QueuesMail, REGISTRY,
+    Request, STORE_OUTBOX, ServiceRequest, TxnHandle,
 };
 use packhorse_engine::publish::LastRound;
 use packhorse_engine::topology::Route;
 use packhorse_model::{
     Address, ConnectionId, DuplicateId, Head, Identity, LargeId, Numbered, ProducerId, QueueId,
-    TxnId,
+    QueueKind, TxnId,
 };
 use packhorse_txn::{Cause, Part};
 use plan::Planner;
@@ -238,6 +239,12 @@ impl Producer {
             BUFFERED_BYTES
         };
         !self.closed && buffered > limit
+    }
+
+    /// Returns whether the broker itself publishes, and so chooses the identities of the messages.
+    #[inline]
+    fn is_brokers_own(&self) -> bool {
+        self.link.connection == AGENT || self.link.connection == STORE_OUTBOX
     }
 
     /// Takes in a signal that a backlogged message has waited for.
@@ -566,6 +573,38 @@ impl Broker<'_> {
         })
     }
 
+    /// In a cluster, tells the targets other than `source` if a message is not checked under the
+    /// duplicate id in its content. Their home nodes could otherwise take it for another message.
+    fn announce_unchecked_id(
+        &mut self,
+        targets: &[Route],
+        source: Option<QueueId>,
+        message: &Publish<'_>,
+    ) {
+        if self.cx.network.cluster.is_none() {
+            return;
+        }
+
+        let is_unchecked = match message.payload.bytes() {
+            Some(content) => {
+                let stated = stored_duplicate_id(&message.head, content, content.len() as u64);
+                stated.is_some() && stated != message.duplicate_id()
+            }
+            // A file cannot be read here. If it states an id, the message has an identity.
+            None => message.identity.is_some(),
+        };
+        if !is_unchecked {
+            return;
+        }
+
+        for &Route { queue, .. } in targets {
+            let can_have_home = queue.kind() == QueueKind::Queue && !queue.is_transient();
+            if can_have_home && Some(queue) != source {
+                self.request(queue, Request::ExpectUncheckedId);
+            }
+        }
+    }
+
     /// Answers a message for which no queue answers.
     fn complete(&mut self, link: LinkRef, txns: &TxnWork, message: &Publish<'_>) -> Published {
         if let Some(handle) = message.txn
@@ -609,6 +648,10 @@ impl Broker<'_> {
         txns: &mut TxnWork,
         message: Publish<'_>,
     ) -> Published {
+        if from.is_brokers_own() {
+            self.announce_unchecked_id(&[route], None, &message);
+        }
+
         if !from.uses_credit {
             self.pace(from.link, route, txns, &message);
         } else if route.limited

@@ -506,6 +506,34 @@ fn the_home_drops_duplicates_but_not_what_returns_or_an_operator_moves() {
 }
 
 #[test]
+fn the_home_keeps_messages_of_two_sources_that_state_the_same_id() {
+    for (length, crashes) in [(100, false), (100, true), (1_100_000, false)] {
+        clusters(|mesh| {
+            declare(mesh, &[("home", "b")]);
+            mesh.execute(A, crate::forwarding::rule("in.* > q"));
+            for source in ["in.1", "in.2"] {
+                send(mesh, A, source, []);
+            }
+            mesh.pass(100);
+
+            if crashes {
+                isolate(mesh, B);
+            }
+            for (number, source) in [(1, "in.1"), (2, "in.2"), (3, "in.2")] {
+                send(mesh, A, source, [identified(number, "x").length(length)]);
+                mesh.run();
+            }
+            if crashes {
+                mesh.crash(A);
+                mesh.isolated.clear();
+            }
+
+            assert_eq!(mesh.consume(B, "q", 10_000), fresh([1, 2]));
+        });
+    }
+}
+
+#[test]
 fn duplicate_ids_move_with_the_home_and_overtake_no_message() {
     for turns in (0..40).step_by(8) {
         clusters(|mesh| {

@@ -229,6 +229,7 @@ impl Outgoing {
         } = &message;
         let cache = env.cx.storage.cache();
         let number = *number;
+        let head = relative(head, env.cx.broker_ms());
         let length = content.length();
         let (content, from) = match *content {
             Content::Body(place) if length <= INLINE_BYTES => {
@@ -241,17 +242,23 @@ impl Outgoing {
             Content::Large { id, .. } => (&[][..], Some(Place::File(id))),
         };
 
+        // A home node never drops a message with an overlay as a duplicate, even if that is empty.
+        let mut overlay = message.overlay;
+        if env.queues.has_unchecked_ids(env.id) {
+            overlay.get_or_insert_default();
+        }
+
         let transfer = Transfer {
             epoch: self.source.epoch(),
             number,
-            head: relative(head, env.cx.broker_ms()),
+            head,
             deliveries: message.deliveries,
             attempts: message.attempts,
             home_sequence: message
                 .origin
                 .map_or(message.sequence, |origin| origin.sequence),
             route,
-            overlay: message.overlay,
+            overlay,
             group: None,
             streamed: from.is_some().then_some(length),
             content,

@@ -12,7 +12,7 @@ use packhorse_engine::mail::{
     head_of_copy,
 };
 use packhorse_engine::topology::Route;
-use packhorse_model::{LargeId, QueueId};
+use packhorse_model::{Address, LargeId, QueueId};
 use packhorse_txn::Cause;
 use std::collections::VecDeque;
 use std::task::{Poll, ready};
@@ -34,6 +34,8 @@ pub(super) struct Copies {
     pub(super) files: Vec<LargeId>,
     /// The delay in the head is only for the copy in the queue of delayed messages.
     pub(super) is_delayed_by_exchange: bool,
+    /// The address from which the message's duplicate id was derived, if it was.
+    pub(super) id_source: Option<Address>,
     on_refusal: OnRefusal,
 }
 
@@ -44,6 +46,7 @@ impl Copies {
             missing: VecDeque::new(),
             files: Vec::new(),
             is_delayed_by_exchange: false,
+            id_source: None,
             on_refusal,
         }
     }
@@ -84,6 +87,18 @@ impl Copies {
         txns: &mut TxnWork,
         message: &Publish<'_>,
     ) -> Published {
+        if from.is_brokers_own() {
+            broker.announce_unchecked_id(&self.routes, None, message);
+        } else if let Some(source) = &self.id_source {
+            // Within the source itself, equal stated ids do mean equal messages.
+            let source = broker
+                .topology
+                .directory()
+                .by_address(source)
+                .map(|queue| queue.id);
+            broker.announce_unchecked_id(&self.routes, source, message);
+        }
+
         let result = match message.txn {
             Some(handle) => self.stage(broker, from, txns, handle, message),
             None => {

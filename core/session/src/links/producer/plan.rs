@@ -216,6 +216,9 @@ impl Planner<'_, '_, '_> {
         };
         let routes = self.broker.links.plan_buffers.take_routes();
         let mut copies = Copies::new(routes, on_refusal);
+        if self.message.identity.is_some() {
+            copies.id_source = Some(sources[0].clone());
+        }
         copies.is_delayed_by_exchange =
             self.message.head.due_ms().is_some() && sources.contains(&delay_queue());
 
