@@ -23,8 +23,8 @@ mod topics;
 mod xa;
 
 pub use agent::{
-    AGENT, AGENT_COMMANDS, Advice, Advisory, AdvisoryKind, AgentMail, ConsumerKey, Interest,
-    Inventory, LetterProbe, Query, Row, ServiceRequest, Watcher,
+    AGENT, AGENT_COMMANDS, Advisory, AdvisoryDelivery, AdvisoryKind, AgentMail, ConsumerKey,
+    Interest, Inventory, LetterProbe, Query, Row, ServiceRequest, Watcher,
 };
 pub use client_id::{ClientIdClaim, ClientIdEvent, ClientIdMail, Exclusivity};
 pub use closure::Closure;
@@ -33,7 +33,7 @@ pub use cluster::{
     Path, Service, ServiceEvent, hex, parse_hex,
 };
 pub use declarations::{
-    Census, ConsumerRole, Declaration, ExchangeChange, HostLimits, QueueAction, Requester,
+    ConsumerRole, Declaration, ExchangeChange, HostLimits, QueueAction, QueueCounts, Requester,
 };
 pub use definitions::{DefinitionsMail, UseCheck};
 pub use link::{
@@ -273,10 +273,10 @@ pub enum TransactionsMail {
 pub enum LinksMail {
     /// A connection of another shard has received a dead letter.
     LetterReceived(LetterIds),
-    Declared(LinkRef, Box<Result<crate::mail::Census, Error>>),
+    Declared(LinkRef, Box<Result<crate::mail::QueueCounts, Error>>),
     /// The agent has handled a producer's request, unless there is an error.
     Served(LinkRef, Option<Box<Error>>),
-    Advice(ConnectionId, Box<Advice>),
+    Advisory(ConnectionId, Box<AdvisoryDelivery>),
     Answer {
         to: LinkRef,
         answer: Answer,

@@ -5,18 +5,18 @@
 //! [`Storage::submit`].
 
 mod bodies;
+mod cache;
 mod confirms;
 mod held;
 mod large;
 mod pages;
-mod ring;
 mod spools;
 mod working_set;
 
 pub use crate::mail::Due;
 pub use bodies::Peeker;
+pub(crate) use cache::BodyCache;
 pub use large::Client;
-pub(crate) use ring::Ring;
 pub use spools::SpoolId;
 pub(crate) use working_set::CacheClaim;
 
@@ -80,7 +80,7 @@ pub struct Storage {
     ticket: Ticket,
     held: HeldBatches,
     waiters: Confirms<Due>,
-    ring: Ring,
+    cache: BodyCache,
     /// The cache buffer of each piece of `batch`, or 0 if the piece has none.
     piece_buffers: Vec<u64>,
     volatile: VolatileBuffer,
@@ -114,7 +114,7 @@ impl Storage {
             ticket: store.next_ticket(),
             held: HeldBatches::default(),
             waiters: Confirms::new(),
-            ring: Ring::new(
+            cache: BodyCache::new(
                 config.memory_bytes / shards,
                 config.transactions.max_memory_bytes / shards,
             ),
@@ -207,13 +207,13 @@ impl Storage {
     }
 
     /// Returns the cache of message bodies.
-    pub fn cache(&self) -> &Ring {
-        &self.ring
+    pub fn cache(&self) -> &BodyCache {
+        &self.cache
     }
 
     /// Tells the cache how much memory the shard uses outside it, which reduces the cache's limit.
     pub fn set_other_memory(&mut self, bytes: u64) {
-        self.ring.reserve(bytes);
+        self.cache.reserve(bytes);
     }
 
     /// Returns the transfers of large bodies.
@@ -229,16 +229,16 @@ impl Storage {
 
     /// Lends the batch to a queue that also reads bodies.
     #[inline]
-    pub(crate) fn turn_with_cache(&mut self, now: Now) -> (Turn<'_>, &Ring) {
+    pub(crate) fn turn_with_cache(&mut self, now: Now) -> (Turn<'_>, &BodyCache) {
         let turn = Turn {
             now,
             broker_ms: self.broker_ms(now),
             ticket: self.ticket,
             batch: &mut self.batch,
-            oldest_resident: self.ring.oldest(),
-            short: self.ring.has_pin_pressure(),
+            oldest_resident: self.cache.oldest(),
+            short: self.cache.has_pin_pressure(),
         };
-        (turn, &self.ring)
+        (turn, &self.cache)
     }
 
     /// Sends `due` when everything that this shard has written so far is durable, after all earlier
@@ -324,7 +324,7 @@ impl Storage {
     /// transactions.
     #[inline]
     pub fn can_store(&self, bytes: u64) -> bool {
-        self.batch.content_bytes() as u64 + self.ring.pinned() + bytes < self.capacity.body_bytes
+        self.batch.content_bytes() as u64 + self.cache.pinned() + bytes < self.capacity.body_bytes
     }
 
     /// Reads the store's backlog and capacity.
@@ -372,7 +372,7 @@ impl Storage {
 
         // A load that does not fit waits for the next flush, which frees memory and starts a turn.
         while !self.loads.is_empty()
-            && self.ring.has_room_for_load(self.loads_in_flight)
+            && self.cache.has_room_for_load(self.loads_in_flight)
             && let Some(load) = self.loads.pop_front()
         {
             self.loads_in_flight += 1;

@@ -68,7 +68,7 @@ use packhorse_engine::delivery_marker::DeliveryMarker;
 use packhorse_engine::error::Error;
 use packhorse_engine::io::{Effect, Level};
 use packhorse_engine::mail::{
-    Advice, AgentMail, Answer, Body, ClientIdEvent, LinkRef, LinksMail, Pause, PeerEvent,
+    AdvisoryDelivery, AgentMail, Answer, Body, ClientIdEvent, LinkRef, LinksMail, Pause, PeerEvent,
     ProducerSignal, QueuesMail, REGISTRY, Request, TransactionsMail, TxnAnswer,
 };
 use packhorse_engine::options::NetworkOptions;
@@ -111,9 +111,9 @@ pub enum Event {
     /// A destination has been created or deleted.
     Directory(DirectoryEvent),
     /// An advisory for the connection.
-    Advice(Box<Advice>),
+    Advisory(Box<AdvisoryDelivery>),
     /// The result of [`Broker::declare`].
-    Declared(Box<Result<packhorse_engine::mail::Census, Error>>),
+    Declared(Box<Result<packhorse_engine::mail::QueueCounts, Error>>),
 }
 
 /// What a shard knows about links beyond the values that front ends store.
@@ -454,8 +454,8 @@ impl<'a> Broker<'a> {
             LinksMail::Declared(link, result) => {
                 deliver(self, link.connection, Event::Declared(result))
             }
-            LinksMail::Advice(connection, advice) => {
-                deliver(self, connection, Event::Advice(advice))
+            LinksMail::Advisory(connection, delivery) => {
+                deliver(self, connection, Event::Advisory(delivery))
             }
             LinksMail::ClientIds(client_id, mail) => {
                 self.links.client_ids.on_mail(self.cx, client_id, mail)

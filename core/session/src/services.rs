@@ -28,8 +28,8 @@ use advisories::Advisories;
 use packhorse_content::classic::Stamp;
 use packhorse_engine::error::Error;
 use packhorse_engine::mail::{
-    AGENT, AGENT_COMMANDS, AgentMail, Answer, Census, ClientKey, LinkRef, Pacing, Payload,
-    Principal, ProducerSignal, REGISTRY, Requester, Service, ServiceEvent, TxnHandle,
+    AGENT, AGENT_COMMANDS, AgentMail, Answer, ClientKey, LinkRef, Pacing, Payload, Principal,
+    ProducerSignal, QueueCounts, REGISTRY, Requester, Service, ServiceEvent, TxnHandle,
 };
 use packhorse_engine::topology::Route;
 use packhorse_lane::wire::Wire;
@@ -128,17 +128,17 @@ impl Agent {
                         .follow_queue_type(broker.topology, queue.id);
                 }
             }
-            AgentMail::Count(caller, queue, Census { is_recent, .. }) => {
-                let census = broker
+            AgentMail::Count(caller, queue, QueueCounts { is_recent, .. }) => {
+                let counts = broker
                     .queues
                     .consumers(broker.cx)
-                    .census(queue)
+                    .queue_counts(queue)
                     .unwrap_or_default();
-                let census = Census {
+                let counts = QueueCounts {
                     is_recent,
-                    ..census
+                    ..counts
                 };
-                broker.cx.respond(caller, census.encode());
+                broker.cx.respond(caller, counts.encode());
             }
             AgentMail::Trail { task, next } => self.declarations.on_trail(broker, task, next),
             AgentMail::LetterProbe(probe) => self.declarations.on_letter_probe(broker, probe),
@@ -172,16 +172,21 @@ impl Agent {
                 let is_new_period = broker.cx.advisories.period != interest.period;
                 broker.cx.advisories = interest;
                 if is_new_period {
-                    let all = broker.links.presence.all().collect();
-                    broker.cx.outbox.send(
-                        REGISTRY,
-                        AgentMail::Events(interest.period, all, true).into(),
-                    );
+                    let snapshot = AgentMail::Events {
+                        period: interest.period,
+                        advisories: broker.links.presence.all().collect(),
+                        is_snapshot: true,
+                    };
+                    broker.cx.outbox.send(REGISTRY, snapshot.into());
                 }
             }
-            AgentMail::Events(period, events, is_all) => {
-                self.advisories.on_events(broker, period, events, is_all)
-            }
+            AgentMail::Events {
+                period,
+                advisories,
+                is_snapshot,
+            } => self
+                .advisories
+                .on_events(broker, period, advisories, is_snapshot),
             AgentMail::Unread(advisory, queue, sequence) => {
                 self.advisories.read(broker, advisory, queue, sequence)
             }

@@ -361,7 +361,7 @@ impl Frontend for Connection {
                     response => self.say(&format!("{response:?}")),
                 }
             }
-            Event::Directory(_) | Event::Advice(_) | Event::Declared(..) => {}
+            Event::Directory(_) | Event::Advisory(_) | Event::Declared(..) => {}
             Event::ClientId(_) | Event::Peer(_) | Event::Superseded => {
                 self.close(broker, Closing::Shutdown)
             }

@@ -34,8 +34,11 @@ fn about(kind: AdvisoryKind, queue: &Queue, sequence: Sequence) -> Advisory {
 impl Context {
     /// Sends an advisory to the agent, which distributes it.
     pub fn advise(&mut self, advisory: Advisory) {
-        let is_snapshot = false;
-        let events = AgentMail::Events(self.advisories.period, vec![advisory], is_snapshot);
+        let events = AgentMail::Events {
+            period: self.advisories.period,
+            advisories: vec![advisory],
+            is_snapshot: false,
+        };
         self.outbox.send(REGISTRY, events.into());
     }
 

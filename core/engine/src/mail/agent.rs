@@ -1,7 +1,7 @@
 //! Messages for the agent, which runs schedules, answers requests and distributes advisories on the
 //! registry.
 
-use super::{Body, Caller, Census, Declaration, LinkRef, Principal};
+use super::{Body, Caller, Declaration, LinkRef, Principal, QueueCounts};
 use crate::command::Reply;
 use bytes::Bytes;
 use packhorse_lane::{wire_enum, wire_struct};
@@ -33,9 +33,9 @@ pub enum AgentMail {
     HostDeleted(String),
     /// The [`packhorse_catalog::DeclaredQueue`] of this name has been added, changed or removed.
     Redeclared(QueueName),
-    /// To the queue's shard, which adds the queue's counts to the [`Census`] and responds to the
+    /// To the queue's shard, which adds the queue's counts to the [`QueueCounts`] and responds to the
     /// caller.
-    Count(Caller, QueueId, Census),
+    Count(Caller, QueueId, QueueCounts),
     /// The last consumer of a queue on this node has left, and it was an AMQP 0-9-1 consumer.
     Unused(QueueId),
     /// A `basic.get` or a cancelled consumer has just stopped using a quorum queue. This counts as
@@ -59,9 +59,14 @@ pub enum AgentMail {
     Watch(LinkRef, Watcher, Option<(ConsumerKey, Vec<Pattern>)>),
     /// To every shard: the kinds of advisories to report from now on.
     Interest(Interest),
-    /// Advisories from a shard, with the [`Interest::period`] that they belong to. The flag is set
-    /// if they are a snapshot of all the shard's connections and links.
-    Events(u64, Vec<Advisory>, bool),
+    /// Advisories from a shard.
+    Events {
+        /// The [`Interest::period`] that the advisories belong to.
+        period: u64,
+        advisories: Vec<Advisory>,
+        /// The advisories describe all the shard's connections and links, instead of changes.
+        is_snapshot: bool,
+    },
     /// An advisory whose message is not in memory, and the queue and sequence number under which it
     /// can be read.
     Unread(Advisory, QueueId, u64),
@@ -272,7 +277,7 @@ impl Advisory {
 
 /// The delivery of an [`Advisory`] to one subscribed connection.
 #[derive(Debug)]
-pub struct Advice {
+pub struct AdvisoryDelivery {
     pub about: Arc<Advisory>,
     pub topic: String,
     pub node: packhorse_model::BrokerId,

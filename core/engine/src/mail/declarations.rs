@@ -75,7 +75,7 @@ wire_struct! {
     /// The message and consumer counts of a queue, on one node or summed over all nodes. Requests
     /// of AMQP 0-9-1 report them, and check conditions such as `if-unused` against them.
     #[derive(Copy, Default)]
-    pub struct Census {
+    pub struct QueueCounts {
         /// The messages that are ready, or that were purged.
         pub messages: u64,
         pub depth: u64,
@@ -95,18 +95,18 @@ wire_struct! {
     }
 }
 
-impl Census {
+impl QueueCounts {
     /// Decodes a node's response. An older release omits `unacknowledged` and `is_in_doubt`, so the
     /// payload is padded with zero values for them.
-    pub fn from_response(payload: &[u8]) -> Option<Census> {
+    pub fn from_response(payload: &[u8]) -> Option<QueueCounts> {
         use packhorse_lane::wire::Wire;
 
         let padded = [payload, &(0_u64, false).encode()].concat();
-        Census::get(&mut &padded[..]).ok()
+        QueueCounts::get(&mut &padded[..]).ok()
     }
 
     /// Adds the counts of another node.
-    pub fn add(&mut self, other: Census) {
+    pub fn add(&mut self, other: QueueCounts) {
         self.messages += other.messages;
         self.depth += other.depth;
         self.unacknowledged += other.unacknowledged;
@@ -117,7 +117,7 @@ impl Census {
     }
 }
 
-/// How a consumer of AMQP 0-9-1 counts in a [`Census`].
+/// How a consumer of AMQP 0-9-1 counts in [`QueueCounts`].
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum ConsumerRole {
     Shared,
@@ -140,21 +140,21 @@ mod tests {
     use packhorse_lane::wire::Wire;
 
     #[test]
-    fn the_census_of_an_older_node_counts_no_message_as_unacknowledged() {
-        let census = Census {
+    fn the_response_of_an_older_node_counts_no_message_as_unacknowledged() {
+        let counts = QueueCounts {
             depth: 3,
             unacknowledged: 2,
-            ..Census::default()
+            ..QueueCounts::default()
         };
-        let response = census.encode();
+        let response = counts.encode();
         let older_response = &response[..response.len() - (0_u64, false).encode().len()];
 
-        assert_eq!(Census::from_response(&response), Some(census));
+        assert_eq!(QueueCounts::from_response(&response), Some(counts));
         assert_eq!(
-            Census::from_response(older_response),
-            Some(Census {
+            QueueCounts::from_response(older_response),
+            Some(QueueCounts {
                 unacknowledged: 0,
-                ..census
+                ..counts
             })
         );
     }

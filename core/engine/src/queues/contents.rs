@@ -2,7 +2,7 @@
 //! message's file.
 
 use crate::context::Context;
-use crate::storage::{Client, Ring};
+use crate::storage::{BodyCache, Client};
 use bytes::Bytes;
 use packhorse_content::{self as content, FIELDS_BYTES, Location, MessageFields};
 use packhorse_lane::Route;
@@ -121,7 +121,7 @@ impl Prefixes {
 }
 
 pub(super) struct ShardContents<'a> {
-    cache: &'a Ring,
+    cache: &'a BodyCache,
     prefixes: &'a mut Prefixes,
     broker: BrokerId,
     queue: QueueName,

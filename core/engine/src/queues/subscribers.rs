@@ -6,8 +6,8 @@ use super::watch::{POLL_WAIT_MS, Watches};
 use crate::context::Context;
 use crate::error::Error;
 use crate::mail::{
-    AgentMail, Answer, Census, CloseReason, ConsumerRole, Deliver, LinkRef, OpenStep, REGISTRY,
-    Receipt, Subscription, TopicsMail,
+    AgentMail, Answer, CloseReason, ConsumerRole, Deliver, LinkRef, OpenStep, QueueCounts,
+    REGISTRY, Receipt, Subscription, TopicsMail,
 };
 use crate::storage::Due;
 use packhorse_content as content;
@@ -315,7 +315,7 @@ impl Consumers<'_> {
     }
 
     /// Counts the messages and consumers of a queue of this shard, as AMQP 0-9-1 reports them.
-    pub fn census(&self, queue: QueueId) -> Option<Census> {
+    pub fn queue_counts(&self, queue: QueueId) -> Option<QueueCounts> {
         let slot = self.driver.slots.find(queue)?;
         let queue = &self.driver.slots[slot];
         let active = || self.driver.subscribers.active(slot);
@@ -328,7 +328,7 @@ impl Consumers<'_> {
             0
         };
 
-        Some(Census {
+        Some(QueueCounts {
             messages: queue.ready() + hidden,
             depth: stats.depth + hidden,
             unacknowledged: stats.acquired,
@@ -336,7 +336,7 @@ impl Consumers<'_> {
             consumers: active().count() as u64,
             has_sole_consumer: active()
                 .any(|subscriber| subscriber.role == Some(ConsumerRole::Sole)),
-            ..Census::default()
+            ..QueueCounts::default()
         })
     }
 

@@ -2,7 +2,7 @@
 //! short.
 
 use super::Storage;
-use super::ring::{Spill, Spilling};
+use super::cache::{Spill, Spilling};
 use crate::mail::Payload;
 use bytes::Bytes;
 use packhorse_model::{Content, EntryKey, Head, QueueId, Resident, Sequence};
@@ -81,7 +81,7 @@ impl Storage {
     #[inline]
     pub(super) fn copy_volatile(&mut self, bytes: &[u8]) -> Resident {
         if self.volatile.number == 0 {
-            self.volatile.number = self.ring.open();
+            self.volatile.number = self.cache.open();
         }
 
         let offset = self.volatile.bytes.len() as u32;
@@ -102,7 +102,7 @@ impl Storage {
             self.piece_buffers.resize(piece + 1, 0);
         }
         if self.piece_buffers[piece] == 0 {
-            self.piece_buffers[piece] = self.ring.open();
+            self.piece_buffers[piece] = self.cache.open();
         }
 
         let resident = Resident {
@@ -120,7 +120,7 @@ impl Storage {
             Content::Body(place) if place.buffer == self.volatile.number => {
                 self.volatile.entries.push((level, key))
             }
-            Content::Body(place) => self.ring.add_volatile_entry(place.buffer, (level, key)),
+            Content::Body(place) => self.cache.add_volatile_entry(place.buffer, (level, key)),
             Content::Large { .. } => {}
         }
     }
@@ -134,24 +134,24 @@ impl Storage {
 
     /// Caches bodies that the store has. Returns the buffer's number.
     pub(crate) fn cache_stored(&mut self, bytes: Bytes) -> u64 {
-        let buffer = self.ring.open();
+        let buffer = self.cache.open();
         let held = BUFFER_BYTES + bytes.len();
-        self.ring.fill(buffer, bytes, held, Ticket(0));
+        self.cache.fill(buffer, bytes, held, Ticket(0));
         buffer
     }
 
     /// Caches bodies that the store does not have. Returns the buffer's number.
     pub(crate) fn cache_volatile(&mut self, bytes: Bytes, entries: Vec<(u8, EntryKey)>) -> u64 {
-        let buffer = self.ring.open();
+        let buffer = self.cache.open();
         let held = BUFFER_BYTES + bytes.len();
-        self.ring.fill_volatile(buffer, bytes, held, entries);
+        self.cache.fill_volatile(buffer, bytes, held, entries);
         buffer
     }
 
     /// Accounts for a change in the bytes that a transaction holds outside the cache.
     #[inline]
     pub(crate) fn repin(&mut self, before: u64, after: u64) {
-        self.ring.repin(before, after);
+        self.cache.repin(before, after);
     }
 
     pub(crate) fn load(&mut self, load: Load) {
@@ -206,7 +206,7 @@ impl Storage {
         }
 
         let next = VolatileBuffer {
-            bytes: self.ring.buffer_for(self.volatile.bytes.len()),
+            bytes: self.cache.buffer_for(self.volatile.bytes.len()),
             ..Default::default()
         };
         let VolatileBuffer {
@@ -222,7 +222,7 @@ impl Storage {
         // than they are.
         let held =
             BUFFER_BYTES + bytes.capacity() + entries.capacity() * size_of::<(u8, EntryKey)>();
-        self.ring
+        self.cache
             .fill_volatile(number, Bytes::from(bytes), held, entries);
     }
 
@@ -241,7 +241,7 @@ impl Storage {
         let next_buffer = if copied == 0 {
             Vec::new()
         } else {
-            self.ring.buffer_for(copied)
+            self.cache.buffer_for(copied)
         };
         let mut next = Batch::with_buffer(next_buffer);
         next.reserve(self.batch.ops().len());
@@ -254,7 +254,7 @@ impl Storage {
             if buffer != 0 {
                 // Piece 0 holds the copied bodies, and may have unused capacity.
                 let held = BUFFER_BYTES + if index == 0 { capacity } else { piece.len() };
-                self.ring.fill(buffer, piece.clone(), held, self.ticket);
+                self.cache.fill(buffer, piece.clone(), held, self.ticket);
             }
         }
         Some(batch)
@@ -274,8 +274,8 @@ impl Storage {
         } else {
             Spilling::NoSpace
         };
-        self.ring.set_spilling(spilling);
-        self.ring.reclaim(self.waiters.durable())
+        self.cache.set_spilling(spilling);
+        self.cache.reclaim(self.waiters.durable())
     }
 
     /// Evicts bodies while the cache is over budget. Non-persistent bodies are written to the store
@@ -317,7 +317,7 @@ impl Storage {
             } else {
                 Ticket(0)
             };
-            self.ring.spilled(spill, ticket);
+            self.cache.spilled(spill, ticket);
         }
     }
 }

@@ -56,14 +56,14 @@ impl Storage {
     }
 
     fn set_claim(&mut self, claim: &mut CacheClaim, bytes: u64) {
-        self.ring.unclaim(claim.buffer, claim.bytes);
+        self.cache.unclaim(claim.buffer, claim.bytes);
         // Limit the claim to what is cached. Recovered and large messages count toward a queue's
         // size, although their bodies are not in the cache.
-        let cached = self.ring.bytes() + self.batch.content_bytes() as u64;
+        let cached = self.cache.bytes() + self.batch.content_bytes() as u64;
         claim.bytes = bytes
             .min(cached)
             .min(claim.live_bytes.saturating_mul(MAX_CLAIM_FACTOR));
-        claim.buffer = self.ring.claim(claim.bytes);
+        claim.buffer = self.cache.claim(claim.bytes);
     }
 
     /// Evicts the oldest buffers while the cache far exceeds all claims. This writes nothing to the
@@ -78,7 +78,7 @@ impl Storage {
 
         let mut copied = 0;
         while copied < COPY_BYTES
-            && let Some(mut old) = self.ring.trim(self.durable())
+            && let Some(mut old) = self.cache.trim(self.durable())
         {
             // The subscriptions of a topic share a body, and their entries are adjacent in the
             // list. Remember the last body's old and new place, so that it is copied only once.
@@ -96,7 +96,7 @@ impl Storage {
                     };
                     last = Some((from, to));
                     self.register_volatile(Content::Body(to), level, key);
-                    self.ring.claim(MESSAGE_BYTES + u64::from(to.length));
+                    self.cache.claim(MESSAGE_BYTES + u64::from(to.length));
                     to
                 };
                 if !vacate(level, key, old.buffer, &mut copy_body) {
@@ -107,7 +107,7 @@ impl Storage {
 
             let is_blocked = vacated < old.entries.len();
             old.entries.drain(..vacated);
-            self.ring.put_back(old);
+            self.cache.put_back(old);
             if is_blocked {
                 break;
             }

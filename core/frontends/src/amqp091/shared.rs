@@ -6,7 +6,7 @@ use packhorse_amqp091::{Frame, Method};
 use packhorse_content::amqp091::Buffers;
 use packhorse_engine::error::{Error, Throttle};
 use packhorse_engine::io::Level;
-use packhorse_engine::mail::{Census, CloseReason, Declaration, LinkRef, Receipt};
+use packhorse_engine::mail::{CloseReason, Declaration, LinkRef, QueueCounts, Receipt};
 use packhorse_model::{FullName, Host, QueueName, host_prefix};
 use packhorse_session::links::{Broker, LinkSpec};
 use packhorse_session::session::{Link, Output, Session};
@@ -41,7 +41,7 @@ pub(crate) struct Shared {
     /// The link that the waiting frame has requested. The frame takes it when it runs again.
     pub(super) opened: Option<Link>,
     /// The result of the waiting frame's declaration, with the queue's statistics.
-    pub(super) queue_stats: Option<Census>,
+    pub(super) queue_stats: Option<QueueCounts>,
     /// The error with which the waiting frame's request has failed.
     pub(super) failure: Option<Stop>,
     /// The client has published, settled or closed a link since the last barrier, so the queues may
@@ -127,7 +127,7 @@ impl Shared {
         &mut self,
         broker: &mut Broker<'_>,
         request: Declaration,
-    ) -> Result<Census, Stop> {
+    ) -> Result<QueueCounts, Stop> {
         if let Some(queue_stats) = self.queue_stats {
             return Ok(queue_stats);
         }

@@ -333,7 +333,7 @@ impl Frontend for Connection {
             links::Event::Login(_)
             | links::Event::AccessChanged
             | links::Event::ClientId(_)
-            | links::Event::Advice(_)
+            | links::Event::Advisory(_)
             | links::Event::Declared(..)
             | links::Event::Directory(_) => {}
             links::Event::Superseded => {

@@ -9,7 +9,7 @@ use packhorse_content::MessageFields;
 use packhorse_content::classic::{ADVISORY_TYPE, Stamp};
 use packhorse_content::openwire::{self as content, Scratch, Source};
 use packhorse_engine::error::{Error, ErrorKind};
-use packhorse_engine::mail::{Advice, AdvisoryKind, hex};
+use packhorse_engine::mail::{AdvisoryDelivery, AdvisoryKind, hex};
 use packhorse_model::{EntryKey, Pattern, QueueId, QueueName, SortedMap, SortedSet};
 use packhorse_openwire::{
     Command, ConnectionId, ConnectionInfo, ConsumerId, ConsumerInfo, Destination, DestinationInfo,
@@ -220,11 +220,11 @@ fn matches(selector: &Selector, message: &Message<'_>) -> bool {
 
 /// Describes the start or the end of a connection or a link.
 fn presence<'a>(
-    advisory: &'a Advice,
+    advisory: &'a AdvisoryDelivery,
     connection: &'a str,
     destination: Destination<'a>,
 ) -> Notice<'a> {
-    let Advice {
+    let AdvisoryDelivery {
         about,
         topic,
         count,
@@ -363,8 +363,8 @@ impl Connection {
 
     /// Turns the broker's report about a connection, a link or a message into an advisory message,
     /// and sends that to the consumers of its topic.
-    pub(super) fn on_advisory(&mut self, broker: &mut Broker<'_>, advisory: &Advice) {
-        let Advice {
+    pub(super) fn on_advisory(&mut self, broker: &mut Broker<'_>, advisory: &AdvisoryDelivery) {
+        let AdvisoryDelivery {
             about,
             topic,
             node,

@@ -285,7 +285,7 @@ impl Frontend for Connection {
             Event::ProducerOpened { producer, .. } => self.on_producer_opened(broker, producer),
             Event::ConsumerOpened(consumer) => self.on_consumer_opened(broker, consumer.into()),
             Event::Declared(..) => {}
-            Event::Advice(advisory) => self.on_advisory(broker, &advisory),
+            Event::Advisory(advisory) => self.on_advisory(broker, &advisory),
             Event::Directory(event) => {
                 if let DirectoryEvent::Ordinary {
                     name,

@@ -217,7 +217,7 @@ impl Broker<'_> {
     }
 
     /// Subscribes a connection to the advisories on `topics`, replacing its earlier topics. They
-    /// arrive as `Event::Advice`.
+    /// arrive as `Event::Advisory`.
     ///
     /// `new` names a consumer that has just opened, and its topics. It also gets an advisory for
     /// each existing connection and link.

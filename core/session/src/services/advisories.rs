@@ -9,8 +9,8 @@ use packhorse_access::Right;
 use packhorse_content::{FIELDS_BYTES, fields_length};
 use packhorse_engine::command::{Command, MessageCommand, MessageReply, Reply, Scan};
 use packhorse_engine::mail::{
-    AGENT_COMMANDS, Advice, Advisory, AdvisoryKind, AgentMail, Body, CommandStep, ConsumerKey,
-    Interest, LinkRef, LinksMail, Service, ServiceEvent, Watcher,
+    AGENT_COMMANDS, Advisory, AdvisoryDelivery, AdvisoryKind, AgentMail, Body, CommandStep,
+    ConsumerKey, Interest, LinkRef, LinksMail, Service, ServiceEvent, Watcher,
 };
 use packhorse_model::{BrokerId, Pattern, QueueId, QueueName, Sequence, SortedMap};
 use std::sync::Arc;
@@ -325,7 +325,7 @@ impl Advisories {
                 _ => continue,
             };
 
-            let advice = Box::new(Advice {
+            let delivery = Box::new(AdvisoryDelivery {
                 about,
                 topic: topic.clone(),
                 node,
@@ -334,7 +334,7 @@ impl Advisories {
             });
             broker.cx.outbox.send(
                 origin.shard,
-                Body::Links(LinksMail::Advice(origin.connection, advice)),
+                Body::Links(LinksMail::Advisory(origin.connection, delivery)),
             );
         }
     }

@@ -2,7 +2,7 @@
 //!
 //! The tasks for one name run one at a time, so that a declaration never confirms a queue that is
 //! about to be deleted. Messages and consumers can be on any node, so a task asks every node for
-//! its counts of them, called a [`Census`].
+//! its counts of them ([`QueueCounts`]).
 
 use super::host_connections::HostConnections;
 use super::leases::Leases;
@@ -14,8 +14,8 @@ use packhorse_catalog::DeclaredQueue;
 use packhorse_engine::command::{Command, RefusalKind, Reply, RoutingReply, TopicReply};
 use packhorse_engine::error::{Error, ErrorKind};
 use packhorse_engine::mail::{
-    AgentMail, Answer, Body, Caller, Census, CommandStep, Declaration, ExchangeChange, LetterProbe,
-    LinkRef, LinksMail, Principal, QueueAction, REGISTRY, Receipt, Requester, Service,
+    AgentMail, Answer, Body, Caller, CommandStep, Declaration, ExchangeChange, LetterProbe,
+    LinkRef, LinksMail, Principal, QueueAction, QueueCounts, REGISTRY, Receipt, Requester, Service,
     ServiceEvent,
 };
 use packhorse_engine::storage::Due;
@@ -33,7 +33,7 @@ const START_DELAY_MS: u64 = 3_000;
 const START_TIMER: u64 = 1;
 const RELEASE_TIMER: u64 = 3;
 const RELEASE_RETRY_MS: u64 = 1_000;
-const CENSUS_TIMEOUT_MS: u64 = 5_000;
+const COUNT_TIMEOUT_MS: u64 = 5_000;
 const CHANGE_TIMEOUT_MS: u64 = 600_000;
 
 struct Task {
@@ -42,7 +42,7 @@ struct Task {
     /// Who waits for the result, or `None` if the broker began the task itself.
     client: Option<Requester>,
     user: Principal,
-    census: Census,
+    counts: QueueCounts,
     call: Call,
     unanswered: usize,
     is_refused: bool,
@@ -108,7 +108,7 @@ fn find(broker: &Broker<'_>, name: &QueueName) -> Option<QueueId> {
 fn answer(
     broker: &mut Broker<'_>,
     to: Requester,
-    result: Result<Census, Error>,
+    result: Result<QueueCounts, Error>,
     may_have_changed: bool,
 ) {
     let (shard, mail) = match to {
@@ -151,7 +151,7 @@ fn change_exchange(
     answer(
         broker,
         Requester::Link(link),
-        result.map(|()| Census::default()),
+        result.map(|()| QueueCounts::default()),
         true,
     );
 }
@@ -163,7 +163,7 @@ impl Task {
             action,
             client: None,
             user: Principal::System,
-            census: Census::default(),
+            counts: QueueCounts::default(),
             call: Call::Count,
             unanswered: 0,
             is_refused: false,
@@ -285,13 +285,13 @@ impl Task {
 
     /// Returns the next step, once every node has answered the task's call.
     fn conclude(&self, broker: &mut Broker<'_>, leases: &mut Leases) -> Result<Step, Error> {
-        let Census {
+        let QueueCounts {
             depth,
             unacknowledged,
             consumers,
             is_recent,
             ..
-        } = self.census;
+        } = self.counts;
         let refuse = |why| {
             let text = format!("queue {} {why}", located(self.name.as_str()));
             Err(Error::new(ErrorKind::Invalid, text))
@@ -334,7 +334,7 @@ impl Task {
 
         // Refuse before any node deletes. Otherwise only the node with the prepared transaction
         // would refuse, and the others would delete their parts of the queue.
-        if self.census.is_in_doubt && matches!(step, Step::Call(Call::Delete { .. })) {
+        if self.counts.is_in_doubt && matches!(step, Step::Call(Call::Delete { .. })) {
             return refuse("in use by a prepared transaction");
         }
         Ok(step)
@@ -457,15 +457,15 @@ impl Declarations {
         let declared = broker.topology.exchanges().queues().get(name.as_str());
         let timeout_ms = declared.and_then(|queue| queue.effective(CONSUMER_TIMEOUT)?.parse().ok());
         let is_classic = declared.is_some_and(|queue| queue.effective("x-queue-type").is_none());
-        let census = Census {
+        let counts = QueueCounts {
             timeout_ms,
             is_classic,
-            ..Census::default()
+            ..QueueCounts::default()
         };
         let task = Task {
             client: Some(from),
             user,
-            census,
+            counts,
             ..Task::new(name, action)
         };
         self.add(broker, task)
@@ -483,7 +483,7 @@ impl Declarations {
             Declaration::Queue(name, action) => self.on_action(broker, from, user, name, action),
             Declaration::Enter(prefix) => {
                 let result = self.connections.enter(broker, link, &user, prefix);
-                answer(broker, from, result.map(|()| Census::default()), false);
+                answer(broker, from, result.map(|()| QueueCounts::default()), false);
             }
             Declaration::Leave(prefix) => self.connections.leave(link, &prefix),
             Declaration::Release => {
@@ -504,7 +504,7 @@ impl Declarations {
                     }
                     self.add(broker, task);
                 }
-                answer(broker, from, Ok(Census::default()), true);
+                answer(broker, from, Ok(QueueCounts::default()), true);
             }
             Declaration::Exchange(
                 change @ (ExchangeChange::Unbind(_) | ExchangeChange::Delete { .. }),
@@ -584,7 +584,7 @@ impl Declarations {
                     let others = broker.cx.members.others.keys().copied();
                     let nodes = Vec::from_iter(others.chain([broker.env().id]));
                     let timeout_ms = if call == Call::Count {
-                        CENSUS_TIMEOUT_MS
+                        COUNT_TIMEOUT_MS
                     } else {
                         CHANGE_TIMEOUT_MS
                     };
@@ -628,7 +628,7 @@ impl Declarations {
                     task.action,
                     QueueAction::Declare(..) | QueueAction::Delete { .. }
                 );
-                answer(broker, client, step.map(|_| task.census), may_have_changed);
+                answer(broker, client, step.map(|_| task.counts), may_have_changed);
             }
             self.tasks.remove(&id);
             self.order.remove(&(name.clone(), id));
@@ -674,13 +674,13 @@ impl Declarations {
     /// Answers the node that has asked for a purge or a deletion. An empty response is a refusal.
     pub(super) fn on_reply(&mut self, broker: &mut Broker<'_>, id: u64, reply: Reply) {
         let response = match reply {
-            Reply::Purged { messages } => Census {
+            Reply::Purged { messages } => QueueCounts {
                 messages,
-                ..Census::default()
+                ..QueueCounts::default()
             }
             .encode(),
             Reply::Refused(refusal) if refusal.kind != RefusalKind::NotFound => Vec::new(),
-            _ => Census::default().encode(),
+            _ => QueueCounts::default().encode(),
         };
         if let Some(caller) = self.changes.remove(&id) {
             broker.cx.respond(caller, response);
@@ -689,12 +689,12 @@ impl Declarations {
 
     fn on_call(&mut self, broker: &mut Broker<'_>, caller: Caller, name: QueueName, call: Call) {
         let Some(queue) = find(broker, &name) else {
-            return broker.cx.respond(caller, Census::default().encode());
+            return broker.cx.respond(caller, QueueCounts::default().encode());
         };
 
-        let census = Census {
+        let counts = QueueCounts {
             is_recent: self.leases.is_recent(broker, &name),
-            ..Census::default()
+            ..QueueCounts::default()
         };
         let id = self.next_id();
         let name = Address::Queue(name).qualified();
@@ -702,7 +702,7 @@ impl Declarations {
             Call::Count => {
                 return broker.cx.outbox.send(
                     broker.cx.outbox.owner(queue),
-                    AgentMail::Count(caller, queue, census).into(),
+                    AgentMail::Count(caller, queue, counts).into(),
                 );
             }
             Call::Purge => Command::QueuePurge { name, by: None },
@@ -743,9 +743,9 @@ impl Declarations {
                 task.is_refused |= result.as_ref().is_ok_and(|payload| payload.is_empty());
                 let part = result
                     .ok()
-                    .and_then(|payload| Census::from_response(&payload));
+                    .and_then(|payload| QueueCounts::from_response(&payload));
                 task.is_partial |= part.is_none();
-                task.census.add(part.unwrap_or_default());
+                task.counts.add(part.unwrap_or_default());
 
                 task.unanswered -= 1;
                 if task.unanswered == 0 {

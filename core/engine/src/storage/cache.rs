@@ -3,7 +3,7 @@
 //! An entry refers to its body by buffer number and offset ([`Resident`]), so one comparison tells
 //! whether the body is still in memory. A buffer stays until its batch is durable, because the
 //! store cannot serve it earlier. A buffer of non-persistent bodies is first *spilled* to the store
-//! ([`Ring::reclaim`]).
+//! ([`BodyCache::reclaim`]).
 
 use bytes::Bytes;
 use packhorse_model::{EntryKey, Planted, Resident, planted};
@@ -32,7 +32,7 @@ enum Slot {
 }
 
 /// A buffer with the only copy of its bodies. To free it, the caller writes the bodies of the
-/// remaining entries to the store, and then calls [`Ring::spilled`].
+/// remaining entries to the store, and then calls [`BodyCache::spilled`].
 #[derive(Debug)]
 pub(crate) struct Spill {
     pub(crate) buffer: u64,
@@ -57,7 +57,7 @@ pub(crate) enum Spilling {
 
 /// Cache of message bodies. Evicts whole buffers, oldest first.
 #[derive(Debug, Default)]
-pub struct Ring {
+pub struct BodyCache {
     slots: VecDeque<Slot>,
     /// For each slot, the claimed bytes that are released when it is evicted. A *claim* is a
     /// queue's estimate of the cached bytes that it still needs; see [`super::working_set`].
@@ -100,15 +100,15 @@ const MIN_CACHE_BYTES: u64 = 8 << 20;
 /// The cache is trimmed when it exceeds twice the claimed bytes by more than this.
 const UNCLAIMED_BYTES: u64 = 4 << 20;
 
-impl Ring {
+impl BodyCache {
     /// Creates a cache of about `budget` bytes. Transactions may pin up to `pinned_max` bytes.
-    pub(crate) fn new(budget: u64, pinned_max: u64) -> Ring {
-        Ring {
+    pub(crate) fn new(budget: u64, pinned_max: u64) -> BodyCache {
+        BodyCache {
             oldest: 1,
             volatile_from: 1,
             budget,
             pinned_max,
-            ..Ring::default()
+            ..BodyCache::default()
         }
     }
 
@@ -318,7 +318,7 @@ impl Ring {
     }
 
     /// Evicts stored buffers while the cache far exceeds the claims. Stops at a buffer of
-    /// non-persistent bodies, which the caller must pass to [`Ring::put_back`].
+    /// non-persistent bodies, which the caller must pass to [`BodyCache::put_back`].
     pub(super) fn trim(&mut self, durable: Ticket) -> Option<Spill> {
         while self.bytes > UNCLAIMED_BYTES + 2 * self.claimed {
             match self.slots.front()? {
@@ -331,7 +331,7 @@ impl Ring {
         None
     }
 
-    /// Puts back a buffer that [`Ring::trim`] has taken out. It is freed if `spill.entries` is
+    /// Puts back a buffer that [`BodyCache::trim`] has taken out. It is freed if `spill.entries` is
     /// empty, which means that no entry needs it any more.
     pub(super) fn put_back(&mut self, spill: Spill) {
         let Spill {
@@ -459,68 +459,68 @@ mod tests {
 
     #[test]
     fn a_buffer_stays_until_its_ticket_is_durable() {
-        let mut ring = Ring::new(10, 0);
-        let first = ring.open();
-        ring.fill(
+        let mut cache = BodyCache::new(10, 0);
+        let first = cache.open();
+        cache.fill(
             first,
             Bytes::from_static(b"0123456789abcdef"),
             16,
             Ticket(1),
         );
-        assert_eq!(ring.look(place(first, 2, 3)), Some(&b"234"[..]));
-        assert!(ring.reclaim(Ticket(0)).is_none());
-        assert_eq!(ring.look(place(first, 2, 3)), Some(&b"234"[..]));
-        assert!(ring.reclaim(Ticket(1)).is_none());
-        assert_eq!(ring.look(place(first, 2, 3)), None);
-        assert_eq!((ring.bytes(), ring.oldest()), (0, first + 1));
+        assert_eq!(cache.look(place(first, 2, 3)), Some(&b"234"[..]));
+        assert!(cache.reclaim(Ticket(0)).is_none());
+        assert_eq!(cache.look(place(first, 2, 3)), Some(&b"234"[..]));
+        assert!(cache.reclaim(Ticket(1)).is_none());
+        assert_eq!(cache.look(place(first, 2, 3)), None);
+        assert_eq!((cache.bytes(), cache.oldest()), (0, first + 1));
     }
 
     #[test]
     fn nothing_is_evicted_within_the_budget_and_an_open_buffer_keeps_its_place() {
-        let mut ring = Ring::new(100, 0);
-        let open = ring.open();
-        let filled = ring.open();
-        ring.fill(filled, Bytes::from_static(b"xyz"), 3, Ticket(0));
-        assert!(ring.reclaim(Ticket(9)).is_none());
-        assert_eq!(ring.look(place(filled, 0, 3)), Some(&b"xyz"[..]));
-        assert_eq!(ring.look(place(open, 0, 1)), None);
+        let mut cache = BodyCache::new(100, 0);
+        let open = cache.open();
+        let filled = cache.open();
+        cache.fill(filled, Bytes::from_static(b"xyz"), 3, Ticket(0));
+        assert!(cache.reclaim(Ticket(9)).is_none());
+        assert_eq!(cache.look(place(filled, 0, 3)), Some(&b"xyz"[..]));
+        assert_eq!(cache.look(place(open, 0, 1)), None);
         assert_eq!(
-            ring.look(place(open, 0, 0)),
+            cache.look(place(open, 0, 0)),
             Some(&[][..]),
             "of nothing there is always all"
         );
-        ring.fill(open, Bytes::new(), 0, Ticket(0));
-        assert!(ring.reclaim(Ticket(9)).is_none());
-        assert_eq!(ring.oldest(), filled);
+        cache.fill(open, Bytes::new(), 0, Ticket(0));
+        assert!(cache.reclaim(Ticket(9)).is_none());
+        assert_eq!(cache.oldest(), filled);
     }
 
     #[test]
     fn bodies_that_exist_nowhere_else_are_spilled_first() {
-        let mut ring = Ring::new(4, 0);
+        let mut cache = BodyCache::new(4, 0);
         let key = EntryKey {
             queue: QueueId(1),
             sequence: 7,
         };
-        let buffer = ring.open();
-        ring.fill_volatile(buffer, Bytes::from_static(b"volatile"), 8, vec![(4, key)]);
-        let spill = ring.reclaim(Ticket(0)).expect("memory is short");
+        let buffer = cache.open();
+        cache.fill_volatile(buffer, Bytes::from_static(b"volatile"), 8, vec![(4, key)]);
+        let spill = cache.reclaim(Ticket(0)).expect("memory is short");
         assert_eq!(
             (&spill.bytes[..], &spill.entries[..]),
             (&b"volatile"[..], &[(4, key)][..])
         );
-        ring.spilled(spill, Ticket(3));
-        assert_eq!(ring.look(place(buffer, 0, 8)), Some(&b"volatile"[..]));
-        assert!(ring.reclaim(Ticket(2)).is_none());
-        assert!(ring.reclaim(Ticket(3)).is_none());
-        assert_eq!((ring.look(place(buffer, 0, 8)), ring.bytes()), (None, 0));
+        cache.spilled(spill, Ticket(3));
+        assert_eq!(cache.look(place(buffer, 0, 8)), Some(&b"volatile"[..]));
+        assert!(cache.reclaim(Ticket(2)).is_none());
+        assert!(cache.reclaim(Ticket(3)).is_none());
+        assert_eq!((cache.look(place(buffer, 0, 8)), cache.bytes()), (None, 0));
     }
 
     #[test]
     fn what_no_store_has_is_spilled_although_a_flush_is_waited_for_before_it() {
-        let mut ring = Ring::new(4, 0);
-        let first = ring.open();
-        ring.fill(first, Bytes::from_static(b"stored"), 6, Ticket(1));
-        let buffers = [ring.open(), ring.open()];
+        let mut cache = BodyCache::new(4, 0);
+        let first = cache.open();
+        cache.fill(first, Bytes::from_static(b"stored"), 6, Ticket(1));
+        let buffers = [cache.open(), cache.open()];
         let key = |sequence| {
             vec![(
                 4,
@@ -531,20 +531,20 @@ mod tests {
             )]
         };
         // Filled the other way round.
-        ring.fill_volatile(buffers[1], Bytes::from_static(b"two"), 3, key(2));
-        let spill = ring.reclaim(Ticket(0)).expect("memory is short");
+        cache.fill_volatile(buffers[1], Bytes::from_static(b"two"), 3, key(2));
+        let spill = cache.reclaim(Ticket(0)).expect("memory is short");
         assert_eq!(spill.buffer, buffers[1]);
-        ring.spilled(spill, Ticket(2));
-        assert!(ring.reclaim(Ticket(0)).is_none());
-        ring.fill_volatile(buffers[0], Bytes::from_static(b"one"), 3, key(1));
-        let spill = ring.reclaim(Ticket(0)).expect("memory is short");
+        cache.spilled(spill, Ticket(2));
+        assert!(cache.reclaim(Ticket(0)).is_none());
+        cache.fill_volatile(buffers[0], Bytes::from_static(b"one"), 3, key(1));
+        let spill = cache.reclaim(Ticket(0)).expect("memory is short");
         assert_eq!(spill.buffer, buffers[0]);
         // Its entries have gone.
-        ring.spilled(spill, Ticket(0));
-        assert_eq!(ring.bytes(), 9);
-        assert!(ring.reclaim(Ticket(2)).is_none());
+        cache.spilled(spill, Ticket(0));
+        assert_eq!(cache.bytes(), 9);
+        assert!(cache.reclaim(Ticket(2)).is_none());
         assert_eq!(
-            (ring.bytes(), ring.oldest()),
+            (cache.bytes(), cache.oldest()),
             (3, buffers[1]),
             "within the budget again"
         );
@@ -552,22 +552,22 @@ mod tests {
 
     #[test]
     fn loads_wait_while_memory_is_short_but_for_one() {
-        let mut ring = Ring::new(1 << 20, 0);
+        let mut cache = BodyCache::new(1 << 20, 0);
         assert!(
-            ring.has_room_for_load(0) && ring.has_room_for_load(2) && !ring.has_room_for_load(3)
+            cache.has_room_for_load(0) && cache.has_room_for_load(2) && !cache.has_room_for_load(3)
         );
-        let batch = ring.open();
-        ring.fill(batch, Bytes::from_static(b"unflushed"), 2 << 20, Ticket(1));
-        assert!(ring.has_room_for_load(0) && !ring.has_room_for_load(1));
-        let read = ring.open();
-        ring.fill(read, Bytes::from_static(b"read"), 300 << 10, Ticket(0));
+        let batch = cache.open();
+        cache.fill(batch, Bytes::from_static(b"unflushed"), 2 << 20, Ticket(1));
+        assert!(cache.has_room_for_load(0) && !cache.has_room_for_load(1));
+        let read = cache.open();
+        cache.fill(read, Bytes::from_static(b"read"), 300 << 10, Ticket(0));
         assert!(
-            !ring.has_room_for_load(0),
+            !cache.has_room_for_load(0),
             "it cannot be evicted before the batch"
         );
-        assert!(ring.reclaim(Ticket(1)).is_none());
-        assert!(ring.has_room_for_load(0) && ring.has_room_for_load(1));
-        let mut tiny = Ring::new(0, 0);
+        assert!(cache.reclaim(Ticket(1)).is_none());
+        assert!(cache.has_room_for_load(0) && cache.has_room_for_load(1));
+        let mut tiny = BodyCache::new(0, 0);
         let read = tiny.open();
         tiny.fill(read, Bytes::from_static(b"read"), 4, Ticket(0));
         assert!(!tiny.has_room_for_load(0));
@@ -577,20 +577,20 @@ mod tests {
 
     #[test]
     fn the_memory_of_an_evicted_buffer_is_used_again() {
-        let mut ring = Ring::new(0, 0);
-        let mut buffer = ring.buffer_for(40_000);
+        let mut cache = BodyCache::new(0, 0);
+        let mut buffer = cache.buffer_for(40_000);
         buffer.resize(40_000, 7);
         let at = buffer.as_ptr();
         let held = buffer.capacity();
-        let number = ring.open();
-        ring.fill(number, Bytes::from(buffer), held, Ticket(1));
-        assert_eq!(ring.bytes(), held as u64);
-        assert!(ring.reclaim(Ticket(1)).is_none());
-        let again = ring.buffer_for(30_000);
-        assert_eq!((again.as_ptr(), again.len(), ring.bytes()), (at, 0, 0));
+        let number = cache.open();
+        cache.fill(number, Bytes::from(buffer), held, Ticket(1));
+        assert_eq!(cache.bytes(), held as u64);
+        assert!(cache.reclaim(Ticket(1)).is_none());
+        let again = cache.buffer_for(30_000);
+        assert_eq!((again.as_ptr(), again.len(), cache.bytes()), (at, 0, 0));
         // Not for a few bytes: they would pin it.
-        ring.spare.push(again);
-        let small = ring.buffer_for(100);
+        cache.spare.push(again);
+        let small = cache.buffer_for(100);
         assert_ne!(small.as_ptr(), at);
     }
 }
