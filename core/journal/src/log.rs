@@ -8,6 +8,7 @@
 mod blocks;
 mod compaction;
 mod loads;
+mod operations;
 mod pages;
 mod reads;
 mod reclaim;
@@ -21,9 +22,7 @@ use crate::checkpointer::{Checkpointer, SegmentInfo};
 use crate::compaction::Compaction;
 use crate::head::LogHead;
 use crate::index::{Index, Lookup, Request};
-use crate::io::{
-    DiskOp, FileName, IoDone, IoError, IoErrorKind, IoId, IoResult, Lane, Subject, Volume,
-};
+use crate::io::{DiskOp, FileName, IoDone, IoError, IoErrorKind, IoId, IoResult, Lane, Volume};
 use crate::large::{self, LargeFiles};
 use crate::page::{Extent, Outline, PageKey};
 use crate::record::Encoded;
@@ -35,6 +34,7 @@ use blocks::Writer;
 use bytes::Bytes;
 use compaction::{CompactionContext, Compactor, Progress};
 use loads::{LoadContext, Loads};
+use operations::{Operations, Running, Work};
 use packhorse_model::{
     BrokerClock, LargeId, Now, Planted, QueueId, ShardId, SortedMap, TxnId, planted,
 };
@@ -43,7 +43,7 @@ use packhorse_store::{
 };
 use pages::{PageBatch, Refresher, check_unneeded};
 use reads::{Purpose, Read, Reads, Waiter};
-use reclaim::Reclaimer;
+use reclaim::{ReclaimContext, Reclaimer};
 use segments::Segments;
 use shards::Shards;
 use snapshot::Retention;
@@ -52,34 +52,6 @@ use space::{Allocation, DiskSpace};
 /// From this many unflushed bytes a shard may be throttling its producers, unless the capacity is
 /// smaller.
 const BACKLOG_BYTES: u64 = 8 << 20;
-
-/// The purpose of a disk operation, which decides the component that gets its result.
-#[derive(Debug)]
-enum Work {
-    Block {
-        number: u64,
-    },
-    Supply(SupplyTask),
-    Checkpoint,
-    Compaction,
-    Large {
-        id: LargeId,
-        is_unlink: bool,
-    },
-    /// The deletion of a large message's file.
-    Remove,
-    Measure,
-    Read(Read),
-}
-
-/// A disk operation that was handed out. `verb` and `subject` describe it if it fails.
-#[derive(Debug)]
-struct Running {
-    id: IoId,
-    work: Work,
-    verb: &'static str,
-    subject: Subject,
-}
 
 /// The state that recovery hands to a new log.
 pub(crate) struct InitialState {
@@ -143,8 +115,7 @@ pub struct Log {
     reclaimer: Reclaimer,
     retention: Retention,
 
-    running: Vec<Running>,
-    last_io: u64,
+    operations: Operations,
     /// The side lane may have work, or a new deadline.
     side_due: bool,
     /// Checkpoints alternate with the side lane's other work.
@@ -171,8 +142,7 @@ impl Log {
             reclaimer: Reclaimer::new(&initial.checkpoints, segment_bytes, initial.now.mono_us),
             checkpoints: initial.checkpoints,
             retention: Retention::default(),
-            running: Vec::new(),
-            last_io: 0,
+            operations: Operations::default(),
             side_due: true,
             is_checkpoint_turn: false,
             failed: None,
@@ -310,28 +280,21 @@ impl Log {
             }
         };
 
-        self.last_io += 1;
-        let id = IoId(self.last_io);
-        self.running.push(Running {
-            id,
-            work,
-            verb: op.verb(),
-            subject: op.subject(),
-        });
+        let id = self.operations.begin(work, &op);
         Some((id, op))
     }
 
     /// Takes the result of an operation.
     pub fn on_io(&mut self, id: IoId, result: IoResult, now: Now) {
-        let Some(at) = self.running.iter().position(|running| running.id == id) else {
-            return;
-        };
-        let Running {
+        let Some(Running {
             work,
             verb,
             subject,
             ..
-        } = self.running.swap_remove(at);
+        }) = self.operations.finish(id)
+        else {
+            return;
+        };
         if self.failed.is_some() {
             return;
         }
@@ -747,7 +710,7 @@ impl Log {
         }
 
         if self.reclaimer.begin_review(now_us) && !self.writer.is_closing() {
-            self.review_segments(now_us);
+            self.side_due |= self.with_reclaimer(|reclaimer, cx| reclaimer.review(cx, now_us));
         }
     }
 
@@ -762,7 +725,7 @@ impl Log {
 
         let is_wanted_early = self.compactor.wants_segment() || self.supply.is_full();
         if let Some(bytes) = self.segments.wanted_bytes(is_wanted_early)
-            && !self.must_reclaim_first(now_us)
+            && !self.with_reclaimer(|_, cx| cx.must_reclaim_first(now_us))
         {
             self.supply
                 .prepare(bytes, self.writer.last_block() + 1, now_us);
@@ -896,9 +859,7 @@ impl Log {
     fn on_checkpoint_io(&mut self, result: IoResult, now_us: u64) -> Result<(), IoError> {
         let no_space = is_no_space(&result);
         if let Some(older) = self.checkpoints.on_io(result, &mut self.index, now_us)? {
-            self.reclaimer.on_checkpoint(older);
-            self.free_segments();
-            self.request_early_checkpoint(now_us);
+            self.with_reclaimer(|reclaimer, cx| reclaimer.on_checkpoint(older, cx, now_us));
         }
 
         if no_space && self.supply.release_spare(now_us) {
@@ -972,14 +933,7 @@ impl Log {
 
         self.space
             .on_measured(available, now_us, &mut self.supply, &mut self.shards);
-
-        // Freeing a segment takes two checkpoints. Begin once the empty segments hold more than is
-        // available, or producers could reach the watermark first.
-        let is_scarce =
-            |available| available < self.empty_segments().iter().map(|(_, size)| size).sum();
-        if self.space.is_tight() || available.is_some_and(is_scarce) {
-            self.reclaim_segments(now_us);
-        }
+        self.with_reclaimer(|_, cx| cx.reclaim_if_scarce(available, now_us));
     }
 
     /// Returns the space beyond the reserve that is left once everything submitted is written.
@@ -1000,101 +954,25 @@ impl Log {
 
     /// Schedules a review, because something has changed that it should see.
     fn review_soon(&mut self, now_us: u64) {
-        self.side_due |= self.reclaimer.schedule(now_us + self.reclaimer.review_us());
+        self.side_due |= self.reclaimer.schedule_soon(now_us);
     }
 
-    /// Frees empty segments, and starts compaction or a checkpoint if that would free more.
-    fn review_segments(&mut self, now_us: u64) {
-        let is_idle = now_us >= self.reclaimer.idle_from_us();
-        if is_idle || self.space.is_tight() {
-            self.compactor.close_empty_cold_segment(&self.index);
-        }
-        self.free_segments();
-
-        if is_idle {
-            self.roll_past_empty_segment();
-            self.supply.release_surplus();
-        } else {
-            self.side_due |= self.reclaimer.schedule(self.reclaimer.idle_from_us());
-        }
-
-        let slice_entries = self.checkpoints.slice_entries() / 4;
-        if self.with_compactor(|compactor, cx| compactor.plan(cx, slice_entries, now_us)) {
-            self.review_soon(now_us);
-        }
-
-        self.request_early_checkpoint(now_us);
-    }
-
-    /// Requests a roll if the active segment is used but holds nothing live, so that it can be
-    /// freed.
-    fn roll_past_empty_segment(&mut self) {
-        let active = self.segments.active();
-        // The supply prepares the next segment once the active one is half full.
-        let has_next =
-            active.is_half_full() || (self.supply.is_ready() && !self.compactor.wants_segment());
-        // The header and one block already fill half of the smallest segment.
-        let is_used = active.offset > 2 * UNIT;
-
-        if has_next && is_used && self.index.live_in(active.id) == 0 {
-            self.segments.request_roll();
-        }
-    }
-
-    /// The id and size of each segment before the active one that the index does not refer to and
-    /// never will.
-    fn empty_segments(&self) -> Vec<(u32, u64)> {
-        let full = self
-            .segments
-            .all()
-            .range(..self.segments.active().id)
-            .map(|(id, info)| (*id, info.size));
-        full.filter(|(id, _)| self.index.live_in(*id) == 0 && !self.compactor.pins(*id))
-            .collect()
-    }
-
-    /// Frees the empty segments that no checkpoint, load or snapshot needs.
-    fn free_segments(&mut self) {
-        let Some(covered) = self.reclaimer.covered_block(&self.checkpoints) else {
-            return;
+    fn with_reclaimer<T>(
+        &mut self,
+        call: impl FnOnce(&mut Reclaimer, &mut ReclaimContext<'_>) -> T,
+    ) -> T {
+        let mut cx = ReclaimContext {
+            index: &mut self.index,
+            segments: &mut self.segments,
+            supply: &mut self.supply,
+            checkpoints: &mut self.checkpoints,
+            compactor: &mut self.compactor,
+            retention: &mut self.retention,
+            writer: &self.writer,
+            space: &self.space,
+            loads: &self.loads,
         };
-
-        let needs_space = self.space.stops_producers();
-        let mut unneeded = Vec::new();
-        for (id, _) in self.empty_segments() {
-            if self.reclaimer.is_checkpointed(id, &self.checkpoints) || self.loads.reads_from(id) {
-                continue;
-            }
-            // Check the snapshot last, because this revokes it if space is needed.
-            if !self.retention.must_keep(FileName::Segment(id), needs_space) {
-                unneeded.push(id);
-            }
-        }
-
-        self.segments.free(&unneeded, covered, &mut self.supply);
-    }
-
-    fn request_early_checkpoint(&mut self, now_us: u64) {
-        if !self.writer.is_closing()
-            && self
-                .reclaimer
-                .wants_checkpoint(&self.empty_segments(), &self.checkpoints, now_us)
-        {
-            self.checkpoints.request(now_us);
-        }
-    }
-
-    /// Asks for a checkpoint if a segment is empty. Returns whether that segment will be freed.
-    fn reclaim_segments(&mut self, now_us: u64) -> bool {
-        !self.empty_segments().is_empty() && self.checkpoints.request(now_us)
-    }
-
-    /// Returns whether the next segment must wait for one that is being freed. Otherwise fast
-    /// acknowledgements could outrun the checkpoints and use up the reserve.
-    fn must_reclaim_first(&mut self, now_us: u64) -> bool {
-        self.supply.is_idle()
-            && self.supply.is_nearly_exhausted()
-            && (self.supply.is_reclaiming() || self.reclaim_segments(now_us))
+        call(&mut self.reclaimer, &mut cx)
     }
 }
 
@@ -1263,19 +1141,14 @@ impl Log {
     /// Returns whether all batches, loads and operations on large messages are complete, or the log
     /// has failed.
     pub fn quiet(&self) -> bool {
-        let is_request = |running: &Running| {
-            matches!(
-                running.work,
-                Work::Large { .. } | Work::Remove | Work::Read(_)
-            )
-        };
         let is_reading = !self.loads.is_empty() || !self.reads.is_empty();
         let is_writing = !self.idle()
             || self.index.is_behind()
             || !self.large.is_idle()
             || self.retention.has_removals();
 
-        !(is_reading || is_writing || self.running.iter().any(is_request)) || self.failed.is_some()
+        !(is_reading || is_writing || self.operations.has_read_or_large_file())
+            || self.failed.is_some()
     }
 }
 
