@@ -1,7 +1,12 @@
-//! `cargo xtask TASK`: what a developer and the CI do with the workspace. One module per task; this file only picks one.
+//! `cargo xtask TASK`: the commands that build, test, check and package the workspace. Each task
+//! has a module, and this file only picks one.
 //!
-//! Must not do: depend on a crate of the workspace. A task starts binaries and reads files, so that it works, and says what
-//! is wrong, even when nothing else compiles.
+//! This crate must not depend on another crate of the workspace. A task starts binaries and reads
+//! files, so that it can report what is wrong even when nothing else compiles.
+//!
+//! A [`steps::Step`] is one stage of `cargo xtask test`, a [`tidy::Finding`] is a broken repository
+//! rule, and [`workspace::Metadata`] describes the crates. Start reading at [`run_task`], and go on
+//! to `test.rs` and `steps.rs`.
 
 mod bench;
 mod campaign;

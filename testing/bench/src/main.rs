@@ -2,6 +2,10 @@
 //! brokers. The load comes from `packhorse bench`, in processes of its own.
 //!
 //! A driver only: it knows a broker as any client does, by AMQP, HTTP, and what the system says of its processes.
+//!
+//! A [`scenario::Case`] describes a load, [`system::Running`] is a broker under test, and a
+//! [`row::Row`] is one measurement. [`Verb`] lists the commands. Start reading at `run.rs`, which
+//! interleaves the measurements, and go on to `slot.rs`, which takes one.
 
 mod bridge;
 mod chart;

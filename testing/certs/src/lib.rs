@@ -1,4 +1,7 @@
 //! Generates certificates and keys for tests, as PEM files. Every function panics if it cannot write them.
+//!
+//! An [`Authority`] signs server and client certificates, and [`Issued`] names the files of one.
+//! Start reading at [`Authority::new`].
 
 use rcgen::{
     BasicConstraints, CertificateParams, DnType, ExtendedKeyUsagePurpose, IsCa, Issuer, KeyPair,

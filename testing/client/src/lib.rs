@@ -2,6 +2,10 @@
 //!
 //! A scenario is written once, against the client's public API. In the simulator the whole client runs on tokio's
 //! paused clock, so timeouts cost no real time.
+//!
+//! A scenario gets a [`World`], which has the brokers that its [`Setup`] asks for and a [`Network`]
+//! that can drop or change frames. Start reading at [`everywhere`] in `world.rs`. The scenarios are
+//! in `tests/`.
 
 mod examples;
 mod network;

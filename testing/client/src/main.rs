@@ -1,4 +1,7 @@
 //! Runs the client against foreign brokers, and is the client process that a scenario kills.
+//!
+//! This file has no types of its own. Start reading at [`main`], and go on to the library's
+//! `foreign.rs`, which starts those brokers.
 
 mod foreign;
 

@@ -3,6 +3,12 @@
 //!
 //! This crate uses the broker only as its users do: through the command line, the wire protocols, HTTP, exit codes and
 //! the operating system's view of the process. Inputs are drawn from seeds, and a failed test prints how to repeat it.
+//!
+//! [`Broker`] is the process. A [`Producer`] and a [`Consumer`] record their messages in [`Books`],
+//! which checks them. [`Peer`] and [`Wire`] send the frames that a test chooses, and [`Segments`]
+//! corrupts a journal.
+//!
+//! Start reading at `broker.rs` to write a test, and at `harness/mod.rs` for the kill harness.
 
 pub mod balanced;
 mod books;

@@ -3,6 +3,8 @@
 //! `pipeline` test branches whose manager, broker or connection fails.
 //!
 //! This file only parses arguments and prints results.
+//!
+//! Start reading at [`Verb`], which lists the commands, and go on to [`kills`].
 
 use clap::{Parser, Subcommand};
 use packhorse_crash::harness::transform::{self, WorkerOptions};

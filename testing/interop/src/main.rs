@@ -1,6 +1,10 @@
 //! The matrix of foreign AMQP 1.0 clients and features against the real binary: installs the clients, starts the broker,
 //! runs every cell, prints the table. It judges by what clients saw, by bytes on the wire, and by the broker's counters;
 //! the matrix uses none of the broker's own code.
+//!
+//! A [`table::Feature`] is a row of the matrix, a [`client::Client`] is a foreign client's process,
+//! and a [`cell::Cell`] tests one feature with one client. Start reading at `table.rs`, and go on
+//! to `matrix.rs` and the checks in `rows/`.
 
 mod balancer;
 mod broker;

@@ -1,6 +1,10 @@
 //! Private PostgreSQL servers for tests, on loopback and in temporary directories. Any failure panics.
 //!
 //! Each has the database `packhorse`, owned by the role `packhorse`, which is no superuser and needs a password.
+//!
+//! [`Postgres`] is one server. [`PgBouncer`] pools connections to it, [`Proxy`] loses or delays a
+//! chosen statement, and [`Patroni`] runs servers with automatic failover. Start reading at
+//! [`Postgres::start`].
 
 mod patroni;
 mod pgbouncer;

@@ -4,6 +4,10 @@
 //! Only the services of `shell/` are simulated: sockets, files, threads and clocks. `core/history` checks the brokers'
 //! guarantees against what the clients observed. This crate may depend on any other; no product crate depends on it.
 //!
+//! [`Settings`] describes a run, and a [`Verdict`] is its result. [`Campaign`] runs many seeds, and
+//! [`Standalone`] is one simulated broker for the tests of other crates. Start reading at `run` in
+//! `world.rs`, and then see in `plan.rs` what a seed decides.
+//!
 //! # Terms
 //!
 //! - A **world** is one simulated run. Its faults and workload are either drawn from the seed or given by a [`Script`].

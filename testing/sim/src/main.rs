@@ -1,4 +1,7 @@
 //! `packhorse-sim --seed N` runs one world, `--seeds N` a campaign of many.
+//!
+//! This file only parses [`Arguments`] and prints results; the simulator is in the library. Start
+//! reading at [`run_seed`].
 
 use packhorse_history::MessageId;
 use packhorse_sim::{

@@ -2,6 +2,9 @@
 //! This crate is internal and offers no stable interface.
 //!
 //! Build a command with [`serve`], add flags or variables to it, and run it as a [`BrokerProcess`].
+//!
+//! [`ReservedPort`] holds a port for a server, [`Wait`] polls for a condition, and [`Random`] draws
+//! from a seed. Start reading at `process.rs`.
 
 mod command;
 mod log;

@@ -1,6 +1,9 @@
 //! Runs one workload through one client library, and prints the messages, seconds and CPU seconds.
 //!
 //! Both libraries get the same loops, runtime, allocator and compiler settings. The receiver checks the sequence.
+//!
+//! A [`Workload`] runs on a [`Library`], which `packhorse.rs` and `fe2o3.rs` implement. Start
+//! reading at [`Workload::run`].
 
 mod fe2o3;
 mod packhorse;

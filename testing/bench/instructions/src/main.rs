@@ -1,8 +1,12 @@
-//! Counts the instructions that hot paths take for a message, and compares them with `baseline.txt`: a gate that noise does
-//! not move.
+//! Counts the instructions that hot paths take per message, and compares them with `baseline.txt`.
+//! Unlike times, these counts do not depend on the machine's load.
 //!
-//! Each piece of work is run by this same program under callgrind twice, with N and with 2 N messages; the difference divided
-//! by N leaves out what is done once. Without valgrind a person is told so and CI fails. Must not do: measure time.
+//! The program runs itself under callgrind twice for each [`Work`], with N and with 2 N messages.
+//! The difference, divided by N, leaves out the setup. Without valgrind it prints a notice, and in
+//! CI it fails.
+//!
+//! [`WORKS`] lists what is measured, and [`baseline::Baseline`] has the accepted counts. Start
+//! reading at [`compare`].
 
 mod baseline;
 mod broker;

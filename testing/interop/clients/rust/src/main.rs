@@ -2,6 +2,8 @@
 //!
 //! Reads one command a line on standard input, answers one line each on standard output; the commands are described in
 //! ../../README.md. It owns nothing but the translation from commands to fe2o3's API: what is right is judged by the driver.
+//!
+//! [`Client`] keeps the state between commands. Start reading at [`Client::perform`].
 
 mod connect;
 mod messages;
