@@ -195,8 +195,9 @@ mod tests {
     use alloc::vec::Vec;
     use proptest::prelude::*;
 
+    /// AMQP 1.0, section 2.7.6.
     #[test]
-    fn r2_7_6_a_range_of_all_ids_costs_what_is_outstanding() {
+    fn a_range_of_all_ids_costs_what_is_outstanding() {
         let mut table = Deliveries::default();
         for id in 0..5 {
             table.insert(Serial(u32::MAX - 1).plus(id), id);

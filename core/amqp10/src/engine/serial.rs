@@ -76,8 +76,9 @@ impl fmt::Debug for Serial {
 mod tests {
     use super::*;
 
+    /// AMQP 1.0, section 2.8.10.
     #[test]
-    fn r2_8_10_order_survives_the_wrap() {
+    fn order_survives_the_wrap() {
         let last = Serial(u32::MAX);
         let next = last.plus(1);
         assert_eq!(next, Serial(0));
@@ -90,8 +91,9 @@ mod tests {
         assert_eq!(Serial(3).minus(5), Serial(u32::MAX - 1));
     }
 
+    /// AMQP 1.0, section 2.8.10.
     #[test]
-    fn r2_8_10_take_steps_over_the_wrap() {
+    fn take_steps_over_the_wrap() {
         let mut n = Serial(u32::MAX);
         assert_eq!(n.take(), Serial(u32::MAX));
         assert_eq!(n.take(), Serial(0));

@@ -424,8 +424,9 @@ impl Connection {
 mod tests {
     use super::*;
 
+    /// AMQP 1.0, section 2.5.6.
     #[test]
-    fn r2_5_6_the_window_is_serial_and_never_negative() {
+    fn the_window_is_serial_and_never_negative() {
         assert_eq!(window(10, Serial(0), Serial(0)), 10);
         assert_eq!(window(10, Serial(5), Serial(8)), 7);
         assert_eq!(window(2, Serial(5), Serial(8)), 0);

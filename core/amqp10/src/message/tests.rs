@@ -69,8 +69,9 @@ fn rich() -> Vec<u8> {
     out
 }
 
+/// AMQP 1.0, section 3.2.
 #[test]
-fn part_3_2_every_section_is_found() {
+fn every_section_is_found() {
     let bytes = all_sections().concat();
     let view = parse(&bytes).expect("a message");
     assert_eq!(view.delivery_annotations().map(|m| m.len()), Some(1));
@@ -109,8 +110,9 @@ fn part_3_2_every_section_is_found() {
     assert_eq!(&without[start..], sections[5]);
 }
 
+/// AMQP 1.0, section 3.2.
 #[test]
-fn part_3_2_any_subset_of_sections_in_order_is_a_message() {
+fn any_subset_of_sections_in_order_is_a_message() {
     let sections = all_sections();
     for subset in 1..1u32 << sections.len() {
         let chosen: Vec<_> = (0..sections.len())
@@ -134,8 +136,9 @@ fn part_3_2_any_subset_of_sections_in_order_is_a_message() {
     }
 }
 
+/// AMQP 1.0, section 3.2.
 #[test]
-fn part_3_2_sections_out_of_order_or_twice_are_errors() {
+fn sections_out_of_order_or_twice_are_errors() {
     let mut sections = all_sections();
     sections.push(section(0x76, &[0x45]));
     sections.push(section(0x77, &[0x40]));
@@ -167,8 +170,9 @@ fn part_3_2_sections_out_of_order_or_twice_are_errors() {
     );
 }
 
+/// AMQP 1.0, section 3.2.
 #[test]
-fn part_3_2_a_message_may_lack_a_body_but_must_not_be_empty() {
+fn a_message_may_lack_a_body_but_must_not_be_empty() {
     parse(&section(0x70, &[0x45])).expect("a header alone");
     assert_eq!(parse(&[]).err(), Some(DecodeError::EmptyMessage));
     assert_eq!(
@@ -177,8 +181,9 @@ fn part_3_2_a_message_may_lack_a_body_but_must_not_be_empty() {
     );
 }
 
+/// AMQP 1.0, section 3.2.
 #[test]
-fn part_3_2_an_unknown_section_is_an_error() {
+fn an_unknown_section_is_an_error() {
     assert_eq!(
         parse(&section(0x79, &[0x45])).err(),
         Some(DecodeError::UnknownSection { code: Some(0x79) })
@@ -220,8 +225,9 @@ fn part_3_2_an_unknown_section_is_an_error() {
     ));
 }
 
+/// AMQP 1.0, section 3.2.
 #[test]
-fn part_3_2_sections_by_their_symbols() {
+fn sections_by_their_symbols() {
     let mut bytes = Vec::new();
     for (symbol, value) in [
         ("amqp:header:list", &[0xc0, 2, 1, 0x41][..]),
@@ -250,8 +256,9 @@ fn part_3_2_sections_by_their_symbols() {
     }
 }
 
+/// AMQP 1.0, section 3.2.1.
 #[test]
-fn part_3_2_1_header_tells_what_was_left_out() {
+fn header_tells_what_was_left_out() {
     let view = |bytes: &'static [u8]| *parse(bytes).expect("a message").header();
     assert_eq!(view(&[0x00, 0x53, 0x70, 0x45]), Header::default());
     assert_eq!(
@@ -281,8 +288,9 @@ fn part_3_2_1_header_tells_what_was_left_out() {
     ));
 }
 
+/// AMQP 1.0, section 3.2.1.
 #[test]
-fn part_3_2_1_header_is_written_short() {
+fn header_is_written_short() {
     let write = |durable, priority, ttl, first, count| {
         let mut out = Vec::new();
         write_header(&mut out, durable, priority, ttl, first, count);
@@ -307,8 +315,9 @@ fn part_3_2_1_header_is_written_short() {
     );
 }
 
+/// AMQP 1.0, sections 3.2.4 and 3.2.5.
 #[test]
-fn part_3_2_4_properties_and_3_2_5_application_properties() {
+fn properties_and_application_properties() {
     let bytes = rich();
     let view = parse(&bytes).expect("a message");
     let p = view.properties();
@@ -346,8 +355,9 @@ fn part_3_2_4_properties_and_3_2_5_application_properties() {
     ));
 }
 
+/// AMQP 1.0, section 3.2.11.
 #[test]
-fn part_3_2_11_message_ids_of_different_types_are_never_equal() {
+fn message_ids_of_different_types_are_never_equal() {
     let ids = [
         MessageId::Ulong(1),
         MessageId::String("1"),
@@ -385,8 +395,9 @@ fn part_3_2_11_message_ids_of_different_types_are_never_equal() {
     ));
 }
 
+/// AMQP 1.0, section 3.2.10.
 #[test]
-fn part_3_2_10_annotation_keys_are_symbols_or_ulongs_and_distinct() {
+fn annotation_keys_are_symbols_or_ulongs_and_distinct() {
     let map = |pairs: &[&[u8]]| {
         let items = pairs.concat();
         [
@@ -442,8 +453,9 @@ fn part_3_2_10_annotation_keys_are_symbols_or_ulongs_and_distinct() {
     }
 }
 
+/// AMQP 1.0, sections 3.2.6 to 3.2.8.
 #[test]
-fn part_3_2_6_to_8_bodies() {
+fn each_kind_of_body() {
     let mut data = Vec::new();
     write_data(&mut data, b"ab");
     write_data(&mut data, b"");
@@ -742,8 +754,9 @@ fn a_streamed_body_of_any_value() {
     );
 }
 
+/// AMQP 1.0, section 3.4.5.
 #[test]
-fn part_3_4_5_modified_annotations_merge() {
+fn modified_annotations_merge() {
     let section = |fill: &dyn Fn(&mut ValueWriter<'_>)| {
         let mut out = Vec::new();
         write_annotations(&mut out, fill);

@@ -27,8 +27,9 @@ fn open() -> Vec<u8> {
     )
 }
 
+/// AMQP 1.0, section 2.2.
 #[test]
-fn r2_2_a_foreign_header_is_answered_with_ours() {
+fn a_foreign_header_is_answered_with_ours() {
     for foreign in [
         *b"AMQP\x00\x00\x09\x01",
         *b"AMQP\x02\x01\x00\x00",
@@ -43,8 +44,9 @@ fn r2_2_a_foreign_header_is_answered_with_ours() {
     }
 }
 
+/// AMQP 1.0, section 2.2.
 #[test]
-fn r2_2_a_foreign_header_shorter_than_eight_bytes_is_answered_at_once() {
+fn a_foreign_header_shorter_than_eight_bytes_is_answered_at_once() {
     let mut rig = Rig::raw_server(config());
     rig.feed(b"AMQ");
     assert!(!rig.conn.wants_close());
@@ -53,8 +55,9 @@ fn r2_2_a_foreign_header_shorter_than_eight_bytes_is_answered_at_once() {
     assert!(rig.conn.wants_close());
 }
 
+/// AMQP 1.0, section 2.2.
 #[test]
-fn r2_2_tls_to_a_plain_port_is_answered_and_told_apart() {
+fn tls_to_a_plain_port_is_answered_and_told_apart() {
     let mut rig = Rig::raw_server(config());
     rig.feed(&[0x16, 3, 1, 2, 0, 1, 0, 1, 0xfc, 3, 3]);
     assert_eq!(rig.out(), ["SASL"]);
@@ -64,8 +67,9 @@ fn r2_2_tls_to_a_plain_port_is_answered_and_told_apart() {
     );
 }
 
+/// AMQP 1.0, section 2.2.
 #[test]
-fn r2_2_a_bare_header_only_where_it_is_allowed() {
+fn a_bare_header_only_where_it_is_allowed() {
     let mut rig = Rig::raw_server(config());
     rig.feed(&PROTOCOL_HEADER);
     assert_eq!(rig.out(), ["SASL"]);
@@ -83,16 +87,18 @@ fn r2_2_a_bare_header_only_where_it_is_allowed() {
     assert_eq!(rig.conn.phase(), Phase::Open);
 }
 
+/// AMQP 1.0, section 5.3.3.1.
 #[test]
-fn r5_3_3_1_mechanisms_come_right_after_the_header_even_if_init_was_first() {
+fn mechanisms_come_right_after_the_header_even_if_init_was_first() {
     let mut rig = Rig::raw_server(config());
     rig.feed(&[&SASL_PROTOCOL_HEADER[..], &init()].concat());
     assert_eq!(rig.out(), ["SASL", "mechanisms(PLAIN ANONYMOUS)"]);
     assert_eq!(rig.seen(), ["init(PLAIN, Some([0, 97, 0, 98]))"]);
 }
 
+/// AMQP 1.0, section 5.3.3.6.
 #[test]
-fn r5_3_3_6_a_failed_login_is_reported_in_sasl_and_ends_the_connection() {
+fn a_failed_login_is_reported_in_sasl_and_ends_the_connection() {
     let mut rig = Rig::raw_server(config());
     rig.feed(
         &[
@@ -116,8 +122,9 @@ fn r5_3_3_6_a_failed_login_is_reported_in_sasl_and_ends_the_connection() {
     );
 }
 
+/// AMQP 1.0, section 2.4.2.
 #[test]
-fn r2_4_2_nothing_behind_the_login_is_read_before_it_is_decided() {
+fn nothing_behind_the_login_is_read_before_it_is_decided() {
     let mut rig = Rig::raw_server(config());
     rig.feed(
         &[
@@ -173,8 +180,9 @@ fn input_buffered_before_the_login_is_bounded() {
     assert_eq!(rig.held(), 0);
 }
 
+/// AMQP 1.0, section 5.3.1.
 #[test]
-fn r5_3_1_a_malformed_sasl_frame_ends_the_connection_without_a_reply() {
+fn a_malformed_sasl_frame_ends_the_connection_without_a_reply() {
     let amqp = open();
     let empty = sasl_frame(|_| {});
     let two = sasl_frame(|out| {
@@ -195,8 +203,9 @@ fn r5_3_1_a_malformed_sasl_frame_ends_the_connection_without_a_reply() {
     }
 }
 
+/// AMQP 1.0, section 5.3.1.
 #[test]
-fn r5_3_1_long_tokens_pass_and_rounds_are_bounded() {
+fn long_tokens_pass_and_rounds_are_bounded() {
     let mut rig = Rig::raw_server(config());
     let token = vec![b'x'; 16_000];
     rig.feed(&SASL_PROTOCOL_HEADER);
@@ -220,8 +229,9 @@ fn r5_3_1_long_tokens_pass_and_rounds_are_bounded() {
     rig.conn.sasl_outcome(SaslCode::Ok, None).unwrap();
 }
 
+/// AMQP 1.0, section 2.4.1.
 #[test]
-fn r2_4_1_our_open_fits_in_512_bytes() {
+fn our_open_fits_in_512_bytes() {
     let mut rig = Rig::raw_server(ServerConfig {
         allow_bare: true,
         ..config()
@@ -268,8 +278,9 @@ fn answer_to(bytes: &[u8]) -> (Vec<String>, Vec<String>) {
     (rig.seen(), rig.out())
 }
 
+/// AMQP 1.0, section 2.3.1.
 #[test]
-fn r2_3_1_bad_sizes_and_offsets_are_caught_before_anything_is_held() {
+fn bad_sizes_and_offsets_are_caught_before_anything_is_held() {
     for bad in [
         [0, 0, 0, 7, 2, 0, 0, 0],
         [0, 2, 0, 0, 2, 0, 0, 0],
@@ -300,8 +311,9 @@ fn r2_3_1_bad_sizes_and_offsets_are_caught_before_anything_is_held() {
     assert!(rig.conn.wants_close());
 }
 
+/// AMQP 1.0, section 2.3.1.
 #[test]
-fn r2_3_1_an_extended_header_is_skipped() {
+fn an_extended_header_is_skipped() {
     let mut rig = Rig::server();
     let mut bytes = perform(0, Close::default());
     bytes.splice(8..8, [1, 2, 3, 4]);
@@ -311,8 +323,9 @@ fn r2_3_1_an_extended_header_is_skipped() {
     assert_eq!(rig.seen(), ["closed(-)"]);
 }
 
+/// AMQP 1.0, section 2.4.1.
 #[test]
-fn r2_4_1_open_comes_first_once_and_on_channel_0() {
+fn open_comes_first_once_and_on_channel_0() {
     let bare = || {
         Rig::raw_server(ServerConfig {
             allow_bare: true,
@@ -347,8 +360,9 @@ fn r2_4_1_open_comes_first_once_and_on_channel_0() {
     assert_eq!(rig.out(), ["close(amqp:illegal-state)"]);
 }
 
+/// AMQP 1.0, section 1.3.4.
 #[test]
-fn r1_3_4_an_undecodable_body_is_a_decode_error() {
+fn an_undecodable_body_is_a_decode_error() {
     // A missing mandatory field, a body that is not a performative, an unknown performative, and a
     // payload after a flow.
     let missing = frame(0, |out| out.extend_from_slice(&[0, 0x53, 0x11, 0x45]));
@@ -369,8 +383,9 @@ fn r1_3_4_an_undecodable_body_is_a_decode_error() {
     }
 }
 
+/// AMQP 1.0, section 2.7.1.
 #[test]
-fn r2_7_1_a_max_frame_size_below_512_is_a_clean_close() {
+fn a_max_frame_size_below_512_is_a_clean_close() {
     for size in [0, 1, 511] {
         let mut rig = Rig::raw_server(ServerConfig {
             allow_bare: true,
@@ -407,8 +422,9 @@ fn r2_7_1_a_max_frame_size_below_512_is_a_clean_close() {
     );
 }
 
+/// AMQP 1.0, section 2.7.1.
 #[test]
-fn r2_7_1_max_frame_size_counts_per_direction() {
+fn max_frame_size_counts_per_direction() {
     let limits = Limits {
         frame_bytes: 1000,
         ..Limits::default()
@@ -450,8 +466,9 @@ fn r2_7_1_max_frame_size_counts_per_direction() {
     assert_eq!(rig.out(), ["close(amqp:connection:framing-error)"]);
 }
 
+/// AMQP 1.0, section 2.7.1.
 #[test]
-fn r2_7_1_channels_stay_below_the_lower_channel_max() {
+fn channels_stay_below_the_lower_channel_max() {
     let limits = Limits {
         channel_max: 3,
         ..Limits::default()
@@ -473,8 +490,9 @@ fn r2_7_1_channels_stay_below_the_lower_channel_max() {
     assert_eq!(rig.out(), ["close(amqp:resource-limit-exceeded)"]);
 }
 
+/// AMQP 1.0, section 2.4.5.
 #[test]
-fn r2_4_5_a_heartbeat_is_sent_at_half_of_their_idle_timeout() {
+fn a_heartbeat_is_sent_at_half_of_their_idle_timeout() {
     let open = Open {
         container_id: "p",
         idle_time_out: Some(10_000),
@@ -496,8 +514,9 @@ fn r2_4_5_a_heartbeat_is_sent_at_half_of_their_idle_timeout() {
     assert_eq!(rig.conn.next_deadline(), Some(14_000));
 }
 
+/// AMQP 1.0, section 2.4.5.
 #[test]
-fn r2_4_5_they_expire_at_twice_our_idle_timeout_unless_we_do_not_read() {
+fn they_expire_at_twice_our_idle_timeout_unless_we_do_not_read() {
     let mut rig = Rig::server_with(
         ServerConfig {
             idle_timeout_ms: 3_000,
@@ -525,8 +544,9 @@ fn r2_4_5_they_expire_at_twice_our_idle_timeout_unless_we_do_not_read() {
     assert_eq!(rig.out(), ["close(amqp:resource-limit-exceeded)"]);
 }
 
+/// AMQP 1.0, section 2.4.5.
 #[test]
-fn r2_4_5_an_idle_time_below_a_second_is_not_allowed_and_0_is_none() {
+fn an_idle_time_below_a_second_is_not_allowed_and_0_is_none() {
     let mut rig = Rig::raw_server(ServerConfig {
         allow_bare: true,
         ..config()
@@ -590,8 +610,9 @@ fn slow_peers_time_out_at_each_step() {
     assert!(rig.conn.wants_close());
 }
 
+/// AMQP 1.0, section 2.4.3.
 #[test]
-fn r2_4_3_after_our_close_nothing_is_sent_and_what_comes_is_dropped() {
+fn after_our_close_nothing_is_sent_and_what_comes_is_dropped() {
     let mut rig = Rig::server();
     rig.send(sender("in", 0));
     rig.out();
@@ -617,8 +638,9 @@ fn r2_4_3_after_our_close_nothing_is_sent_and_what_comes_is_dropped() {
     assert_eq!(rig.out(), [""; 0]);
 }
 
+/// AMQP 1.0, section 2.4.3.
 #[test]
-fn r2_4_3_frames_after_their_close_are_ignored() {
+fn frames_after_their_close_are_ignored() {
     let mut rig = Rig::server();
     rig.answer = false;
     rig.send(sender("in", 0));
@@ -633,8 +655,9 @@ fn r2_4_3_frames_after_their_close_are_ignored() {
     assert!(rig.conn.wants_close());
 }
 
+/// AMQP 1.0, section 2.4.3.
 #[test]
-fn r2_4_3_before_our_open_a_close_is_preceded_by_it() {
+fn before_our_open_a_close_is_preceded_by_it() {
     let mut rig = Rig::raw_server(ServerConfig {
         allow_bare: true,
         ..config()
@@ -673,8 +696,9 @@ fn a_long_description_does_not_prevent_the_close() {
     assert_eq!(rig.out(), ["close(amqp:connection:forced)"]);
 }
 
+/// AMQP 1.0, section 2.4.2.
 #[test]
-fn r2_4_2_a_client_may_pipeline_the_handshake() {
+fn a_client_may_pipeline_the_handshake() {
     let mut rig = Rig::raw_client(ClientConfig {
         container_id: "c".into(),
         ..ClientConfig::default()

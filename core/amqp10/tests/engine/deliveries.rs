@@ -74,8 +74,9 @@ fn verdict(
 
 const INVALID: &str = "link failed(amqp:invalid-field)";
 
+/// AMQP 1.0, section 2.7.5.
 #[test]
-fn r2_7_5_the_first_frame_has_id_and_tag_and_no_format_is_0() {
+fn the_first_frame_has_id_and_tag_and_no_format_is_0() {
     assert_eq!(
         verdict(
             &[(
@@ -108,8 +109,9 @@ fn r2_7_5_the_first_frame_has_id_and_tag_and_no_format_is_0() {
     );
 }
 
+/// AMQP 1.0, section 2.7.5.
 #[test]
-fn r2_7_5_the_event_has_tag_format_state_and_flags() {
+fn the_event_has_tag_format_state_and_flags() {
     let mut conn = Connection::server(
         ServerConfig {
             allow_bare: true,
@@ -186,8 +188,9 @@ fn r2_7_5_the_event_has_tag_format_state_and_flags() {
     );
 }
 
+/// AMQP 1.0, section 2.6.14.
 #[test]
-fn r2_6_14_continuations_say_the_same_or_nothing() {
+fn continuations_say_the_same_or_nothing() {
     let begun = (more(first(0, 4)), "a");
     assert_eq!(
         verdict(&[begun, (first(0, 4), "b")], |a| a),
@@ -263,8 +266,9 @@ fn r2_6_14_continuations_say_the_same_or_nothing() {
     );
 }
 
+/// AMQP 1.0, section 2.7.5.
 #[test]
-fn r2_7_5_settled_is_inherited_and_may_come_late_but_never_goes() {
+fn settled_is_inherited_and_may_come_late_but_never_goes() {
     let (mut rig, _) = receiving(|a| a);
     rig.transfer(more(settled(first(0, 0))), "a");
     rig.transfer(next(0), "b");
@@ -290,8 +294,9 @@ fn r2_7_5_settled_is_inherited_and_may_come_late_but_never_goes() {
     );
 }
 
+/// AMQP 1.0, section 2.7.5.
 #[test]
-fn r2_7_5_the_frames_settle_mode_only_turns_second_into_first() {
+fn the_frames_settle_mode_only_turns_second_into_first() {
     let second = |a| Attach {
         rcv_settle_mode: ReceiverSettleMode::Second,
         ..a
@@ -335,8 +340,9 @@ fn r2_7_5_the_frames_settle_mode_only_turns_second_into_first() {
     );
 }
 
+/// AMQP 1.0, section 2.7.5.
 #[test]
-fn r2_7_5_the_links_settle_mode_binds_its_deliveries() {
+fn the_links_settle_mode_binds_its_deliveries() {
     let unsettled = |a| Attach {
         snd_settle_mode: SenderSettleMode::Unsettled,
         ..a
@@ -395,8 +401,9 @@ fn r2_7_5_the_links_settle_mode_binds_its_deliveries() {
     );
 }
 
+/// AMQP 1.0, section 2.8.7.
 #[test]
-fn r2_8_7_tags_are_short_and_unique_while_unsettled() {
+fn tags_are_short_and_unique_while_unsettled() {
     let long = [7; 33];
     let tagged = |id, tag| Transfer {
         delivery_tag: Some(tag),
@@ -442,8 +449,9 @@ fn r2_8_7_tags_are_short_and_unique_while_unsettled() {
     assert_eq!(rig.seen().last().unwrap(), "transfer(2 first last \"z\")");
 }
 
+/// AMQP 1.0, section 2.6.12.
 #[test]
-fn r2_6_12_ids_of_the_peer_may_be_any_not_in_use_and_ours_are_consecutive() {
+fn ids_of_the_peer_may_be_any_not_in_use_and_ours_are_consecutive() {
     let (mut rig, link) = receiving(|a| a);
     for id in [7, 3, u32::MAX, 0x8000_0000, 4] {
         rig.transfer(first(0, id), "x");
@@ -488,8 +496,9 @@ fn r2_6_12_ids_of_the_peer_may_be_any_not_in_use_and_ours_are_consecutive() {
     );
 }
 
+/// AMQP 1.0, section 2.7.5.
 #[test]
-fn r2_7_5_aborted_overrides_more_and_payload() {
+fn aborted_overrides_more_and_payload() {
     let aborted = |t| Transfer { aborted: true, ..t };
     let (mut rig, _) = receiving(|a| a);
     rig.transfer(more(first(0, 0)), "a");
@@ -509,8 +518,9 @@ fn r2_7_5_aborted_overrides_more_and_payload() {
     assert_eq!(rig.out(), [""; 0]);
 }
 
+/// AMQP 1.0, section 2.7.5.
 #[test]
-fn r2_7_5_a_detach_midway_aborts() {
+fn a_detach_midway_aborts() {
     let (mut rig, _) = receiving(|a| a);
     rig.transfer(more(first(0, 0)), "a");
     rig.send(Detach {
@@ -530,8 +540,9 @@ fn r2_7_5_a_detach_midway_aborts() {
     assert_eq!(rig.conn.unsettled(rig.sessions[0], Role::Sender), 0);
 }
 
+/// AMQP 1.0, section 2.7.5.
 #[test]
-fn r2_7_5_an_abort_waits_for_the_window() {
+fn an_abort_waits_for_the_window() {
     let mut rig = Rig::server();
     rig.send(receiver("out", 0));
     rig.send(Flow {
@@ -556,8 +567,9 @@ fn r2_7_5_an_abort_waits_for_the_window() {
     assert_eq!(rig.out(), ["transfer(0 0 aborted 0)"]);
 }
 
+/// AMQP 1.0, section 2.7.3.
 #[test]
-fn r2_7_3_the_message_size_is_checked_as_bytes_arrive() {
+fn the_message_size_is_checked_as_bytes_arrive() {
     let mut rig = Rig::server();
     rig.reply.max_message_size = 10;
     rig.send(sender("in", 0));
@@ -577,8 +589,9 @@ fn r2_7_3_the_message_size_is_checked_as_bytes_arrive() {
     assert_eq!(rig.received, b"0123456789012345");
 }
 
+/// AMQP 1.0, section 2.7.3.
 #[test]
-fn r2_7_3_their_message_size_is_obeyed_and_0_is_no_limit() {
+fn their_message_size_is_obeyed_and_0_is_no_limit() {
     let (mut rig, link) = sending(plain(), |a| Attach {
         max_message_size: Some(4),
         ..a
@@ -622,8 +635,9 @@ fn r2_7_3_their_message_size_is_obeyed_and_0_is_no_limit() {
         .unwrap();
 }
 
+/// AMQP 1.0, section 2.8.7.
 #[test]
-fn r2_8_7_our_tags_are_short_or_the_callers() {
+fn our_tags_are_short_or_the_callers() {
     let (mut rig, link) = sending(plain(), |a| a);
     for bad in [&b""[..], &[0; 33]] {
         assert_eq!(
@@ -667,8 +681,9 @@ fn r2_8_7_our_tags_are_short_or_the_callers() {
     );
 }
 
+/// AMQP 1.0, section 2.7.6.
 #[test]
-fn r2_7_6_a_disposition_of_role_receiver_applies_to_what_we_sent() {
+fn a_disposition_of_role_receiver_applies_to_what_we_sent() {
     let (mut rig, link) = sending(plain(), |a| a);
     for token in 0..4 {
         send(&mut rig, link, 50 + token);
@@ -715,15 +730,17 @@ fn r2_7_6_a_disposition_of_role_receiver_applies_to_what_we_sent() {
     assert_eq!(rig.conn.unsettled(rig.sessions[0], Role::Sender), 2);
 }
 
+/// AMQP 1.0, section 2.7.6.
 #[test]
-fn r2_7_6_first_after_last_ends_the_session() {
+fn first_after_last_ends_the_session() {
     let (mut rig, _) = sending(plain(), |a| a);
     rig.send(disposition(Role::Receiver, 5, 4, true, None));
     assert_eq!(rig.out(), ["end(amqp:invalid-field)"]);
 }
 
+/// AMQP 1.0, section 3.4.
 #[test]
-fn r3_4_received_or_no_state_changes_nothing_and_a_terminal_one_is_final() {
+fn received_or_no_state_changes_nothing_and_a_terminal_one_is_final() {
     let (mut rig, link) = sending(plain(), |a| a);
     send(&mut rig, link, 1);
     let tell =
@@ -749,8 +766,9 @@ fn r3_4_received_or_no_state_changes_nothing_and_a_terminal_one_is_final() {
     assert_eq!(rig.conn.unsettled(rig.sessions[0], Role::Sender), 0);
 }
 
+/// AMQP 1.0, section 3.5.3.
 #[test]
-fn r3_5_3_settled_without_a_state_is_the_default_outcome_or_released() {
+fn settled_without_a_state_is_the_default_outcome_or_released() {
     let (mut rig, link) = sending(plain(), |a| a);
     send(&mut rig, link, 1);
     rig.send(disposition(Role::Receiver, 0, 0, true, None));
@@ -775,8 +793,9 @@ fn r3_5_3_settled_without_a_state_is_the_default_outcome_or_released() {
     );
 }
 
+/// AMQP 1.0, section 3.5.3.
 #[test]
-fn r3_5_3_an_outcome_outside_the_sources_is_not_allowed() {
+fn an_outcome_outside_the_sources_is_not_allowed() {
     let source = Some(Source {
         outcomes: Symbols::from_slice(&[Accepted::SYMBOL, Rejected::SYMBOL]),
         ..source("q").unwrap()
@@ -820,8 +839,9 @@ fn r3_5_3_an_outcome_outside_the_sources_is_not_allowed() {
     assert_eq!(rig.out(), ["detach(0 closed amqp:not-allowed)"]);
 }
 
+/// AMQP 1.0, section 2.8.3.
 #[test]
-fn r2_8_3_mode_first_settles_once_and_mode_second_waits_for_the_sender() {
+fn mode_first_settles_once_and_mode_second_waits_for_the_sender() {
     let (mut rig, link) = receiving(|a| Attach {
         rcv_settle_mode: ReceiverSettleMode::Second,
         ..a
@@ -879,8 +899,9 @@ fn r2_8_3_mode_first_settles_once_and_mode_second_waits_for_the_sender() {
     assert_eq!(rig.out(), ["disp(sent 0, none, settled)"]);
 }
 
+/// AMQP 1.0, section 2.7.6.
 #[test]
-fn r2_7_6_adjacent_equal_states_make_one_range() {
+fn adjacent_equal_states_make_one_range() {
     let (mut rig, link) = receiving(|a| a);
     for id in 0..9 {
         rig.transfer(first(0, id), "x");
@@ -930,8 +951,9 @@ fn r2_7_6_adjacent_equal_states_make_one_range() {
     assert!(!rig.conn.needs_flush());
 }
 
+/// AMQP 1.0, section 2.7.6.
 #[test]
-fn r2_7_6_no_range_crosses_the_wrap() {
+fn no_range_crosses_the_wrap() {
     let (mut rig, link) = receiving(|a| a);
     for id in [u32::MAX - 1, u32::MAX, 0, 1] {
         rig.transfer(first(0, id), "x");
@@ -950,8 +972,9 @@ fn r2_7_6_no_range_crosses_the_wrap() {
     );
 }
 
+/// AMQP 1.0, section 2.7.6.
 #[test]
-fn r2_7_6_dispositions_for_a_suspended_link_still_apply_and_for_a_closed_one_not() {
+fn dispositions_for_a_suspended_link_still_apply_and_for_a_closed_one_not() {
     for closed in [false, true] {
         let (mut rig, link) = sending(plain(), |a| a);
         send(&mut rig, link, 9);
@@ -1037,8 +1060,9 @@ fn a_long_error_does_not_prevent_a_disposition() {
     );
 }
 
+/// AMQP 1.0, section 2.8.11.
 #[test]
-fn r2_8_11_other_message_formats_pass_as_they_are() {
+fn other_message_formats_pass_as_they_are() {
     let (mut rig, _) = receiving(|a| a);
     rig.transfer(
         Transfer {
@@ -1074,8 +1098,9 @@ fn a_transfer_on_a_link_that_the_peer_receives_on_is_not_allowed() {
     assert_eq!(rig.out(), ["detach(0 closed amqp:not-allowed)"]);
 }
 
+/// AMQP 1.0, section 4.4.
 #[test]
-fn r4_4_transactional_states_are_reported_each_time_with_their_fields() {
+fn transactional_states_are_reported_each_time_with_their_fields() {
     let (mut rig, link) = sending(plain(), |a| a);
     send(&mut rig, link, 1);
     let state = DeliveryState::Transactional(TransactionalState {

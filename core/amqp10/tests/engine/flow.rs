@@ -32,8 +32,9 @@ fn receiving(credit: u32) -> (Rig, LinkId) {
     (rig, link)
 }
 
+/// AMQP 1.0, section 2.6.7.
 #[test]
-fn r2_6_7_credit_is_their_count_plus_their_credit_minus_ours() {
+fn credit_is_their_count_plus_their_credit_minus_ours() {
     let (mut rig, link) = sending();
     rig.send(link_flow(0, 0, 5));
     assert_eq!(rig.seen(), ["credit(5)"]);
@@ -56,8 +57,9 @@ fn r2_6_7_credit_is_their_count_plus_their_credit_minus_ours() {
     assert_eq!(rig.conn.credit(link), u32::MAX);
 }
 
+/// AMQP 1.0, section 2.7.4.
 #[test]
-fn r2_7_4_a_flow_without_credit_keeps_the_old_one() {
+fn a_flow_without_credit_keeps_the_old_one() {
     let (mut rig, link) = sending();
     rig.send(link_flow(0, 0, 5));
     send(&mut rig, link);
@@ -69,8 +71,9 @@ fn r2_7_4_a_flow_without_credit_keeps_the_old_one() {
     assert_eq!(rig.conn.credit(link), 4);
 }
 
+/// AMQP 1.0, section 2.7.4.
 #[test]
-fn r2_7_4_flows_before_the_link_is_accepted_count() {
+fn flows_before_the_link_is_accepted_count() {
     let mut rig = Rig::server();
     rig.on_attach = OnAttach::Leave;
     rig.send(receiver("out", 0));
@@ -82,8 +85,9 @@ fn r2_7_4_flows_before_the_link_is_accepted_count() {
     assert_eq!(rig.conn.credit(link), 5);
 }
 
+/// AMQP 1.0, section 2.6.7.
 #[test]
-fn r2_6_7_drain_is_answered_behind_what_is_ready_and_with_credit_0_too() {
+fn drain_is_answered_behind_what_is_ready_and_with_credit_0_too() {
     let (mut rig, link) = sending();
     rig.send(Flow {
         drain: true,
@@ -105,8 +109,9 @@ fn r2_6_7_drain_is_answered_behind_what_is_ready_and_with_credit_0_too() {
     assert_eq!(rig.conn.credit(link), 2);
 }
 
+/// AMQP 1.0, section 2.6.7.
 #[test]
-fn r2_6_7_never_drain_with_credit_left() {
+fn never_drain_with_credit_left() {
     let (mut rig, _) = sending();
     rig.send(Flow {
         drain: true,
@@ -116,8 +121,9 @@ fn r2_6_7_never_drain_with_credit_left() {
     assert_eq!(rig.out(), ["flow(0: 0, 5)"]);
 }
 
+/// AMQP 1.0, section 2.7.4.
 #[test]
-fn r2_7_4_echo_is_answered_once_without_echo() {
+fn echo_is_answered_once_without_echo() {
     let (mut rig, _) = sending();
     rig.send(Flow {
         echo: true,
@@ -140,8 +146,9 @@ fn r2_7_4_echo_is_answered_once_without_echo() {
     assert_eq!(rig.out(), [""; 0]);
 }
 
+/// AMQP 1.0, section 2.6.7.
 #[test]
-fn r2_6_7_available_is_sent() {
+fn available_is_sent() {
     let (mut rig, link) = sending();
     rig.conn.set_available(link, 12).unwrap();
     rig.send(Flow {
@@ -161,8 +168,9 @@ fn r2_6_7_available_is_sent() {
     assert_eq!(rig.seen(), ["sender flow(7)"]);
 }
 
+/// AMQP 1.0, section 2.6.7.
 #[test]
-fn r2_6_7_counts_include_settled_and_aborted_deliveries() {
+fn counts_include_settled_and_aborted_deliveries() {
     let (mut rig, link) = receiving(10);
     rig.transfer(settled(first(0, 0)), "a");
     rig.transfer(more(first(0, 1)), "b");
@@ -207,8 +215,9 @@ fn r2_6_7_counts_include_settled_and_aborted_deliveries() {
     );
 }
 
+/// AMQP 1.0, section 2.6.7.
 #[test]
-fn r2_6_7_a_delivery_aborted_before_its_first_frame_is_not_counted() {
+fn a_delivery_aborted_before_its_first_frame_is_not_counted() {
     let (mut rig, link) = sending();
     rig.send(link_flow(0, 0, 5));
     rig.conn
@@ -220,8 +229,9 @@ fn r2_6_7_a_delivery_aborted_before_its_first_frame_is_not_counted() {
     assert_eq!(rig.conn.credit(link), 4);
 }
 
+/// AMQP 1.0, section 2.6.7.
 #[test]
-fn r2_6_7_no_flow_of_ours_amid_a_delivery() {
+fn no_flow_of_ours_amid_a_delivery() {
     let (mut rig, link) = receiving(10);
     rig.transfer(more(first(0, 0)), "a");
     rig.conn.grant(link, 20).unwrap();
@@ -254,8 +264,9 @@ fn r2_6_7_no_flow_of_ours_amid_a_delivery() {
     assert_eq!(rig.out(), ["transfer(0 0 1)", "flow(0: 5, 0 drain)"]);
 }
 
+/// AMQP 1.0, section 2.6.7.
 #[test]
-fn r2_6_7_a_transfer_without_credit_is_a_fault_only_if_it_was_never_granted() {
+fn a_transfer_without_credit_is_a_fault_only_if_it_was_never_granted() {
     let (mut rig, link) = receiving(3);
     rig.transfer(first(0, 0), "a");
     // The credit is lowered to 0, but two deliveries may still be in flight.
@@ -279,8 +290,9 @@ fn r2_6_7_a_transfer_without_credit_is_a_fault_only_if_it_was_never_granted() {
     );
 }
 
+/// AMQP 1.0, section 2.6.7.
 #[test]
-fn r2_6_7_a_grant_is_not_credit_until_its_flow_is_sent() {
+fn a_grant_is_not_credit_until_its_flow_is_sent() {
     let (mut rig, link) = receiving(1);
     rig.transfer(first(0, 0), "a");
     rig.conn.grant(link, 5).unwrap();
@@ -291,8 +303,9 @@ fn r2_6_7_a_grant_is_not_credit_until_its_flow_is_sent() {
     );
 }
 
+/// AMQP 1.0, section 2.6.7.
 #[test]
-fn r2_6_7_a_grant_counts_from_the_call_not_from_its_flow() {
+fn a_grant_counts_from_the_call_not_from_its_flow() {
     let (mut rig, link) = receiving(3);
     rig.conn.grant(link, 5).unwrap();
     rig.transfer(first(0, 0), "a");
@@ -300,8 +313,9 @@ fn r2_6_7_a_grant_counts_from_the_call_not_from_its_flow() {
     assert_eq!(rig.out(), ["flow(0: 2, 3)"]);
 }
 
+/// AMQP 1.0, section 2.6.7.
 #[test]
-fn r2_6_7_drain_of_ours_is_answered_by_their_count() {
+fn drain_of_ours_is_answered_by_their_count() {
     let (mut rig, link) = receiving(5);
     rig.conn.drain(link).unwrap();
     assert_eq!(rig.out(), ["flow(0: 0, 5 drain)"]);
@@ -332,8 +346,9 @@ fn r2_6_7_drain_of_ours_is_answered_by_their_count() {
     assert_eq!(rig.seen(), ["transfer(1 first last \"b\")"]);
 }
 
+/// AMQP 1.0, section 2.6.7.
 #[test]
-fn r2_6_7_drain_of_ours_is_answered_by_deliveries_alone() {
+fn drain_of_ours_is_answered_by_deliveries_alone() {
     let (mut rig, link) = receiving(2);
     rig.conn.drain(link).unwrap();
     // The drain has not been sent yet, so this delivery does not answer it.
@@ -352,8 +367,9 @@ fn r2_6_7_drain_of_ours_is_answered_by_deliveries_alone() {
     assert_eq!(rig.seen(), ["sender flow(0)"]);
 }
 
+/// AMQP 1.0, section 2.6.7.
 #[test]
-fn r2_6_7_a_sender_that_counts_at_the_last_frame_moves_nothing_back() {
+fn a_sender_that_counts_at_the_last_frame_moves_nothing_back() {
     let (mut rig, link) = receiving(5);
     rig.transfer(more(first(0, 0)), "a");
     rig.send(link_flow(0, 0, 5));
@@ -362,8 +378,9 @@ fn r2_6_7_a_sender_that_counts_at_the_last_frame_moves_nothing_back() {
     assert_eq!(rig.conn.credit(link), 4);
 }
 
+/// AMQP 1.0, section 2.6.7.
 #[test]
-fn r2_6_7_a_client_may_grant_before_the_answer() {
+fn a_client_may_grant_before_the_answer() {
     let mut rig = Rig::client();
     let link = rig
         .conn

@@ -10,8 +10,9 @@ fn decode_attach(bytes: &[u8]) -> Attach<'_> {
     Attach::decode(&bytes[8..], &Limits::default()).unwrap().0
 }
 
+/// AMQP 1.0, section 2.6.1.
 #[test]
-fn r2_6_1_a_name_attached_again_steals_the_link() {
+fn a_name_attached_again_steals_the_link() {
     let mut rig = Rig::server();
     rig.send(receiver("n", 0));
     rig.send(link_flow(0, 0, 1));
@@ -51,8 +52,9 @@ fn r2_6_1_a_name_attached_again_steals_the_link() {
     assert_eq!(rig.seen(), ["attach(m Sender)"]);
 }
 
+/// AMQP 1.0, section 2.6.1.
 #[test]
-fn r2_6_1_steal_tells_the_old_link() {
+fn steal_tells_the_old_link() {
     let mut rig = Rig::server();
     rig.send(sender("n", 0));
     rig.out();
@@ -61,8 +63,9 @@ fn r2_6_1_steal_tells_the_old_link() {
     assert_eq!(rig.conn.steal(rig.links[0]), Err(Misuse::NoLink));
 }
 
+/// AMQP 1.0, section 2.8.4.
 #[test]
-fn r2_8_4_a_handle_is_free_again_after_both_detaches() {
+fn a_handle_is_free_again_after_both_detaches() {
     let mut rig = Rig::server();
     rig.send(sender("a", 7));
     rig.send(sender("b", 7));
@@ -104,8 +107,9 @@ fn r2_8_4_a_handle_is_free_again_after_both_detaches() {
     );
 }
 
+/// AMQP 1.0, section 2.8.17.
 #[test]
-fn r2_8_17_an_unknown_handle_ends_the_session() {
+fn an_unknown_handle_ends_the_session() {
     let frames = [
         perform(
             0,
@@ -129,8 +133,9 @@ fn r2_8_17_an_unknown_handle_ends_the_session() {
     }
 }
 
+/// AMQP 1.0, section 2.7.2.
 #[test]
-fn r2_7_2_handles_stay_below_handle_max_and_links_are_capped() {
+fn handles_stay_below_handle_max_and_links_are_capped() {
     let limits = Limits {
         handle_max: 5,
         links: 2,
@@ -175,8 +180,9 @@ fn r2_7_2_handles_stay_below_handle_max_and_links_are_capped() {
     );
 }
 
+/// AMQP 1.0, section 2.6.3.
 #[test]
-fn r2_6_3_a_refusal_is_a_null_terminus_and_at_once_a_detach() {
+fn a_refusal_is_a_null_terminus_and_at_once_a_detach() {
     let mut rig = Rig::server();
     rig.on_attach = OnAttach::Refuse;
     rig.send(sender("in", 0));
@@ -214,8 +220,9 @@ fn r2_6_3_a_refusal_is_a_null_terminus_and_at_once_a_detach() {
     assert_eq!(rig.out(), [""; 0]);
 }
 
+/// AMQP 1.0, section 2.6.3.
 #[test]
-fn r2_6_3_a_client_sees_a_refusal_for_both_roles() {
+fn a_client_sees_a_refusal_for_both_roles() {
     let mut rig = Rig::client();
     let session = rig.sessions[0];
     rig.conn.attach(session, &sender("s", 0), 1).unwrap();
@@ -277,8 +284,9 @@ fn r2_6_3_a_client_sees_a_refusal_for_both_roles() {
     assert_eq!(rig.out(), ["detach(0 closed -)", "detach(1 closed -)"]);
 }
 
+/// AMQP 1.0, section 2.6.3.
 #[test]
-fn r2_6_3_a_look_up_has_no_terminus_and_its_null_answer_is_no_refusal() {
+fn a_look_up_has_no_terminus_and_its_null_answer_is_no_refusal() {
     let mut rig = Rig::client();
     let lookup = Attach {
         source: None,
@@ -290,8 +298,9 @@ fn r2_6_3_a_look_up_has_no_terminus_and_its_null_answer_is_no_refusal() {
     assert_eq!(rig.seen(), ["attach(sub Receiver answer)"]);
 }
 
+/// AMQP 1.0, section 2.7.3.
 #[test]
-fn r2_7_3_initial_delivery_count_is_given_and_needed() {
+fn initial_delivery_count_is_given_and_needed() {
     let mut rig = Rig::server();
     rig.send(receiver("out", 0));
     assert_eq!(rig.out(), ["attach(out Sender from 0)"]);
@@ -337,8 +346,9 @@ fn r2_7_3_initial_delivery_count_is_given_and_needed() {
     );
 }
 
+/// AMQP 1.0, section 2.7.3.
 #[test]
-fn r2_7_3_settle_modes_are_answered_as_asked() {
+fn settle_modes_are_answered_as_asked() {
     for snd in [
         SenderSettleMode::Unsettled,
         SenderSettleMode::Settled,
@@ -361,8 +371,9 @@ fn r2_7_3_settle_modes_are_answered_as_asked() {
     }
 }
 
+/// AMQP 1.0, section 2.7.3.
 #[test]
-fn r2_7_3_a_client_learns_the_modes_that_belong_to_the_other_side() {
+fn a_client_learns_the_modes_that_belong_to_the_other_side() {
     let mut rig = Rig::client();
     let session = rig.sessions[0];
     let ours = Attach {
@@ -388,8 +399,9 @@ fn r2_7_3_a_client_learns_the_modes_that_belong_to_the_other_side() {
     assert_eq!(rig.conn.link_session(link), Some(session));
 }
 
+/// AMQP 1.0, section 2.6.13.
 #[test]
-fn r2_6_13_no_unsettled_delivery_was_kept_and_the_answer_says_so() {
+fn no_unsettled_delivery_was_kept_and_the_answer_says_so() {
     let map = [0xc1, 0x05, 0x02, 0xa0, 0x01, b't', 0x40];
     let unsettled = Some(Map::from_encoded(&map, &Limits::default()).unwrap());
     let mut rig = Rig::server();
@@ -405,8 +417,9 @@ fn r2_6_13_no_unsettled_delivery_was_kept_and_the_answer_says_so() {
     assert_eq!(decode_attach(&bytes).unsettled, None);
 }
 
+/// AMQP 1.0, section 2.7.5.
 #[test]
-fn r2_7_5_a_resumed_delivery_is_unknown_and_ignored() {
+fn a_resumed_delivery_is_unknown_and_ignored() {
     let mut rig = Rig::server();
     rig.send(sender("n", 0));
     rig.out();
@@ -425,8 +438,9 @@ fn r2_7_5_a_resumed_delivery_is_unknown_and_ignored() {
     assert_eq!(rig.conn.unsettled(rig.sessions[0], Role::Receiver), 1);
 }
 
+/// AMQP 1.0, section 2.7.3.
 #[test]
-fn r2_7_3_with_an_incomplete_map_only_resumes_may_come() {
+fn with_an_incomplete_map_only_resumes_may_come() {
     let mut rig = Rig::server();
     rig.send(Attach {
         incomplete_unsettled: true,
@@ -466,8 +480,9 @@ fn a_link_name_past_the_limit_is_refused_and_not_held() {
     assert_eq!(rig.out()[0], format!("attach({} Receiver)", &long[1..]));
 }
 
+/// AMQP 1.0, section 2.6.6.
 #[test]
-fn r2_6_6_the_answer_to_a_detach_comes_from_the_caller_once() {
+fn the_answer_to_a_detach_comes_from_the_caller_once() {
     let mut rig = Rig::server();
     rig.answer = false;
     rig.send(sender("in", 0));
@@ -501,8 +516,9 @@ fn r2_6_6_the_answer_to_a_detach_comes_from_the_caller_once() {
     );
 }
 
+/// AMQP 1.0, section 2.6.6.
 #[test]
-fn r2_6_6_a_link_suspended_attaches_again_under_its_name() {
+fn a_link_suspended_attaches_again_under_its_name() {
     let mut rig = Rig::server();
     rig.send(receiver("sub", 0));
     rig.send(Detach {
@@ -524,8 +540,9 @@ fn r2_6_6_a_link_suspended_attaches_again_under_its_name() {
     assert_eq!(rig.conn.link_token(rig.links[1]), Some(101));
 }
 
+/// AMQP 1.0, section 2.6.5.
 #[test]
-fn r2_6_5_after_our_error_detach_what_is_in_flight_is_dropped() {
+fn after_our_error_detach_what_is_in_flight_is_dropped() {
     let mut rig = Rig::server();
     rig.on_attach = OnAttach::Accept(1);
     rig.send(sender("in", 0));
@@ -675,8 +692,9 @@ fn a_client_names_a_link_once_and_detaches_before_the_answer() {
     );
 }
 
+/// AMQP 1.0, section 2.8.17.
 #[test]
-fn r2_8_17_a_performative_that_fits_no_frame_ends_the_session() {
+fn a_performative_that_fits_no_frame_ends_the_session() {
     let open = Open {
         container_id: "p",
         max_frame_size: 512,

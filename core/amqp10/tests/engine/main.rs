@@ -1,5 +1,5 @@
-//! Tests of the engine's public interface: each rule under the number of its section in the
-//! standard, twelve scripted frame sequences, and two engines connected by a pipe.
+//! Tests of the engine's public interface: the rules of the standard, each citing its section,
+//! twelve scripted frame sequences, and two engines connected by a pipe.
 
 mod connection;
 mod corpus;

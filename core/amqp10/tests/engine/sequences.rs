@@ -6,7 +6,7 @@ use packhorse_amqp10::engine::*;
 use crate::kit::*;
 
 #[test]
-fn sequence_1_pipelining() {
+fn pipelining() {
     let mut rig = Rig::raw_server(config());
     let all = [
         SASL_PROTOCOL_HEADER.to_vec(),
@@ -52,7 +52,7 @@ fn sequence_1_pipelining() {
 }
 
 #[test]
-fn sequence_2_sole_connection_refused() {
+fn sole_connection_refused() {
     let mut rig = Rig::raw_server(ServerConfig {
         allow_bare: true,
         ..config()
@@ -103,7 +103,7 @@ fn sequence_2_sole_connection_refused() {
 }
 
 #[test]
-fn sequence_3_refused_attach() {
+fn refused_attach() {
     let mut rig = Rig::server();
     rig.on_attach = OnAttach::Refuse;
     rig.feed(
@@ -132,7 +132,7 @@ fn sequence_3_refused_attach() {
 }
 
 #[test]
-fn sequence_4_rcv_settle_mode_second_both_ways() {
+fn rcv_settle_mode_second_both_ways() {
     let mut rig = Rig::server();
     rig.send(Attach {
         rcv_settle_mode: ReceiverSettleMode::Second,
@@ -202,7 +202,7 @@ fn after(sent: u32) -> (Rig, LinkId) {
 }
 
 #[test]
-fn sequence_5_drain_with_two_ready_then_with_credit_0() {
+fn drain_with_two_ready_then_with_credit_0() {
     let (mut rig, link) = after(10);
     rig.send(Flow {
         drain: true,
@@ -230,7 +230,7 @@ fn sequence_5_drain_with_two_ready_then_with_credit_0() {
 }
 
 #[test]
-fn sequence_6_a_stale_flow_grants_nothing() {
+fn a_stale_flow_grants_nothing() {
     let (mut rig, link) = after(10);
     rig.send(link_flow(0, 10, 3));
     for _ in 0..3 {
@@ -250,7 +250,7 @@ fn sequence_6_a_stale_flow_grants_nothing() {
 }
 
 #[test]
-fn sequence_7_the_delivery_count_wraps() {
+fn the_delivery_count_wraps() {
     // A drain of nearly the maximum credit advances our delivery-count to the last number before
     // the wrap.
     let (mut rig, link) = after(0);
@@ -286,7 +286,7 @@ fn sequence_7_the_delivery_count_wraps() {
 }
 
 #[test]
-fn sequence_8_an_aborted_delivery_gets_no_outcome_and_the_next_does() {
+fn an_aborted_delivery_gets_no_outcome_and_the_next_does() {
     let mut rig = Rig::server();
     rig.send(sender("in", 0));
     rig.out();
@@ -315,7 +315,7 @@ fn sequence_8_an_aborted_delivery_gets_no_outcome_and_the_next_does() {
 }
 
 #[test]
-fn sequence_9_a_link_stolen_by_a_second_connection() {
+fn a_link_stolen_by_a_second_connection() {
     let mut old = Rig::server();
     let mut new = Rig::server();
     for rig in [&mut old, &mut new] {
@@ -337,7 +337,7 @@ fn sequence_9_a_link_stolen_by_a_second_connection() {
 }
 
 #[test]
-fn sequence_10_acks_right_before_close_all_count() {
+fn acks_right_before_close_all_count() {
     let (mut rig, link) = after(0);
     rig.send(link_flow(0, 0, 10));
     for token in 0..10 {
@@ -367,7 +367,7 @@ fn sequence_10_acks_right_before_close_all_count() {
 }
 
 #[test]
-fn sequence_11_we_kept_no_map_so_the_client_sends_anew() {
+fn we_kept_no_map_so_the_client_sends_anew() {
     let mut rig = Rig::server();
     rig.reply.empty_unsettled = true;
     let map = [0xc1, 0x06, 0x02, 0xa0, 0x02, b't', b'1', 0x40];
@@ -398,7 +398,7 @@ fn sequence_11_we_kept_no_map_so_the_client_sends_anew() {
 }
 
 #[test]
-fn sequence_12_unsubscribe_by_a_look_up() {
+fn unsubscribe_by_a_look_up() {
     let mut rig = Rig::server();
     rig.on_attach = OnAttach::Leave;
     rig.send(Attach {

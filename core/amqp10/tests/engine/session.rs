@@ -6,8 +6,9 @@ use packhorse_amqp10::engine::*;
 
 use crate::kit::*;
 
+/// AMQP 1.0, section 2.5.1.
 #[test]
-fn r2_5_1_the_answer_names_their_channel_and_goes_out_on_any_of_ours() {
+fn the_answer_names_their_channel_and_goes_out_on_any_of_ours() {
     let mut rig = Rig::server();
     rig.feed(&perform(9, begin()));
     rig.feed(&perform(4, begin()));
@@ -18,8 +19,9 @@ fn r2_5_1_the_answer_names_their_channel_and_goes_out_on_any_of_ours() {
     assert_eq!(rig.out(), ["begin(1 answers 8)"]);
 }
 
+/// AMQP 1.0, section 2.5.1.
 #[test]
-fn r2_5_1_begin_on_a_busy_channel_or_an_answer_to_nothing() {
+fn begin_on_a_busy_channel_or_an_answer_to_nothing() {
     let mut rig = Rig::server();
     rig.send(begin());
     assert_eq!(rig.out(), ["close(amqp:illegal-state)"]);
@@ -43,8 +45,9 @@ fn r2_5_1_begin_on_a_busy_channel_or_an_answer_to_nothing() {
     assert_eq!(rig.out(), ["close(amqp:invalid-field)"]);
 }
 
+/// AMQP 1.0, section 2.5.1.
 #[test]
-fn r2_5_1_a_frame_on_an_unmapped_channel() {
+fn a_frame_on_an_unmapped_channel() {
     let flow = Flow {
         next_incoming_id: Some(0),
         ..Flow::default()
@@ -64,8 +67,9 @@ fn r2_5_1_a_frame_on_an_unmapped_channel() {
     }
 }
 
+/// AMQP 1.0, section 2.5.6.
 #[test]
-fn r2_5_6_the_incoming_window_counts_frames_and_is_refreshed_when_half_used() {
+fn the_incoming_window_counts_frames_and_is_refreshed_when_half_used() {
     let mut rig = Rig::server_with(
         ServerConfig {
             incoming_window: 4,
@@ -95,8 +99,9 @@ fn r2_5_6_the_incoming_window_counts_frames_and_is_refreshed_when_half_used() {
     assert_eq!(rig.out(), ["end(amqp:session:window-violation)"]);
 }
 
+/// AMQP 1.0, section 2.5.6.
 #[test]
-fn r2_5_6_the_window_is_never_withheld_because_of_one_link() {
+fn the_window_is_never_withheld_because_of_one_link() {
     let mut rig = Rig::server_with(
         ServerConfig {
             incoming_window: 8,
@@ -124,8 +129,9 @@ fn r2_5_6_the_window_is_never_withheld_because_of_one_link() {
     assert_eq!(rig.out(), ["detach(0 closed -)", "flow(in 8 window 8)"]);
 }
 
+/// AMQP 1.0, section 2.5.6.
 #[test]
-fn r2_5_6_we_send_within_their_window_which_is_serial_and_counts_frames() {
+fn we_send_within_their_window_which_is_serial_and_counts_frames() {
     let mut rig = Rig::server_with(
         config(),
         Open {
@@ -189,8 +195,9 @@ fn r2_5_6_we_send_within_their_window_which_is_serial_and_counts_frames() {
     assert_eq!(rig.conn.session_window(rig.sessions[0]), 6);
 }
 
+/// AMQP 1.0, section 2.5.6.
 #[test]
-fn r2_5_6_their_next_outgoing_id_is_copied_and_their_transfer_ids_may_start_anywhere() {
+fn their_next_outgoing_id_is_copied_and_their_transfer_ids_may_start_anywhere() {
     let mut rig = Rig::server();
     rig.feed(&perform(
         1,
@@ -234,8 +241,9 @@ fn r2_5_6_their_next_outgoing_id_is_copied_and_their_transfer_ids_may_start_anyw
     assert_eq!(rig.out(), ["flow(in 50 window 2048)"]);
 }
 
+/// AMQP 1.0, section 2.5.6.
 #[test]
-fn r2_5_6_links_share_the_window_by_turns_and_other_links_go_in_between() {
+fn links_share_the_window_by_turns_and_other_links_go_in_between() {
     let mut rig = Rig::server_with(
         config(),
         Open {
@@ -306,8 +314,9 @@ fn r2_5_6_links_share_the_window_by_turns_and_other_links_go_in_between() {
     assert!(out[0].starts_with("transfer(0 0 more"), "{out:?}");
 }
 
+/// AMQP 1.0, section 2.5.2.
 #[test]
-fn r2_5_2_frames_before_their_end_count_and_we_settle_before_ours() {
+fn frames_before_their_end_count_and_we_settle_before_ours() {
     let mut rig = Rig::server();
     rig.answer = false;
     rig.send(sender("in", 0));
@@ -339,8 +348,9 @@ fn r2_5_2_frames_before_their_end_count_and_we_settle_before_ours() {
     assert_eq!(rig.out(), ["disp(received 0, accepted, settled)", "end(-)"]);
 }
 
+/// AMQP 1.0, section 2.5.2.
 #[test]
-fn r2_5_2_crossing_ends_answer_each_other() {
+fn crossing_ends_answer_each_other() {
     let mut rig = Rig::server();
     rig.send(sender("in", 0));
     rig.out();
@@ -358,8 +368,9 @@ fn r2_5_2_crossing_ends_answer_each_other() {
     assert_eq!(rig.out(), ["attach(in Receiver)", "flow(0: 0, 10)"]);
 }
 
+/// AMQP 1.0, section 2.5.4.
 #[test]
-fn r2_5_4_after_our_end_with_error_input_is_dropped_until_theirs() {
+fn after_our_end_with_error_input_is_dropped_until_theirs() {
     let mut rig = Rig::server();
     rig.send(Flow {
         handle: Some(9),

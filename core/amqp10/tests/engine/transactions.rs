@@ -60,8 +60,9 @@ fn dispositions(rig: &mut Rig, f: impl FnMut(Disposition<'_>)) {
     }
 }
 
+/// AMQP 1.0, section 4.5.1.
 #[test]
-fn r4_5_1_the_answer_has_the_coordinator_as_its_target() {
+fn the_answer_has_the_coordinator_as_its_target() {
     let mut rig = Rig::server();
     rig.reply = LinkReply {
         source: source("here"),
@@ -82,8 +83,9 @@ fn r4_5_1_the_answer_has_the_coordinator_as_its_target() {
     assert!(coordinator.capabilities.contains("amqp:local-transactions"));
 }
 
+/// AMQP 1.0, section 4.2.
 #[test]
-fn r4_2_declared_goes_out_settled_and_is_the_end_of_the_delivery() {
+fn declared_goes_out_settled_and_is_the_end_of_the_delivery() {
     let (mut rig, link) = coordinating(ReceiverSettleMode::First, open());
     rig.transfer(first(0, 3), "declare");
     let state = DeliveryState::Declared(Declared { txn_id: b"t1" });
@@ -111,8 +113,9 @@ fn r4_2_declared_goes_out_settled_and_is_the_end_of_the_delivery() {
     assert_eq!(rig.seen(), [""; 0]);
 }
 
+/// AMQP 1.0, section 4.2.
 #[test]
-fn r4_2_declared_on_a_link_that_settles_second_is_held_until_the_peer_settles() {
+fn declared_on_a_link_that_settles_second_is_held_until_the_peer_settles() {
     let (mut rig, link) = coordinating(ReceiverSettleMode::Second, open());
     rig.transfer(first(0, 3), "declare");
     let state = DeliveryState::Declared(Declared { txn_id: b"t1" });
@@ -130,8 +133,9 @@ fn r4_2_declared_on_a_link_that_settles_second_is_held_until_the_peer_settles() 
     assert_eq!(rig.seen(), [""; 0], "it is forgotten");
 }
 
+/// AMQP 1.0, section 4.4.1.
 #[test]
-fn r4_4_1_a_transactional_state_of_ours_goes_out_settled_or_not_in_ranges() {
+fn a_transactional_state_of_ours_goes_out_settled_or_not_in_ranges() {
     let (mut rig, link) = coordinating(ReceiverSettleMode::Second, open());
     let of = |id| {
         DeliveryState::Transactional(TransactionalState {
@@ -163,8 +167,9 @@ fn r4_4_1_a_transactional_state_of_ours_goes_out_settled_or_not_in_ranges() {
     );
 }
 
+/// AMQP 1.0, section 4.4.2.
 #[test]
-fn r4_4_2_an_outcome_in_a_transaction_can_be_given_again_until_the_delivery_is_settled() {
+fn an_outcome_in_a_transaction_can_be_given_again_until_the_delivery_is_settled() {
     let mut rig = Rig::server();
     rig.reply = LinkReply {
         source: source("q"),
@@ -408,8 +413,9 @@ fn an_outcome_of_ours_passes_as_it_is() {
     assert_eq!(seen, 1);
 }
 
+/// AMQP 1.0, section 4.4.1.
 #[test]
-fn r4_4_1_the_state_may_be_in_any_frame_of_a_posting() {
+fn the_state_may_be_in_any_frame_of_a_posting() {
     let mut rig = Rig::server();
     rig.send(sender("in", 0));
     rig.out();

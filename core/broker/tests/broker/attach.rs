@@ -136,7 +136,7 @@ fn target(target: AttachTarget<'_>) -> Attach<'_> {
 }
 
 #[test]
-fn sequence_3_what_is_not_there_yet_is_not_implemented() {
+fn what_is_not_there_yet_is_not_implemented() {
     each(|world| {
         let p = world.peer_open("c");
         let senders = [
@@ -268,7 +268,7 @@ fn a_missing_terminus_is_a_look_up_and_nothing_is_found() {
 }
 
 #[test]
-fn sequence_3_a_transfer_in_flight_on_a_refused_link_is_dropped() {
+fn a_transfer_in_flight_on_a_refused_link_is_dropped() {
     each(|world| {
         let p = world.peer_open("c");
         world[p].attach_sender("s", 0, "amq.topic/e");

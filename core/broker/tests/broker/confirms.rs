@@ -184,7 +184,7 @@ fn higher_priorities_first_and_above_nine_is_nine() {
 }
 
 #[test]
-fn sequence_4_settle_second_in() {
+fn settle_second_in() {
     each(|world| {
         let p = world.peer_open("c");
         world[p].attach(&packhorse_amqp10::codec::Attach {
@@ -327,7 +327,7 @@ fn a_transaction_that_is_not_known_is_rejected_or_ends_the_link() {
 }
 
 #[test]
-fn sequence_8_an_aborted_delivery_gets_no_answer() {
+fn an_aborted_delivery_gets_no_answer() {
     each(|world| {
         let p = world.peer_open("c");
         world[p].attach_sender("s", 0, "q");

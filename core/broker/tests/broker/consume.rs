@@ -56,7 +56,7 @@ fn messages_that_come_later_are_given_at_once() {
 }
 
 #[test]
-fn sequence_5_drain_with_two_ready_and_then_with_credit_0() {
+fn drain_with_two_ready_and_then_with_credit_0() {
     each(|world| {
         fill(world, "q", 0..2);
         let p = world.peer_open("c");
@@ -205,7 +205,7 @@ fn credit_after_a_drain_counts_anew() {
 }
 
 #[test]
-fn sequence_6_a_stale_flow_grants_nothing() {
+fn a_stale_flow_grants_nothing() {
     each(|world| {
         fill(world, "q", 0..20);
         let p = world.peer_open("c");

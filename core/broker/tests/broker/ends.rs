@@ -104,7 +104,7 @@ fn an_ended_session_returns_what_it_holds_unseen() {
 }
 
 #[test]
-fn sequence_10_acks_right_before_close_all_count() {
+fn acks_right_before_close_all_count() {
     each(|world| {
         let c = holding(world, 6);
         for at in 0..6 {

@@ -32,7 +32,7 @@ fn plain_from_loopback_with_any_name() {
 }
 
 #[test]
-fn sequence_1_everything_in_one_write() {
+fn everything_in_one_write() {
     each(|world| {
         world.declare("q");
         let p = world.peer();

@@ -1,4 +1,5 @@
-//! The OpenWire front end. A test named `artemis_N` covers the fault that was reported there as ARTEMIS-N.
+//! The OpenWire front end. A test that cites ARTEMIS-N covers the fault that was reported against
+//! Artemis under that number.
 
 mod addressing;
 mod advisories;

@@ -216,7 +216,7 @@ fn a_decision_is_final() {
 }
 
 #[test]
-fn sequence_4_settle_second_out_is_settled_by_us_after_the_flush() {
+fn settle_second_out_is_settled_by_us_after_the_flush() {
     each(|world| {
         let terms = ReceiverTerms {
             rcv: ReceiverSettleMode::Second,

@@ -56,7 +56,7 @@ fn mentions(world: &mut World, p: P, text: &str) -> bool {
 }
 
 #[test]
-fn sequence_2_a_second_connection_is_refused_until_the_first_closes() {
+fn a_second_connection_is_refused_until_the_first_closes() {
     // The longest name must leave room for the capabilities in a frame of 512 bytes.
     each_with(
         |config| config.broker_name = "n".repeat(255),

@@ -44,7 +44,7 @@ fn nested_list32(levels: usize) -> Vec<u8> {
 
 // Aborts with a stack overflow: ntex-codec 3.0, serde_amqp 0.18
 #[test]
-fn case_20_000_nested_list8_with_inconsistent_sizes() {
+fn deeply_nested_list8_with_inconsistent_sizes() {
     on_small_stack(|| {
         let nested = [0xc0, 0xff, 1].repeat(20_000);
         let error = message_error(&amqp_value(&nested));
@@ -64,7 +64,7 @@ fn case_20_000_nested_list8_with_inconsistent_sizes() {
 
 // Aborts with a stack overflow: ntex-codec 3.0, serde_amqp 0.18
 #[test]
-fn case_7_000_well_formed_nested_list32() {
+fn deeply_nested_well_formed_list32() {
     on_small_stack(|| {
         let error = message_error(&amqp_value(&nested_list32(7_000)));
         assert_eq!(
@@ -84,7 +84,7 @@ fn case_7_000_well_formed_nested_list32() {
 
 // Aborts with a stack overflow: ntex-codec 3.0, serde_amqp 0.18
 #[test]
-fn case_20_000_nested_described_values() {
+fn deeply_nested_described_values() {
     on_small_stack(|| {
         let mut nested = [0x00, 0x53, 0x01].repeat(20_000);
         nested.push(0x40);
@@ -110,7 +110,7 @@ fn case_20_000_nested_described_values() {
 
 // Aborts with a stack overflow: serde_amqp 0.18
 #[test]
-fn case_20_000_nested_arrays() {
+fn deeply_nested_arrays() {
     on_small_stack(|| {
         // An array of one array of one array …: each level is size, count, constructor.
         let mut nested = vec![0xf0];
@@ -150,7 +150,7 @@ fn case_20_000_nested_arrays() {
 
 // Aborts on an allocation of 274 GB: ntex-codec 3.0
 #[test]
-fn case_list32_of_count_4_g_in_16_bytes() {
+fn list32_of_count_4_g_in_16_bytes() {
     let list = [
         0xd0, 0, 0, 0, 8, 0xff, 0xff, 0xff, 0xff, 0x40, 0x40, 0x40, 0x40,
     ];
@@ -170,7 +170,7 @@ fn case_list32_of_count_4_g_in_16_bytes() {
 
 // Aborts on an allocation: ntex-codec 3.0
 #[test]
-fn case_map32_of_count_4_g_in_application_properties() {
+fn map32_of_count_4_g_in_application_properties() {
     let bytes = [
         0x00, 0x53, 0x74, 0xd1, 0, 0, 0, 8, 0xff, 0xff, 0xff, 0xfe, 0x40, 0x40, 0x40, 0x40,
     ];
@@ -189,7 +189,7 @@ fn case_map32_of_count_4_g_in_application_properties() {
 
 // Aborts on an allocation: ntex-codec 3.0
 #[test]
-fn case_open_with_a_capabilities_array_of_count_4_g() {
+fn open_with_a_capabilities_array_of_count_4_g() {
     let nulls = [0x40; 6];
     let mut items = nulls.to_vec();
     items.extend_from_slice(&[0xf0, 0, 0, 0, 6, 0xff, 0xff, 0xff, 0xff, 0xa3, 0]);
@@ -209,7 +209,7 @@ fn case_open_with_a_capabilities_array_of_count_4_g() {
 
 // Aborts with a stack overflow: ntex-codec 3.0, serde_amqp 0.18
 #[test]
-fn case_open_with_nested_properties() {
+fn open_with_nested_properties() {
     on_small_stack(|| {
         let mut map = nested_list32(6_000);
         map.splice(..0, [0xa3, 1, b'k']);
@@ -232,7 +232,7 @@ fn case_open_with_nested_properties() {
 
 // Aborts a running acceptor with exit code 134: fe2o3-amqp 0.18.4
 #[test]
-fn case_begin_of_60_059_bytes_with_nested_properties() {
+fn begin_of_60_059_bytes_with_nested_properties() {
     on_small_stack(|| {
         let nested = [0xc1, 0xff, 2, 0x40].repeat(15_000);
         let mut items = vec![0x40, 0x43, 0x52, 1, 0x52, 1, 0x40, 0x40, 0x40];
@@ -254,7 +254,7 @@ fn case_begin_of_60_059_bytes_with_nested_properties() {
 
 // Accepted, because it is decoded lazily: ntex-codec 3.0
 #[test]
-fn case_array32_of_4_g_zero_width_elements() {
+fn array32_of_4_g_zero_width_elements() {
     for element in [0x40, 0x41, 0x43, 0x44, 0x45] {
         let array = [0xf0, 0, 0, 0, 5, 0xff, 0xff, 0xff, 0xff, element];
         assert_eq!(
@@ -280,7 +280,7 @@ fn case_array32_of_4_g_zero_width_elements() {
 
 // The size wraps and is accepted, or causes a panic: ntex-codec 3.0, serde_amqp 0.18
 #[test]
-fn case_compound_of_size_0() {
+fn compound_of_size_0() {
     for code in [0xc0, 0xc1, 0xe0] {
         assert_eq!(fault(&[code, 0, 0, 0]), Fault::SizeTooSmall { size: 0 });
     }
@@ -312,7 +312,7 @@ fn case_compound_of_size_0() {
 
 // Panics: ntex-codec 3.0
 #[test]
-fn case_map_as_a_map_key() {
+fn map_as_a_map_key() {
     // A map of one pair whose key is a map: legal as a value, kept in order, equal only to itself.
     let bytes = [0xc1, 7, 2, 0xc1, 3, 2, 0x40, 0x40, 0x41];
     let map = Value::from_encoded(&bytes, &limits())
@@ -337,7 +337,7 @@ fn case_map_as_a_map_key() {
 
 // Four bytes before the login make a task panic: fe2o3-amqp
 #[test]
-fn case_frame_size_below_8() {
+fn frame_size_below_8() {
     for size in 0..8u32 {
         let error = FrameHeader::parse(&size.to_be_bytes(), 65_536, FrameKind::Sasl)
             .expect_err("too small");
@@ -352,7 +352,7 @@ fn case_frame_size_below_8() {
 
 // Refused although it is legal: serde_amqp 0.18
 #[test]
-fn case_doff_3_is_an_extended_header_and_skipped() {
+fn doff_3_is_an_extended_header_and_skipped() {
     let mut frame = vec![0, 0, 0, 0, 3, 0, 0, 7, 0xde, 0xad, 0xbe, 0xef];
     End::default().encode(&mut frame);
     FrameHeader::end(&mut frame, 0);
@@ -371,7 +371,7 @@ fn case_doff_3_is_an_extended_header_and_skipped() {
 
 // Other implementations report clean errors for these too.
 #[test]
-fn case_bad_utf8_surrogate_char_and_binary32_of_4_g() {
+fn bad_utf8_surrogate_char_and_binary32_of_4_g() {
     let error = frame_error(&composite(0x10, 1, &[0xa1, 2, 0xc3, 0x28]));
     assert_eq!(
         error,
@@ -399,7 +399,7 @@ fn case_bad_utf8_surrogate_char_and_binary32_of_4_g() {
 }
 
 #[test]
-fn case_transactional_states_inside_each_other() {
+fn transactional_states_inside_each_other() {
     on_small_stack(|| {
         // A state inside a state inside a state …: each is a list32 of txn-id and outcome.
         let levels = 3_000usize;
@@ -430,7 +430,7 @@ fn case_transactional_states_inside_each_other() {
 }
 
 #[test]
-fn case_a_map_with_many_keys_is_not_checked_in_quadratic_time() {
+fn a_map_with_many_keys_is_not_checked_in_quadratic_time() {
     // 200,000 distinct keys in a map just below the size limit of a message head. Comparing all
     // pairs would take minutes.
     let mut bytes = vec![0x00, 0x53, 0x72, 0xd1, 0, 0, 0, 0, 0, 0, 0, 0];

@@ -20,8 +20,9 @@ fn error_of(body: &[u8]) -> DecodeError {
     Performative::decode(body, &limits()).expect_err("not a valid frame")
 }
 
+/// AMQP 1.0, section 2.7.1.
 #[test]
-fn part_2_7_1_open_drops_defaults_and_trailing_nulls() {
+fn open_drops_defaults_and_trailing_nulls() {
     vector(
         Open {
             container_id: "c",
@@ -63,8 +64,9 @@ fn part_2_7_1_open_drops_defaults_and_trailing_nulls() {
     );
 }
 
+/// AMQP 1.0, section 2.7.2.
 #[test]
-fn part_2_7_2_begin() {
+fn encoding_of_begin() {
     vector(
         Begin {
             remote_channel: Some(1),
@@ -79,8 +81,9 @@ fn part_2_7_2_begin() {
     );
 }
 
+/// AMQP 1.0, section 2.7.3.
 #[test]
-fn part_2_7_3_attach_with_both_termini() {
+fn attach_with_both_termini() {
     let filter = [0xc1, 10, 2, 0xa3, 1, b'f', 0x00, 0x53, 4, 0xa1, 1, b'x'];
     let attach = Attach {
         name: "n",
@@ -125,8 +128,9 @@ fn part_2_7_3_attach_with_both_termini() {
     assert_eq!((back.target, back.source), (None, Some(Source::default())));
 }
 
+/// AMQP 1.0, section 4.5.1.
 #[test]
-fn part_4_5_1_attach_to_a_coordinator_and_to_an_unknown_target() {
+fn attach_to_a_coordinator_and_to_an_unknown_target() {
     let mut out = Vec::new();
     let coordinator = Coordinator {
         capabilities: Symbols::one("amqp:local-transactions"),
@@ -154,8 +158,9 @@ fn part_4_5_1_attach_to_a_coordinator_and_to_an_unknown_target() {
     );
 }
 
+/// AMQP 1.0, section 2.7.4.
 #[test]
-fn part_2_7_4_flow_of_a_session_has_no_link_fields() {
+fn flow_of_a_session_has_no_link_fields() {
     vector(
         Flow {
             next_incoming_id: Some(0),
@@ -187,8 +192,9 @@ fn part_2_7_4_flow_of_a_session_has_no_link_fields() {
     );
 }
 
+/// AMQP 1.0, section 2.7.5.
 #[test]
-fn part_2_7_5_transfer_and_its_payload() {
+fn transfer_and_its_payload() {
     let mut bytes = vec![
         0x00, 0x53, 0x14, 0xc0, 9, 5, 0x43, 0x52, 7, 0xa0, 1, 0x2a, 0x43, 0x41,
     ];
@@ -212,8 +218,9 @@ fn part_2_7_5_transfer_and_its_payload() {
     assert_eq!(transfer.settled, None);
 }
 
+/// AMQP 1.0, section 2.7.6.
 #[test]
-fn part_2_7_6_disposition_of_each_state() {
+fn disposition_of_each_state() {
     let error = Error {
         condition: "amqp:not-found",
         description: Some("no such queue"),
@@ -280,8 +287,9 @@ fn part_2_7_6_disposition_of_each_state() {
     );
 }
 
+/// AMQP 1.0, section 3.4.
 #[test]
-fn part_3_4_states_by_their_symbols_and_of_unknown_types() {
+fn states_by_their_symbols_and_of_unknown_types() {
     for (symbol, state) in [
         (Accepted::SYMBOL, DeliveryState::Accepted),
         (Released::SYMBOL, DeliveryState::Released),
@@ -307,8 +315,9 @@ fn part_3_4_states_by_their_symbols_and_of_unknown_types() {
     assert_eq!(error.condition(), "amqp:not-implemented");
 }
 
+/// AMQP 1.0, sections 2.7.7 to 2.7.9.
 #[test]
-fn part_2_7_7_to_9_detach_end_close() {
+fn detach_end_close() {
     vector(
         Detach {
             handle: 3,
@@ -333,8 +342,9 @@ fn part_2_7_7_to_9_detach_end_close() {
     );
 }
 
+/// AMQP 1.0, section 5.3.3.
 #[test]
-fn part_5_3_3_sasl() {
+fn encoding_of_sasl_frames() {
     let frames: [SaslPerformative<'_>; 5] = [
         SaslMechanisms {
             sasl_server_mechanisms: Symbols::from_slice(&["PLAIN", "ANONYMOUS"]),
@@ -378,8 +388,9 @@ fn part_5_3_3_sasl() {
     assert_eq!(unknown.condition(), "amqp:invalid-field");
 }
 
+/// AMQP 1.0, section 1.3.4.
 #[test]
-fn part_1_3_4_mandatory_fields_are_named_when_null_or_left_out() {
+fn mandatory_fields_are_named_when_null_or_left_out() {
     for (bytes, composite, field) in [
         (&[0x00, 0x53, 0x10, 0x45][..], "open", "container-id"),
         (
@@ -423,8 +434,9 @@ fn part_1_3_4_mandatory_fields_are_named_when_null_or_left_out() {
     }
 }
 
+/// AMQP 1.0, section 1.3.4.
 #[test]
-fn part_1_3_4_fields_behind_those_we_know_are_ignored() {
+fn fields_behind_those_we_know_are_ignored() {
     let end = composite(0x17, 3, &[0x40, 0xa1, 1, b'x', 0xc0, 2, 1, 0x41]);
     assert_eq!(
         Performative::decode(&end, &limits()),
@@ -449,8 +461,9 @@ fn part_1_3_4_fields_behind_those_we_know_are_ignored() {
     );
 }
 
+/// AMQP 1.0, section 1.3.4.
 #[test]
-fn part_1_3_4_any_width_of_a_type_but_no_other_type() {
+fn any_width_of_a_type_but_no_other_type() {
     for handle in [&[0x52, 0][..], &[0x43], &[0x70, 0, 0, 0, 0]] {
         let bytes = composite(0x14, 1, handle);
         assert_eq!(
@@ -494,8 +507,9 @@ fn part_1_3_4_any_width_of_a_type_but_no_other_type() {
     );
 }
 
+/// AMQP 1.0, section 1.3.4.
 #[test]
-fn part_1_3_4_descriptors_are_numbers_or_symbols() {
+fn descriptors_are_numbers_or_symbols() {
     let mut bytes = Vec::new();
     put_symbolic_descriptor(&mut bytes, End::SYMBOL);
     bytes.push(0x45);
@@ -528,8 +542,9 @@ fn part_1_3_4_descriptors_are_numbers_or_symbols() {
     );
 }
 
+/// AMQP 1.0, section 1.3.4.
 #[test]
-fn part_1_3_4_choices_outside_the_standard_are_invalid_fields() {
+fn choices_outside_the_standard_are_invalid_fields() {
     let attach = |items: &[u8]| composite(0x12, 4, &[&[0xa1, 1, b'n', 0x43, 0x41], items].concat());
     let error = error_of(&attach(&[0x50, 3]));
     assert_eq!(error.condition(), "amqp:invalid-field");
@@ -539,8 +554,9 @@ fn part_1_3_4_choices_outside_the_standard_are_invalid_fields() {
     );
 }
 
+/// AMQP 1.0, section 2.3.2.
 #[test]
-fn part_2_3_2_payload_only_behind_a_transfer() {
+fn payload_only_behind_a_transfer() {
     let error = error_of(&[0x00, 0x53, 0x17, 0x45, 1, 2]);
     assert_eq!(
         error,
@@ -552,8 +568,9 @@ fn part_2_3_2_payload_only_behind_a_transfer() {
     assert_eq!(error.condition(), "amqp:decode-error");
 }
 
+/// AMQP 1.0, section 2.3.1.
 #[test]
-fn part_2_3_1_frame_header_limits_are_checked_on_its_first_bytes() {
+fn frame_header_limits_are_checked_on_its_first_bytes() {
     let parse = |bytes: &[u8]| FrameHeader::parse(bytes, 1000, FrameKind::Amqp);
     assert_eq!(parse(&[]), Ok(None));
     assert_eq!(parse(&[0, 0, 3]), Ok(None));
@@ -601,8 +618,9 @@ fn part_2_3_1_frame_header_limits_are_checked_on_its_first_bytes() {
     }
 }
 
+/// AMQP 1.0, section 2.4.5.
 #[test]
-fn part_2_4_5_an_empty_frame_is_a_heartbeat() {
+fn an_empty_frame_is_a_heartbeat() {
     let mut out = Vec::new();
     FrameHeader::encode(&mut out, FrameKind::Amqp, 0, |_| {});
     assert_eq!(out, [0, 0, 0, 8, 2, 0, 0, 0]);
@@ -612,8 +630,9 @@ fn part_2_4_5_an_empty_frame_is_a_heartbeat() {
     assert_eq!(Performative::decode(header.body(&out), &limits()), Ok(None));
 }
 
+/// AMQP 1.0, section 2.8.14.
 #[test]
-fn part_2_8_14_error_with_info() {
+fn error_with_info() {
     let mut info = Vec::new();
     ValueWriter::map(&mut info, |map| {
         put_symbol(map.next(), "invalid-field");
@@ -634,8 +653,9 @@ fn part_2_8_14_error_with_info() {
     );
 }
 
+/// AMQP 1.0, section 4.5.
 #[test]
-fn part_4_5_declare_and_discharge() {
+fn declare_and_discharge() {
     let mut out = Vec::new();
     Declare::default().encode(&mut out);
     assert_eq!(out, [0x00, 0x53, 0x31, 0x45]);

@@ -39,14 +39,16 @@ fn shortest(put: impl FnOnce(&mut Vec<u8>), bytes: &[u8], data: Data<'_>) {
     holds(bytes, data);
 }
 
+/// AMQP 1.0, section 1.6.1.
 #[test]
-fn part_1_6_1_null() {
+fn encoding_of_null() {
     shortest(put_null, &[0x40], Data::Null);
     assert!(Value::NULL.is_null());
 }
 
+/// AMQP 1.0, section 1.6.2.
 #[test]
-fn part_1_6_2_boolean() {
+fn encodings_of_boolean() {
     shortest(|o| put_boolean(o, true), &[0x41], Data::Boolean(true));
     shortest(|o| put_boolean(o, false), &[0x42], Data::Boolean(false));
     holds(&[0x56, 0], Data::Boolean(false));
@@ -54,8 +56,9 @@ fn part_1_6_2_boolean() {
     assert_eq!(fault(&[0x56, 2]), Fault::BadBoolean(2));
 }
 
+/// AMQP 1.0, sections 1.6.3 to 1.6.6.
 #[test]
-fn part_1_6_3_to_6_unsigned_of_all_widths() {
+fn unsigned_of_all_widths() {
     shortest(|o| put_ubyte(o, 0xff), &[0x50, 0xff], Data::Ubyte(0xff));
     shortest(
         |o| put_ushort(o, 0x1234),
@@ -81,8 +84,9 @@ fn part_1_6_3_to_6_unsigned_of_all_widths() {
     holds(&[0x80, 0, 0, 0, 0, 0, 0, 0, 7], Data::Ulong(7));
 }
 
+/// AMQP 1.0, sections 1.6.7 to 1.6.10.
 #[test]
-fn part_1_6_7_to_10_signed_of_all_widths() {
+fn signed_of_all_widths() {
     shortest(|o| put_byte(o, -2), &[0x51, 0xfe], Data::Byte(-2));
     shortest(|o| put_short(o, -2), &[0x61, 0xff, 0xfe], Data::Short(-2));
     shortest(|o| put_int(o, -128), &[0x54, 0x80], Data::Int(-128));
@@ -100,8 +104,9 @@ fn part_1_6_7_to_10_signed_of_all_widths() {
     );
 }
 
+/// AMQP 1.0, sections 1.6.11 to 1.6.15.
 #[test]
-fn part_1_6_11_to_15_floats_and_decimals() {
+fn floats_and_decimals() {
     shortest(
         |o| put_float(o, 1.5),
         &[0x72, 0x3f, 0xc0, 0, 0],
@@ -131,8 +136,9 @@ fn part_1_6_11_to_15_floats_and_decimals() {
     );
 }
 
+/// AMQP 1.0, section 1.6.16.
 #[test]
-fn part_1_6_16_char_is_a_scalar_value() {
+fn char_is_a_scalar_value() {
     shortest(
         |o| put_char(o, 'é'),
         &[0x73, 0, 0, 0, 0xe9],
@@ -150,8 +156,9 @@ fn part_1_6_16_char_is_a_scalar_value() {
     );
 }
 
+/// AMQP 1.0, sections 1.6.17 and 1.6.18.
 #[test]
-fn part_1_6_17_timestamp_and_18_uuid() {
+fn timestamp_and_uuid() {
     shortest(
         |o| put_timestamp(o, -1),
         &[0x83, 255, 255, 255, 255, 255, 255, 255, 255],
@@ -162,8 +169,9 @@ fn part_1_6_17_timestamp_and_18_uuid() {
     shortest(|o| put_uuid(o, [3; 16]), &bytes, Data::Uuid([3; 16]));
 }
 
+/// AMQP 1.0, sections 1.6.19 to 1.6.21.
 #[test]
-fn part_1_6_19_to_21_binary_string_symbol_of_both_widths() {
+fn binary_string_symbol_of_both_widths() {
     shortest(
         |o| put_binary(o, &[1, 2]),
         &[0xa0, 2, 1, 2],
@@ -195,8 +203,9 @@ fn part_1_6_19_to_21_binary_string_symbol_of_both_widths() {
     assert_eq!(fault(&[0xa3, 2, 0xc3, 0xa9]), Fault::BadSymbol);
 }
 
+/// AMQP 1.0, section 1.6.22.
 #[test]
-fn part_1_6_22_list_of_all_widths() {
+fn list_of_all_widths() {
     for bytes in [&[0x45][..], &[0xc0, 1, 0], &[0xd0, 0, 0, 0, 4, 0, 0, 0, 0]] {
         let value = Value::from_encoded(bytes, &limits()).expect("a list");
         assert_eq!(
@@ -217,8 +226,9 @@ fn part_1_6_22_list_of_all_widths() {
     }
 }
 
+/// AMQP 1.0, section 1.6.22.
 #[test]
-fn part_1_6_22_list_sizes_must_add_up() {
+fn list_sizes_must_add_up() {
     assert_eq!(fault(&[0xc0, 0]), Fault::SizeTooSmall { size: 0 });
     assert_eq!(
         fault(&[0xd0, 0, 0, 0, 3, 0, 0, 0]),
@@ -237,8 +247,9 @@ fn part_1_6_22_list_sizes_must_add_up() {
     ));
 }
 
+/// AMQP 1.0, section 1.6.23.
 #[test]
-fn part_1_6_23_map_is_pairs_in_order() {
+fn map_is_pairs_in_order() {
     let mut bytes = Vec::new();
     ValueWriter::map(&mut bytes, |map| {
         put_symbol(map.next(), "b");
@@ -263,8 +274,9 @@ fn part_1_6_23_map_is_pairs_in_order() {
     assert_eq!(fault(&[0xc1, 2, 1, 0x40]), Fault::OddMap { count: 1 });
 }
 
+/// AMQP 1.0, section 1.6.24.
 #[test]
-fn part_1_6_24_array_has_one_constructor() {
+fn array_has_one_constructor() {
     let bytes = [0xe0, 8, 3, 0x70, 0, 0, 0, 1, 0, 0];
     assert_eq!(fault(&bytes), Fault::CountTooLarge { count: 3, bytes: 6 });
     let bytes = [0xe0, 10, 2, 0x70, 0, 0, 0, 1, 0, 0, 0, 2];
@@ -305,8 +317,9 @@ fn part_1_6_24_array_has_one_constructor() {
     }
 }
 
+/// AMQP 1.0, section 1.6.24.
 #[test]
-fn part_1_6_24_array_of_lists_maps_arrays_and_described() {
+fn array_of_lists_maps_arrays_and_described() {
     // Two lists, one map, one array, each an element without its own constructor.
     let lists = [0xe0, 8, 2, 0xc0, 1, 0, 3, 1, 0x52, 9];
     let array = Value::from_encoded(&lists, &limits())
@@ -344,8 +357,9 @@ fn part_1_6_24_array_of_lists_maps_arrays_and_described() {
     );
 }
 
+/// AMQP 1.0, section 1.6.24.
 #[test]
-fn part_1_6_24_array_of_zero_width_elements_is_capped() {
+fn array_of_zero_width_elements_is_capped() {
     let mut bytes = vec![0xf0, 0, 0, 0, 5];
     bytes.extend_from_slice(&1024u32.to_be_bytes());
     bytes.push(0x41);
@@ -367,8 +381,9 @@ fn part_1_6_24_array_of_zero_width_elements_is_capped() {
     );
 }
 
+/// AMQP 1.0, section 1.2.
 #[test]
-fn part_1_2_described_value_has_a_ulong_or_a_symbol() {
+fn described_value_has_a_ulong_or_a_symbol() {
     for (bytes, descriptor) in [
         (&[0x00, 0x53, 0x24, 0x45][..], Descriptor::Code(0x24)),
         (
@@ -399,8 +414,9 @@ fn part_1_2_described_value_has_a_ulong_or_a_symbol() {
     );
 }
 
+/// AMQP 1.0, section 1.2.
 #[test]
-fn part_1_2_constructors_without_a_type_are_errors() {
+fn constructors_without_a_type_are_errors() {
     let known = [
         0x40, 0x41, 0x42, 0x43, 0x44, 0x45, 0x50, 0x51, 0x52, 0x53, 0x54, 0x55, 0x56, 0x60, 0x61,
         0x70, 0x71, 0x72, 0x73, 0x74, 0x80, 0x81, 0x82, 0x83, 0x84, 0x94, 0x98, 0xa0, 0xa1, 0xa3,
@@ -418,8 +434,9 @@ fn part_1_2_constructors_without_a_type_are_errors() {
     }
 }
 
+/// AMQP 1.0, section 1.4.
 #[test]
-fn part_1_4_multiple_is_null_one_value_or_an_array() {
+fn multiple_is_null_one_value_or_an_array() {
     let of = |bytes: &[u8]| -> Result<Vec<alloc::string::String>, DecodeError> {
         let frame = composite(0x40, 1, bytes);
         let (mechanisms, _) = SaslMechanisms::decode(&frame, &limits())?;
@@ -474,8 +491,9 @@ fn part_1_4_multiple_is_null_one_value_or_an_array() {
     ));
 }
 
+/// AMQP 1.0, section 1.6.22.
 #[test]
-fn part_1_6_22_long_lists_and_maps_are_written_wide() {
+fn long_lists_and_maps_are_written_wide() {
     let mut bytes = Vec::new();
     ValueWriter::list(&mut bytes, |list| {
         for _ in 0..300 {
@@ -503,8 +521,9 @@ fn part_1_6_22_long_lists_and_maps_are_written_wide() {
     );
 }
 
+/// AMQP 1.0, section 1.6.22.
 #[test]
-fn part_1_6_22_the_widest_short_list_is_short() {
+fn the_widest_short_list_is_short() {
     // The size includes the count byte, so a size of 255 holds 254 bytes of elements.
     for (elements, code) in [(254, 0xc0), (255, 0xd0)] {
         let mut bytes = Vec::new();

@@ -71,8 +71,9 @@ fn heartbeats_follow_the_lower_inactivity_duration() {
     });
 }
 
+/// Covers ARTEMIS-1000.
 #[test]
-fn artemis_1000_every_request_is_answered() {
+fn every_request_is_answered() {
     each(|world| {
         let format = WireFormatInfo {
             version: 12,
@@ -149,8 +150,9 @@ fn a_wrong_password_runs_no_command_and_another_user_fences_nobody() {
     });
 }
 
+/// Covers ARTEMIS-4963 and ARTEMIS-3827.
 #[test]
-fn artemis_4963_and_3827_producers_and_their_sends_need_permission() {
+fn producers_and_their_sends_need_permission() {
     each(|world| {
         world.declare("secret");
         world.set_users(users(&[("ann", "a.#=send,receive,create")]));

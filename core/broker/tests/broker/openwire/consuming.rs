@@ -45,8 +45,9 @@ fn acks_cover_a_range_one_message_or_everything_up_to_it() {
     });
 }
 
+/// Covers ARTEMIS-2641 and ARTEMIS-3646.
 #[test]
-fn artemis_2641_and_3646_each_delivery_returns_its_credit_once() {
+fn each_delivery_returns_its_credit_once() {
     each(|world| {
         let mut jms = consuming(world, 9, 2);
         assert_eq!(jms.events(world), "1 2");
@@ -113,8 +114,9 @@ fn a_poison_ack_dead_letters_with_its_cause() {
     });
 }
 
+/// Covers ARTEMIS-1317.
 #[test]
-fn artemis_1317_an_expired_ack_expires_even_if_the_clients_clock_is_ahead() {
+fn an_expired_ack_expires_even_if_the_clients_clock_is_ahead() {
     each(|world| {
         let mut jms = consuming(world, 0, 1);
         jms.ok(
@@ -136,8 +138,9 @@ fn artemis_1317_an_expired_ack_expires_even_if_the_clients_clock_is_ahead() {
     });
 }
 
+/// Covers ARTEMIS-4418 and ARTEMIS-2378.
 #[test]
-fn artemis_4418_and_2378_a_close_flags_only_what_the_application_saw() {
+fn a_close_flags_only_what_the_application_saw() {
     let parents = [
         ObjectId::Session(SessionId {
             value: 1,
@@ -185,8 +188,9 @@ fn a_lost_connection_uses_attempts_only_of_the_seen_messages_or_the_oldest() {
     }
 }
 
+/// Covers ARTEMIS-3110.
 #[test]
-fn artemis_3110_a_pull_gets_one_message_or_an_empty_dispatch() {
+fn a_pull_gets_one_message_or_an_empty_dispatch() {
     for from in ["q", "q,other"] {
         each(|world| {
             let mut jms = Jms::connect(world, "c");
@@ -280,8 +284,9 @@ fn a_crash_flags_only_pulled_messages_unless_they_were_pulled_quickly() {
     }
 }
 
+/// Covers ARTEMIS-2650.
 #[test]
-fn artemis_2650_a_browser_consumes_nothing_and_ends_with_an_empty_dispatch() {
+fn a_browser_consumes_nothing_and_ends_with_an_empty_dispatch() {
     each(|world| {
         let mut jms = Jms::connect(world, "c");
         jms.fill(world, "q", 1..=4);
@@ -356,8 +361,9 @@ fn a_client_that_does_not_read_gets_everything_later_and_is_still_heard() {
     }
 }
 
+/// Covers ARTEMIS-3916.
 #[test]
-fn artemis_3916_selectors_priorities_and_exclusivity_choose_the_consumer() {
+fn selectors_priorities_and_exclusivity_choose_the_consumer() {
     let selective = ConsumerInfo {
         selector: Some("JMSType = 'a'".into()),
         priority: 1,

@@ -43,8 +43,9 @@ fn durable(topics: &str) -> ConsumerInfo<'_> {
     }
 }
 
+/// Covers ARTEMIS-1419.
 #[test]
-fn artemis_1419_advisories_ignore_credit_and_store_nothing() {
+fn advisories_ignore_credit_and_store_nothing() {
     each(|world| {
         let (mut owner, amqp, batches) = (
             Jms::connect(world, "c"),
@@ -213,8 +214,9 @@ fn a_composite_consumer_has_one_prefetch_and_keeps_the_order_of_each_queue() {
     });
 }
 
+/// Covers ARTEMIS-2013.
 #[test]
-fn artemis_2013_durable_subscriptions_can_be_composite() {
+fn durable_subscriptions_can_be_composite() {
     each(|world| {
         let unsubscribe = RemoveSubscriptionInfo {
             subscription_name: Some("s".into()),

@@ -21,8 +21,9 @@ pub(super) fn reconnect(world: &mut World) -> Jms {
     )
 }
 
+/// Covers ARTEMIS-4523.
 #[test]
-fn artemis_4523_a_reconnect_fences_the_old_socket() {
+fn a_reconnect_fences_the_old_socket() {
     each(|world| {
         let mut old = consuming(world, 2, 9);
         work(world, &mut old, local(1));
@@ -141,8 +142,9 @@ fn a_replay_during_the_commits_flush_begins_no_second_branch() {
     });
 }
 
+/// Covers ARTEMIS-3323 and ARTEMIS-3776.
 #[test]
-fn artemis_3323_and_3776_converted_messages_have_distinct_stable_and_small_ids() {
+fn converted_messages_have_distinct_stable_and_small_ids() {
     each(|world| {
         let [before, after] = [(); 2].map(|()| {
             world.restart();

@@ -30,8 +30,9 @@ fn windowed(to: &str) -> ProducerInfo<'_> {
     }
 }
 
+/// Covers ARTEMIS-1607.
 #[test]
-fn artemis_1607_responses_wait_for_the_disk() {
+fn responses_wait_for_the_disk() {
     each(|world| {
         let mut jms = super::consuming::consuming(world, 1, 1);
         world.hold_store();
@@ -135,8 +136,9 @@ fn a_rejecting_queue_refuses_every_kind_of_send() {
     });
 }
 
+/// Covers ARTEMIS-3604.
 #[test]
-fn artemis_3604_asynchronous_sends_are_not_read_faster_than_they_are_stored() {
+fn asynchronous_sends_are_not_read_faster_than_they_are_stored() {
     in_one(
         |config| config.memory_bytes = 16 << 20,
         |world| {
@@ -291,8 +293,9 @@ fn an_oversized_message_is_skipped_and_fails_its_transaction() {
     );
 }
 
+/// Covers ARTEMIS-3711.
 #[test]
-fn artemis_3711_a_scheduled_delay_holds_the_message_back() {
+fn a_scheduled_delay_holds_the_message_back() {
     each(|world| {
         let mut jms = super::consuming::consuming(world, 0, 9);
         for (number, name, value, result) in [

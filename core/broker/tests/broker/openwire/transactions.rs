@@ -157,8 +157,9 @@ fn acks_for_a_branch_that_has_timed_out_return_their_messages() {
     });
 }
 
+/// Covers ARTEMIS-5851 and ARTEMIS-5895.
 #[test]
-fn artemis_5851_and_5895_unknown_transactions_and_stale_acks_fail() {
+fn unknown_transactions_and_stale_acks_fail() {
     each(|world| {
         let mut jms = consuming(world, 1, 9);
         for (transaction_id, failure) in [(local(1), ROLLED_BACK), (branch("x"), "xa -4")] {
@@ -200,8 +201,9 @@ fn artemis_5851_and_5895_unknown_transactions_and_stale_acks_fail() {
     });
 }
 
+/// Covers ARTEMIS-1985.
 #[test]
-fn artemis_1985_only_a_branch_without_work_votes_read_only() {
+fn only_a_branch_without_work_votes_read_only() {
     each(|world| {
         let mut jms = consuming(world, 1, 9);
         for (kind, vote, listed) in [
