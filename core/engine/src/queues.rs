@@ -20,6 +20,7 @@ mod overflow;
 mod paging;
 mod publish;
 mod rates;
+mod recovery;
 mod refusals;
 mod relocation;
 mod reserved_ids;
@@ -28,6 +29,7 @@ mod slots;
 mod spans;
 mod staged;
 mod subscribers;
+mod temporary;
 mod topics;
 mod unchecked_ids;
 mod waiting;
@@ -39,11 +41,10 @@ pub use watch::{Demand, POLL_WAIT_MS, capacity_for_peers, needs_home};
 
 use crate::command::{Alarm, Blocked, Command, Rates};
 use crate::context::Context;
-use crate::error::{Error, ErrorKind};
 use crate::io::Level;
 use crate::mail::{
-    AdminMail, Answer, Body, DefinitionsMail, LinkRef, LinksMail, Message, NewTemporary, OpenStep,
-    QueueDefinition, QueuesMail, REGISTRY, Request, TopologyMail,
+    AdminMail, Body, DefinitionsMail, LinkRef, Message, NewTemporary, QueueDefinition, QueuesMail,
+    REGISTRY, Request, TopologyMail,
 };
 use crate::options::Options;
 use crate::publish::{Reservations, Rounds};
@@ -57,19 +58,18 @@ use driver::{Action, Driver};
 use duplicates::IdBudget;
 use memory::Memory;
 use operator::Operator;
-use packhorse_lane::wire::Wire;
 use packhorse_model::{OnFull, QueueId, QueueKind, Seed, Sequence, TxnId};
-use packhorse_queue::suspects::CRASHES;
 use packhorse_queue::{
-    Backoff, ConsumerId, Contents, DeliveryKey, DiscardReason, Effect, Input, Queue, Turn, Window,
+    ConsumerId, Contents, DeliveryKey, DiscardReason, Effect, Input, Queue, Turn, Window,
 };
-use packhorse_store::{Loaded, LoadedEntries, Meta, Recovered, Ticket};
+use packhorse_store::{Loaded, LoadedEntries, Ticket};
 use paging::Paging;
 use publish::Publisher;
 use rates::Meters;
-use reserved_ids::ReservedIds;
+use recovery::Recovery;
 use retired::Retired;
 use subscribers::Consumers;
+use temporary::Temporaries;
 use topics::{TopicView, Topics, TopicsMut};
 use unchecked_ids::UncheckedIds;
 use watch::Watches;
@@ -82,9 +82,9 @@ const DISPATCH_RUN: u32 = 64;
 ///
 /// 1. **Views** lend one owner the others that it needs: [`QueueSet::publisher`],
 ///    [`QueueSet::consumers`], [`QueueSet::topics`], [`QueueSet::topics_mut`],
-///    [`QueueSet::subscriptions`] and [`QueueSet::operator`].
+///    [`QueueSet::subscriptions`], [`QueueSet::operator`] and [`QueueSet::recovery`].
 /// 2. **Queries** such as [`QueueSet::get`] and [`QueueSet::demand`] change nothing.
-/// 3. **The life of a queue** ([`QueueSet::create`], [`QueueSet::recover`], [`QueueSet::delete`])
+/// 3. **The life of a queue** ([`QueueSet::create`], [`QueueSet::insert`], [`QueueSet::delete`])
 ///    concerns all owners.
 /// 4. **Inputs** ([`QueueSet::request`], [`QueueSet::on_mail`], the store's events) go to the owner
 ///    that they address.
@@ -106,11 +106,7 @@ pub struct QueueSet {
     deletions: PostponedDeletions,
     /// The queues that belong to one connection of AMQP 0-9-1 or STOMP.
     exclusive: packhorse_model::SortedSet<QueueId>,
-    reserved_ids: ReservedIds,
-    /// The open links that failed to create a temporary destination. A link deletes its destination
-    /// by name when it closes. These links must not, because the name may belong to another link's
-    /// destination.
-    refused_creators: packhorse_model::SortedSet<LinkRef>,
+    temporaries: Temporaries,
     memory: Memory,
     meters: Meters,
     retired: Retired,
@@ -238,6 +234,17 @@ impl QueueSet {
         Operator {
             driver: &mut self.driver,
             cx,
+        }
+    }
+
+    /// Borrows what restoring the contents of queues needs.
+    pub fn recovery(&mut self) -> Recovery<'_> {
+        Recovery {
+            driver: &mut self.driver,
+            memory: &mut self.memory,
+            id_budget: &mut self.id_budget,
+            unchecked_ids: &mut self.unchecked_ids,
+            temporaries: &mut self.temporaries,
         }
     }
 
@@ -438,60 +445,6 @@ impl QueueSet {
         topology.announce(cx, &queue);
     }
 
-    /// Makes room for the queues among recovered items.
-    pub fn reserve_for(&mut self, cx: &Context, items: &[Recovered]) {
-        let own = items
-            .iter()
-            .filter(|item| matches!(item, Recovered::Queue { id, .. } if cx.owns(*id)));
-        self.driver.slots.reserve(own.count());
-    }
-
-    /// Restores recovered content to its queue.
-    pub fn recover(&mut self, cx: &mut Context, recovered: Recovered) {
-        match recovered {
-            Recovered::Entry(mut entry) => {
-                // A crash while another queue was delivering must not mark this entry as poison.
-                if cx.crashed_queue.is_some_and(|id| id != entry.key.queue) {
-                    entry.suspect = entry.suspect.map(|blame| blame.at_most(CRASHES - 1));
-                }
-
-                self.memory
-                    .on_recovered(&mut self.driver.slots, entry.key.queue);
-                self.driver
-                    .apply_to(cx, entry.key.queue, Input::Recovered(entry))
-            }
-
-            Recovered::Page(page) => {
-                self.memory.on_recovered(&mut self.driver.slots, page.queue);
-                let joined = self
-                    .driver
-                    .paging
-                    .as_ref()
-                    .map_or(0, Paging::short_page_entries);
-                self.driver.change(cx, page.queue, |queue, turn, _| {
-                    queue.recover_joined_page(*page, joined, turn)
-                });
-            }
-
-            Recovered::Producer(producer) => {
-                self.driver
-                    .apply_to(cx, producer.queue, Input::RecoveredProducer(producer))
-            }
-
-            Recovered::DuplicateId { queue, id, at_ms } => {
-                self.id_budget.track(queue);
-                self.driver
-                    .apply_to(cx, queue, Input::RecoveredId(id, at_ms));
-            }
-
-            Recovered::BranchOp(op) => self.driver.recover_branch_op(cx, op),
-            Recovered::Origins { queue, run } => {
-                self.lend(cx, queue, |queue, _, _| queue.recover_origins(run));
-            }
-            other => unreachable!("not the content of a queue: {other:?}"),
-        }
-    }
-
     /// Deletes a queue, and discards its messages for `reason`.
     ///
     /// The queue leaves memory at once, because it must write nothing after its deletion record.
@@ -598,59 +551,14 @@ impl QueueSet {
 
     /// Creates a temporary destination, and tells the link that asked for it the result.
     fn create_temporary(&mut self, cx: &mut Context, topology: &mut Topology, new: NewTemporary) {
-        let NewTemporary {
-            name,
-            alias,
-            creator,
-            user,
-        } = new;
-        if let Some(predecessor) = topology.temporary(&name) {
+        if let Some(predecessor) = topology.temporary(&new.name) {
             self.complete_temporary_deletion(cx, predecessor);
         }
 
-        // An alias is a name that the client chose. It contains a connection id, which is reserved
-        // for the user so that no other user can take the name over.
-        let reserved = match &alias {
-            Some(alias)
-                if topology
-                    .temporary(&name)
-                    .is_some_and(|id| self.get(id).is_some()) =>
-            {
-                Err(Error::new(
-                    ErrorKind::Locked,
-                    format!("the temporary destination {alias:?} exists"),
-                ))
-            }
-            Some(alias) if !cx.access.is_open() => self.reserved_ids.reserve(alias, user.as_ref()),
-            _ => Ok(None),
-        };
-
-        // The answer waits until a new reservation is durable, so that the name is protected before
-        // the client passes it on. On a full disk, the answer does not wait.
-        let mut awaits_store = false;
-        if let Ok(Some(reservation)) = &reserved {
-            reservation.store(&mut cx.storage);
-            awaits_store = !cx.storage.pressure().low_space;
-        }
-
-        match reserved.and_then(|_| topology.define_temporary(cx, name, user.as_ref())) {
-            Ok(queue) => {
-                let id = queue.id;
-                self.create(cx, topology, queue);
-                cx.outbox
-                    .send_to_all(|| Body::Links(LinksMail::TemporaryCreated(id, alias.clone())));
-
-                let created = OpenStep::TemporaryCreated.of(creator);
-                if awaits_store {
-                    cx.send_when_durable(creator.shard, created);
-                } else {
-                    cx.outbox.send(creator.shard, created);
-                }
-            }
-            Err(error) => {
-                self.refused_creators.insert(creator);
-                cx.outbox.answer(creator, Answer::Ended(error));
-            }
+        let slots = &self.driver.slots;
+        if let Some((queue, announcement)) = self.temporaries.define(cx, topology, slots, new) {
+            self.create(cx, topology, queue);
+            announcement.send(cx);
         }
     }
 
@@ -662,47 +570,12 @@ impl QueueSet {
         alias: &str,
         user: Option<&std::sync::Arc<str>>,
     ) {
-        if let Ok(Some(reservation)) = self.reserved_ids.reserve(alias, user) {
-            reservation.store(&mut cx.storage);
-        }
-    }
-
-    /// Restores a user's reservation of a connection id from the store.
-    pub fn recover_reserved_id(&mut self, meta: &packhorse_store::Meta) {
-        self.reserved_ids.recover(meta);
+        self.temporaries.reserve_alias(cx, alias, user);
     }
 
     /// Returns whether distinct messages of a queue may state the same duplicate id.
     pub fn has_unchecked_ids(&self, id: QueueId) -> bool {
         self.unchecked_ids.contains(id)
-    }
-
-    /// Restores [`QueueSet::has_unchecked_ids`] for a queue, if that is on this shard.
-    pub fn recover_unchecked_ids(&mut self, cx: &Context, meta: &Meta) {
-        if let Ok(id) = QueueId::decode(&meta.key)
-            && cx.owns(id)
-        {
-            self.unchecked_ids.recover_queue(id);
-        }
-    }
-
-    /// Restores a redelivery delay, if its queue is on this shard.
-    pub fn recover_backoff(&mut self, cx: &mut Context, meta: &Meta) {
-        if let Some(backoff) = Backoff::decode(meta) {
-            self.driver
-                .change(cx, backoff.entry.queue, |queue, turn, _| {
-                    queue.recover_backoff(backoff, turn)
-                });
-        }
-    }
-
-    /// Gives a stored commit time to its queue.
-    pub fn recover_commit_time(&mut self, cx: &mut Context, meta: &Meta) {
-        if let Some(id) = meta.key.first_chunk().copied().map(u64::from_be_bytes) {
-            self.driver.change(cx, QueueId(id), |queue, turn, _| {
-                queue.recover_commit_time(meta, turn)
-            });
-        }
     }
 
     /// Begins a purge, which ends with `CommandStep::Purged`.
@@ -722,7 +595,7 @@ impl QueueSet {
             QueuesMail::CreateTemporary(new) => self.create_temporary(cx, topology, new),
             // This link did not create the destination, so it must not delete it.
             QueuesMail::DeleteTemporary(_, Some(creator))
-                if self.refused_creators.remove(&creator) => {}
+                if self.temporaries.take_refusal(creator) => {}
             QueuesMail::DeleteTemporary(name, _) => {
                 if let Some(id) = topology.temporary(&name) {
                     self.delete_temporary(
@@ -1149,7 +1022,7 @@ impl QueueSet {
                 "subscribers",
                 self.driver.subscribers.len()
                     + self.topics.transient_len()
-                    + self.refused_creators.len(),
+                    + self.temporaries.count_refusals(),
             ),
             (
                 "bytes that wait for capacity",

@@ -17,7 +17,7 @@ impl Recovery {
         connections: &mut Connections,
         page: Vec<Recovered>,
     ) {
-        owners.queues.reserve_for(&owners.cx, &page);
+        owners.queues.recovery().reserve_for(&owners.cx, &page);
         for item in page {
             let Owners {
                 cx,
@@ -74,7 +74,7 @@ impl Recovery {
                 | Recovered::BranchOp(_)
                 | Recovered::Origins { .. }
                 | Recovered::Producer(_)
-                | Recovered::DuplicateId { .. } => queues.recover(cx, item),
+                | Recovered::DuplicateId { .. } => queues.recovery().recover(cx, item),
                 Recovered::Branch(_) | Recovered::Completed { .. } | Recovered::Session(_) => {
                     transactions.recover(cx, queues, item)
                 }
@@ -104,11 +104,11 @@ fn restore_meta(owners: &mut Owners, meta: &Meta) {
         Some(MetaKind::Creator) => topology.recover_creator(cx, meta),
         Some(MetaKind::QueueSettings) => topology.recover_own_settings(cx, meta),
         Some(MetaKind::Subscription) => topology.recover_subscription(cx, meta),
-        Some(MetaKind::Backoff) => queues.recover_backoff(cx, meta),
-        Some(MetaKind::CommitTime) => queues.recover_commit_time(cx, meta),
+        Some(MetaKind::Backoff) => queues.recovery().recover_backoff(cx, meta),
+        Some(MetaKind::CommitTime) => queues.recovery().recover_commit_time(cx, meta),
         Some(MetaKind::Publisher) => queues.topics_mut().recover_publisher(meta),
         Some(MetaKind::ForgottenIds) => queues.topics_mut().recover_forgotten_ids(meta),
-        Some(MetaKind::UncheckedIds) => queues.recover_unchecked_ids(cx, meta),
+        Some(MetaKind::UncheckedIds) => queues.recovery().recover_unchecked_ids(cx, meta),
         Some(MetaKind::Paused) => queues.operator(cx).recover_paused(meta),
         Some(MetaKind::Interests | MetaKind::Forwarder) => lanes.recover_topics(cx, queues, meta),
         Some(MetaKind::Loan) => lanes.recover_loan(cx, meta),
@@ -122,7 +122,9 @@ fn restore_meta(owners: &mut Owners, meta: &Meta) {
             }
         }
         Some(MetaKind::KeptRoute) if cx.shard() == REGISTRY => cx.catalog.recover_kept_route(meta),
-        Some(MetaKind::ReservedId) if cx.shard() == REGISTRY => queues.recover_reserved_id(meta),
+        Some(MetaKind::ReservedId) if cx.shard() == REGISTRY => {
+            queues.recovery().recover_reserved_id(meta)
+        }
         Some(MetaKind::CatalogCursor) => cluster.recover_cursor(meta),
         Some(kind) => peers.recover(cx, kind, meta),
         None => {}
