@@ -106,12 +106,14 @@ struct BoundQueue {
     is_propagated: bool,
 }
 
+/// Where a target's queue is: in a slot of this shard, or on another shard.
 #[derive(Clone, Copy, Debug)]
 enum Place {
     Slot(usize),
     Remote(RemoteQueue),
 }
 
+/// The state of a queue that fans out: a topic, or a forwarder on the receiving broker.
 #[derive(Debug, Default)]
 pub(super) struct Source {
     /// The subscriptions that a forwarder serves. `None` for a topic.
@@ -124,6 +126,15 @@ pub(super) struct Source {
     unreported: u64,
 }
 
+impl Source {
+    /// Returns whether the source is a topic, whose messages were published on this broker.
+    #[inline]
+    fn is_topic(&self) -> bool {
+        self.audience.is_none()
+    }
+}
+
+/// A queue that gets copies from one source, and which messages it gets.
 #[derive(Clone, Debug)]
 struct Target {
     place: Place,
@@ -146,6 +157,7 @@ fn is_bindable(id: QueueId) -> bool {
 fn is_in_audience(binding: &Binding, audience: Audience) -> bool {
     match audience {
         Audience::Broker(_) => true,
+        // A subscription with a name is an audience of its own.
         Audience::Node(_) => binding.key.is_none(),
         Audience::Subscription { key, .. } => binding.digest() == Some(key),
     }
@@ -245,6 +257,7 @@ impl TopicsMut<'_> {
         self.driver.slots.wake(slot);
     }
 
+    /// Stops the fan-out of the queue in `slot` if it is a source, and disconnects its targets.
     fn close_source(&mut self, cx: &mut Context, slot: usize) {
         self.report_unrouted(cx, slot);
         let Some(mut source) = self.driver.sources.remove(slot) else {
@@ -311,6 +324,7 @@ impl TopicsMut<'_> {
         announce(cx, pattern);
     }
 
+    /// Subscribes a queue named `Consumer.A.VirtualTopic.T` to the topic `VirtualTopic.T`.
     fn bind_virtual(
         &mut self,
         cx: &mut Context,
@@ -327,7 +341,8 @@ impl TopicsMut<'_> {
                 no_local: None,
                 origin: Default::default(),
             };
-            self.bind(cx, id, name, Arc::new(binding), true);
+            let gets_backlog = true;
+            self.bind(cx, id, name, Arc::new(binding), gets_backlog);
             self.follow_queue_type(topology, id);
         }
     }
@@ -338,8 +353,11 @@ impl TopicsMut<'_> {
         let bound = self.topics.bound.get(&id);
         if bound.is_some_and(|queue| topology.is_declared_as_quorum(&queue.name)) {
             self.topics.quorum_queues.insert(id);
-        } else if !self.topics.quorum_queues.remove(&id) {
-            return;
+        } else {
+            let was_quorum_queue = self.topics.quorum_queues.remove(&id);
+            if !was_quorum_queue {
+                return;
+            }
         }
 
         for source in Vec::from_iter(self.topics.sources_feeding(id)) {
@@ -357,19 +375,17 @@ impl TopicsMut<'_> {
     /// Disconnects the forwarders that stand in for a subscription, and returns their sources. If
     /// they stayed until the next update of the routes, the subscription would get messages twice.
     fn disconnect_stand_ins(&mut self, key: u64, pattern: &Pattern) -> SortedSet<usize> {
-        let of_key = self
-            .topics
-            .stand_ins
-            .iter()
-            .filter(|(_, other)| **other == key)
-            .map(|(id, _)| *id);
-        let matches = |id: &QueueId| {
-            self.driver
-                .slots
-                .get(*id)
-                .is_some_and(|forwarder| subscribes_to(pattern, forwarder.name()))
-        };
-        let ids: Vec<_> = of_key.filter(matches).collect();
+        let mut ids = Vec::new();
+        for (&id, &stands_in_for) in self.topics.stand_ins.iter() {
+            if stands_in_for == key
+                && let Some(forwarder) = self.driver.slots.get(id)
+                && subscribes_to(pattern, forwarder.name())
+            {
+                ids.push(id);
+            }
+        }
+
+        // Collect the sources first, because disconnecting forgets them.
         let sources =
             SortedSet::from_iter(ids.iter().flat_map(|id| self.topics.sources_feeding(*id)));
         for id in ids {
@@ -378,6 +394,7 @@ impl TopicsMut<'_> {
         sources
     }
 
+    /// Removes a target from all routing tables, and has the lanes tell other brokers.
     fn unbind(&mut self, cx: &mut Context, id: QueueId) {
         let sources: Vec<usize> = self.topics.sources_feeding(id).collect();
         self.disconnect(id);
@@ -506,12 +523,16 @@ impl TopicsMut<'_> {
         forwarder: QueueId,
         audience: Option<Audience>,
     ) {
-        match (self.driver.slots.find(forwarder), audience) {
-            (Some(slot), None) => self.close_source(cx, slot),
-            (Some(slot), Some(_)) if self.driver.sources.get(slot).is_none() => {
-                self.open_source(slot, audience)
-            }
-            _ => {}
+        let Some(slot) = self.driver.slots.find(forwarder) else {
+            return;
+        };
+        if audience.is_none() {
+            return self.close_source(cx, slot);
+        }
+
+        let is_delivering = self.driver.sources.get(slot).is_some();
+        if !is_delivering {
+            self.open_source(slot, audience);
         }
     }
 
@@ -662,6 +683,7 @@ impl<'a> TopicView<'a> {
         let stats = queue.stats();
         let of_kind = |kind| targets.keys().filter(move |id| id.kind() == kind);
         let forwarders = self.topics.forwarders.named(queue.name()).iter();
+        // A forwarder that is no source collects messages for another broker.
         let outgoing = forwarders.filter(|slot| self.driver.sources.get(**slot).is_none());
 
         Some(TopicReport {

@@ -77,6 +77,7 @@ impl TopicsMut<'_> {
             queue.next_to_pass_on(turn, out)
         })?;
 
+        // Selectors need the prefix of a large message, which has its headers and properties.
         let (payload, prefix) = match content {
             Content::Body(place) => (Payload::Shared(cx.storage.cache().get(place)?), Vec::new()),
             Content::Large { id, length } if self.source_mut(slot).has_selectors() => {

@@ -158,17 +158,22 @@ impl TopicView<'_> {
                 && topology.directory().by_name(name.as_str()).is_none()
         };
 
-        !nodes.iter().any(|node| {
-            node.subscriptions
+        for node in nodes {
+            let mut subscriptions = node
+                .subscriptions
                 .iter()
-                .filter_map(|stored| Binding::decode(stored).ok())
-                .any(is_unreached_subscription)
-                || node
-                    .virtual_queues
-                    .iter()
-                    .filter_map(|name| QueueName::new(name).ok())
-                    .any(is_missing_virtual_queue)
-        })
+                .filter_map(|stored| Binding::decode(stored).ok());
+            let mut virtual_queues = node
+                .virtual_queues
+                .iter()
+                .filter_map(|name| QueueName::new(name).ok());
+            if subscriptions.any(is_unreached_subscription)
+                || virtual_queues.any(is_missing_virtual_queue)
+            {
+                return false;
+            }
+        }
+        true
     }
 
     /// Returns whether the subscription `id` may exchange messages with the subscription of the
@@ -183,6 +188,7 @@ impl TopicView<'_> {
                         .differing(binding)
                         .all(|other| other != node)
             }
+            // Only the registry has the bindings. Other shards use what it has told them.
             None => self.topics.hosted.may_pair(id, node),
         }
     }
@@ -201,6 +207,7 @@ impl TopicView<'_> {
                     .authorize(&join.user, Right::Receive, other.topic.as_str())?;
             }
 
+            // A lookup usually precedes a removal, and a different definition is a replacement.
             let needs_sole_use = join.is_lookup || (differs && join.binding.shared);
             if other.active && needs_sole_use {
                 let text =
@@ -224,6 +231,9 @@ impl TopicsMut<'_> {
 impl Subscriptions<'_> {
     /// Replaces the list of named subscriptions that `node` has. Returns the subscriptions of this
     /// shard for which [`TopicView::may_pair`] may now give another answer.
+    ///
+    /// `is_legacy` says that the node has no catalog. Only then can its list replace a durable
+    /// subscription here.
     pub fn set_names_of(
         &mut self,
         node: BrokerId,
@@ -265,12 +275,7 @@ impl Subscriptions<'_> {
             }
         }
 
-        for (differing, shard) in differing.into_iter().zip(0..) {
-            if ShardId(shard) != REGISTRY {
-                let list = TargetMail::NodeList(node, Some(differing));
-                self.cx.outbox.send(ShardId(shard), list.into());
-            }
-        }
+        self.send_differing(node, differing);
 
         let names = Names {
             is_connected: true,
@@ -288,6 +293,16 @@ impl Subscriptions<'_> {
         }
         self.end_abandoned();
         changed
+    }
+
+    /// Tells each other shard which of its subscriptions have another definition on `node`.
+    fn send_differing(&mut self, node: BrokerId, by_shard: Vec<SortedSet<QueueId>>) {
+        for (differing, shard) in by_shard.into_iter().zip(0..) {
+            if ShardId(shard) != REGISTRY {
+                let list = TargetMail::NodeList(node, Some(differing));
+                self.cx.outbox.send(ShardId(shard), list.into());
+            }
+        }
     }
 
     /// Forgets the consumers of the nodes that are not connected any more.

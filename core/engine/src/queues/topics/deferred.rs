@@ -141,14 +141,14 @@ impl Publisher<'_> {
     pub(in crate::queues) fn defer(&mut self, cx: &mut Context, slot: usize, message: Message<'_>) {
         let id = self.driver.slots[slot].id();
         let deferred = &mut self.topics.deferred;
-        let (link, may_refuse) = match message.completion {
-            Completion::Enqueue { from, confirm } => (
-                Some(from),
-                confirm.is_some() && !message.pacing.is_unrefusable(),
-            ),
-            Completion::Stage(_) => (None, true),
-        };
+        let mut link = None;
+        let mut may_refuse = true;
+        if let Completion::Enqueue { from, confirm } = message.completion {
+            link = Some(from);
+            may_refuse = confirm.is_some() && !message.pacing.is_unrefusable();
+        }
 
+        // A message must not overtake an earlier one of its link that waits in memory.
         let must_follow = link.is_some_and(|link| deferred.links.contains(&link));
         if deferred.routing == Routing::Deferred && (may_refuse || must_follow) {
             deferred.links.extend(link);
@@ -167,7 +167,9 @@ impl Publisher<'_> {
     }
 }
 
+/// Returns the error for a message that `topic` cannot route.
 fn describe(routing: Routing, topic: &QueueName) -> Error {
+    // While routing is open, a topic waits only if it lacks a forwarder.
     if routing == Routing::Open {
         let text = format!(
             "topic \"{topic}\" cannot be forwarded to another broker, because a limit on forwarders or on the \

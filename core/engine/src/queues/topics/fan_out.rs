@@ -34,7 +34,8 @@ impl Source {
 }
 
 impl TopicsMut<'_> {
-    /// Publishes to a topic outside a transaction.
+    /// Publishes to a topic outside a transaction. The message is fanned out at once if possible,
+    /// and otherwise waits in the topic's own queue.
     pub(in crate::queues) fn publish_to_topic(
         &mut self,
         cx: &mut Context,
@@ -124,9 +125,9 @@ impl TopicsMut<'_> {
             .expect("the queue fans out");
         let is_routed = self.copy_to_targets(cx, slot, &source, message, body);
 
-        if let limit @ 1.. = self.driver.slots[slot].policy().retroactive_messages
-            && !matches!(source.audience, Some(Audience::Subscription { .. }))
-        {
+        // Keep the message for retroactive consumers, unless it was forwarded for one subscription.
+        let limit = self.driver.slots[slot].policy().retroactive_messages;
+        if limit > 0 && !matches!(source.audience, Some(Audience::Subscription { .. })) {
             self.topics
                 .retained
                 .add(cx, slot, self.topics.serial, message, limit);
@@ -134,7 +135,7 @@ impl TopicsMut<'_> {
 
         source.published += 1;
         if !is_routed {
-            if cx.advisories.includes(AdvisoryKind::NoConsumer) && source.audience.is_none() {
+            if cx.advisories.includes(AdvisoryKind::NoConsumer) && source.is_topic() {
                 cx.advise_no_consumer(
                     &self.driver.slots[slot],
                     message.head,
@@ -193,7 +194,7 @@ impl TopicsMut<'_> {
 
         // The targets' default delay and TTL apply only to local publishes. A forwarded message has
         // already waited out its delay at the publisher's broker.
-        let applies_defaults = source.audience.is_none();
+        let applies_defaults = source.is_topic();
         let mut is_routed = false;
         self.topics.serial += 1;
 

@@ -31,6 +31,32 @@ pub(in crate::queues) struct Hosted {
 }
 
 impl Hosted {
+    /// Replaces the subscriptions that have another definition on `node`. `None` means that the
+    /// node has disconnected. Returns those for which [`Hosted::may_pair`] may have changed.
+    fn set_differing(
+        &mut self,
+        node: BrokerId,
+        differing: Option<SortedSet<QueueId>>,
+    ) -> Vec<QueueId> {
+        let before = self.differing.remove(&node);
+        let changed = match (&before, &differing) {
+            (Some(before), Some(now)) => before
+                .difference(now)
+                .chain(now.difference(before))
+                .copied()
+                .collect(),
+            // The node has come or gone, which affects every named subscription.
+            _ => self.named.iter().copied().collect(),
+        };
+
+        if let Some(differing) = differing {
+            self.differing.insert(node, differing);
+        }
+        changed
+    }
+
+    /// Returns whether a subscription may exchange messages with that of the same name on `node`.
+    /// It may once the node's list has arrived, unless the two definitions differ.
     pub(super) fn may_pair(&self, id: QueueId, node: BrokerId) -> bool {
         self.named.contains(&id)
             && self
@@ -113,19 +139,7 @@ impl Subscriptions<'_> {
                     .post(Body::Lanes(LanesMail::PairingsChanged(vec![id])));
             }
             TargetMail::NodeList(node, differing) => {
-                let before = hosted.differing.remove(&node);
-                let changed = match (&before, &differing) {
-                    (Some(before), Some(now)) => before
-                        .difference(now)
-                        .chain(now.difference(before))
-                        .copied()
-                        .collect(),
-                    _ => hosted.named.iter().copied().collect(),
-                };
-
-                if let Some(differing) = differing {
-                    hosted.differing.insert(node, differing);
-                }
+                let changed = hosted.set_differing(node, differing);
                 self.cx
                     .outbox
                     .post(Body::Lanes(LanesMail::PairingsChanged(changed)));

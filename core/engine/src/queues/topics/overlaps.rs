@@ -23,17 +23,15 @@ impl TopicsMut<'_> {
 
         queue.preceding = patterns;
         for source in self.topics.sources.matching(&queue.binding.topic) {
-            let since = self
-                .source_mut(source)
-                .targets
-                .remove(&id)
-                .map(|target| target.since);
+            let old_target = self.source_mut(source).targets.remove(&id);
             self.topics.feeds.entry(id).or_default().remove(&source);
-            self.connect_subscription(
-                source,
-                id,
-                since.unwrap_or(self.driver.slots[source].next_sequence()),
-            );
+
+            // A topic that has not fed the subscription so far gives it only new messages.
+            let since = match old_target {
+                Some(target) => target.since,
+                None => self.driver.slots[source].next_sequence(),
+            };
+            self.connect_subscription(source, id, since);
         }
     }
 

@@ -28,6 +28,7 @@ impl Messages {
 
     fn from_key(mut key: &[u8]) -> Option<(QueueId, Messages)> {
         let topic = QueueId::get(&mut key).ok()?;
+        // The key has no tag. What follows the topic is either a transaction id or a range.
         if let Some(txn) = TxnId::from_bytes(key) {
             return Some((topic, Messages::Branch(txn)));
         }
@@ -49,6 +50,7 @@ pub(super) struct Publishers(SortedMap<Messages, Note>);
 impl Publishers {
     /// Returns the publisher of the entry `sequence`, or [`ClientKey::NONE`] if none was recorded.
     pub(super) fn of(&self, sequence: Sequence) -> ClientKey {
+        // Only the last range that starts at or before `sequence` can contain it.
         let upper_bound = Messages::Entries {
             first: sequence,
             end: Sequence::MAX,
@@ -165,6 +167,7 @@ impl TopicsMut<'_> {
 
         let topic = queue.id();
         let floor = queue.backlog_floor();
+        // Ranges of entries sort before branches, and the oldest range comes first.
         while let Some(passed @ Messages::Entries { end, .. }) =
             source.publishers.0.keys().next().copied()
             && end <= floor

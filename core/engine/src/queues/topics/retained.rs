@@ -105,41 +105,56 @@ impl TopicsMut<'_> {
 
         sort_by(&mut all, |(_, a), (_, b)| a.serial.cmp(&b.serial));
         for (slot, message) in all {
-            let Message {
-                mut head,
-                content,
-                publisher,
-                ..
-            } = message;
-            // Replayed copies have no durability guarantee, so they become non-persistent once the
-            // batch is full.
-            if cx.storage.is_batch_full() {
-                head.flags = head.flags.without(HeadFlags::PERSISTENT);
-            }
-
-            let payload = Payload::Shared(content);
-            if head.expires_ms().is_none_or(|at_ms| at_ms > cx.broker_ms())
-                && cx.storage.has_space_for(&head, &payload)
-            {
-                // Fan out from a temporary source whose only target is the new subscription.
-                let Source {
-                    audience, targets, ..
-                } = self.source_mut(slot);
-                let only = SortedMap::from_iter([(subscription, targets[&subscription].clone())]);
-                let source = Source {
-                    audience: *audience,
-                    targets: only,
-                    ..Source::default()
-                };
-                let message = Publication {
-                    head,
-                    payload: &payload,
-                    prefix: &[],
-                    publisher,
-                    sequence: Sequence::MIN,
-                };
-                self.copy_to_targets(cx, slot, &source, &message, &mut SharedBody::default());
-            }
+            self.replay_message(cx, slot, subscription, message);
         }
+    }
+
+    /// Copies a retained message of the topic in `slot` to one subscription. Skips the message if
+    /// it has expired, or if the disk has no space for it.
+    fn replay_message(
+        &mut self,
+        cx: &mut Context,
+        slot: usize,
+        subscription: QueueId,
+        message: Message,
+    ) {
+        let Message {
+            mut head,
+            content,
+            publisher,
+            ..
+        } = message;
+        // Replayed copies have no durability guarantee, so they become non-persistent once the
+        // batch is full.
+        if cx.storage.is_batch_full() {
+            head.flags = head.flags.without(HeadFlags::PERSISTENT);
+        }
+
+        let payload = Payload::Shared(content);
+        let has_expired = head
+            .expires_ms()
+            .is_some_and(|at_ms| at_ms <= cx.broker_ms());
+        if has_expired || !cx.storage.has_space_for(&head, &payload) {
+            return;
+        }
+
+        // Fan out from a temporary source whose only target is the new subscription.
+        let Source {
+            audience, targets, ..
+        } = self.source_mut(slot);
+        let only = SortedMap::from_iter([(subscription, targets[&subscription].clone())]);
+        let source = Source {
+            audience: *audience,
+            targets: only,
+            ..Source::default()
+        };
+        let message = Publication {
+            head,
+            payload: &payload,
+            prefix: &[],
+            publisher,
+            sequence: Sequence::MIN,
+        };
+        self.copy_to_targets(cx, slot, &source, &message, &mut SharedBody::default());
     }
 }

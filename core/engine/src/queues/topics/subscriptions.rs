@@ -6,7 +6,7 @@ use super::TopicView;
 use crate::context::Context;
 use crate::error::{Error, ErrorKind};
 use crate::mail::{
-    Answer, Binding, Body, Join, LinksMail, Origin, Principal, QueueDefinition, REGISTRY,
+    Answer, Binding, Body, Join, LinksMail, Origin, Principal, QueueDefinition, REGISTRY, Receipt,
     SubscriptionKey, TargetMail, TopicsMail,
 };
 use crate::queues::QueueSet;
@@ -80,6 +80,9 @@ impl Subscriptions<'_> {
         // A consumer may have just closed, on this connection or on one whose client id it has
         // taken over. That close travels from the link's shard through the queue's shard to the
         // registry. The request takes the same path, so that it arrives after the close.
+        //
+        // A join that can share the subscription does not depend on the other consumers, so it
+        // skips their shards.
         let shares =
             matches!(&mail, TopicsMail::Join(join) if conflict(&queue.binding, join).is_none());
         let others = queue
@@ -104,39 +107,14 @@ impl Subscriptions<'_> {
 
     fn handle(&mut self, mail: TopicsMail) {
         match mail {
-            TopicsMail::Join(mut join) => match self.subscription_for(&mut join) {
-                Ok(id) => {
-                    if !join.is_lookup {
-                        self.queues
-                            .topics_mut()
-                            .set_preceding(id, std::mem::take(&mut join.preceding));
-                    }
-                    self.count_consumer(id, Some(join.from.shard));
-                    self.tell_owner(id, TargetMail::Subscribe(id, join));
-                }
-                Err(error) => self.cx.outbox.answer(join.from, Answer::Ended(error)),
-            },
+            TopicsMail::Join(join) => self.join(join),
             TopicsMail::Left(id) => {
-                self.count_consumer(id, None);
+                self.remove_consumer(id);
                 if id.is_transient() && !self.is_in_use(id) {
                     self.end_subscription(id, DiscardReason::SubscriberLeft);
                 }
             }
-            TopicsMail::EndUnused(id, user, receipt) => {
-                if !self.is_in_use(id) {
-                    if let Err(error) = self.check_removal(&user, id) {
-                        return self.cx.outbox.answer(receipt.link, receipt.refusal(error));
-                    }
-                    self.end_subscription(id, DiscardReason::Unsubscribed);
-                }
-
-                let answer = LinksMail::Answer {
-                    to: receipt.link,
-                    answer: Answer::Unsubscribed,
-                };
-                self.cx
-                    .when_defined(Due::mail(receipt.link.shard, Body::Links(answer)));
-            }
+            TopicsMail::EndUnused(id, user, receipt) => self.end_unused(id, &user, receipt),
             TopicsMail::Remove(key, user, receipt) => {
                 match self.removable_subscription(&user, &key) {
                     Ok(id) => {
@@ -173,6 +151,38 @@ impl Subscriptions<'_> {
                 .push((id, self.cx.now.mono_ms())),
             TopicsMail::Report(report) => self.queues.topics_mut().on_report(*report),
         }
+    }
+
+    /// Ends a subscription for a client. One that is in use stays, which is no error.
+    fn end_unused(&mut self, id: QueueId, user: &Principal, receipt: Receipt) {
+        if !self.is_in_use(id) {
+            if let Err(error) = self.check_removal(user, id) {
+                return self.cx.outbox.answer(receipt.link, receipt.refusal(error));
+            }
+            self.end_subscription(id, DiscardReason::Unsubscribed);
+        }
+
+        let answer = LinksMail::Answer {
+            to: receipt.link,
+            answer: Answer::Unsubscribed,
+        };
+        self.cx
+            .when_defined(Due::mail(receipt.link.shard, Body::Links(answer)));
+    }
+
+    /// Adds a consumer to the subscription that it asks for, or ends its link with an error.
+    fn join(&mut self, mut join: Box<Join>) {
+        let id = match self.subscription_for(&mut join) {
+            Ok(id) => id,
+            Err(error) => return self.cx.outbox.answer(join.from, Answer::Ended(error)),
+        };
+
+        if !join.is_lookup {
+            let preceding = std::mem::take(&mut join.preceding);
+            self.queues.topics_mut().set_preceding(id, preceding);
+        }
+        self.add_consumer(id, join.from.shard);
+        self.tell_owner(id, TargetMail::Subscribe(id, join));
     }
 
     fn is_in_use(&self, id: QueueId) -> bool {
@@ -250,27 +260,28 @@ impl Subscriptions<'_> {
         }
     }
 
-    /// Updates the consumer count of a subscription. `from` is the shard of a consumer that joins,
-    /// or `None` if a consumer has left.
-    fn count_consumer(&mut self, id: QueueId, from: Option<ShardId>) {
+    /// Counts a new consumer whose link is on `shard`. Other nodes are told of the first one.
+    fn add_consumer(&mut self, id: QueueId, shard: ShardId) {
         let Some(queue) = self.queues.topics_mut().topics.bound.get_mut(&id) else {
             return;
         };
 
-        let before = queue.consumers;
-        queue.consumers = if from.is_some() {
-            before + 1
-        } else {
-            before.saturating_sub(1)
+        queue.consumers += 1;
+        queue.consumer_shards.insert(shard);
+        if queue.consumers == 1 {
+            self.queues.topics().announce_activity(self.cx, id);
+        }
+    }
+
+    /// Stops counting a consumer that has left. Other nodes are told when none remains.
+    fn remove_consumer(&mut self, id: QueueId) {
+        let Some(queue) = self.queues.topics_mut().topics.bound.get_mut(&id) else {
+            return;
         };
+
+        queue.consumers = queue.consumers.saturating_sub(1);
         if queue.consumers == 0 {
             queue.consumer_shards.clear();
-        }
-        if let Some(shard) = from {
-            queue.consumer_shards.insert(shard);
-        }
-
-        if before == 0 || queue.consumers == 0 {
             self.queues.topics().announce_activity(self.cx, id);
         }
     }
@@ -294,21 +305,16 @@ impl Subscriptions<'_> {
             .queues()
             .filter(|queue| queue.id.has_virtual_topic());
         for &QueueDefinition { id, ref name, .. } in defined.chain(of_virtual_topics) {
-            match self.topology.subscriptions().by_id(id) {
-                Some(binding) => {
-                    self.queues
-                        .topics_mut()
-                        .bind(self.cx, id, name.clone(), binding.clone(), true)
-                }
-                None => {
-                    self.queues
-                        .topics_mut()
-                        .bind_virtual(self.cx, self.topology, id, name.clone())
-                }
+            let mut topics = self.queues.topics_mut();
+            if let Some(binding) = self.topology.subscriptions().by_id(id) {
+                let gets_backlog = true;
+                topics.bind(self.cx, id, name.clone(), binding.clone(), gets_backlog);
+            } else {
+                topics.bind_virtual(self.cx, self.topology, id, name.clone());
             }
+
             if !self.cx.owns(id) {
-                self.queues
-                    .topics_mut()
+                topics
                     .topics
                     .mirrors
                     .expect_report(self.cx.outbox.owner(id));
@@ -377,28 +383,17 @@ impl Subscriptions<'_> {
     fn subscription_for(&mut self, join: &mut Join) -> Result<QueueId, Error> {
         self.adopt_filters(join)?;
 
-        let join @ Join {
-            user,
-            binding: wanted,
-            is_lookup,
-            ..
-        } = &*join;
+        let user = &join.user;
+        let wanted = &join.binding;
+        self.check_topic_exists(wanted)?;
 
-        let topic = self.topology.directory().topic(wanted.topic.as_str());
-        if !wanted.topic.has_wildcards()
-            && topic.is_none_or(|topic| self.queues.get(topic.id).is_none())
-        {
-            return Err(Error::new(
-                ErrorKind::NotFound,
-                format!("topic \"{}\" was deleted", wanted.topic),
-            ));
-        }
-
+        // A subscription without a name belongs to one consumer, so it is always new.
         let Some(key) = &wanted.key else {
             return self.create_for(join);
         };
         let existing = self.queues.topics().find_subscription(self.topology, key);
-        if *is_lookup
+        // A lookup must neither create nor replace a subscription.
+        if join.is_lookup
             && existing
                 .as_ref()
                 .is_none_or(|(_, current)| **current != *wanted)
@@ -440,6 +435,20 @@ impl Subscriptions<'_> {
             .define_subscription(self.cx, id, Some(wanted.clone().into()));
         self.topology.record_subscription(self.cx, id);
         Ok(id)
+    }
+
+    /// Fails if a subscription names a single topic, and that has been deleted.
+    fn check_topic_exists(&self, wanted: &Binding) -> Result<(), Error> {
+        let topic = self.topology.directory().topic(wanted.topic.as_str());
+        if !wanted.topic.has_wildcards()
+            && topic.is_none_or(|topic| self.queues.get(topic.id).is_none())
+        {
+            return Err(Error::new(
+                ErrorKind::NotFound,
+                format!("topic \"{}\" was deleted", wanted.topic),
+            ));
+        }
+        Ok(())
     }
 
     fn create_for(&mut self, join: &Join) -> Result<QueueId, Error> {
@@ -532,6 +541,21 @@ impl Subscriptions<'_> {
 
         let id = queue.id;
         let binding = Arc::new(binding.clone());
+        self.create_queue_and_definition(&queue, &binding);
+
+        // In a cluster, the same subscription may already exist on another node. From now on this
+        // queue gets the local messages in its place, so it must also get those that are waiting in
+        // the topics.
+        let gets_backlog = binding.key.is_some() && self.cx.network.cluster.is_some();
+        self.queues
+            .topics_mut()
+            .bind(self.cx, id, queue.name, binding, gets_backlog);
+        Ok(id)
+    }
+
+    /// Has the owning shard create the queue of a new subscription, and records its definition.
+    fn create_queue_and_definition(&mut self, queue: &QueueDefinition, binding: &Arc<Binding>) {
+        let id = queue.id;
         let owner = self.cx.outbox.owner(id);
         if self.cx.owns(id) {
             self.on_target_mail(TargetMail::Create(queue.clone()));
@@ -553,27 +577,20 @@ impl Subscriptions<'_> {
             }
         }
 
+        // A named subscription exchanges messages with those of the same name on other nodes. Its
+        // shard must know on which nodes the name has another definition.
         if binding.key.is_some() && !self.cx.owns(id) {
             let differing = self
                 .queues
                 .topics()
                 .topics
                 .elsewhere
-                .differing(&binding)
+                .differing(binding)
                 .collect();
             self.cx
                 .outbox
                 .send(owner, TargetMail::Pair(id, differing).into());
         }
-
-        // In a cluster, the same subscription may already exist on another node. From now on this
-        // queue gets the local messages in its place, so it must also get those that are waiting in
-        // the topics.
-        let gets_backlog = binding.key.is_some() && self.cx.network.cluster.is_some();
-        self.queues
-            .topics_mut()
-            .bind(self.cx, id, queue.name, binding, gets_backlog);
-        Ok(id)
     }
 
     /// Ends a subscription at an operator's command. Other nodes keep the subscription if they have
@@ -607,14 +624,16 @@ fn conflict(current: &Binding, join: &Join) -> Option<&'static str> {
 
 fn check_key(key: &SubscriptionKey) -> Result<(), Error> {
     let client_id_bytes = key.client_id.as_ref().map_or(0, String::len);
-    let text = match (key.name.len(), client_id_bytes) {
-        (1..=MAX_KEY_BYTES, ..=MAX_KEY_BYTES) => return Ok(()),
-        (1..=MAX_KEY_BYTES, bytes) => {
-            format!("a subscriber's client id must have at most {MAX_KEY_BYTES} bytes, got {bytes}")
-        }
-        (bytes, _) => {
-            format!("a subscription name must have 1 to {MAX_KEY_BYTES} bytes, got {bytes}")
-        }
+    let name_bytes = key.name.len();
+
+    let text = if !(1..=MAX_KEY_BYTES).contains(&name_bytes) {
+        format!("a subscription name must have 1 to {MAX_KEY_BYTES} bytes, got {name_bytes}")
+    } else if client_id_bytes > MAX_KEY_BYTES {
+        format!(
+            "a subscriber's client id must have at most {MAX_KEY_BYTES} bytes, got {client_id_bytes}"
+        )
+    } else {
+        return Ok(());
     };
     Err(Error::new(ErrorKind::Invalid, text))
 }
