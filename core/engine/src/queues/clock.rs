@@ -17,6 +17,8 @@ pub(super) struct ClockWatch {
 }
 
 impl ClockWatch {
+    /// Compares the clocks with those of the previous turn. If the wall clock has jumped while a
+    /// queue has a timer, makes the store write, so that it records the new time.
     pub(super) fn check(&mut self, cx: &mut Context, has_timers: bool) {
         let Some(previous) = self.previous.replace(cx.now) else {
             return;

@@ -84,6 +84,7 @@ impl Prefixes {
             return Some(false);
         };
 
+        // The length is unknown if the bytes read so far do not reach the body.
         let length = content::fields_length(&start);
         if length.is_none() && read.limit < FIELDS_BYTES {
             let longer = Read {
@@ -172,6 +173,7 @@ impl Contents for ShardContents<'_> {
                 .expect("an inspected body is resident"),
             Content::Large { id, length } => match prefixes.cached.get(&id) {
                 Some(prefix) => prefix,
+                // `read` is not called now. The queue is told when the prefix has been loaded.
                 None => {
                     return prefixes.request(
                         key,

@@ -147,8 +147,10 @@ impl Driver {
         }
     }
 
+    /// Carries out the effects that the queue in `slot` has just produced.
     pub(super) fn run_effects(&mut self, cx: &mut Context, slot: usize) {
         let queue = &self.slots[slot];
+        // An `Overlay` effect belongs to the `Deliver` that follows it.
         let mut overlay = None;
         for effect in self.effects.drain(..) {
             match effect {

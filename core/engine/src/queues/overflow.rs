@@ -70,9 +70,13 @@ impl Overflow {
         let (messages, bytes) = queue.occupancy();
         let (excess_messages, excess_bytes) = queue.excess();
         let mean_bytes = (bytes / messages.max(1)).max(MIN_BYTES);
+
+        // The allowance is in bytes, so convert the two counts. The largest measure applies.
+        let bytes_of_excess_messages = excess_messages * mean_bytes;
+        let bytes_of_answers = self.withheld.len() as u64 * MIN_BYTES;
         excess_bytes
-            .max(excess_messages * mean_bytes)
-            .max(self.withheld.len() as u64 * MIN_BYTES)
+            .max(bytes_of_excess_messages)
+            .max(bytes_of_answers)
     }
 
     /// Sends each withheld answer whose message would now be within the queue's limits, not
@@ -81,10 +85,7 @@ impl Overflow {
     fn release_due(&mut self, cx: &mut Context, queue: &Queue) {
         // If the queue holds only uncommitted messages, consumers cannot free any capacity. Their
         // transactions may be waiting for a withheld answer, so all answers are released.
-        let may_deadlock = !self.withheld.is_empty()
-            && !queue.has_unflushed()
-            && queue.open_work(0).fills
-            && queue.occupancy().0 <= queue.stats().staged;
+        let may_deadlock = !self.withheld.is_empty() && is_full_of_uncommitted(queue);
 
         let is_due = |(before, answer): &mut (Volume, Withheld)| {
             // A transaction may fill the queue exactly, and its commit must still be answered. One
@@ -109,6 +110,15 @@ impl Overflow {
             );
         }
     }
+}
+
+/// Returns whether open transactions fill the queue, and it has no other messages.
+fn is_full_of_uncommitted(queue: &Queue) -> bool {
+    if queue.has_unflushed() || !queue.open_work(0).fills {
+        return false;
+    }
+    let (messages, _) = queue.occupancy();
+    messages <= queue.stats().staged
 }
 
 /// Returns whether the queue is so full that it grants producers no more credit.
@@ -206,6 +216,8 @@ impl Overflows {
         }
     }
 
+    /// Stops reading the connection of `link` if the queue has used up its allowance. A connection
+    /// is paused only once, however many of its links send to the queue.
     pub(super) fn pause_if_exhausted(
         &mut self,
         cx: &mut Context,

@@ -44,8 +44,10 @@ pub(super) struct Paging {
 }
 
 impl Paging {
-    /// Returns `None` if the store cannot page. `window` is the largest window, and by default
-    /// follows from the memory budget.
+    /// Sets up paging, and takes over the counts and pins of `old`. Returns `None` if the store
+    /// cannot page.
+    ///
+    /// `window` is the largest window. By default it follows from the memory budget.
     pub(super) fn configure(
         old: Option<Paging>,
         cx: &Context,
@@ -90,14 +92,14 @@ impl Paging {
         is_crowded: bool,
     ) -> bool {
         let mut window = self.window;
-        if is_crowded && queue.consumer_demand().0 == 0 {
+        if is_crowded && !has_consumers(queue) {
             window.entries = window.page_entries.div_ceil(MIN_WINDOW_DIVISOR);
         }
 
         let has_more = queue.page_out(window, &mut cx.storage.turn(cx.now));
         // Free the memory of a fully paged-out queue now instead of when it becomes idle. After the
         // window shrinks, all queues may page out in the same turn.
-        if has_more && queue.resident() == 0 && queue.consumer_demand().0 == 0 {
+        if has_more && queue.resident() == 0 && !has_consumers(queue) {
             queue.page_out(window, &mut cx.storage.turn(cx.now));
             queue.shrink_to_fit();
         }
@@ -206,4 +208,10 @@ impl Paging {
             }
         }
     }
+}
+
+#[inline]
+fn has_consumers(queue: &Queue) -> bool {
+    let (consumers, _) = queue.consumer_demand();
+    consumers > 0
 }

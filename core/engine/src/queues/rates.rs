@@ -27,8 +27,10 @@ struct Sample {
 
 #[derive(Debug, Default)]
 struct Meter {
-    /// The starts of the previous and the current window.
-    windows: [Sample; 2],
+    /// The sample with which the previous window began.
+    previous_start: Sample,
+    /// The sample with which the current window began.
+    current_start: Sample,
     /// The latest step, or `None` while there is no backlog.
     latest: Option<Sample>,
 }
@@ -47,23 +49,30 @@ impl Meter {
             Some(latest) if latest.acknowledged == acknowledged => return,
             Some(latest) if at_us - latest.at_us < MAX_PAUSE_US => {
                 sample.steps = latest.steps + 1;
-                if at_us - self.windows[1].at_us >= WINDOW_US {
-                    self.windows = [self.windows[1], sample];
+                if at_us - self.current_start.at_us >= WINDOW_US {
+                    self.previous_start = self.current_start;
+                    self.current_start = sample;
                 }
             }
-            _ => self.windows = [sample; 2],
+            // The backlog is new, or the consumers have paused for too long. Start over.
+            _ => {
+                self.previous_start = sample;
+                self.current_start = sample;
+            }
         }
         self.latest = Some(sample);
     }
 
+    /// Returns the rates since the previous window began. Returns `None` if that time is too short,
+    /// or if the consumers have since stopped acknowledging.
     fn rates(&self, enqueued: u64, now_us: u64) -> Option<Rates> {
-        let first = self.windows[0];
+        let first = self.previous_start;
         let latest = self.latest?;
         let span_us = latest.at_us - first.at_us;
         let interval_us = span_us.checked_div(latest.steps - first.steps)?;
 
-        let is_steady = now_us - latest.at_us
-            <= (PAUSE_INTERVALS * interval_us).clamp(MIN_PAUSE_US, MAX_PAUSE_US);
+        let allowed_pause_us = (PAUSE_INTERVALS * interval_us).clamp(MIN_PAUSE_US, MAX_PAUSE_US);
+        let is_steady = now_us - latest.at_us <= allowed_pause_us;
         if !is_steady || span_us < MIN_SPAN_US {
             return None;
         }
@@ -83,13 +92,20 @@ impl Meters {
     /// Samples the totals of a queue after its dispatch.
     #[inline]
     pub(super) fn update(&mut self, slot: usize, queue: &Queue, now_us: u64) {
-        match (queue.totals_during_backlog(), self.0.get_mut(slot)) {
-            (None, Some(meter)) => meter.latest = None,
-            (Some(totals), Some(meter)) => meter.record(totals, now_us),
-            (Some(totals), None) if queue.consumer_demand().0 > 0 => {
-                self.0.get_or_default(slot).record(totals, now_us)
+        let Some(totals) = queue.totals_during_backlog() else {
+            if let Some(meter) = self.0.get_mut(slot) {
+                meter.latest = None;
             }
-            _ => {}
+            return;
+        };
+        if let Some(meter) = self.0.get_mut(slot) {
+            return meter.record(totals, now_us);
+        }
+
+        // A queue needs a meter only once it has a consumer.
+        let (consumers, _) = queue.consumer_demand();
+        if consumers > 0 {
+            self.0.get_or_default(slot).record(totals, now_us);
         }
     }
 

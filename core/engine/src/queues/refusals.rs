@@ -26,6 +26,8 @@ pub(super) struct Refusals {
 }
 
 impl Refusals {
+    /// Remembers a message that a full queue has rejected, if its producer expects no confirm and
+    /// so does not learn of that.
     #[cold]
     pub(super) fn on_rejected(&mut self, slot: usize, queue: &Queue, message: &Message<'_>) {
         let length = message.payload.length();

@@ -9,6 +9,7 @@ mod promotion;
 use self::promotion::Promotion;
 use super::driver::Driver;
 use super::operator::Operator;
+use super::slots::Slots;
 use crate::context::{Context, Notice};
 use crate::mail::{AdvisoryKind, Body, QueuesMail, Receipt, RelocatedEntry, Request};
 use crate::storage::Due;
@@ -36,6 +37,62 @@ struct InFlight {
     promotion: Promotion,
     /// The target has been asked for a position.
     is_offered: bool,
+}
+
+impl InFlight {
+    /// Begins to make the message persistent, if it must be persistent in the queue `to`.
+    #[inline]
+    fn promote_if_needed(
+        &mut self,
+        cx: &mut Context,
+        topology: &Topology,
+        slots: &Slots,
+        from: EntryKey,
+        to: QueueId,
+    ) {
+        // An edited message gets a new record anyway, so only its flag must change.
+        if let Some((head, _)) = &mut self.replacement {
+            if topology.is_quorum_queue(to) {
+                *head = promotion::persistent(*head);
+            }
+            return;
+        }
+
+        let relocation = &*self.relocation;
+        let has_begun = !matches!(self.promotion, Promotion::None);
+        if relocation.head.persistent() || has_begun {
+            return;
+        }
+        let Some(source) = slots.get(from.queue) else {
+            return;
+        };
+
+        if promotion::was_sent_persistent(cx, from.queue, relocation)
+            || promotion::is_needed(cx, topology, source.name().as_str(), to, relocation)
+        {
+            self.promotion = Promotion::begin(cx, from, relocation);
+        }
+    }
+
+    /// Makes the relocation describe the edited message instead of the original, if there is one.
+    #[inline]
+    fn apply_replacement(&mut self) {
+        let Some((head, bytes)) = &self.replacement else {
+            return;
+        };
+
+        // Buffer 0 means "not in memory". The target loads the new body from the store, even if the
+        // message is not persistent.
+        let relocation = &mut self.relocation;
+        relocation.content = Content::Body(Resident {
+            buffer: 0,
+            offset: 0,
+            length: bytes.len() as u32,
+        });
+        relocation.head = *head;
+        relocation.stored = true;
+        *relocation.overlay = Overlay::default();
+    }
 }
 
 /// The progress of an operator's move.
@@ -79,13 +136,14 @@ pub(super) struct Relocations {
 }
 
 impl Relocations {
+    /// Takes over an entry that must leave `queue`, and schedules the lookup of its target.
     pub(super) fn begin(
         &mut self,
         cx: &mut Context,
         queue: QueueId,
         mut relocation: Box<Relocation>,
     ) {
-        if relocation.token.is_some()
+        if !is_dead_letter(&relocation)
             && cx.network.cluster.is_some()
             && relocation.overlay.annotations.is_empty()
         {
@@ -214,6 +272,7 @@ impl Driver {
     pub(super) fn has_unoffered_letters(&self) -> bool {
         let mut in_flight = self.relocations.in_flight.values();
         // A queue applies the rejections of a committed transaction when it is dispatched.
+        // No sequence number is below 0, so that bound asks only about such a transaction.
         let mut ready = self.slots.ready_queues();
 
         in_flight.any(|entry| !entry.is_offered)
@@ -275,16 +334,10 @@ impl Driver {
 
     /// Looks up the target of a relocation and asks it for a position.
     fn offer_relocation(&mut self, cx: &mut Context, topology: &mut Topology, from: EntryKey) {
-        let Some(InFlight {
-            relocation,
-            spilled,
-            replacement,
-            promotion,
-            is_offered,
-        }) = self.relocations.in_flight.get_mut(&from)
-        else {
+        let Some(in_flight) = self.relocations.in_flight.get_mut(&from) else {
             return;
         };
+        let relocation = &mut in_flight.relocation;
 
         // An operator's move has its command id as the token. A dead letter has no token.
         let target = match relocation.token {
@@ -305,6 +358,7 @@ impl Driver {
                 if target.is_none()
                     && let Ok(name) = QueueName::new(name)
                 {
+                    // The entry is routed again when its dead-letter queue has been created.
                     return topology.require(cx, name, Waiter::DeadLetter(from));
                 }
                 target
@@ -314,40 +368,15 @@ impl Driver {
             return self.postpone_relocation(cx, from);
         };
 
-        relocation.stored |= *spilled;
-
-        // Make the message persistent if its target requires that.
-        if let Some((head, _)) = replacement {
-            if topology.is_quorum_queue(to) {
-                *head = promotion::persistent(*head);
-            }
-        } else if !relocation.head.persistent()
-            && matches!(promotion, Promotion::None)
-            && let Some(source) = self.slots.get(from.queue)
-            && (promotion::was_sent_persistent(cx, from.queue, relocation)
-                || promotion::is_needed(cx, topology, source.name().as_str(), to, relocation))
-        {
-            *promotion = Promotion::begin(cx, from, relocation);
-        }
-        if matches!(promotion, Promotion::Loading) {
+        relocation.stored |= in_flight.spilled;
+        in_flight.promote_if_needed(cx, topology, &self.slots, from, to);
+        if matches!(in_flight.promotion, Promotion::Loading) {
             return;
         }
 
-        *is_offered = true;
-
-        if let Some((head, bytes)) = replacement {
-            // The target loads the new body from the store, even if the message is not persistent.
-            relocation.content = Content::Body(Resident {
-                buffer: 0,
-                offset: 0,
-                length: bytes.len() as u32,
-            });
-            relocation.head = *head;
-            relocation.stored = true;
-            *relocation.overlay = Overlay::default();
-        }
-
-        let entry = entry_for_target(cx, relocation, promotion, to);
+        in_flight.is_offered = true;
+        in_flight.apply_replacement();
+        let entry = entry_for_target(cx, &in_flight.relocation, &in_flight.promotion, to);
         cx.outbox.send(
             cx.outbox.owner(to),
             Body::Queues(QueuesMail::Reserve { from, to, entry }),
@@ -376,7 +405,10 @@ impl Driver {
             && self.slots[slot].takes(content.length())
             && !id.is_transient()
         {
-            if let (Content::Body(place), Some(bytes)) = (&mut content, bytes) {
+            // A body that the store lacks has come with the mail, and goes into this shard's cache.
+            if let Content::Body(place) = &mut content
+                && let Some(bytes) = bytes
+            {
                 *place = Resident {
                     buffer: cx.storage.cache_volatile(bytes, Vec::new()),
                     offset: 0,
@@ -423,11 +455,12 @@ impl Driver {
         }
 
         let queue = &self.slots[slot];
-        if relocation.token.is_none() && reason_of(&relocation) == Reason::Expired {
+        if is_dead_letter(&relocation) && reason_of(&relocation) == Reason::Expired {
             cx.record_notice(Some(queue.name()), Notice::ExpiryBlocked, || {
                 "the expiry queue is full".into()
             });
-        } else if relocation.token.is_none() && !queue.jammed() {
+        } else if is_dead_letter(&relocation) && !queue.jammed() {
+            // Warn only of the first refusal in a row. The queue is jammed from then on.
             let text = format!(
                 "queue \"{}\": message {} stays here, because the dead-letter queue cannot take it",
                 queue.name(),
@@ -481,13 +514,12 @@ impl Driver {
 
         // An edited or promoted message gets a new record, instead of moving its old one.
         let is_rewritten = replacement.is_some() || promotion.has_content();
-        if self.slots[slot].is_doomed(from.sequence) {
+        let is_still_leaving = self.slots[slot].is_doomed(from.sequence);
+        if is_still_leaving {
             promotion.write(cx, to, &relocation);
         }
 
-        let Relocation {
-            key, stored, token, ..
-        } = *relocation;
+        let Relocation { key, stored, .. } = *relocation;
         let input = Input::Relocate {
             key,
             to,
@@ -498,15 +530,7 @@ impl Driver {
         if moved && let Some((head, bytes)) = replacement {
             // The source has acknowledged the original in the same batch, so a crash keeps exactly
             // one of the two.
-            let batch = cx.storage.batch();
-            let content = Stored::Body(batch.share_body(bytes));
-            batch.push(Op::Enqueue {
-                queue,
-                sequence,
-                head,
-                content,
-                volatile: !head.persistent(),
-            });
+            write_replacement(cx, to, head, bytes);
         }
 
         // The target releases the entry only after the flush, even if it is non-persistent. It
@@ -526,7 +550,7 @@ impl Driver {
         }
 
         if moved
-            && token.is_none()
+            && is_dead_letter(&relocation)
             && let Some(letter) = &relocation.overlay.dead_letter
         {
             self.log_dead_letter(cx, slot, from.sequence, letter.reason);
@@ -562,6 +586,20 @@ impl Driver {
             });
         }
     }
+}
+
+/// Writes the record of an edited message at its reserved position.
+fn write_replacement(cx: &mut Context, to: EntryKey, head: Head, bytes: Bytes) {
+    let EntryKey { queue, sequence } = to;
+    let batch = cx.storage.batch();
+    let content = Stored::Body(batch.share_body(bytes));
+    batch.push(Op::Enqueue {
+        queue,
+        sequence,
+        head,
+        content,
+        volatile: !head.persistent(),
+    });
 }
 
 /// Describes a relocating entry as the queue `to` will hold it.
@@ -631,6 +669,13 @@ fn advise(cx: &mut Context, from: &Queue, to: EntryKey, relocation: &Relocation)
         cx.advise_relocation(AdvisoryKind::Expired, from, to, relocation.head, content);
     }
     cx.advise_relocation(AdvisoryKind::DeadLetter, from, to, relocation.head, content);
+}
+
+/// Returns whether an entry leaves as a dead letter. Otherwise a command moves it, and the
+/// relocation's token is the id of that command.
+#[inline]
+fn is_dead_letter(relocation: &Relocation) -> bool {
+    relocation.token.is_none()
 }
 
 /// Returns why an entry is dead-lettered. Panics if the relocation is not a dead letter.

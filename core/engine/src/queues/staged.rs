@@ -77,6 +77,7 @@ impl Staged {
         self.stages(id).any(|(_, stage)| stage == Stage::HandedOver)
     }
 
+    /// Lists the transactions that have a part in `queue`, each with the stage of that part.
     fn stages(&self, queue: QueueId) -> impl Iterator<Item = (TxnId, Stage)> {
         let first = TxnId {
             run: 0,
@@ -152,7 +153,9 @@ impl Staged {
         if let Some(topic) = topic {
             topic.note_part(cx, queue, txn, part.numbers, staged.publisher);
         }
-        staged.first = part.numbers.map(|numbers| numbers.first).or(staged.first);
+        if let Some(numbers) = part.numbers {
+            staged.first = Some(numbers.first);
+        }
         part.pieces = staged.pieces.share(&mut part.ops);
 
         cx.outbox.tell_home(HomeInput::Gathered {
@@ -206,6 +209,8 @@ impl Staged {
             part.pieces.take_all()
         };
 
+        // The cache must know the entries of non-persistent bodies, to spill them. A commit gives
+        // the part's messages consecutive sequence numbers.
         let to_entry = |(level, index): (u8, u32)| {
             let sequence = first_sequence + u64::from(index);
             (level, EntryKey { queue, sequence })
@@ -255,6 +260,7 @@ pub(super) fn hand_over_deleted(cx: &mut Context, queue: QueueId, txn: TxnId) {
 
 /// Adds operations to parts, and gathers the parts for their homes.
 impl Driver {
+    /// Adds a new message to a transaction's part in the queue in `slot`.
     #[inline]
     pub(super) fn stage(
         &mut self,
@@ -294,7 +300,8 @@ impl Driver {
             content,
             identity: identity.as_ref(),
         };
-        if !self.apply(cx, slot, input).settled() {
+        let is_staged = self.apply(cx, slot, input).settled();
+        if !is_staged {
             self.staged.remove_last(cx, id, txn, kind, content);
         }
     }
@@ -356,7 +363,8 @@ impl Driver {
 
         // The queue's effects run last. They may hand the completed part to the home, which must
         // have learned of a failure by then.
-        if !self.handle(cx, slot, input).settled() {
+        let is_staged = self.handle(cx, slot, input).settled();
+        if !is_staged {
             cx.outbox.tell_home(HomeInput::Failed {
                 txn,
                 cause: Cause::Stale,

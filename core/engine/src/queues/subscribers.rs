@@ -198,6 +198,7 @@ impl Consumers<'_> {
         }
     }
 
+    /// Adds a consumer or browser to a queue, and tells its link when it is ready.
     pub(super) fn subscribe(
         &mut self,
         id: QueueId,
@@ -304,9 +305,8 @@ impl Consumers<'_> {
                 .send(REGISTRY, AgentMail::Used(queue.id()).into());
         }
 
-        if role.is_some_and(|role| !role.is_passive())
-            && self.driver.subscribers.active(slot).next().is_none()
-        {
+        let was_active = role.is_some_and(|role| !role.is_passive());
+        if was_active && self.driver.subscribers.active(slot).next().is_none() {
             self.cx.outbox.send(
                 REGISTRY,
                 AgentMail::Unused(self.driver.slots[slot].id()).into(),
@@ -377,16 +377,16 @@ impl Consumers<'_> {
             .apply(self.cx, slot, Input::Credit { consumer, limit });
         let queue = &mut self.driver.slots[slot];
         queue.expect_credit(consumer, further);
+        let has_credit = || consumes && queue.credit_of(consumer) > 0;
         self.watches
-            .note_credit(slot, self.cx.now.mono_ms(), drain, || {
-                consumes && queue.credit_of(consumer) > 0
-            });
+            .note_credit(slot, self.cx.now.mono_ms(), drain, has_credit);
     }
 
     /// Withdraws all credit of a consumer, and tells its link that no further delivery follows.
     #[cold]
     pub(super) fn halt(&mut self, consumer: ConsumerId, answer_to: LinkRef) {
-        self.set_credit(consumer, 0, 0, false);
+        let drain = false;
+        self.set_credit(consumer, 0, 0, drain);
         self.cx.outbox.answer(answer_to, Answer::Halted);
     }
 
@@ -399,31 +399,10 @@ impl Consumers<'_> {
 
         let mut drains = std::mem::take(&mut self.driver.subscribers.drains);
         drains.retain(|&consumer, &mut Drain { limit, since_ms }| {
-            let Subscriber {
-                link,
-                slot,
-                subscription,
-                ..
-            } = self.driver.subscribers.by_id[&consumer];
-            let queue = &self.driver.slots[slot];
-
-            // Wait a limited time for messages that are on their way from a topic or another
-            // broker.
-            let expects_messages = self.watches.holds_drains(slot)
-                || queue.awaits_copy()
-                || self.topics().awaits_fan_out(slot);
-            let is_held = expects_messages
-                && !subscription.browses
-                && self.cx.now.mono_ms() < since_ms + POLL_WAIT_MS;
-
-            // Wait for a scheduled dispatch, unless consumers search for their messages, as with
-            // selectors. Such a queue may stay busy with the messages of other consumers.
-            let is_busy =
-                self.driver.slots.is_ready(slot) && (subscription.browses || !queue.is_matching());
-            let waits =
-                queue.credit_of(consumer) > 0 && (is_busy || is_held || !queue.quiet_for(consumer));
-
+            let subscriber = &self.driver.subscribers.by_id[&consumer];
+            let waits = self.drain_must_wait(consumer, subscriber, since_ms);
             if !waits {
+                let Subscriber { link, slot, .. } = *subscriber;
                 self.driver
                     .apply(self.cx, slot, Input::Credit { consumer, limit: 0 });
                 self.cx.outbox.answer(link, Answer::Drained { limit });
@@ -431,6 +410,36 @@ impl Consumers<'_> {
             waits
         });
         self.driver.subscribers.drains = drains;
+    }
+
+    /// Returns whether a draining consumer has credit left, and may still get a message for it.
+    #[inline]
+    fn drain_must_wait(
+        &self,
+        consumer: ConsumerId,
+        subscriber: &Subscriber,
+        since_ms: u64,
+    ) -> bool {
+        let Subscriber {
+            slot, subscription, ..
+        } = *subscriber;
+        let queue = &self.driver.slots[slot];
+
+        // Wait a limited time for messages that are on their way from a topic or another
+        // broker.
+        let expects_messages = self.watches.holds_drains(slot)
+            || queue.awaits_copy()
+            || self.topics().awaits_fan_out(slot);
+        let is_held = expects_messages
+            && !subscription.browses
+            && self.cx.now.mono_ms() < since_ms + POLL_WAIT_MS;
+
+        // Wait for a scheduled dispatch, unless consumers search for their messages, as with
+        // selectors. Such a queue may stay busy with the messages of other consumers.
+        let is_busy =
+            self.driver.slots.is_ready(slot) && (subscription.browses || !queue.is_matching());
+
+        queue.credit_of(consumer) > 0 && (is_busy || is_held || !queue.quiet_for(consumer))
     }
 
     #[inline]

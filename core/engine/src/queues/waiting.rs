@@ -240,6 +240,7 @@ impl Waiting {
         let mut deadlocked = Vec::new();
 
         for (&sender, arrivals) in &self.senders {
+            // Admitting any message is progress, and restarts the wait of all senders.
             let since_us = arrivals[0].at_us.max(self.admitted_at_us);
             let waited_us = now_us.saturating_sub(since_us);
             match sender {
@@ -382,9 +383,8 @@ impl WaitingMessages {
         driver.slots.wake(slot);
 
         // One full queue may hold only half of a relay's credit, which also serves other queues.
-        if waiting.is_relay(sender)
-            && waiting.senders[&sender].len() as u64 > (link_credit / 2).max(1)
-        {
+        let max_held = (link_credit / 2).max(1);
+        if waiting.is_relay(sender) && waiting.senders[&sender].len() as u64 > max_held {
             self.reject_oldest(cx, driver, slot, sender);
         }
     }

@@ -73,14 +73,16 @@ pub(super) fn is_needed(
 
     cx.storage.seal_volatile();
     let cache = cx.storage.cache();
-    topology.may_dead_letter_to_quorum_queue(source, || {
+    // Returns the letter's own routing keys, or `None` if its content is not in memory.
+    let routing_keys = || {
         let queue = FullName::parse(source).local();
         match relocation.content {
             _ if !is_standard(&relocation.head) => Some(vec![queue]),
             Content::Body(place) => Some(stored_routing_keys(cache.look(place)?, queue)),
             Content::Large { .. } => None,
         }
-    })
+    };
+    topology.may_dead_letter_to_quorum_queue(source, routing_keys)
 }
 
 impl Promotion {

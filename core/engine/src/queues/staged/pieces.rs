@@ -141,6 +141,7 @@ impl Pieces {
         Content::Body(content)
     }
 
+    /// Appends a body to the last piece of its kind, or to a new piece if it does not fit there.
     fn copy(&mut self, kind: Kind, bytes: &[u8]) -> Resident {
         // Piece numbers must ascend over the bodies of one kind, so only the last piece of that
         // kind can grow.
@@ -245,6 +246,8 @@ impl Pieces {
     /// Adds the pieces that `ops` use to the batch, and drops those whose bodies are now all
     /// written.
     pub(super) fn hand_over(&mut self, ops: &mut [TxnOp], batch: &mut Batch) {
+        // The bodies of one piece are adjacent. Remember the previous piece's number and its index
+        // in the batch, so that each piece is added once.
         let mut last = None;
         for body in bodies(ops) {
             let number = u64::from(body.piece);
