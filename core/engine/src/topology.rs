@@ -234,13 +234,15 @@ impl Topology {
         }
 
         let name = address.name();
-        if name.is_temporary() && own.is_some() {
+        let is_declared = own.is_some();
+        if name.is_temporary() && is_declared {
             return Err(Error::new(
                 ErrorKind::Invalid,
                 format!("the name \"{name}\" is reserved for a temporary destination"),
             ));
         }
         if name.is_temporary() {
+            // A temporary destination that is missing here can only be that of another broker.
             self.create_proxy(cx, name, user)?;
             return Ok(true);
         }

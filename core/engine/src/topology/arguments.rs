@@ -124,9 +124,30 @@ pub fn queue(
     name: &QueueName,
     table: Table<'_>,
 ) -> Result<(Vec<(String, String)>, PolicyPatch), Error> {
-    let is_quorum = table.get("x-queue-type") == Some("quorum".into());
     let owner = format!("queue {:.120}", super::located(name.as_str()));
     let mut shown = SortedMap::new();
+    let mut settings = default_settings(table)?;
+
+    for argument in significant(&owner, table) {
+        let is_kept = apply_argument(&mut settings, argument, table)?;
+        if !is_kept {
+            continue;
+        }
+
+        // A kept value is an integer, a string or `true`.
+        let value = argument.value;
+        let text = match value.as_integer() {
+            Some(number) => number.to_string(),
+            None => value.as_text().unwrap_or("true").into(),
+        };
+        shown.insert(argument.name.into(), text);
+    }
+    Ok((shown.into_iter().collect(), settings))
+}
+
+/// Returns the settings with which a queue behaves as in RabbitMQ, before its arguments apply.
+fn default_settings(table: Table<'_>) -> Result<PolicyPatch, Error> {
+    let is_quorum = table.get("x-queue-type") == Some("quorum".into());
     let mut settings = PolicyPatch::default();
     let mut set =
         |setting, value: &dyn ToString| settings.set(setting, &value.to_string()).or_else(refuse);
@@ -148,63 +169,66 @@ pub fn queue(
         set("full", &"drop-oldest")?;
         set("limit_ready_only", &true)?;
     }
+    Ok(settings)
+}
 
-    for argument in significant(&owner, table) {
-        let max_ms = MAX_DURATION_MS.cast_signed();
-        let value = argument.value;
-        match (argument.name, value.as_text()) {
-            ("x-queue-type", Some("classic")) | ("alternate-exchange", _) => continue,
-            ("x-queue-type", Some("quorum"))
-            | ("x-overflow", Some("drop-head"))
-            | (DEAD_LETTER_STRATEGY, Some("at-least-once")) => {}
-            ("x-queue-type", _) => argument.invalid("must be classic or quorum")?,
-            ("x-overflow", Some("reject-publish")) => set("full", &"reject")?,
-            ("x-overflow", _) => argument.invalid("must be drop-head or reject-publish")?,
-            ("x-message-ttl", _) if value.as_integer() == Some(0) => {
-                set("max_ttl_ms", &Incoming::IMMEDIATE_MS)?
-            }
-            ("x-message-ttl", _) => set("max_ttl_ms", &argument.number(0..=max_ms)?)?,
-            ("x-expires" | CONSUMER_TIMEOUT, _) => _ = argument.number(1..=max_ms)?,
-            ("x-max-length", _) => set("max_messages", &argument.number(0..=i64::MAX)?)?,
-            ("x-max-length-bytes", _) => set("max_bytes", &argument.number(0..=i64::MAX)?)?,
-            ("x-max-priority", _) => {
-                let max = argument.number(0..=255)?;
-                set("max_priority", &max)?;
-                set("prioritized", &(max > 0))?;
-            }
-            // RabbitMQ's limit counts redeliveries, and `max_deliveries` includes the first
-            // delivery.
-            ("x-delivery-limit", _) => set(
-                "max_deliveries",
-                &(argument.number(-1..=i32::MAX.into())? + 1),
-            )?,
-            ("x-single-active-consumer", _) if value == Value::Bool(false) => continue,
-            ("x-single-active-consumer", _) if value == Value::Bool(true) => {
-                set("exclusive", &true)?
-            }
-            ("x-single-active-consumer", _) => argument.invalid("must be a boolean")?,
-            ("x-dead-letter-exchange", _) => {
-                argument.text()?;
-                set("expiry", &REROUTING_QUEUE)?;
-                set("discard_expired", &false)?;
-            }
-            ("x-dead-letter-routing-key", _) if table.get("x-dead-letter-exchange").is_some() => {
-                _ = argument.text()?
-            }
-            ("x-dead-letter-routing-key", _) => argument.invalid("needs x-dead-letter-exchange")?,
-            _ => {
-                argument.ignore()?;
-                continue;
-            }
+/// Checks one of a queue's arguments, and adds the settings that it stands for.
+///
+/// Returns whether the declaration keeps the argument. It omits those that have no effect.
+fn apply_argument(
+    settings: &mut PolicyPatch,
+    argument: Argument<'_>,
+    table: Table<'_>,
+) -> Result<bool, Error> {
+    let mut set =
+        |setting, value: &dyn ToString| settings.set(setting, &value.to_string()).or_else(refuse);
+
+    let max_ms = MAX_DURATION_MS.cast_signed();
+    let value = argument.value;
+    match (argument.name, value.as_text()) {
+        ("x-queue-type", Some("classic")) | ("alternate-exchange", _) => return Ok(false),
+        ("x-queue-type", Some("quorum"))
+        | ("x-overflow", Some("drop-head"))
+        | (DEAD_LETTER_STRATEGY, Some("at-least-once")) => {}
+        ("x-queue-type", _) => argument.invalid("must be classic or quorum")?,
+        ("x-overflow", Some("reject-publish")) => set("full", &"reject")?,
+        ("x-overflow", _) => argument.invalid("must be drop-head or reject-publish")?,
+        ("x-message-ttl", _) if value.as_integer() == Some(0) => {
+            set("max_ttl_ms", &Incoming::IMMEDIATE_MS)?
         }
-
-        let text = match value.as_integer() {
-            Some(number) => number.to_string(),
-            None => value.as_text().unwrap_or("true").into(),
-        };
-        shown.insert(argument.name.into(), text);
+        ("x-message-ttl", _) => set("max_ttl_ms", &argument.number(0..=max_ms)?)?,
+        ("x-expires" | CONSUMER_TIMEOUT, _) => _ = argument.number(1..=max_ms)?,
+        ("x-max-length", _) => set("max_messages", &argument.number(0..=i64::MAX)?)?,
+        ("x-max-length-bytes", _) => set("max_bytes", &argument.number(0..=i64::MAX)?)?,
+        ("x-max-priority", _) => {
+            let max = argument.number(0..=255)?;
+            set("max_priority", &max)?;
+            set("prioritized", &(max > 0))?;
+        }
+        // RabbitMQ's limit counts redeliveries, and `max_deliveries` includes the first
+        // delivery.
+        ("x-delivery-limit", _) => set(
+            "max_deliveries",
+            &(argument.number(-1..=i32::MAX.into())? + 1),
+        )?,
+        ("x-single-active-consumer", _) if value == Value::Bool(false) => return Ok(false),
+        ("x-single-active-consumer", _) if value == Value::Bool(true) => set("exclusive", &true)?,
+        ("x-single-active-consumer", _) => argument.invalid("must be a boolean")?,
+        ("x-dead-letter-exchange", _) => {
+            argument.text()?;
+            set("expiry", &REROUTING_QUEUE)?;
+            set("discard_expired", &false)?;
+        }
+        ("x-dead-letter-routing-key", _) if table.get("x-dead-letter-exchange").is_some() => {
+            _ = argument.text()?
+        }
+        ("x-dead-letter-routing-key", _) => argument.invalid("needs x-dead-letter-exchange")?,
+        _ => {
+            argument.ignore()?;
+            return Ok(false);
+        }
     }
-    Ok((shown.into_iter().collect(), settings))
+    Ok(true)
 }
 
 /// Returns the exchange that a type and arguments describe.

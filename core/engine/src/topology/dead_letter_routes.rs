@@ -119,6 +119,7 @@ impl Declarers {
         };
 
         let host = Host::of(queue);
+        // The default exchange has the empty name, and takes the routing key as a queue's name.
         match declared.dead_letter_route() {
             None | Some(("", None)) => false,
             Some(("", Some(target))) => !access
@@ -242,7 +243,8 @@ impl Topology {
             return allowed;
         }
 
-        if exchange.is_empty() && key.is_none() {
+        let is_default_exchange = exchange.is_empty();
+        if is_default_exchange && key.is_none() {
             return DeadLetterRoute::ByRoutingKey(declarers.all.clone());
         }
         if declarers
@@ -281,7 +283,8 @@ impl Topology {
             let target = self.directory.by_name(name);
             target.is_some_and(|target| self.is_quorum_queue(target.id))
         };
-        if exchange.is_empty() {
+        let is_default_exchange = exchange.is_empty();
+        if is_default_exchange {
             return keys.iter().any(|key| is_quorum(&host.qualify(key)));
         }
 
@@ -322,6 +325,7 @@ impl Topology {
             return;
         };
         let known = &self.exchanges.declarers()[name];
+        // A route without declarers is allowed without any check, and stays so.
         if known.all.is_empty() || known.all.contains(&new) {
             return;
         }

@@ -123,6 +123,20 @@ fn check_not_reserved(name: &str) -> Result<(), Error> {
     check_not_default(name)
 }
 
+/// Fails if a binding of a headers exchange has an unknown `x-match`.
+fn check_match_mode(binding: &ExchangeBinding) -> Result<(), Error> {
+    let Some(mode) = Table(&binding.arguments).get("x-match") else {
+        return Ok(());
+    };
+    let mode = mode.as_text().unwrap_or_default();
+    if matches!(mode, "all" | "any" | "all-with-x" | "any-with-x") {
+        return Ok(());
+    }
+
+    let text = format!("x-match must be all, any, all-with-x or any-with-x, got '{mode:.40}'");
+    Err(Error::new(ErrorKind::Invalid, text))
+}
+
 /// Returns the name of a binding's record in the catalog, which is a hash of the binding.
 fn record_name(binding: &ExchangeBinding) -> String {
     format!(
@@ -273,20 +287,23 @@ impl ExchangeEditor<'_> {
             return Err(missing("queue", to));
         }
 
-        let invalid = |text: String| Err(Error::new(ErrorKind::Invalid, text));
-        if kind == ExchangeKind::Headers
-            && let Some(mode) = Table(&binding.arguments).get("x-match")
-        {
-            let mode = mode.as_text().unwrap_or_default();
-            if !matches!(mode, "all" | "any" | "all-with-x" | "any-with-x") {
-                return invalid(format!(
-                    "x-match must be all, any, all-with-x or any-with-x, got '{mode:.40}'"
-                ));
-            }
+        if kind == ExchangeKind::Headers {
+            check_match_mode(binding)?;
         }
-        if self.cx.catalog.value(Kind::Binding, &name).is_some() {
+
+        let exists = self.cx.catalog.value(Kind::Binding, &name).is_some();
+        if exists {
             return Ok(());
         }
+
+        self.check_binding_size(binding)?;
+        self.create(Kind::Binding, &name, binding.encode())
+    }
+
+    /// Fails if a new binding is too large, by itself or together with all others.
+    fn check_binding_size(&self, binding: &ExchangeBinding) -> Result<(), Error> {
+        let invalid = |text: String| Err(Error::new(ErrorKind::Invalid, text));
+        let to = &binding.destination;
 
         if binding.arguments.len() > MAX_ARGUMENT_BYTES {
             return invalid(format!(
@@ -299,8 +316,7 @@ impl ExchangeEditor<'_> {
                 "cannot bind '{to}': all bindings together can take at most {MAX_BINDING_BYTES} bytes"
             ));
         }
-
-        self.create(Kind::Binding, &name, binding.encode())
+        Ok(())
     }
 
     /// Deletes a record. Returns whether it existed.

@@ -140,7 +140,9 @@ impl Exchanges {
             keys: Keys::new(seed),
             binding_bytes: 0,
         };
-        exchanges.predefine("", true);
+        let default_host = "";
+        let exists = true;
+        exchanges.predefine(default_host, exists);
         exchanges
     }
 
@@ -213,6 +215,7 @@ impl Exchanges {
     /// Applies the catalog's record of an exchange, a queue declaration or a binding. `None`
     /// removes it.
     pub(super) fn apply(&mut self, kind: Kind, name: &str, value: Option<&[u8]>) {
+        // A removed record is read as empty. That fails to decode, so nothing is inserted.
         let value = &mut value.unwrap_or_default();
         match kind {
             Kind::Exchange => {
@@ -328,6 +331,7 @@ impl Exchanges {
 
         // Search breadth-first. `reached` is the work list, and `done` is the position in it.
         while let Some((name, exchange)) = next {
+            // Adds an exchange to the work list, unless it is missing or was reached before.
             let mut reach = |name: &str| {
                 if name != first
                     && let Some((name, _)) = self.entry(name)

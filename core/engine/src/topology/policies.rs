@@ -32,6 +32,9 @@ use std::sync::Arc;
 /// The suffix of a stored line that names the chooser of a setting, as in `dead_letter.by=alice`.
 const CHOOSER_SUFFIX: &str = ".by";
 
+/// The chooser that marks a setting as chosen without naming a user.
+pub(super) const NO_USER: &str = "";
+
 /// The own settings of a queue that an operator has declared.
 #[derive(Debug)]
 struct Declared {
@@ -162,6 +165,8 @@ impl Topology {
             return declared.own.clone();
         }
 
+        // A queue that was created on first use has stored the broker's delivery limit. That is not
+        // a setting of its own.
         let mut defaults = QueueSettings::default();
         if queue.settings.delivery_limit == config.delivery_limit {
             defaults.delivery_limit = config.delivery_limit;
@@ -198,6 +203,7 @@ impl Topology {
         own
     }
 
+    /// Computes a queue's policy from the defaults, the address rules and its `own` settings.
     fn derive_policy(&self, config: &Config, queue: &QueueDefinition, own: &PolicyPatch) -> Policy {
         if packhorse_model::is_system_queue(queue.name.as_str()) {
             // A system queue holds messages on their way to other queues. If the destination
@@ -218,13 +224,17 @@ impl Topology {
         let mut policy = self.apply_rules(config, queue.address(), queue.id.kind(), stored);
 
         // An address rule never deletes a declared queue, but the queue's own settings may.
-        policy.auto_delete &= !is_declared;
+        if is_declared {
+            policy.auto_delete = false;
+        }
         own.apply(&mut policy);
         policy.queue_type = self.declaration_of(queue).map(defaults::queue_type);
 
         // Only stored queues and topics are deleted automatically.
-        policy.auto_delete &= matches!(queue.id.kind(), QueueKind::Queue | QueueKind::Topic)
-            && !queue.id.is_transient();
+        let is_queue_or_topic = matches!(queue.id.kind(), QueueKind::Queue | QueueKind::Topic);
+        if !is_queue_or_topic || queue.id.is_transient() {
+            policy.auto_delete = false;
+        }
         policy
     }
 
@@ -355,18 +365,20 @@ impl Topology {
         unset: &[String],
     ) -> Choosers {
         let mut choosers = self.choosers_after(id, user, set);
+        // Only a queue that was declared over AMQP 0-9-1 has a type, and that protocol's defaults.
+        let has_protocol_defaults = || {
+            self.policy(id)
+                .is_some_and(|policy| policy.queue_type.is_some())
+        };
+
         for setting in PolicySetting::ALL
             .iter()
             .filter(|setting| defaults::needs_chooser(setting.name))
         {
             if unset.iter().any(|name| name == setting.name) {
                 choosers.remove(setting.name);
-            } else if set.get(setting.name).is_some()
-                && self
-                    .policy(id)
-                    .is_some_and(|policy| policy.queue_type.is_some())
-            {
-                choosers.insert(setting.name, "".into());
+            } else if set.get(setting.name).is_some() && has_protocol_defaults() {
+                choosers.insert(setting.name, NO_USER.into());
             }
         }
         choosers
@@ -463,6 +475,8 @@ impl Topology {
     }
 
     /// Returns the name of the queue that takes the messages that leave `source` for `reason`.
+    /// If an application uses the configured name for a queue that could lose them, they go to the
+    /// queue for private messages instead.
     pub fn dead_letter_target<'a>(
         &'a self,
         cx: &'a Context,

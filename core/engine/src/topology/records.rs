@@ -69,6 +69,7 @@ impl SubscriptionKey {
 
     /// Parses the name of a subscription's record in the catalog.
     pub fn from_record_name(text: &str) -> SubscriptionKey {
+        // Split from the end, because the name comes last and the client id may be missing.
         let mut parts = text
             .rsplit('/')
             .map(|part| part.replace("%2F", "/").replace("%25", "%"));
@@ -111,7 +112,7 @@ impl Topology {
                         .unwrap_or_default(),
                 );
             } else if self.is_chosen(queue.id, setting.name) {
-                choosers.insert(setting.name, "".into());
+                choosers.insert(setting.name, policies::NO_USER.into());
             }
         }
 

@@ -86,22 +86,31 @@ impl Topology {
             })
         });
 
-        let host = (kind == Kind::VirtualHost).then(|| host_prefix(name));
-        let generation = host
-            .as_deref()
-            .and_then(|prefix| self.hosts.find_generation(prefix));
-        self.apply_route(kind, name, value.as_deref());
+        if kind == Kind::VirtualHost {
+            return self.apply_host(cx, name, value.as_deref());
+        }
 
-        if let (Kind::DeclaredQueue, Ok(name)) = (kind, QueueName::new(name)) {
+        self.apply_route(kind, name, value.as_deref());
+        if kind == Kind::DeclaredQueue
+            && let Ok(name) = QueueName::new(name)
+        {
             self.on_redeclared(cx, name.as_str());
             cx.outbox.post(AgentMail::Redeclared(name).into());
-        } else if let Some(prefix) = host {
-            // A node that was disconnected may miss the deletion of a host, and see only a new host
-            // of the same name. The higher generation reveals that the old one is gone.
-            let is_replaced = generation.is_some_and(|old| old < self.hosts.generation(&prefix));
-            if value.is_none() || is_replaced {
-                cx.outbox.post(AgentMail::HostDeleted(prefix).into());
-            }
+        }
+    }
+
+    /// Applies the definition of a virtual host, and tells the agent if that ends the old host.
+    fn apply_host(&mut self, cx: &mut Context, name: &str, value: Option<&[u8]>) {
+        let prefix = host_prefix(name);
+        let old_generation = self.hosts.find_generation(&prefix);
+        self.apply_route(Kind::VirtualHost, name, value);
+
+        // A node that was disconnected may miss the deletion of a host, and see only a new host of
+        // the same name. The higher generation reveals that the old one is gone.
+        let is_replaced = old_generation.is_some_and(|old| old < self.hosts.generation(&prefix));
+        let is_deleted = value.is_none();
+        if is_deleted || is_replaced {
+            cx.outbox.post(AgentMail::HostDeleted(prefix).into());
         }
     }
 
@@ -112,8 +121,9 @@ impl Topology {
                 .set(name, value.and_then(|value| Rule::decode(name, value)));
         } else if kind == Kind::VirtualHost {
             self.hosts.apply(name, value);
-            self.exchanges
-                .predefine(&host_prefix(name), value.is_some() || name == "/");
+            // The default host exists even without a record.
+            let exists = value.is_some() || name == "/";
+            self.exchanges.predefine(&host_prefix(name), exists);
         } else {
             self.exchanges.apply(kind, name, value);
         }
@@ -138,9 +148,10 @@ impl Topology {
             return Ok(Address::Queue(name));
         }
 
+        let is_bare = |name: &QueueName| name.as_str() == text;
         let topic = |name: &QueueName| Address::Topic(Pattern::of_topic(name).as_name().clone());
         Ok(match self.parse(text)? {
-            Address::Queue(name) if bare_is_topic && name.as_str() == text => topic(&name),
+            Address::Queue(name) if bare_is_topic && is_bare(&name) => topic(&name),
             Address::Topic(name) => topic(&name),
             address => address,
         })

@@ -38,6 +38,7 @@ impl Subscriptions {
     }
 
     pub fn has_durable(&self, client_id: &str) -> bool {
+        // Keys sort by client id first, and this is the lowest key that the client can have.
         let first = SubscriptionKey {
             client_id: Some(client_id.into()),
             name: String::new(),
@@ -131,10 +132,9 @@ impl Topology {
     pub fn recover_subscription(&mut self, cx: &mut Context, meta: &Meta) {
         let binding = Binding::from_stored(meta.value.as_deref().unwrap_or_default());
         // Continuing without the definition would delete the subscription's messages.
-        let (id, binding) = QueueId::decode(&meta.key)
-            .ok()
-            .zip(binding.ok())
-            .expect("a stored subscription is valid");
+        let (Ok(id), Ok(binding)) = (QueueId::decode(&meta.key), binding) else {
+            panic!("a stored subscription is valid");
+        };
         self.subscriptions.set(id, Some(binding.into()));
         if self.directory.by_id(id).is_none() {
             self.define_subscription(cx, id, None);
@@ -266,8 +266,10 @@ fn queue_name(binding: &Binding, key: &SubscriptionKey) -> QueueName {
     let parts = || key.client_id.iter().chain([&key.name]);
     let escaped: Vec<_> = parts().map(|part| part.replace(is_reserved, "_")).collect();
     let text = format!("{}::{}", binding.topic, escaped.join("/"));
+    // Escaping can give two keys the same text, and the text does not show durability.
+    let is_unambiguous = key.durable && parts().eq(&escaped);
     match QueueName::new(&text) {
-        Ok(name) if key.durable && parts().eq(&escaped) => name,
+        Ok(name) if is_unambiguous => name,
         _ => with_suffix(&text, key.digest()),
     }
 }

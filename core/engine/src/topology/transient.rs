@@ -71,6 +71,7 @@ impl Topology {
         name: QueueName,
         user: Option<&Arc<str>>,
     ) -> Result<QueueDefinition, Error> {
+        // The proxy for another broker's temporary topic is a plain queue.
         let is_topic = Temporary::parse(name.as_str())
             .is_some_and(|parts| parts.is_topic && parts.home == cx.storage.broker_id());
         let kind = if is_topic {
@@ -101,10 +102,10 @@ impl Topology {
         name: &QueueName,
         user: Option<&Arc<str>>,
     ) -> Result<(), Error> {
-        if !cx.has_peers
-            || Temporary::parse(name.as_str())
-                .is_none_or(|parts| parts.home == cx.storage.broker_id())
-        {
+        let may_be_remote = cx.has_peers
+            && Temporary::parse(name.as_str())
+                .is_some_and(|parts| parts.home != cx.storage.broker_id());
+        if !may_be_remote {
             return Err(Error::temporary_missing(name));
         }
 

@@ -23,7 +23,10 @@ pub struct VirtualHosts {
 impl Default for VirtualHosts {
     fn default() -> VirtualHosts {
         VirtualHosts {
-            limits: [Default::default()].into_iter().collect(),
+            // The default host always exists. Its prefix is empty.
+            limits: [(String::new(), HostLimits::default())]
+                .into_iter()
+                .collect(),
             generations: SortedMap::new(),
             quorum_hosts: SortedSet::new(),
         }
@@ -62,6 +65,8 @@ impl Topology {
 }
 
 impl VirtualHosts {
+    /// Applies the catalog's record of a host. `None` removes the host, except that the default
+    /// host only loses its settings.
     pub(super) fn apply(&mut self, host: &str, value: Option<&[u8]>) {
         let prefix = host_prefix(host);
         self.limits.remove(&prefix);
@@ -73,7 +78,8 @@ impl VirtualHosts {
             // Earlier releases stored no generation.
             self.generations
                 .insert(prefix.clone(), u64::get(&mut value).unwrap_or(0));
-            if bool::get(&mut value).unwrap_or(false) {
+            let defaults_to_quorum = bool::get(&mut value).unwrap_or(false);
+            if defaults_to_quorum {
                 self.quorum_hosts.insert(prefix.clone());
             }
             self.limits.insert(prefix, limits);
@@ -103,16 +109,20 @@ impl VirtualHosts {
     /// Registry only: returns whether the given `generation` of the virtual host that `name` is in
     /// has been deleted.
     pub fn has_ended(&self, cx: &Context, name: &str, generation: u64) -> bool {
-        match self.limits_for(cx, name) {
-            Ok(_) => generation < self.generation(name),
-            Err(error) if error.kind == ErrorKind::NotFound => true,
-            // This node may just not have learned of the host yet. So the host counts as deleted
-            // only if the catalog has a record of its deletion.
-            Err(_) => cx
-                .catalog
-                .get(Kind::VirtualHost, &Host::of(name).name())
-                .is_some(),
+        let Err(missing) = self.limits_for(cx, name) else {
+            // The host exists, but it may have been deleted and created again.
+            return generation < self.generation(name);
+        };
+
+        let is_certainly_missing = missing.kind == ErrorKind::NotFound;
+        if is_certainly_missing {
+            return true;
         }
+
+        // This node is behind or cut off, and may just not have learned of the host yet. But if the
+        // catalog has a record of the missing host, that is taken to be the record of its deletion.
+        let tombstone = cx.catalog.get(Kind::VirtualHost, &Host::of(name).name());
+        tombstone.is_some()
     }
 
     /// Returns the limits of the virtual host that `name` is in. Fails if that host does not exist.
@@ -140,22 +150,27 @@ impl VirtualHosts {
     ) -> Result<(), Error> {
         let host = Host::of(name.as_str()).name();
         let is_queue = kind == QueueKind::Queue;
-        match self.limits_for(cx, name.as_str())?.queues {
-            // Only the default host has topics, because wildcard subscriptions would match across
-            // hosts.
-            _ if !is_queue && host != "/" => Err(Error::new(
-                ErrorKind::Invalid,
-                format!("cannot create {kind} \"{name}\": only the virtual host / has topics"),
-            )),
-            Some(limit) if is_queue && !name.is_temporary() && count() >= limit as usize => {
-                let local = FullName::parse(name.as_str()).local();
-                let text = format!(
-                    "cannot declare queue '{local}': queue limit in vhost '{host}' ({limit}) is reached"
-                );
-                Err(Error::new(ErrorKind::Limit, text))
-            }
-            _ => Ok(()),
+        let limits = self.limits_for(cx, name.as_str())?;
+
+        // Only the default host has topics, because wildcards would match across hosts.
+        if !is_queue && host != "/" {
+            let text =
+                format!("cannot create {kind} \"{name}\": only the virtual host / has topics");
+            return Err(Error::new(ErrorKind::Invalid, text));
         }
+
+        if let Some(limit) = limits.queues
+            && is_queue
+            && !name.is_temporary()
+            && count() >= limit as usize
+        {
+            let local = FullName::parse(name.as_str()).local();
+            let text = format!(
+                "cannot declare queue '{local}': queue limit in vhost '{host}' ({limit}) is reached"
+            );
+            return Err(Error::new(ErrorKind::Limit, text));
+        }
+        Ok(())
     }
 }
 

@@ -87,6 +87,8 @@ pub(super) fn remove_overridden(
             .find_map(|rule| rule.settings.get(setting))
     };
 
+    // A rule limits the deliveries. `DEFAULTS` lists `max_deliveries` before `dead_letter`, so this
+    // is known by the time it is needed.
     let mut has_ruled_limit = false;
 
     for &ProtocolDefault {
@@ -102,8 +104,10 @@ pub(super) fn remove_overridden(
             classic
         };
         let is_chosen = needs_chooser(setting) && choosers.get(setting).is_some();
-        if own.get(setting) != Some(value) || is_chosen || declaration.effective(argument).is_some()
-        {
+        let is_mere_default = own.get(setting) == Some(value)
+            && !is_chosen
+            && declaration.effective(argument).is_none();
+        if !is_mere_default {
             continue;
         }
 
