@@ -261,22 +261,28 @@ impl Storage {
     #[inline]
     pub fn confirm(&mut self, link: LinkRef, tag: u64, outbox: &mut Outbox) {
         if link.connection == STORE_OUTBOX {
+            // This link's tags are the numbers of rows.
             self.take_outbox_row(tag);
         }
 
-        match self.waiters.last_mut(self.ticket) {
-            Some(Due::Confirm {
-                link: same, last, ..
-            }) if *same == link && last.checked_add(1) == Some(tag) => *last = tag,
-            _ => self.when_durable(
-                Due::Confirm {
-                    link,
-                    first: tag,
-                    last: tag,
-                },
-                outbox,
-            ),
+        if let Some(Due::Confirm {
+            link: waiting_link,
+            last,
+            ..
+        }) = self.waiters.last_mut(self.ticket)
+            && *waiting_link == link
+            && last.checked_add(1) == Some(tag)
+        {
+            *last = tag;
+            return;
         }
+
+        let confirm = Due::Confirm {
+            link,
+            first: tag,
+            last: tag,
+        };
+        self.when_durable(confirm, outbox);
     }
 
     /// Deletes the row of the database's outbox table that a message came from. The deletion is in

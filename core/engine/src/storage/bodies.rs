@@ -2,11 +2,11 @@
 //! short.
 
 use super::Storage;
-use super::cache::{Spill, Spilling};
+use super::cache::{NO_WRITE, Spill, Spilling};
 use crate::mail::Payload;
 use bytes::Bytes;
 use packhorse_model::{Content, EntryKey, Head, QueueId, Resident, Sequence};
-use packhorse_store::{Batch, Body, Load, Loaded, Op, Stored, Ticket};
+use packhorse_store::{Batch, Body, Load, Loaded, Op, Stored};
 
 /// Size from which a body that already has its own buffer is shared instead of copied.
 const SHARE_FROM_BYTES: usize = 64 << 10;
@@ -15,6 +15,9 @@ const SHARE_FROM_BYTES: usize = 64 << 10;
 const PEEK_BYTES: u32 = 255 << 10;
 /// Estimated overhead of a cache buffer. It is counted because it can exceed a small body.
 const BUFFER_BYTES: usize = 128;
+
+/// Stands for a buffer that has not been opened. The cache numbers its buffers from 1.
+const NO_BUFFER: u64 = 0;
 
 /// Who waits for a load that is not cached.
 #[derive(Clone, Copy)]
@@ -80,7 +83,7 @@ impl Storage {
 
     #[inline]
     pub(super) fn copy_volatile(&mut self, bytes: &[u8]) -> Resident {
-        if self.volatile.number == 0 {
+        if self.volatile.number == NO_BUFFER {
             self.volatile.number = self.cache.open();
         }
 
@@ -99,9 +102,9 @@ impl Storage {
     fn in_batch(&mut self, body: Body) -> (Content, Option<Stored>) {
         let piece = body.piece as usize;
         if self.piece_buffers.len() <= piece {
-            self.piece_buffers.resize(piece + 1, 0);
+            self.piece_buffers.resize(piece + 1, NO_BUFFER);
         }
-        if self.piece_buffers[piece] == 0 {
+        if self.piece_buffers[piece] == NO_BUFFER {
             self.piece_buffers[piece] = self.cache.open();
         }
 
@@ -136,7 +139,7 @@ impl Storage {
     pub(crate) fn cache_stored(&mut self, bytes: Bytes) -> u64 {
         let buffer = self.cache.open();
         let held = BUFFER_BYTES + bytes.len();
-        self.cache.fill(buffer, bytes, held, Ticket(0));
+        self.cache.fill(buffer, bytes, held, NO_WRITE);
         buffer
     }
 
@@ -201,7 +204,7 @@ impl Storage {
 
     /// Makes the non-persistent bodies copied so far readable.
     pub fn seal_volatile(&mut self) {
-        if self.volatile.number == 0 {
+        if self.volatile.number == NO_BUFFER {
             return;
         }
 
@@ -251,7 +254,7 @@ impl Storage {
         let capacity = batch.copied_capacity();
         let pieces = batch.seal().iter().zip(self.piece_buffers.drain(..));
         for (index, (piece, buffer)) in pieces.enumerate() {
-            if buffer != 0 {
+            if buffer != NO_BUFFER {
                 // Piece 0 holds the copied bodies, and may have unused capacity.
                 let held = BUFFER_BYTES + if index == 0 { capacity } else { piece.len() };
                 self.cache.fill(buffer, piece.clone(), held, self.ticket);
@@ -312,11 +315,8 @@ impl Storage {
             }
             // The buffer can be evicted once this batch is durable, or at once if none of its
             // entries remained.
-            let ticket = if piece.is_some() {
-                self.ticket
-            } else {
-                Ticket(0)
-            };
+            let is_written = piece.is_some();
+            let ticket = if is_written { self.ticket } else { NO_WRITE };
             self.cache.spilled(spill, ticket);
         }
     }

@@ -10,6 +10,9 @@ use packhorse_model::{EntryKey, Planted, Resident, planted};
 use packhorse_store::Ticket;
 use std::collections::VecDeque;
 
+/// Stands in for the ticket of a buffer that has no write to wait for.
+pub(super) const NO_WRITE: Ticket = Ticket(0);
+
 /// The state of one buffer. `held` is the memory that it occupies, in bytes.
 #[derive(Debug)]
 enum Slot {
@@ -151,6 +154,7 @@ impl BodyCache {
         self.bytes() > self.limit()
     }
 
+    /// Returns how much memory bodies may use now. See [`Spilling::NoSpace`] for why it can double.
     fn limit(&self) -> u64 {
         if self.spilling == Spilling::NoSpace && self.volatile > 0 {
             self.budget.saturating_mul(2)
@@ -224,7 +228,7 @@ impl BodyCache {
         in_flight == 0 && (!self.is_short() || self.loaded_buffers == 0)
     }
 
-    /// Fills an open buffer with bodies that the store has once `after` is durable. `Ticket(0)`
+    /// Fills an open buffer with bodies that the store has once `after` is durable. [`NO_WRITE`]
     /// means that it has them already. `held` is the buffer's memory.
     pub(crate) fn fill(&mut self, buffer: u64, bytes: Bytes, held: usize, after: Ticket) {
         let slot = if bytes.is_empty() {
@@ -262,8 +266,8 @@ impl BodyCache {
         }
     }
 
-    /// Takes back a spilled buffer, which can be evicted once `after` is durable. `Ticket(0)` means
-    /// that none of its entries remained.
+    /// Takes back a spilled buffer, which can be evicted once `after` is durable. [`NO_WRITE`]
+    /// means that none of its entries remained.
     pub(crate) fn spilled(&mut self, spill: Spill, after: Ticket) {
         let Spill {
             buffer,
@@ -271,7 +275,7 @@ impl BodyCache {
             held,
             ..
         } = spill;
-        let slot = if after == Ticket(0) {
+        let slot = if after == NO_WRITE {
             Slot::Empty
         } else {
             Slot::Stored { bytes, held, after }
@@ -350,7 +354,7 @@ impl BodyCache {
 
     fn evict_oldest(&mut self) {
         if let Some(Slot::Stored { bytes, held, after }) = self.slots.pop_front() {
-            self.loaded_buffers -= u64::from(after == Ticket(0));
+            self.loaded_buffers -= u64::from(after == NO_WRITE);
             if planted(Planted::LeakMemory) {
                 std::mem::forget(bytes);
             } else {
@@ -431,7 +435,7 @@ impl BodyCache {
         match &slot {
             Slot::Stored { held, after, .. } => {
                 self.bytes += *held as u64;
-                self.loaded_buffers += u64::from(*after == Ticket(0));
+                self.loaded_buffers += u64::from(*after == NO_WRITE);
             }
             Slot::Volatile { held, .. } => {
                 self.bytes += *held as u64;

@@ -78,6 +78,7 @@ pub struct LargeBodies {
 impl LargeBodies {
     pub(super) fn new(run: u64, shard: ShardId) -> LargeBodies {
         LargeBodies {
+            // A file id has 24 bits for the run, 8 for the shard, and 32 for a counter.
             id_prefix: run << 40 | u64::from(shard.0) << 32,
             ..LargeBodies::default()
         }
