@@ -291,15 +291,16 @@ impl Transactions {
         queue: QueueId,
         part: Part,
     ) -> Result<(), NoWork> {
+        let is_remote = home_of(cx, txn) != cx.shard();
         let work = Work {
             txn,
             control,
             queue,
             part,
-            sent: home_of(cx, txn) != cx.shard(),
+            sent: is_remote,
         };
 
-        if work.sent {
+        if is_remote {
             // Consecutive operations on the same queue share one mail.
             match self.remote_work.last_mut() {
                 Some(last) if (last.txn, last.control, last.queue) == (txn, control, queue) => {
@@ -347,10 +348,15 @@ impl Transactions {
 
     /// Tells the home that all tickets through `up_to` are durable.
     pub fn on_durable(&mut self, cx: &mut Context, queues: &mut QueueSet, up_to: Ticket) {
-        if self.unflushed.is_some() {
-            self.unflushed.take_if(|ticket| *ticket <= up_to);
-            self.submit(cx, queues, Input::Durable { up_to });
+        let Some(latest_record) = self.unflushed else {
+            return;
+        };
+        if latest_record <= up_to {
+            self.unflushed = None;
         }
+
+        // Earlier records may be durable even if the latest is not.
+        self.submit(cx, queues, Input::Durable { up_to });
     }
 
     /// Rolls back transactions that have timed out.
