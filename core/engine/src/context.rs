@@ -111,9 +111,14 @@ impl Context {
     /// This applies to a user who has no right on the name. The exception is the default virtual
     /// host `/`, whose names are not concealed from users who have access to that host.
     pub fn hides(&self, user: &Principal, name: &str) -> bool {
-        let is_in_root = Host::of(name).is_default();
-        self.access.rights(user, name).is_empty()
-            && (!is_in_root || self.access.authorize_host(user, "").is_err())
+        if !self.access.rights(user, name).is_empty() {
+            return false;
+        }
+
+        let host = Host::of(name);
+        let sees_all_names =
+            host.is_default() && self.access.authorize_host(user, host.prefix()).is_ok();
+        !sees_all_names
     }
 
     /// Returns whether the other nodes of the cluster must be told about `queue`. This holds for

@@ -11,6 +11,9 @@ use packhorse_queue::Queue;
 /// Maximum advisories for the messages that one dispatch has discarded.
 const MAX_DISCARDS: u64 = 1024;
 
+/// Stands in for the sequence number of a message that has already left its queue.
+const NO_SEQUENCE: Sequence = 0;
+
 /// Returns an advisory about the entry `sequence` of `queue`, without the message itself.
 fn about(kind: AdvisoryKind, queue: &Queue, sequence: Sequence) -> Advisory {
     let name = queue.name().as_str();
@@ -55,7 +58,7 @@ impl Context {
     ) {
         let advisory = Advisory {
             key: (to.queue.0, to.sequence),
-            ..about(kind, from, 0)
+            ..about(kind, from, NO_SEQUENCE)
         };
 
         // The advisory carries the message's headers and properties, but not its body.
@@ -84,7 +87,7 @@ impl Context {
     #[cold]
     pub(crate) fn advise_discarded(&mut self, queue: &Queue, count: u64) {
         for _ in 0..count.min(MAX_DISCARDS) {
-            self.advise(about(AdvisoryKind::Expired, queue, 0));
+            self.advise(about(AdvisoryKind::Expired, queue, NO_SEQUENCE));
         }
     }
 

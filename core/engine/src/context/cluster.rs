@@ -76,14 +76,9 @@ impl Context {
         // cluster's definitions. So its change is recorded as implicit, which loses against an
         // explicit change from another node.
         let is_unverified = self.access.is_open()
-            && self.network.cluster.is_some()
-            && !self.network.shares_database
-            && !self.members.is_complete
+            && self.may_lack_cluster_users()
             && Service::of(kind) == Service::Definitions
-            && self
-                .catalog
-                .get(kind, name)
-                .is_none_or(|old| time_ms(old) == 0);
+            && !self.was_changed_explicitly(kind, name);
         let change = if is_unverified && change == Change::Explicit {
             Change::Implicit
         } else {
@@ -95,6 +90,17 @@ impl Context {
             .draft(wall_ms, kind, name, value.map(Into::into), change);
         self.catalog
             .merge(self.storage.batch(), wall_ms, definition, None);
+    }
+
+    /// Returns whether this node learns the users from other nodes, and has not caught up yet.
+    fn may_lack_cluster_users(&self) -> bool {
+        self.network.cluster.is_some() && !self.network.shares_database && !self.members.is_complete
+    }
+
+    fn was_changed_explicitly(&self, kind: Kind, name: &str) -> bool {
+        // A record's time is that of its last explicit change, and 0 if it has had none.
+        let record = self.catalog.get(kind, name);
+        record.is_some_and(|record| time_ms(record) != 0)
     }
 
     /// Sends `due` once the current catalog is durable and applied, both on this node and on every

@@ -97,7 +97,7 @@ impl Context {
             MAX_NAMED
         };
         if self.notices.counters.len() >= max_named && !self.notices.counters.contains_key(&key) {
-            key.0 = None;
+            key = (None, notice);
         }
 
         if let Some(counter) = self.notices.counters.get_mut(&key) {
