@@ -139,6 +139,7 @@ impl QueueDefinition {
     /// its topic.
     pub fn address(&self) -> &str {
         let name = self.name.as_str();
+        // The queue of a subscription is named `TOPIC::SUFFIX`.
         match name.rsplit_once("::") {
             Some((topic, _)) if self.id.kind() == QueueKind::Subscription => topic,
             _ => name,

@@ -33,8 +33,7 @@ pub enum AgentMail {
     HostDeleted(String),
     /// The [`packhorse_catalog::DeclaredQueue`] of this name has been added, changed or removed.
     Redeclared(QueueName),
-    /// To the queue's shard, which adds the queue's counts to the [`QueueCounts`] and responds to the
-    /// caller.
+    /// To the queue's shard, which fills in the queue's counts and responds to the caller.
     Count(Caller, QueueId, QueueCounts),
     /// The last consumer of a queue on this node has left, and it was an AMQP 0-9-1 consumer.
     Unused(QueueId),
@@ -204,6 +203,7 @@ impl AdvisoryKind {
     /// Returns the set of kinds, as bits, that subscriptions to these `ActiveMQ.Advisory` patterns
     /// can receive.
     pub fn bits_of(topics: &[Pattern]) -> u8 {
+        // The third segment names the kind, as in `ActiveMQ.Advisory.Expired`.
         let is_named = |word| {
             topics
                 .iter()
@@ -249,6 +249,7 @@ impl Advisory {
         if let Some(alias) = &self.alias {
             return alias.clone();
         }
+        // OpenWire writes the wildcard `#` as `>`.
         match self.destination.strip_suffix('#') {
             Some(start) => format!("{start}>"),
             None => self.destination.clone(),

@@ -36,6 +36,7 @@ impl LinkRef {
             link: 0,
             generation: 0,
         };
+        // Links sort by their shard first, and no shard has this number.
         let last = LinkRef {
             shard: ShardId(u16::MAX),
             ..first

@@ -58,6 +58,7 @@ impl SubscriptionKey {
 
     /// Returns the keys of the members of a durable composite that come before this one.
     pub(crate) fn preceding_members(&self) -> impl Iterator<Item = SubscriptionKey> {
+        // Undo `of_member`. A name without its separator has no index, and no preceding members.
         let (name, index) = self.name.rsplit_once('\u{1f}').unwrap_or_default();
         let count = index.parse().unwrap_or(0).min(MAX_MEMBERS);
         (0..count)
