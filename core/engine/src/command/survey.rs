@@ -105,25 +105,31 @@ pub enum QueueOrder {
 /// class. Higher ranks come first.
 pub(crate) type Rank = (u8, u64);
 
+// The classes of urgency.
+const NORMAL: u8 = 0;
+const STUCK: u8 = 1;
+const DEAD_LETTERS: u8 = 2;
+const BLOCKED: u8 = 3;
+
 impl QueueOrder {
     #[doc(hidden)]
     pub fn rank(self, queue: &QueueFigures) -> Rank {
         let counters = &queue.counters;
         match self {
             QueueOrder::BlockedFirst | QueueOrder::Attention if counters.blocked_producers > 0 => {
-                (3, 0)
+                (BLOCKED, 0)
             }
-            QueueOrder::Name | QueueOrder::BlockedFirst => (0, 0),
-            QueueOrder::Attention if queue.dead_letters && counters.depth > 0 => (2, 0),
-            QueueOrder::Attention if queue.symptom().is_some() => (1, queue.oldest_age_ms),
-            QueueOrder::Attention => (0, counters.enqueued_total),
-            QueueOrder::Depth => (0, counters.depth),
-            QueueOrder::Ready => (0, counters.ready),
-            QueueOrder::Unacknowledged => (0, counters.acquired),
-            QueueOrder::Consumers => (0, counters.consumers),
-            QueueOrder::Bytes => (0, counters.bytes),
-            QueueOrder::Age => (0, queue.oldest_age_ms),
-            QueueOrder::Enqueued => (0, counters.enqueued_total),
+            QueueOrder::Name | QueueOrder::BlockedFirst => (NORMAL, 0),
+            QueueOrder::Attention if queue.dead_letters && counters.depth > 0 => (DEAD_LETTERS, 0),
+            QueueOrder::Attention if queue.symptom().is_some() => (STUCK, queue.oldest_age_ms),
+            QueueOrder::Attention => (NORMAL, counters.enqueued_total),
+            QueueOrder::Depth => (NORMAL, counters.depth),
+            QueueOrder::Ready => (NORMAL, counters.ready),
+            QueueOrder::Unacknowledged => (NORMAL, counters.acquired),
+            QueueOrder::Consumers => (NORMAL, counters.consumers),
+            QueueOrder::Bytes => (NORMAL, counters.bytes),
+            QueueOrder::Age => (NORMAL, queue.oldest_age_ms),
+            QueueOrder::Enqueued => (NORMAL, counters.enqueued_total),
         }
     }
 }
@@ -197,6 +203,7 @@ impl QueueFigures {
         self.oldest_unacknowledged_ms = self
             .oldest_unacknowledged_ms
             .max(other.oldest_unacknowledged_ms);
+        // Dead letters are expected to stay, so their age would hide that of waiting messages.
         if !other.dead_letters {
             self.oldest_age_ms = self.oldest_age_ms.max(other.oldest_age_ms);
         }
@@ -261,6 +268,7 @@ impl Survey {
                 continue;
             };
             figures.add(&other);
+            // `add` skips the age of a dead-letter queue, but that queue's own row must show it.
             figures.oldest_age_ms = figures.oldest_age_ms.max(other.oldest_age_ms);
             figures.full |= other.full;
             figures.paused |= other.paused;
