@@ -31,7 +31,8 @@ impl IdleSlots {
         if self.states.len() <= slot {
             self.states.resize(slot + 1, State::Idle);
         }
-        if std::mem::replace(&mut self.states[slot], State::Used) == State::Idle {
+        let previous = std::mem::replace(&mut self.states[slot], State::Used);
+        if previous == State::Idle {
             self.active.push(slot);
             self.sweep_at_us.get_or_insert(now_us + SWEEP_INTERVAL_US);
             if self.active.len() > self.kept + MAX_WOKEN {
