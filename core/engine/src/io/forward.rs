@@ -54,6 +54,7 @@ impl ForwardedRequest {
     /// Returns the mail for the asking shard. `None` means that the owner or the database did not
     /// answer.
     pub fn answer(self, text: Option<&str>) -> Box<Mail> {
+        // A query for the status of a commit names its broker. An XA verb names a branch.
         let is_status = matches!(self.owner, TxnOwner::Broker(_));
         mail(decode_answer(self.to, is_status, text))
     }
