@@ -102,10 +102,29 @@ impl Admin {
         let forced = take(&mut self.forced);
         let waiting = deletions.keys().chain(forced.keys()).copied();
 
-        // Stop the purges, and report how far each has come.
+        self.stop_purges(cx, queues);
+
+        // Refuse the remaining commands. A move also reports how far it has come.
+        for id in take(&mut self.emptying)
+            .keys()
+            .copied()
+            .chain(waiting)
+            .chain(decisions)
+        {
+            let moved = queues
+                .operator(cx)
+                .end_move(id)
+                .map(|progress| progress.moved);
+            cx.outbox.reply(id, Reply::Refused(stopping(moved)));
+        }
+    }
+
+    /// Stops the running purges, and reports how far each has come.
+    fn stop_purges(&mut self, cx: &mut Context, queues: &mut QueueSet) {
+        let stop = true;
         let mut purges = Vec::new();
         for (&id, &queue) in &self.emptying {
-            let progress = queues.lend(cx, queue, |queue, _, _| queue.purge_progress(id, true));
+            let progress = queues.lend(cx, queue, |queue, _, _| queue.purge_progress(id, stop));
             if let Some(purged) = progress.flatten() {
                 purges.push((id, purged));
             }
@@ -120,20 +139,6 @@ impl Admin {
                     ..stopping(None)
                 }),
             );
-        }
-
-        // Refuse the remaining commands. A move also reports how far it has come.
-        for id in take(&mut self.emptying)
-            .keys()
-            .copied()
-            .chain(waiting)
-            .chain(decisions)
-        {
-            let moved = queues
-                .operator(cx)
-                .end_move(id)
-                .map(|progress| progress.moved);
-            cx.outbox.reply(id, Reply::Refused(stopping(moved)));
         }
     }
 
@@ -218,20 +223,7 @@ impl Executor<'_> {
         };
         self.authorize(&user, &command)?;
 
-        let is_long = matches!(
-            command,
-            Command::QueuePurge { .. }
-                | Command::Publish { .. }
-                | Command::QueueMove { .. }
-                | Command::Messages {
-                    command: MessageCommand::Remove { .. } | MessageCommand::Insert(_),
-                    ..
-                }
-                | Command::QueueChange { .. }
-                | Command::Settings(SettingsCommand::Update { .. })
-                | Command::TxDecide { .. }
-        );
-        if self.admin.stopping && is_long {
+        if self.admin.stopping && is_refused_during_shutdown(&command) {
             return Err(stopping(None));
         }
 
@@ -415,6 +407,23 @@ impl Executor<'_> {
         self.cx.send_when_durable(self.cx.shard(), next);
         Ok(None)
     }
+}
+
+/// Returns whether a command takes several steps, between which a shutdown could interrupt it.
+fn is_refused_during_shutdown(command: &Command) -> bool {
+    matches!(
+        command,
+        Command::QueuePurge { .. }
+            | Command::Publish { .. }
+            | Command::QueueMove { .. }
+            | Command::Messages {
+                command: MessageCommand::Remove { .. } | MessageCommand::Insert(_),
+                ..
+            }
+            | Command::QueueChange { .. }
+            | Command::Settings(SettingsCommand::Update { .. })
+            | Command::TxDecide { .. }
+    )
 }
 
 fn queue_missing(detail: String) -> Refusal {

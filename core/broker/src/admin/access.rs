@@ -9,22 +9,9 @@ use packhorse_engine::mail::{Closure, Principal};
 use packhorse_model::{QueueName, Temporary};
 
 impl Executor<'_> {
+    /// Fails if the node is closed to this command, or if `user` lacks a right that it needs.
     pub(super) fn authorize(&self, user: &Principal, command: &Command) -> Result<(), Refusal> {
-        // A node that is closed to clients refuses commands on messages. A leaving node refuses
-        // only new messages, because an operator may have to move or delete those that it still
-        // holds.
-        if let Some(closure) = self.cx.closure {
-            let is_refused = match command {
-                Command::Messages { command, .. } => {
-                    closure != Closure::Leaving || matches!(command, MessageCommand::Insert(_))
-                }
-                Command::Publish { .. } => true,
-                _ => false,
-            };
-            if is_refused {
-                return Err(closure.refusal());
-            }
-        }
+        self.check_node_is_open(command)?;
 
         let access = &self.cx.access;
         if access.role(user) == Some(Role::Admin) {
@@ -68,6 +55,25 @@ impl Executor<'_> {
         Ok(checked?)
     }
 
+    fn check_node_is_open(&self, command: &Command) -> Result<(), Refusal> {
+        // A node that is closed to clients refuses commands on messages. A leaving node refuses
+        // only new messages, because an operator may have to move or delete those that it still
+        // holds.
+        if let Some(closure) = self.cx.closure {
+            let is_refused = match command {
+                Command::Messages { command, .. } => {
+                    closure != Closure::Leaving || matches!(command, MessageCommand::Insert(_))
+                }
+                Command::Publish { .. } => true,
+                _ => false,
+            };
+            if is_refused {
+                return Err(closure.refusal());
+            }
+        }
+        Ok(())
+    }
+
     /// Checks that a user has a right on the queue at `address`.
     pub(super) fn need(&self, user: &Principal, right: Right, address: &str) -> Result<(), Error> {
         let name = self.topology.queue_name(address)?;
@@ -99,6 +105,7 @@ impl Executor<'_> {
     /// Returns whether a user may see a temporary destination, or a subscription to one. Returns
     /// `None` if `name` is neither.
     fn may_see_temporary(&self, user: &Principal, name: &str) -> Option<bool> {
+        // The queue of a subscription is named `TOPIC::SUFFIX`.
         let name = name.split_once("::").map_or(name, |(topic, _)| topic);
         Temporary::parse(name)?;
 

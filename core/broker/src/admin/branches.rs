@@ -30,6 +30,8 @@ impl Executor<'_> {
         self.transactions.home().branch(xid, self.cx.broker_ms())
     }
 
+    /// Lists up to `limit` XA branches after the xid `after` that are in one of `states`, or in any
+    /// state if that is empty. The search is bounded, so even a short page can have a next one.
     pub(super) fn list_branches(
         &self,
         mut after: Option<Xid>,
@@ -138,6 +140,7 @@ impl Executor<'_> {
         }
     }
 
+    /// Lists a page of the messages that a transaction adds to one queue or removes from it.
     pub(super) fn show_part(&self, txn: TxnId, id: QueueId, from: u64, limit: usize) -> Step {
         let queue = self.queues.get(id).ok_or_else(|| {
             queue_missing(format!("there is no queue with id {id}: it was deleted"))
@@ -184,6 +187,7 @@ impl Executor<'_> {
         Ok(None)
     }
 
+    /// Submits an operator's decision on a branch. The answer arrives as `AdminMail::Decided`.
     pub(super) fn ask_home(&mut self, id: u64, xid: Xid, act: Act, By { who, reason }: By) {
         self.admin.last_question = self.admin.last_question.wrapping_add(1);
         self.admin.questions.insert(

@@ -2,7 +2,7 @@
 
 use super::settings::invalid;
 use super::{Executor, Step, conflict};
-use packhorse_engine::command::{Command, QueuePatch};
+use packhorse_engine::command::{Command, QueuePatch, Refusal};
 use packhorse_engine::error::Error;
 use packhorse_engine::mail::{Body, CommandStep, Principal, QueueDefinition, ReportAs};
 use packhorse_engine::storage::Due;
@@ -85,7 +85,8 @@ impl Executor<'_> {
             .map(|queue| self.topology.own_settings(&self.cx.config, queue));
         let own = self.resolve_targets(own, &current.unwrap_or_default())?;
         if let Some(queue) = existing {
-            return self.report_declared(id, &queue, &own, false);
+            let new = false;
+            return self.report_declared(id, &queue, &own, new);
         }
 
         let new = self
@@ -106,12 +107,15 @@ impl Executor<'_> {
             (Some(AwaitingQueue::Declare { new, own }), queue) => {
                 self.report_declared(id, &queue, &own, new)
             }
-            (Some(AwaitingQueue::Topic), topic) => match self.report_topic(&topic.name, true)? {
-                Some(reply) if self.cx.network.cluster.is_some() => {
-                    self.continue_when_defined(CommandStep::Reply(reply).of(id))
+            (Some(AwaitingQueue::Topic), topic) => {
+                let new = true;
+                match self.report_topic(&topic.name, new)? {
+                    Some(reply) if self.cx.network.cluster.is_some() => {
+                        self.continue_when_defined(CommandStep::Reply(reply).of(id))
+                    }
+                    reply => Ok(reply),
                 }
-                reply => Ok(reply),
-            },
+            }
             (Some(AwaitingQueue::Retry(command)), _) => self.execute(id, command),
             (None, _) => Ok(None),
         }
@@ -131,6 +135,31 @@ impl Executor<'_> {
         own: &PolicyPatch,
         new: bool,
     ) -> Step {
+        self.check_same_settings(queue, own)?;
+
+        // In a cluster, the reply may have to wait until the other nodes know the queue.
+        let queue = queue.id;
+        let report = ReportAs::Created { new };
+        if self.cx.must_propagate(queue) {
+            self.cx.when_propagated(
+                queue,
+                None,
+                Due::mail(self.cx.shard(), CommandStep::Report(queue, report).of(id)),
+            );
+            return Ok(None);
+        }
+        if new && self.cx.network.cluster.is_some() {
+            return self.continue_when_defined(CommandStep::Report(queue, report).of(id));
+        }
+        self.report_queue(id, queue, report)
+    }
+
+    /// Fails at the first setting in which `queue` differs from a new queue declared with `own`.
+    fn check_same_settings(
+        &self,
+        queue: &QueueDefinition,
+        own: &PolicyPatch,
+    ) -> Result<(), Refusal> {
         let actual = self.topology.initial_policy(&self.cx.config, queue);
         let mut wanted = self
             .topology
@@ -153,20 +182,6 @@ impl Executor<'_> {
             );
             return Err(conflict("queue-exists", detail));
         }
-
-        let queue = queue.id;
-        let report = ReportAs::Created { new };
-        if self.cx.must_propagate(queue) {
-            self.cx.when_propagated(
-                queue,
-                None,
-                Due::mail(self.cx.shard(), CommandStep::Report(queue, report).of(id)),
-            );
-            return Ok(None);
-        }
-        if new && self.cx.network.cluster.is_some() {
-            return self.continue_when_defined(CommandStep::Report(queue, report).of(id));
-        }
-        self.report_queue(id, queue, report)
+        Ok(())
     }
 }

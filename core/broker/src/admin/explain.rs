@@ -21,6 +21,7 @@ impl Executor<'_> {
             self.queues
                 .lend(self.cx, queue, |queue, _, _| queue.first_ready())?
         });
+        // Scan just that one message, or an empty range if there is none.
         let from = subject.unwrap_or(0);
         let below = subject.map_or(0, |sequence| sequence.saturating_add(1));
 
@@ -69,6 +70,8 @@ impl Executor<'_> {
         ))
     }
 
+    /// Lists everything that holds up messages of a queue. `slice` has its oldest ready message, if
+    /// there is one.
     pub(super) fn diagnose_queue(&self, queue: &Queue, slice: Slice) -> Diagnosis {
         let counters = slice.queue.counters;
         let candidates = [
@@ -128,6 +131,7 @@ impl Executor<'_> {
         let entry = queue.entry(message.sequence)?;
         let cause = match entry.state {
             State::Damaged => Some(Cause::Damaged(entry.sequence)),
+            // The message was ready during the scan too, but its content could not be read.
             State::Available if message.state == State::Available && message.content.is_none() => {
                 Some(Cause::Damaged(entry.sequence))
             }
@@ -176,7 +180,17 @@ impl Executor<'_> {
             return Some(Cause::NoConsumer);
         }
 
-        // Narrow the consumers down step by step. The step that leaves none is the cause.
+        self.obstacle_among_consumers(queue, entry, message)
+    }
+
+    /// Narrows a queue's consumers down, step by step, to those that can take a message now. The
+    /// step that leaves none is the cause.
+    fn obstacle_among_consumers(
+        &self,
+        queue: &Queue,
+        entry: &EntryView<'_>,
+        message: &MessageReport,
+    ) -> Option<Cause> {
         let selector = |consumer| queue.consumer_options(consumer)?.selector.as_deref();
         let selects = |consumer: &ConsumerId| {
             selector(*consumer).is_none_or(|selector| message.matches(selector))

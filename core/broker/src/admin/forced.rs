@@ -4,7 +4,7 @@
 //! in other queues.
 
 use super::{Executor, Step, conflict};
-use packhorse_engine::command::{By, Command};
+use packhorse_engine::command::{By, Command, Refusal};
 use packhorse_engine::mail::CommandStep;
 use packhorse_model::{QueueId, TxnId, Xid};
 use packhorse_txn::state::State;
@@ -32,17 +32,7 @@ impl Executor<'_> {
         txns: &[TxnId],
         command: Command,
     ) -> Step {
-        let xids: Vec<Xid> = txns
-            .iter()
-            .filter_map(|txn| self.transactions.home().view(*txn, self.cx.broker_ms()))
-            .filter(|view| matches!(view.state, State::Prepared | State::Deciding))
-            .filter(|view| {
-                view.parts
-                    .iter()
-                    .any(|(part_queue, _)| *part_queue == queue)
-            })
-            .filter_map(|view| view.xid)
-            .collect();
+        let xids = self.branches_in_doubt(queue, txns);
 
         let subject = self.describe(queue);
         if xids.is_empty() {
@@ -60,15 +50,7 @@ impl Executor<'_> {
         let Some(By { who, reason }) =
             by.filter(|by| !by.who.trim().is_empty() && !by.reason.trim().is_empty())
         else {
-            let named: Vec<String> = xids.iter().take(NAMED_XIDS).map(Xid::to_string).collect();
-            let more = if xids.len() > NAMED_XIDS { ", …" } else { "" };
-            let detail = format!(
-                "{subject} holds work of {} branches in doubt ({}{more}); decide them first, or force it and give a \
-                 reason, which rolls back their work in this queue even if it is committed elsewhere",
-                xids.len(),
-                named.join(", ")
-            );
-            return Err(conflict("queue-in-doubt", detail));
+            return Err(needs_reason(&subject, &xids));
         };
 
         // The reason names the queue, which may be gone when an operator reads it.
@@ -90,6 +72,21 @@ impl Executor<'_> {
         Ok(None)
     }
 
+    /// Returns the xids of those `txns` that are still in doubt and have work in `queue`.
+    fn branches_in_doubt(&self, queue: QueueId, txns: &[TxnId]) -> Vec<Xid> {
+        txns.iter()
+            .filter_map(|txn| self.transactions.home().view(*txn, self.cx.broker_ms()))
+            .filter(|view| matches!(view.state, State::Prepared | State::Deciding))
+            .filter(|view| {
+                view.parts
+                    .iter()
+                    .any(|(part_queue, _)| *part_queue == queue)
+            })
+            .filter_map(|view| view.xid)
+            .collect()
+    }
+
+    /// Records the result of one forced rollback. After the last, runs the waiting command again.
     pub(super) fn on_forced(&mut self, id: u64, xid: Xid, code: Code) -> Step {
         let Some(mut forced) = self.admin.forced.remove(&id) else {
             return Ok(None);
@@ -124,4 +121,17 @@ impl Executor<'_> {
             CommandStep::Run(forced.command).of(id),
         )
     }
+}
+
+/// Returns the refusal for a command that lacks the name and reason needed to roll back `xids`.
+fn needs_reason(subject: &str, xids: &[Xid]) -> Refusal {
+    let named: Vec<String> = xids.iter().take(NAMED_XIDS).map(Xid::to_string).collect();
+    let more = if xids.len() > NAMED_XIDS { ", …" } else { "" };
+    let detail = format!(
+        "{subject} holds work of {} branches in doubt ({}{more}); decide them first, or force it and give a \
+         reason, which rolls back their work in this queue even if it is committed elsewhere",
+        xids.len(),
+        named.join(", ")
+    );
+    conflict("queue-in-doubt", detail)
 }

@@ -80,6 +80,7 @@ impl Management {
 
     pub(crate) fn on_event(&mut self, cx: &mut Context, event: ServiceEvent) {
         match event {
+            // An empty response tells the caller that this node is busy.
             ServiceEvent::Request(caller, _) if self.callers.len() >= MAX_REQUESTS => {
                 cx.respond(caller, Vec::new())
             }

@@ -52,32 +52,7 @@ impl Executor<'_> {
             ),
             MessageCommand::Remove {
                 sequences, removal, ..
-            } => {
-                let retry = || Command::Messages {
-                    queue: name.clone(),
-                    command: MessageCommand::Remove {
-                        queue,
-                        sequences: sequences.clone(),
-                        removal: removal.clone(),
-                    },
-                };
-                let is_in_memory =
-                    self.queues
-                        .pin(self.cx, id, queue, sequences.iter().copied(), retry);
-                if !is_in_memory {
-                    return Ok(None);
-                }
-
-                // The queue may first have to write a dispatch mark. The command then runs again
-                // when that is durable.
-                let is_prepared = self.queues.lend(self.cx, queue, |queue, turn, _| {
-                    queue.prepare_removal(&sequences, turn)
-                });
-                if is_prepared == Some(true) {
-                    return self.remove(id, queue, &sequences, removal);
-                }
-                self.continue_when_durable(CommandStep::Run(retry()).of(id))
-            }
+            } => self.remove_when_ready(id, name, queue, sequences, removal),
             MessageCommand::Insert(messages) => {
                 check_not_service(self.topology.queue_name(&name)?.as_str())?;
                 for message in &messages {
@@ -112,6 +87,42 @@ impl Executor<'_> {
             }
             _ => unreachable!("every MessageCommand has an arm"),
         }
+    }
+
+    /// Removes entries from a queue. If they must be paged in first, or the queue must write before
+    /// it can remove them, the command runs again later.
+    fn remove_when_ready(
+        &mut self,
+        id: u64,
+        name: String,
+        queue: QueueId,
+        sequences: Vec<Sequence>,
+        removal: Removal,
+    ) -> Step {
+        let retry = || Command::Messages {
+            queue: name.clone(),
+            command: MessageCommand::Remove {
+                queue,
+                sequences: sequences.clone(),
+                removal: removal.clone(),
+            },
+        };
+        let is_in_memory = self
+            .queues
+            .pin(self.cx, id, queue, sequences.iter().copied(), retry);
+        if !is_in_memory {
+            return Ok(None);
+        }
+
+        // The queue may first have to write a dispatch mark. The command then runs again
+        // when that is durable.
+        let is_prepared = self.queues.lend(self.cx, queue, |queue, turn, _| {
+            queue.prepare_removal(&sequences, turn)
+        });
+        if is_prepared == Some(true) {
+            return self.remove(id, queue, &sequences, removal);
+        }
+        self.continue_when_durable(CommandStep::Run(retry()).of(id))
     }
 
     #[deny(clippy::wildcard_enum_match_arm)]
@@ -238,15 +249,7 @@ impl Executor<'_> {
         }
 
         if let Some(message) = edited {
-            let limit = self
-                .cx
-                .config
-                .max_message_bytes
-                .min(LARGE_FROM_BYTES as u64);
-            check_size(&message, limit)?;
-            if !self.cx.storage.can_store(message.length()) {
-                return Err(Error::disk_full().into());
-            }
+            self.check_edited(&message)?;
             progress.replacement = Some(message.split(self.cx.broker_ms(), self.cx.now.wall_ms));
         }
 
@@ -256,6 +259,20 @@ impl Executor<'_> {
             .operator(self.cx)
             .move_entries(id, source, sequences, kind, progress);
         Ok(None)
+    }
+
+    /// Fails if an edited message is too large to be stored without a file, or the disk is full.
+    fn check_edited(&self, message: &NewMessage) -> Result<(), Refusal> {
+        let limit = self
+            .cx
+            .config
+            .max_message_bytes
+            .min(LARGE_FROM_BYTES as u64);
+        check_size(message, limit)?;
+        if !self.cx.storage.can_store(message.length()) {
+            return Err(Error::disk_full().into());
+        }
+        Ok(())
     }
 
     pub(super) fn on_entries_moved(&mut self, id: u64, progress: &Move) -> Step {
@@ -344,6 +361,7 @@ fn check_size(message: &NewMessage, limit: u64) -> Result<(), Refusal> {
 }
 
 fn check_single_delivery(message: &NewMessage) -> Result<(), Refusal> {
+    // Only the presence of a schedule matters here, so all times are 0.
     let (head, content) = message.split(0, 0);
     if Schedule::repeating(&head, &content, 0).is_none() {
         return Ok(());

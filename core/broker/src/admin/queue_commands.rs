@@ -49,6 +49,9 @@ impl Executor<'_> {
         Ok(None)
     }
 
+    /// Deletes a queue once its dead letters have left and no unflushed transaction record names
+    /// it. Without `force`, the queue must have no messages and no consumers. With `force`, `by`
+    /// allows rolling back the work of in-doubt branches.
     pub(super) fn delete(&mut self, id: u64, name: String, force: bool, by: Option<By>) -> Step {
         if self.find(&name).is_err()
             && self
@@ -260,7 +263,11 @@ fn was_deleted_elsewhere(cx: &Context, name: &QueueName) -> bool {
     };
 
     let is_recent = cx.wall_ms() < time_ms(definition) + RECENT_MS;
-    is_recent && matches!(definition.values[..], [(node, None)] if node != cx.storage.broker_id())
+    // A tombstone has a single author, and no value.
+    let [(deleted_by, None)] = definition.values[..] else {
+        return false;
+    };
+    is_recent && deleted_by != cx.storage.broker_id()
 }
 
 /// Counts the messages that undecided transactions have sent to a queue.

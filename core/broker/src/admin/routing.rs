@@ -2,7 +2,7 @@
 
 use super::{Executor, Step, conflict, invalid, missing};
 use packhorse_access::Role;
-use packhorse_catalog::Kind;
+use packhorse_catalog::{ExchangeBinding, Kind};
 use packhorse_content::table::Table;
 use packhorse_engine::command::{
     BindingDefinition, ExchangeDefinition, ForwardingRule, QueueDeclaration, Refusal, RefusalKind,
@@ -75,22 +75,7 @@ impl Executor<'_> {
                     if_empty,
                 },
             ),
-            _ if self.cx.access.role(user) != Some(Role::Admin) => {
-                return Err(Error::new(
-                    ErrorKind::Unauthorized,
-                    "this command needs the role admin",
-                )
-                .into());
-            }
-            _ if let Some(reply) = query(self.topology, &command)? => return Ok(Some(wrap(reply))),
-            _ => {
-                let editor = ExchangeEditor {
-                    cx: self.cx,
-                    topology: self.topology,
-                };
-                let reply = change(editor, user, command)?;
-                return self.continue_when_defined(CommandStep::Reply(wrap(reply)).of(id));
-            }
+            _ => return self.run_as_admin(id, user, command),
         };
 
         // Only commands on queues get here. The agent runs them with the user's rights.
@@ -99,6 +84,24 @@ impl Executor<'_> {
             .outbox
             .post(AgentMail::Manage(id, user.clone(), parse(&name)?, action).into());
         Ok(None)
+    }
+
+    /// Runs a command about forwarding rules, hosts or exchanges, which needs the role admin.
+    fn run_as_admin(&mut self, id: u64, user: &Principal, command: RoutingCommand) -> Step {
+        if self.cx.access.role(user) != Some(Role::Admin) {
+            let error = Error::new(ErrorKind::Unauthorized, "this command needs the role admin");
+            return Err(error.into());
+        }
+        if let Some(reply) = query(self.topology, &command)? {
+            return Ok(Some(wrap(reply)));
+        }
+
+        let editor = ExchangeEditor {
+            cx: self.cx,
+            topology: self.topology,
+        };
+        let reply = change(editor, user, command)?;
+        self.continue_when_defined(CommandStep::Reply(wrap(reply)).of(id))
     }
 }
 
@@ -121,7 +124,8 @@ fn query(topology: &Topology, command: &RoutingCommand) -> Result<Option<Routing
             )
         }
         RoutingCommand::ExchangeGet(name) => {
-            RoutingReply::Exchange(find_exchange(topology, name)?, false)
+            let is_new = false;
+            RoutingReply::Exchange(find_exchange(topology, name)?, is_new)
         }
         RoutingCommand::BindingList(name, part) => {
             let page = exchanges
@@ -186,14 +190,13 @@ fn change(
         RoutingCommand::ExchangePut(definition) => {
             let exchange = definition.stored().map_err(invalid_exchange)?;
             let name = definition.name;
-            let reply = RoutingReply::Exchange(
-                ExchangeDefinition::of(&name, &exchange),
-                find_exchange(topology, &name).is_err(),
-            );
+            let is_new = find_exchange(topology, &name).is_err();
+            let reply = RoutingReply::Exchange(ExchangeDefinition::of(&name, &exchange), is_new);
             (ExchangeChange::Declare(name, exchange), reply)
         }
         RoutingCommand::ExchangeDelete(name) => {
-            let reply = RoutingReply::Exchange(find_exchange(topology, &name)?, false);
+            let is_new = false;
+            let reply = RoutingReply::Exchange(find_exchange(topology, &name)?, is_new);
             (
                 ExchangeChange::Delete {
                     name,
@@ -210,24 +213,9 @@ fn change(
             )
         }
         RoutingCommand::Unbind(binding) => {
-            let BindingDefinition {
-                source,
-                destination,
-                to_exchange,
-                ..
-            } = &binding;
-            let found = topology
-                .exchanges()
-                .bindings_to(destination, *to_exchange)
-                .find(|stored| BindingDefinition::of(stored) == binding);
-            let absent = || {
-                missing(
-                    "binding-not-found",
-                    format!("exchange {source:?} has no such binding to {destination:?}"),
-                )
-            };
+            let stored = find_binding(topology, &binding)?;
             (
-                ExchangeChange::Unbind((**found.ok_or_else(absent)?).clone()),
+                ExchangeChange::Unbind(stored),
                 RoutingReply::Bindings(vec![binding]),
             )
         }
@@ -242,6 +230,29 @@ fn change(
             _ => invalid_exchange(error.text),
         })?;
     Ok(reply)
+}
+
+/// Returns the stored binding that the broker reports as `binding`.
+fn find_binding(
+    topology: &Topology,
+    binding: &BindingDefinition,
+) -> Result<ExchangeBinding, Refusal> {
+    let BindingDefinition {
+        source,
+        destination,
+        to_exchange,
+        ..
+    } = binding;
+    let found = topology
+        .exchanges()
+        .bindings_to(destination, *to_exchange)
+        .find(|stored| BindingDefinition::of(stored) == *binding);
+
+    let Some(stored) = found else {
+        let detail = format!("exchange {source:?} has no such binding to {destination:?}");
+        return Err(missing("binding-not-found", detail));
+    };
+    Ok(ExchangeBinding::clone(stored))
 }
 
 fn put_rule(
@@ -275,7 +286,8 @@ fn delete_rule(
 
     topology.define_route(cx, Kind::Forward, name, None);
     cx.outbox.info(format!("forwarding rule {name:?} deleted"));
-    Ok(RoutingReply::Rule(definition, false))
+    let is_new = false;
+    Ok(RoutingReply::Rule(definition, is_new))
 }
 
 fn put_host(
@@ -350,5 +362,6 @@ fn delete_host(mut editor: ExchangeEditor<'_>, name: &str) -> Result<RoutingRepl
 
     let host = VirtualHost::of(editor.topology, &prefix, limits);
     editor.remove_host(&prefix);
-    Ok(RoutingReply::Host(host, false))
+    let is_new = false;
+    Ok(RoutingReply::Host(host, is_new))
 }

@@ -109,6 +109,8 @@ impl Executor<'_> {
         Ok(self.queues.pin(self.cx, id, queue, sequences, retry))
     }
 
+    /// Lists the next slice of the messages that `scan` selects. Takes their content from the cache
+    /// where possible, and reads the rest from the store before it replies.
     pub(super) fn scan(&mut self, id: u64, name: &str, scan: &Scan, purpose: Purpose) -> Step {
         if !self.pin_slice(id, name, scan, purpose)? {
             return Ok(None);
@@ -208,6 +210,7 @@ impl Executor<'_> {
     /// Asks for the next missing content, or replies if there is none.
     fn read_next(&mut self, id: u64, reading: Reading) -> Step {
         if let Some((&from, &level)) = reading.bodies.first_key_value() {
+            // One load reads from a single priority level.
             let count = reading
                 .bodies
                 .values()
@@ -265,6 +268,8 @@ impl Executor<'_> {
         self.read_next(id, reading)
     }
 
+    /// Adds a chunk to the large message that is being read, and continues the scan. If the read
+    /// has failed or the file ends early, that message stays without content.
     pub(super) fn on_chunk(&mut self, id: u64, chunk: Option<Bytes>) -> Step {
         let Some(mut reading) = self.admin.readings.remove(&id) else {
             return Ok(None);

@@ -80,8 +80,9 @@ impl Executor<'_> {
     }
 
     fn address_name(&self, text: &str) -> Result<QueueName, Error> {
+        let bare_is_topic = false;
         let (Address::Queue(name) | Address::Topic(name)) =
-            self.topology.link_address(text, false)?;
+            self.topology.link_address(text, bare_is_topic)?;
         Ok(name)
     }
 
@@ -139,11 +140,9 @@ impl Executor<'_> {
             ("max_messages", limits.max_messages),
             ("max_bytes", limits.max_bytes),
         ] {
-            set.set(
-                setting,
-                &limit.map(|limit| limit.to_string()).unwrap_or_default(),
-            )
-            .map_err(invalid)?;
+            // The empty value means no limit.
+            let value = limit.map(|limit| limit.to_string()).unwrap_or_default();
+            set.set(setting, &value).map_err(invalid)?;
         }
         set.set("full", limits.on_full.as_str()).map_err(invalid)?;
         self.update_settings(id, &Principal::System, name, &set, &[])
@@ -173,6 +172,7 @@ impl Executor<'_> {
         unset: &[String],
     ) -> Step {
         let queue = self.find(name)?;
+        // A queue whose deletion has begun is still in the directory, so check both.
         let definition = self
             .queues
             .get(queue)

@@ -16,17 +16,10 @@ impl Executor<'_> {
         survey.all.counters = survey.deleted;
 
         let mut ranked = Vec::new();
-        // Visit either the one named queue or all queues.
-        let (named, all) = match &query.filter {
-            QueueFilter::Named(name) if query.skips_others => {
-                let definition = self.topology.directory().by_name(name);
-                (definition.and_then(|queue| self.queues.get(queue.id)), None)
-            }
-            _ => (None, Some(self.queues.iter())),
-        };
-        let candidates = all.into_iter().flatten().chain(named);
-
-        for queue in candidates.filter(|queue| is_listed(queue)) {
+        for queue in self
+            .queues_to_survey(query)
+            .filter(|queue| is_listed(queue))
+        {
             let figures = self.figures(queue);
             survey.all.add(&figures);
             survey.latency.add(&queue.latency());
@@ -54,6 +47,19 @@ impl Executor<'_> {
             )
         }));
         survey
+    }
+
+    /// Returns all queues of this shard, or just the named one if the query skips the others.
+    fn queues_to_survey(&self, query: &SurveyQuery) -> impl Iterator<Item = &Queue> {
+        // Both cases must have the same iterator type, so chain two parts of which one is empty.
+        let (named, all) = match &query.filter {
+            QueueFilter::Named(name) if query.skips_others => {
+                let definition = self.topology.directory().by_name(name);
+                (definition.and_then(|queue| self.queues.get(queue.id)), None)
+            }
+            _ => (None, Some(self.queues.iter())),
+        };
+        all.into_iter().flatten().chain(named)
     }
 
     #[deny(clippy::wildcard_enum_match_arm)]

@@ -58,13 +58,13 @@ impl Executor<'_> {
                 if !self.is_visible(user, name.as_str()) {
                     self.need_on(user, Right::Browse, name.as_str())?;
                 }
-                self.report_topic(&name, false)
+                self.report_existing_topic(&name)
             }
             TopicCommand::Put(name) => {
                 let name = self.topic_name(&name)?;
                 self.need_on(user, Right::Create, name.as_str())?;
                 match self.topology.directory().topic(name.as_str()) {
-                    Some(_) => self.report_topic(&name, false),
+                    Some(_) => self.report_existing_topic(&name),
                     None => self.create_topic(id, user, name, AwaitingQueue::Topic),
                 }
             }
@@ -91,10 +91,9 @@ impl Executor<'_> {
             }
             TopicCommand::SubscriptionGet(name) => {
                 let (queue, binding) = self.named_subscription(user, &name)?;
-                reply(TopicReply::Subscription(
-                    Box::new(self.subscription_report(queue, binding)),
-                    false,
-                ))
+                let report = self.subscription_report(queue, binding);
+                let new = false;
+                reply(TopicReply::Subscription(Box::new(report), new))
             }
             TopicCommand::SubscriptionPut(definition) => {
                 self.put_subscription(id, user, definition)
@@ -109,7 +108,8 @@ impl Executor<'_> {
     }
 
     fn topic_name(&self, text: &str) -> Result<QueueName, Refusal> {
-        match self.topology.link_address(text, true)? {
+        let bare_is_topic = true;
+        match self.topology.link_address(text, bare_is_topic)? {
             Address::Topic(name) => Ok(name),
             Address::Queue(_) => Err(invalid(
                 "invalid-name",
@@ -123,6 +123,11 @@ impl Executor<'_> {
             .directory()
             .topic(name.as_str())
             .map(|topic| topic.id)
+    }
+
+    fn report_existing_topic(&self, name: &QueueName) -> Step {
+        let new = false;
+        self.report_topic(name, new)
     }
 
     pub(super) fn report_topic(&self, name: &QueueName, new: bool) -> Step {
@@ -252,6 +257,8 @@ impl Executor<'_> {
         }
     }
 
+    /// Creates a durable subscription, unless an equal one exists. If its topic is missing, creates
+    /// that first and runs the command again.
     fn put_subscription(
         &mut self,
         id: u64,
@@ -262,12 +269,14 @@ impl Executor<'_> {
         self.need_on(user, Right::Receive, topic.as_str())?;
         let (key, wanted) = durable_binding(topic.clone(), &definition)?;
 
-        let (queue, new) = match self.queues.topics().find_subscription(self.topology, &key) {
+        let existing = self.queues.topics().find_subscription(self.topology, &key);
+        let new = existing.is_none();
+        let queue = match existing {
             Some((queue, current)) if current.takes_same_messages(&wanted) => {
                 self.queues
                     .subscriptions(self.cx, self.topology)
                     .update_origin(queue, &wanted.origin);
-                (queue, false)
+                queue
             }
             Some(_) => {
                 let detail = format!("{key} exists with another topic or filter; delete it first");
@@ -278,10 +287,7 @@ impl Executor<'_> {
                     check_new_name(topic.as_name())?;
                 }
                 let mut subscriptions = self.queues.subscriptions(self.cx, self.topology);
-                (
-                    subscriptions.create_subscription(user, &wanted, REGISTRY)?,
-                    true,
-                )
+                subscriptions.create_subscription(user, &wanted, REGISTRY)?
             }
             None => {
                 let command = Box::new(Command::Topics(TopicCommand::SubscriptionPut(definition)));
@@ -468,6 +474,8 @@ fn durable_binding(
     Ok((key, binding))
 }
 
+/// Fails if the filter text for Artemis Core clients is too long, or disagrees with the
+/// subscription's selector and no-local option.
 fn check_core_filter(binding: &Binding) -> Result<(), Refusal> {
     let Some(text) = &binding.origin.core_filter else {
         return Ok(());
