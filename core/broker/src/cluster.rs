@@ -203,13 +203,7 @@ impl Cluster {
     /// Does all work that is due, and computes when to run again.
     fn update(&mut self, cx: &mut Context) {
         if self.has_started {
-            for (node, definitions) in self.unmerged.drain(..) {
-                // A broker that has yet to be admitted to the cluster drops these records. It gets
-                // them later from the node that admits it.
-                if !cx.catalog.is_apart() {
-                    replication::merge(cx, node, definitions);
-                }
-            }
+            self.merge_stored(cx);
         }
         cx.catalog.clear_changed();
         self.fire_timers(cx);
@@ -242,6 +236,17 @@ impl Cluster {
             .into_iter()
             .flatten()
             .min();
+    }
+
+    /// Merges the other nodes' records from the shared database into the catalog.
+    fn merge_stored(&mut self, cx: &mut Context) {
+        for (node, definitions) in self.unmerged.drain(..) {
+            // A broker that has yet to be admitted to the cluster drops these records. It gets
+            // them later from the node that admits it.
+            if !cx.catalog.is_apart() {
+                replication::merge(cx, node, definitions);
+            }
+        }
     }
 
     /// Recomputes the members, and ends the circuits and calls whose path is gone.

@@ -60,6 +60,8 @@ impl Calls {
         }
     }
 
+    /// Sends a call if its node is reachable. Otherwise the call waits while nodes are connecting,
+    /// and fails if none are.
     fn try_send(&mut self, cx: &mut Context, number: u64, is_connecting: bool) {
         let Some(Pending { call, path, .. }) = self.pending.get_mut(&number) else {
             return;
@@ -107,12 +109,14 @@ impl Calls {
             to,
             incarnation,
             number,
+            // The caller finds its service by the call's number.
             service: 0,
             payload,
         };
 
         match session {
             Some(session) => send(cx, session, ClusterFrame::Response(response)),
+            // This node has called itself.
             None => self.on_response(cx, response),
         }
     }

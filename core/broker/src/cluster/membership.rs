@@ -127,6 +127,7 @@ impl Membership {
 
         // 2. The catalog, in which a tombstone removes a node.
         for definition in cx.catalog.list(Kind::Node, "") {
+            // A member's record is named by its broker id. Skip others, such as `removed:ID`.
             let Some(node) = parse_hex(&definition.name) else {
                 continue;
             };
@@ -204,12 +205,12 @@ pub(super) fn define_own_node(cx: &mut Context) {
         .value(Kind::Node, &format!("removed:{id}"))
         .is_some();
 
-    if !is_removed
-        && cx
-            .catalog
-            .value(Kind::Node, &id)
-            .is_none_or(|stored| *stored != value)
-    {
+    if is_removed {
+        return;
+    }
+
+    let stored = cx.catalog.value(Kind::Node, &id);
+    if stored.is_none_or(|stored| *stored != value) {
         cx.define(Kind::Node, &id, Some(value), Change::Implicit);
     }
 }

@@ -98,8 +98,8 @@ impl Stream {
             let must_report = !self.has_caught_up || !cx.members.is_complete;
             self.has_caught_up = true;
             if must_report {
-                cx.outbox
-                    .post(Body::Peers(PeersMail::CaughtUp(session, true)));
+                let report = PeersMail::CaughtUp(session, self.has_caught_up);
+                cx.outbox.post(Body::Peers(report));
             }
         }
     }
@@ -221,8 +221,10 @@ impl Replication {
 
                 stream.received = Some(ReceivedPage { is_last });
                 if !cx.members.is_complete {
+                    // A node that is still starting is behind again until this page is in force.
+                    let has_caught_up = false;
                     cx.outbox
-                        .post(Body::Peers(PeersMail::CaughtUp(from, false)));
+                        .post(Body::Peers(PeersMail::CaughtUp(from, has_caught_up)));
                 }
             }
             ClusterFrame::Stored => {
@@ -300,8 +302,10 @@ impl Replication {
                 .values()
                 .any(|stream| stream.peer.node == *node && stream.has_caught_up)
         };
-        // Outside a cluster, `is_complete` stays false and there are no members to learn of.
-        let knows_all_members = cx.members.is_complete == cx.network.cluster.is_some();
+        // A node of a cluster must have its complete list of members. A broker outside any cluster
+        // has no members to learn of, and its list is never marked as complete.
+        let is_in_cluster = cx.network.cluster.is_some();
+        let knows_all_members = cx.members.is_complete == is_in_cluster;
 
         if knows_all_members && cx.members.others.keys().all(has_caught_up_with) {
             let wall_ms = cx.wall_ms();
@@ -332,7 +336,8 @@ impl Replication {
                 !stream.has_stored(position)
                     || (stream.relayed.answered < position && is_relay(cx, **session))
             });
-            if (late.is_some() || !is_settled) && cx.now.mono_ms() < deadline_ms {
+            let is_replicated = late.is_none() && is_settled;
+            if !is_replicated && cx.now.mono_ms() < deadline_ms {
                 return Some(deadline_ms);
             }
 
