@@ -63,6 +63,15 @@ pub(crate) struct Definitions {
     reachable_since_ms: SortedMap<BrokerId, u64>,
 }
 
+/// Returns the address that the record of a queue or topic defines, if its name is valid.
+fn address_of(kind: Kind, name: &str) -> Option<Address> {
+    let name = QueueName::new(name).ok()?;
+    match kind {
+        Kind::Topic => Some(Address::Topic(name)),
+        _ => Some(Address::Queue(name)),
+    }
+}
+
 /// Borrows the parts of a shard that reconciliation reads and changes.
 pub(crate) struct Reconciler<'a> {
     pub(crate) state: &'a mut Definitions,
@@ -229,25 +238,13 @@ impl Reconciler<'_> {
             ));
         };
 
-        // Find the local queue.
-        let address = QueueName::new(name).ok().map(if kind == Kind::Topic {
-            Address::Topic
-        } else {
-            Address::Queue
-        });
-        let id = match kind {
-            Kind::Subscription => self
-                .topology
-                .subscriptions()
-                .by_key(&SubscriptionKey::from_record_name(name))
-                .map(|(id, _)| id),
-            _ => address
-                .as_ref()
-                .and_then(|address| self.topology.id_of(address)),
-        };
+        let address = address_of(kind, name);
+        let id = self.find_local(kind, name, address.as_ref());
 
         // Deleted bindings are kept only while this node may have to restore their queue.
-        if kind == Kind::Queue && (id.is_none() || wanted.is_some()) {
+        let is_tombstone = wanted.is_none();
+        let may_be_restored = is_tombstone && id.is_some();
+        if kind == Kind::Queue && !may_be_restored {
             self.cx.catalog.drop_routes(self.cx.storage.batch(), name);
         }
 
@@ -275,6 +272,17 @@ impl Reconciler<'_> {
         } else {
             self.wait_for(id, kind, &definition);
         }
+    }
+
+    /// Returns the local queue of a record, even if its creation is not complete.
+    fn find_local(&self, kind: Kind, name: &str, address: Option<&Address>) -> Option<QueueId> {
+        if kind != Kind::Subscription {
+            return self.topology.id_of(address?);
+        }
+
+        let key = SubscriptionKey::from_record_name(name);
+        let (id, _) = self.topology.subscriptions().by_key(&key)?;
+        Some(id)
     }
 
     /// Updates or deletes a local queue. `wanted` is the record's value, or `None` for a tombstone.
@@ -327,7 +335,8 @@ impl Reconciler<'_> {
         if change == Change::Imported {
             return;
         }
-        if binding.is_none() {
+        let is_subscription = binding.is_some();
+        if !is_subscription {
             self.delete(queue, kind, definition, is_used);
         } else if is_tombstone && change == Change::Implicit {
             self.end_unused_subscription(queue, definition, is_used);
@@ -451,6 +460,7 @@ impl Reconciler<'_> {
     ) {
         let id = queue.id;
         match is_used {
+            // Every message has arrived since time 0, so this asks whether there is any.
             None => self.check(
                 id,
                 Kind::Subscription,
@@ -533,23 +543,11 @@ impl Reconciler<'_> {
                 self.topology
                     .copy_queue(self.cx, &address, &Record::default())
             });
-            if self.topology.directory().by_id(to).is_none() {
+            let is_being_created = self.topology.directory().by_id(to).is_none();
+            if is_being_created {
                 return self.wait_for(to, Kind::Subscription, definition);
             }
-
-            self.cx.outbox.warn(format!(
-                "subscription \"{}\" was replaced while this node was cut off; its messages move to queue \"{}\"",
-                queue.name,
-                address.name()
-            ));
-            if self.cx.owns(id) {
-                steps::salvage(self.cx, self.queues, id, to);
-            } else {
-                self.cx.send_when_durable(
-                    self.cx.outbox.owner(id),
-                    DefinitionsMail::Salvage { id, to }.into(),
-                );
-            }
+            self.salvage(queue, to, &address);
         }
 
         let reason = if is_replaced {
@@ -563,5 +561,23 @@ impl Reconciler<'_> {
 
         // Create the replacement, if there is one.
         self.reconcile(Kind::Subscription, &definition.name, None);
+    }
+
+    /// Has a replaced subscription's shard move its messages to the queue `to`, at `address`.
+    fn salvage(&mut self, queue: &QueueDefinition, to: QueueId, address: &Address) {
+        let id = queue.id;
+        self.cx.outbox.warn(format!(
+            "subscription \"{}\" was replaced while this node was cut off; its messages move to queue \"{}\"",
+            queue.name,
+            address.name()
+        ));
+        if self.cx.owns(id) {
+            steps::salvage(self.cx, self.queues, id, to);
+        } else {
+            self.cx.send_when_durable(
+                self.cx.outbox.owner(id),
+                DefinitionsMail::Salvage { id, to }.into(),
+            );
+        }
     }
 }

@@ -72,6 +72,7 @@ pub(crate) fn resolve(cx: &mut Context, from: &str, only: Option<&str>) -> Resul
         return Err(missing("node-not-found", detail));
     }
 
+    // Returns the kind, the name and the named node's value, for a conflict that is to be resolved.
     let choose = |conflict: &Definition| {
         let kind = Kind::from_number(conflict.kind)?;
         let (_, value) = conflict.values.iter().find(|(node, _)| is_named(*node))?;
