@@ -45,7 +45,8 @@ impl AnyFrontend {
             }
             Protocol::OpenWire => {
                 let session = new_session(openwire::Connection::session_options(config));
-                let output = Output::with_limit(config.max_output_bytes, false);
+                let is_websocket = false;
+                let output = Output::with_limit(config.max_output_bytes, is_websocket);
                 let connection = openwire::Connection::new(
                     broker,
                     session,
@@ -110,6 +111,7 @@ impl AnyFrontend {
                 if begins_core_handshake(bytes) {
                     Some(Detected::Core)
                 } else if bytes.starts_with(&packhorse_amqp091::PROTOCOL_HEADER[..6]) {
+                    // The sixth byte is the first in which the two versions of AMQP differ.
                     Some(Detected::Amqp091)
                 } else {
                     None
@@ -121,7 +123,8 @@ impl AnyFrontend {
 
     /// Returns a front end of `protocol` for this connection's socket.
     fn construct(&self, broker: &mut Broker<'_>, protocol: Detected) -> AnyFrontend {
-        let output = Output::with_limit(broker.config().max_output_bytes, false);
+        let is_websocket = false;
+        let output = Output::with_limit(broker.config().max_output_bytes, is_websocket);
         match protocol {
             Detected::Core => {
                 let options = artemis::Connection::session_options(broker.config());
