@@ -191,21 +191,7 @@ impl<S: Store> Shard<S> {
                     frontend.close(&mut owners.broker(), Closing::Lost(how));
                 }
             }
-            Input::Admin { id, command } => match command {
-                Command::Status => {
-                    let report = Reply::Shard(Box::new(self.report()));
-                    self.owners.cx.outbox.reply(id, report);
-                }
-                Command::Blocked => {
-                    let blocked = owners.broker().blocked();
-                    owners.cx.outbox.reply(id, Reply::Blocked(blocked));
-                }
-                Command::Clients(command) => {
-                    let reports = clients::execute(connections, &mut owners.broker(), command);
-                    owners.cx.outbox.reply(id, Reply::Clients(reports));
-                }
-                command => owners.deliver(connections, CommandStep::Run(command).of(id)),
-            },
+            Input::Admin { id, command } => self.run_command(id, command),
             Input::Mail(mail) => {
                 let is_steal = matches!(mail.0, Body::Frontend(FrontendMail::Steal { .. }));
                 owners.deliver(connections, mail.0);
@@ -220,6 +206,30 @@ impl<S: Store> Shard<S> {
 
         self.owners.deliver_events(&mut self.connections);
         self.owners.take_effects(out);
+    }
+
+    /// Answers a command that needs the shard's connections, and passes any other on to `admin`.
+    fn run_command(&mut self, id: u64, command: Command) {
+        let Shard {
+            owners,
+            connections,
+            ..
+        } = self;
+        match command {
+            Command::Status => {
+                let report = Reply::Shard(Box::new(self.report()));
+                self.owners.cx.outbox.reply(id, report);
+            }
+            Command::Blocked => {
+                let blocked = owners.broker().blocked();
+                owners.cx.outbox.reply(id, Reply::Blocked(blocked));
+            }
+            Command::Clients(command) => {
+                let reports = clients::execute(connections, &mut owners.broker(), command);
+                owners.cx.outbox.reply(id, Reply::Clients(reports));
+            }
+            command => owners.deliver(connections, CommandStep::Run(command).of(id)),
+        }
     }
 
     fn accept(&mut self, connection: ConnectionId, endpoint: Endpoint, security: Security) {
@@ -452,6 +462,7 @@ impl<S: Store> Shard<S> {
         let owners = &self.owners;
         let cx = &owners.cx;
         let alarms = &mut report.alarms;
+        // The store's alarm goes first.
         alarms.splice(..0, self.store_events.alarm(cx));
         alarms.extend(owners.queues.overflow_alarms());
         alarms.extend(owners.names.alarms(cx.now.mono_ms()));

@@ -119,6 +119,7 @@ impl Connections {
         self.slots.iter().map(|(_, connection)| connection.id)
     }
 
+    /// Returns the front end of an open connection, and marks it for the end of the turn.
     pub(super) fn by_id(&mut self, id: ConnectionId) -> Option<&mut AnyFrontend> {
         self.touch(*self.by_id.get(&id)?)
             .map(|connection| &mut connection.frontend)
@@ -183,6 +184,7 @@ impl Connections {
         }
     }
 
+    /// Ends the turn of each touched connection, and records its next deadline or its close.
     pub(super) fn end_turn(&mut self, broker: &mut Broker<'_>) {
         for slot in self.touched.drain(..) {
             let connection = &mut self.slots[slot];
@@ -233,6 +235,7 @@ impl Connections {
             return;
         };
         let Some(held) = connection.header_bytes.take() else {
+            // The protocol is already known.
             return connection.frontend.receive(broker, bytes);
         };
 

@@ -114,6 +114,7 @@ fn restore_meta(owners: &mut Owners, meta: &Meta) {
         Some(MetaKind::Loan) => lanes.recover_loan(cx, meta),
         Some(MetaKind::OrderedSession) => links.recover_ordered_session(meta),
         Some(MetaKind::Catalog) => {
+            // The catalog returns the definitions that affect routing, which every shard needs.
             if let Some((kind, name, value)) = cx.catalog.recover(meta, cx.shard() == REGISTRY) {
                 topology.apply_route(kind, &name, value.as_deref());
                 if kind == packhorse_catalog::Kind::DeclaredQueue {
