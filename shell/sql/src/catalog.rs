@@ -5,15 +5,19 @@ use packhorse_model::{BrokerId, SortedMap};
 use tokio_postgres::types::Type;
 use uuid::Uuid;
 
-/// The key of a record is its position, which rises with each change. A broker that was migrated here is left out until
-/// it has started in the cluster (kind 20), and its definitions have been found to agree (kind 29).
-const ENDS: &str = "
+/// Returns the key of each other node's last catalog record (kind 21). A key is the record's
+/// position, which rises with each change.
+///
+/// A broker that was migrated here is left out until it has started in the cluster (kind 20), and
+/// its definitions have been found to agree (kind 29).
+const LAST_KEYS: &str = "
     SELECT id, broker, key FROM packhorse.node,
         LATERAL (SELECT key FROM packhorse.definition WHERE node = id AND kind = 21 ORDER BY key DESC LIMIT 1) AS last
     WHERE name <> $1 AND state = 'active'
         AND EXISTS (SELECT FROM packhorse.definition AS joined WHERE (joined.node, joined.kind) = (node.id, 20))
         AND NOT EXISTS (
             SELECT FROM packhorse.definition AS fact WHERE (fact.node, fact.kind, fact.key) = (node.id, 29, 'alone'))";
+/// Returns the next catalog records of node `$1` after the key `$2`.
 const PAGE: &str = "SELECT key, value FROM packhorse.definition WHERE node = $1 AND kind = 21 AND key > $2 ORDER BY key LIMIT 4096";
 
 #[derive(Default)]
@@ -30,7 +34,10 @@ impl CatalogReader {
         connection: &mut Connection,
         own_name: &str,
     ) -> Result<(), Error> {
-        for node in connection.query(ENDS, &[(&own_name, Type::TEXT)]).await? {
+        for node in connection
+            .query(LAST_KEYS, &[(&own_name, Type::TEXT)])
+            .await?
+        {
             let id: i32 = node.get("id");
             let broker = BrokerId(node.get::<_, Uuid>("broker").into_bytes());
             let last_key: &[u8] = node.get("key");

@@ -69,7 +69,8 @@ impl Binary for [u8; 16] {
     }
 }
 
-/// A peer's text may contain NUL, which neither `text` nor `jsonb` can hold.
+/// A peer's text is stored as `bytea` because it may contain NUL, which neither `text` nor `jsonb`
+/// can hold.
 impl Binary for String {
     fn encode(&self) -> impl AsRef<[u8]> {
         self

@@ -30,7 +30,8 @@ type Socket = tokio_postgres::Connection<
 >;
 
 const PROBE_INTERVAL: Duration = Duration::from_secs(2);
-/// Probes in a row that may find the server waiting for us, which it also does during a large transfer.
+/// How many probes in a row must find the server idle before a request counts as lost. One is not
+/// enough, because the server also looks idle during a large transfer.
 const IDLE_PROBES: u32 = 3;
 const MAX_IDLE_PROBES: u32 = 24;
 /// Before a session that has been unused for this long is used, its socket is checked.
@@ -39,7 +40,8 @@ const CHECK_AFTER: Duration = Duration::from_millis(20);
 /// Part of the name of every session of this process.
 static PROCESS_TAG: LazyLock<u32> = LazyLock::new(|| uuid::Uuid::new_v4().as_fields().0);
 
-/// `transaction_timeout` exists from PostgreSQL 17 on.
+/// Begins a transaction and lifts the role's time limits for it. `transaction_timeout` exists from
+/// PostgreSQL 17 on.
 const BEGIN: &str = "
     BEGIN; SET LOCAL statement_timeout = 0; SET LOCAL lock_timeout = 0; SET LOCAL idle_in_transaction_session_timeout = 0;
     SELECT set_config('transaction_timeout', '0', true) WHERE current_setting('transaction_timeout', true) IS NOT NULL";
@@ -124,20 +126,23 @@ impl Connection {
         Ok(())
     }
 
-    /// Like [`Connection::query`]. Outside a transaction it sends `next` without waiting for the reply, and also returns its
-    /// row. The server runs `next` after the commit. Without a row, the caller must run it again.
+    /// Runs `sql`, and sends the statement `next` in the same round trip. The server runs `next`
+    /// after it has committed `sql`.
+    ///
+    /// Returns the rows of `sql` and the row of `next`. That row is missing if `next` has failed or
+    /// was skipped, as it is inside a transaction. The caller must then run `next` again.
     pub(crate) async fn query_ahead(
         &mut self,
         sql: &str,
         params: &[Param<'_>],
         next: Option<(&str, &[Param<'_>])>,
     ) -> Result<(Vec<Row>, Option<Row>), Error> {
-        let may_repeat = !self.in_transaction;
-        let next = if may_repeat { next } else { None };
+        let is_autocommit = !self.in_transaction;
+        let next = if is_autocommit { next } else { None };
 
         match self.query_once(sql, params, next).await {
             // An explicit transaction lifts the role's time limits.
-            Err(error) if error.hit_time_limit && may_repeat => {
+            Err(error) if error.hit_time_limit && is_autocommit => {
                 self.begin().await?;
                 let rows = self.query_once(sql, params, None).await?;
                 self.commit().await?;
@@ -206,8 +211,10 @@ impl Connection {
         Ok(())
     }
 
-    /// Returns the session and whether it may be in a transaction. One that the server has closed meanwhile is replaced,
-    /// unless a transaction has ended with it.
+    /// Takes the session for one request, and returns it with whether it may be in a transaction.
+    ///
+    /// A session that the server has closed is replaced by a new one. Inside a transaction it is
+    /// not, so that the request fails instead of running outside that transaction.
     async fn take_session(&mut self) -> Result<(Session, bool), Error> {
         let in_transaction = std::mem::take(&mut self.in_transaction);
         if let Some(mut session) = self.session.take()
@@ -391,7 +398,9 @@ async fn drive<T>(
     .await
 }
 
-/// Such a commit reports success. The warning has no SQLSTATE of its own, and its text depends on `lc_messages`.
+/// Returns whether `notice` says that a commit has stopped waiting for its replica. Such a commit
+/// still reports success. The warning has no SQLSTATE of its own, and its text depends on
+/// `lc_messages`.
 fn is_canceled_replica_wait(notice: &DbError) -> bool {
     notice.routine() == Some("SyncRepWaitForLSN")
         || notice

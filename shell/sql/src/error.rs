@@ -46,11 +46,14 @@ impl ErrorKind {
         }
     }
 
+    /// Classifies a SQLSTATE by its code or by its class, which is the first two characters. Codes
+    /// that begin with `PH` come from the functions of the schema `packhorse`.
     fn of_sql_state(code: &str) -> ErrorKind {
         let class = code.get(..2).unwrap_or_default();
         match (code, class) {
             ("PH001", _) => ErrorKind::Fenced,
             ("53100", _) => ErrorKind::Full,
+            // A missing privilege, a refused login or an unknown database.
             ("42501", _) | (_, "28" | "3D") => ErrorKind::Config,
             // Read-only, timeouts and locks; then connections, deadlocks, resources, and cancels or shutdowns.
             ("PH002" | "25006" | "25P03" | "25P04" | "55P03", _)

@@ -101,7 +101,9 @@ impl Fence {
         send: impl AsyncFn(&mut Fence, i64) -> Result<(), Error>,
         mut on_full: impl FnMut(bool),
     ) -> Result<(), Error> {
-        // An earlier writer's block would be taken for this one. After an empty block, it is committed or fenced out.
+        // An earlier writer has stopped during a block, which could still commit and be mistaken
+        // for ours. An empty block settles it: afterwards it has either committed or can no longer
+        // pass the fence.
         if self.lease.has_open_block() {
             let empty = async |fence: &mut Fence, tip| fence.send(tip, EMPTY_BLOCK, &[]).await;
             Box::pin(self.retry_until_durable(empty, &mut on_full)).await?;
@@ -152,8 +154,10 @@ impl Fence {
         let mut check = ReplicaCheck::default();
         loop {
             let sent = Instant::now();
-            // A failover can take an unconfirmed block away again, so the tip decides anew each time.
-            if *tip == self.lease.confirmed() {
+            // If the database already has the block, a clean commit of an empty one confirms it.
+            // This is decided anew each time, because a failover can remove an unconfirmed block.
+            let is_block_missing = *tip == self.lease.confirmed();
+            if is_block_missing {
                 send(self, *tip).await?;
             } else {
                 self.send(*tip, EMPTY_BLOCK, &[]).await?;
@@ -170,7 +174,7 @@ impl Fence {
                 None => self.connection.query_one(replica::STATE, &params).await?,
             };
             match check.judge(&state, sent, self.wait_seen)? {
-                Verdict::Counts => return Ok(()),
+                Verdict::Durable => return Ok(()),
                 Verdict::Pause(pause) => tokio::time::sleep(pause).await,
                 Verdict::Watch => Box::pin(self.watch_commits(tip)).await?,
             }

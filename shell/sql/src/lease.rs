@@ -47,7 +47,8 @@ struct Claim {
     database_identity: String,
 }
 
-/// Times are in milliseconds since boot.
+/// The state that a lease's clones share with the thread that renews it. Times are in milliseconds
+/// since boot.
 struct Shared {
     claim: Claim,
     /// The last block that is known to be durable.
@@ -78,6 +79,13 @@ struct Shared {
 pub(crate) enum Task {
     Writing,
     Renewing,
+}
+
+/// How a run has ended.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum RunEnd {
+    Graceful,
+    Failed,
 }
 
 fn now_ms() -> u64 {
@@ -193,9 +201,14 @@ impl Lease {
             .get_or_init(|| ErrorKind::Fenced.error("the lease was released"));
         self.0.valid_until.store(0, SeqCst);
 
-        // Offline commands call this from inside their own runtime.
-        let release =
-            || block_on(self.give_up(&mut Connection::new(self.database(), "lease"), true));
+        // The release runs on its own thread because runtimes cannot be nested, and offline
+        // commands call this from inside theirs.
+        let release = || {
+            block_on(self.give_up(
+                &mut Connection::new(self.database(), "lease"),
+                RunEnd::Graceful,
+            ))
+        };
         std::thread::scope(|scope| {
             let thread = std::thread::Builder::new().spawn_scoped(scope, release)?;
             thread.join().expect("releasing does not panic")
@@ -231,8 +244,8 @@ impl Lease {
         }
     }
 
-    /// Frees the lease in the database, and records whether the run has ended gracefully.
-    async fn give_up(&self, connection: &mut Connection, orderly: bool) -> Result<(), Error> {
+    /// Frees the lease in the database, and records how the run has ended.
+    async fn give_up(&self, connection: &mut Connection, end: RunEnd) -> Result<(), Error> {
         // Losing a release only delays the take-over, so it does not wait for a replica.
         let sql = "
             WITH released AS (
@@ -244,7 +257,7 @@ impl Lease {
             node,
             holder,
             (&self.confirmed(), Type::INT8),
-            (&orderly, Type::BOOL),
+            (&(end == RunEnd::Graceful), Type::BOOL),
         ];
 
         connection.query(sql, &params).await?;
@@ -280,6 +293,7 @@ impl Lease {
         }
     }
 
+    /// Restarts or stops the timer by which a slow or stuck block is noticed.
     pub(crate) fn set_writing(&self, is_writing: bool) {
         let since = if is_writing { now_ms() } else { u64::MAX };
         self.0.writing_since.store(since, SeqCst);

@@ -13,7 +13,8 @@ use uuid::Uuid;
 
 const HEARTBEAT_INTERVAL: Duration = Duration::from_secs(5);
 
-/// Also removes what is left of earlier processes. An advertised address stays for a week, because it may come back.
+/// Inserts or refreshes this process's row, and removes old members and requests. A member with an
+/// advertised address stays for a week, because it may come back.
 const HEARTBEAT: &str = "
     WITH old_members AS (
         DELETE FROM packhorse.member WHERE process IN (
@@ -29,6 +30,7 @@ const HEARTBEAT: &str = "
     ON CONFLICT (process) DO UPDATE SET role = $3, holder = $4, last_seen = clock_timestamp()
     RETURNING set_config('synchronous_commit', 'off', true)";
 
+/// Lists the other processes, those of this node first. A peer is the holder of another node.
 const MEMBERS: &str = "
     SELECT host, port, tls_port, advertised, (name <> $2 AND member.holder = node.holder) IS TRUE AS is_peer
     FROM packhorse.member JOIN packhorse.node ON node.id = member.node
@@ -36,7 +38,8 @@ const MEMBERS: &str = "
         AND NOT EXISTS (SELECT FROM packhorse.definition AS fact WHERE (fact.node, kind, key) = (node.id, 29, 'removed'))
     ORDER BY name <> $2, clock_timestamp() - last_seen > '1 minute', is_peer DESC, host, port";
 
-/// A node that was removed, or drained and stopped, needs no adopter.
+/// Lists the other nodes that may need an adopter, with the expiry of their leases. A node that was
+/// removed, or drained and stopped, needs no adopter.
 const OTHER_NODES: &str = "
     SELECT name, expires FROM packhorse.node
     WHERE name <> $1 AND state = 'active' AND (holder IS NOT NULL OR NOT draining
@@ -98,7 +101,7 @@ pub struct Membership {
 }
 
 impl Membership {
-    /// An adopter has no address.
+    /// Creates a member for the node `name`, without connecting. An adopter passes no `address`.
     pub fn new(
         database: &Database,
         name: &str,
@@ -126,7 +129,8 @@ impl Membership {
 
     /// Sends a heartbeat if one is due, and reads the other members.
     pub fn poll(&mut self) -> Result<ClusterView, Error> {
-        if self.lease.is_some() {
+        let is_holder = self.lease.is_some();
+        if is_holder {
             self.runtime
                 .block_on(self.catalog.read(&mut self.connection, &self.name))?;
         }

@@ -28,7 +28,8 @@ const NODE_TABLES: [&str; 14] = [
 /// The pages of a table that one statement clears.
 const STEP_PAGES: usize = 64;
 
-/// Also leaves the planner only the scan by position, with which [`clear`] bounds its statements.
+/// Numbers this run after the predecessor's run `$3`, and resets the next queue id. It also
+/// disables index scans, so that [`clear`] finds its rows by position.
 const CONTINUE_RUNS: &str = "
     WITH reset AS (UPDATE packhorse.tip SET next_queue = 0 WHERE node = $1)
     UPDATE packhorse.run SET run = greatest(run, $3 + 1) WHERE holder = $2

@@ -5,9 +5,13 @@ use crate::{Connection, Database, Error};
 use tokio::runtime::Runtime;
 use tokio_postgres::types::Type;
 
-/// A process that has missed two heartbeats is gone, and so is one whose advertised address another has taken.
+/// Builds the `redundancy` object for the node named `$1`.
 ///
-/// Without `pg_read_all_stats`, a replica's state follows from its name, and its position from its slot.
+/// A process that has missed two heartbeats is gone, and so is one whose advertised address another
+/// has taken.
+///
+/// Without `pg_read_all_stats`, a replica's state follows from its name, and its position from its
+/// slot.
 const SURVEY: &str = r#"
     WITH process AS (
         SELECT DISTINCT ON (CASE WHEN advertised THEN (host, port, tls_port)::text ELSE process::text END)

@@ -42,7 +42,8 @@ pub fn accept_rewind(database: &Database) -> Result<Option<String>, Error> {
     })
 }
 
-/// A restored backup can contain a lease that has not expired yet, so only a renewal proves that its holder is alive.
+/// Fails if a node has a live holder and no rewind is recorded. A restored backup can contain a
+/// lease that has not expired yet, so only a renewal proves that its holder is alive.
 async fn refuse_live_holders(connection: &mut Connection) -> Result<(), Error> {
     let sql = "SELECT name, expires FROM packhorse.node, packhorse.meta
                WHERE rewound IS NULL AND holder IS NOT NULL AND expires > clock_timestamp()";

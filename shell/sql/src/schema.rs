@@ -126,7 +126,8 @@ async fn migrate(
         if number <= found {
             continue;
         }
-        if migration.older_brokers == MustStop && !is_upgrade && found > 0 {
+        let had_schema = found > 0;
+        if migration.older_brokers == MustStop && !is_upgrade && had_schema {
             return Err(ErrorKind::Data.error(format!(
                 "the schema of {} must be upgraded to version {number}; stop all nodes and run `packhorse store upgrade`",
                 connection.database()
@@ -200,6 +201,11 @@ async fn check_server(connection: &mut Connection) -> Result<(), Error> {
         }
     }
 
+    check_privileges(connection, &database).await
+}
+
+/// Fails with the `GRANT` to run if the role cannot create or use the schema.
+async fn check_privileges(connection: &mut Connection, database: &Database) -> Result<(), Error> {
     let missing_grant = "
         SELECT CASE
             WHEN id IS NULL THEN CASE WHEN NOT has_database_privilege(current_database(), 'CREATE')

@@ -15,7 +15,7 @@ pub struct UserTable {
 }
 
 impl UserTable {
-    /// The schema must exist.
+    /// Returns a handle without connecting. The schema must exist before it is used.
     pub fn new(database: &Database) -> UserTable {
         UserTable {
             database: database.clone(),

@@ -38,6 +38,7 @@ impl Database {
                     continue;
                 }
             };
+            // The last primary's address goes first.
             sort_by_key(&mut addresses, |address| *address != first.address);
 
             for &address in &addresses {
@@ -65,20 +66,8 @@ impl Database {
             }
         }
 
-        // Settings that have worked before are not at fault, and a running broker must outlast the problem.
-        let is_mistake =
-            primary.is_none() && failures.iter().any(|(_, error)| !error.is_transient());
-        let reasons = match &failures[..] {
-            [(_, error)] => error.text.clone(),
-            all => Vec::from_iter(all.iter().map(|(place, error)| format!("{place}: {error}")))
-                .join("; "),
-        };
-        let kind = if is_mistake {
-            ErrorKind::Config
-        } else {
-            ErrorKind::Unavailable
-        };
-        Err(kind.error(format!("cannot connect to {settings}: {reasons}")))
+        let has_connected_before = primary.is_some();
+        Err(connect_error(&settings, &failures, has_connected_before))
     }
 
     /// Reads the settings again. The previous ones stay if that fails, as it may while a file is being replaced.
@@ -87,7 +76,8 @@ impl Database {
             Ok(settings) if settings.name == self.name() => {
                 self.history().settings = Arc::new(settings)
             }
-            // The node would be missing there, which counts as a rewind and stops that database's brokers.
+            // The URL now names another database. This node would be missing there, which counts as
+            // a rewind and stops that database's brokers.
             Ok(settings) => self.warn_once(
                 "source",
                 format!("restart the broker to change its database to {settings}"),
@@ -145,8 +135,10 @@ impl Database {
 impl Settings {
     /// Returns the addresses of a host, each of which may be another server. A Unix socket is `None`.
     async fn resolve(&self, host: &Host) -> Result<Vec<Option<IpAddr>>, Error> {
-        // The zone of an IPv6 address would be lost.
-        if host.address.is_some() || host.name.starts_with('/') || host.name.contains('%') {
+        let is_unix_socket = host.name.starts_with('/');
+        // Resolving an IPv6 address would lose its zone.
+        let has_ipv6_zone = host.name.contains('%');
+        if host.address.is_some() || is_unix_socket || has_ipv6_zone {
             return Ok(vec![host.address]);
         }
 
@@ -252,6 +244,8 @@ impl Settings {
         Ok(tls)
     }
 
+    /// Returns the files of the certificate revocation lists. Configuring one is an error unless
+    /// the connection `verifies` the server's certificate.
     fn revocation_lists(&self, verifies: bool) -> Result<Vec<PathBuf>, Error> {
         let refuse =
             |option, why| ErrorKind::Config.error(format!("{} {why}", self.options.name(option)));
@@ -313,6 +307,31 @@ impl Settings {
 
 fn in_home(path: &str) -> Option<PathBuf> {
     Some(std::env::home_dir()?.join(path))
+}
+
+/// Combines the failures at all servers, each given with its address, into one error.
+fn connect_error(
+    settings: &Settings,
+    failures: &[(String, Error)],
+    has_connected_before: bool,
+) -> Error {
+    // Settings that have worked before are not at fault, and a running broker must outlast the
+    // problem.
+    let is_mistake =
+        !has_connected_before && failures.iter().any(|(_, error)| !error.is_transient());
+    let kind = if is_mistake {
+        ErrorKind::Config
+    } else {
+        ErrorKind::Unavailable
+    };
+
+    let reasons = match failures {
+        [(_, error)] => error.text.clone(),
+        all => {
+            Vec::from_iter(all.iter().map(|(place, error)| format!("{place}: {error}"))).join("; ")
+        }
+    };
+    kind.error(format!("cannot connect to {settings}: {reasons}"))
 }
 
 /// Separates wrong settings from an absent server, and adds the remedy.

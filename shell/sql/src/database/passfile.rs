@@ -32,6 +32,8 @@ pub(super) fn lookup(path: &Path, wanted: [&str; 4]) -> Option<String> {
     }
 }
 
+/// Returns the password, which is the fifth field, of the first line whose first four fields match
+/// `wanted`.
 pub(super) fn find(text: &str, wanted: [&str; 4]) -> Option<String> {
     let lines = text
         .trim_start_matches('\u{feff}')

@@ -18,7 +18,7 @@ const SETTLE_TIME: Duration = Duration::from_secs(1);
 /// The most commits that are judged for one block before the attempt fails.
 const MAX_REPEATS: u32 = 10;
 
-/// Takes the node and the number of the block.
+/// Reads the state of the replicas after node `$1` has committed block `$2`.
 pub(super) const STATE: &str = "SELECT * FROM packhorse.replica_state($1, $2)";
 
 /// Polls for a commit that waits for a replica. A role can see that of its own sessions. The reference to `look` makes
@@ -39,13 +39,15 @@ pub(super) async fn sees_waiting_commit(database: &Database) -> bool {
         .is_ok_and(|row| row.get::<_, bool>(0))
 }
 
-/// What follows a clean commit. Unless it counts, an empty block is committed next.
+/// What the writer does after a clean commit. Unless the block is durable, the writer commits an
+/// empty block and has that one judged.
 pub(super) enum Verdict {
     /// The commit has waited for a replica, so the block is durable.
-    Counts,
-    /// Wait this long first.
+    Durable,
+    /// Sleep this long before committing the empty block.
     Pause(Duration),
-    /// Look for a waiting commit first.
+    /// Keep committing empty blocks while a second session checks, with [`sees_waiting_commit`],
+    /// that commits do wait for a replica.
     Watch,
 }
 
@@ -80,7 +82,7 @@ impl ReplicaCheck {
 
         // A reload in the future means that the clock was set back since.
         let Ok(reload_age) = Duration::try_from_secs_f64(state.get("reload_age")) else {
-            return Ok(Verdict::Counts);
+            return Ok(Verdict::Durable);
         };
         let needed = *self.commit_position.get_or_insert(state.get("flushed"));
         self.repeats += 1;
@@ -88,7 +90,7 @@ impl ReplicaCheck {
         let backoff = Duration::from_millis((self.repeats - 1).into());
 
         // The time from the last reload to the commit. There is none if the reload came after the commit was sent.
-        let Some(quiet) = reload_age.checked_sub(sent.elapsed()) else {
+        let Some(since_reload) = reload_age.checked_sub(sent.elapsed()) else {
             if may_repeat {
                 return Ok(Verdict::Pause(backoff));
             }
@@ -96,8 +98,8 @@ impl ReplicaCheck {
         };
 
         let is_replicated = positions.iter().any(|position| *position >= Some(needed));
-        if quiet >= CHECK_PERIOD || is_replicated {
-            return Ok(Verdict::Counts);
+        if since_reload >= CHECK_PERIOD || is_replicated {
+            return Ok(Verdict::Durable);
         }
 
         let sees_all_positions = !positions.contains(&None);
@@ -109,10 +111,10 @@ impl ReplicaCheck {
         }
 
         // The role cannot see how far a replica is, so the evidence must be a commit that has waited since the reload.
-        if quiet < SETTLE_TIME {
-            Ok(Verdict::Pause(SETTLE_TIME - quiet))
+        if since_reload < SETTLE_TIME {
+            Ok(Verdict::Pause(SETTLE_TIME - since_reload))
         } else if wait_seen.is_some_and(|at| at.elapsed() < reload_age) {
-            Ok(Verdict::Counts)
+            Ok(Verdict::Durable)
         } else if may_repeat {
             Ok(Verdict::Watch)
         } else {

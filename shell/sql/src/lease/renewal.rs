@@ -1,6 +1,6 @@
 //! The thread that renews a lease, and finds out why it has ended.
 
-use super::{Claim, Lease, RETRY_INTERVAL, Shared, Task, now_ms};
+use super::{Claim, Lease, RETRY_INTERVAL, RunEnd, Shared, Task, now_ms};
 use crate::connection::runtime;
 use crate::{Connection, Error, ErrorKind};
 use std::sync::atomic::Ordering::SeqCst;
@@ -41,12 +41,15 @@ impl Lease {
         Ok(lease)
     }
 
-    /// The last fifth of the lease is the margin in which clients are closed before a standby can claim.
+    /// Makes the lease valid for four fifths of its duration, counted from `sent_ms`. The last
+    /// fifth of the lease is the margin in which clients are closed before a standby can claim.
     fn extend(&self, sent_ms: u64) {
         let valid_ms = self.0.claim.duration.as_millis() as u64 * 4 / 5;
         self.0.valid_until.store(sent_ms + valid_ms, SeqCst);
     }
 
+    /// Renews the lease once. It refuses while the writer or a shard is stuck, so that a standby
+    /// can take over.
     async fn renew(&self, connection: &mut Connection) -> Result<(), Error> {
         if let Some(failure) = self.0.failure.get() {
             return Err(failure.clone());
@@ -81,9 +84,10 @@ impl Lease {
         self.fail(error.clone());
 
         let cause = self.locate(connection).await.err();
-        if cause.is_none() {
+        let is_still_holder = cause.is_none();
+        if is_still_holder {
             // If this fails, the lease expires instead.
-            let _ = self.give_up(connection, false).await;
+            let _ = self.give_up(connection, RunEnd::Failed).await;
         }
 
         self.0.end.get_or_init(|| cause.unwrap_or(error));

@@ -106,7 +106,8 @@ struct PolledBlock {
 }
 
 impl LastWrite {
-    /// `age_ms` is by the database's clock, which may have been set.
+    /// Takes the timestamp and the age of the last block, as a poll has read them. `age_ms` is by
+    /// the database's clock, which may have been set.
     fn observe(&mut self, stamp: i64, age_ms: i64, now_ms: i64) {
         let reported = now_ms - age_ms.max(0);
         let poll = PolledBlock {
@@ -263,6 +264,7 @@ impl Lease {
 }
 
 impl Candidate {
+    /// Reads the node's row, and claims the node if it is free or its holder is silent or dead.
     async fn poll(&mut self) -> Result<Option<Lease>, Error> {
         let sql = "
             SELECT node.*, min_version, rewound, rewind_accepted, block, wall_ms,
@@ -287,7 +289,9 @@ impl Candidate {
         let expires = node.get("expires");
         let lease_ms: i32 = node.get("lease_ms");
         let is_silent = self.silence.observe(expires).as_millis() >= lease_ms as u128;
-        if holder.is_none() || holder == self.attempt || is_silent {
+        let is_free = holder.is_none();
+        let has_won_earlier = holder == self.attempt;
+        if is_free || has_won_earlier || is_silent {
             return self.claim(&node).await;
         }
 
@@ -305,21 +309,34 @@ impl Candidate {
             return self.claim(&node).await;
         }
 
-        // The node has a holder. An adopter is asked to hand it back, and a process that must not wait gives up.
+        self.on_held(&node, expires).await?;
+        Ok(None)
+    }
+
+    /// Reacts to a node that another process holds. An adopter is asked to hand the node back.
+    /// Otherwise, a candidate that must not wait fails as soon as the holder proves to be alive.
+    async fn on_held(&mut self, node: &Row, expires: SystemTime) -> Result<(), Error> {
         if node.get("adopted") && !self.options.adopts {
             let sql = "UPDATE packhorse.node SET wanted = true WHERE name = $1 AND adopted AND NOT wanted";
             self.connection
                 .query(sql, &[(&self.name, Type::TEXT)])
                 .await?;
-        } else if (self.is_offline || self.options.adopts)
-            && *self.first_expiry.get_or_insert(expires) != expires
-        {
+            return Ok(());
+        }
+
+        let may_wait = !self.is_offline && !self.options.adopts;
+        if may_wait {
+            return Ok(());
+        }
+
+        let was_renewed = *self.first_expiry.get_or_insert(expires) != expires;
+        if was_renewed {
             return Err(ErrorKind::InUse.error(format!(
                 "node {:?} is in use; stop its brokers first",
                 self.name
             )));
         }
-        Ok(None)
+        Ok(())
     }
 
     /// Fails if the node must not be served.

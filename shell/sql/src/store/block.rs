@@ -157,7 +157,7 @@ struct Piece {
 /// The part of a block that travels as JSON.
 #[derive(Default, Serialize)]
 pub(super) struct More {
-    /// By round.
+    /// The changes to messages, indexed by round.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     changes: Vec<Vec<SpanChange>>,
     #[serde(skip_serializing_if = "Vec::is_empty")]
@@ -217,8 +217,10 @@ impl Block {
         runs.map(|(queue, run)| (queue, run.keys(), run.tag % STEPS == Step::Delete as i32))
     }
 
-    /// Returns the first round whose `step` follows everything that has touched `spans`.
+    /// Schedules `step` for the messages of `spans`, and returns its round. That is the first round
+    /// in which the step comes after every earlier change to those messages.
     fn schedule(&mut self, step: Step, spans: &[Span]) -> i32 {
+        // Steps are numbered across rounds, as `round * STEPS + step`.
         let last_step = spans.iter().filter_map(|span| self.last_step(span)).max();
         let round = match last_step {
             Some(last) => (last + STEPS - step as i32) / STEPS,
@@ -269,6 +271,7 @@ impl Block {
         });
     }
 
+    /// Schedules a change to messages. Equal changes to adjacent messages are merged.
     pub(super) fn change(&mut self, span: impl Into<Span>, change: Change) {
         let span = span.into();
         let round = match change {

@@ -71,7 +71,8 @@ pub(super) async fn run(
     Ok(())
 }
 
-/// The writer does the sweeping, because it alone knows when a shared body loses its last reference.
+/// Asks the writer to sweep as long as the node has garbage. The writer does the sweeping, because
+/// it alone knows when a shared body loses its last reference.
 async fn sweep(tasks: &Tasks, reader: &AsyncMutex<Reader>) -> Result<(), Error> {
     let mut has_garbage = false;
     let mut checked_at_block = None;

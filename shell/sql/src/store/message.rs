@@ -36,10 +36,12 @@ struct Restarted {
 }
 
 impl Details {
-    /// `marked` says whether a dispatch mark covers the message.
+    /// Returns the delivery count and the blame that the message has after a restart. `marked` says
+    /// whether a dispatch mark covers the message.
     fn after_restart(&self, marked: bool, crashed_ms: Option<u64>) -> Restarted {
-        // A suspect is only dispatched under an exact mark.
-        let was_delivered = if self.blame.is_some() {
+        // A message that is suspected of causing a crash is only dispatched under an exact mark.
+        let is_suspect = self.blame.is_some();
+        let was_delivered = if is_suspect {
             self.marked_ms.is_some()
         } else {
             marked

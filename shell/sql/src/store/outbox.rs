@@ -47,6 +47,12 @@ struct Refusal {
     error: String,
 }
 
+impl Refusal {
+    fn covers_address(&self) -> bool {
+        self.id.is_none()
+    }
+}
+
 /// The argument of `packhorse.settle_outbox`.
 #[derive(Default, Serialize)]
 pub(super) struct Settlement {
@@ -62,7 +68,7 @@ impl Settlement {
     /// Returns whether this may change more rows than one statement should. A refused address can have any number.
     pub(super) fn needs_steps(&self) -> bool {
         self.taken.len() + self.refused.len() > STEP_ROWS
-            || self.refused.iter().any(|refusal| refusal.id.is_none())
+            || self.refused.iter().any(Refusal::covers_address)
     }
 
     /// Has the effect of `packhorse.settle_outbox`, in statements of bounded size.
@@ -73,7 +79,7 @@ impl Settlement {
         let (rows, addresses): (Vec<&Refusal>, Vec<&Refusal>) = self
             .refused
             .iter()
-            .partition(|refusal| refusal.id.is_some());
+            .partition(|refusal| !refusal.covers_address());
 
         let taken = self
             .taken
@@ -127,7 +133,9 @@ pub(super) enum Update {
 
 /// What became of the rows of a fetch.
 pub(super) struct Finished {
+    /// The rows to delete, except those that are also in `unused`.
     confirmed: Vec<u64>,
+    /// The rows that the broker has not taken, which stay in the table.
     unused: Vec<u64>,
     refused: Vec<Refusal>,
 }
@@ -162,7 +170,8 @@ impl InFlight {
         for row in &finished.unused {
             self.rows.remove(row);
         }
-        // These are still here if nothing was stored for them, as for a topic without subscribers.
+        // A confirmed row is still in flight if no message was stored for it, as for a topic
+        // without subscribers.
         for row in finished.confirmed {
             self.take(row, settlement);
         }
@@ -226,9 +235,10 @@ impl Poller<'_> {
         let _ = self.tasks.writes.send(Write::Outbox(update));
     }
 
-    /// Offers the addresses that have new rows.
+    /// Offers the addresses that have new rows, and returns the time of the next poll.
     ///
-    /// Returns the time of the next poll. Polls slow down while dead rows cannot be vacuumed, and then get rarer.
+    /// The pause grows with the time that the query took, because the query gets slow while dead
+    /// rows cannot be vacuumed.
     async fn poll(&mut self) -> Result<Instant, Error> {
         let started = Instant::now();
         let after = std::mem::take(&mut self.last_address);
@@ -266,17 +276,7 @@ impl Poller<'_> {
             OutboxRequest::FetchForTopic(count, topic) => {
                 return self.fetch(address, count, Some(&topic)).await;
             }
-            OutboxRequest::LookUp(name) => {
-                let rows = self
-                    .query(other_nodes::LOOK_UP, &[(&name, Type::TEXT)])
-                    .await?;
-                let found = OutboxEvent::Found {
-                    queue: rows[0].get("queue"),
-                    topic: rows[0].get("topic"),
-                };
-                self.notify_shard(address, found);
-                return Ok(());
-            }
+            OutboxRequest::LookUp(name) => return self.look_up(address, &name).await,
             OutboxRequest::Finish(failed) => Finished {
                 confirmed: self
                     .offered
@@ -302,6 +302,19 @@ impl Poller<'_> {
         let (waiter, settled) = oneshot::channel();
         self.notify_writer(Update::Finished(finished, waiter));
         let _ = settled.await;
+        Ok(())
+    }
+
+    /// Tells the broker whether any node has a queue or a topic called `name`.
+    async fn look_up(&self, address: Arc<str>, name: &str) -> Result<(), Error> {
+        let rows = self
+            .query(other_nodes::LOOK_UP, &[(&name, Type::TEXT)])
+            .await?;
+        let found = OutboxEvent::Found {
+            queue: rows[0].get("queue"),
+            topic: rows[0].get("topic"),
+        };
+        self.notify_shard(address, found);
         Ok(())
     }
 

@@ -9,7 +9,8 @@ use std::time::Duration;
 use tokio::time::Instant;
 use tokio_postgres::types::Type;
 
-/// Fewer rows take less time than the additional round trips.
+/// The fewest rows that are worth inserting ahead. Fewer would not make up for the additional round
+/// trips.
 const MIN_ROWS: usize = 128;
 /// Bounds how long the rows' locks wait for another session, which the server's deadlock detection cannot see.
 pub(super) const TIME_LIMIT: Duration = Duration::from_secs(1);

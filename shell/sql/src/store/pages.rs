@@ -12,7 +12,7 @@ use super::writer::Write;
 use crate::{Error, Param};
 use packhorse_model::{EntryKey, QueueId, Sequence, SortedMap, SortedSet};
 use serde::Serialize;
-use std::ops::RangeInclusive;
+use std::ops::{Range, RangeInclusive};
 use std::time::Duration;
 use tokio::sync::{Mutex, oneshot};
 use tokio::time::{Instant, sleep};
@@ -23,7 +23,7 @@ const SHORT_IDLE_TIME: Duration = Duration::from_secs(1);
 /// How long any other page must be untouched before it is read.
 const LONG_IDLE_TIME: Duration = Duration::from_secs(60);
 const PAGES_PER_ROUND: usize = 64;
-/// A range that spans more pages names few rows, if any.
+/// The most pages that one touched range makes pending. A wider range has few rows, if any.
 const MAX_PAGES_PER_RANGE: usize = 1 << 14;
 
 /// The argument of `packhorse.update_pages`, which applies the fields in this order.
@@ -142,26 +142,8 @@ impl Pages {
 
     /// Completes a block with the changes to summaries.
     pub(super) fn write(&mut self, block: &mut Block) {
-        let span = self.span;
         for (queue, range, is_deleted) in block.touched() {
-            let start = range.start / span * span;
-            self.invalidate((queue, start)..=(queue, range.end - 1));
-
-            for first in (start..range.end)
-                .step_by(span as usize)
-                .take(MAX_PAGES_PER_RANGE)
-            {
-                let rows = range.end.min(first + span) - range.start.max(first);
-                let page = self.touch((queue, first));
-                page.growth = if is_deleted {
-                    page.growth.saturating_sub(rows)
-                } else {
-                    page.growth + rows
-                };
-                if page.growth == 0 && !page.was_read {
-                    self.pending.remove(&(queue, first));
-                }
-            }
+            self.note_touched(queue, range, is_deleted);
         }
 
         for &queue in &block.more.deleted_queues {
@@ -172,6 +154,30 @@ impl Pages {
         }
 
         block.more.pages = self.changes.take();
+    }
+
+    /// Drops the summaries that cover `range`, and counts its messages as lost or gained by their
+    /// pages. A page that was never read is forgotten once it appears to be empty.
+    fn note_touched(&mut self, queue: u64, range: Range<Sequence>, is_deleted: bool) {
+        let span = self.span;
+        let start = range.start / span * span;
+        self.invalidate((queue, start)..=(queue, range.end - 1));
+
+        for first in (start..range.end)
+            .step_by(span as usize)
+            .take(MAX_PAGES_PER_RANGE)
+        {
+            let rows = range.end.min(first + span) - range.start.max(first);
+            let page = self.touch((queue, first));
+            page.growth = if is_deleted {
+                page.growth.saturating_sub(rows)
+            } else {
+                page.growth + rows
+            };
+            if page.growth == 0 && !page.was_read {
+                self.pending.remove(&(queue, first));
+            }
+        }
     }
 
     /// Drops the summaries of these pages, whether stored or being read, and makes the pages pending again.

@@ -119,7 +119,8 @@ impl Shared {
         });
     }
 
-    /// Errors other than a failed statement reach the process through the lease.
+    /// Records the error that has stopped the store, and wakes all shards. Only a failed statement
+    /// becomes an event. Other errors reach the process through the lease.
     pub(super) fn fail(&self, error: Error) {
         if error.kind == ErrorKind::Failed {
             self.broadcast(&Event::Failed(Failure {

@@ -59,7 +59,8 @@ pub(super) fn page_of(queue: QueueId, messages: &[Message]) -> RecoveredPage {
 }
 
 impl PageSummary {
-    /// Returns `None` if there are no messages, or if a start must read one of them.
+    /// Summarizes the messages of a page. Returns `None` if there are none, or if one is not
+    /// pageable and recovery must therefore read the rows.
     pub(super) fn new(key: PageKey, messages: &[Message]) -> Option<PageSummary> {
         let (queue, _) = key;
         let page = page_of(QueueId(queue), messages);

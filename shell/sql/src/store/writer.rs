@@ -79,8 +79,9 @@ pub(super) struct Writer<'a> {
     completion: Completion,
     /// When the next block must be sent.
     due: Option<Instant>,
-    /// A crash counts as happening at the time of the last block, so blocks continue until exact marks are too old for
-    /// blame.
+    /// Until when the writer commits a block every second, even an empty one. Recovery dates a
+    /// crash by the last block, so an old exact mark would otherwise look recent and its message be
+    /// blamed.
     heartbeat_until: Instant,
     /// Whether the last block was a slow one.
     was_slow: bool,
@@ -150,7 +151,7 @@ impl<'a> Writer<'a> {
         }
     }
 
-    /// Returns `None` when the block should be sent.
+    /// Waits for the next write of the current block. Returns `None` when the block is full or due.
     async fn next_write(&mut self, writes: &mut UnboundedReceiver<Write>) -> Option<Write> {
         if self.deferred.is_some() || self.is_block_full() {
             return self.deferred.take();
@@ -178,6 +179,7 @@ impl<'a> Writer<'a> {
         self.due = Some(self.due.map_or(due, |earlier| earlier.min(due)));
     }
 
+    /// Adds a write to the next block, and makes the block due if it now has something to commit.
     fn add(&mut self, write: Write) {
         let may_linger = matches!(&write, Write::Batch(submitted) if !submitted.batch.urgent());
         match write {
@@ -334,7 +336,8 @@ impl<'a> Writer<'a> {
 
     /// Makes another block due if the broker time in the one that was `sent` must be brought up to date.
     fn schedule_clock_update(&mut self, sent: Instant) {
-        // A successor continues from the last block's time. One more block corrects it, but never a chain of them.
+        // The next holder continues from the broker time of the last block, which is stale if that
+        // block was slow. One more block corrects it. If that is slow too, no third one follows.
         let is_slow = sent.elapsed() >= SLOW_BLOCK;
         if is_slow && !self.was_slow {
             self.send_within(Duration::ZERO);

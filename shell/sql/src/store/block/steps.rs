@@ -36,7 +36,8 @@ const DELETE_REFS: &str = "
     SELECT array_agg(body) FROM deleted WHERE body IS NOT NULL";
 const NEXT_SEQUENCE: &str = "
     SELECT sequence FROM packhorse.ref WHERE node = $1 AND queue = $2 AND sequence BETWEEN $3 AND $4 ORDER BY 1 LIMIT 1";
-/// The block number only has to find the node's tip.
+/// Applies one part of the changes that follow those to messages. The block number can be 0,
+/// because it only serves to find the node's tip.
 const FINISH: &str = "SELECT packhorse.finish_block($1, 0, $2::jsonb)";
 
 impl Span {

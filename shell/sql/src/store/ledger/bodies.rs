@@ -71,6 +71,8 @@ impl Bodies {
             .slice(body.offset as usize..(body.offset + body.length) as usize)
     }
 
+    /// Returns where a message's content goes: into its own row, or into `body` if it is shared or
+    /// large.
     pub(super) fn locate(&mut self, content: Stored, block: &mut Block) -> Location {
         match content {
             Stored::Body(body) if !self.shared.contains_key(&self.address(body)) => {

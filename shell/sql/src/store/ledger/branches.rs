@@ -183,6 +183,7 @@ impl Ledger {
         }
     }
 
+    /// Commits a transaction in one phase, and records its outcome for clients that retry.
     /// Operations that come with the commit bypass the table `work`.
     pub(super) fn commit(&mut self, commit: Commit) {
         let Commit {
@@ -341,6 +342,7 @@ impl Ledger {
         }
     }
 
+    /// Applies a transaction's work in one queue. The added messages get the sequence `numbers`.
     fn commit_part(&mut self, queue: QueueId, part: Part, numbers: Option<Numbers>, at_ms: u64) {
         if part.figures.adds > 0 {
             let span = numbers

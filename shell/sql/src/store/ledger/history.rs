@@ -147,6 +147,8 @@ impl History {
         self.completed.write(block);
     }
 
+    /// Raises a producer's floor in a queue, and records the number of a message that was `stored`.
+    /// Without a number, it also registers a producer that is not known.
     pub(super) fn record_number(
         &mut self,
         queue: QueueId,
@@ -242,7 +244,7 @@ impl History {
         self.duplicates.remove_range(keys);
     }
 
-    /// Producers, then duplicate ids.
+    /// Returns the recovered producers, followed by the duplicate ids.
     pub(super) fn recover_identities(&self) -> impl Iterator<Item = Recovered> {
         let producers = self.producers.range(..).map(|row| {
             Recovered::Producer(Box::new(RecoveredProducer {
@@ -262,7 +264,7 @@ impl History {
         producers.chain(duplicates)
     }
 
-    /// Completed branches, then client sessions.
+    /// Returns the recovered outcomes of branches, followed by the client sessions.
     pub(super) fn recover_outcomes(&self) -> impl Iterator<Item = Recovered> {
         let completed = self
             .completed

@@ -134,6 +134,8 @@ impl Ledger {
         Ok(())
     }
 
+    /// Deletes a non-persistent message. Any other gets the delivery count and blame that follow
+    /// from the restart, and joins the page that is being collected.
     fn restart_message(
         &mut self,
         mut message: Message,
@@ -168,7 +170,8 @@ impl Ledger {
         scan.page.push(message);
     }
 
-    /// Hands over the messages of one page: as a summary if it is full enough, and all others one by one.
+    /// Moves the messages of one page to `out`. If enough of them are pageable, those go as one
+    /// summary. The rest go one by one.
     fn finish_page(&mut self, messages: &mut Vec<Message>, out: &mut Recovery) {
         if let Some(pages) = &mut self.pages
             && let Some(key) = messages.first().map(|first| first.entry.key)

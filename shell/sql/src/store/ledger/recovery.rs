@@ -26,7 +26,8 @@ pub(crate) struct Start {
 }
 
 impl Ledger {
-    /// Nothing in `out` may be used before the ledger's first block is durable.
+    /// Reads the node's state into a ledger, and what the shards need into `out`. Nothing in `out`
+    /// may be used before the ledger's first block is durable.
     pub(in crate::store) async fn recover(
         reader: &mut Reader,
         start: &Start,
@@ -79,7 +80,7 @@ impl Ledger {
         Ok(ledger)
     }
 
-    /// Keeps the work of prepared branches, except removals of non-persistent messages.
+    /// Recovers the work of prepared branches, and drops that of open transactions.
     async fn recover_work(
         &mut self,
         reader: &mut Reader,
@@ -101,6 +102,7 @@ impl Ledger {
                 return;
             };
 
+            // A removal whose message is gone was that of a non-persistent message.
             if let Work::Remove { sequence, .. } = row.work
                 && !held.contains(&EntryKey { queue, sequence })
             {

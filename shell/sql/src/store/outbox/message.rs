@@ -6,7 +6,7 @@ use serde_json::{Map, Value};
 use tokio_postgres::Row;
 use uuid::Uuid;
 
-/// Takes a row of `packhorse.read_outbox`.
+/// Encodes a row of `packhorse.read_outbox` as a durable AMQP message.
 pub(super) fn encode(row: &Row) -> Result<Vec<u8>, String> {
     let properties: Map<String, Value> = serde_json::from_str(row.get("properties"))
         .map_err(|error| format!("invalid properties: {error}"))?;
@@ -46,7 +46,8 @@ pub(super) fn encode(row: &Row) -> Result<Vec<u8>, String> {
     Ok(out)
 }
 
-/// A whole number is an int if it fits, because JMS can read an int as a long but not the reverse.
+/// Encodes a JSON value as an application property. A whole number is an int if it fits, because
+/// JMS can read an int as a long but not the reverse.
 fn put_property(out: &mut Vec<u8>, value: &Value) {
     if let Value::String(text) = value {
         codec::put_string(out, text);
