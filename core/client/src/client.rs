@@ -285,15 +285,7 @@ impl Client {
             }
             E::SaslOutcome { code, .. } => return Err(self.fail(Failure::LoginRefused { code })),
             E::SaslChallenge(challenge) => {
-                let Some(negotiator) = &mut self.negotiator else {
-                    return Err(self.fail(Failure::LoginRefused {
-                        code: SaslCode::Sys,
-                    }));
-                };
-                let response = negotiator
-                    .respond(challenge)
-                    .map_err(|error| self.fail(Failure::Sasl(error)))?;
-                let _ = self.connection.sasl_response(&response);
+                self.answer_challenge(challenge)?;
                 Event::Other
             }
             E::Opened(frame) => Event::Opened(frame),
@@ -439,6 +431,20 @@ impl Client {
         })
     }
 
+    /// Answers a SASL challenge. Only a negotiated mechanism expects one.
+    fn answer_challenge(&mut self, challenge: &[u8]) -> Result<(), Failure> {
+        let Some(negotiator) = &mut self.negotiator else {
+            return Err(self.fail(Failure::LoginRefused {
+                code: SaslCode::Sys,
+            }));
+        };
+        let response = negotiator
+            .respond(challenge)
+            .map_err(|error| self.fail(Failure::Sasl(error)))?;
+        let _ = self.connection.sasl_response(&response);
+        Ok(())
+    }
+
     /// Settles the deliveries that the peer has decided but left unsettled.
     fn settle_terminal_outcomes(&mut self, session: SessionId) {
         for outcome in &self.outcomes {
@@ -499,6 +505,7 @@ impl Client {
             });
         }
 
+        // An empty buffer is no map, so without a client session the frame has no properties.
         let properties = Map::from_encoded(&properties, &Limits::default()).ok();
         let hostname = self.hostname.as_deref();
         let open = Open {

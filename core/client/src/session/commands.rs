@@ -265,8 +265,10 @@ impl Machine {
         self.is_dirty = true;
     }
 
-    /// Takes `message` and uses the ticket, unless the buffer is full or a commit or rollback is in
-    /// progress.
+    /// Queues a message for sending, and answers `ticket` with its result.
+    ///
+    /// Returns `Pending`, with the message and the ticket unused, while the buffer is full or a
+    /// commit or rollback is in progress.
     pub fn poll_send(
         &mut self,
         key: LinkKey,
@@ -280,11 +282,14 @@ impl Machine {
             .get_mut(&key.number)
             .ok_or_else(|| Error::closed("producer"))?;
 
-        if !takes_work || !producer.has_capacity() && !producer.link.is_closing() {
+        // A closed producer does not wait for capacity, because its send fails below.
+        let awaits_capacity = !producer.has_capacity() && !producer.link.is_closing();
+        if !takes_work || awaits_capacity {
             return producer.link.wait();
         }
 
-        session.work.is_dirty = session.mode.is_transactional();
+        let is_transactional = session.mode.is_transactional();
+        session.work.is_dirty = is_transactional;
         let mut result = match message.problem.take() {
             Some(error) => Err(error),
             None => producer.link.check("producer"),
@@ -294,11 +299,12 @@ impl Machine {
         }
 
         match &result {
-            Err(error) if session.work.is_dirty => {
+            Err(error) if is_transactional => {
                 session.work.failure.get_or_insert_with(|| error.clone());
             }
             Err(_) => {}
-            // The commit will report the failure.
+            // The transaction has already failed. The message is dropped, and the commit reports
+            // the failure.
             Ok(()) if session.work.failure.is_some() => {
                 cx.notices.push_back(Notice::Done(ticket, Ok(Reply::Done)))
             }
@@ -374,14 +380,16 @@ impl Machine {
             return consumer.link.wait();
         };
 
-        session.work.is_dirty |= session.mode.is_transactional() && !browses;
-        let is_due = consumer.is_credit_due(cx) || was_paused;
+        if session.mode.is_transactional() && !browses {
+            session.work.is_dirty = true;
+        }
+        let is_flow_due = consumer.is_credit_due(cx) || was_paused;
         if let Err((key, error)) = &taken
             && error.kind() == ErrorKind::Decode
         {
             session.settle(cx, *key, Outcome::Reject(error.to_string()), None)?;
         }
-        self.is_dirty |= is_due || taken.is_err();
+        self.is_dirty |= is_flow_due || taken.is_err();
         Poll::Ready(taken.map_err(|(_, error)| error))
     }
 
@@ -468,17 +476,18 @@ impl Machine {
         ticket: Option<u64>,
     ) -> Result<(), Error> {
         let (session, cx) = self.session(key.consumer.session)?;
-        if ticket.is_some() && session.mode.is_transactional() {
+        let wants_confirm = ticket.is_some();
+        if wants_confirm && session.mode.is_transactional() {
             return Err(illegal(
                 "in a transaction, outcomes are confirmed by the commit",
             ));
         }
         // Artemis does not answer an unsettled outcome, and RabbitMQ ends the session.
-        if ticket.is_some() && !cx.is_packhorse() {
+        if wants_confirm && !cx.is_packhorse() {
             return Err(unsupported("confirmed acknowledgements"));
         }
 
-        let may_repeat = outcome == Outcome::Accept && ticket.is_none();
+        let may_repeat = outcome == Outcome::Accept && !wants_confirm;
         let request = ticket.map(|ticket| cx.request(ticket));
         let error = match session.settle(cx, key, outcome, request) {
             Ok(false) if !may_repeat => illegal("the delivery has already been settled"),

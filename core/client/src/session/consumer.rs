@@ -3,7 +3,7 @@
 
 use super::context::{Context, RequestId};
 use super::credit::Credit;
-use super::inbox::{Buffered, Envelope, Extent, Inbox};
+use super::inbox::{Buffered, Envelope, Extent, Inbox, Presettled};
 use super::link::{Link, LinkState};
 use super::terminus::Terminus;
 use super::unsettled::Unsettled;
@@ -17,7 +17,8 @@ use packhorse_amqp10::engine::{LinkId, SessionId, TransferEvent};
 use packhorse_amqp10::message::MessageView;
 use packhorse_amqp10::rollback::{self, Enrollment, Position, Tag};
 
-/// More than socket buffers hold, so that a broker that honors lowered credit stays below it.
+/// How far a buffer may exceed `prefetch_bytes` before the session is paused. It is more than
+/// socket buffers hold, so a broker that honors lowered credit stays below it.
 const MAX_EXCESS_BYTES: usize = 64 << 20;
 
 #[derive(Clone, Copy, PartialEq, Eq)]
@@ -115,6 +116,8 @@ impl Consumer {
         self.link.on_attached(cx, id);
     }
 
+    /// Buffers a frame. Fails if the broker aborts a message that the application is already
+    /// reading.
     pub(super) fn on_transfer(
         &mut self,
         cx: &mut Context,
@@ -131,9 +134,10 @@ impl Consumer {
             self.link.wake(cx);
         }
 
-        if frame.last && !frame.first {
-            // No `flow` goes out in the middle of a delivery, and the next one may begin in the
-            // same read.
+        let ends_multi_frame_delivery = frame.last && !frame.first;
+        if ends_multi_frame_delivery {
+            // Credit is sent now, because no `flow` goes out in the middle of a delivery and the
+            // next delivery may begin in the same read.
             self.update_credit(cx, frame.link);
             cx.engine().settle_now();
         }
@@ -170,10 +174,11 @@ impl Consumer {
             tag_id: tag.map(|tag| tag.id),
         };
         self.next_serial += 1;
-        self.inbox
-            .begin(envelope, is_current && self.flow != Flow::Stopping);
+        let is_wanted = is_current && self.flow != Flow::Stopping;
+        self.inbox.begin(envelope, is_wanted);
 
         match self.flow {
+            // The answer to the rollback resets the credit, so there is nothing to count.
             Flow::RollingBack(_) => {}
             _ if !is_current => {
                 let _ = cx.engine().discount_delivery(frame.link, frame.delivery_id);
@@ -215,8 +220,8 @@ impl Consumer {
         self.last_seen = envelope.tag_id;
         match (envelope.id, self.link.attached()) {
             (Some(id), _) if !self.terminus.browses() => self.unsettled.push(envelope.serial, id),
-            // Another broker may consume what it was asked to copy. Left unsettled, such messages
-            // return.
+            // A browser accepts its copies only on Packhorse. Another broker may consume what it
+            // was asked to copy, and returns those messages if they stay unsettled.
             (Some(id), Some(link)) if cx.is_packhorse() && !is_streamed => {
                 let _ = cx
                     .engine()
@@ -294,8 +299,8 @@ impl Consumer {
         self.flow == Flow::Running && self.link.attached().and_then(due).is_some()
     }
 
-    /// Returns whether only the session window can stop the broker: in a streamed body, or if it
-    /// ignores lowered credit.
+    /// Returns whether the buffer is full and the session's window must close. Link credit cannot
+    /// stop a streamed body, nor a broker that ignores lowered credit.
     pub(super) fn needs_pause(&self) -> bool {
         let prefetch_bytes = self.terminus.options.prefetch_bytes;
         let Some(excess) = self.inbox.bytes().checked_sub(prefetch_bytes) else {
@@ -325,24 +330,34 @@ impl Consumer {
         let is_needed =
             is_busy || holds_seen || self.unsettled.awaits_confirms() || self.inbox.is_streaming();
 
-        match self.link.state {
-            LinkState::Attached(id) if self.link.is_usable() => self.update_credit(cx, id),
-            _ if self.link.is_usable() => {}
-            // Packhorse returns the deliveries of a closed link as unseen. Other brokers may count
-            // an attempt.
-            LinkState::Attached(_)
-                if is_needed || !cx.is_packhorse() && self.terminus.acquires() =>
-            {
-                if self.stop(cx) {
-                    self.release_unwanted(cx);
-                    if is_needed {
-                        self.link.finish_close(cx)
-                    } else {
-                        self.detach(cx)
-                    }
-                }
-            }
-            _ => self.detach(cx),
+        if !self.link.is_usable() {
+            self.advance_close(cx, is_needed);
+        } else if let Some(id) = self.link.attached() {
+            self.update_credit(cx, id);
+        }
+    }
+
+    /// Detaches the link of a consumer that is closed or has failed. While the link `is_needed` for
+    /// earlier deliveries, it is only stopped, and the application's close is answered.
+    fn advance_close(&mut self, cx: &mut Context, is_needed: bool) {
+        // Packhorse returns the deliveries of a closed link as unseen. Other brokers may count an
+        // attempt, so prefetched messages are released first.
+        let must_release = !cx.is_packhorse() && self.terminus.acquires();
+        let must_stop = self.link.attached().is_some() && (is_needed || must_release);
+        if !must_stop {
+            return self.detach(cx);
+        }
+
+        let is_quiet = self.stop(cx);
+        if !is_quiet {
+            return;
+        }
+
+        self.release_unwanted(cx);
+        if is_needed {
+            self.link.finish_close(cx);
+        } else {
+            self.detach(cx);
         }
     }
 
@@ -453,10 +468,11 @@ impl Consumer {
 
     pub(super) fn on_disconnect(&mut self, cx: &mut Context, cause: &Error) {
         self.link.state = LinkState::Detached;
-        self.inbox.on_link_lost(true);
+        self.inbox.on_link_lost(Presettled::Keep);
         self.restart(cx, cause);
         // A browser cannot resume where it was.
-        if self.terminus.browses() && self.next_serial > 0 {
+        let has_received = self.next_serial > 0;
+        if self.terminus.browses() && has_received {
             self.fail(cx, cause);
         }
     }
@@ -464,7 +480,7 @@ impl Consumer {
     pub(super) fn fail(&mut self, cx: &mut Context, error: &Error) {
         self.detach(cx);
         self.link.fail(cx, error);
-        self.inbox.on_link_lost(false);
+        self.inbox.on_link_lost(Presettled::Discard);
         self.restart(cx, error);
         cx.finish_all(self.queued_drains.drain(..), &Err(error.clone()));
     }

@@ -106,14 +106,14 @@ impl FailoverServer {
     }
 }
 
-/// A ticket under the request timeout. Unlike a ticket it is never reused, so finishing it twice is
-/// harmless.
+/// Identifies a pending command that is subject to the request timeout. Unlike the caller's ticket
+/// it is never reused, so finishing a request twice is harmless.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) struct RequestId(u64);
 
 struct Request {
     ticket: Option<u64>,
-    /// Commands do not know the time, so the next `advance` sets this.
+    /// When the request times out. Commands do not know the time, so the next `advance` sets this.
     deadline_ms: Option<u64>,
 }
 
@@ -152,6 +152,7 @@ impl Context {
         &mut self.client.connection
     }
 
+    /// Returns whether the broker is Packhorse, which alone announces a broker id.
     pub(super) fn is_packhorse(&self) -> bool {
         self.broker.id.is_some()
     }

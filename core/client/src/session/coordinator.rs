@@ -22,7 +22,8 @@ use packhorse_amqp10::transaction::{
     Request, Response, STATUS_CAPABILITY, TxCommit, TxOutcome, TxStatus, XA_CAPABILITY,
 };
 
-/// Half the time for which a broker remembers a client session.
+/// How long a registration is relied on: half the time for which a broker remembers a client
+/// session.
 const REGISTRATION_MS: u64 = 300_000;
 
 /// Why a request was sent. At most one request of each purpose is unanswered.
@@ -187,8 +188,8 @@ impl Session {
         self.coordinator.link.on_attached(cx, id);
     }
 
-    /// A session without transactions can do without its coordinator, and then recovers in the
-    /// standard way.
+    /// Fails the session if it is transactional or awaits an answer. Any other session continues,
+    /// and recovers without the rollback extension.
     pub(super) fn on_coordinator_lost(&mut self, cx: &mut Context, error: &Error) {
         self.coordinator.link.fail(cx, error);
         if self.mode.is_transactional() || !self.coordinator.unanswered.is_empty() {
@@ -196,7 +197,8 @@ impl Session {
         }
     }
 
-    /// Fences, declares or registers, as needed.
+    /// Sends the request that the next transaction needs: a pending fence, else a `declare`, else a
+    /// registration. The module's documentation explains each.
     pub(super) fn prepare_transaction(&mut self, cx: &mut Context) {
         let coordinator = &mut self.coordinator;
         if let Some(token) = coordinator.fence {
@@ -259,6 +261,8 @@ impl Session {
         }
     }
 
+    /// Takes the answer to the status query after a reconnect, and reports it as the result of the
+    /// interrupted commit, if there is one.
     fn on_fenced(&mut self, cx: &mut Context, outcome: TxOutcome) {
         self.coordinator.fence = None;
 

@@ -5,7 +5,8 @@ use super::context::Context;
 use super::inbox::Inbox;
 use packhorse_amqp10::engine::{Connection, LinkId};
 
-/// Keeps differences between delivery-counts unambiguous.
+/// The most credit that is issued. It keeps differences between wrapping delivery-counts
+/// unambiguous.
 const MAX_CREDIT: u32 = 1 << 30;
 /// Artemis ignores a drain that arrives just after it has answered the previous one, so other
 /// brokers are asked again.
@@ -43,8 +44,10 @@ impl Credit {
         let wanted = if inbox.bytes() >= options.prefetch_bytes {
             0
         } else if window == 0 {
+            // Without prefetch, only the application's explicit requests get credit.
             self.requested.min(MAX_CREDIT)
         } else if current + held <= window / 2 || current / 4 > window {
+            // Half of the window is free, or larger messages have shrunk it far below the credit.
             window.saturating_sub(held)
         } else {
             current
@@ -57,6 +60,8 @@ impl Credit {
         }
     }
 
+    /// Sets the link's credit. Lowering it leaves the outstanding count unchanged, because the
+    /// broker may already have used the old credit.
     pub(super) fn grant(&mut self, engine: &mut Connection, link: LinkId, credit: u32) {
         self.set_outstanding(engine, link, credit.max(self.outstanding(engine, link)));
         let _ = engine.grant(link, credit);

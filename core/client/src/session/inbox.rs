@@ -50,6 +50,14 @@ pub(super) enum Extent {
     TooLarge,
 }
 
+/// What the loss of a link does to complete messages that the broker has settled, and so will not
+/// deliver again.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(super) enum Presettled {
+    Keep,
+    Discard,
+}
+
 /// Where the frames of an incomplete delivery go.
 enum Sink {
     Assemble(Vec<u8>),
@@ -223,9 +231,8 @@ impl Inbox {
         }
     }
 
-    /// Drops what depends on the link. Complete messages that the broker has settled stay, since
-    /// they will not return.
-    pub(super) fn on_link_lost(&mut self, keeps_settled: bool) {
+    /// Drops the incomplete delivery, and the buffered messages that the broker will deliver again.
+    pub(super) fn on_link_lost(&mut self, presettled: Presettled) {
         let arriving = self.arriving.take().map(|(envelope, _)| envelope.serial);
         if let Some(serial) = arriving {
             self.discard_body(serial);
@@ -233,7 +240,9 @@ impl Inbox {
 
         for message in core::mem::take(&mut self.ready) {
             let Envelope { serial, id, .. } = message.envelope;
-            if keeps_settled && id.is_none() && arriving != Some(serial) {
+            let is_settled = id.is_none();
+            let is_complete = arriving != Some(serial);
+            if presettled == Presettled::Keep && is_settled && is_complete {
                 self.ready.push_back(message);
             } else {
                 self.bytes -= message.bytes.len();

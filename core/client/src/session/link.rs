@@ -18,8 +18,8 @@ pub(super) enum LinkState {
 
 pub(super) struct Link {
     pub(super) key: LinkKey,
-    /// The same on every connection, so that a reattach takes the link from a connection that is
-    /// half open.
+    /// The AMQP link name. It is the same on every connection, so that a reattach takes the link
+    /// from a connection that is half open.
     pub(super) name: String,
     pub(super) state: LinkState,
     /// Why the link has ended for good.

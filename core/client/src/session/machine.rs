@@ -257,18 +257,28 @@ impl Machine {
             return Err(Error::new(ErrorKind::Timeout, text));
         }
 
-        if self.closing.is_some() && self.sessions.is_empty() {
-            let _ = self.cx.client.close(now_ms);
-            if !is_online || self.cx.client.phase() == Phase::Over {
-                let result = self.close_error.take().map_or(Ok(Reply::Done), Err);
-                self.cx
-                    .finish_all(self.closing.take().into_iter().flatten(), &result);
-                self.fail(&Error::closed("connection"));
-            }
+        if self.is_ready_to_close() {
+            self.advance_close(now_ms);
         }
 
         self.cx.client.flush(now_ms);
         Ok(())
+    }
+
+    /// Returns whether the application has closed the connection, and all sessions have ended.
+    fn is_ready_to_close(&self) -> bool {
+        self.closing.is_some() && self.sessions.is_empty()
+    }
+
+    /// Sends `close`, and ends the machine once the broker has answered or the socket is gone.
+    fn advance_close(&mut self, now_ms: u64) {
+        let _ = self.cx.client.close(now_ms);
+        if !self.is_online() || self.cx.client.phase() == Phase::Over {
+            let result = self.close_error.take().map_or(Ok(Reply::Done), Err);
+            self.cx
+                .finish_all(self.closing.take().into_iter().flatten(), &result);
+            self.fail(&Error::closed("connection"));
+        }
     }
 
     /// Fails the requests whose deadline has passed. Returns an error if the broker has stopped
@@ -365,7 +375,7 @@ impl Machine {
                 self.cx.broker = BrokerInfo::read(&frame);
                 self.transport = Transport::Online;
             }
-            Event::Closed { reason } if self.closing.is_none() || !self.sessions.is_empty() => {
+            Event::Closed { reason } if !self.is_ready_to_close() => {
                 let error = Error::ended(&reason);
                 let is_refusal = error.kind() == ErrorKind::Unauthorized;
                 let kind = if is_refusal {

@@ -11,7 +11,8 @@ use packhorse_amqp10::codec::DeliveryState;
 use packhorse_amqp10::transaction::{Response, TxStatus};
 
 pub(super) struct Operation {
-    /// A close has none, because it is answered only when the session has ended.
+    /// The request to answer. A close has none, because it is answered only when the session has
+    /// ended.
     pub(super) request: Option<RequestId>,
     pub(super) action: Action,
 }
@@ -82,7 +83,8 @@ impl Session {
             }
 
             self.advance_rewind(cx);
-            if self.operations.len() == remaining {
+            let is_waiting = self.operations.len() == remaining;
+            if is_waiting {
                 break;
             }
         }
@@ -108,8 +110,8 @@ impl Session {
         }
     }
 
-    /// Puts all work of the transaction ahead of the request that ends it. Returns whether that is
-    /// done.
+    /// Sends the transaction's acknowledgements. Returns whether all its work is on the way to the
+    /// broker, so that the request that ends the transaction can follow.
     pub(super) fn stage_work(&mut self, cx: &mut Context) -> bool {
         // Packhorse fails a transaction in which a send fails, so its answers need not be awaited.
         let mut is_complete = self
@@ -122,7 +124,7 @@ impl Session {
             }
         }
 
-        self.enlist(cx, 0);
+        self.enlist_all(cx);
         is_complete
     }
 
@@ -235,7 +237,20 @@ impl Session {
         else {
             return false;
         };
-        if cx.is_watchdog(request) && matches!(self.channel, Channel::Begun(_)) {
+        self.on_operation_timeout(cx, index, request, cause)
+    }
+
+    /// Handles the expiry of `request`, which belongs to the operation at `index`. Returns whether
+    /// that operation was waiting for the broker's answer.
+    fn on_operation_timeout(
+        &mut self,
+        cx: &mut Context,
+        index: usize,
+        request: RequestId,
+        cause: &Error,
+    ) -> bool {
+        let has_expired_before = cx.is_watchdog(request);
+        if has_expired_before && matches!(self.channel, Channel::Begun(_)) {
             self.fail(cx, cause);
             return false;
         }
@@ -243,10 +258,11 @@ impl Session {
         // Sends and receives wait for the operation, so it needs a deadline even after its caller
         // has been answered.
         self.operations[index].request = Some(cx.watchdog());
-        if index == 0 || matches!(self.operations[index].action, Action::Commit) {
+        let is_current = index == 0;
+        if is_current || matches!(self.operations[index].action, Action::Commit) {
             cx.finish(request, Err(self.operation_error(cause)));
         }
-        if index == 0 && self.stage.is_at_broker() {
+        if is_current && self.stage.is_at_broker() {
             return true;
         }
 

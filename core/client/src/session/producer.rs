@@ -28,7 +28,8 @@ pub const POSSIBLE_DUPLICATE: &str = "x-opt-possible-duplicate";
 const TURN_BYTES: usize = 48 << 10;
 /// The most of one message that is put into the output at a time.
 const CHUNK_BYTES: usize = 256 << 10;
-/// A longer wait for credit suggests a full queue.
+/// How long a producer waits without progress before it counts as stalled, which suggests a full
+/// queue.
 const STALL_MS: u64 = 200;
 /// What the bookkeeping of a message counts against the buffer.
 const ENTRY_BYTES: usize = 256;
@@ -81,6 +82,13 @@ struct Entry {
     was_sent: bool,
     /// The current broker cannot tell whether an earlier copy was stored.
     is_flagged: bool,
+}
+
+impl Entry {
+    #[inline]
+    fn is_finished(&self) -> bool {
+        self.ticket.is_none()
+    }
 }
 
 /// The streamed body of the newest message.
@@ -277,6 +285,8 @@ impl Producer {
         }
     }
 
+    /// Takes the broker's reply. If this broker cannot recognize the earlier message numbers, the
+    /// pending messages get new ones, and those already sent are flagged as possible duplicates.
     pub(super) fn on_attached(&mut self, cx: &mut Context, id: LinkId, reply: &Attach<'_>) {
         let floor = producer::floor(reply.properties);
         let previous = core::mem::replace(&mut self.numbered_at, floor.and(cx.broker.id));
@@ -314,13 +324,15 @@ impl Producer {
         let start = cx.engine().output_len();
         let mut is_progress = false;
         while self.has_unwritten() && cx.engine().output_len() - start < TURN_BYTES {
-            if self.queue[self.cursor].ticket.is_none() {
+            if self.queue[self.cursor].is_finished() {
                 self.cursor += 1;
                 continue;
             }
-            // Resending is no progress, or a broker that stalls after each reconnect would never
-            // time out.
-            is_progress |= self.cursor == 0 && !self.queue[0].was_sent;
+            // Only the first transmission of the oldest message restarts the send timeout.
+            // Otherwise a broker that stalls after each reconnect would never time out.
+            if self.cursor == 0 && !self.queue[0].was_sent {
+                is_progress = true;
+            }
             match self.write(cx, id, state.as_ref()) {
                 Ok(true) => self.on_written(cx),
                 Ok(false) => break,
@@ -360,8 +372,10 @@ impl Producer {
         } = &self.queue[self.cursor].message;
 
         if self.is_numbered && cx.is_packhorse() && *has_duplicate_id != self.uses_duplicate_ids {
-            // Reattach in the other mode once the earlier messages are confirmed.
-            if self.cursor == 0 {
+            // A link has either producer numbers or duplicate ids, and this message needs the
+            // other kind. Detaching makes the session attach again in that mode.
+            let are_earlier_confirmed = self.cursor == 0;
+            if are_earlier_confirmed {
                 self.uses_duplicate_ids = *has_duplicate_id;
                 self.link.detach(cx, true);
             }
@@ -499,6 +513,7 @@ impl Producer {
             return;
         };
 
+        // A message that is only partly written must be aborted on the wire.
         if index == self.cursor
             && self.remainder.take().is_some()
             && let Some(id) = self.link.attached()
@@ -506,6 +521,7 @@ impl Producer {
             let _ = cx.engine().abort_delivery(id);
         }
 
+        // A resent message that fails is in doubt if its first copy may have been stored.
         let is_flagged = self.queue[index].is_flagged;
         let result = result.map_err(|error| {
             if is_flagged {
@@ -520,7 +536,7 @@ impl Producer {
         cx.notices.push_back(Notice::Done(ticket, result));
 
         self.upload.take_if(|upload| upload.ticket == ticket);
-        while let Some(entry) = self.queue.pop_front_if(|entry| entry.ticket.is_none()) {
+        while let Some(entry) = self.queue.pop_front_if(|entry| entry.is_finished()) {
             self.buffered_bytes -= entry.cost;
             self.first_number += 1;
             self.cursor = self.cursor.saturating_sub(1);
@@ -566,7 +582,7 @@ impl Producer {
         while let Some(index) = self
             .queue
             .iter()
-            .position(|entry| entry.message.is_streamed && entry.ticket.is_some())
+            .position(|entry| entry.message.is_streamed && !entry.is_finished())
         {
             self.fail_entry(cx, index, cause);
         }
@@ -575,6 +591,22 @@ impl Producer {
     /// Applies the send timeout and proceeds with closing. Returns whether the producer can be
     /// removed.
     pub(super) fn advance(&mut self, cx: &mut Context) -> bool {
+        self.apply_send_timeout(cx);
+
+        if !self.link.is_closing() || !self.is_idle() {
+            return false;
+        }
+        self.link.detach(cx, true);
+        let is_detached = self.link.state == LinkState::Detached;
+        if is_detached {
+            self.link.finish_close(cx);
+        }
+        is_detached
+    }
+
+    /// Fails the pending sends if they have made no progress for the send timeout. Waiting for the
+    /// application's next chunk does not count.
+    fn apply_send_timeout(&mut self, cx: &mut Context) {
         let awaits_source = self
             .upload
             .as_ref()
@@ -592,16 +624,6 @@ impl Producer {
                 self.fail_pending(cx, &Error::new(ErrorKind::Timeout, text));
             }
         }
-
-        if !self.link.is_closing() || !self.is_idle() {
-            return false;
-        }
-        self.link.detach(cx, true);
-        let is_detached = self.link.state == LinkState::Detached;
-        if is_detached {
-            self.link.finish_close(cx);
-        }
-        is_detached
     }
 }
 

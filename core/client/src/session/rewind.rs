@@ -64,17 +64,24 @@ impl Session {
             .filter(|consumer| consumer.terminus.acquires() && consumer.link.attached().is_some())
     }
 
+    /// Sends the rollback of a rewind that has begun, as soon as all consumers are ready for it.
     pub(super) fn advance_rewind(&mut self, cx: &mut Context) {
         if !matches!(self.stage, Stage::Rewinding(Rewind::Preparing, _)) {
             return;
         }
 
-        // An attach in flight names the old epoch, and the broker would forget a confirm in flight.
         let mut must_wait = false;
         for consumer in self.consumers.values_mut() {
-            must_wait |= consumer.skip_unread_body(cx) && consumer.unsettled.has_deferred_outcome();
-            must_wait |= matches!(consumer.link.state, LinkState::Attaching(_))
-                || consumer.unsettled.awaits_confirms();
+            // The outcome of a streamed message can be sent only after its last frame.
+            let is_body_arriving = consumer.skip_unread_body(cx);
+            let owes_outcome = is_body_arriving && consumer.unsettled.has_deferred_outcome();
+
+            // An attach in flight names the old epoch, and the broker would forget a confirm in
+            // flight.
+            let is_attaching = matches!(consumer.link.state, LinkState::Attaching(_));
+            if owes_outcome || is_attaching || consumer.unsettled.awaits_confirms() {
+                must_wait = true;
+            }
         }
         if must_wait {
             return;
@@ -146,7 +153,7 @@ impl Session {
         }
 
         if self.mode != Mode::Xa {
-            self.enlist(cx, 0);
+            self.enlist_all(cx);
         }
         for consumer in self.participants() {
             consumer.settle_all(cx, &Outcome::RETRY);

@@ -21,8 +21,8 @@ use packhorse_amqp10::engine::{LinkId, SessionId, TransferEvent};
 /// streams bodies.
 pub(super) const SMALL_WINDOW: u32 = 64;
 const LARGE_WINDOW: u32 = 2048;
-/// Unsettled deliveries of one consumer that make it enlist them before the commit, because brokers
-/// limit them.
+/// A consumer with more unsettled deliveries than this acknowledges them in the transaction before
+/// the commit, because brokers limit unsettled deliveries.
 const ENLIST_ABOVE: usize = 4096;
 
 #[derive(Clone, Copy, PartialEq, Eq)]
@@ -77,7 +77,8 @@ pub(super) struct Session {
     pub(super) stage: Stage,
     /// The epoch of the rollback extension. Each rollback request starts the next one.
     pub(super) epoch: u32,
-    /// Rises whenever deliveries become stale, to judge those whose consumer is gone.
+    /// Rises whenever deliveries become stale. It tells whether a delivery is stale after its
+    /// consumer has been removed.
     pub(super) generation: u64,
     /// The failure of the last commit, until the application has seen it.
     pub(super) commit_error: Option<Error>,
@@ -86,8 +87,8 @@ pub(super) struct Session {
     /// Outcomes were sent on this connection, and only the broker's reply to a close will show that
     /// they are durable.
     pub(super) has_unconfirmed_acks: bool,
-    /// What a close reports, because the connection was lost with such outcomes and has not been
-    /// restored.
+    /// The error that closing the session reports. It is set from the loss of a connection with
+    /// unconfirmed acknowledgements until the session is restored.
     pub(super) close_error: Option<Error>,
     /// Why the session has ended for good.
     error: Option<Error>,
@@ -267,20 +268,28 @@ impl Session {
             !is_closed
         });
 
+        self.enlist_early_if_needed(cx);
+    }
+
+    /// Enlists received messages before the commit if a producer has stalled, or if a consumer
+    /// holds too many.
+    fn enlist_early_if_needed(&mut self, cx: &mut Context) {
         // A broker can detect a deadlock between full queues only if it knows what the transaction
         // has consumed.
         let is_stalled = |producer: &Producer| producer.is_stalled(cx.now_ms);
         let holds_too_many = |consumer: &Consumer| consumer.unsettled.len() > ENLIST_ABOVE;
         if self.producers.values().any(is_stalled) {
-            self.enlist(cx, 0);
+            self.enlist_all(cx);
         } else if self.consumers.values().any(holds_too_many) {
-            self.enlist(cx, 1);
+            // The application may still be choosing an outcome for the newest delivery.
+            self.enlist_except_newest(cx, 1);
         }
     }
 
+    /// Attaches the consumers whose link names are free, and lets each issue credit or close.
     fn advance_consumers(&mut self, cx: &mut Context, id: SessionId) {
-        // A closed consumer keeps its link's name while it holds seen messages, which a transaction
-        // can take over.
+        // A closed consumer stays attached while it holds seen messages. If a new consumer needs
+        // its link name, enlisting those messages in the transaction lets the old link end.
         let is_wanted = |name: &str| {
             self.consumers
                 .values()
@@ -291,7 +300,7 @@ impl Session {
             .values()
             .any(|old| old.is_lingering() && is_wanted(&old.link.name))
         {
-            self.enlist(cx, 0);
+            self.enlist_all(cx);
         }
 
         let mut names_in_use = Vec::new();
@@ -330,9 +339,13 @@ impl Session {
             .set_incoming_window(id, smallest.unwrap_or(SMALL_WINDOW));
     }
 
-    /// Settles the seen deliveries in the transaction, except each consumer's newest `keep` and an
-    /// incomplete one.
-    pub(super) fn enlist(&mut self, cx: &mut Context, keep: usize) {
+    /// Settles in the transaction all complete deliveries that the application has seen.
+    pub(super) fn enlist_all(&mut self, cx: &mut Context) {
+        self.enlist_except_newest(cx, 0);
+    }
+
+    /// As [`Session::enlist_all`], but leaves each consumer's newest `keep` deliveries unsettled.
+    fn enlist_except_newest(&mut self, cx: &mut Context, keep: usize) {
         let Some(txn_id) = &self.work.id else { return };
         for consumer in self.consumers.values_mut() {
             if !consumer.terminus.acquires() {

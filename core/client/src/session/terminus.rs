@@ -243,13 +243,15 @@ impl Terminus {
     }
 }
 
-/// RabbitMQ repeats the requested terminus in its reply, including the parts that it ignores.
+/// Returns whether the broker repeats the requested terminus in its reply, including the parts that
+/// it ignores. RabbitMQ does.
 fn echoes_termini(cx: &Context) -> bool {
     cx.broker.product.as_deref() == Some("RabbitMQ")
 }
 
 pub(super) fn check_address(cx: &Context, address: &Address) -> Result<(), Error> {
-    if echoes_termini(cx) && *address == Address::topic(&address.name) {
+    let is_topic = || *address == Address::topic(&address.name);
+    if echoes_termini(cx) && is_topic() {
         Err(unsupported("topic:// addresses"))
     } else {
         Ok(())

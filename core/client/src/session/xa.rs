@@ -200,14 +200,15 @@ impl XaVerb {
 }
 
 pub(super) enum XaCall {
-    /// `sent_to` is the broker that may have carried out the verb.
     Verb {
         verb: XaVerb,
         xid: Xid,
+        /// The broker that has been sent the verb, and so may have carried it out.
         sent_to: Option<[u8; 16]>,
+        /// Whether the verb was sent again after a lost connection.
         is_repeat: bool,
     },
-    /// Holds the pages so far.
+    /// A recover, with the xids of the pages received so far.
     Recover(Vec<Xid>),
 }
 
@@ -238,6 +239,8 @@ impl Session {
         call
     }
 
+    /// Sends the current XA call if it can go now. A verb is repeated only at the broker that got
+    /// it first.
     pub(super) fn send_xa(&mut self, cx: &mut Context) {
         let is_sent = match self.xa_call() {
             XaCall::Recover(found) => {
@@ -384,8 +387,8 @@ impl Session {
         }
     }
 
-    /// Repeats the call after the reconnect. An end then finds its branch rolled back. A start
-    /// cannot be repeated.
+    /// Handles the loss of the connection during an XA call. A start fails. Any other call is
+    /// repeated after the reconnect, where an end finds its branch rolled back.
     pub(super) fn interrupt_xa(&mut self, cx: &mut Context, cause: &Error) {
         self.stage = Stage::Queued;
         if matches!(self.xa_call(), XaCall::Verb { verb, .. } if verb.starts()) {
