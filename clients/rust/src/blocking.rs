@@ -72,7 +72,8 @@ impl Runtime {
         })
     }
 
-    /// Unlike tokio's `block_on`, this may be nested, as it is when a listener commits.
+    /// Runs `future` on the calling thread. Unlike tokio's `block_on`, this may be nested, as it is
+    /// when a listener commits.
     fn block_on<T>(&self, future: impl Future<Output = T>) -> T {
         let _context = self.handle.enter();
         let signal = Arc::new(Signal {

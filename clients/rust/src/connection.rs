@@ -58,11 +58,11 @@ impl Connection {
             request_timeout: options.config.request_timeout,
         }));
 
-        // The status has an address from the first successful connect on.
         tokio::spawn(Failover::new(Driver::new(shared), options, sender).run());
-        connection
-            .wait_for(|status| !status.address.is_empty())
-            .await?;
+
+        // The status has an address from the first successful connect on.
+        let has_connected = |status: &ConnectionStatus| !status.address.is_empty();
+        connection.wait_for(has_connected).await?;
         Ok(connection)
     }
 

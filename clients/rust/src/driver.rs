@@ -30,7 +30,8 @@ pub(crate) struct Socket {
 }
 
 impl Socket {
-    /// Returns the number of bytes in `input`, which is 0 if the stream is not ready.
+    /// Reads from the stream into `input`. Returns the number of bytes, which is 0 if the stream is
+    /// not ready or the machine wants no input.
     fn read(&mut self, cx: &mut Context<'_>) -> io::Result<usize> {
         let mut buffer = ReadBuf::new(&mut self.input);
         if self.wants_read {
@@ -74,6 +75,12 @@ impl Socket {
         self.wants_read = machine.wants_read();
         Ok(())
     }
+}
+
+/// Why one round of [`Driver::serve`] has ended.
+enum Served {
+    GoalReached,
+    TimerDue,
 }
 
 /// The clock and the timer of a connection's task.
@@ -162,25 +169,29 @@ impl Driver {
         goal: fn(&Machine) -> bool,
     ) -> Result<()> {
         loop {
-            // The future returns true at the goal, and false to yield before a due timer is
-            // handled.
-            let mut has_yielded = true;
+            let mut is_first_poll = true;
             let poll = |cx: &mut Context<'_>| {
                 let now_ms = self.now_ms();
-                if !std::mem::take(&mut has_yielded) && self.timer_ms <= now_ms {
-                    return Poll::Ready(Ok(false));
+                let has_just_yielded = std::mem::take(&mut is_first_poll);
+                if !has_just_yielded && self.timer_ms <= now_ms {
+                    return Poll::Ready(Ok(Served::TimerDue));
                 }
-                self.poll_io(cx, socket, goal, now_ms).map_ok(|()| true)
+                self.poll_io(cx, socket, goal, now_ms)
+                    .map_ok(|()| Served::GoalReached)
             };
-            if poll_fn(poll).await? {
-                return Ok(());
+
+            let served = poll_fn(poll).await?;
+            match served {
+                Served::GoalReached => return Ok(()),
+                // The application may have blocked the runtime. Yielding lets the runtime poll the
+                // socket, so that waiting input is read before a timeout is applied.
+                Served::TimerDue => tokio::task::yield_now().await,
             }
-            // If the application has blocked the runtime, the socket must be polled before a
-            // timeout is believed.
-            tokio::task::yield_now().await;
         }
     }
 
+    /// Reads, advances the machine and writes, until the machine reaches `goal` or the stream must
+    /// be waited for.
     fn poll_io(
         &mut self,
         cx: &mut Context<'_>,
@@ -211,7 +222,8 @@ impl Driver {
                 }
                 poll => poll.map_err(io_error)?.is_ready(),
             };
-            if count == 0 && !(is_written && may_have_more) {
+            let can_continue = count > 0 || (is_written && may_have_more);
+            if !can_continue {
                 return Poll::Pending;
             }
         }

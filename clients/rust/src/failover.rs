@@ -45,6 +45,8 @@ impl Failover {
         self.driver.shared.with(|state| state.machine.fail(&error));
     }
 
+    /// Connects, and reconnects after each loss. Returns only the error that ends the connection
+    /// for good.
     async fn stay_connected(&mut self) -> Result<Infallible> {
         let mut backoff = self.options.min_backoff;
         let mut socket = match self.try_each().await {
@@ -56,6 +58,7 @@ impl Failover {
 
         loop {
             let connected_at = Instant::now();
+            // The goal is never reached, so this serves until the connection ends.
             let Err(error) = self.driver.serve(&mut socket, |_| false).await else {
                 continue;
             };
@@ -79,17 +82,7 @@ impl Failover {
             } else {
                 self.options.min_backoff
             };
-            socket = self.retry(error, backoff).await.map_err(|error| {
-                let kind = if error.is_retry_safe() {
-                    ErrorKind::ConnectionLost
-                } else {
-                    error.kind()
-                };
-                error.context(
-                    kind,
-                    "the connection was lost and could not be reestablished",
-                )
-            })?;
+            socket = self.retry(error, backoff).await.map_err(reconnect_failed)?;
         }
     }
 
@@ -201,6 +194,19 @@ impl Failover {
             status.address = endpoint.to_string();
         });
     }
+}
+
+/// Returns the error for the application when reconnecting has failed with `error`.
+fn reconnect_failed(error: Error) -> Error {
+    let kind = if error.is_retry_safe() {
+        ErrorKind::ConnectionLost
+    } else {
+        error.kind()
+    };
+    error.context(
+        kind,
+        "the connection was lost and could not be reestablished",
+    )
 }
 
 /// Returns the endpoint for an entry of `failover-server-list`. A connection never falls back from

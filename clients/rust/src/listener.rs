@@ -56,7 +56,7 @@ impl Consumer {
         mut handler: impl FnMut(Delivery) -> F,
     ) -> Result<()> {
         let session = &self.link.session;
-        if session.mode.is_none() || is_inside(|current| Arc::ptr_eq(current, session)) {
+        if session.is_xa() || is_inside(|current| Arc::ptr_eq(current, session)) {
             let text = "a listener cannot run in an XA session or inside another listener of its session; use receive";
             return Err(Error::new(ErrorKind::IllegalState, text));
         }
@@ -69,6 +69,7 @@ impl Consumer {
                 session.connection.0.listeners.read().await,
                 session.turn.lock().await,
             );
+            // Poll only once, because the locks must not be held while waiting for a message.
             match poll_fn(|cx| Poll::Ready(receive.poll(&self.link, AutoAck::Later, cx))).await {
                 Poll::Ready(Ok(delivery)) => {
                     let mut attempt = Attempt {

@@ -19,9 +19,9 @@ const DUPLICATE_ID: &str = "_AMQ_DUPL_ID";
 /// The constructors of a binary and a string with a 32-bit length.
 const BINARY32: u8 = 0xb0;
 const STRING32: u8 = 0xb1;
-/// Enough for the descriptor of any section.
+/// An upper bound for the size of a section's descriptor.
 const DESCRIPTOR_BYTES: usize = 30;
-/// Enough for a header and the beginning of a body.
+/// The space to reserve for a header and the beginning of a body.
 const FRAMING_BYTES: usize = 48;
 
 /// A body with its metadata. Cloning copies no bytes.
@@ -44,6 +44,7 @@ pub struct Message {
     fields: Bytes,
     /// The encoded application properties.
     properties: Bytes,
+    /// The bytes of a text or binary body. It is empty for any other body.
     payload: Bytes,
     encoding: Encoding,
     delay: Duration,
@@ -154,18 +155,28 @@ impl Message {
     /// # Errors
     /// [`Decode`](ErrorKind::Decode) if the body is structured, streamed or not UTF-8.
     pub fn text(&self) -> Result<&str> {
-        if self.payload.is_empty()
-            && !matches!(
-                self.value()?,
-                Value::Null | Value::String(_) | Value::Binary(_)
-            )
-        {
+        if self.is_structured()? {
             return Err(undecodable(
                 "the body is not text",
                 "read it with Message::value",
             ));
         }
         std::str::from_utf8(&self.payload).map_err(|why| undecodable("the body is not text", why))
+    }
+
+    /// Returns whether the body is a value other than text, binary or null. Fails if it is
+    /// streamed.
+    fn is_structured(&self) -> Result<bool> {
+        // Only text and binary bodies fill the payload, so they need no decoding.
+        if !self.payload.is_empty() {
+            return Ok(false);
+        }
+
+        let is_empty_body = matches!(
+            self.value()?,
+            Value::Null | Value::String(_) | Value::Binary(_)
+        );
+        Ok(!is_empty_body)
     }
 
     /// Returns the body as an AMQP value, such as the map of a JMS `MapMessage`.
@@ -230,6 +241,7 @@ impl Message {
             .map_err(|why| undecodable("cannot decode the body as JSON", why))
     }
 
+    /// Encodes the message as a head and a body, without copying the payload.
     pub(crate) fn into_outgoing(mut self) -> Outgoing {
         let mut body = std::mem::take(&mut self.payload);
         let encoding = std::mem::replace(&mut self.encoding, Encoding::Data);

@@ -162,7 +162,8 @@ impl Producer {
                 ));
             }
 
-            if section_length.is_none() {
+            let is_section_per_chunk = section_length.is_none();
+            if is_section_per_chunk {
                 let data = std::mem::take(&mut chunk);
                 write_data(&mut chunk, &data);
             }
@@ -193,7 +194,7 @@ struct Upload<'a> {
 }
 
 impl Upload<'_> {
-    /// Returns false if the send has already finished.
+    /// Hands the next chunk to the producer. Returns false if the send has already finished.
     async fn write(&self, chunk: Bytes, is_last: bool) -> bool {
         let link = &self.link.owned;
         link.until(|state| {

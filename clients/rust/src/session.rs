@@ -49,7 +49,11 @@ pub(crate) struct SessionInner {
 
 impl SessionInner {
     pub(crate) fn is_transactional(&self) -> bool {
-        self.mode.is_none_or(|mode| mode == AckMode::Transacted)
+        self.is_xa() || self.mode == Some(AckMode::Transacted)
+    }
+
+    pub(crate) fn is_xa(&self) -> bool {
+        self.mode.is_none()
     }
 
     pub(crate) fn shared(&self) -> &Shared {

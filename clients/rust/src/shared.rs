@@ -50,6 +50,7 @@ impl State {
                     let slot = &mut self.tickets[ticket as usize];
                     match std::mem::replace(slot, Slot::Done(result)) {
                         Slot::Waiting(waker) => wakers.extend(waker),
+                        // The `Confirm` was dropped, so nobody will take the result.
                         _ => {
                             self.tickets.remove(ticket as usize);
                         }
@@ -114,7 +115,8 @@ impl Shared {
         }
     }
 
-    /// Gives a command a ticket.
+    /// Runs a command with a new ticket. Returns the command's value and the future of the ticket's
+    /// result.
     pub(crate) fn start<T>(
         &self,
         command: impl FnOnce(&mut Machine, u64) -> Result<T>,

@@ -82,23 +82,7 @@ impl Url {
 
         // Splitting at the last `@` accepts passwords that are not percent-encoded.
         let (credentials, rest) = rest.rsplit_once('@').unwrap_or(("", rest));
-        // Refuse `a@host,b@other`, which would otherwise read as one password.
-        let between = credentials
-            .split_once('@')
-            .and_then(|(_, between)| between.split_once(','));
-        if between.is_some_and(|(host, _)| split_port(host, 0).is_ok()) {
-            return Err(invalid(
-                "each broker with its own user needs a scheme; in a password, write @ as %40",
-            ));
-        }
-        // A URL without a user has the credentials of the previous one.
-        let credentials = match credentials.split_once(':').unwrap_or((credentials, "")) {
-            ("", _) => self
-                .endpoints
-                .last()
-                .and_then(|previous| previous.credentials.clone()),
-            (user, password) => Some((decode(user), decode(password))),
-        };
+        let credentials = self.parse_credentials(credentials)?;
 
         let (hosts, path) = rest.split_once('/').unwrap_or((rest, ""));
         let virtual_host = Some(decode(path)).filter(|name| !matches!(name.as_str(), "" | "/"));
@@ -118,6 +102,27 @@ impl Url {
         Ok(())
     }
 
+    /// Parses the `USER:PASSWORD` before a URL's last `@`. A URL without a user has the credentials
+    /// of the previous one.
+    fn parse_credentials(&self, credentials: &str) -> Result<Option<(String, String)>> {
+        // Refuse `a@host,b@other`, which would otherwise read as one password.
+        let between = credentials
+            .split_once('@')
+            .and_then(|(_, between)| between.split_once(','));
+        if between.is_some_and(|(host, _)| split_port(host, 0).is_ok()) {
+            return Err(invalid(
+                "each broker with its own user needs a scheme; in a password, write @ as %40",
+            ));
+        }
+
+        let (user, password) = credentials.split_once(':').unwrap_or((credentials, ""));
+        if user.is_empty() {
+            let previous = self.endpoints.last();
+            return Ok(previous.and_then(|previous| previous.credentials.clone()));
+        }
+        Ok(Some((decode(user), decode(password))))
+    }
+
     fn add_options(&mut self, query: &str) {
         let pairs = query
             .split('&')
@@ -128,7 +133,7 @@ impl Url {
     }
 }
 
-/// Returns `None` for an unknown scheme.
+/// Returns whether a URL scheme means TLS, or `None` if the scheme is unknown.
 pub(crate) fn scheme_uses_tls(scheme: &str) -> Option<bool> {
     match scheme.to_ascii_lowercase().as_str() {
         "amqp" | "tcp" => Some(false),
