@@ -159,6 +159,11 @@ impl Span {
         self.start as usize..self.end as usize
     }
 
+    #[inline]
+    fn is_present(self) -> bool {
+        self.end > 0
+    }
+
     fn value(self) -> Range<usize> {
         self.value as usize..self.end as usize
     }
@@ -329,10 +334,13 @@ impl<'a> MessageView<'a> {
             };
 
             next.section.follows(last)?;
-            if next.section >= Section::Properties && bare.is_none() {
+            // Sections compare in the order in which a message must have them.
+            let is_past_annotations = next.section >= Section::Properties;
+            if is_past_annotations && bare.is_none() {
                 bare = Some(at);
             }
-            if next.section >= Section::Data {
+            let is_body_or_footer = next.section >= Section::Data;
+            if is_body_or_footer {
                 layout.body_kind = match next.section {
                     Section::Footer => {
                         body::kind_after_footer(bytes.get(at..).unwrap_or_default(), limits)
@@ -399,6 +407,7 @@ impl<'a> MessageView<'a> {
             ..Limits::default()
         };
 
+        // `layout.body` advances past each section, and so ends up at the start of the body.
         while let Ok(Some(next)) = Self::next_section(bytes, layout.body as usize, false) {
             let span = match next.section {
                 Section::Header => &mut Span::default(),
@@ -639,13 +648,13 @@ impl<'a> MessageView<'a> {
 impl Layout {
     /// Returns the last section before the body.
     fn last_head_section(&self) -> Option<Section> {
-        if self.application_properties.end > 0 {
+        if self.application_properties.is_present() {
             Some(Section::ApplicationProperties)
-        } else if self.properties.end > 0 {
+        } else if self.properties.is_present() {
             Some(Section::Properties)
-        } else if self.message_annotations.end > 0 {
+        } else if self.message_annotations.is_present() {
             Some(Section::MessageAnnotations)
-        } else if self.delivery_annotations.end > 0 {
+        } else if self.delivery_annotations.is_present() {
             Some(Section::DeliveryAnnotations)
         } else if self.has_header {
             Some(Section::Header)

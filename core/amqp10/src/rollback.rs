@@ -100,7 +100,8 @@ pub struct Position {
 }
 
 impl Position {
-    /// Returns whether the delivery `id` reached the application.
+    /// Returns whether the delivery `id` reached the application, because it is not after
+    /// `last_seen`. Ids wrap around, so they are compared by their signed distance.
     #[must_use]
     pub fn has_seen(&self, id: u64) -> bool {
         self.last_seen
@@ -163,6 +164,7 @@ impl<'a> Rollback<'a> {
 
     /// Appends the request as a message.
     pub fn encode(&self, out: &mut Vec<u8>) {
+        // The body is one described value: this descriptor, and the list that follows.
         write_value(out, |out| put_descriptor(out, REQUEST_CODE));
         ValueWriter::list(out, |fields| {
             put_uint(fields.next(), self.epoch);
@@ -217,6 +219,7 @@ impl RollbackResult {
     }
 }
 
+/// Returns what `value` describes, if its descriptor is `code` or `symbol`.
 fn described<'a>(value: Value<'a>, code: u64, symbol: &str) -> Option<Value<'a>> {
     value
         .as_described()

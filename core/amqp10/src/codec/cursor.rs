@@ -231,7 +231,8 @@ impl<'a> Cursor<'a> {
     pub(crate) fn value(&mut self, bounds: Bounds) -> Result<&'a [u8], Fault> {
         let start = self.rest;
         match start.split_first() {
-            // Most values are scalars, which need no stack.
+            // Most values are scalars, which need no stack. The constructors of lists with
+            // elements, maps and arrays begin at `LIST8`.
             Some((&code, rest)) if code != DESCRIBED && code < LIST8 => {
                 self.rest = rest;
                 self.skip_scalar(code, bounds.content)?;
@@ -329,17 +330,7 @@ impl<'a> Cursor<'a> {
             let mut inner = Cursor::new(self.rest.get(..self.rest.len() - end).unwrap_or_default());
             let code = match element {
                 Some(code) => code,
-                None => loop {
-                    let code = inner.u8()?;
-                    if code != DESCRIBED {
-                        break code;
-                    }
-                    depth += 1;
-                    if depth > bounds.depth {
-                        return Err(too_deep);
-                    }
-                    inner.descriptor()?;
-                },
+                None => inner.constructor(&mut depth, bounds.depth)?,
             };
 
             match code {
@@ -396,6 +387,24 @@ impl<'a> Cursor<'a> {
         }
     }
 
+    /// Reads the constructor of the next value. Each descriptor before it is skipped, and adds one
+    /// to `depth`.
+    #[inline(always)]
+    fn constructor(&mut self, depth: &mut u8, limit: u8) -> Result<u8, Fault> {
+        loop {
+            let code = self.u8()?;
+            if code != DESCRIBED {
+                return Ok(code);
+            }
+
+            *depth += 1;
+            if *depth > limit {
+                return Err(Fault::TooDeep { limit });
+            }
+            self.descriptor()?;
+        }
+    }
+
     /// Reads an array's element constructor, and skips fixed-width elements in one step. Returns
     /// how many elements remain to be validated.
     fn array_header(
@@ -443,6 +452,7 @@ impl<'a> Cursor<'a> {
             core::cmp::Ordering::Equal => {}
         }
 
+        // Booleans and chars have invalid values, so the caller must check each one.
         if bounds.content && matches!(code, BOOLEAN | CHAR) {
             return Ok(count);
         }

@@ -245,6 +245,8 @@ pub(crate) fn put_array(out: &mut Vec<u8>, element: u8, fill: impl FnOnce(&mut V
 /// widens it if needed.
 #[inline]
 fn close_compound(out: &mut Vec<u8>, start: usize, long: u8, count: u32) {
+    // The short header is three bytes: constructor, size and count. The size covers the count and
+    // the elements.
     let items = start + 3;
     let size = out.len() - items + 1;
     if size <= 0xff && count <= 0xff {
@@ -256,8 +258,8 @@ fn close_compound(out: &mut Vec<u8>, start: usize, long: u8, count: u32) {
     widen(out, start, long, count);
 }
 
-/// Converts `short size count` to `long size×4 count×4`, which moves the elements by six bytes.
-/// This is rare.
+/// Replaces the three-byte header at `start` with the nine-byte one, which has the constructor
+/// `long` and a size and count of four bytes each. The elements move by six bytes.
 #[cold]
 fn widen(out: &mut Vec<u8>, start: usize, long: u8, count: u32) {
     let items = start + 3;
@@ -293,6 +295,7 @@ impl<'v> FieldsWriter<'v> {
             out.extend_from_slice(&[code::LIST8, 0, 0]);
         }
 
+        // The list's header is the last three bytes. `finish` fills in its size and count.
         let start = out.len() - 3;
         Self {
             out,

@@ -128,6 +128,7 @@ impl FrameHeader {
     pub fn begin(out: &mut Vec<u8>, kind: FrameKind, channel: u16) -> usize {
         let start = out.len();
         let [c, d] = channel.to_be_bytes();
+        // The size of an empty frame, a data offset of two words, the type and the channel.
         out.extend_from_slice(&[0, 0, 0, 8, 2, kind.wire(), c, d]);
         start
     }

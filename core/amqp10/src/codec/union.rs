@@ -140,7 +140,9 @@ fn short_transactional<'a>(cursor: &mut Cursor<'a>) -> Option<TransactionalState
     };
     let (txn_id, behind) = behind.split_at_checked(usize::from(length))?;
 
-    // The size counts the bytes that follow it.
+    // The list's size covers three bytes (its count, and the binary's constructor and length), the
+    // `txn-id` and the outcome. So one field leaves no bytes over, and two leave the four of
+    // `accepted`.
     let (outcome, outcome_bytes) = match (count, usize::from(size).checked_sub(3 + txn_id.len())?) {
         (1, 0) => (None, 0),
         (2, 4) if behind.starts_with(&ACCEPTED) => (Some(Outcome::Accepted), ACCEPTED.len()),
@@ -186,6 +188,7 @@ fn short_head(txn_id: &[u8], accepted: bool) -> [u8; 8] {
         (1, 0)
     };
     let length = txn_id.len() as u8;
+    // The three bytes are the list's count, and the binary's constructor and length.
     let size = 3 + length + outcome;
     [
         DESCRIBED,

@@ -429,6 +429,7 @@ impl<'a> Map<'a> {
     pub fn get(&self, key: &str) -> Option<Value<'a>> {
         let mut cursor = Cursor::new(self.items);
         while !cursor.is_empty() {
+            // Keys are compared as bytes, which avoids validating their text again.
             let mut text = cursor;
             let found = match text.u8().ok()? {
                 code
@@ -469,6 +470,7 @@ pub struct Array<'a> {
 }
 
 impl<'a> Array<'a> {
+    /// Creates the view of an array whose `body` begins with the constructor of its elements.
     fn of(count: u32, mut body: Cursor<'a>) -> Result<Self, Fault> {
         if count == 0 && body.is_empty() {
             return Ok(Self {
@@ -594,6 +596,8 @@ impl<'a> Symbols<'a> {
 
     /// The symbols in order.
     pub fn iter(&self) -> impl Iterator<Item = &'a str> + use<'a> {
+        // At most one of the three is set. Chaining them gives all representations one iterator
+        // type.
         let (one, slice, wire) = match self.0 {
             Repr::Empty => (None, None, None),
             Repr::One(symbol) => (Some(symbol), None, None),

@@ -14,6 +14,7 @@ use super::output::Chunks;
 use super::params::{ClientConfig, Misuse, ServerConfig};
 use super::session::Sessions;
 use super::timer::{Timer, Wait};
+use crate::codec::cursor::{DESCRIBED, ULONG8};
 use crate::codec::{
     Close, DecodeError, Error, FrameHeader, FrameKind, Open, PROTOCOL_HEADER, Performative, Role,
     SASL_PROTOCOL_HEADER, Transfer,
@@ -194,15 +195,7 @@ impl Connection {
                 return Ok(None);
             }
             if self.awaits_caller {
-                let held = input.buffer_all(&mut self.taken);
-                if held > self.settings.limits.held_bytes {
-                    let text = format!(
-                        "received {held} bytes before the SASL outcome; the limit is {}",
-                        self.settings.limits.held_bytes
-                    );
-                    let fault = Fault::told("amqp:resource-limit-exceeded", text, Told::Silence);
-                    return Err(self.fail(fault, now_ms));
-                }
+                self.buffer_pipelined(input, now_ms)?;
                 return Ok(None);
             }
 
@@ -238,6 +231,21 @@ impl Connection {
                 Err(fault) => return Err(self.fail(fault, now_ms)),
             }
         }
+    }
+
+    /// Keeps the input for later, while the caller decides on a login or an `open`.
+    #[inline]
+    fn buffer_pipelined(&mut self, input: &mut Input<'_>, now_ms: u64) -> Result<(), Fault> {
+        let held = input.buffer_all(&mut self.taken);
+        if held > self.settings.limits.held_bytes {
+            let text = format!(
+                "received {held} bytes before the SASL outcome; the limit is {}",
+                self.settings.limits.held_bytes
+            );
+            let fault = Fault::told("amqp:resource-limit-exceeded", text, Told::Silence);
+            return Err(self.fail(fault, now_ms));
+        }
+        Ok(())
     }
 
     /// Finds the next complete protocol header or frame, whichever the peer must send now.
@@ -321,15 +329,18 @@ impl Connection {
         self.out
             .frame_with_error(0, error, |error, out| Close { error }.encode(out));
         self.close_sent = true;
-        self.ended |= self.close_seen;
+        if self.close_seen {
+            self.ended = true;
+        }
     }
 
     //= amqp10 2.2
     fn on_header(&mut self, bytes: &[u8], now_ms: u64) -> Result<(), Fault> {
-        if self.expect == Expect::AmqpHeader || bytes != SASL_PROTOCOL_HEADER {
-            self.on_amqp_header(bytes, now_ms)
-        } else {
+        let begins_login = self.expect != Expect::AmqpHeader && bytes == SASL_PROTOCOL_HEADER;
+        if begins_login {
             self.on_sasl_header(bytes, now_ms)
+        } else {
+            self.on_amqp_header(bytes, now_ms)
         }
     }
 
@@ -337,14 +348,15 @@ impl Connection {
         if bytes != PROTOCOL_HEADER {
             return Err(wrong_header(bytes, "AMQP 1.0"));
         }
-        if self.expect == Expect::FirstHeader && self.is_server && !self.settings.allow_bare {
+        let skips_login = self.expect == Expect::FirstHeader;
+        if skips_login && self.is_server && !self.settings.allow_bare {
             return Err(Fault::told(
                 "amqp:unauthorized-access",
                 "SASL authentication is required",
                 Told::Header,
             ));
         }
-        if self.expect == Expect::FirstHeader && !self.is_server && self.uses_sasl {
+        if skips_login && !self.is_server && self.uses_sasl {
             return Err(wrong_header(bytes, "SASL"));
         }
 
@@ -376,13 +388,14 @@ impl Connection {
         Ok(())
     }
 
+    /// Decodes a complete AMQP frame and passes it to the handler of its performative.
     fn on_frame(&mut self, bytes: &[u8], now_ms: u64) -> Result<Option<Emit>, Fault> {
         let channel = u16::from_be_bytes([bytes[6], bytes[7]]);
         let body = frame_body(bytes);
 
         // Nearly all frames are transfers. Decoding them directly avoids copying the much larger
         // `Performative`.
-        if let [0x00, 0x53, TRANSFER, ..] = body
+        if let [DESCRIBED, ULONG8, TRANSFER, ..] = body
             && self.open_seen
             && !self.close_sent
             && !self.close_seen
@@ -487,7 +500,9 @@ impl Connection {
 
     fn on_close(&mut self) -> Option<Emit> {
         self.close_seen = true;
-        self.ended |= self.close_sent;
+        if self.close_sent {
+            self.ended = true;
+        }
         Some(Emit::Closed {
             answered: self.close_sent,
         })

@@ -126,11 +126,13 @@ impl<T> Deliveries<T> {
             if first.0 <= last.0 {
                 visit(first.0..=last.0);
             } else {
+                // The range wraps around.
                 visit(first.0..=u32::MAX);
                 visit(0..=last.0);
             }
         }
 
+        // The range as offsets into the ring. It may extend beyond either end.
         let start = i64::from(first.distance(self.base));
         let end = start + i64::from(last.since(first));
         let slots = i64::try_from(self.ring.len()).unwrap_or(i64::MAX);
@@ -168,6 +170,7 @@ impl<T> Deliveries<T> {
         self.compact();
     }
 
+    /// Advances the ring by one id. A delivery in that slot becomes an outlier.
     fn pop_front(&mut self) {
         let id = self.base.take();
         if let Some(Some(value)) = self.ring.pop_front() {

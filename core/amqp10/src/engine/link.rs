@@ -82,6 +82,7 @@ pub(crate) struct Link {
     /// Receiver: the highest delivery-count that any credit sent to the peer has allowed.
     limit: Serial,
     flow_due: bool,
+    /// Whether the link is listed for the next `flush`.
     dirty: bool,
     /// Whether the link has ever had an unsettled delivery. If not, closing it needs no search of
     /// the session.
@@ -185,9 +186,8 @@ impl Link {
         }
     }
 
-    /// Receiver: returns true once per drain, when the peer has been asked to drain and no credit
-    /// is left.
-    fn drain_answered(&mut self) -> bool {
+    /// Receiver: ends our drain if it has been sent and no credit is left. Returns whether it did.
+    fn try_complete_drain(&mut self) -> bool {
         let answered = self.drain && self.drain_sent && self.credit_left() == 0;
         if answered {
             self.drain = false;
@@ -221,7 +221,8 @@ impl Link {
             Role::Receiver => {
                 // The delivery-count is unknown before the peer's `attach`, and must then be null
                 // (2.7.4).
-                flow.delivery_count = self.peer_handle.map(|_| self.delivery_count.0);
+                let has_peer_attached = self.peer_handle.is_some();
+                flow.delivery_count = has_peer_attached.then_some(self.delivery_count.0);
                 flow.drain = self.drain;
                 self.drain_sent = self.drain;
                 if self.granted_to.after(self.limit) {
@@ -480,6 +481,8 @@ impl Connection {
         self.detach(link, true, Some(&STOLEN))
     }
 
+    /// Writes our `detach`, and forgets the link's incomplete deliveries. If the peer's `attach` is
+    /// unanswered, an `attach` without termini goes first, which makes this a refusal.
     fn send_detach(&mut self, id: LinkId, closed: bool, error: Option<&Error<'_>>) {
         let Some(link) = self.links.get_mut(id) else {
             return;
@@ -538,6 +541,8 @@ impl Connection {
         if link.detach_seen.is_some() {
             self.links.remove(id, session);
         } else if link.state != LinkState::AttachSent {
+            // A link whose `attach` is unanswered keeps its name instead, because the answer is
+            // matched by name.
             self.links.release_name(id);
         }
     }
@@ -572,6 +577,8 @@ impl Connection {
         }
     }
 
+    /// Handles the peer's `attach`, which either answers ours or asks for a new link. A new link
+    /// steals the name from an older one.
     //= amqp10 2.6.3, 2.7.3
     pub(crate) fn on_attach(
         &mut self,
@@ -594,9 +601,10 @@ impl Connection {
             Role::Receiver => Role::Sender,
         };
         let same_name = self.links.by_name(role, attach.name);
-        let answers = |link: &Link| link.state == LinkState::AttachSent && link.session == session;
+        let awaits_answer =
+            |link: &Link| link.state == LinkState::AttachSent && link.session == session;
         if let Some(id) = same_name
-            && self.links.get(id).is_some_and(answers)
+            && self.links.get(id).is_some_and(awaits_answer)
         {
             owner.peer_handles.insert(handle, id);
             return Ok(self.on_answer(id, attach));
@@ -606,9 +614,19 @@ impl Connection {
             self.links.release_name(old);
         }
 
-        let Some(owner) = self.sessions.get_mut(session) else {
-            return Ok(None);
-        };
+        Ok(self.on_new_link(session, role, attach, same_name))
+    }
+
+    /// Adds the link that the peer asks for, in which we have `role`. `stolen` is the link that had
+    /// its name.
+    fn on_new_link(
+        &mut self,
+        session: SessionId,
+        role: Role,
+        attach: &Attach<'_>,
+        stolen: Option<LinkId>,
+    ) -> Option<Emit> {
+        let owner = self.sessions.get_mut(session)?;
         let Some(link) = self
             .links
             .insert(owner, role, attach.name, &self.settings.limits)
@@ -617,28 +635,28 @@ impl Connection {
                 "the connection has reached its limit of {} links",
                 self.links.len()
             );
-            return Ok(self.fail_session(session, Fault::new("amqp:resource-limit-exceeded", text)));
+            return self.fail_session(session, Fault::new("amqp:resource-limit-exceeded", text));
         };
 
         let id = link.id;
-        owner.peer_handles.insert(handle, id);
+        owner.peer_handles.insert(attach.handle, id);
         link.snd_mode = attach.snd_settle_mode;
         link.rcv_mode = attach.rcv_settle_mode;
         link.peer_attached(attach);
 
         if self.refuse_if_invalid(id, attach) {
-            return Ok(None);
+            return None;
         }
 
-        Ok(Some(Emit::Attach {
+        Some(Emit::Attach {
             session,
             link: id,
             token: 0,
             role,
             answer: false,
             refused: false,
-            stolen: same_name,
-        }))
+            stolen,
+        })
     }
 
     /// Refuses a new link whose `attach` is invalid, without an event for the caller. Returns
@@ -678,7 +696,8 @@ impl Connection {
                 Role::Sender => attach.target.is_none(),
                 Role::Receiver => attach.source.is_none(),
             };
-        if role == Role::Receiver && link.granted_to != link.delivery_count {
+        let has_early_credit = role == Role::Receiver && link.granted_to != link.delivery_count;
+        if has_early_credit {
             // Credit that was issued before the delivery-count was known is restated with that
             // count.
             link.flow_due = true;

@@ -87,6 +87,7 @@ impl Output {
         assert!(n <= self.len(), "more bytes written than there were");
 
         while n > 0 {
+            // The copied bytes up to the next shared piece come first, and then that piece.
             let border = self.shared.front().map_or(self.copied.len(), |(at, _)| *at);
             let copied = border - self.head;
             if copied > 0 {
@@ -110,6 +111,12 @@ impl Output {
             }
         }
 
+        self.reclaim_written();
+    }
+
+    /// Frees the space of the copied bytes that have been written.
+    #[inline]
+    fn reclaim_written(&mut self) {
         if self.head == self.copied.len() && self.shared.is_empty() {
             self.copied.clear();
             self.head = 0;

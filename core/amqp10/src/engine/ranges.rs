@@ -120,7 +120,7 @@ impl Ranges {
 
         // The state is too large for the peer's frames, so its long fields are dropped, and then
         // all of it.
-        disposition.state = state.map(|state| bare(&state));
+        disposition.state = state.map(|state| without_long_fields(&state));
         if out.try_frame(channel, |out| disposition.encode(out)) {
             return;
         }
@@ -131,7 +131,7 @@ impl Ranges {
 }
 
 /// Returns a state without its fields of unbounded size.
-fn bare<'a>(state: &DeliveryState<'a>) -> DeliveryState<'a> {
+fn without_long_fields<'a>(state: &DeliveryState<'a>) -> DeliveryState<'a> {
     match *state {
         DeliveryState::Rejected(mut rejected) => {
             if let Some(error) = &mut rejected.error {
@@ -148,7 +148,7 @@ fn bare<'a>(state: &DeliveryState<'a>) -> DeliveryState<'a> {
             // An outcome cannot be a transactional state, so this recurses only once.
             state.outcome = state
                 .outcome
-                .and_then(|outcome| bare(&outcome.into()).outcome());
+                .and_then(|outcome| without_long_fields(&outcome.into()).outcome());
             DeliveryState::Transactional(state)
         }
         other => other,

@@ -16,6 +16,13 @@ use crate::codec::{
     Symbols,
 };
 
+/// Our side of the SASL exchange.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Side {
+    Client,
+    Server,
+}
+
 /// The progress of the SASL exchange.
 #[derive(Debug, Default)]
 pub(crate) struct Sasl {
@@ -87,22 +94,22 @@ impl Connection {
             .map_err(|error| sasl_fault(&error))?;
 
         let begun = self.sasl.begun;
-        let event = match (&performative, self.is_server) {
-            (SaslPerformative::SaslInit(_), true) if !begun => {
+        let event = match (&performative, self.side()) {
+            (SaslPerformative::SaslInit(_), Side::Server) if !begun => {
                 self.sasl.begun = true;
                 self.awaits_caller = true;
                 Emit::SaslInit
             }
-            (SaslPerformative::SaslResponse(_), true) if begun => {
+            (SaslPerformative::SaslResponse(_), Side::Server) if begun => {
                 self.awaits_caller = true;
                 Emit::SaslResponse
             }
-            (SaslPerformative::SaslMechanisms(_), false) if !begun => {
+            (SaslPerformative::SaslMechanisms(_), Side::Client) if !begun => {
                 self.sasl.begun = true;
                 self.awaits_caller = !self.sasl.init_sent;
                 Emit::SaslMechanisms
             }
-            (SaslPerformative::SaslChallenge(_), false) if begun && self.sasl.init_sent => {
+            (SaslPerformative::SaslChallenge(_), Side::Client) if begun && self.sasl.init_sent => {
                 self.sasl.rounds = self.sasl.rounds.saturating_add(1);
                 if self.sasl.rounds > self.settings.limits.sasl_rounds {
                     return Err(too_many_rounds(self.settings.limits.sasl_rounds));
@@ -110,7 +117,9 @@ impl Connection {
                 self.awaits_caller = true;
                 Emit::SaslChallenge
             }
-            (SaslPerformative::SaslOutcome(outcome), false) if begun && self.sasl.init_sent => {
+            (SaslPerformative::SaslOutcome(outcome), Side::Client)
+                if begun && self.sasl.init_sent =>
+            {
                 if outcome.code == SaslCode::Ok {
                     self.sasl.done = true;
                     self.expect = Expect::AmqpHeader;
@@ -134,7 +143,7 @@ impl Connection {
     /// [`Misuse::WrongState`] if it is not our turn. [`Misuse::Full`] if this would exceed
     /// `Limits::sasl_rounds`; send the outcome instead.
     pub fn sasl_challenge(&mut self, challenge: &[u8]) -> Result<(), Misuse> {
-        self.check_sasl_turn(true)?;
+        self.check_sasl_turn(Side::Server)?;
         if self.sasl.rounds >= self.settings.limits.sasl_rounds {
             return Err(Misuse::Full);
         }
@@ -159,7 +168,7 @@ impl Connection {
         code: SaslCode,
         additional_data: Option<&[u8]>,
     ) -> Result<(), Misuse> {
-        self.check_sasl_turn(true)?;
+        self.check_sasl_turn(Side::Server)?;
         self.out.sasl_frame(|out| {
             SaslOutcome {
                 code,
@@ -214,19 +223,25 @@ impl Connection {
     ///
     /// [`Misuse::WrongState`]: it is not our turn.
     pub fn sasl_response(&mut self, response: &[u8]) -> Result<(), Misuse> {
-        self.check_sasl_turn(false)?;
+        self.check_sasl_turn(Side::Client)?;
         self.out
             .sasl_frame(|out| SaslResponse { response }.encode(out));
         self.awaits_caller = false;
         Ok(())
     }
 
-    /// Checks that we have the given role, and that the peer is waiting for our SASL frame.
-    fn check_sasl_turn(&self, server: bool) -> Result<(), Misuse> {
-        let ours = self.is_server == server
-            && self.expect == Expect::Sasl
-            && self.awaits_caller
-            && !self.ended;
+    fn side(&self) -> Side {
+        if self.is_server {
+            Side::Server
+        } else {
+            Side::Client
+        }
+    }
+
+    /// Checks that we are on the given side, and that the peer is waiting for our SASL frame.
+    fn check_sasl_turn(&self, side: Side) -> Result<(), Misuse> {
+        let ours =
+            self.side() == side && self.expect == Expect::Sasl && self.awaits_caller && !self.ended;
         if ours {
             Ok(())
         } else {

@@ -26,6 +26,13 @@ use crate::limits::Limits;
 /// peer waits for it.
 const OUTGOING_WINDOW: u32 = 0x7fff_ffff;
 
+/// Whether a `flow` asks the peer to answer with its own state.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Echo {
+    No,
+    Requested,
+}
+
 /// One session, from the first `begin` to the second `end`.
 #[derive(Debug)]
 pub(crate) struct Session {
@@ -111,7 +118,12 @@ impl Session {
 
     /// Returns whether both sides have begun and neither has ended.
     pub(crate) fn is_live(&self) -> bool {
-        self.next_in.is_some() && !self.is_ending()
+        self.has_peer_begun() && !self.is_ending()
+    }
+
+    #[inline]
+    fn has_peer_begun(&self) -> bool {
+        self.next_in.is_some()
     }
 
     /// Returns whether either side has sent its `end`.
@@ -153,15 +165,19 @@ impl Session {
         // The peer's id is adopted unchecked. A change moves the peer's view of our window, so we
         // restate the window.
         let theirs = Some(Serial(flow.next_outgoing_id));
-        self.flow_due |= self.next_in != theirs;
+        let has_id_changed = self.next_in != theirs;
         self.next_in = theirs;
-        self.flow_due |= flow.echo && flow.handle.is_none();
+
+        let wants_session_echo = flow.echo && flow.handle.is_none();
+        if has_id_changed || wants_session_echo {
+            self.flow_due = true;
+        }
 
         was_closed && self.peer_window > 0
     }
 
     /// Writes a `flow`, with the state of `link` if there is one.
-    pub(crate) fn send_flow(&mut self, link: Option<&mut Link>, echo: bool, out: &mut FrameWriter) {
+    pub(crate) fn send_flow(&mut self, link: Option<&mut Link>, echo: Echo, out: &mut FrameWriter) {
         self.window_left = self.window.max(self.window_left);
         self.flow_due = false;
 
@@ -170,7 +186,7 @@ impl Session {
             incoming_window: self.window_left,
             next_outgoing_id: self.next_out.0,
             outgoing_window: OUTGOING_WINDOW,
-            echo,
+            echo: echo == Echo::Requested,
             ..Flow::default()
         };
         if let Some(link) = link {
@@ -319,7 +335,7 @@ impl Connection {
             return Err(Misuse::NoSession);
         }
 
-        session.send_flow(None, true, &mut self.out);
+        session.send_flow(None, Echo::Requested, &mut self.out);
         Ok(())
     }
 

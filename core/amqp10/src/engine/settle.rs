@@ -13,6 +13,8 @@ use super::{LinkId, SessionId};
 use crate::codec::{DeliveryState, Disposition, Role};
 
 impl Connection {
+    /// Applies the peer's `disposition` to the unsettled deliveries in its range, and collects
+    /// their outcomes for the caller.
     //= amqp10 2.7.6
     pub(crate) fn on_disposition(
         &mut self,
@@ -43,6 +45,7 @@ impl Connection {
             return Ok(None);
         }
 
+        // If the peer speaks as the receiver, the deliveries are ones that we sent.
         let ours = disposition.role == Role::Receiver;
         if ours {
             // The source's list of outcomes also restricts the outcome inside a transactional
@@ -77,8 +80,9 @@ impl Connection {
         let count = self.outcomes.len() as u32;
         // A transactional disposition that matches no delivery is reported, because the transaction
         // relies on it.
-        let stale = ours && decision == Decision::Transactional && self.pending.is_empty();
-        if count == 0 && !stale {
+        let must_report_empty =
+            ours && decision == Decision::Transactional && self.pending.is_empty();
+        if count == 0 && !must_report_empty {
             return Ok(self.pending.pop_front());
         }
         Ok(Some(Emit::Disposition {

@@ -170,6 +170,8 @@ impl<V: Copy> SmallMap<V> {
             .iter()
             .position(Option::is_none)
             .unwrap_or(self.low.len()) as u32;
+        // If all low keys are taken, reuse a freed high key, or else take the first that was never
+        // used.
         if key >= LOW {
             while self.high.contains_key(&self.scanned) {
                 self.scanned = self.scanned.checked_add(1)?;

@@ -78,6 +78,7 @@ pub(crate) fn hash(seed: u64, link: u32, tag: &[u8]) -> u32 {
 }
 
 impl Tags {
+    /// Returns the mask that wraps an index. The number of slots is a power of two.
     fn mask(&self) -> usize {
         self.slots.len() - 1
     }
@@ -150,8 +151,11 @@ impl Tags {
             let Slot::Used { hash, .. } = self.slots[at] else {
                 break;
             };
-            let home = hash as usize & mask;
-            if (at.wrapping_sub(home) & mask) >= (at.wrapping_sub(hole) & mask) {
+            // An entry may move only if the hole is not before the slot at which its search starts.
+            let ideal = hash as usize & mask;
+            let distance_from_ideal = at.wrapping_sub(ideal) & mask;
+            let distance_from_hole = at.wrapping_sub(hole) & mask;
+            if distance_from_ideal >= distance_from_hole {
                 self.slots[hole] = self.slots[at];
                 hole = at;
             }

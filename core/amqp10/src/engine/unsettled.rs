@@ -173,6 +173,7 @@ impl Unsettled {
     ) -> Option<LinkId> {
         let (first, last) = ids.into_inner();
         let mut forbidden = None;
+        // The closure returns whether the delivery stays unsettled.
         self.outgoing.visit(first, last, |delivery_id, delivery| {
             let terms = links
                 .get(delivery.link)
@@ -295,7 +296,9 @@ impl Outcomes {
 
     fn allow(self, decision: Decision) -> bool {
         let bit = bit(decision);
-        self.allowed == 0 || bit == 0 || self.allowed & bit != 0
+        let allows_all = self.allowed == 0;
+        let is_exempt = bit == 0;
+        allows_all || is_exempt || self.allowed & bit != 0
     }
 }
 
@@ -304,6 +307,7 @@ const MODIFIED: Decision = Decision::Modified {
     undeliverable_here: false,
 };
 
+/// Returns a decision's bit in [`Outcomes::allowed`], or 0 if a source cannot forbid it.
 fn bit(decision: Decision) -> u8 {
     match decision {
         Decision::Accepted => 1,

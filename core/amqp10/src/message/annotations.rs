@@ -61,7 +61,10 @@ pub fn merge_annotations(out: &mut Vec<u8>, current: Option<Map<'_>>, changes: &
         }
 
         for (index, (key, value)) in changes.iter().enumerate() {
-            if sorted.binary_search(&Change::unwritten(key, index)).is_ok() {
+            // The search also compares the index and `is_written`. So it finds only the last
+            // occurrence of a key, and only if the first loop has not written that key.
+            let is_new_key = sorted.binary_search(&Change::unwritten(key, index)).is_ok();
+            if is_new_key {
                 map.next().extend_from_slice(key.as_bytes());
                 map.next().extend_from_slice(value.as_bytes());
             }

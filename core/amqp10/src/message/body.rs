@@ -47,6 +47,8 @@ impl Order {
         }
     }
 
+    /// Checks a footer, or a section after an early footer. Only body sections may follow an early
+    /// footer.
     #[cold]
     fn check_near_footer(
         &mut self,
@@ -329,6 +331,12 @@ impl BodyScan {
     }
 }
 
+/// The bits of a constructor that give its category (amqp10 1.2), and the categories with a size.
+const CATEGORY_MASK: u8 = 0xe0;
+const VARIABLE: u8 = 0xa0;
+const COMPOUND: u8 = 0xc0;
+const ARRAY: u8 = 0xe0;
+
 /// What a value starts with.
 enum Start {
     /// A descriptor with this many bytes left, followed by the value.
@@ -337,6 +345,7 @@ enum Start {
     Value(u64),
 }
 
+/// Reads the start of a value, up to where the rest can be skipped by its size.
 fn value_start(cursor: &mut Cursor<'_>) -> Result<Start, Fault> {
     let code = cursor.u8()?;
     if code == cursor::DESCRIBED {
@@ -354,11 +363,12 @@ fn value_start(cursor: &mut Cursor<'_>) -> Result<Start, Fault> {
     }
 
     let wide = cursor::is_wide(code);
-    match code & 0xe0 {
-        0xa0 if cursor::is_variable_or_compound(code) => {
+    let category = code & CATEGORY_MASK;
+    match category {
+        VARIABLE if cursor::is_variable_or_compound(code) => {
             cursor.length(wide).map(|size| Start::Value(size.into()))
         }
-        0xc0 | 0xe0 if cursor::is_variable_or_compound(code) => {
+        COMPOUND | ARRAY if cursor::is_variable_or_compound(code) => {
             let size = cursor.length(wide)?;
             let count_width = if wide { 4 } else { 1 };
             if size < count_width {
@@ -367,7 +377,7 @@ fn value_start(cursor: &mut Cursor<'_>) -> Result<Start, Fault> {
 
             let count = cursor.length(wide)?;
             let rest = size - count_width;
-            if code & 0xe0 == 0xc0 && count > rest {
+            if category == COMPOUND && count > rest {
                 return Err(Fault::CountTooLarge {
                     count,
                     bytes: rest.into(),

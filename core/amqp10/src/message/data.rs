@@ -46,6 +46,8 @@ impl DataDecoder {
         Ok(Bytes::new())
     }
 
+    /// Starts the next section if `prefix` now has its descriptor, constructor and length.
+    /// Otherwise it waits for another byte.
     fn read_prefix(&mut self) -> Result<(), DecodeError> {
         if self.prefix.len() > MAX_PREFIX_BYTES {
             return Err(DecodeError::UnknownSection { code: None });

@@ -80,6 +80,8 @@ fn walk(value: &[u8], keys: Keys, bounds: Bounds) -> Result<(), Fault> {
         depth: bounds.depth.saturating_sub(1),
         ..bounds
     };
+    // Each key is compared with the first few at once. Duplicates among the others are found by
+    // sorting.
     let mut few = [Key::Number(0); PAIRWISE_KEYS];
     let mut many = Vec::new();
     for index in 0..count as usize / 2 {

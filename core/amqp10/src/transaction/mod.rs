@@ -225,6 +225,7 @@ impl<'a> Request<'a> {
     }
 }
 
+/// Decodes the `global-id` of a `declare`, which must be an [`XaStart`].
 fn start<'a>(id: Value<'a>, limits: &Limits) -> Result<XaStart<'a>, BadRequest<'a>> {
     let descriptor = id.as_described().map(|(descriptor, _)| descriptor);
     if !descriptor.is_some_and(|descriptor| descriptor.is(XaStart::CODE, XaStart::SYMBOL)) {
@@ -257,7 +258,7 @@ impl<'a> Response<'a> {
     /// Reads the state of a delivery to a coordinator.
     ///
     /// # Errors
-    /// What is wrong with one of ours.
+    /// The state has the descriptor of an [`XaResult`] or a [`TxStatusResult`], but is malformed.
     pub fn read(state: &DeliveryState<'a>, limits: &Limits) -> Result<Self, DecodeError> {
         Ok(match state {
             DeliveryState::Declared(declared) => Self::Declared(declared.txn_id),

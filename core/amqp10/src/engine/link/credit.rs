@@ -9,6 +9,7 @@ use crate::engine::connection::Connection;
 use crate::engine::emit::Emit;
 use crate::engine::params::Misuse;
 use crate::engine::serial::Serial;
+use crate::engine::session::Echo;
 
 /// The maximum credit that we issue. Half the range of serial numbers or more would be ambiguous.
 const CREDIT_MAX: u32 = 0x7fff_ffff;
@@ -21,8 +22,9 @@ impl Link {
                 if let Some(credit) = flow.link_credit {
                     //= amqp10 2.6.7 (null: our initial-delivery-count, which is 0)
                     let counted = Serial(flow.delivery_count.unwrap_or(0));
-                    self.credit =
-                        i64::from(credit) - i64::from(self.delivery_count.distance(counted));
+                    // Deliveries that the peer had not yet seen use up part of the credit.
+                    let in_flight = self.delivery_count.distance(counted);
+                    self.credit = i64::from(credit) - i64::from(in_flight);
                 }
                 self.drain = flow.drain;
 
@@ -46,7 +48,7 @@ impl Link {
                     }
                 }
 
-                let drained = self.drain_answered();
+                let drained = self.try_complete_drain();
                 let available = flow.available.unwrap_or(0);
                 Emit::SenderFlow {
                     link: self.id,
@@ -131,6 +133,7 @@ impl Connection {
         Ok(())
     }
 
+    /// Returns a receiving link on which credit may be issued.
     fn receiving(&mut self, id: LinkId) -> Result<&mut Link, Misuse> {
         let link = self.usable_link(id)?;
         if link.role != Role::Receiver {
@@ -184,7 +187,7 @@ impl Connection {
         if let Some(session) = self.sessions.get_mut(ours.session)
             && session.is_live()
         {
-            session.send_flow(Some(ours), false, &mut self.out);
+            session.send_flow(Some(ours), Echo::No, &mut self.out);
         }
         ours.drain = false;
         Ok(())

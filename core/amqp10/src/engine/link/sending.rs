@@ -116,6 +116,7 @@ impl Link {
             return session.send_transfer(&transfer, pieces, last, STREAM_FRAME, out);
         }
 
+        // The first frame assigns the delivery-id, and carries the tag and the state.
         let id = session.take_delivery_id();
         outgoing.id = Some(id);
         if !outgoing.settled {
@@ -176,6 +177,7 @@ impl Link {
 }
 
 impl Connection {
+    /// Returns an attached sending link and its session.
     fn sending(&self, id: LinkId) -> Result<(&Link, &Session), Misuse> {
         self.check_open()?;
         let link = self
@@ -295,7 +297,8 @@ impl Connection {
         loop {
             let sent = session.send_transfer(&transfer, &mut pieces, true, usize::MAX, out);
             debug_assert!(sent.is_some(), "the window was counted");
-            if sent != Some(false) {
+            let has_more_frames = sent == Some(false);
+            if !has_more_frames {
                 break;
             }
             // Continuation frames may omit the delivery-id, but some receivers read it.

@@ -11,7 +11,7 @@ use crate::engine::LinkId;
 use crate::engine::connection::role_index;
 use crate::engine::emit::Emit;
 use crate::engine::frame::FrameWriter;
-use crate::engine::session::{Session, Sessions};
+use crate::engine::session::{Echo, Session, Sessions};
 use crate::engine::slab::Slab;
 use crate::limits::Limits;
 
@@ -98,7 +98,8 @@ impl Links {
         {
             session.peer_handles.remove(handle);
         }
-        if link.detach_seen == Some(true) && link.had_unsettled {
+        let is_closed_by_peer = link.detach_seen == Some(true);
+        if is_closed_by_peer && link.had_unsettled {
             session.unsettled.remove_link(id);
         }
     }
@@ -162,7 +163,7 @@ impl Links {
                 && let Some(session) = sessions.get_mut(link.session)
                 && !session.is_ending()
             {
-                session.send_flow(Some(link), false, out);
+                session.send_flow(Some(link), Echo::No, out);
             }
         }
     }

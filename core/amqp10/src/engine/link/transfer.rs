@@ -76,8 +76,9 @@ impl Connection {
             Err(fault) => return Ok(self.fail_link(id, fault)),
         };
 
-        if link.incoming.is_none() {
-            if link.drain_answered() {
+        let is_delivery_complete = link.incoming.is_none();
+        if is_delivery_complete {
+            if link.try_complete_drain() {
                 self.pending.push_back(Emit::Drained {
                     link: id,
                     token: link.token,
@@ -188,8 +189,8 @@ impl Link {
         let hash = unsettled.check_unique(delivery.id, self.id, &delivery.tag, seed)?;
         self.delivery_count = self.delivery_count.plus(1);
 
-        let kept = !(last && delivery.settled);
-        if kept && !transfer.aborted && !delivery.ignored {
+        let is_finished = last && delivery.settled;
+        if !is_finished && !transfer.aborted && !delivery.ignored {
             self.had_unsettled = true;
             unsettled.add_incoming(delivery.id, self.id, self.token, delivery.tag, hash);
         }
@@ -282,6 +283,8 @@ impl Incoming {
         Ok(())
     }
 
+    /// Adds a frame to the delivery's size, and checks the link's settle `mode` and `max` message
+    /// size.
     fn check_frame(
         &mut self,
         transfer: &Transfer<'_>,

@@ -3,7 +3,7 @@
 use alloc::format;
 use alloc::vec::Vec;
 
-use super::Session;
+use super::{Echo, Session};
 use crate::codec::Begin;
 use crate::engine::SessionId;
 use crate::engine::emit::Emit;
@@ -119,6 +119,8 @@ impl Sessions {
         }
     }
 
+    /// Handles the peer's `begin`. It answers ours if it has a `remote-channel`. Otherwise it
+    /// starts a new session, which is answered at once.
     //= amqp10 2.5.1
     pub(crate) fn on_begin(
         &mut self,
@@ -131,19 +133,7 @@ impl Sessions {
             return Err(channel_too_high(channel, settings.limits.channel_max));
         }
 
-        if let Some(old) = self
-            .by_peer_channel
-            .get(channel.into())
-            .and_then(|id| self.get_mut(id))
-        {
-            if !old.end_seen {
-                let text = format!("begin on channel {channel}, which already has a session");
-                return Err(Fault::new("amqp:illegal-state", text));
-            }
-            //= amqp10 2.5.2 (the peer may use its channel again before we answer its `end`)
-            old.peer_channel = None;
-            self.by_peer_channel.remove(channel.into());
-        }
+        self.free_peer_channel(channel)?;
 
         let by_peer = begin.remote_channel.is_none();
         let count = self.slab.len();
@@ -152,7 +142,7 @@ impl Sessions {
                 .by_our_channel
                 .get(remote.into())
                 .and_then(|id| self.get_mut(id));
-            let Some(session) = ours.filter(|session| session.next_in.is_none()) else {
+            let Some(session) = ours.filter(|session| !session.has_peer_begun()) else {
                 let text =
                     format!("begin names remote-channel {remote}, which has no pending begin");
                 return Err(Fault::invalid(text));
@@ -181,6 +171,25 @@ impl Sessions {
             session: id,
             by_peer,
         }))
+    }
+
+    /// Frees a channel on which the peer begins a session. Fails unless the peer has ended its
+    /// previous session there.
+    fn free_peer_channel(&mut self, channel: u16) -> Result<(), Fault> {
+        if let Some(old) = self
+            .by_peer_channel
+            .get(channel.into())
+            .and_then(|id| self.get_mut(id))
+        {
+            if !old.end_seen {
+                let text = format!("begin on channel {channel}, which already has a session");
+                return Err(Fault::new("amqp:illegal-state", text));
+            }
+            //= amqp10 2.5.2 (the peer may use its channel again before we answer its `end`)
+            old.peer_channel = None;
+            self.by_peer_channel.remove(channel.into());
+        }
+        Ok(())
     }
 
     //= amqp10 2.5.2
@@ -257,7 +266,7 @@ impl Sessions {
             };
             session.dirty = false;
             if session.flow_due && session.is_live() {
-                session.send_flow(None, false, out);
+                session.send_flow(None, Echo::No, out);
             }
         }
     }
