@@ -95,17 +95,8 @@ fn parse_rules(
             ));
         }
 
-        let is_name = setting.is_none_or(|setting| {
-            matches!(
-                setting.kind,
-                SettingKind::Queue | SettingKind::Property | SettingKind::Node
-            )
-        });
-        let value = match Value::from_toml(value.get_ref()) {
-            Some(Value::Text(text)) => text,
-            _ if is_name => return Err(invalid("must be a string".into())),
-            other => other.map_or_else(|| written.into(), |value| value.to_string()),
-        };
+        let kind = setting.map(|setting| &setting.kind);
+        let value = value_text(kind, value.get_ref(), written).map_err(invalid)?;
 
         let caution = match setting {
             Some(setting) => setting_caution(setting, key, &value),
@@ -139,6 +130,25 @@ fn parse_rules(
         rule
     };
     Ok(pattern.into_iter().map(rule).collect())
+}
+
+/// Returns the value of a setting of this `kind` as text, or that of the pattern if there is no
+/// kind. Patterns and names must be TOML strings. `written` is the value as the file has it.
+fn value_text(
+    kind: Option<&SettingKind>,
+    value: &DeValue<'_>,
+    written: &str,
+) -> Result<String, String> {
+    let is_name = matches!(
+        kind,
+        None | Some(SettingKind::Queue | SettingKind::Property | SettingKind::Node)
+    );
+    match Value::from_toml(value) {
+        Some(Value::Text(text)) => Ok(text),
+        _ if is_name => Err("must be a string".into()),
+        Some(other) => Ok(other.to_string()),
+        None => Ok(written.into()),
+    }
 }
 
 /// Parses one pattern as it is written, or a comma-separated list whose items are trimmed.

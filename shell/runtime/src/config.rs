@@ -12,7 +12,7 @@ use std::time::Duration;
 
 /// The journal writes in units of this size.
 const SEGMENT_ALIGNMENT: u64 = 4096;
-/// The name is part of the AMQP open frame, which must fit in 512 bytes.
+/// The longest `broker.name`. It is part of the AMQP open frame, which must fit in 512 bytes.
 const MAX_NAME_BYTES: usize = 255;
 
 /// The format of log lines.
@@ -297,6 +297,7 @@ pub(crate) fn listen_addresses(
             if !address.ip().is_loopback() {
                 crate::users::require_user(effective).map_err(|rule| refuse(&rule))?;
             }
+            // Addresses with port 0 are no duplicates, because each gets its own port.
             if address.port() == 0 || !addresses.contains(&address) {
                 addresses.push(address);
             }

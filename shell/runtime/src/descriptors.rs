@@ -61,8 +61,8 @@ pub(crate) fn connection_limits(
     limits
 }
 
-/// HTTP can always claim a quarter of the unreserved descriptors, so that operators can reach a
-/// busy broker.
+/// Divides the descriptors that are not `reserved` between AMQP and HTTP connections. HTTP can
+/// always claim a quarter of the unreserved descriptors, so that operators can reach a busy broker.
 fn divide(wanted: ConnectionLimits, limit: u64, reserved: u64) -> ConnectionLimits {
     let available = usize::try_from(limit.saturating_sub(reserved)).unwrap_or(usize::MAX);
     let http_share = wanted.http.min(available.div_ceil(4));

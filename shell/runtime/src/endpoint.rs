@@ -25,6 +25,7 @@ impl Endpoint {
                 port: Some(address.port()),
             });
         }
+        // An IP address without a port. Appending one lets the parser handle IPv6 brackets.
         if let Ok(address) = format!("{text}:0").parse::<SocketAddr>() {
             return Some(Endpoint {
                 host: address.ip().to_string(),

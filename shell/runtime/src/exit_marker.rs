@@ -20,7 +20,7 @@ const NAME: &str = "EXIT";
 const RUNNING: u8 = b'R';
 const STOPPED: u8 = b'S';
 const CRASHED: u8 = b'X';
-/// One of the letters above, and the id of a queue.
+/// The size of the file: one letter for the state, followed by a queue id in little-endian order.
 const LENGTH: usize = 9;
 
 /// How the previous run ended.

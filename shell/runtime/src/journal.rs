@@ -15,7 +15,7 @@ use packhorse_store::{Failure, UncleanExit};
 use std::os::fd::RawFd;
 use std::sync::Arc;
 
-/// Both fields are `None` until the backend is open.
+/// The journal as a [`Backend`]. Both fields are `None` until the backend is open.
 #[derive(Default)]
 pub(crate) struct JournalBackend {
     marker: Option<ExitMarker>,
@@ -107,6 +107,8 @@ impl Backend for JournalBackend {
     }
 }
 
+/// Enables direct writes through io_uring if `data.io` and the system allow them, and logs the
+/// choice. Fails only if they were explicitly requested and are not available.
 fn choose_flush_path(
     config: &ServeConfig,
     store: &DiskStore,

@@ -14,10 +14,13 @@ use crate::registry::Registry;
 use crate::reload::{Reloadable, Reloader};
 use crate::shards::{self, Event, Process};
 use crate::{descriptors, listeners, tls, users};
+use packhorse_auth::Accounts;
 use packhorse_broker::{NetworkCommand, Protocol};
 use packhorse_http::{Gateway, HttpLimits, Node, Phase, Server};
 use packhorse_net::{Bound, Handshaker, Mailbox, Post};
+use packhorse_tls::SharedServerTls;
 use sd_notify::NotifyState;
+use std::net::TcpListener;
 use std::sync::Arc;
 use std::sync::mpsc::{Receiver, Sender};
 use std::thread::JoinHandle;
@@ -96,22 +99,8 @@ impl Running {
 
         // Serve HTTP, so that health checks and operators can follow the recovery.
         let gateway = gateway(config, Arc::clone(&mailboxes), Arc::clone(&network));
-        node.set_monitoring(
-            crate::monitoring::options(&config.effective)
-                .map_err(|error| ExitReason::Config(error.0))?,
-        );
-        let limits = HttpLimits {
-            connections: connections.http,
-            ..HttpLimits::default()
-        };
-        let http = Server::start_with_https(
-            http,
-            https.zip(tls.clone()),
-            Arc::clone(&gateway),
-            Arc::clone(&node),
-            limits,
-        )
-        .map_err(|error| ExitReason::system("start HTTP", &error))?;
+        let https = https.zip(tls.clone());
+        let http = start_http(config, &node, &gateway, http, https, connections.http)?;
         #[cfg(feature = "failpoints")]
         {
             crate::failpoints::from_environment().map_err(ExitReason::Config)?;
@@ -121,19 +110,15 @@ impl Running {
 
         // Reloads begin before the store is open, because a standby can wait for that indefinitely.
         // New address rules then wait in the mailboxes, ahead of any client.
-        let rules = crate::addresses::Reload(Arc::clone(&mailboxes));
-        let mut reloadable: Vec<Box<dyn Reloadable>> = vec![
-            Box::new(Arc::clone(&network)),
-            Box::new(Arc::clone(&accounts)),
-            Box::new(rules),
-        ];
-        if let Some(tls) = &tls {
-            node.set_tls(tls.clone());
-            reloadable.push(Box::new(tls.clone()));
-        }
-        reloader
-            .start(config.effective.clone(), reloadable, Arc::clone(&node))
-            .map_err(|error| ExitReason::system("start the reload thread", &error))?;
+        start_reloads(
+            reloader,
+            config,
+            &node,
+            &mailboxes,
+            &network,
+            &accounts,
+            tls.as_ref(),
+        )?;
 
         // Open the store. A standby waits here for its lease.
         let services = Services {
@@ -183,9 +168,10 @@ impl Running {
             ..
         } = context.services;
         let accepts_clients = holder.as_ref().is_none_or(|holder| !holder.is_adopter());
-        let data = holder.as_ref().map_or(config.data.clone(), |holder| {
-            holder.lease.database().to_string().into()
-        });
+        let data = match &holder {
+            Some(holder) => holder.lease.database().to_string().into(),
+            None => config.data.clone(),
+        };
         node.set_broker_id(uuid::Uuid::from_bytes(broker.0).to_string());
 
         // Start the shards, which recover their queues.
@@ -286,6 +272,8 @@ impl Running {
             .map_err(|failure| ExitReason::store_failed(&failure.what))
     }
 
+    /// Announces readiness and waits for a shutdown request. Meanwhile it returns free memory to
+    /// the system, and retries a ready file that could not be written.
     fn serve(&self, config: &ServeConfig) -> Result<(), ExitReason> {
         release_all_free_memory();
         self.node.enter(Phase::Ready);
@@ -310,7 +298,7 @@ impl Running {
         }
     }
 
-    /// Returns whether all shards stopped within `timeout`.
+    /// Asks all shards to stop. Returns whether they did within `timeout`.
     fn stop_shards(&self, timeout: Duration) -> Result<bool, ExitReason> {
         for mailbox in self.mailboxes.iter() {
             mailbox.post(Post::Stop);
@@ -332,7 +320,8 @@ impl Running {
         Ok(true)
     }
 
-    /// Returns `None` after `timeout`, and an error if the broker must exit.
+    /// Waits for the next event. Returns `None` after `timeout`, and an error if the broker must
+    /// exit.
     fn next_event(&self, timeout: Duration) -> Result<Option<Event>, ExitReason> {
         match self.events.recv_timeout(timeout) {
             Ok(Event::Exit(reason)) => {
@@ -344,6 +333,53 @@ impl Running {
             event => Ok(event.ok()),
         }
     }
+}
+
+/// Serves the management API on these listeners, with at most `connections` at once.
+fn start_http(
+    config: &ServeConfig,
+    node: &Arc<Node>,
+    gateway: &Arc<Gateway>,
+    http: TcpListener,
+    https: Option<(TcpListener, SharedServerTls)>,
+    connections: usize,
+) -> Result<Server, ExitReason> {
+    let monitoring = crate::monitoring::options(&config.effective)
+        .map_err(|error| ExitReason::Config(error.0))?;
+    node.set_monitoring(monitoring);
+
+    let limits = HttpLimits {
+        connections,
+        ..HttpLimits::default()
+    };
+    Server::start_with_https(http, https, Arc::clone(gateway), Arc::clone(node), limits)
+        .map_err(|error| ExitReason::system("start HTTP", &error))
+}
+
+/// Starts the reload thread, with all parts of the broker that can change while it runs.
+fn start_reloads(
+    reloader: Reloader,
+    config: &ServeConfig,
+    node: &Arc<Node>,
+    mailboxes: &Arc<[Arc<Mailbox>]>,
+    network: &Arc<Network>,
+    accounts: &Arc<Accounts>,
+    tls: Option<&SharedServerTls>,
+) -> Result<(), ExitReason> {
+    let rules = crate::addresses::Reload(Arc::clone(mailboxes));
+    let mut reloadable: Vec<Box<dyn Reloadable>> = vec![
+        Box::new(Arc::clone(network)),
+        Box::new(Arc::clone(accounts)),
+        Box::new(rules),
+    ];
+    if let Some(tls) = tls {
+        node.set_tls(tls.clone());
+        reloadable.push(Box::new(tls.clone()));
+    }
+
+    reloader
+        .start(config.effective.clone(), reloadable, Arc::clone(node))
+        .map_err(|error| ExitReason::system("start the reload thread", &error))
 }
 
 /// Creates the gateway through which the management API sends commands to the shards.
@@ -373,7 +409,7 @@ fn await_recovery(events: &Receiver<Event>, shards: usize) -> Result<(), ExitRea
     Ok(())
 }
 
-/// Waits until the other nodes have had their chance to refuse this one as a copy.
+/// Waits until the cluster's other nodes have had the chance to refuse this node as a copy.
 fn await_verification(
     registry: &Registry,
     events: &Receiver<Event>,

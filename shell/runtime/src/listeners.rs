@@ -23,7 +23,7 @@ pub(crate) struct Scheme {
     pub(crate) tls: bool,
     websocket: bool,
     detects_protocol: bool,
-    /// Not used for HTTP.
+    /// The messaging protocol that it serves. HTTPS ignores this.
     protocol: Protocol,
 }
 
@@ -130,8 +130,8 @@ impl Scheme {
     }
 }
 
-/// Returns the addresses of plain AMQP. Those of `auto.listen` replace them if they take the
-/// default port.
+/// Returns the addresses of plain AMQP. They are those of `auto.listen` if that collides with the
+/// default `amqp.listen`, or includes all of a configured one.
 pub(crate) fn amqp_addresses(settings: &Effective) -> Result<Vec<SocketAddr>, Mistake> {
     let amqp = AMQP.addresses(settings)?;
     let auto = AUTO.addresses(settings)?;
@@ -202,25 +202,26 @@ pub(crate) fn check(
     Ok(())
 }
 
+/// Returns whether two listen addresses collide: they are equal, or one is a wildcard with the
+/// other's family and port.
 fn overlap(a: SocketAddr, b: SocketAddr) -> bool {
     let wildcard =
         a.is_ipv4() == b.is_ipv4() && (a.ip().is_unspecified() || b.ip().is_unspecified());
     a == b || (wildcard && a.port() == b.port())
 }
 
+/// Returns whether a setting spells out an IPv6 address, which is written in brackets.
 fn names_ipv6(settings: &Effective, setting: &str) -> bool {
     settings.list(setting).iter().any(|text| text.contains('['))
 }
 
 pub(crate) fn bind_amqp(config: &ServeConfig) -> Result<Vec<Bound>, ExitReason> {
-    bind(
-        &config.amqp,
-        Protocol::Amqp10,
-        !config.amqp_by_default && names_ipv6(&config.effective, "amqp.listen"),
-    )
+    let ipv6_required = !config.amqp_by_default && names_ipv6(&config.effective, "amqp.listen");
+    bind(&config.amqp, Protocol::Amqp10, ipv6_required)
 }
 
-/// On a machine without IPv6, an IPv6 address is skipped unless the user spelled one out.
+/// Binds all addresses. On a machine without IPv6, an IPv6 address is skipped unless the user
+/// spelled one out.
 fn bind(
     addresses: &[SocketAddr],
     protocol: Protocol,

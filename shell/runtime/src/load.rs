@@ -225,8 +225,8 @@ impl Effective {
         self.warnings.push(logging::one_line(warning).into_owned());
     }
 
-    /// Only a flag is reported, because the packaged configuration files set `data.dir` for every
-    /// store.
+    /// Warns if a flag names a data directory although the store is PostgreSQL. A `data.dir` in a
+    /// file causes no warning, because the packaged files set it for every store.
     fn warn_of_unused_data_dir(&mut self) {
         let has_url = matches!(self.get("store.url").0, Value::Secret(url) if !url.0.is_empty());
         if let (_, origin @ Origin::Flag(_)) = self.get("data.dir")
@@ -316,16 +316,7 @@ impl Effective {
             path: path.into(),
             line: line_of(text, start),
         };
-        let table = DeTable::parse(text).map_err(|error| {
-            let at = error.span().map_or(0, |span| span.start);
-            let line = text.lines().nth(line_of(text, at) - 1).unwrap_or_default();
-            Mistake(format!(
-                "{}: {}{}",
-                place(at),
-                error.message(),
-                syntax_hint(line).unwrap_or_default()
-            ))
-        })?;
+        let table = DeTable::parse(text).map_err(|error| syntax_error(&error, text, place))?;
 
         for (section, content) in table.get_ref() {
             let name: &str = section.get_ref().as_ref();
@@ -395,6 +386,7 @@ impl Effective {
         Ok(())
     }
 
+    /// Converts a value to the setting's type, and stores it in place of the current one.
     fn put(&mut self, setting: &Setting, value: Value, origin: Origin) -> Result<(), Mistake> {
         // This error omits the origin, because that of a flag would print the private key.
         if matches!(&value, Value::Text(text) if text.contains("-----BEGIN"))
@@ -546,6 +538,18 @@ fn variable_hint(variable: &str, value: &str) -> Option<String> {
         Some(near) => format!("did you mean {near}?"),
         None => "settings are named PACKHORSE_SECTION__KEY, with two underscores".into(),
     })
+}
+
+/// Describes a TOML error in the file `text`, with advice if its line has a common mistake.
+fn syntax_error(error: &toml::de::Error, text: &str, place: impl Fn(usize) -> Origin) -> Mistake {
+    let at = error.span().map_or(0, |span| span.start);
+    let line = text.lines().nth(line_of(text, at) - 1).unwrap_or_default();
+    Mistake(format!(
+        "{}: {}{}",
+        place(at),
+        error.message(),
+        syntax_hint(line).unwrap_or_default()
+    ))
 }
 
 /// Returns advice for common TOML errors: an invisible character, or missing quotes as in

@@ -172,6 +172,8 @@ fn drain(pending: &mut Vec<u8>, to: &mut impl Write) -> bool {
     true
 }
 
+/// The loop of the log thread. It drops lines while `to` takes no output, and reports their number
+/// once it does again.
 fn write(items: &Receiver<Item>, dropped: &AtomicU64, format: LogFormat, mut to: impl Write) {
     // The rest of a line that a full disk cut short. It goes out first, so that every line is
     // whole.

@@ -64,6 +64,7 @@ fn site(cluster: &Cluster, listeners: &Reachable) -> String {
     )
 }
 
+/// Returns the cluster that the settings describe, or `None` for a broker that runs alone.
 pub(crate) fn cluster(
     effective: &Effective,
     listeners: &Reachable,
@@ -88,15 +89,7 @@ pub(crate) fn cluster(
         name => name,
     };
 
-    let mut secret = effective.secret("cluster.secret")?;
-    if secret.is_empty() && has_database {
-        // The secret from the database replaces this before any node connects.
-        secret = uuid::Uuid::new_v4().to_string();
-    } else if secret.is_empty() {
-        let rule = "needs the same secret on every node; set cluster.secret, cluster.secret_file or \
-                    PACKHORSE_CLUSTER__SECRET";
-        return Err(invalid(effective, "cluster.name", rule));
-    }
+    let secret = cluster_secret(effective, has_database)?;
 
     let advertised = node_url(effective.text("cluster.advertise"));
     let file = |name| effective.optional_text(name).map(String::from);
@@ -109,10 +102,10 @@ pub(crate) fn cluster(
         || seeds.iter().chain(&advertised).any(|url| url.tls);
 
     let mut cluster = Cluster::new(name, Secret::new(secret));
-    cluster.tls = tls
-        .then(|| load_tls(files))
-        .transpose()
-        .map_err(|why| Mistake(format!("[cluster]: {why}")))?;
+    if tls {
+        let loaded = load_tls(files).map_err(|why| Mistake(format!("[cluster]: {why}")))?;
+        cluster.tls = Some(loaded);
+    }
     for mut seed in seeds {
         seed.tls = tls;
         cluster.seeds.push(seed.address());
@@ -134,6 +127,20 @@ pub(crate) fn cluster(
     cluster.redistribute = effective.flag("cluster.redistribute");
     cluster.redistribution_delay_ms = effective.number("cluster.redistribution_delay_ms");
     Ok(Some(cluster))
+}
+
+/// Returns the configured secret of the cluster. Only nodes that share a database may omit it.
+fn cluster_secret(effective: &Effective, has_database: bool) -> Result<String, Mistake> {
+    let mut secret = effective.secret("cluster.secret")?;
+    if secret.is_empty() && has_database {
+        // The secret from the database replaces this before any node connects.
+        secret = uuid::Uuid::new_v4().to_string();
+    } else if secret.is_empty() {
+        let rule = "needs the same secret on every node; set cluster.secret, cluster.secret_file or \
+                    PACKHORSE_CLUSTER__SECRET";
+        return Err(invalid(effective, "cluster.name", rule));
+    }
+    Ok(secret)
 }
 
 /// Parses the address of a cluster node. It has no credentials, because nodes log in with the

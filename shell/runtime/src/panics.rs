@@ -25,8 +25,8 @@ pub(crate) fn on_delivery_crash(action: impl Fn(QueueId) + Send + Sync + 'static
     RECORD_CRASH.get_or_init(|| Box::new(action));
 }
 
-/// In a shard or the store, the hook aborts before anything unwinds, because a half-finished step
-/// must not confirm anything.
+/// Installs the panic hook. Except on a request thread, it aborts before anything unwinds, because
+/// a half-finished step must not confirm anything.
 pub(crate) fn install_hook() {
     std::panic::set_hook(Box::new(|panic| {
         // The log escapes a peer's text in the panic message, and cannot block on standard error.

@@ -30,7 +30,8 @@ use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-/// The connections with their probes, and an event loop for each thread that has any.
+/// The descriptors reserved for database connections, their probes, and the event loops of their
+/// threads.
 const DESCRIPTORS: u64 = 64;
 const CONNECT_RETRY: Duration = Duration::from_millis(250);
 const ASYNC_WARNING: &str = "store.replication is async: a database failover can lose confirmed messages; set \
@@ -95,23 +96,11 @@ impl Backend for PostgresBackend {
     }
 
     fn connect(&mut self, config: &ServeConfig) -> Result<(), ExitReason> {
-        let millis = |name| Duration::from_millis(config.effective.number(name));
-        let mut options = LeaseOptions::default();
-        options.duration = millis("store.lease_ms");
-        options.replication = Replication::by_name(config.effective.text("store.replication"));
-        if self.database.allows_fsync_off() && options.replication != Some(Replication::External) {
-            return Err(ExitReason::Config(format!(
-                "allow_fsync_off needs store.replication = external, got {}",
-                config.effective.text("store.replication")
-            )));
-        }
-        options.adopts = self.launcher.start == Start::Adopter;
-        options.session_grace = Some(millis("store.session_grace_ms"))
-            .filter(|grace| !grace.is_zero() && !options.adopts);
+        let options = self.lease_options(config)?;
 
         // Only a first start gives up on an unreachable database.
         let timeout = if self.launcher.start == Start::First {
-            millis("store.start_timeout_ms")
+            Duration::from_millis(config.effective.number("store.start_timeout_ms"))
         } else {
             Duration::MAX
         };
@@ -208,6 +197,29 @@ impl Backend for PostgresBackend {
             );
         }
         Ok(())
+    }
+}
+
+impl PostgresBackend {
+    /// Returns how this process holds its node.
+    fn lease_options(&self, config: &ServeConfig) -> Result<LeaseOptions, ExitReason> {
+        let millis = |name| Duration::from_millis(config.effective.number(name));
+        let mut options = LeaseOptions::default();
+        options.duration = millis("store.lease_ms");
+        options.replication = Replication::by_name(config.effective.text("store.replication"));
+        if self.database.allows_fsync_off() && options.replication != Some(Replication::External) {
+            return Err(ExitReason::Config(format!(
+                "allow_fsync_off needs store.replication = external, got {}",
+                config.effective.text("store.replication")
+            )));
+        }
+        options.adopts = self.launcher.start == Start::Adopter;
+
+        let grace = millis("store.session_grace_ms");
+        if !grace.is_zero() && !options.adopts {
+            options.session_grace = Some(grace);
+        }
+        Ok(options)
     }
 }
 

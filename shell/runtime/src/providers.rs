@@ -51,7 +51,9 @@ pub(crate) fn configured(settings: &Effective) -> Result<Vec<Arc<dyn IdentityPro
     Ok(providers)
 }
 
-/// Refuses settings that describe a provider if the one that enables it was forgotten.
+/// Returns `is_set`, which says whether the setting `switch` enables its provider. Fails if
+/// `switch` was left out although another setting of its section was changed. Numeric settings do
+/// not count.
 fn is_enabled(settings: &Effective, switch: &'static str, is_set: bool) -> Result<bool, Mistake> {
     let mut section = SETTINGS
         .iter()

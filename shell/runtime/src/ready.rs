@@ -161,11 +161,11 @@ impl Drop for ReadyFile<'_> {
     }
 }
 
-/// Removes the ready file of a broker that has ended. A running one keeps its file, because this
+/// Removes the ready file of a broker that has ended. A running broker keeps its file, because this
 /// start may be a mistake.
 ///
-/// Process ids are reused, in a container at every start, so they decide only about a file that was
-/// never locked.
+/// The file's lock shows whether its broker runs. The recorded process id is only a fallback,
+/// because ids are reused, in a container at every start.
 pub(crate) fn remove_if_dead(path: &Path) {
     let Ok(file) = File::open(path) else { return };
     let Ok(document) = serde_json::from_reader::<_, serde_json::Value>(&file) else {

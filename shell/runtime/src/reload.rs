@@ -36,8 +36,11 @@ pub(crate) trait Reloadable: Send {
     }
 }
 
-/// A request over HTTP, or `None` for SIGHUP.
-type Trigger = Option<ReloadRequest>;
+/// What has asked for a reload.
+enum Trigger {
+    Signal,
+    Http(ReloadRequest),
+}
 
 /// Collects requests, which wait until `start`. Sending fails only if the broker did not start.
 pub(crate) struct Reloader {
@@ -54,7 +57,7 @@ impl Reloader {
     /// Returns the function to call on SIGHUP.
     pub(crate) fn on_signal(&self) -> impl Fn() + Send + use<> {
         let sender = self.sender.clone();
-        move || drop(sender.send(None))
+        move || drop(sender.send(Trigger::Signal))
     }
 
     pub(crate) fn start(
@@ -64,7 +67,7 @@ impl Reloader {
         node: Arc<Node>,
     ) -> io::Result<()> {
         let Reloader { sender, triggers } = self;
-        node.set_reloader(move |request| drop(sender.send(Some(request))));
+        node.set_reloader(move |request| drop(sender.send(Trigger::Http(request))));
 
         std::thread::Builder::new()
             .name("reload".into())
@@ -87,9 +90,9 @@ fn run(
     let mut seen = file_versions(&settings);
 
     loop {
-        let (cause, trigger) = match triggers.recv_timeout(interval) {
-            Ok(None) => ("SIGHUP", None),
-            Ok(request) => ("HTTP request", request),
+        let (cause, request) = match triggers.recv_timeout(interval) {
+            Ok(Trigger::Signal) => ("SIGHUP", None),
+            Ok(Trigger::Http(request)) => ("HTTP request", Some(request)),
             Err(RecvTimeoutError::Disconnected) => return,
             Err(_) if file_versions(&settings) == seen => continue,
             Err(_) => ("a file has changed", None),
@@ -104,7 +107,7 @@ fn run(
 
         node.set_config(settings.to_json());
         log(cause, &result);
-        if let Some(request) = trigger {
+        if let Some(request) = request {
             request.finish(result);
         }
     }
@@ -124,7 +127,8 @@ fn file_versions(settings: &Effective) -> Vec<Option<(SystemTime, u64)>> {
         .collect()
 }
 
-/// Returns the settings that have changed but need a restart. Those keep their values in `current`.
+/// Reads the configuration again, and applies it to all `parts` or to none. Returns the settings
+/// that have changed but need a restart. Those keep their values in `current`.
 fn reload(current: &mut Effective, parts: &[Box<dyn Reloadable>]) -> Result<Vec<String>, String> {
     let mut new = current
         .reread()

@@ -45,8 +45,8 @@ fn default_shards() -> Value {
     Value::Number((cores / 2).clamp(1, 16))
 }
 
-/// Lowers a default budget to a quarter of the cgroup's limit. Two budgets then leave half in
-/// reserve.
+/// Returns the default of a memory budget: `usual`, or a quarter of the cgroup's `limit` if that is
+/// less. There are two such budgets, so half of the limit stays in reserve.
 fn memory_budget(usual: u64, limit: Option<u64>) -> Value {
     Value::Number(limit.map_or(usual, |limit| (limit / 4).clamp(16 << 20, usual)))
 }

@@ -64,7 +64,8 @@ impl Host for Process {
         if let Reply::Network(NetworkReply::Leaving) = reply {
             self.network.note_drain();
         }
-        if id > BASE_ID {
+        let is_for_runtime = id > BASE_ID;
+        if is_for_runtime {
             self.registry.reply(id, reply)
         } else {
             self.gateway.reply(id, reply)

@@ -86,7 +86,8 @@ pub(crate) fn policy(settings: &Effective) -> Result<Policy, Mistake> {
 /// Returns whether the node gets its users from others. Until then, only nodes can log in from
 /// beyond loopback.
 fn joins_cluster(settings: &Effective) -> bool {
-    file(settings).is_some() && !settings.list("cluster.join").is_empty()
+    let has_users_file = file(settings).is_some();
+    has_users_file && !settings.list("cluster.join").is_empty()
 }
 
 /// Checks the precondition for listening beyond loopback. Unreadable files pass here and fail in
@@ -99,14 +100,15 @@ pub(crate) fn require_user(settings: &Effective) -> Result<(), String> {
         return Ok(());
     };
 
-    let has_none = file
+    let has_no_users = file
         .load()
         .is_ok_and(|users| users.as_ref().is_none_or(Users::is_empty));
-    if has_none
-        && settings
+    let lacks_admin_password = || {
+        settings
             .secret("auth.admin_password")
             .is_ok_and(|password| password.is_empty())
-    {
+    };
+    if has_no_users && lacks_admin_password() {
         return Err(needs_user(&format!(
             "--data {}",
             shell_word(settings.text("data.dir"))
@@ -298,6 +300,8 @@ fn watch(sharing: &Sharing, accounts: &Weak<Accounts>) {
             .is_some_and(|error| error.kind == ErrorKind::Storage);
 
         if is_notified || version != seen || should_retry {
+            let was_deleted = version.is_none() && seen.is_some();
+            // The result says whether the users have changed.
             let result = accounts.reload(None);
             match &result {
                 Ok(true) if is_notified => {
@@ -307,7 +311,7 @@ fn watch(sharing: &Sharing, accounts: &Weak<Accounts>) {
                     "audit: applied an offline change to {}",
                     file.path().display()
                 ),
-                Ok(false) if version.is_none() && seen.is_some() && !accounts.is_shared() => {
+                Ok(false) if was_deleted && !accounts.is_shared() => {
                     tracing::warn!(
                         "{} is missing; its users stay in force until a restart",
                         file.path().display()

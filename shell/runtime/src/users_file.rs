@@ -16,6 +16,15 @@ use std::path::{Path, PathBuf};
 /// Begins the comment in which a node of a cluster keeps [`StoredUsers::revision`].
 const REVISION: &str = "# Keep this line. Cluster revision: ";
 
+/// The metadata by which a change to the users file is noticed.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) struct FileVersion {
+    inode: u64,
+    length: u64,
+    changed_s: i64,
+    changed_ns: i64,
+}
+
 /// The users of one data directory.
 #[derive(Clone, Debug)]
 pub struct UsersFile {
@@ -49,15 +58,19 @@ impl UsersFile {
     }
 
     /// Returns a value that changes whenever the file does, or `None` if there is no file.
-    pub(crate) fn version(&self) -> Option<(u64, u64, i64, i64)> {
-        self.path()
-            .metadata()
-            .ok()
-            .map(|file| (file.ino(), file.len(), file.ctime(), file.ctime_nsec()))
+    pub(crate) fn version(&self) -> Option<FileVersion> {
+        let file = self.path().metadata().ok()?;
+        Some(FileVersion {
+            inode: file.ino(),
+            length: file.len(),
+            changed_s: file.ctime(),
+            changed_ns: file.ctime_nsec(),
+        })
     }
 
-    /// Creates an owner-only file that the broker can read. It never follows a link that was
-    /// planted for root.
+    /// Creates a file that only its owner can read. If root runs this, the file goes to the store's
+    /// owner, so that the broker can read it. The path must not exist, so no symbolic link is
+    /// followed.
     fn create(&self, path: &Path) -> io::Result<File> {
         let file = File::options()
             .write(true)
@@ -190,7 +203,8 @@ fn revision(text: &str) -> Option<u64> {
     })
 }
 
-/// Returns `model` if root is working among another user's files.
+/// Returns the metadata `model` if new files must be given to its owner, because this process is
+/// root and that owner is not.
 fn foreign_owner(model: Metadata) -> Option<Metadata> {
     if rustix::process::geteuid().is_root() && model.uid() != 0 {
         Some(model)

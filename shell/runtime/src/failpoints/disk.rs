@@ -38,7 +38,7 @@ pub(crate) fn probe(op: &DiskOp, after: bool) -> Result<(), IoError> {
 
 /// Returns the failpoints that an operation passes, and advances the stage of the checkpoint.
 fn passes(op: &DiskOp, after: bool, stage: &mut Stage) -> [Option<&'static str>; 3] {
-    let header = matches!(
+    let is_checkpoint_header = matches!(
         op,
         DiskOp::Write {
             name: FileName::Checkpoint(_),
@@ -49,18 +49,18 @@ fn passes(op: &DiskOp, after: bool, stage: &mut Stage) -> [Option<&'static str>;
     );
 
     if after {
-        if header {
+        if is_checkpoint_header {
             *stage = Stage::Switched;
         }
         return [
-            header.then_some("checkpoint.after_switch"),
+            is_checkpoint_header.then_some("checkpoint.after_switch"),
             op.is_cold_write().then_some("compaction.after_write"),
             None,
         ];
     }
 
     let step = match op {
-        _ if header => Some("checkpoint.before_switch"),
+        _ if is_checkpoint_header => Some("checkpoint.before_switch"),
         _ if op.is_cold_write() => Some("compaction.before_write"),
         DiskOp::Create {
             name: FileName::Checkpoint(_),

@@ -284,7 +284,8 @@ impl Registry {
             return Ok(());
         };
         point.counted += 1;
-        if point.counted != armed.at && !(armed.onward && point.counted > armed.at) {
+        let is_due = point.counted == armed.at || (armed.onward && point.counted > armed.at);
+        if !is_due {
             return Ok(());
         }
 

@@ -92,6 +92,7 @@ impl Network {
         self.change(|state| state.amendment = Box::new(amendment));
     }
 
+    /// Changes the state, and sends the resulting options to the shard if that has started.
     fn change(&self, change: impl FnOnce(&mut State)) {
         let mut state = self.state();
         change(&mut state);
@@ -105,8 +106,8 @@ impl Network {
         }
     }
 
-    /// Notes a drain on its way to the shard. Asking the shard instead would make it survey all
-    /// lanes.
+    /// Records whether the node is draining, if `command` starts or ends a drain. Asking the shard
+    /// instead would make it survey all lanes.
     pub(crate) fn observe(&self, command: &Command) {
         if let Command::Network(NetworkCommand::ClusterDrain(is_draining)) = command {
             self.state().is_draining = *is_draining;

@@ -72,11 +72,11 @@ impl Cluster {
                 .post(Mail::definitions(node, &records));
         }
 
-        if self
+        let have_users_changed = self
             .view
             .as_ref()
-            .is_none_or(|old| old.users_revision != view.users_revision)
-        {
+            .is_none_or(|old| old.users_revision != view.users_revision);
+        if have_users_changed {
             let unreadable = |error| {
                 ErrorKind::Unavailable.error(format!("the previous users stay in force: {error}"))
             };
@@ -121,6 +121,8 @@ impl Cluster {
         })
     }
 
+    /// Adopts the nodes that have had no holder for too long, and records whether this one is
+    /// draining.
     fn look_after_others(&mut self, lease: &Lease) -> Result<(), Error> {
         self.launcher.adopters.reap();
         if self.profile.is_adopter {
@@ -144,6 +146,7 @@ impl Cluster {
 }
 
 impl Profile {
+    /// Adds what the database knows to the network options: peers, failover servers and the secret.
     fn apply(self, view: &ClusterView, options: &mut NetworkOptions) {
         options.shares_database = true;
         options.other_nodes.clone_from(&view.other_nodes);
@@ -177,8 +180,8 @@ fn endpoint(member: &MemberAddress, tls: bool) -> Option<HostPort> {
     Some(HostPort::new(&member.host, port?))
 }
 
-/// The advertised port stands for the kind of listener that nodes dial. The other kind keeps its
-/// own port.
+/// Returns the address that this process announces, with a plain and a TLS port. The port of
+/// `cluster.advertise` replaces the one that other nodes dial.
 fn own_address(settings: &Effective, listeners: &Reachable) -> MemberAddress {
     let mut address = MemberAddress::default();
     address.port = network::advertise(None, &listeners.plain).map(|plain| plain.port);

@@ -56,7 +56,8 @@ impl Holder {
         self.launcher.start == Start::Adopter
     }
 
-    /// Ends the lease, and waits for the real cause.
+    /// Ends the lease, and returns why it has ended. That may be a rewind or a take-over of which
+    /// `error` was only a symptom.
     pub(super) fn fail(&self, error: Error) -> Error {
         self.lease.fail(error);
         loop {
@@ -161,7 +162,8 @@ async fn ask(relay: &Relay, forward: Forward) -> Box<Mail> {
     }
 }
 
-/// Runs another node's request. That node treats an empty answer like none.
+/// Runs another node's request, whose first word says whether it is for the HTTP API or for a
+/// shard. Returns an empty text if it cannot, which the other node treats as no answer.
 async fn answer(Services { gateway, node, .. }: Services, request: String) -> String {
     if node.phase() != Phase::Ready {
         return String::new();
@@ -182,7 +184,9 @@ async fn answer(Services { gateway, node, .. }: Services, request: String) -> St
     }
 }
 
-/// Acts on the state of the lease. This thread never waits for the database.
+/// Watches the lease until it ends, and then makes the process exit. Meanwhile it tells the lease
+/// that the shards are alive, and hands an adopted node back when that is wanted. It never waits
+/// for the database.
 fn watch(lease: &Lease, services: &Services) {
     let Services {
         node,

@@ -36,7 +36,8 @@ pub(super) enum Start {
 pub(super) struct Launcher {
     pub(super) start: Start,
     pub(super) adopters: Adopters,
-    /// Resolved at the start, because the running file may be replaced by an upgrade.
+    /// The path of this program. It is resolved at the start, because an upgrade may replace the
+    /// running file.
     program: PathBuf,
     /// What this process has chosen by itself, and its successors must not choose differently.
     settings: Mutex<BTreeMap<&'static str, String>>,
@@ -139,7 +140,8 @@ impl Launcher {
         command
     }
 
-    /// Returns only if the program cannot be executed.
+    /// Replaces this process with a new one that starts as a standby. Returns only if the program
+    /// cannot be executed.
     fn step_down(&self, why: &str) -> ExitReason {
         tracing::warn!("{why}: stepping down to standby");
         self.adopters.kill_all();

@@ -23,8 +23,11 @@ fn common_hash(settings: &Effective, password: &str) -> Result<PasswordHash, Err
     packhorse_auth::hash_password_with_salt(password, packhorse_sasl::scram::hmac(cluster, user))
 }
 
-/// Before a file is first shared, removes the random differences between administrators from the
-/// same settings.
+/// Gives the administrator from the settings a fixed id and password hash, so that brokers which
+/// ran alone agree on that user when they form a cluster. Each had chosen both at random.
+///
+/// This applies only before the users file is first shared, and only if the password is still the
+/// configured one.
 pub(super) fn align_first_admin(accounts: &Accounts, settings: &Effective) -> Result<(), Error> {
     let Some(file) = shared_file(settings) else {
         return Ok(());
@@ -43,16 +46,17 @@ pub(super) fn align_first_admin(accounts: &Accounts, settings: &Effective) -> Re
     let user = users
         .get(name)
         .filter(|user| user.id != StoredUsers::FIRST_ADMIN_ID);
-    if !user
+    let needs_alignment = user
         .and_then(|user| user.password.as_ref())
-        .is_some_and(|hash| hash.scram.matches(password))
-    {
+        .is_some_and(|hash| hash.scram.matches(password));
+    if !needs_alignment {
         return Ok(());
     }
 
     accounts.edit(|users| {
         let user = users.get_mut(name)?;
         user.password = Some(common_hash(settings, password)?);
+        // With `FIRST_ADMIN_ID`, the cluster would not import this existing user.
         user.id = 0;
         Ok(())
     })

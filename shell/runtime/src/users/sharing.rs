@@ -11,7 +11,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::mpsc::Receiver;
 use std::time::Duration;
 
-/// Longer than the broker waits for a silent node.
+/// How long to wait for the catalog's reply. It is longer than the broker waits for a silent node.
 const TIMEOUT: Duration = Duration::from_secs(15);
 
 pub(crate) struct Sharing {
