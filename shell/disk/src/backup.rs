@@ -9,7 +9,8 @@ use std::path::PathBuf;
 /// The maximum length of a data frame.
 pub(crate) const CHUNK_BYTES: usize = 1 << 20;
 const MAX_LINE_BYTES: u64 = 4096;
-/// The file system is given this much to write at a time. If it shares a device with the broker, more would delay flushes.
+/// A backup is synced after this many bytes. Larger syncs would delay the flushes of a broker on
+/// the same device.
 const SYNC_BYTES: u64 = 8 << 20;
 
 /// One line of the stream.
@@ -142,6 +143,7 @@ impl Destination {
                     buffer.resize(length, 0);
                     stream.read_exact(&mut buffer).map_err(interrupted)?;
 
+                    // Data outside a file belongs to the users, which are written last.
                     let Some(OpenFile { file, path }) = &mut current else {
                         let users = users.as_mut().ok_or_else(unexpected)?;
                         users.extend_from_slice(&buffer);

@@ -72,16 +72,16 @@ fn is_inside(dir: &Path, source: Option<&Path>) -> bool {
 }
 
 /// Fails if `dir` holds anything but `lost+found` and `own_file`. Returns whether `dir` exists.
-fn check_empty(dir: &Path, own_file: &str) -> Result<bool, CopyError> {
+fn check_empty(dir: &Path, own_file: Option<&str>) -> Result<bool, CopyError> {
     let entries = match fs::read_dir(dir) {
         Ok(entries) => entries,
         Err(error) if error.kind() == ErrorKind::NotFound => return Ok(false),
         Err(error) => return Err(unsuitable(dir, &format!("cannot be used: {error}"))),
     };
 
-    let is_empty = entries
-        .flatten()
-        .all(|entry| entry.file_name() == "lost+found" || entry.file_name() == own_file);
+    let is_empty = entries.flatten().all(|entry| {
+        entry.file_name() == "lost+found" || own_file.is_some_and(|name| entry.file_name() == name)
+    });
     if !is_empty {
         return Err(unsuitable(
             dir,
@@ -114,10 +114,10 @@ impl Destination {
             ));
         }
 
-        let existed = check_empty(dir, "")?;
+        let existed = check_empty(dir, None)?;
         let lock = Lock::take(dir)?;
         // Another process may have filled it before the lock was taken, and its files must not be removed.
-        check_empty(dir, "LOCK")?;
+        check_empty(dir, Some("LOCK"))?;
 
         let mut target = Destination {
             dir: dir.into(),

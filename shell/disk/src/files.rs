@@ -93,7 +93,8 @@ impl Files {
         self.descriptors.root().cloned().map(ReadOnlyFiles::new)
     }
 
-    /// Records the durable end of the log. With `direct`, no file is opened.
+    /// Records the durable end of the log in the file `HEAD`. A shard passes its `direct` segment,
+    /// which has that file open, because opening one could block.
     pub(crate) fn record_head(&self, head: LogHead, direct: Option<&DirectSegment>) {
         let file = match direct {
             Some(segment) => segment.head.clone(),
@@ -108,7 +109,8 @@ impl Files {
         }
     }
 
-    /// Chooses the cheaper ways to write that a file system allows if it overwrites in place.
+    /// Maps `HEAD` into memory and fills spare segments with direct I/O from now on, if the file
+    /// system suits direct writes.
     pub(crate) fn prepare_direct_writes(&self) {
         let is_suitable = self.suits_direct_writes();
         let head_file = self.descriptors.file(FileName::Head);
@@ -133,7 +135,8 @@ impl Files {
         });
 
         match written {
-            // A spare that somebody has deleted is still open, and is missed when it is renamed.
+            // The caller falls back to a buffered write. If somebody has deleted the spare, that
+            // write uses the descriptor that is still open, and the later rename reports the loss.
             Err(error) if matches!(error.kind(), ErrorKind::InvalidInput | ErrorKind::NotFound) => {
                 Ok(false)
             }
@@ -163,6 +166,7 @@ impl Files {
 
     /// Waits for the direct writes of a killed broker, which the kernel may complete after the process has ended.
     pub(crate) fn await_direct_writes(&mut self) {
+        // Direct writes hold a shared lock on their segment, so an exclusive lock waits for them.
         for (name, _) in self.list(Dir::Journal).into_iter().flatten() {
             // Recovery reports a file that cannot be opened, and one that cannot be locked has had no direct writes.
             let _ = self
@@ -247,9 +251,10 @@ impl Files {
             flush(name, &file)?;
         }
 
-        // The header begins a use of the file. Cached zeros or old blocks would slow down each direct write, and
-        // their large folios each buffered one.
-        if sync && offset == 0 && matches!(name, FileName::Segment(_)) {
+        // A segment starts its use with an empty page cache. Cached zeros or old blocks would slow
+        // down each direct write, and their large folios each buffered write.
+        let is_segment_header = sync && offset == 0 && matches!(name, FileName::Segment(_));
+        if is_segment_header {
             packhorse_os::evict_cached_pages(&file);
         }
         Ok(())
@@ -264,7 +269,8 @@ impl Files {
             _ => return Ok(IoDone::Done),
         };
 
-        let has_inodes = stat.f_files == 0 || stat.f_favail >= MIN_FREE_INODES;
+        let counts_inodes = stat.f_files != 0;
+        let has_inodes = !counts_inodes || stat.f_favail >= MIN_FREE_INODES;
         // Some network file systems report the largest number there is.
         let bytes = |blocks: u64| blocks.saturating_mul(stat.f_frsize).min(u64::MAX / 2);
         let free_bytes = if has_inodes { bytes(stat.f_bavail) } else { 0 };

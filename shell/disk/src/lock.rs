@@ -136,7 +136,8 @@ fn parent_of(dir: &Path) -> Option<PathBuf> {
     }
 }
 
-/// A read-only file system, such as squashfs above a mounted volume, has nothing to sync and refuses to.
+/// Returns whether a file system has refused a sync because it has nothing to sync. A read-only one
+/// does, such as squashfs above a mounted volume.
 fn is_sync_unsupported(error: &io::Error) -> bool {
     matches!(
         error.kind(),

@@ -162,7 +162,8 @@ impl Shared {
     }
 
     fn now(&self) -> Now {
-        // In this order, a pause between the readings can only make the next start's clock late.
+        // The monotonic clock is read first. A pause between the two readings can then only make
+        // the broker's clock late after the next start, and never early.
         let mono_us = self.origin.elapsed().as_micros() as u64;
         Now {
             mono_us,
@@ -183,7 +184,7 @@ impl Shared {
         state.log.on_io(id, result, now);
         state.log.take_wakes(wakes);
 
-        // A flusher takes what is due by itself.
+        // A flusher that reports looks for its next block anyway, so only other threads wake one.
         if lane != Lane::Flush && flushers::must_wake(self, &mut state, now) {
             self.flush.notify_one();
         }

@@ -7,7 +7,8 @@ use bytes::Bytes;
 use packhorse_journal::{FileName, IoErrorKind, SnapshotFile};
 use std::collections::VecDeque;
 
-/// A checkpoint can be overwritten before it is read, and then the snapshot is taken again.
+/// How often a snapshot is tried. An attempt fails if its checkpoint is overwritten before it is
+/// read.
 const ATTEMPTS: u32 = 5;
 const STOPPED: &str = "the broker is stopping";
 
@@ -138,6 +139,12 @@ impl Backup {
             return Ok(());
         }
 
+        self.finish_file(name, size, is_short)
+    }
+
+    /// Releases the file that has just been sent, and moves on to the next. Fails if the store has
+    /// released it earlier, or if it `is_short` of its `size` and is not a large message.
+    fn finish_file(&mut self, name: FileName, size: u64, is_short: bool) -> Result<(), String> {
         let was_pinned = self
             .store
             .with_log(|log| log.release_snapshot_file(name))

@@ -16,7 +16,8 @@ use std::sync::{Arc, MutexGuard};
 /// With more than this waiting, a flusher takes the block. Waking it then costs less than the copy, and a backlog stays
 /// in the page cache for its consumers.
 const MAX_WAITING_BYTES: u64 = 96 << 10;
-/// A block also has a header, padding and sometimes pages of the index.
+/// The size of a ring's buffer. It exceeds [`MAX_WAITING_BYTES`] because a block also has a header,
+/// padding and sometimes pages of the index.
 const BUFFER_BYTES: usize = 128 << 10;
 
 /// A callback that is told why direct writes have ended for the rest of the run.
@@ -38,6 +39,10 @@ pub(super) struct DirectWrites {
 impl DirectWrites {
     pub(super) fn enable(&mut self, fallback: Fallback) {
         self.fallback = Some(fallback);
+    }
+
+    fn is_enabled(&self) -> bool {
+        self.fallback.is_some()
     }
 
     fn disable(&mut self, why: &io::Error) {
@@ -65,9 +70,8 @@ impl DirectWrites {
             return None;
         };
 
-        let is_enabled = self.fallback.is_some();
         let is_newer = self.segment.as_ref().is_none_or(|open| open.name < *name);
-        if is_enabled && is_newer {
+        if self.is_enabled() && is_newer {
             Some(*name)
         } else {
             None
@@ -82,7 +86,7 @@ pub(super) fn open_segment(shared: &Shared, name: FileName) {
     let mut state = shared.lock();
     let direct = &mut state.direct;
     let unused = match opened {
-        Ok(new) if direct.fallback.is_some() => direct.segment.replace(new),
+        Ok(new) if direct.is_enabled() => direct.segment.replace(new),
         Ok(new) => Some(new),
         Err(error) => return direct.disable(&error),
     };
@@ -157,6 +161,7 @@ impl DirectWriter {
                     return;
                 }
 
+                // The block is too large or belongs in another segment, so a flusher writes it.
                 direct.declined = Some((id, block));
             }
             shared.notify_workers(&state);

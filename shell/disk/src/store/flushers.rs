@@ -10,11 +10,13 @@ use std::time::{Duration, Instant};
 
 /// While there is traffic, a flusher sleeps at most this long, so that it notices a flush that stalls.
 const WATCH_US: u64 = 20_000;
+/// The wake time of a flusher that sleeps without a timeout.
+const NEVER: u64 = u64::MAX;
 /// The pause between two slices of a large transaction, in which others get the lock.
 const SLICE_PAUSE: Duration = Duration::from_micros(50);
 
 pub(super) struct Flushers {
-    /// When each sleeping flusher wakes by itself, in monotonic microseconds. `u64::MAX` means never.
+    /// When each flusher wakes by itself, in monotonic microseconds, or `None` while it is awake.
     sleeps_until: [Option<u64>; 2],
     /// The number of flushers that are writing a block.
     writing: usize,
@@ -37,6 +39,10 @@ impl Flushers {
 
     pub(super) fn is_writing(&self) -> bool {
         self.writing > 0
+    }
+
+    fn is_any_asleep(&self) -> bool {
+        self.next_wake_us().is_some()
     }
 
     /// Returns when the first sleeping flusher wakes by itself, or `None` if neither sleeps.
@@ -96,9 +102,10 @@ pub(super) fn run(shared: &Shared, index: usize) {
         shared.notify_workers(&state);
 
         if let Some((id, block)) = next {
-            // The other flusher watches this flush, writes a second block, or applies what this block decides.
+            // Wake the other flusher if there is more work. Wake it also if it sleeps without a
+            // timeout, so that it notices if this flush stalls.
             if let Some(wake_us) = state.flushers.next_wake_us()
-                && (wake_us == u64::MAX || has_work(&state, now))
+                && (wake_us == NEVER || has_work(&state, now))
             {
                 shared.flush.notify_one();
             }
@@ -110,7 +117,7 @@ pub(super) fn run(shared: &Shared, index: usize) {
             catch_up(shared, state, &mut wakes);
             state = shared.lock();
         } else if std::mem::take(&mut has_flushed)
-            && state.flushers.next_wake_us().is_some()
+            && state.flushers.is_any_asleep()
             && let Some(busy_poll) = state
                 .flushers
                 .busy_poll
@@ -195,7 +202,7 @@ fn sleep<'a>(
     } else {
         Some(WATCH_US)
     };
-    let wake_us = timeout_us.map_or(u64::MAX, |us| now_us + us);
+    let wake_us = timeout_us.map_or(NEVER, |us| now_us + us);
 
     state.flushers.sleeps_until[index] = Some(wake_us);
     let mut state = match timeout_us {

@@ -149,6 +149,7 @@ impl Scrubber {
             if is_stopped {
                 return None;
             }
+            // A file that could not be opened only looks damaged.
             if self.files.check_opened().is_err() || found.is_empty() {
                 continue;
             }
