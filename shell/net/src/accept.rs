@@ -87,16 +87,27 @@ impl Acceptor {
 
     /// Closes the listeners while the host may not serve, and opens them again afterwards.
     pub(crate) fn follow_host(&mut self, now: Now, host: &impl Host, registry: &Registry) {
-        if !host.may_serve() {
-            while let Some(Listener { socket, address }) = self.listeners.pop() {
-                drop(socket);
-                let bound = Bound::bind(address).ok();
-                self.suspended.push_front(Suspended { address, bound });
-            }
-            self.not_before_us = now.mono_us + BACK_OFF_US;
-            return;
+        if host.may_serve() {
+            self.resume(now, host, registry);
+        } else {
+            self.suspend(now);
         }
+    }
 
+    /// Closes the listeners, but keeps their ports bound.
+    fn suspend(&mut self, now: Now) {
+        while let Some(Listener { socket, address }) = self.listeners.pop() {
+            drop(socket);
+            let bound = Bound::bind(address).ok();
+            self.suspended.push_front(Suspended { address, bound });
+        }
+        self.not_before_us = now.mono_us + BACK_OFF_US;
+    }
+
+    /// Reopens the suspended listeners. It stops at the first failure, because a listener is known
+    /// by its position.
+    #[inline]
+    fn resume(&mut self, now: Now, host: &impl Host, registry: &Registry) {
         while let Some(Suspended { address, bound }) = self.suspended.pop_front() {
             let listener = match bound {
                 Some(bound) => bound.listen(),

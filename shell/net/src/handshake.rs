@@ -31,8 +31,8 @@ pub struct Layers {
     pub protocol: Protocol,
     /// The peers that may begin with a PROXY header.
     pub proxies: TrustedProxies,
-    /// The client's first byte chooses the protocol. A WebSocket carries STOMP by these rules,
-    /// unless the client offers a subprotocol of `websocket`.
+    /// If set, the client's first byte chooses the protocol. The value has the rules for STOMP over
+    /// WebSocket, which apply unless the client offers a subprotocol of `websocket`.
     pub detect_protocol: Option<Arc<WebSocketOptions>>,
 }
 
@@ -135,7 +135,8 @@ impl Handshake {
 
         let mut start = [0; 4];
         let length = self.peek(&mut start)?;
-        if length == 0 || !b"GET ".starts_with(&start[..length]) {
+        let is_http = length > 0 && b"GET ".starts_with(&start[..length]);
+        if !is_http {
             self.layers.websocket = None;
         }
         if self.layers.detect_protocol.is_some() {
@@ -159,7 +160,8 @@ impl Handshake {
             stomp_options,
             self.endpoint.loopback,
         )?;
-        if !Arc::ptr_eq(&chosen, options) {
+        let is_stomp_fallback = !Arc::ptr_eq(&chosen, options);
+        if is_stomp_fallback {
             *options = chosen;
             self.layers.protocol = Protocol::Stomp;
         }
@@ -235,8 +237,9 @@ impl Handshake {
     }
 }
 
-/// OpenWire begins with a small length, and STOMP with its command or a line end. The AMQP front
-/// end names all others.
+/// Guesses the protocol from the first byte. OpenWire begins with a small length, and STOMP with
+/// its command or a line end. Anything else goes to the AMQP front end, which tells the remaining
+/// protocols apart.
 fn protocol_of(start: &[u8]) -> Protocol {
     match start.first().map(u8::to_ascii_uppercase) {
         Some(0) => Protocol::OpenWire,

@@ -107,7 +107,8 @@ struct Worker<H> {
     host: Arc<H>,
     pending: Pending<Unfinished>,
     last_id: usize,
-    /// By listener and foreign protocol, so that one misdirected client does not hide another.
+    /// Throttles warnings per listener and foreign protocol, so that one misdirected client does
+    /// not hide another.
     logs: BTreeMap<(usize, Option<Greeting>), LogThrottle>,
 }
 
@@ -144,6 +145,7 @@ impl<H: Host> Worker<H> {
         }
     }
 
+    /// Starts the handshakes of a new connection. At a limit, it first drops an unfinished one.
     fn begin(&mut self, incoming: Incoming) {
         let Incoming { peer, listener, .. } = incoming;
 
@@ -178,6 +180,7 @@ impl<H: Host> Worker<H> {
         }
     }
 
+    /// Continues a handshake after a readiness event, and passes a finished connection to a shard.
     fn advance(&mut self, id: usize, event: &Event) {
         let Some(Unfinished { handshake, .. }) = self.pending.get_mut(id) else {
             return;
@@ -206,6 +209,7 @@ impl<H: Host> Worker<H> {
                 let (socket, security) = handshake.finish();
                 self.dealer.deal(socket, Some(security));
             }
+            // A peer that leaves without sending anything, as a health check does, is not logged.
             Err(error) if handshake.is_silent() && error.kind() != ErrorKind::InvalidData => {}
             Err(error) => self.report(&handshake, &handshake.explain(&error)),
         }

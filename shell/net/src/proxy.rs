@@ -66,7 +66,10 @@ pub(crate) fn read_header(tcp: &mut Tcp, endpoint: &mut Endpoint) -> io::Result<
         }
     };
 
-    endpoint.loopback &= client.is_some_and(|client| client.ip().to_canonical().is_loopback());
+    let is_local_client = client.is_some_and(|client| client.ip().to_canonical().is_loopback());
+    if !is_local_client {
+        endpoint.loopback = false;
+    }
     if let Some(client) = client {
         endpoint.peer = client.to_string();
     }

@@ -167,6 +167,8 @@ impl<M: Machine, H: Host> Reactor<M, H> {
         }
     }
 
+    /// Waits for events or the next deadline. While traffic is dense, it polls briefly before it
+    /// sleeps.
     fn wait(&mut self, events: &mut Events) -> io::Result<()> {
         let timeout = self.timeout(self.host.now());
         if timeout == Some(Duration::ZERO) {
@@ -243,6 +245,7 @@ impl<M: Machine, H: Host> Reactor<M, H> {
         }
     }
 
+    /// Runs one turn: passes mail and input to the machine, and then carries out its effects.
     fn turn(&mut self, now: Now) -> io::Result<()> {
         self.report_resets(now);
         self.take_mail(now)?;
@@ -489,11 +492,13 @@ impl<M: Machine, H: Host> Reactor<M, H> {
                 enqueue(&mut self.ready, id, connection);
                 return length;
             }
+            // The end of the stream.
             Ok(_) => self.on_input_ended(id, None, now),
             Err(error) if is_transient(&error) && connection.transport.has_input() => {
                 enqueue(&mut self.ready, id, connection)
             }
             Err(error) if error.kind() == io::ErrorKind::WouldBlock => {
+                // All input has been read, so an earlier write error can now be reported.
                 if let Some(how) = connection.broken.take() {
                     self.on_input_ended(id, Some(how), now);
                 }
@@ -694,6 +699,7 @@ impl<M: Machine, H: Host> Reactor<M, H> {
             match connection.transport.shutdown() {
                 Err(error) if is_transient(&error) => {}
                 Ok(()) if !connection.eof => closing.shut = true,
+                // Both directions have ended, or the socket has failed.
                 _ => {
                     self.connections.remove(&id);
                 }

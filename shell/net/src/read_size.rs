@@ -11,7 +11,8 @@ const MIN_READ_BYTES: usize = 8 << 10;
 /// How long the handling of one read should take at most.
 const READ_TIME: Duration = Duration::from_micros(500);
 
-/// Starts at the minimum, because the cost of a connection's first burst is unknown.
+/// The most bytes that the next read may return. It starts at the minimum, because the cost of a
+/// connection's first burst is unknown.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct ReadSize(usize);
 

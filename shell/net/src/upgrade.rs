@@ -203,10 +203,12 @@ fn accept(request: &Request, options: &WebSocketOptions) -> Result<Vec<u8>, Refu
     Ok(bytes)
 }
 
-/// Keeps web pages from using a browser's network position or client certificate.
+/// Refuses a request from a web page that is not allowed, which could otherwise use its browser's
+/// network position or client certificate.
 ///
-/// Other clients send no origin, or the listener's own. So does a page that points its DNS name at
-/// loopback, which is why a `rebindable` connection must use an address or `localhost`.
+/// Clients that are not browsers send no origin, or one that equals the `Host` header. A page can
+/// achieve the latter by pointing its DNS name at loopback. So on a `rebindable` connection, the
+/// host must also be an IP address or `localhost`.
 fn check_origin(
     request: &Request,
     options: &WebSocketOptions,

@@ -34,12 +34,14 @@ impl Newcomers {
 }
 
 impl<M: Machine, H: Host> Reactor<M, H> {
+    /// Forgets the connections that have logged in. At the connection limit, it also closes those
+    /// whose time for a login is over.
     pub(super) fn evict_newcomers(&mut self, now: Now) {
-        if self
+        let is_due = self
             .newcomers
             .next_deadline()
-            .is_none_or(|at| now.mono_us < at)
-        {
+            .is_some_and(|at| at <= now.mono_us);
+        if !is_due {
             return;
         }
         self.newcomers.next_check_us = now.mono_us + RECHECK_US;

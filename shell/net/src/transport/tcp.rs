@@ -52,6 +52,8 @@ impl Read for Tcp {
         let result = self.stream.read(buffer);
         self.readable = match &result {
             Ok(0) => false,
+            // A short read has drained the socket, unless the end of the stream is still to be
+            // read.
             Ok(bytes) => *bytes == buffer.len() || self.end_pending,
             Err(error) => error.kind() == ErrorKind::Interrupted,
         };
@@ -73,6 +75,7 @@ impl Write for Tcp {
         };
 
         match result.as_ref().map_err(io::Error::kind) {
+            // A short write means that the socket's buffer is full.
             Ok(&bytes) => {
                 self.writable = bytes == slices.iter().map(|slice| slice.len()).sum::<usize>()
             }

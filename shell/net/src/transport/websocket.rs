@@ -16,8 +16,8 @@ const READ_BYTES: usize = 8 << 10;
 const READS_PER_CALL: u8 = 8;
 /// Maximum size of an outgoing message. Common clients refuse larger ones by default.
 const WRITE_BYTES: usize = 32 << 10;
-/// The same with [`WebSocketOptions::text_frames`]. Some of those clients cannot join a frame from
-/// several messages.
+/// Maximum size of an outgoing message with [`WebSocketOptions::text_frames`]. It is large because
+/// some STOMP clients cannot join a frame from several messages.
 const WRITE_FRAME_BYTES: usize = 2 << 20;
 
 /// The server's side of an upgraded connection.
@@ -130,6 +130,7 @@ impl WebSocket {
                 CloseCode::Unsupported,
                 "WebSocket messages must be binary, got text".into(),
             ),
+            // A ping, a pong or an empty message has no bytes for the stream.
             Ok(_) => return Err(ErrorKind::WouldBlock.into()),
             Err(Error::Io(error)) => return Err(error),
             Err(Error::Capacity(CapacityError::MessageTooLong { size, max_size })) => {
@@ -152,6 +153,8 @@ impl WebSocket {
         Err(io::Error::new(ErrorKind::InvalidData, reason))
     }
 
+    /// Sends the start of `slices` as one message, and returns the bytes taken. With text frames, a
+    /// message never spans two slices.
     pub(super) fn write(&mut self, slices: &[IoSlice<'_>]) -> io::Result<usize> {
         if self.has_buffered_output() {
             sent(self.socket.flush())?;
