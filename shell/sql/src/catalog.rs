@@ -1,4 +1,5 @@
-//! Reads what the other nodes of the database have added to their catalogs, whether or not they are running.
+//! Reads what the other nodes of the database have added to their catalogs, whether or not they are
+//! running.
 
 use crate::{Connection, Error, Param};
 use packhorse_model::{BrokerId, SortedMap};

@@ -1,9 +1,10 @@
 //! A connection that replaces itself after an error, and notices a request or reply that was lost.
 //!
-//! A statement has no time limit, because a commit may wait for a replica indefinitely. Instead, a second connection
-//! asks the server whether it is still working on a statement that takes long. Time limits that the role has are
-//! lifted for a transaction, and for a statement that has run into one. No session setting changes, because a connection
-//! pooler would pass it on to other clients.
+//! A statement has no time limit, because a commit may wait for a replica indefinitely. Instead, a
+//! second connection asks the server whether it is still working on a statement that takes long.
+//! Time limits that the role has are lifted for a transaction, and for a statement that has run
+//! into one. No session setting changes, because a connection pooler would pass it on to other
+//! clients.
 
 use crate::{Database, Error, ErrorKind};
 use packhorse_model::SortedMap;
@@ -21,7 +22,8 @@ use tokio_postgres::types::{ToSql, Type};
 use tokio_postgres::{AsyncMessage, Client, Row, Statement};
 use tokio_postgres_rustls::MakeRustlsConnect;
 
-/// A parameter with its type. Typed parameters need no named statement, which a connection pooler could lose.
+/// A parameter with its type. Typed parameters need no named statement, which a connection pooler
+/// could lose.
 pub type Param<'a> = (&'a (dyn ToSql + Sync), Type);
 
 type Socket = tokio_postgres::Connection<
@@ -46,8 +48,8 @@ const BEGIN: &str = "
     BEGIN; SET LOCAL statement_timeout = 0; SET LOCAL lock_timeout = 0; SET LOCAL idle_in_transaction_session_timeout = 0;
     SELECT set_config('transaction_timeout', '0', true) WHERE current_setting('transaction_timeout', true) IS NOT NULL";
 
-/// Ends the sessions of paused or vanished Packhorse processes that block others, since no server timeout covers them.
-/// Then reports whether the session labeled `$1` is working.
+/// Ends the sessions of paused or vanished Packhorse processes that block others, since no server
+/// timeout covers them. Then reports whether the session labeled `$1` is working.
 const PROBE: &str = "
     WITH ours AS MATERIALIZED (
         SELECT * FROM pg_stat_activity
@@ -64,7 +66,8 @@ pub struct Connection {
     session: Option<Session>,
     /// Whether a transaction may be open, so that a failed statement cannot be repeated by itself.
     in_transaction: bool,
-    /// Probes in a row that must find the server idle before a request counts as lost. Each loss doubles it.
+    /// Probes in a row that must find the server idle before a request counts as lost. Each loss
+    /// doubles it.
     idle_probes: u32,
     max_idle_probes: u32,
 }
@@ -96,7 +99,8 @@ impl Connection {
         &self.database
     }
 
-    /// Returns the number by which others can find the sessions of this process, unless a pooler stands in between.
+    /// Returns the number by which others can find the sessions of this process, unless a pooler
+    /// stands in between.
     pub(crate) fn process_tag(&self) -> Option<u32> {
         match &self.session {
             Some(session) if session.is_direct => Some(*PROCESS_TAG),
@@ -104,13 +108,15 @@ impl Connection {
         }
     }
 
-    /// Runs one statement. A commit whose wait for a replica was canceled fails with [`ErrorKind::Unavailable`].
+    /// Runs one statement. A commit whose wait for a replica was canceled fails with
+    /// [`ErrorKind::Unavailable`].
     pub async fn query(&mut self, sql: &str, params: &[Param<'_>]) -> Result<Vec<Row>, Error> {
         let (rows, _) = self.query_ahead(sql, params, None).await?;
         Ok(rows)
     }
 
-    /// Has the server parse and plan a statement once for the current session, unless a pooler could lose it.
+    /// Has the server parse and plan a statement once for the current session, unless a pooler
+    /// could lose it.
     pub(crate) async fn prepare(&mut self, sql: &str, params: &[Param<'_>]) -> Result<(), Error> {
         let (mut session, in_transaction) = self.take_session().await?;
         if session.is_direct && !session.statements.contains_key(sql) {
@@ -236,14 +242,16 @@ impl Connection {
         Ok((session, false))
     }
 
-    /// Puts a session back after a successful request. After an error it is dropped instead, which closes it.
+    /// Puts a session back after a successful request. After an error it is dropped instead, which
+    /// closes it.
     fn keep_session(&mut self, mut session: Session, in_transaction: bool) {
         session.last_used = Instant::now();
         self.session = Some(session);
         self.in_transaction = in_transaction;
     }
 
-    /// Drives a request until it is answered, or until probes show that the server is not working on it.
+    /// Drives a request until it is answered, or until probes show that the server is not working
+    /// on it.
     async fn watch<T>(
         &mut self,
         label: &str,
@@ -293,7 +301,8 @@ async fn until_lost(database: &Database, label: &str, limit: u32) {
     }
 }
 
-/// Asks over a new connection whether the session `label` is working. Returns `None` without an answer.
+/// Asks over a new connection whether the session `label` is working. Returns `None` without an
+/// answer.
 async fn probe(database: &Database, label: &str) -> Option<bool> {
     let Session {
         client, mut socket, ..
@@ -342,7 +351,8 @@ impl Session {
             drive(database, &mut self.socket, request).await?;
         }
 
-        // A pooler logs in by itself and sets the name afterwards, which leaves `reset_val` unchanged.
+        // A pooler logs in by itself and sets the name afterwards, which leaves `reset_val`
+        // unchanged.
         let sql = "SELECT current_setting('transaction_read_only')::bool, starts_with(reset_val, $1) IS TRUE
                    FROM pg_settings WHERE name = 'application_name'";
         let params: [Param<'_>; _] = [(&self.label, Type::TEXT)];
@@ -362,7 +372,8 @@ impl Session {
     }
 }
 
-/// Polls the socket together with the request, so that every warning is seen before the request completes.
+/// Polls the socket together with the request, so that every warning is seen before the request
+/// completes.
 async fn drive<T>(
     database: &Database,
     socket: &mut Socket,
@@ -408,7 +419,8 @@ fn is_canceled_replica_wait(notice: &DbError) -> bool {
             .contains("wait for synchronous replication")
 }
 
-/// Returns a runtime for one thread. A [`Connection`] must stay with the runtime that first used it.
+/// Returns a runtime for one thread. A [`Connection`] must stay with the runtime that first used
+/// it.
 pub(crate) fn runtime() -> Result<Runtime, Error> {
     let runtime = tokio::runtime::Builder::new_current_thread()
         .enable_all()

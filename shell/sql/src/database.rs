@@ -1,5 +1,5 @@
-//! Where the database is and how to log in. As in libpq, the URL comes first, then the service file, then
-//! `PG*` variables, then defaults.
+//! Where the database is and how to log in. As in libpq, the URL comes first, then the service
+//! file, then `PG*` variables, then defaults.
 
 mod connect;
 mod options;
@@ -90,8 +90,8 @@ impl Database {
         url::strip_scheme(text).is_some()
     }
 
-    /// Returns whether `text` looks like a URL or a connection string, even a mistyped one. Such text may contain a
-    /// password, so it must not be printed or taken for a path.
+    /// Returns whether `text` looks like a URL or a connection string, even a mistyped one. Such
+    /// text may contain a password, so it must not be printed or taken for a path.
     pub fn resembles_url(text: &str) -> bool {
         let is_scheme = |word: &str| {
             word.len() > 1
@@ -113,7 +113,8 @@ impl Database {
         Database::from_source(move || Ok(url.clone()))
     }
 
-    /// Like [`Database::parse`], but calls `url` again for each connection, so that the login can be rotated.
+    /// Like [`Database::parse`], but calls `url` again for each connection, so that the login can
+    /// be rotated.
     pub fn from_source(
         url: impl Fn() -> Result<String, String> + Send + Sync + 'static,
     ) -> Result<Database, Error> {
@@ -137,7 +138,8 @@ impl Database {
         })))
     }
 
-    /// Returns whether the server may run with `fsync=off`, because its storage makes commits durable by other means.
+    /// Returns whether the server may run with `fsync=off`, because its storage makes commits
+    /// durable by other means.
     pub fn allows_fsync_off(&self) -> bool {
         self.0.initial.allows_fsync_off
     }

@@ -55,7 +55,8 @@ impl ErrorKind {
             ("53100", _) => ErrorKind::Full,
             // A missing privilege, a refused login or an unknown database.
             ("42501", _) | (_, "28" | "3D") => ErrorKind::Config,
-            // Read-only, timeouts and locks; then connections, deadlocks, resources, and cancels or shutdowns.
+            // Read-only, timeouts and locks; then connections, deadlocks, resources, and cancels or
+            // shutdowns.
             ("PH002" | "25006" | "25P03" | "25P04" | "55P03", _)
             | (_, "08" | "40" | "53" | "57") => ErrorKind::Unavailable,
             _ => ErrorKind::Failed,

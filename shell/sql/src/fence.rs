@@ -1,7 +1,8 @@
 //! Commits each block exactly once, across lost connections, restarts and failovers.
 //!
-//! Reading a block back proves nothing: a commit that waits for a replica becomes visible without being replicated when
-//! its session is canceled or its server restarts. Only a clean commit confirms a block, along with all earlier ones.
+//! Reading a block back proves nothing: a commit that waits for a replica becomes visible without
+//! being replicated when its session is canceled or its server restarts. Only a clean commit
+//! confirms a block, along with all earlier ones.
 
 mod replica;
 
@@ -41,8 +42,9 @@ impl Fence {
         }
     }
 
-    /// Runs `sql` as the next block, and returns when that is durable. The statement must begin by calling
-    /// `packhorse.fence($1, $2, $3)`, and `params` start at `$4`. `on_full` learns when the disk fills or has space again.
+    /// Runs `sql` as the next block, and returns when that is durable. The statement must begin by
+    /// calling `packhorse.fence($1, $2, $3)`, and `params` start at `$4`. `on_full` learns when the
+    /// disk fills or has space again.
     ///
     /// # Errors
     /// Transient errors are retried without limit. Any other ends the lease.
@@ -56,7 +58,8 @@ impl Fence {
         self.commit_once(send, on_full).await
     }
 
-    /// Like [`Fence::commit`], for a block of several statements. `steps` must begin with [`Transaction::pass_fence`].
+    /// Like [`Fence::commit`], for a block of several statements. `steps` must begin with
+    /// [`Transaction::pass_fence`].
     pub(crate) async fn commit_in_steps(
         &mut self,
         steps: impl AsyncFn(&mut Transaction<'_>) -> Result<(), Error>,
@@ -70,7 +73,8 @@ impl Fence {
         self.commit_once(send, on_full).await
     }
 
-    /// Returns whether a second transaction can be open beside a block. Behind a pooler it could take the block's connection.
+    /// Returns whether a second transaction can be open beside a block. Behind a pooler it could
+    /// take the block's connection.
     pub(crate) fn allows_overlap(&self) -> bool {
         self.connection.process_tag().is_some()
     }
@@ -80,7 +84,8 @@ impl Fence {
         self.failures
     }
 
-    /// Makes the first attempt at the next block in the open transaction of `connection`. Returns the previous connection.
+    /// Makes the first attempt at the next block in the open transaction of `connection`. Returns
+    /// the previous connection.
     pub(crate) fn adopt(&mut self, connection: Connection) -> Connection {
         assert!(
             !self.lease.has_open_block(),
@@ -181,7 +186,8 @@ impl Fence {
         }
     }
 
-    /// Commits empty blocks on top of `tip` while another session looks for one that waits for a replica.
+    /// Commits empty blocks on top of `tip` while another session looks for one that waits for a
+    /// replica.
     async fn watch_commits(&mut self, tip: &mut i64) -> Result<(), Error> {
         let database = self.lease.database().clone();
         let started = Instant::now();
@@ -207,7 +213,8 @@ impl Fence {
         result
     }
 
-    /// Sends one statement that passes the fence on top of `tip`, and commits an adopted transaction after it.
+    /// Sends one statement that passes the fence on top of `tip`, and commits an adopted
+    /// transaction after it.
     pub(crate) async fn send(
         &mut self,
         tip: i64,
@@ -258,7 +265,8 @@ impl Fence {
         }
 
         let found = self.lease.locate(&mut self.connection).await?;
-        // The fence also refuses an attempt that an earlier, delayed one has overtaken. The tip has then moved.
+        // The fence also refuses an attempt that an earlier, delayed one has overtaken. The tip has
+        // then moved.
         if error.kind == ErrorKind::Fenced && found == tip {
             Err(error)
         } else {

@@ -137,7 +137,8 @@ impl Lease {
         self.0.claim.previous_crashed_queue
     }
 
-    /// Returns a text that changes when a dump is loaded or a rewind is accepted, and that a failover keeps.
+    /// Returns a text that changes when a dump is loaded or a rewind is accepted, and that a
+    /// failover keeps.
     pub fn database_identity(&self) -> &str {
         &self.0.claim.database_identity
     }
@@ -175,7 +176,8 @@ impl Lease {
         self.0.failed.notify_one();
     }
 
-    /// Reports that all shards are running. After the first report, renewals depend on regular ones.
+    /// Reports that all shards are running. After the first report, renewals depend on regular
+    /// ones.
     pub fn report_shards_alive(&self) {
         self.0.shards_alive_at.store(now_ms(), SeqCst);
     }
@@ -315,7 +317,8 @@ impl Lease {
         self.set_problem(Task::Writing, None);
     }
 
-    /// Returns the node's last block as soon as the database answers, unless it was rewound or has another holder.
+    /// Returns the node's last block as soon as the database answers, unless it was rewound or has
+    /// another holder.
     pub(crate) async fn locate(&self, connection: &mut Connection) -> Result<i64, Error> {
         loop {
             match self.try_locate(connection).await {
@@ -325,7 +328,8 @@ impl Lease {
         }
     }
 
-    /// Returns the last block of this run. Fails if the database was rewound or the node has another holder.
+    /// Returns the last block of this run. Fails if the database was rewound or the node has
+    /// another holder.
     async fn try_locate(&self, connection: &mut Connection) -> Result<i64, Error> {
         let sql = "
             SELECT rewound, rewind_accepted, ours.run IS NOT NULL AS has_run, (tip.holder = $2) IS TRUE AS is_holder,

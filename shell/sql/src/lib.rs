@@ -1,17 +1,22 @@
-//! PostgreSQL as the store. This crate owns the schema `packhorse` and every statement that a broker sends to it.
+//! PostgreSQL as the store. This crate owns the schema `packhorse` and every statement that a
+//! broker sends to it.
 //!
-//! A *node* is a broker id with its queues. The process that has its [`Lease`] is the *holder*, and others wait as a
-//! [`Standby`]. The lease only times a take-over. Safety comes from the [`Fence`], which every write passes.
+//! A *node* is a broker id with its queues. The process that has its [`Lease`] is the *holder*, and
+//! others wait as a [`Standby`]. The lease only times a take-over. Safety comes from the [`Fence`],
+//! which every write passes.
 //!
-//! - [`Database`] says where the server is and how to log in. A [`Connection`] to it reconnects by itself.
-//! - [`SqlStore`] is an open node with its threads, and [`ShardStore`] is one shard's handle on it. The writer commits the
-//!   waiting batches of all shards as one transaction, which is called a *block*. The number of a node's last block is
-//!   its *tip*.
-//! - [`Membership`] announces this process to the other nodes, and [`Relay`] carries requests to them.
+//! - [`Database`] says where the server is and how to log in. A [`Connection`] to it reconnects by
+//!   itself.
+//! - [`SqlStore`] is an open node with its threads, and [`ShardStore`] is one shard's handle on it.
+//!   The writer commits the waiting batches of all shards as one transaction, which is called a
+//!   *block*. The number of a node's last block is its *tip*.
+//! - [`Membership`] announces this process to the other nodes, and [`Relay`] carries requests to
+//!   them.
 //! - [`OfflineNode`] holds a node for a migration.
 //!
-//! For the path of a message, start reading at `store.rs` and go on to `store/writer.rs`. For failover, start at
-//! `lease/standby.rs` and go on to `fence.rs`. The crate's `README.md` follows both step by step.
+//! For the path of a message, start reading at `store.rs` and go on to `store/writer.rs`. For
+//! failover, start at `lease/standby.rs` and go on to `fence.rs`. The crate's `README.md` follows
+//! both step by step.
 
 mod catalog;
 mod codec;

@@ -157,7 +157,8 @@ impl Membership {
 
     /// Reads the subscriptions and virtual queues of the other nodes.
     fn read_other_nodes(&mut self) -> Result<(), Error> {
-        // A node's catalog has its subscriptions, and also tells which of them have ended while it was down.
+        // A node's catalog has its subscriptions, and also tells which of them have ended while it
+        // was down.
         let sql = other_nodes::query("name <> $1", "broker <> ALL ($2)");
         let with_catalog = self.catalog.nodes();
         let params: [Param<'_>; 2] = [(&self.name, Type::TEXT), (&with_catalog, Type::UUID_ARRAY)];
@@ -239,7 +240,8 @@ impl Membership {
         Ok(())
     }
 
-    /// Returns the nodes whose leases have been silent for `after`. Each is reported again after another such period.
+    /// Returns the nodes whose leases have been silent for `after`. Each is reported again after
+    /// another such period.
     pub fn orphans(&mut self, after: Duration) -> Result<Vec<String>, Error> {
         let mut previous = std::mem::take(&mut self.silences);
         let params: [Param<'_>; _] = [(&self.name, Type::TEXT)];
@@ -260,7 +262,8 @@ impl Membership {
         Ok(orphans)
     }
 
-    /// Records whether the held node is draining. If it is not, it takes the outbox from a node that is.
+    /// Records whether the held node is draining. If it is not, it takes the outbox from a node
+    /// that is.
     pub fn set_draining(&mut self, draining: bool) -> Result<(), Error> {
         let Some(lease) = &self.lease else {
             return Ok(());

@@ -35,7 +35,8 @@ const CONTINUE_RUNS: &str = "
     UPDATE packhorse.run SET run = greatest(run, $3 + 1) WHERE holder = $2
     RETURNING set_config('enable_indexscan', 'off', true)";
 
-/// A claimed node in any phase. Dropping it releases the lease. It must not write while a store is open on the lease.
+/// A claimed node in any phase. Dropping it releases the lease. It must not write while a store is
+/// open on the lease.
 pub struct OfflineNode {
     lease: Lease,
 }
@@ -145,7 +146,8 @@ impl OfflineNode {
     }
 }
 
-/// Deletes the node's rows. It goes by position, because a search would pass all the rows that it has deleted so far.
+/// Deletes the node's rows. It goes by position, because a search would pass all the rows that it
+/// has deleted so far.
 async fn clear(transaction: &mut Transaction<'_>, table: &str) -> Result<(), Error> {
     // The lock keeps `VACUUM FULL` from moving rows.
     let lock = format!("LOCK packhorse.{table} IN ROW EXCLUSIVE MODE");

@@ -5,13 +5,15 @@ use packhorse_store::OtherNode;
 use tokio_postgres::Row;
 use uuid::Uuid;
 
-/// Returns whether any node has a queue, and whether any has a topic, named `$4`. Bits 60 and 61 of an id are its kind.
+/// Returns whether any node has a queue, and whether any has a topic, named `$4`. Bits 60 and 61 of
+/// an id are its kind.
 pub(crate) const LOOK_UP: &str = "
     SELECT bool_or((queue.id >> 60) & 3 = 0) IS TRUE AS queue, bool_or((queue.id >> 60) & 3 = 1) IS TRUE AS topic
     FROM packhorse.queue JOIN packhorse.node ON node.id = queue.node WHERE queue.name = $4 AND state = 'active'";
 
-/// Returns the query for the nodes that meet `is_other`, with the subscriptions whose stored `value` meets `is_wanted`.
-/// A node that was drained and stopped has handed its subscriptions over. `docs/formats/topics.md` has the numbers.
+/// Returns the query for the nodes that meet `is_other`, with the subscriptions whose stored
+/// `value` meets `is_wanted`. A node that was drained and stopped has handed its subscriptions
+/// over. `docs/formats/topics.md` has the numbers.
 pub(crate) fn query(is_other: &str, is_wanted: &str) -> String {
     format!(
         "SELECT broker,

@@ -1,7 +1,7 @@
 //! Carries requests about transactions to the nodes that own them, through the table `request`.
 //!
-//! Such requests are rare. Going through the database means that they reach every holder, including an adopter, which
-//! has no listener.
+//! Such requests are rare. Going through the database means that they reach every holder, including
+//! an adopter, which has no listener.
 
 use crate::codec::{self, Binary};
 use crate::connection::runtime;
@@ -18,7 +18,8 @@ use uuid::Uuid;
 
 const ANSWER_TIMEOUT: Duration = Duration::from_secs(5);
 const DATABASE_TIMEOUT: Duration = Duration::from_secs(20);
-/// Polls begin fast after a request, because recovery decides many branches in a row, and then slow down.
+/// Polls begin fast after a request, because recovery decides many branches in a row, and then slow
+/// down.
 const MIN_POLL_INTERVAL: Duration = Duration::from_millis(2);
 const MAX_POLL_INTERVAL: Duration = Duration::from_millis(250);
 /// Requests that may be in progress at once.
@@ -43,7 +44,8 @@ struct Addressee {
     holder: Option<Uuid>,
 }
 
-/// A handle to the relay's thread, which runs as long as the process. Its futures work on any runtime.
+/// A handle to the relay's thread, which runs as long as the process. Its futures work on any
+/// runtime.
 #[derive(Clone)]
 pub struct Relay {
     lease: Lease,
@@ -81,7 +83,8 @@ impl Relay {
         self.runtime.spawn(task);
     }
 
-    /// Returns each recipient's name and answer. Without an answer, the request may or may not have been run.
+    /// Returns each recipient's name and answer. Without an answer, the request may or may not have
+    /// been run.
     pub async fn ask(
         &self,
         recipient: Recipient,
@@ -95,7 +98,8 @@ impl Relay {
         .await
     }
 
-    /// Returns the lowest xids after `after` that other nodes list for recovery, if their client name has the prefix.
+    /// Returns the lowest xids after `after` that other nodes list for recovery, if their client
+    /// name has the prefix.
     pub async fn branches(
         &self,
         after: Option<&Xid>,
@@ -129,7 +133,8 @@ impl Relay {
     }
 
     /// Waits until other nodes can read that this one is draining, or that it is not. Only
-    /// [`Membership::set_draining`](crate::Membership::set_draining) writes that, so no late write can undo it.
+    /// [`Membership::set_draining`](crate::Membership::set_draining) writes that, so no late write
+    /// can undo it.
     pub async fn await_draining(&self, draining: bool) -> Result<(), Error> {
         let relay = self.clone();
         let since = Instant::now();
@@ -234,7 +239,8 @@ impl Relay {
             .collect())
     }
 
-    /// Waits for the answers to a request, at most for [`ANSWER_TIMEOUT`]. Then deletes its rows and returns them.
+    /// Waits for the answers to a request, at most for [`ANSWER_TIMEOUT`]. Then deletes its rows
+    /// and returns them.
     async fn collect_answers(&self, id: Uuid) -> Result<Vec<Row>, Error> {
         let sent = Instant::now();
         let pending = "SELECT 1 FROM packhorse.request WHERE id = $1 AND answer IS NULL";
@@ -250,7 +256,8 @@ impl Relay {
 
     /// Polls for this node's requests, and answers each in a task of its own.
     ///
-    /// Errors are ignored here: the sender gets no answer, and the lease reports an absent database.
+    /// Errors are ignored here: the sender gets no answer, and the lease reports an absent
+    /// database.
     async fn serve<F: Future<Output = String> + Send + 'static>(
         self,
         handler: impl Fn(String) -> F,

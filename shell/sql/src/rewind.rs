@@ -4,7 +4,8 @@ use crate::{Connection, Database, Error, ErrorKind, block_on, schema};
 use std::time::{Duration, Instant, SystemTime};
 use tokio_postgres::types::Type;
 
-/// How long an unexpired lease is watched for a renewal. A holder renews at least three times in this period.
+/// How long an unexpired lease is watched for a renewal. A holder renews at least three times in
+/// this period.
 const WATCH_TIME: Duration = Duration::from_secs(6);
 const POLL_INTERVAL: Duration = Duration::from_millis(100);
 
@@ -20,7 +21,8 @@ const ACCEPT: &str = "
     SELECT packhorse.advance_after_rewind();
     UPDATE packhorse.meta SET rewound = NULL, rewind_accepted = clock_timestamp()";
 
-/// Lets nodes start again after a rewind. Returns what was recorded as lost, if a process noticed it.
+/// Lets nodes start again after a rewind. Returns what was recorded as lost, if a process noticed
+/// it.
 ///
 /// # Errors
 /// [`ErrorKind::InUse`] if no rewind is recorded and a node has a live holder.
@@ -70,7 +72,8 @@ async fn refuse_live_holders(connection: &mut Connection) -> Result<(), Error> {
     }
 }
 
-/// Records a loss, which stops all nodes. Returns the error to exit with, or a transient one if it is not yet recorded.
+/// Records a loss, which stops all nodes. Returns the error to exit with, or a transient one if it
+/// is not yet recorded.
 pub(crate) async fn report(
     connection: &mut Connection,
     node: &str,

@@ -4,7 +4,8 @@ use crate::{Connection, Database, Error, ErrorKind, Param, block_on};
 use OlderBrokers::{CannotStart, MustStop, Unaffected};
 use tokio_postgres::types::Type;
 
-/// One step of the schema. Its number is its position, counted from 1. A released migration is never edited.
+/// One step of the schema. Its number is its position, counted from 1. A released migration is
+/// never edited.
 struct Migration {
     sql: &'static str,
     older_brokers: OlderBrokers,
@@ -15,7 +16,8 @@ struct Migration {
 enum OlderBrokers {
     /// They keep working during and after it.
     Unaffected,
-    /// Those that hold a node keep it, which allows a rolling upgrade. None can start or take over a node.
+    /// Those that hold a node keep it, which allows a rolling upgrade. None can start or take over
+    /// a node.
     CannotStart,
     /// They must all be stopped before it runs.
     MustStop,
@@ -101,7 +103,8 @@ const FSYNC: (&str, &str) = (
 /// The key of the advisory lock is "packhors" in ASCII.
 const LOCK_SCHEMA: &str = "SELECT pg_advisory_xact_lock(x'7061636b686f7273'::int8)";
 
-/// Checks the server and the role, and runs the migrations that are safe while other nodes are running.
+/// Checks the server and the role, and runs the migrations that are safe while other nodes are
+/// running.
 pub async fn prepare(connection: &mut Connection) -> Result<(), Error> {
     migrate(connection, MIGRATIONS, false).await.map(drop)
 }
@@ -113,7 +116,8 @@ pub fn upgrade(database: &Database) -> Result<(i32, i32), Error> {
     Ok((before, before.max(VERSION)))
 }
 
-/// Runs the missing migrations, each in a transaction of its own. Returns the version that it found.
+/// Runs the missing migrations, each in a transaction of its own. Returns the version that it
+/// found.
 async fn migrate(
     connection: &mut Connection,
     migrations: &[Migration],

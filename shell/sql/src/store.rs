@@ -1,7 +1,7 @@
 //! The [`Store`] on PostgreSQL; see `docs/formats/postgres.md`.
 //!
-//! One thread runs three tasks, each with its own connection: the writer commits blocks, the loader reads bodies, and
-//! the maintenance task polls.
+//! One thread runs three tasks, each with its own connection: the writer commits blocks, the loader
+//! reads bodies, and the maintenance task polls.
 
 mod block;
 mod ledger;
@@ -243,8 +243,9 @@ pub struct ShardStore {
 }
 
 impl ShardStore {
-    /// Like [`Store::load`], for all priority levels and including messages that a branch holds. With `txn`, it loads
-    /// the messages that this prepared branch adds to the queue, numbered by their index.
+    /// Like [`Store::load`], for all priority levels and including messages that a branch holds.
+    /// With `txn`, it loads the messages that this prepared branch adds to the queue, numbered by
+    /// their index.
     pub fn export(&mut self, load: Load, txn: Option<TxnId>) {
         self.read(Read::Export(load, txn));
     }

@@ -1,4 +1,5 @@
-//! The users of all nodes, stored as one document. Changes are rare, so each call blocks and has its own connection.
+//! The users of all nodes, stored as one document. Changes are rare, so each call blocks and has
+//! its own connection.
 
 use crate::connection::runtime;
 use crate::{Connection, Database, Error, ErrorKind, block_on};
@@ -27,7 +28,8 @@ impl UserTable {
         Connection::new(&self.database, "users")
     }
 
-    /// Makes other writers wait until the result is dropped. A paused process loses this lock, and then cannot save.
+    /// Makes other writers wait until the result is dropped. A paused process loses this lock, and
+    /// then cannot save.
     pub fn lock(&self) -> Result<Box<dyn Any>, Error> {
         let runtime = runtime()?;
         let mut connection = self.connection();

@@ -1,4 +1,5 @@
-//! Finds the host that accepts writes, and logs in. Files are read for each connection, so they can be rotated.
+//! Finds the host that accepts writes, and logs in. Files are read for each connection, so they can
+//! be rotated.
 
 use super::{Database, Host, Primary, Settings, TlsMode, passfile};
 use crate::connection::Session;
@@ -70,7 +71,8 @@ impl Database {
         Err(connect_error(&settings, &failures, has_connected_before))
     }
 
-    /// Reads the settings again. The previous ones stay if that fails, as it may while a file is being replaced.
+    /// Reads the settings again. The previous ones stay if that fails, as it may while a file is
+    /// being replaced.
     fn current_settings(&self) -> Arc<Settings> {
         match (self.0.source)() {
             Ok(settings) if settings.name == self.name() => {
@@ -98,7 +100,8 @@ impl Database {
         }
     }
 
-    /// Logs in to one server, without TLS if that fails and is optional. Fails if the server is read-only.
+    /// Logs in to one server, without TLS if that fails and is optional. Fails if the server is
+    /// read-only.
     async fn connect_to(
         &self,
         settings: &Settings,
@@ -133,7 +136,8 @@ impl Database {
 }
 
 impl Settings {
-    /// Returns the addresses of a host, each of which may be another server. A Unix socket is `None`.
+    /// Returns the addresses of a host, each of which may be another server. A Unix socket is
+    /// `None`.
     async fn resolve(&self, host: &Host) -> Result<Vec<Option<IpAddr>>, Error> {
         let is_unix_socket = host.name.starts_with('/');
         // Resolving an IPv6 address would lose its zone.
@@ -226,7 +230,8 @@ impl Settings {
             }
         }
 
-        // Anybody can get a certificate from a public issuer, so with the system's roots the name always counts.
+        // Anybody can get a certificate from a public issuer, so with the system's roots the name
+        // always counts.
         let uses_system_roots = tls
             .ca_file
             .take_if(|file| file.as_os_str() == "system")
@@ -298,7 +303,8 @@ impl Settings {
             .or(Some(path.into()))
     }
 
-    /// Returns the file that an option names, or else the default in the home directory if that exists.
+    /// Returns the file that an option names, or else the default in the home directory if that
+    /// exists.
     fn file(&self, option: &str, default: &str) -> Option<PathBuf> {
         self.path(option)
             .or_else(|| in_home(default).filter(|path| path.exists()))
@@ -342,7 +348,8 @@ fn login_error(error: tokio_postgres::Error) -> Error {
     let is_tls = cause.is_some_and(|cause| cause.is::<packhorse_tls::rustls::Error>());
     let error = Error::from(error);
 
-    // The driver's errors have no public kind, and PgBouncer reports every refusal with the same SQLSTATE.
+    // The driver's errors have no public kind, and PgBouncer reports every refusal with the same
+    // SQLSTATE.
     let mentions = |phrases: &[&str]| phrases.iter().any(|phrase| error.text.contains(phrase));
     let remedy = if is_tls {
         "check sslmode, sslrootcert and sslcrl"

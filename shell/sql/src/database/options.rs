@@ -1,10 +1,12 @@
-//! Every connection option of libpq, with its environment variable. Each is honored, or refused by name.
+//! Every connection option of libpq, with its environment variable. Each is honored, or refused by
+//! name.
 
 /// How much of an option is implemented.
 #[derive(Clone, Copy)]
 pub(super) enum Support {
     Honored,
-    /// Only these values, which describe what Packhorse does anyway. Without any, the option must not be set.
+    /// Only these values, which describe what Packhorse does anyway. Without any, the option must
+    /// not be set.
     Only(&'static [&'static str]),
 }
 

@@ -1,4 +1,5 @@
-//! Parses a libpq connection URL. Errors quote no value, because a misplaced character can put the password anywhere.
+//! Parses a libpq connection URL. Errors quote no value, because a misplaced character can put the
+//! password anywhere.
 
 use super::options::{OPTIONS, Support, known};
 use super::service;
@@ -48,7 +49,8 @@ pub(super) fn assigns_password(text: &str) -> bool {
     text.to_ascii_lowercase().contains("password=")
 }
 
-/// Decodes the value of an option. Refuses one that has swallowed the next option, which may be the password.
+/// Decodes the value of an option. Refuses one that has swallowed the next option, which may be the
+/// password.
 fn decode_option(key: &str, raw: &str) -> Result<String, String> {
     let value = decode(raw)?;
     let is_identifying = IDENTIFYING.contains(&key);
@@ -121,7 +123,8 @@ impl Options {
         Ok(())
     }
 
-    /// Adds what the URL leaves open, from the service and then from the environment, and refuses what is unsupported.
+    /// Adds what the URL leaves open, from the service and then from the environment, and refuses
+    /// what is unsupported.
     fn complete(&mut self, environment: Environment<'_>) -> Result<(), String> {
         self.set_default("service", environment("PGSERVICE"), Some("PGSERVICE"));
         if let Some(name) = self.get("service") {
@@ -203,7 +206,8 @@ impl Options {
             .map_err(|_| format!("{} must be a whole number", self.name(key)))
     }
 
-    /// Returns the choice that the option names, ignoring case. Fails if it is set to anything else.
+    /// Returns the choice that the option names, ignoring case. Fails if it is set to anything
+    /// else.
     pub(super) fn choice<T: Copy>(
         &self,
         key: &str,
@@ -225,7 +229,8 @@ impl Options {
     }
 }
 
-/// Splits at the last `@` before the options, so that a password may contain `@`, `/`, `?` and `#` without escapes.
+/// Splits at the last `@` before the options, so that a password may contain `@`, `/`, `?` and `#`
+/// without escapes.
 fn split_login(text: &str) -> (&str, &str) {
     let is_name = |name: &str| {
         !name.is_empty()

@@ -1,10 +1,11 @@
 //! Decides whether a clean commit has waited for a synchronous replica.
 //!
-//! A reload that empties `synchronous_standby_names` wakes the waiting commits without a warning, and a second reload
-//! can restore the setting before anybody has seen it empty. After a reload that fills the setting, commits skip the wait
-//! until the checkpointer has applied it. So a commit counts only if no reload overlaps it. Soon after a reload, a
-//! replica must also be seen to have the commit. If the role cannot see that, a commit must first be seen to wait, which
-//! shows that the checkpointer has applied the setting.
+//! A reload that empties `synchronous_standby_names` wakes the waiting commits without a warning,
+//! and a second reload can restore the setting before anybody has seen it empty. After a reload
+//! that fills the setting, commits skip the wait until the checkpointer has applied it. So a commit
+//! counts only if no reload overlaps it. Soon after a reload, a replica must also be seen to have
+//! the commit. If the role cannot see that, a commit must first be seen to wait, which shows that
+//! the checkpointer has applied the setting.
 
 use crate::{Connection, Database, Error, ErrorKind};
 use std::time::{Duration, Instant};
@@ -21,8 +22,8 @@ const MAX_REPEATS: u32 = 10;
 /// Reads the state of the replicas after node `$1` has committed block `$2`.
 pub(super) const STATE: &str = "SELECT * FROM packhorse.replica_state($1, $2)";
 
-/// Polls for a commit that waits for a replica. A role can see that of its own sessions. The reference to `look` makes
-/// the server repeat the subquery.
+/// Polls for a commit that waits for a replica. A role can see that of its own sessions. The
+/// reference to `look` makes the server repeat the subquery.
 const WATCH: &str = "
     WITH RECURSIVE look (seen) AS (
         SELECT false UNION ALL
@@ -60,7 +61,8 @@ pub(super) struct ReplicaCheck {
 }
 
 impl ReplicaCheck {
-    /// Judges a commit that was sent at `sent` by the [`STATE`] after it. `wait_seen` is when a commit was last seen to wait.
+    /// Judges a commit that was sent at `sent` by the [`STATE`] after it. `wait_seen` is when a
+    /// commit was last seen to wait.
     pub(super) fn judge(
         &mut self,
         state: &Row,
@@ -89,7 +91,8 @@ impl ReplicaCheck {
         let may_repeat = self.repeats < MAX_REPEATS;
         let backoff = Duration::from_millis((self.repeats - 1).into());
 
-        // The time from the last reload to the commit. There is none if the reload came after the commit was sent.
+        // The time from the last reload to the commit. There is none if the reload came after the
+        // commit was sent.
         let Some(since_reload) = reload_age.checked_sub(sent.elapsed()) else {
             if may_repeat {
                 return Ok(Verdict::Pause(backoff));
@@ -110,7 +113,8 @@ impl ReplicaCheck {
             return unconfirmed("no replica has received the last commit");
         }
 
-        // The role cannot see how far a replica is, so the evidence must be a commit that has waited since the reload.
+        // The role cannot see how far a replica is, so the evidence must be a commit that has
+        // waited since the reload.
         if since_reload < SETTLE_TIME {
             Ok(Verdict::Pause(SETTLE_TIME - since_reload))
         } else if wait_seen.is_some_and(|at| at.elapsed() < reload_age) {

@@ -1,11 +1,14 @@
 //! Tells a dead holder from a slow one, so that a standby need not wait out the lease.
 //!
-//! A holder with direct sessions begins its id with the tag in their names. It counts as dead when all of these hold:
+//! A holder with direct sessions begins its id with the tag in their names. It counts as dead when
+//! all of these hold:
 //!
-//! 1. The standby has seen such a session, and none for the grace period since. A live holder reconnects sooner.
-//! 2. The standby's own session has lasted throughout, so neither the database nor a shared proxy has restarted.
-//! 3. The holder does not answer on its AMQP port. One that is only cut off from the database still has clients, and
-//!    needs its lease to close them.
+//! 1. The standby has seen such a session, and none for the grace period since. A live holder
+//!    reconnects sooner.
+//! 2. The standby's own session has lasted throughout, so neither the database nor a shared proxy
+//!    has restarted.
+//! 3. The holder does not answer on its AMQP port. One that is only cut off from the database still
+//!    has clients, and needs its lease to close them.
 
 use crate::{Connection, Error};
 use std::time::{Duration, Instant, SystemTime};
@@ -86,7 +89,8 @@ impl Presence {
     }
 }
 
-/// Frees the lease of a holder without sessions, unless it answers or has renewed it after `expires` was read.
+/// Frees the lease of a holder without sessions, unless it answers or has renewed it after
+/// `expires` was read.
 pub(super) async fn revoke_if_dead(
     connection: &mut Connection,
     holder: Option<Uuid>,
@@ -118,7 +122,8 @@ pub(super) async fn revoke_if_dead(
 
 /// Returns whether a process is behind the holder's AMQP port.
 ///
-/// A port forwarder accepts and then closes for a dead process. A paused process accepts and stays silent.
+/// A port forwarder accepts and then closes for a dead process. A paused process accepts and stays
+/// silent.
 async fn answers(host: &str, port: u16, uses_tls: bool) -> bool {
     let Ok(Ok(mut socket)) = timeout(PROBE_TIMEOUT, TcpStream::connect((host, port))).await else {
         return false;
@@ -141,7 +146,8 @@ async fn answers(host: &str, port: u16, uses_tls: bool) -> bool {
 mod tests {
     use super::*;
 
-    /// Polls every 100 ms. `+` finds a session, `-` finds none, and `r` finds none from a new session of the standby.
+    /// Polls every 100 ms. `+` finds a session, `-` finds none, and `r` finds none from a new
+    /// session of the standby.
     fn ends_at(polls: &str) -> Vec<usize> {
         let mut presence = Presence::default();
         let start = Instant::now();

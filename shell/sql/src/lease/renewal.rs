@@ -79,7 +79,8 @@ impl Lease {
         Ok(())
     }
 
-    /// Ends the lease after `error`. A rewind or a take-over that the database reveals becomes the cause instead.
+    /// Ends the lease after `error`. A rewind or a take-over that the database reveals becomes the
+    /// cause instead.
     async fn finish(&self, connection: &mut Connection, error: Error) {
         self.fail(error.clone());
 
@@ -94,7 +95,8 @@ impl Lease {
     }
 }
 
-/// The thread's loop. It holds no strong reference while it sleeps, so dropping the last [`Lease`] ends it.
+/// The thread's loop. It holds no strong reference while it sleeps, so dropping the last [`Lease`]
+/// ends it.
 async fn renew_until_ended(shared: Weak<Shared>, mut connection: Connection) {
     while let Some(lease) = shared.upgrade().map(Lease)
         && lease.end().is_none()

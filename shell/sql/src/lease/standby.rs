@@ -14,7 +14,8 @@ use uuid::Uuid;
 const MAX_POLL_INTERVAL: Duration = Duration::from_millis(200);
 /// The pause between polls while the holder's sessions are missing.
 const ALERT_POLL_INTERVAL: Duration = Duration::from_millis(50);
-/// The most that the time between two polls counts for. In a longer gap the holder may have been cut off as well.
+/// The most that the time between two polls counts for. In a longer gap the holder may have been
+/// cut off as well.
 const MAX_POLL_GAP: Duration = Duration::from_secs(1);
 
 /// What keeps commits when the database's machine is lost.
@@ -53,7 +54,8 @@ impl Replication {
 pub struct LeaseOptions {
     /// How long a standby waits for a silent holder.
     pub duration: Duration,
-    /// How long it waits for a holder whose database sessions have ended. `None` waits for the lease.
+    /// How long it waits for a holder whose database sessions have ended. `None` waits for the
+    /// lease.
     pub session_grace: Option<Duration>,
     /// `None` chooses by the server's `synchronous_standby_names`.
     pub replication: Option<Replication>,
@@ -72,7 +74,8 @@ impl Default for LeaseOptions {
     }
 }
 
-/// Measures how long a lease has gone without renewal. It compares no clocks, so any of them may be set.
+/// Measures how long a lease has gone without renewal. It compares no clocks, so any of them may be
+/// set.
 #[derive(Default)]
 pub(crate) struct Silence {
     /// The expiry that the last poll read, and the time of that poll.
@@ -91,8 +94,8 @@ impl Silence {
     }
 }
 
-/// Dates the holder's last block by the monotonic clock, in milliseconds since boot. Broker time continues from that
-/// block, so a wrong date would expire messages and remembered outcomes early.
+/// Dates the holder's last block by the monotonic clock, in milliseconds since boot. Broker time
+/// continues from that block, so a wrong date would expire messages and remembered outcomes early.
 #[derive(Default)]
 struct LastWrite {
     last_poll: Option<PolledBlock>,
@@ -148,7 +151,8 @@ struct Candidate {
     attempt: Option<Uuid>,
 }
 
-/// The last accepted rewind, and the highest confirmed block that was seen since. Marks are ordered by the rewind first.
+/// The last accepted rewind, and the highest confirmed block that was seen since. Marks are ordered
+/// by the rewind first.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 struct HighWaterMark {
     rewind_accepted: SystemTime,
@@ -249,7 +253,8 @@ impl Lease {
         Standby::connect(database, name, LeaseOptions::default())?.acquire()
     }
 
-    /// Like [`Lease::acquire`], but takes the node from any holder at once. The fence makes that safe.
+    /// Like [`Lease::acquire`], but takes the node from any holder at once. The fence makes that
+    /// safe.
     pub fn seize(database: &Database, name: &str) -> Result<Lease, Error> {
         let mut standby = Standby::connect(database, name, LeaseOptions::default())?;
 

@@ -1,7 +1,8 @@
 //! The row changes of one group commit, as arguments of `packhorse.apply`.
 //!
-//! Changes to messages run in rounds of three steps: insert, change, delete. Each goes into the earliest step after the
-//! last one that touches the same message, so ordinary traffic needs one insert and one delete per block.
+//! Changes to messages run in rounds of three steps: insert, change, delete. Each goes into the
+//! earliest step after the last one that touches the same message, so ordinary traffic needs one
+//! insert and one delete per block.
 
 mod steps;
 
@@ -34,7 +35,8 @@ enum Step {
 
 /// The steps of one round.
 const STEPS: i32 = 3;
-/// A block takes no further batch once it has this many rounds, or [`MAX_ROWS`] changes to messages.
+/// A block takes no further batch once it has this many rounds, or [`MAX_ROWS`] changes to
+/// messages.
 const MAX_ROUNDS: i32 = 16;
 const MAX_ROWS: u64 = 32_768;
 
@@ -203,7 +205,8 @@ pub(super) struct Block {
 }
 
 impl Block {
-    /// Returns whether the block should take no further batch, because it is much work for its size.
+    /// Returns whether the block should take no further batch, because it is much work for its
+    /// size.
     pub(super) fn is_full(&self) -> bool {
         self.rounds >= MAX_ROUNDS || self.rows >= MAX_ROWS
     }
@@ -329,7 +332,8 @@ impl Block {
         });
     }
 
-    /// Returns when the block is durable. The first `inserted` rows are in a transaction that the fence has adopted.
+    /// Returns when the block is durable. The first `inserted` rows are in a transaction that the
+    /// fence has adopted.
     pub(super) async fn commit(
         self,
         fence: &mut Fence,

@@ -1,7 +1,8 @@
 //! Translates operations into row changes.
 //!
-//! The ledger is the writer's copy of everything except messages. With it a block never depends on a query's result,
-//! and can be sent again unchanged. The memory store of `core/store` defines what each operation means.
+//! The ledger is the writer's copy of everything except messages. With it a block never depends on
+//! a query's result, and can be sent again unchanged. The memory store of `core/store` defines what
+//! each operation means.
 
 mod bodies;
 mod branches;

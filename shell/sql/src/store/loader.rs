@@ -63,7 +63,8 @@ async fn read_entries(reader: &mut Reader, load: LoadEntries) -> Result<Event, E
     })))
 }
 
-/// Takes a row of key, checksum and content. Returns the content, unless it is missing or fails the checksum.
+/// Takes a row of key, checksum and content. Returns the content, unless it is missing or fails the
+/// checksum.
 fn verified_content(row: &Row) -> Option<&[u8]> {
     let bytes = row.get::<_, Option<&[u8]>>(2)?;
     let stored_checksum = row.get::<_, Option<i32>>(1)?;
@@ -131,7 +132,8 @@ async fn read_large(reader: &mut Reader, load: LoadLarge) -> Result<Option<Bytes
     Ok(join_chunks(&chunks, from, load.length as usize))
 }
 
-/// Returns up to `length` bytes from offset `from`, or `None` if the body is gone or a chunk is damaged or missing.
+/// Returns up to `length` bytes from offset `from`, or `None` if the body is gone or a chunk is
+/// damaged or missing.
 fn join_chunks(chunks: &[Row], from: i64, length: usize) -> Option<Bytes> {
     // A row without a start says that the body exists and has no chunk in the range.
     if chunks.first()?.get::<_, Option<i64>>(0).is_none() {

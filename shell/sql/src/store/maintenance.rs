@@ -1,4 +1,5 @@
-//! Polls the database for garbage to sweep, for pages to summarize, for the outbox, and for whatever holds back vacuum.
+//! Polls the database for garbage to sweep, for pages to summarize, for the outbox, and for
+//! whatever holds back vacuum.
 
 use super::reader::Reader;
 use super::writer::Write;
@@ -15,8 +16,8 @@ use tokio::time::{Instant, sleep};
 const GARBAGE_INTERVAL: Duration = Duration::from_secs(1);
 const SWEEP_INTERVAL: Duration = Duration::from_millis(20);
 
-/// Names what has the oldest transaction id or snapshot, and that id. Only its own role can see when a session's
-/// transaction began, so the caller measures how long the answer stays the same.
+/// Names what has the oldest transaction id or snapshot, and that id. Only its own role can see
+/// when a session's transaction began, so the caller measures how long the answer stays the same.
 const OLDEST_SNAPSHOT: &str = "
     SELECT holder, id::text FROM (
         SELECT format('session %s of role %I (application %L)', pid, usename, application_name) AS holder,

@@ -133,7 +133,8 @@ impl Message {
         self.details.held
     }
 
-    /// Returns whether consumers cannot get the message, because a branch holds it or it is leaving its queue.
+    /// Returns whether consumers cannot get the message, because a branch holds it or it is leaving
+    /// its queue.
     fn is_withheld(&self) -> bool {
         self.details.held
             || self.details.moving

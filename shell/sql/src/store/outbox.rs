@@ -30,7 +30,8 @@ const ROWS_PER_FETCH: u32 = 1000;
 /// No rows are fetched while the writer is this far behind.
 const MAX_UNFLUSHED_BYTES: u64 = 16 << 20;
 
-/// Refuses the next `$5` rows of the address `$2` after the id `$4`. `BETWEEN` keeps the planner off the primary key.
+/// Refuses the next `$5` rows of the address `$2` after the id `$4`. `BETWEEN` keeps the planner
+/// off the primary key.
 const REFUSE_ROWS: &str = "
     WITH refused AS (
         UPDATE packhorse.outbox SET error = $3 WHERE id = ANY (ARRAY(
@@ -65,7 +66,8 @@ impl Settlement {
         self.taken.is_empty() && self.refused.is_empty()
     }
 
-    /// Returns whether this may change more rows than one statement should. A refused address can have any number.
+    /// Returns whether this may change more rows than one statement should. A refused address can
+    /// have any number.
     pub(super) fn needs_steps(&self) -> bool {
         self.taken.len() + self.refused.len() > STEP_ROWS
             || self.refused.iter().any(Refusal::covers_address)
@@ -318,7 +320,8 @@ impl Poller<'_> {
         Ok(())
     }
 
-    /// Reads rows of `address` for the broker. With a `topic`, the other nodes' subscriptions go along.
+    /// Reads rows of `address` for the broker. With a `topic`, the other nodes' subscriptions go
+    /// along.
     async fn fetch(
         &mut self,
         address: Arc<str>,
@@ -353,7 +356,8 @@ impl Poller<'_> {
             return Ok(());
         };
 
-        // Reading the other nodes after the rows finds every subscription that was acknowledged before one of those was sent.
+        // Reading the other nodes after the rows finds every subscription that was acknowledged
+        // before one of those was sent.
         let may_match = "position($4 IN value) + position('*'::bytea IN value) + position('#'::bytea IN value) > 0";
         let sql = other_nodes::query("id <> $1", may_match);
         let nodes = self

@@ -1,7 +1,9 @@
-//! Inserts the messages of the next block on a second connection, while the current block waits for the disk or a replica.
+//! Inserts the messages of the next block on a second connection, while the current block waits for
+//! the disk or a replica.
 //!
-//! The rows stay uncommitted until the current block is durable and their own has passed the fence, so blocks still commit in
-//! order. Any failure discards the rows, and their block is then sent whole.
+//! The rows stay uncommitted until the current block is durable and their own has passed the fence,
+//! so blocks still commit in order. Any failure discards the rows, and their block is then sent
+//! whole.
 
 use super::block::{Block, INSERT_REFS, with_insert_params};
 use crate::{Connection, Error, Lease, Param};
@@ -12,7 +14,8 @@ use tokio_postgres::types::Type;
 /// The fewest rows that are worth inserting ahead. Fewer would not make up for the additional round
 /// trips.
 const MIN_ROWS: usize = 128;
-/// Bounds how long the rows' locks wait for another session, which the server's deadlock detection cannot see.
+/// Bounds how long the rows' locks wait for another session, which the server's deadlock detection
+/// cannot see.
 pub(super) const TIME_LIMIT: Duration = Duration::from_secs(1);
 const PAUSE_AFTER_FAILURE: Duration = Duration::from_secs(5);
 

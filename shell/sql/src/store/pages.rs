@@ -1,7 +1,8 @@
-//! Keeps the table `page` true: a block that touches a message also deletes the summary that covers it.
+//! Keeps the table `page` true: a block that touches a message also deletes the summary that covers
+//! it.
 //!
-//! The writer chooses pages that have been idle for a while, and the maintenance task reads them. The result is stored unless a
-//! block has touched the page meanwhile.
+//! The writer chooses pages that have been idle for a while, and the maintenance task reads them.
+//! The result is stored unless a block has touched the page meanwhile.
 
 use super::Tasks;
 use super::block::Block;
@@ -180,7 +181,8 @@ impl Pages {
         }
     }
 
-    /// Drops the summaries of these pages, whether stored or being read, and makes the pages pending again.
+    /// Drops the summaries of these pages, whether stored or being read, and makes the pages
+    /// pending again.
     fn invalidate(&mut self, keys: RangeInclusive<PageKey>) {
         let stored = self
             .stored
@@ -229,7 +231,8 @@ impl Pages {
     }
 }
 
-/// Reads the pages that the writer chooses, and sends their summaries back with the request for the next round.
+/// Reads the pages that the writer chooses, and sends their summaries back with the request for the
+/// next round.
 pub(super) async fn summarize(tasks: &Tasks, reader: &Mutex<Reader>) -> Result<(), Error> {
     let Some(span) = tasks.options.page_entries.map(|span| span.max(1)) else {
         return Ok(());

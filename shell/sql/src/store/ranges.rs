@@ -47,7 +47,8 @@ impl Ranges {
         }
     }
 
-    /// Drops the lowest ranges until at most `gaps` gaps remain. Returns the number after the last one dropped, or 0.
+    /// Drops the lowest ranges until at most `gaps` gaps remain. Returns the number after the last
+    /// one dropped, or 0.
     pub(super) fn limit_gaps(&mut self, gaps: u32) -> u64 {
         let excess = self.0.len().saturating_sub(gaps as usize + 1);
         self.0

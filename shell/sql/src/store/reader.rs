@@ -1,4 +1,5 @@
-//! Queries that wait for an unavailable database, and only return what the lease's holder may rely on.
+//! Queries that wait for an unavailable database, and only return what the lease's holder may rely
+//! on.
 
 use crate::lease::RETRY_INTERVAL;
 use crate::{Connection, Error, ErrorKind, Lease, Param};
@@ -27,8 +28,8 @@ impl Reader {
         self.lease.node()
     }
 
-    /// Runs a query in a snapshot that has all confirmed blocks and no other holder's. `$1` is the node, `$3` the last
-    /// confirmed block, and `params` start at `$4`.
+    /// Runs a query in a snapshot that has all confirmed blocks and no other holder's. `$1` is the
+    /// node, `$3` the last confirmed block, and `params` start at `$4`.
     pub(super) async fn query(
         &mut self,
         sql: &str,

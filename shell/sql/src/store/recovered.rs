@@ -7,7 +7,8 @@ use std::collections::VecDeque;
 /// Entries per page. Each page is freed as soon as its shard has taken it.
 const PAGE_ENTRIES: usize = 4096;
 
-/// Describes stored content, given the column `body`. Only a large message has an id there that is not negative.
+/// Describes stored content, given the column `body`. Only a large message has an id there that is
+/// not negative.
 pub(super) fn content(body: Option<i64>, length: u64) -> Content {
     match body.and_then(|id| u64::try_from(id).ok()) {
         Some(id) => Content::Large {
@@ -22,7 +23,8 @@ pub(super) fn content(body: Option<i64>, length: u64) -> Content {
     }
 }
 
-/// Most entries of a backlog were never delivered, and need less than half the memory of a [`RecoveredEntry`].
+/// Most entries of a backlog were never delivered, and need less than half the memory of a
+/// [`RecoveredEntry`].
 enum Entry {
     Plain {
         sequence: Sequence,

@@ -81,7 +81,8 @@ impl Shared {
         } = completion;
         let mut state = self.lock();
 
-        // A shard that has submitted nothing may still be withholding credit because of the backlog.
+        // A shard that has submitted nothing may still be withholding credit because of the
+        // backlog.
         let wakes_all = bytes > 0 && state.unflushed_bytes > BACKLOG_BYTES;
         state.requests -= requests;
         state.unflushed_bytes -= bytes;

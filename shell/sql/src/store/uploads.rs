@@ -1,4 +1,5 @@
-//! Spreads the chunks of large messages over blocks, so that they delay other confirms only a little.
+//! Spreads the chunks of large messages over blocks, so that they delay other confirms only a
+//! little.
 
 use super::block::Block;
 use super::shared::Completion;

@@ -23,7 +23,8 @@ const BLOCK_BYTES: u64 = 4 << 20;
 const OP_BYTES: usize = 128;
 /// How long batches that nobody waits for are held back, so that they can share a commit.
 const LINGER: Duration = Duration::from_millis(5);
-/// The database dates a block when it gets it, so the broker time in a block that took this long may be stale.
+/// The database dates a block when it gets it, so the broker time in a block that took this long
+/// may be stale.
 const SLOW_BLOCK: Duration = Duration::from_millis(250);
 
 /// A shard's batch on its way to the writer.
@@ -52,7 +53,8 @@ pub(super) enum Write {
 }
 
 impl Write {
-    /// Returns whether this may join the next block during a commit. Other writes rely on all earlier blocks being durable.
+    /// Returns whether this may join the next block during a commit. Other writes rely on all
+    /// earlier blocks being durable.
     fn can_run_ahead(&self) -> bool {
         let Write::Batch(submitted) = self else {
             return false;
@@ -256,7 +258,8 @@ impl<'a> Writer<'a> {
         }
     }
 
-    /// Sends the block and returns when it is durable. Meanwhile it builds the next one from `writes`, if they are given.
+    /// Sends the block and returns when it is durable. Meanwhile it builds the next one from
+    /// `writes`, if they are given.
     async fn commit(&mut self, writes: Option<&mut UnboundedReceiver<Write>>) -> Result<(), Error> {
         let Tasks { lease, shared, .. } = self.tasks;
         let mut fence = self.fence.take().expect("one block is in flight");
@@ -323,7 +326,8 @@ impl<'a> Writer<'a> {
             self.overlap.abandon();
         }
         self.fence = Some(fence);
-        // The batches that were added during the commit have counted their content in `self.status`.
+        // The batches that were added during the commit have counted their content in
+        // `self.status`.
         self.status = StoreStatus {
             content_bytes: self.status.content_bytes,
             ..status
@@ -334,7 +338,8 @@ impl<'a> Writer<'a> {
         Ok(())
     }
 
-    /// Makes another block due if the broker time in the one that was `sent` must be brought up to date.
+    /// Makes another block due if the broker time in the one that was `sent` must be brought up to
+    /// date.
     fn schedule_clock_update(&mut self, sent: Instant) {
         // The next holder continues from the broker time of the last block, which is stale if that
         // block was slow. One more block corrects it. If that is slow too, no third one follows.

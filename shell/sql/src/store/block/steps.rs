@@ -1,4 +1,5 @@
-//! Applies a large block as many statements of bounded size in one transaction, in the order of `packhorse.apply`.
+//! Applies a large block as many statements of bounded size in one transaction, in the order of
+//! `packhorse.apply`.
 
 use super::{Block, Change, Insert, Span, SpanChange, column, json};
 use crate::codec::checksum;
@@ -51,7 +52,8 @@ fn weight(content: &Option<Bytes>) -> u64 {
     1 + (content.as_ref().map_or(0, Bytes::len) / ROW_BYTES) as u64
 }
 
-/// Splits `items` into the longest runs that weigh at most [`STEP_ROWS`]. A heavier item is a run of its own.
+/// Splits `items` into the longest runs that weigh at most [`STEP_ROWS`]. A heavier item is a run
+/// of its own.
 fn groups<T>(mut items: &[T], weight: impl Fn(&T) -> u64) -> impl Iterator<Item = &[T]> {
     from_fn(move || {
         let mut total = 0u64;
@@ -105,7 +107,8 @@ pub(in crate::store) async fn with_insert_params<T>(
 }
 
 impl Block {
-    /// Returns the inserts from position `from` on that follow no other change, if the block fits into one statement.
+    /// Returns the inserts from position `from` on that follow no other change, if the block fits
+    /// into one statement.
     pub(in crate::store) fn independent_inserts(&self, from: usize) -> Vec<&Insert> {
         if self.needs_steps() {
             return Vec::new();
@@ -236,7 +239,8 @@ impl Steps<'_, '_> {
         Ok(())
     }
 
-    /// Covers the stored messages of a span with spans of at most [`STEP_ROWS`]. Gaps can be huge, so they are skipped.
+    /// Covers the stored messages of a span with spans of at most [`STEP_ROWS`]. Gaps can be huge,
+    /// so they are skipped.
     async fn narrow(&mut self, mut rest: Span) -> Result<Vec<Span>, Error> {
         let mut spans = Vec::new();
         while rest.rows() > STEP_ROWS as u64 {
@@ -269,7 +273,8 @@ impl Steps<'_, '_> {
         let mut small = Vec::new();
         for SpanChange { span, change } in changes {
             if let Change::Commit { versions } = change {
-                // Its rows are chosen by version, and their sequence numbers count from the start of the span.
+                // Its rows are chosen by version, and their sequence numbers count from the start
+                // of the span.
                 for versions in range_groups(versions.as_slice()) {
                     let change =
                         json!({ "kind": "commit", "first": span.first, "versions": versions });

@@ -1,4 +1,5 @@
-//! Decides whether content is stored in its message's row, or once in `body` for all messages that share it.
+//! Decides whether content is stored in its message's row, or once in `body` for all messages that
+//! share it.
 
 use crate::store::block::{Block, Location};
 use bytes::Bytes;
@@ -8,7 +9,8 @@ use packhorse_store::{Body, Op, Stored, TxnOp};
 /// Shorter content is cheaper to repeat than to share.
 const SHARE_FROM_BYTES: u32 = 256;
 
-/// Identifies content by its place in memory, because several pieces of a batch may be the same buffer.
+/// Identifies content by its place in memory, because several pieces of a batch may be the same
+/// buffer.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 struct Address {
     start: usize,

@@ -260,7 +260,8 @@ impl Ledger {
             );
             self.write_work(txn, queue, part.ops);
 
-            // The operations that the figures count and that were not stored are those on non-persistent messages.
+            // The operations that the figures count and that were not stored are those on
+            // non-persistent messages.
             volatile += figures.adds + figures.removes;
             let Some(stored) = self.parts.get_mut(txn, queue) else {
                 continue;

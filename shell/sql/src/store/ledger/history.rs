@@ -1,4 +1,5 @@
-//! The tables that make retries safe, bounded by [`Remember`]: `producer`, `duplicate`, `session` and `completed`.
+//! The tables that make retries safe, bounded by [`Remember`]: `producer`, `duplicate`, `session`
+//! and `completed`.
 
 use crate::codec::Hex;
 use crate::error::Error;

@@ -14,11 +14,13 @@ use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
 use std::ops::Range;
 
-/// The values of the column `state` for a message that is moving to another broker, and for one that no longer is.
+/// The values of the column `state` for a message that is moving to another broker, and for one
+/// that no longer is.
 const STATE_MOVING: char = 'S';
 const STATE_AT_REST: char = 'C';
 
-/// First number, count, first sequence number, and whether the messages are moving rather than in doubt.
+/// First number, count, first sequence number, and whether the messages are moving rather than in
+/// doubt.
 type StoredRun = (u64, u64, u64, bool);
 
 #[derive(Clone, Default, Serialize, Deserialize)]
@@ -131,7 +133,8 @@ impl Lane {
     }
 }
 
-/// Stores where the messages of a run came from, as their route and the offset to their numbers there.
+/// Stores where the messages of a run came from, as their route and the offset to their numbers
+/// there.
 fn record_origin(queue: QueueId, run: OriginRun, block: &mut Block) {
     let Some(span) = Span::counted(queue, run.first, run.count) else {
         return;
@@ -146,7 +149,8 @@ fn record_origin(queue: QueueId, run: OriginRun, block: &mut Block) {
 
 pub(super) struct Lanes {
     lanes: Table<Lane>,
-    /// New states by sequence number. They are written last, when messages that have left are already deleted.
+    /// New states by sequence number. They are written last, when messages that have left are
+    /// already deleted.
     states: BTreeMap<QueueId, Runs<char>>,
 }
 
@@ -209,7 +213,8 @@ impl Lanes {
         }
     }
 
-    /// Makes `epoch` the lane's current one, creating the lane if necessary. Its other epochs stay open.
+    /// Makes `epoch` the lane's current one, creating the lane if necessary. Its other epochs stay
+    /// open.
     fn open(&mut self, id: LaneId, epoch: u64, label: Bytes) {
         let mut epochs = match self.lanes.remove(&id) {
             Some(lane) => lane.epochs,

@@ -11,7 +11,8 @@ use packhorse_store::{RESERVE, Recovered};
 use serde::{Deserialize, Serialize};
 use std::ops::RangeInclusive;
 
-/// Beyond this many marked ranges, a queue's two lowest are joined. At worst that flags more messages as redelivered.
+/// Beyond this many marked ranges, a queue's two lowest are joined. At worst that flags more
+/// messages as redelivered.
 const MAX_MARKS: usize = 64;
 
 #[derive(Serialize, Deserialize)]

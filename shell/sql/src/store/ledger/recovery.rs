@@ -1,6 +1,7 @@
 //! Reads a node's state, and builds the block that begins a run.
 //!
-//! That block drops what does not survive a restart, flags what may have been delivered, and reserves sequence numbers.
+//! That block drops what does not survive a restart, flags what may have been delivered, and
+//! reserves sequence numbers.
 
 use super::messages::Scan;
 use super::work::{Parts, Work, WorkRow};

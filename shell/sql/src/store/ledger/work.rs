@@ -1,4 +1,5 @@
-//! The table `work`: the operations of prepared branches, and those that large transactions write ahead.
+//! The table `work`: the operations of prepared branches, and those that large transactions write
+//! ahead.
 
 use super::bodies::Bodies;
 use crate::codec::{Hex, StoredRedelivery};
