@@ -1,4 +1,5 @@
-//! The stream in which a backup travels (`docs/formats/journal.md`, "Backups"), and how it becomes a data directory.
+//! The stream in which a backup travels (`docs/formats/journal.md`, "Backups"), and how it becomes
+//! a data directory.
 
 use crate::destination::{CopyError, Destination, fault};
 use packhorse_journal::{Dir, DiskOp, FileName, IoDone};
@@ -101,10 +102,12 @@ struct OpenFile {
 }
 
 impl Destination {
-    /// Stores a backup and finishes the directory. `progress` gets the bytes so far and in all. Returns the bytes written.
+    /// Stores a backup and finishes the directory. `progress` gets the bytes so far and in all.
+    /// Returns the bytes written.
     ///
     /// # Errors
-    /// The stream is incomplete, or the target is full or has failed. The directory is then removed.
+    /// The stream is incomplete, or the target is full or has failed. The directory is then
+    /// removed.
     pub fn receive(
         self,
         stream: impl Read,

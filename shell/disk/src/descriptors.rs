@@ -1,7 +1,7 @@
 //! The open files of a data directory, kept within a budget of descriptors.
 //!
-//! Files are opened relative to the directory's descriptor. If the directory is moved and another broker starts at the old path,
-//! each broker keeps to its own files.
+//! Files are opened relative to the directory's descriptor. If the directory is moved and another
+//! broker starts at the old path, each broker keeps to its own files.
 
 use packhorse_journal::{Dir, FileName};
 use rustix::fs::{Mode, OFlags};
@@ -14,8 +14,8 @@ use std::path::{Path, PathBuf};
 use std::sync::{Arc, Mutex, MutexGuard, OnceLock};
 use std::time::Duration;
 
-/// Descriptors outside the cache: two locks, the directory, one for each of four threads, one for the scrub or a backup, and
-/// a segment and `HEAD` for direct writes.
+/// Descriptors outside the cache: two locks, the directory, one for each of four threads, one for
+/// the scrub or a backup, and a segment and `HEAD` for direct writes.
 const UNCACHED: u64 = 10;
 /// Pause before another attempt to open a file, when no descriptor is free and the cache is empty.
 const RETRY_PAUSE: Duration = Duration::from_millis(10);
@@ -117,7 +117,8 @@ impl Descriptors {
         Ok(file)
     }
 
-    /// Opens a path. If the process or the system is out of descriptors, gives up cached ones and then waits.
+    /// Opens a path. If the process or the system is out of descriptors, gives up cached ones and
+    /// then waits.
     #[expect(
         clippy::disallowed_methods,
         reason = "nothing signals that a descriptor has become free"
@@ -151,7 +152,8 @@ impl Descriptors {
     }
 }
 
-/// Makes a world-readable file of an earlier version private, because the journal reuses files and now stores passwords.
+/// Makes a world-readable file of an earlier version private, because the journal reuses files and
+/// now stores passwords.
 fn restrict(file: &File) {
     let Ok(stat) = rustix::fs::fstat(file) else {
         return;
@@ -159,7 +161,8 @@ fn restrict(file: &File) {
 
     let mode = Mode::from_raw_mode(stat.st_mode);
     if mode.contains(Mode::ROTH) {
-        // Some file systems have no modes, and only the owner may change them. Neither must stop the broker.
+        // Some file systems have no modes, and only the owner may change them. Neither must stop
+        // the broker.
         let _ = rustix::fs::fchmod(file, mode & Mode::RWXU);
     }
 }

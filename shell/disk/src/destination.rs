@@ -116,7 +116,8 @@ impl Destination {
 
         let existed = check_empty(dir, None)?;
         let lock = Lock::take(dir)?;
-        // Another process may have filled it before the lock was taken, and its files must not be removed.
+        // Another process may have filled it before the lock was taken, and its files must not be
+        // removed.
         check_empty(dir, Some("LOCK"))?;
 
         let mut target = Destination {
@@ -143,7 +144,8 @@ impl Destination {
             .open(self.dir.join(name))
     }
 
-    /// Adds the users and makes the directory a store. The content of all other files must be durable.
+    /// Adds the users and makes the directory a store. The content of all other files must be
+    /// durable.
     pub(crate) fn finish(mut self, users: Option<&[u8]>) -> Result<(), JournalError> {
         if let Some(users) = users {
             let write = |mut file: File| file.write_all(users).and_then(|()| file.sync_all());
@@ -157,7 +159,8 @@ impl Destination {
         Ok(())
     }
 
-    /// Removes the unfinished copy. `STORE` goes last, so that a broker still refuses what a failed removal leaves.
+    /// Removes the unfinished copy. `STORE` goes last, so that a broker still refuses what a failed
+    /// removal leaves.
     fn remove(&self) -> io::Result<()> {
         let store = self.dir.join(FileName::Store.to_string());
         for entry in fs::read_dir(&self.dir)? {

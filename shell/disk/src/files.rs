@@ -22,8 +22,8 @@ const MAX_SLICES: usize = 1024;
 /// A file system with fewer free inodes counts as full.
 const MIN_FREE_INODES: u64 = 16;
 
-/// A hook for fault injection. It is called with `false` before each operation, and with `true` after each successful one.
-/// An error from the first call takes the place of the operation.
+/// A hook for fault injection. It is called with `false` before each operation, and with `true`
+/// after each successful one. An error from the first call takes the place of the operation.
 #[cfg(feature = "failpoints")]
 pub type Probe = fn(&DiskOp, bool) -> Result<(), IoError>;
 
@@ -53,7 +53,8 @@ pub(crate) struct DirectSegment {
     head: Option<Arc<File>>,
 }
 
-/// Converts an error for the journal, which tells a full disk and a missing file from other failures.
+/// Converts an error for the journal, which tells a full disk and a missing file from other
+/// failures.
 pub(crate) fn io_error(error: io::Error) -> IoError {
     let kind = match error.kind() {
         ErrorKind::StorageFull | ErrorKind::QuotaExceeded => IoErrorKind::NoSpace,
@@ -120,7 +121,8 @@ impl Files {
         }
     }
 
-    /// Writes to a spare segment, which nobody reads. Returns false if the file system refuses direct I/O.
+    /// Writes to a spare segment, which nobody reads. Returns false if the file system refuses
+    /// direct I/O.
     fn fill_directly(&self, name: FileName, offset: u64, pieces: &[Bytes]) -> io::Result<bool> {
         let length: usize = pieces.iter().map(Bytes::len).sum();
         let mut buffer = vec![0; length + packhorse_os::DIRECT_ALIGNMENT];
@@ -150,7 +152,8 @@ impl Files {
             .is_ok_and(|dir| packhorse_os::suits_direct_writes(&dir))
     }
 
-    /// Opens a segment for direct writes. Its lock lasts until the last of them has ended, even if the process is killed.
+    /// Opens a segment for direct writes. Its lock lasts until the last of them has ended, even if
+    /// the process is killed.
     pub(crate) fn open_direct(&self, name: FileName) -> io::Result<DirectSegment> {
         let file = self
             .descriptors
@@ -164,11 +167,13 @@ impl Files {
         })
     }
 
-    /// Waits for the direct writes of a killed broker, which the kernel may complete after the process has ended.
+    /// Waits for the direct writes of a killed broker, which the kernel may complete after the
+    /// process has ended.
     pub(crate) fn await_direct_writes(&mut self) {
         // Direct writes hold a shared lock on their segment, so an exclusive lock waits for them.
         for (name, _) in self.list(Dir::Journal).into_iter().flatten() {
-            // Recovery reports a file that cannot be opened, and one that cannot be locked has had no direct writes.
+            // Recovery reports a file that cannot be opened, and one that cannot be locked has had
+            // no direct writes.
             let _ = self
                 .descriptors
                 .open(&name.to_string(), OFlags::RDWR)
@@ -260,9 +265,11 @@ impl Files {
         Ok(())
     }
 
-    /// Returns the size and the free space of the journal's file system, or [`IoDone::Done`] if it reports none.
+    /// Returns the size and the free space of the journal's file system, or [`IoDone::Done`] if it
+    /// reports none.
     fn measure(&self) -> io::Result<IoDone> {
-        // Fails once the directory has been deleted, which ends the store: writes to its open files would still succeed.
+        // Fails once the directory has been deleted, which ends the store: writes to its open files
+        // would still succeed.
         let journal = self.descriptors.directory(Dir::Journal)?;
         let stat = match rustix::fs::fstatvfs(journal) {
             Ok(stat) if stat.f_blocks > 0 && stat.f_frsize > 0 => stat,

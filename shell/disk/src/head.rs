@@ -13,14 +13,14 @@ pub(crate) struct HeadFile {
 }
 
 impl HeadFile {
-    /// Maps the file, so that later records need no system call. The file system must overwrite in place, because a write
-    /// to mapped memory cannot report a full disk.
+    /// Maps the file, so that later records need no system call. The file system must overwrite in
+    /// place, because a write to mapped memory cannot report a full disk.
     pub(crate) fn map(&mut self, file: &File) {
         self.mapped = MmapRaw::map_raw(file).ok();
     }
 
-    /// Records the durable end of the log, unless a later one is recorded. After a failure the older record stands, which
-    /// is still true.
+    /// Records the durable end of the log, unless a later one is recorded. After a failure the
+    /// older record stands, which is still true.
     #[expect(
         unsafe_code,
         reason = "another process could change a mapped file, so no reference to it is made"
@@ -43,7 +43,8 @@ impl HeadFile {
         if let Some(mapped) = &self.mapped
             && mapped.len() >= record.len()
         {
-            // SAFETY: the mapping is writable and long enough, and `&mut self` excludes the other threads.
+            // SAFETY: the mapping is writable and long enough, and `&mut self` excludes the other
+            // threads.
             unsafe {
                 mapped
                     .as_mut_ptr()

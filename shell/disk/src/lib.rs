@@ -1,15 +1,22 @@
-//! The durable store on files: runs the journal's disk operations with a few threads, and gives each shard its handle.
+//! The durable store on files: runs the journal's disk operations with a few threads, and gives
+//! each shard its handle.
 //!
-//! This crate owns the data directory: its lock, its open files and the threads that read and write them. The journal
-//! decides what is written and in which order. Nothing here knows the journal's format, brokers or protocols.
+//! This crate owns the data directory: its lock, its open files and the threads that read and write
+//! them. The journal decides what is written and in which order. Nothing here knows the journal's
+//! format, brokers or protocols.
 //!
-//! - [`DiskStore`] is an open data directory with its threads, and [`ShardStore`] is one shard's handle on it.
-//! - [`Files`] turns the journal's operations into system calls, and [`Lock`] keeps other processes out.
-//! - [`Maintenance`] starts a [`Backup`] or a [`Scrub`] of a running store. A [`Destination`] receives a backup.
-//! - [`StoppedStore`] verifies, dumps and salvages a directory, and [`OfflineDirectory`] opens one for a migration.
+//! - [`DiskStore`] is an open data directory with its threads, and [`ShardStore`] is one shard's
+//!   handle on it.
+//! - [`Files`] turns the journal's operations into system calls, and [`Lock`] keeps other processes
+//!   out.
+//! - [`Maintenance`] starts a [`Backup`] or a [`Scrub`] of a running store. A [`Destination`]
+//!   receives a backup.
+//! - [`StoppedStore`] verifies, dumps and salvages a directory, and [`OfflineDirectory`] opens one
+//!   for a migration.
 //!
-//! Start reading at [`DiskStore::open`] in `store.rs`. Then follow a batch from `ShardStore::submit` to `store/direct.rs`,
-//! where a shard writes a small block itself, and to `store/flushers.rs`, where a thread writes any other.
+//! Start reading at [`DiskStore::open`] in `store.rs`. Then follow a batch from
+//! `ShardStore::submit` to `store/direct.rs`, where a shard writes a small block itself, and to
+//! `store/flushers.rs`, where a thread writes any other.
 
 mod backup;
 mod descriptors;

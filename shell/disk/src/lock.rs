@@ -10,8 +10,8 @@ use std::sync::Arc;
 
 /// The lock of a data directory, held until it is dropped or the process ends.
 ///
-/// The directory itself is locked, because anyone can delete a lock file. `LOCK` is locked too, for earlier versions and for
-/// network file systems.
+/// The directory itself is locked, because anyone can delete a lock file. `LOCK` is locked too, for
+/// earlier versions and for network file systems.
 #[derive(Debug)]
 pub struct Lock {
     dir: Arc<File>,
@@ -22,7 +22,8 @@ impl Lock {
     /// Takes the lock, creating the directory if necessary.
     ///
     /// # Errors
-    /// [`JournalError::InUseBy`] if another process holds the lock; [`JournalError::InUse`] if this process or an unknown one does.
+    /// [`JournalError::InUseBy`] if another process holds the lock; [`JournalError::InUse`] if this
+    /// process or an unknown one does.
     pub fn take(dir: &Path) -> Result<Lock, JournalError> {
         let path = dir.join("LOCK");
         make_dir(dir).map_err(fault("create", dir))?;
@@ -79,7 +80,8 @@ impl Lock {
     }
 }
 
-/// Builds the error for a lock that is taken. The holder's pid comes from the system, or else from the file `LOCK`.
+/// Builds the error for a lock that is taken. The holder's pid comes from the system, or else from
+/// the file `LOCK`.
 fn in_use(dir: &Path, locked: &File) -> JournalError {
     let holder = packhorse_os::lock_holder(locked).or_else(|| {
         fs::read_to_string(dir.join("LOCK"))
@@ -96,9 +98,11 @@ fn in_use(dir: &Path, locked: &File) -> JournalError {
     }
 }
 
-/// Creates a directory durably: its name is synced, and so are the names of the parents that were created for it.
+/// Creates a directory durably: its name is synced, and so are the names of the parents that were
+/// created for it.
 ///
-/// An existing name is synced as well, because the process that created it may have been killed before its sync.
+/// An existing name is synced as well, because the process that created it may have been killed
+/// before its sync.
 pub(crate) fn make_dir(dir: &Path) -> io::Result<()> {
     let mut to_sync = vec![dir.to_owned()];
     let existed = dir.exists();
@@ -113,7 +117,8 @@ pub(crate) fn make_dir(dir: &Path) -> io::Result<()> {
     for parent in to_sync.iter().filter_map(|dir| parent_of(dir)) {
         let folder = match File::open(&parent) {
             Ok(folder) => folder,
-            // A process that may not read the parent has not created a name in it: somebody else did that earlier.
+            // A process that may not read the parent has not created a name in it: somebody else
+            // did that earlier.
             Err(error) if error.kind() == ErrorKind::PermissionDenied => continue,
             Err(error) => return Err(error),
         };

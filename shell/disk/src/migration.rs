@@ -1,4 +1,5 @@
-//! A data directory as the source or target of a migration. The file `MIGRATION` says whether it may be served.
+//! A data directory as the source or target of a migration. The file `MIGRATION` says whether it
+//! may be served.
 
 use crate::store::Wake;
 use crate::{DiskStore, Lock, OpenOptions, ShardStore, fault};
@@ -79,7 +80,8 @@ impl OfflineDirectory {
         Ok(files.is_empty())
     }
 
-    /// Opens the journal. With a predecessor, an empty journal that continues that store replaces any existing one.
+    /// Opens the journal. With a predecessor, an empty journal that continues that store replaces
+    /// any existing one.
     pub fn open(
         &self,
         predecessor: Option<Predecessor>,

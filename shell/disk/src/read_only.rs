@@ -1,6 +1,7 @@
 //! Reads a data directory without changing it.
 //!
-//! Each read opens its file anew, so that no descriptor outlives a file that a running broker deletes.
+//! Each read opens its file anew, so that no descriptor outlives a file that a running broker
+//! deletes.
 
 use bytes::Bytes;
 use packhorse_journal::{
@@ -35,7 +36,8 @@ impl ReadOnlyFiles {
         }
     }
 
-    /// Fails if a file could not be opened since the last call. Damage that was found meanwhile may not be real.
+    /// Fails if a file could not be opened since the last call. Damage that was found meanwhile may
+    /// not be real.
     pub(crate) fn check_opened(&mut self) -> Result<(), JournalError> {
         let Some((name, error)) = self.open_failure.take() else {
             return Ok(());

@@ -30,7 +30,8 @@ impl StoppedStore {
         })
     }
 
-    /// Runs `action` on the journal. A file that could not be opened overrides its result, which may report false damage.
+    /// Runs `action` on the journal. A file that could not be opened overrides its result, which
+    /// may report false damage.
     fn inspect<T>(
         &mut self,
         progress: &mut dyn FnMut(Progress),

@@ -1,8 +1,9 @@
 //! The threads around the journal, and each shard's handle on it.
 //!
-//! There are two flushers, a *side* thread for everything else that writes, and a thread for reads. Each takes an operation
-//! from the log under the lock, runs it without the lock, and reports the result under the lock again. The lock is thus held
-//! for microseconds, and never over a system call on a file.
+//! There are two flushers, a *side* thread for everything else that writes, and a thread for reads.
+//! Each takes an operation from the log under the lock, runs it without the lock, and reports the
+//! result under the lock again. The lock is thus held for microseconds, and never over a system
+//! call on a file.
 
 mod backup;
 mod direct;
@@ -57,7 +58,8 @@ pub struct OpenOptions {
     pub segment_bytes: u64,
     /// Pre-written segments kept in reserve.
     pub spare_segments: u32,
-    /// The seed for salts and for a new store's identity. It must come from the system's randomness.
+    /// The seed for salts and for a new store's identity. It must come from the system's
+    /// randomness.
     pub seed: u64,
     /// When checkpoints are taken.
     pub checkpoints: Checkpoints,
@@ -171,7 +173,8 @@ impl Shared {
         }
     }
 
-    /// Reports an operation's result to the log, releases the lock, and wakes the threads and shards that are affected.
+    /// Reports an operation's result to the log, releases the lock, and wakes the threads and
+    /// shards that are affected.
     fn report(
         &self,
         mut state: MutexGuard<'_, State>,
@@ -201,7 +204,8 @@ impl Shared {
         }
     }
 
-    /// Publishes the pressure, wakes the side and read threads if they have work, and wakes all waiters.
+    /// Publishes the pressure, wakes the side and read threads if they have work, and wakes all
+    /// waiters.
     fn notify_workers(&self, state: &State) {
         self.pressure.publish(&state.log);
 
@@ -296,16 +300,16 @@ impl Shared {
     }
 }
 
-/// An open data directory and its threads. Dropped, it stops at once, as if the process were killed; [`DiskStore::shutdown`]
-/// stops it gracefully.
+/// An open data directory and its threads. Dropped, it stops at once, as if the process were
+/// killed; [`DiskStore::shutdown`] stops it gracefully.
 pub struct DiskStore {
     shared: Arc<Shared>,
     threads: Vec<JoinHandle<()>>,
 }
 
 impl DiskStore {
-    /// Locks, recovers and opens a data directory. `wake` is called from the store's threads, without any lock held, when
-    /// [`Store::poll`] of a shard has something; it must be quick.
+    /// Locks, recovers and opens a data directory. `wake` is called from the store's threads,
+    /// without any lock held, when [`Store::poll`] of a shard has something; it must be quick.
     ///
     /// # Errors
     /// See [`JournalError`]; its text is meant for operators.
@@ -316,8 +320,8 @@ impl DiskStore {
         DiskStore::open_with(options, Safeguards::default(), wake, UncleanExit::Crash)
     }
 
-    /// Like [`DiskStore::open`], with explicit safeguards. `exit` says how the previous run ended if it did not shut down
-    /// gracefully.
+    /// Like [`DiskStore::open`], with explicit safeguards. `exit` says how the previous run ended
+    /// if it did not shut down gracefully.
     ///
     /// # Errors
     /// See [`JournalError`].
@@ -452,7 +456,8 @@ impl DiskStore {
         Ok(())
     }
 
-    /// Makes a flusher poll for up to `limit` before it sleeps, while batches follow each other that closely.
+    /// Makes a flusher poll for up to `limit` before it sleeps, while batches follow each other
+    /// that closely.
     pub fn set_busy_poll(&self, limit: Duration) {
         self.shared.lock().flushers.set_busy_poll(limit);
     }
@@ -463,8 +468,8 @@ impl DiskStore {
     }
 
     /// Lets the shards write small blocks themselves. Each must then also be polled when its
-    /// [descriptor](ShardStore::descriptor) becomes readable, until it is dropped. If the system refuses such a write
-    /// later, `on_fallback` gets the reason and the store's threads take over.
+    /// [descriptor](ShardStore::descriptor) becomes readable, until it is dropped. If the system
+    /// refuses such a write later, `on_fallback` gets the reason and the store's threads take over.
     ///
     /// # Errors
     /// io_uring is not available. The store keeps working.
@@ -536,7 +541,8 @@ pub struct ShardStore {
 }
 
 impl ShardStore {
-    /// Returns the descriptor that becomes readable when a direct write has ended. It is open as long as this handle lives.
+    /// Returns the descriptor that becomes readable when a direct write has ended. It is open as
+    /// long as this handle lives.
     pub fn descriptor(&self) -> Option<RawFd> {
         self.direct.as_ref().map(DirectWriter::descriptor)
     }
@@ -546,7 +552,8 @@ impl ShardStore {
         self.read(|log| log.export(self.shard, load, txn));
     }
 
-    /// Makes a read request under the lock, and wakes the read thread if the request needs the disk.
+    /// Makes a read request under the lock, and wakes the read thread if the request needs the
+    /// disk.
     fn read(&self, request: impl FnOnce(&mut Log)) {
         let mut wakes = Vec::new();
         let mut state = self.shared.lock();

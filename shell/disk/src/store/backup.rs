@@ -1,4 +1,5 @@
-//! Produces the [backup stream](crate::backup) of a running store. It holds the log's lock only to pin and release files.
+//! Produces the [backup stream](crate::backup) of a running store. It holds the log's lock only to
+//! pin and release files.
 
 use super::Maintenance;
 use crate::backup::{CHUNK_BYTES, Frame};
@@ -21,7 +22,8 @@ pub enum BackupRefusal {
     Failed(String),
 }
 
-/// The stream of a backup, in pieces. Producing one blocks. Until it is dropped, the store keeps the files that it needs.
+/// The stream of a backup, in pieces. Producing one blocks. Until it is dropped, the store keeps
+/// the files that it needs.
 pub struct Backup {
     store: Maintenance,
     disk: ReadOnlyFiles,
@@ -97,7 +99,8 @@ impl Backup {
         Ok(())
     }
 
-    /// Appends the next chunk of the first file, or the end of the stream. An error is the text for the receiver.
+    /// Appends the next chunk of the first file, or the end of the stream. An error is the text for
+    /// the receiver.
     fn next_frames(&mut self, out: &mut Vec<u8>) -> Result<(), String> {
         let Some(&SnapshotFile {
             name,

@@ -1,7 +1,8 @@
-//! A shard writes small blocks itself, through io_uring and past the page cache (`docs/decisions/0050-direct-flushes.md`).
+//! A shard writes small blocks itself, through io_uring and past the page cache
+//! (`docs/decisions/0050-direct-flushes.md`).
 //!
-//! A direct write never runs beside a flusher's write. The kernel cannot drop the stale pages of a direct write from its
-//! cache while they share a folio with dirty ones.
+//! A direct write never runs beside a flusher's write. The kernel cannot drop the stale pages of a
+//! direct write from its cache while they share a folio with dirty ones.
 
 use super::{Shared, State};
 use crate::files::{DirectSegment, io_error};
@@ -13,8 +14,8 @@ use std::io;
 use std::os::fd::RawFd;
 use std::sync::{Arc, MutexGuard};
 
-/// With more than this waiting, a flusher takes the block. Waking it then costs less than the copy, and a backlog stays
-/// in the page cache for its consumers.
+/// With more than this waiting, a flusher takes the block. Waking it then costs less than the copy,
+/// and a backlog stays in the page cache for its consumers.
 const MAX_WAITING_BYTES: u64 = 96 << 10;
 /// The size of a ring's buffer. It exceeds [`MAX_WAITING_BYTES`] because a block also has a header,
 /// padding and sometimes pages of the index.
@@ -199,7 +200,8 @@ impl DirectWriter {
         self.shared.release(state, self.shared.now());
     }
 
-    /// Reports the running write if it has ended, and returns whether it has. The caller must then see to the next block.
+    /// Reports the running write if it has ended, and returns whether it has. The caller must then
+    /// see to the next block.
     pub(super) fn try_complete(&mut self) -> bool {
         if self.running.is_none() {
             return false;
@@ -209,8 +211,8 @@ impl DirectWriter {
         };
         let running = self.running.take().expect("a write was running");
 
-        // A flusher repeats a write that was short, interrupted or refused. After any other error the data may be lost,
-        // whatever a second attempt reports.
+        // A flusher repeats a write that was short, interrupted or refused. After any other error
+        // the data may be lost, whatever a second attempt reports.
         match result.as_ref().map_err(Errno::from_io_error) {
             Ok(written) if *written < running.length => self.decline(running, None),
             Err(Some(Errno::AGAIN | Errno::INTR)) => self.decline(running, None),
@@ -222,7 +224,8 @@ impl DirectWriter {
         true
     }
 
-    /// Reports the result to the log, records the log's durable end, and wakes the other shards that are affected.
+    /// Reports the result to the log, records the log's durable end, and wakes the other shards
+    /// that are affected.
     fn report(&mut self, running: &Running, result: io::Result<usize>) {
         let Shared { files, wake, .. } = &*self.shared;
         let mut state = self.shared.lock();

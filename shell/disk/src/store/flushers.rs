@@ -1,4 +1,5 @@
-//! The two threads that write blocks through the page cache, and that keep the time for delayed blocks.
+//! The two threads that write blocks through the page cache, and that keep the time for delayed
+//! blocks.
 
 use super::{POISONED, Shared, State, direct};
 use packhorse_journal::{DiskOp, IoId, Lane};
@@ -8,7 +9,8 @@ use std::sync::MutexGuard;
 use std::sync::atomic::Ordering;
 use std::time::{Duration, Instant};
 
-/// While there is traffic, a flusher sleeps at most this long, so that it notices a flush that stalls.
+/// While there is traffic, a flusher sleeps at most this long, so that it notices a flush that
+/// stalls.
 const WATCH_US: u64 = 20_000;
 /// The wake time of a flusher that sleeps without a timeout.
 const NEVER: u64 = u64::MAX;
@@ -55,7 +57,8 @@ fn has_work(State { log, direct, .. }: &State, now: Now) -> bool {
     log.is_behind() || direct.has_declined() || (!direct.is_running() && log.flush_due(now))
 }
 
-/// Returns whether a sleeping flusher must be woken, because there is work or it would oversleep a delayed block.
+/// Returns whether a sleeping flusher must be woken, because there is work or it would oversleep a
+/// delayed block.
 pub(super) fn must_wake(shared: &Shared, state: &mut State, now: Now) -> bool {
     let is_due = has_work(state, now);
     let State {
@@ -89,8 +92,8 @@ pub(super) fn must_wake(shared: &Shared, state: &mut State, now: Now) -> bool {
     !is_writing && deadline_us < wake_us
 }
 
-/// The loop of the flusher with this index. In order of priority it writes a block, applies a slice of a large
-/// transaction, polls after a flush, or sleeps.
+/// The loop of the flusher with this index. In order of priority it writes a block, applies a slice
+/// of a large transaction, polls after a flush, or sleeps.
 pub(super) fn run(shared: &Shared, index: usize) {
     let mut wakes = Vec::new();
     let mut has_flushed = false;
@@ -130,7 +133,8 @@ pub(super) fn run(shared: &Shared, index: usize) {
     }
 }
 
-/// Takes the block that a shard has declined, or else the log's next one unless a direct write is running.
+/// Takes the block that a shard has declined, or else the log's next one unless a direct write is
+/// running.
 fn next_block(state: &mut State, now: Now) -> Option<(IoId, DiskOp)> {
     if let Some(declined) = state.direct.take_declined() {
         return Some(declined);
@@ -186,7 +190,8 @@ fn poll_for_work<'a>(
     state
 }
 
-/// Sleeps until the flusher is woken, a delayed block is due, or it is time to check for a stalled flush.
+/// Sleeps until the flusher is woken, a delayed block is due, or it is time to check for a stalled
+/// flush.
 fn sleep<'a>(
     shared: &Shared,
     mut state: MutexGuard<'a, State>,

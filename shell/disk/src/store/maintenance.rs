@@ -16,7 +16,8 @@ pub(super) struct CompactionObserver {
 }
 
 impl State {
-    /// Returns the call of the observer, to be made without the lock, if compaction has news for it.
+    /// Returns the call of the observer, to be made without the lock, if compaction has news for
+    /// it.
     pub(super) fn due_compaction_report(&mut self, now_us: u64) -> Option<impl FnOnce() + use<>> {
         let observer = self.compaction_observer.as_mut()?;
         if now_us < observer.not_before_us {
@@ -43,8 +44,9 @@ pub struct Maintenance {
 }
 
 impl DiskStore {
-    /// Calls `callback` with the previous and the current statistics when compaction has emptied a segment or failed to read
-    /// one, at most every ten seconds. It runs on a thread of the store and must be quick.
+    /// Calls `callback` with the previous and the current statistics when compaction has emptied a
+    /// segment or failed to read one, at most every ten seconds. It runs on a thread of the store
+    /// and must be quick.
     pub fn observe_compaction(&self, callback: fn(Compaction, Compaction)) {
         let observer = CompactionObserver {
             callback,

@@ -45,7 +45,8 @@ fn lock(report: &Mutex<ScrubReport>) -> MutexGuard<'_, ScrubReport> {
 }
 
 impl Maintenance {
-    /// Starts a pass over all stored messages once per `interval`. `on_damage` gets new damage, of one queue at a time.
+    /// Starts a pass over all stored messages once per `interval`. `on_damage` gets new damage, of
+    /// one queue at a time.
     ///
     /// # Errors
     /// The thread cannot be started.
@@ -94,7 +95,8 @@ impl Scrub {
     }
 }
 
-/// The state of the scrub's thread. It is also the disk that a step reads from, so that each read is throttled.
+/// The state of the scrub's thread. It is also the disk that a step reads from, so that each read
+/// is throttled.
 struct Scrubber {
     store: Maintenance,
     files: ReadOnlyFiles,
