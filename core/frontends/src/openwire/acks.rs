@@ -69,12 +69,33 @@ impl Subscriber {
     fn note_backlog(&mut self, output: &mut Output, acknowledged: Option<&RangeInclusive<i64>>) {
         let unsent = output.deferred.first_sequence().unwrap_or(i64::MAX);
         self.has_backlog = acknowledged.is_some_and(|range| {
-            let count = self.deliveries.count(*range.start(), *range.end() + 1);
-            deferred::can_wait(count, self.deliveries.count(*range.end() + 1, unsent))
+            let after_ack = *range.end() + 1;
+            let count = self.deliveries.count(*range.start(), after_ack);
+            let backlog = self.deliveries.count(after_ack, unsent);
+            deferred::can_wait(count, backlog)
         });
         if !self.has_backlog {
             output.send_deferred();
         }
+    }
+
+    /// Returns the duplicates that a transacted session has hidden, to be delivered again under new
+    /// numbers. They cannot have been committed, because a committed message is never redelivered.
+    ///
+    /// The first and last message of the ack's `range` are exceptions: by naming them, the client
+    /// shows that its application has them.
+    #[cold]
+    fn renumber_suppressed(
+        &mut self,
+        broker: &mut Broker<'_>,
+        txns: &mut TxnWork,
+        range: Option<&RangeInclusive<i64>>,
+    ) {
+        let ends: Vec<_> = range
+            .iter()
+            .flat_map(|range| [*range.start(), *range.end()])
+            .collect();
+        self.settle_suppressed(broker, txns, &RENUMBER, &ends);
     }
 
     /// Settles the deliveries that the client has hidden as duplicates, except for the sequence
@@ -95,9 +116,12 @@ impl Subscriber {
         } = self;
         *has_suppressed = false;
         deliveries.update(deliveries::ALL, |delivery| {
-            if delivery.state != State::Suppressed || kept.contains(&delivery.sequence) {
-                *has_suppressed |= delivery.state == State::Suppressed;
+            if delivery.state != State::Suppressed {
                 return Some(delivery.state);
+            }
+            if kept.contains(&delivery.sequence) {
+                *has_suppressed = true;
+                return Some(State::Suppressed);
             }
 
             let settlement = Settlement {
@@ -117,6 +141,10 @@ impl Subscriber {
 }
 
 impl Connection {
+    /// Applies an ack to the deliveries that it covers, or adds it to its transaction.
+    ///
+    /// The protocol does not state a session's acknowledgement mode, so this also infers the mode
+    /// from the ack. The mode decides what happens to messages that the client hides as duplicates.
     pub(super) fn on_ack(
         &mut self,
         broker: &mut Broker<'_>,
@@ -154,15 +182,7 @@ impl Connection {
             }
 
             if subscriber.has_suppressed && txn.is_some() {
-                // A committed message is never redelivered. So a duplicate that a transacted
-                // session suppresses was not committed, and must be delivered again under a new
-                // number. The first and last message of this ack are exceptions: by naming them,
-                // the client shows that its application has them.
-                let ends: Vec<_> = range
-                    .iter()
-                    .flat_map(|range| [*range.start(), *range.end()])
-                    .collect();
-                subscriber.settle_suppressed(broker, &mut self.session.txns, &RENUMBER, &ends);
+                subscriber.renumber_suppressed(broker, &mut self.session.txns, range.as_ref());
             } else if subscriber.has_suppressed
                 && ack.kind == AckKind::Standard
                 && !acks_individually
@@ -185,6 +205,7 @@ impl Connection {
 
         match (txn, range) {
             (Some(id), range) => self.ack_in_transaction(broker, key, range, ack, &id)?,
+            // A browser consumes nothing, so the kind of its ack is ignored.
             (None, Some(range)) if browses => {
                 self.apply_ack(broker, key, range, &MessageAck::default())
             }
@@ -222,7 +243,7 @@ impl Connection {
                 .txns
                 .mark_txn(broker, TxnMark::Failed(handle, Cause::Stale)),
             // The transaction takes no work, so the ack only shows that the messages were seen.
-            (discarded, range) => {
+            (no_work @ (Ok(None) | Err(_)), range) => {
                 if let Some(range) = range {
                     let ack = MessageAck {
                         kind: AckKind::Delivered,
@@ -230,7 +251,7 @@ impl Connection {
                     };
                     self.apply_ack(broker, key, range, &ack);
                 }
-                discarded?;
+                no_work?;
             }
         }
         Ok(())
@@ -331,10 +352,12 @@ impl Connection {
         if ranges.is_empty() {
             self.session.txns.mark_txn(broker, TxnMark::Watched(handle));
         }
-        let all = ranges.entry(key).or_insert(range.clone());
-        let first = *all.start().min(range.start());
-        let last = *all.end().max(range.end());
-        *all = first..=last;
+
+        // Keep one range per consumer that spans all its acks, for `on_decided` to search.
+        let span = ranges.entry(key).or_insert(range.clone());
+        let first = *span.start().min(range.start());
+        let last = *span.end().max(range.end());
+        *span = first..=last;
 
         let Some(Subscriber {
             deliveries,
@@ -373,6 +396,9 @@ impl Connection {
     }
 
     /// Applies a transaction's outcome to the deliveries that were acknowledged in it.
+    ///
+    /// A commit removes them. After a rollback they stay with their consumer, because the client
+    /// keeps its own copies of the messages and redelivers those.
     pub(super) fn on_decided(
         &mut self,
         broker: &mut Broker<'_>,
@@ -380,7 +406,7 @@ impl Connection {
         committed: bool,
         by: DecidedBy,
     ) {
-        let mut holds_copies = false;
+        let mut client_has_copies = false;
         for (key, range) in self.consumers.enlisted.remove(&handle).unwrap_or_default() {
             let Some(Subscriber {
                 deliveries,
@@ -390,23 +416,26 @@ impl Connection {
             else {
                 continue;
             };
-            holds_copies = true;
-            deliveries.update(range, |delivery| match by {
-                _ if delivery.state != State::Enlisted(handle) => Some(delivery.state),
-                _ if committed => {
-                    sources
-                        .get_mut(&delivery.link)?
-                        .pump
-                        .consumer
-                        .on_committed(delivery.id);
-                    None
+            client_has_copies = true;
+            deliveries.update(range, |delivery| {
+                if delivery.state != State::Enlisted(handle) {
+                    return Some(delivery.state);
                 }
-                DecidedBy::Earlier => Some(State::Seen),
-                DecidedBy::Client | DecidedBy::Broker => Some(State::RolledBack),
+                if committed {
+                    let source = sources.get_mut(&delivery.link)?;
+                    source.pump.consumer.on_committed(delivery.id);
+                    return None;
+                }
+
+                match by {
+                    // The rollback came before the ack, so it has not counted this attempt.
+                    DecidedBy::Earlier => Some(State::Seen),
+                    DecidedBy::Client | DecidedBy::Broker => Some(State::RolledBack),
+                }
             });
         }
 
-        if holds_copies && by == DecidedBy::Broker {
+        if client_has_copies && by == DecidedBy::Broker {
             self.revoke_copies(broker);
         }
     }

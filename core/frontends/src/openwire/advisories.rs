@@ -66,6 +66,26 @@ impl<'a> Notice<'a> {
             base,
         }
     }
+
+    /// Encodes the base message's properties, then the broker's identity and the added property.
+    fn encode_properties(&self, broker_id: &str, broker_name: &str) -> Vec<u8> {
+        let mut properties = Vec::new();
+        let mut writer = MapWriter::new(&mut properties);
+        writer.copy_from(self.base.properties().unwrap_or_default(), |_| true);
+
+        let origin = [
+            ("originBrokerId", broker_id),
+            ("originBrokerName", broker_name),
+            ("originBrokerURL", ""),
+        ];
+        for (name, text) in origin {
+            writer.put(name, Primitive::String(text.into()));
+        }
+        if let Some((name, value)) = self.property {
+            writer.put(name, value);
+        }
+        properties
+    }
 }
 
 /// Returns whether a name may appear in an advisory. A client parses `?` and `,` as options or a
@@ -111,21 +131,7 @@ impl Listeners {
     ) {
         let env = broker.env();
         let sender = broker_id(broker);
-        let mut properties = Vec::new();
-        let origin = [
-            ("originBrokerId", &*sender),
-            ("originBrokerName", &env.config.broker_name),
-            ("originBrokerURL", ""),
-        ];
-        let mut writer = MapWriter::new(&mut properties);
-        writer.copy_from(notice.base.properties().unwrap_or_default(), |_| true);
-        let added = origin
-            .into_iter()
-            .map(|(name, text)| (name, Primitive::String(text.into())))
-            .chain(notice.property);
-        for (name, value) in added {
-            writer.put(name, value);
-        }
+        let properties = notice.encode_properties(&sender, &env.config.broker_name);
 
         let keys = match only {
             Some(key) => key..=key,
@@ -219,7 +225,7 @@ fn matches(selector: &Selector, message: &Message<'_>) -> bool {
 }
 
 /// Describes the start or the end of a connection or a link.
-fn presence<'a>(
+fn start_or_end_notice<'a>(
     advisory: &'a AdvisoryDelivery,
     connection: &'a str,
     destination: Destination<'a>,
@@ -297,6 +303,7 @@ fn presence<'a>(
     let subject = if about.has_ended {
         RemoveInfo {
             object_id,
+            // The protocol's value for "unknown".
             last_delivered_sequence_id: -2,
         }
         .into()
@@ -404,6 +411,7 @@ impl Connection {
             content::outgoing(&source, content, &mut scratch).ok()
         });
 
+        // If the report has no readable message, an empty one with a generated id stands in.
         let message_id = Stamp {
             sender: &generic_id,
             number: entry.sequence,
@@ -445,7 +453,7 @@ impl Connection {
                     }),
                 )
             },
-            _ => presence(
+            _ => start_or_end_notice(
                 advisory,
                 about.connection_id.as_ref().unwrap_or(&generic_id),
                 destination,

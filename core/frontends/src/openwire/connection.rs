@@ -142,6 +142,18 @@ impl Connection {
         self.output.mid_frame()
     }
 
+    /// Returns whether the output holds the start of a frame that no consumer will complete.
+    #[inline]
+    fn has_abandoned_frame(&self) -> bool {
+        let Some(key) = self.streams_to() else {
+            return false;
+        };
+        !self
+            .consumers
+            .get(key)
+            .is_some_and(Subscriber::is_mid_frame)
+    }
+
     /// Runs the input that is no longer stalled, and serves the consumers that are due.
     pub(super) fn resume(&mut self, broker: &mut Broker<'_>, was_stalled: bool) {
         if was_stalled && !self.is_stalled() {
@@ -169,6 +181,7 @@ impl Connection {
         }
     }
 
+    /// Sends the broker's `WireFormatInfo`, unless it has been sent already.
     pub(super) fn send_offer(&mut self) {
         if self.offer_at_ms.take().is_some() {
             self.output.send(negotiation::offer());
@@ -334,12 +347,7 @@ impl Frontend for Connection {
             return Status::Open { deadline_ms: None };
         }
 
-        if let Some(key) = self.streams_to()
-            && !self
-                .consumers
-                .get(key)
-                .is_some_and(Subscriber::is_mid_frame)
-        {
+        if self.has_abandoned_frame() {
             let text = "a large message was partly sent when it became unreadable or its consumer was closed";
             self.fail(broker, &Error::new(ErrorKind::Deleted, text));
         }

@@ -1,7 +1,7 @@
 //! Opens, schedules and closes a connection's consumers.
 
 use super::deliveries::{self, State};
-use super::links::{Owner, check_count};
+use super::links::{OpenedBy, Owner, check_count};
 use super::members::{self, Member};
 use super::output::Output;
 use super::subscriber::{Outlet, Subscriber};
@@ -32,6 +32,7 @@ pub(super) enum Departure {
 }
 
 impl Departure {
+    /// The departure of a consumer whose application has seen nothing.
     pub(super) const UNUSED: Departure = Departure::Orderly { last_seen: -1 };
 }
 
@@ -119,7 +120,9 @@ impl Consumers {
     /// Schedules the consumers that waited for space in the output. The first may fill the output
     /// again, so for fairness a different one goes first each time.
     pub(super) fn unblock(&mut self) {
-        self.blocked.rotate_left(self.blocked.len().min(1));
+        if !self.blocked.is_empty() {
+            self.blocked.rotate_left(1);
+        }
         while let Some(key) = self.blocked.pop_front() {
             if let Some(slot) = self.slots.get_mut(&key) {
                 slot.is_blocked = false;
@@ -235,6 +238,8 @@ impl Connection {
         let advisories: Vec<_> = members
             .extract_if(.., |member| member.is_advisory())
             .collect();
+
+        // A topic's wildcard is one subscription, but a queue's needs a link for each match.
         let is_pattern = |member: &mut Member<'_>| !member.is_topic() && member.pattern().is_some();
         let patterns: Vec<_> = members
             .extract_if(.., is_pattern)
@@ -257,9 +262,39 @@ impl Connection {
             .expect("the consumer was just added")
             .unopened = members.len();
 
+        let topics = self.open_members(broker, info, &options, members)?;
+
+        // The durable subscription may have had more topics before. Remove the leftover ones.
+        if let Some(name) = info.subscription_name
+            && topics > 0
+        {
+            self.remove_subscriptions(broker, name, topics);
+        }
+        if !patterns.is_empty() && !info.browser {
+            let wildcards = Wildcards {
+                patterns,
+                options: options.clone(),
+            };
+            self.consumers.wildcards.insert(key, wildcards);
+        }
+
+        self.subscribe_to_advisories(broker, key, &advisories, options.selector)
+    }
+
+    /// Opens a consumer's link to each of `members`. Returns how many of them are topics.
+    fn open_members(
+        &mut self,
+        broker: &mut Broker<'_>,
+        info: &ConsumerInfo<'_>,
+        options: &ConsumerOptions,
+        mut members: Vec<Member<'static>>,
+    ) -> Result<usize, Error> {
+        let key = info.consumer_id.into();
         // The order decides the names of a durable composite's subscriptions.
         sort_by(&mut members, |a, b| a.name.cmp(&b.name));
+
         let mut topics = 0;
+        // Each subscription skips what the preceding topics match, so that no message comes twice.
         let mut preceding = Vec::new();
         for member in members {
             let topic = TopicSpec {
@@ -278,30 +313,19 @@ impl Connection {
             {
                 preceding.push(Pattern::of_topic(&name));
             }
-            topics += usize::from(member.is_topic());
+            if member.is_topic() {
+                topics += 1;
+            }
+
             self.open_link(
                 broker,
                 Owner::Consumer(key),
                 Some(member),
-                spec(info.browser, &options, topic),
-                true,
+                spec(info.browser, options, topic),
+                OpenedBy::Command,
             )?;
         }
-
-        if let Some(name) = info.subscription_name
-            && topics > 0
-        {
-            self.remove_subscriptions(broker, name, topics);
-        }
-        if !patterns.is_empty() && !info.browser {
-            let wildcards = Wildcards {
-                patterns,
-                options: options.clone(),
-            };
-            self.consumers.wildcards.insert(key, wildcards);
-        }
-
-        self.subscribe_to_advisories(broker, key, &advisories, options.selector)
+        Ok(topics)
     }
 
     /// Attaches the wildcard consumers that match a new queue.
@@ -311,12 +335,21 @@ impl Connection {
             .wildcards
             .iter()
             .filter(|(_, wildcards)| wildcards.matches(name.as_str()));
-        let specs = matching
-            .map(|(key, wildcards)| (*key, spec(false, &wildcards.options, TopicSpec::default())));
+        let browses = false;
+        let specs = matching.map(|(key, wildcards)| {
+            (
+                *key,
+                spec(browses, &wildcards.options, TopicSpec::default()),
+            )
+        });
         for (key, spec) in specs.collect::<Vec<_>>() {
-            if let Err(error) =
-                self.open_link(broker, Owner::Consumer(key), Some(queue(name)), spec, false)
-            {
+            if let Err(error) = self.open_link(
+                broker,
+                Owner::Consumer(key),
+                Some(queue(name)),
+                spec,
+                OpenedBy::Broker,
+            ) {
                 self.replies.refuse(broker, &mut self.output, None, &error);
             }
         }
@@ -363,6 +396,7 @@ impl Connection {
             && let Some(Slot { subscriber, .. }) = self.consumers.slots.get_mut(&key)
             && subscriber.on_answer(outlet, link, answer)
         {
+            // The answer has completed a large message, which frees the output for the others.
             if was_mid_frame && !self.output.is_full() {
                 self.consumers.unblock();
             }
@@ -370,6 +404,7 @@ impl Connection {
         }
     }
 
+    /// Serves each consumer that is due, and records what it waits for next: output or a timer.
     pub(super) fn serve_consumers(&mut self, broker: &mut Broker<'_>) {
         let Consumers {
             slots,
@@ -451,6 +486,15 @@ impl Connection {
         }
     }
 
+    /// Returns whether none of a consumer's messages can have caused the loss of the connection.
+    fn is_loss_unrelated_to_messages(&self, is_transacted: bool) -> bool {
+        // A transacted session begins a transaction before its application gets a message. So if
+        // none is open, the application was not processing any.
+        let was_idle = is_transacted && !self.transactions.any_open();
+        let has_read_all = self.client.has_reconnected && self.output.probe.is_settled();
+        was_idle || has_read_all
+    }
+
     /// Closes a consumer, and returns each of its deliveries as seen or unseen.
     pub(super) fn close_consumer(
         &mut self,
@@ -476,23 +520,20 @@ impl Connection {
             Departure::Orderly { last_seen } => (last_seen, CloseReason::Clean),
             Departure::Abrupt(reason) => (-1, reason),
         };
-        // A transacted session begins a transaction before its application gets a message. So if
-        // none is open, the application was not processing any.
-        let was_idle = is_transacted && !self.transactions.any_open();
-        let has_read_all = self.client.has_reconnected && self.output.probe.is_settled();
-        if reason == CloseReason::Lost && (was_idle || has_read_all) {
-            // No message can have caused the loss, so none uses an attempt.
+        if reason == CloseReason::Lost && self.is_loss_unrelated_to_messages(is_transacted) {
+            // With `Stolen`, no message uses a delivery attempt.
             reason = CloseReason::Stolen;
         }
+
         let is_clients_doing = matches!(reason, CloseReason::Clean | CloseReason::Lost);
         for source in sources.values_mut() {
             source.pump.consumer.revoke_credit(broker);
         }
 
         let is_lost = matches!(reason, CloseReason::Lost | CloseReason::Stolen);
-        let mut served = SortedSet::new();
+        let mut links_with_deliveries = SortedSet::new();
         deliveries.update(deliveries::ALL, |delivery| {
-            served.insert(delivery.link);
+            links_with_deliveries.insert(delivery.link);
             // Closing as `Lost` charges the oldest delivery with an attempt. That guess is needed
             // only if the client has not reported which deliveries it has seen.
             if reason == CloseReason::Lost && delivery.state != State::Prefetched {
@@ -503,6 +544,7 @@ impl Connection {
                 State::RolledBack | State::Redelivered | State::Suppressed => Outcome::ReturnUnseen,
                 State::Seen if is_clients_doing => RETURN_SEEN,
                 State::Prefetched if delivery.sequence <= last_seen => RETURN_SEEN,
+                // These are left to the link's close or to their transaction.
                 State::Prefetched | State::Seen | State::Enlisted(_) => return None,
             };
 
@@ -527,7 +569,7 @@ impl Connection {
             if !is_lost {
                 source.pump.consumer.return_pending(broker);
             }
-            let reason = if is_lost && !served.contains(&number) {
+            let reason = if is_lost && !links_with_deliveries.contains(&number) {
                 CloseReason::Stolen
             } else {
                 reason

@@ -1,7 +1,7 @@
 //! Creating and deleting destinations.
 
 use super::Connection;
-use super::links::Owner;
+use super::links::{OpenedBy, Owner};
 use super::members::{self, Member};
 use packhorse_content::openwire::temporary_name;
 use packhorse_engine::error::{Error, ErrorKind};
@@ -118,7 +118,13 @@ impl Connection {
             DestinationOperation::Add if self.temporaries.owned.contains_key(&*member.name) => {}
             DestinationOperation::Add => {
                 let owner = Owner::Temporary(Arc::from(&*member.name));
-                self.open_link(broker, owner, Some(member), LinkSpec::PRODUCER, true)?;
+                self.open_link(
+                    broker,
+                    owner,
+                    Some(member),
+                    LinkSpec::PRODUCER,
+                    OpenedBy::Command,
+                )?;
             }
             DestinationOperation::Remove => {
                 self.delete_temporary(broker, &member.name);

@@ -51,6 +51,16 @@ fn violation(text: impl std::fmt::Display) -> Error {
     Error::new(ErrorKind::Invalid, text)
 }
 
+#[cold]
+fn describe_oversized(broker: &Broker<'_>, limit: usize, length: usize) -> String {
+    let source = if limit as u64 == broker.env().config.max_message_bytes {
+        "limits.max_message_bytes"
+    } else {
+        "the limit for OpenWire"
+    };
+    format!("a message must have at most {limit} bytes ({source}), got {length}")
+}
+
 fn expects(response_required: bool, command_id: i32) -> Expects {
     if response_required {
         Expects::Response(command_id)
@@ -77,6 +87,7 @@ impl Connection {
         } else {
             bytes.extend_from_slice(fresh);
             self.input.consumed += self.run_frames(broker, &bytes[self.input.consumed..]);
+            // Compacting moves the unread bytes, so it waits until they are the smaller half.
             if self.input.consumed >= bytes.len() / 2 {
                 bytes.drain(..std::mem::take(&mut self.input.consumed));
                 bytes.shrink_to(KEPT_BYTES);
@@ -166,19 +177,13 @@ impl Connection {
             ));
         }
 
+        // A long frame is examined before it is complete, so that it need not be buffered whole.
         let limit = broker.env().config.max_message_bytes.min(MAX_WHOLE_BYTES) as usize;
         if self.phase == Phase::Open && length > limit.min(COMMAND_FRAME_BYTES) {
             let arrived = &bytes[..bytes.len().min(length)];
             match MessageStart::decode(arrived) {
                 Ok(start) if length > limit => {
-                    let source = if limit as u64 == broker.env().config.max_message_bytes {
-                        "limits.max_message_bytes"
-                    } else {
-                        "the limit for OpenWire"
-                    };
-                    let text = format!(
-                        "a message must have at most {limit} bytes ({source}), got {length}"
-                    );
+                    let text = describe_oversized(broker, limit, length);
                     self.refuse_oversized(broker, &start, length, text);
                     return Ok(Some(length));
                 }
@@ -189,6 +194,7 @@ impl Connection {
                         return Ok(Some(taken));
                     }
                 }
+                // Too little has arrived to tell whether the frame is a message.
                 Err(wire::Error::Truncated) if bytes.len() < COMMAND_FRAME_BYTES => {}
                 Err(_) if length > COMMAND_FRAME_BYTES => {
                     return Err(violation(too_large(COMMAND_FRAME_BYTES)));
@@ -293,7 +299,8 @@ impl Connection {
                 &violation("WireFormatInfo must be sent first, and only once"),
             ),
             (Command::KeepAliveInfo, _) => {
-                if self.replies.take_over() != Expects::Nothing {
+                let wants_answer = self.replies.take_over() != Expects::Nothing;
+                if wants_answer {
                     self.output.send(Command::KeepAliveInfo);
                 } else {
                     self.output.probe.on_answer();

@@ -110,6 +110,9 @@ impl Inspect for Connection {
         let text = format!("link {id} from {} {reason}", self.session.peer.address);
         broker.log(Level::Info, self.id, text);
         self.revoke_consumer(broker, key, &error);
-        self.resume(broker, true);
+
+        // The input may have been waiting for this consumer.
+        let was_stalled = true;
+        self.resume(broker, was_stalled);
     }
 }

@@ -21,6 +21,15 @@ pub(super) enum Owner {
     Temporary(Arc<str>),
 }
 
+/// Why a link is opened, which decides who learns the result.
+#[derive(Clone, Copy, Debug)]
+pub(super) enum OpenedBy {
+    /// The running command asks for the link, and its response waits for the result.
+    Command,
+    /// The broker needs the link, for a wildcard's new queue or for the fallback relay.
+    Broker,
+}
+
 #[derive(Debug)]
 struct Opening {
     owner: Owner,
@@ -92,14 +101,14 @@ pub(super) fn check_count(count: usize, limit: u32, what: &str) -> Result<(), Er
 }
 
 impl Connection {
-    /// Begins to open a link. With `for_command`, the running command waits for the result.
+    /// Begins to open a link. The connection's input is stalled until it is open.
     pub(super) fn open_link(
         &mut self,
         broker: &mut Broker<'_>,
         owner: Owner,
         member: Option<Member<'static>>,
         spec: LinkSpec,
-        for_command: bool,
+        by: OpenedBy,
     ) -> Result<(), Error> {
         let count = self.links.open.len() + self.links.opening.len();
         check_count(
@@ -126,7 +135,10 @@ impl Connection {
             return Err(error);
         }
 
-        let tag = for_command.then(|| self.replies.tag());
+        let tag = match by {
+            OpenedBy::Command => Some(self.replies.tag()),
+            OpenedBy::Broker => None,
+        };
         self.links
             .opening
             .insert(link.generation, Opening { owner, member, tag });
@@ -182,7 +194,9 @@ impl Connection {
             .consumers
             .wake(key)
             .expect("closing a consumer cancels its links");
-        subscriber.attach(link.generation, pump, member, tag.is_some());
+        // No command waits for a link that a wildcard adds later.
+        let is_initial = tag.is_some();
+        subscriber.attach(link.generation, pump, member, is_initial);
     }
 
     pub(super) fn on_link_ended(&mut self, broker: &mut Broker<'_>, link: u32, error: Error) {
@@ -274,6 +288,7 @@ impl Connection {
 
         self.links.sessions.clear();
         self.close_range(broker, Key::MIN..=Key::MAX, departure);
+        // Only the links of temporary destinations are left.
         while let Some((_, temporary)) = self.links.open.pop_first() {
             self.close_owner(broker, temporary, departure);
         }

@@ -205,8 +205,8 @@ impl Connection {
 
         // A client that waits for the response may try another id on this socket. One that does not
         // wait, as after a failover, retries only on a new socket, so this one is closed.
-        if self.client.has_reconnected || self.phase == Phase::Fencing || self.input.buffered() > 0
-        {
+        let has_sent_more = self.input.buffered() > 0;
+        if self.client.has_reconnected || self.phase == Phase::Fencing || has_sent_more {
             self.enter(Phase::Refused, Some(broker.env().mono_ms + REFUSED_MS));
         } else {
             self.enter(Phase::LoggedOut, None);

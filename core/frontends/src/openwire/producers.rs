@@ -1,6 +1,6 @@
 //! Producers and their messages.
 
-use super::links::{Owner, check_count};
+use super::links::{OpenedBy, Owner, check_count};
 use super::members::{self, Member};
 use super::replies::Expects;
 use super::transactions::WorkKind;
@@ -106,7 +106,7 @@ impl Connection {
             Owner::Producer(key),
             member,
             LinkSpec::PRODUCER,
-            true,
+            OpenedBy::Command,
         )?;
         let sender = Sender {
             link: None,
@@ -152,6 +152,7 @@ impl Connection {
         sender.link = self
             .session
             .close_link(broker, Link::Producer(link), CloseReason::Clean);
+        // `close_link` gives the link back while its backlog still needs answers.
         if sender.link.is_none() {
             self.links.open.remove(&number);
         }
@@ -220,13 +221,14 @@ impl Connection {
             .find(can_carry)
         else {
             let owner = Owner::Producer(FALLBACK);
-            self.open_link(broker, owner, None, LinkSpec::PRODUCER, false)?;
+            self.open_link(broker, owner, None, LinkSpec::PRODUCER, OpenedBy::Broker)?;
             self.repeat_command();
             return Ok(());
         };
 
         let pacing = match self.replies.current.command() {
             Some(_) if self.client.is_broker && txn.is_none() => Pacing::Bridged,
+            // Without a response or a commit, the sender would not learn of a refusal.
             None if txn.is_none() => Pacing::Unrefusable,
             _ => Pacing::Refusable,
         };
@@ -237,19 +239,17 @@ impl Connection {
 
         // All members must get the message or none. If the client has no transaction, the broker
         // begins one for this send.
-        if txn.is_none() {
-            let Some(handle) = self.begin_atomic_send(broker)? else {
-                return Ok(());
-            };
-            sending.txn = Some(handle);
+        if txn.is_some() {
+            return self.publish_to_members(broker, message, &sending);
         }
+        let Some(handle) = self.begin_atomic_send(broker)? else {
+            return Ok(());
+        };
 
+        sending.txn = Some(handle);
         let result = self.publish_to_members(broker, message, &sending);
-        if let Some(handle) = sending.txn
-            && txn.is_none()
-        {
-            self.end_atomic_send(broker, handle, result.is_err());
-        }
+        let has_failed = result.is_err();
+        self.end_atomic_send(broker, handle, has_failed);
         result
     }
 
@@ -274,6 +274,7 @@ impl Connection {
         Ok(())
     }
 
+    /// Checks a message's sender and destination, encodes it for the store, and publishes it.
     fn publish(
         &mut self,
         broker: &mut Broker<'_>,
@@ -313,7 +314,8 @@ impl Connection {
         };
         if link.producer_state().is_relay {
             let to = Member::only(message.destination).target(broker)?;
-            broker.check_message(link, Some((&to, Some(false))), || None)?;
+            let bare_is_topic = Some(false);
+            broker.check_message(link, Some((&to, bare_is_topic)), || None)?;
         }
 
         buffer.clear();
@@ -331,15 +333,13 @@ impl Connection {
         };
 
         let confirm = self.replies.confirm();
-        let txn = sending.txn;
-        let pacing = sending.pacing;
         let message = session::Message {
             head,
             body,
             confirm,
             identity,
-            txn,
-            pacing,
+            txn: sending.txn,
+            pacing: sending.pacing,
         };
         let result = self.session.publish(broker, link, message);
         *backlogged = link.producer_state().has_backlog.then_some(sending.via);
@@ -369,6 +369,7 @@ impl Connection {
         Ok(id.map(Identity::Id))
     }
 
+    /// Answers a send whose result is known already. A pending one is answered by its queue.
     fn after_publish(&mut self, broker: &mut Broker<'_>, confirm: Option<u64>, result: Published) {
         match (result, confirm) {
             (Published::Pending, _) | (Published::Staged(..), None) => {}
@@ -385,6 +386,8 @@ impl Connection {
         }
     }
 
+    /// Accounts for an oversized message: returns its share of the window, and fails its
+    /// transaction.
     #[cold]
     pub(super) fn on_message_skipped(
         &mut self,
@@ -408,6 +411,7 @@ impl Connection {
         }
     }
 
+    /// Publishes what is ready in a producer's backlog, and lets the input go on once it is empty.
     pub(super) fn on_producer_signal(
         &mut self,
         broker: &mut Broker<'_>,

@@ -62,12 +62,17 @@ impl Duplicate {
                     .as_ref()
                     .is_some_and(|overlay| overlay.dead_letter.is_some())
         };
-        match (*deliveries > 0, is_renumbered(deliver)) {
-            (false, false) => Duplicate::OfOtherEntry,
-            (false, true) => Duplicate::Unexplained,
-            (true, false) if has_moved() => Duplicate::OfOtherEntry,
-            (true, _) if past.is_recovered && !past.has_failed => Duplicate::AfterRestart,
-            (true, _) => Duplicate::AfterLoss,
+        let has_own_number = is_renumbered(deliver);
+        let is_first_delivery = *deliveries == 0;
+
+        if !has_own_number && (is_first_delivery || has_moved()) {
+            Duplicate::OfOtherEntry
+        } else if is_first_delivery {
+            Duplicate::Unexplained
+        } else if past.is_recovered && !past.has_failed {
+            Duplicate::AfterRestart
+        } else {
+            Duplicate::AfterLoss
         }
     }
 }
@@ -91,7 +96,7 @@ pub(super) struct Buffers {
     producer: String,
 }
 
-/// Adapts a message that has a delivery count or an overlay.
+/// Changes a message so that the client's redelivery limit and duplicate audit let it pass.
 #[cold]
 pub(super) fn adapt<'a>(
     mut message: Message<'a>,

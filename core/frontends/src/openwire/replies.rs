@@ -71,14 +71,14 @@ impl Replies {
 
     /// Makes the running command wait for one more [`Replies::complete`] with the returned tag.
     pub(super) fn tag(&mut self) -> u64 {
-        let new = || {
+        let tag = *self.current_tag.get_or_insert_with(|| {
+            // The running command counts as one missing answer, until `end_command`.
             self.pending.insert(Pending {
                 expects: self.current,
                 missing: 1,
                 error: None,
             })
-        };
-        let tag = *self.current_tag.get_or_insert_with(new);
+        });
         self.pending[tag].missing += 1;
         tag as u64
     }
@@ -97,6 +97,7 @@ impl Replies {
     /// Returns the receipt for a request of the running command. If answers will follow, call
     /// [`Replies::await_answers`] next.
     pub(super) fn receipt(&self) -> Receipt {
+        // If the command has no tag yet, `tag` will give it the slab's next key.
         let tag = self.current_tag.unwrap_or(self.pending.vacant_key()) as u64;
         Receipt {
             link: self.origin,
@@ -143,7 +144,9 @@ impl Replies {
     ) {
         let pending = &mut self.pending[tag as usize];
         pending.missing -= 1;
-        if let (Err(error), None) = (result, &pending.error) {
+        if let Err(error) = result
+            && pending.error.is_none()
+        {
             pending.error = Some(Box::new(error));
         }
         if pending.missing == 0 {

@@ -140,7 +140,9 @@ impl Subscriber {
             is_exhausted: false,
         };
         self.sources.insert(link, source);
-        self.unopened -= usize::from(is_initial);
+        if is_initial {
+            self.unopened -= 1;
+        }
         self.demand.grants_are_stale = true;
     }
 
@@ -180,8 +182,11 @@ impl Subscriber {
     fn set_pull(&mut self, pull: Option<Pull>) {
         self.demand.pull = pull;
         self.demand.grants_are_stale = true;
-        for source in self.sources.values_mut() {
-            source.is_exhausted &= self.browses;
+        // Each pull asks the queues anew, but a browser reads each queue only once.
+        if !self.browses {
+            for source in self.sources.values_mut() {
+                source.is_exhausted = false;
+            }
         }
     }
 
@@ -230,11 +235,14 @@ impl Subscriber {
         let before = source.pump.consumer.state();
         match answer {
             Answer::Deliver(_) => {
-                let has_pending = self.run(outlet, link, Some(answer), self.ready.is_empty());
+                // The message must not overtake those that wait for their turn.
+                let may_send = self.ready.is_empty();
+                let has_pending = self.run(outlet, link, Some(answer), may_send);
                 if !has_pending {
                     return self.demand.grants_are_stale;
                 }
-                if before.has_pending {
+                let is_queued_already = before.has_pending;
+                if is_queued_already {
                     return false;
                 }
                 self.ready.push_back(link);
@@ -246,12 +254,24 @@ impl Subscriber {
                 source.pump.consumer.return_pending(outlet.broker);
                 source.pump.consumer.end_halt();
                 self.ready.retain(|ready| *ready != link);
-                self.run(outlet, link, None, false);
+                self.run_without_sending(outlet, link, None);
             }
-            Answer::LargeLoaded(_) => _ = self.run(outlet, link, Some(answer), false),
+            Answer::LargeLoaded(_) => self.run_without_sending(outlet, link, Some(answer)),
             _ => return false,
         }
         true
+    }
+
+    /// Passes a link's credit to its queue and continues its large message, but begins no delivery.
+    #[inline]
+    fn run_without_sending(
+        &mut self,
+        outlet: &mut Outlet<'_, '_>,
+        link: u32,
+        answer: Option<Answer>,
+    ) {
+        let may_send = false;
+        self.run(outlet, link, answer, may_send);
     }
 
     /// Runs a link's pump, which passes the link's credit to its queue. With `may_send`, it also
@@ -286,7 +306,8 @@ impl Subscriber {
         };
         pump.pump(outlet.broker, outlet.txns, answer, &mut dispatcher);
         let has_pending = pump.consumer.state().has_pending;
-        if had_pull && self.demand.pull.is_none() {
+        let has_answered_pull = had_pull && self.demand.pull.is_none();
+        if has_answered_pull {
             self.set_pull(None);
         }
         has_pending
@@ -314,12 +335,14 @@ impl Subscriber {
         }
 
         if let Some(Loading { link, .. }) = self.demand.loading {
-            self.run(outlet, link, None, false);
+            self.run_without_sending(outlet, link, None);
         }
         while self.demand.can_send(&self.deliveries, outlet.output)
             && let Some(link) = self.ready.pop_front()
         {
-            if self.run(outlet, link, None, true) {
+            let may_send = true;
+            let has_pending = self.run(outlet, link, None, may_send);
+            if has_pending {
                 self.ready.push_back(link);
             }
         }
@@ -335,9 +358,10 @@ impl Subscriber {
     #[inline]
     fn renew_grants(&mut self, outlet: &mut Outlet<'_, '_>) {
         self.demand.grants_are_stale = false;
+        // Running a link borrows all of `self`, so walk the map by key and not with an iterator.
         let mut from = Some(0);
         while let Some((&link, _)) = from.and_then(|from| self.sources.range(from..).next()) {
-            self.run(outlet, link, None, false);
+            self.run_without_sending(outlet, link, None);
             from = link.checked_add(1);
         }
     }
@@ -469,7 +493,11 @@ impl Sink for Dispatcher<'_> {
             link: self.link.generation,
             has_begun,
         }));
-        result.map(|()| !has_begun).map_err(Unsent::Unconvertible)
+        result.map_err(Unsent::Unconvertible)?;
+
+        // A message without content has no chunks to wait for.
+        let is_complete = !has_begun;
+        Ok(is_complete)
     }
 
     fn append(&mut self, _: &Broker<'_>, chunk: Bytes, is_last: bool) -> Result<(), Unsent> {
