@@ -79,6 +79,8 @@ impl Channel {
                 return shared.retry_after(Wait::Streaming);
             }
             Frame::Method(Method::ChannelClose { .. }) => {
+                // The first wait lets outstanding confirms reach the client. The second lets the
+                // queues see the closed links. After either, the frame runs again from here.
                 if self.state == State::Open && self.publisher.owes_confirms() {
                     shared.synchronize(broker)?;
                 }
@@ -102,7 +104,7 @@ impl Channel {
                     mandatory,
                     ..
                 } => {
-                    self.enlist(broker, shared)?;
+                    self.ensure_transaction(broker, shared)?;
                     self.publisher
                         .begin(broker, shared, exchange, key, mandatory)?;
                 }
@@ -120,7 +122,8 @@ impl Channel {
                 }
                 Method::Reject { tag, requeue } => {
                     let outcome = nack_outcome(requeue);
-                    consumers.acknowledge(broker, shared, tag, false, &outcome, defers)?
+                    let multiple = false;
+                    consumers.acknowledge(broker, shared, tag, multiple, &outcome, defers)?
                 }
                 _ if shared.streaming.is_some() => return shared.retry_after(Wait::Streaming),
                 _ => self.request(broker, shared, method)?,
@@ -184,8 +187,7 @@ impl Channel {
             }
             Method::CancelOk { .. } => None,
             Method::Recover { requeue: true } | Method::RecoverAsync { requeue: true } => {
-                // Tag 0 with `multiple` covers every unacknowledged delivery of the channel.
-                consumers.acknowledge(broker, shared, 0, true, &RETURN_SEEN, false)?;
+                consumers.requeue_all(broker, shared)?;
                 matches!(method, Method::Recover { .. }).then_some(Method::RecoverOk)
             }
             Method::Recover { .. } | Method::RecoverAsync { .. } => {
@@ -224,13 +226,16 @@ impl Channel {
         shared: &mut Shared,
         tag: u64,
     ) -> Result<(), Stop> {
-        let Some(handle) = self.enlist(broker, shared)? else {
+        let Some(handle) = self.ensure_transaction(broker, shared)? else {
             return refuse(PRECONDITION_FAILED, "channel is not transactional");
         };
 
         let fail = tag == ROLLBACK;
-        let commits = if fail { None } else { Some(handle) };
-        self.consumers.end_transaction(broker, shared, commits);
+        if fail {
+            self.consumers.roll_back_deferred();
+        } else {
+            self.consumers.commit_deferred(broker, shared, handle);
+        }
 
         let asker = Asker {
             link: self.link,
@@ -250,7 +255,7 @@ impl Channel {
     /// Returns the channel's transaction, or `None` if the channel is not transacted. If no
     /// transaction is open yet, requests one and makes the frame run again.
     #[inline]
-    fn enlist(
+    fn ensure_transaction(
         &mut self,
         broker: &mut Broker<'_>,
         shared: &mut Shared,
@@ -277,8 +282,11 @@ impl Channel {
         tag: u64,
         response: TxnResponse,
     ) -> Result<(), Stop> {
+        if self.state != State::Open {
+            return Ok(());
+        }
+
         match response {
-            _ if self.state != State::Open => {}
             TxnResponse::Begun(_, handle) => {
                 self.txn = Some(handle);
                 shared.wait = None;

@@ -5,7 +5,7 @@ use super::login::{Login, greet};
 use super::shared::{Shared, Wait};
 use super::{
     CHANNEL_ERROR, COMMAND_INVALID, CONNECTION_FORCED, Code, FRAME_ERROR, NOT_ALLOWED,
-    NOT_IMPLEMENTED, RESOURCE_ERROR, SYNTAX_ERROR, Stop, UNEXPECTED_FRAME, refuse,
+    NOT_IMPLEMENTED, RESOURCE_ERROR, SYNTAX_ERROR, Stop, UNEXPECTED_FRAME, channel_of, refuse,
 };
 use bytes::{Buf, BytesMut};
 use packhorse_amqp091::{Frame, Method, PROTOCOL_HEADER};
@@ -68,6 +68,17 @@ impl Connection {
         matches!(self.phase, Phase::Closing(_) | Phase::Closed)
     }
 
+    /// Begins the handshake. A client of another version gets the supported header and is closed.
+    fn on_protocol_header(&mut self, broker: &mut Broker<'_>, header: &[u8]) {
+        if header == PROTOCOL_HEADER {
+            self.phase = Phase::Handshake;
+            greet(broker, &mut self.shared);
+        } else {
+            self.phase = Phase::Closed;
+            self.shared.output.next_frame().extend(PROTOCOL_HEADER);
+        }
+    }
+
     /// Runs frames until one is incomplete or must wait. Returns the rest of the input, which the
     /// caller must keep.
     fn run_frames<'i>(&mut self, broker: &mut Broker<'_>, mut input: &'i [u8]) -> &'i [u8] {
@@ -75,13 +86,7 @@ impl Connection {
             let Some(header) = input.split_off(..PROTOCOL_HEADER.len()) else {
                 return input;
             };
-            if header == PROTOCOL_HEADER {
-                self.phase = Phase::Handshake;
-                greet(broker, &mut self.shared);
-            } else {
-                self.phase = Phase::Closed;
-                self.shared.output.next_frame().extend(PROTOCOL_HEADER);
-            }
+            self.on_protocol_header(broker, header);
         }
 
         while self.phase != Phase::Closed && self.shared.wait.is_none() {
@@ -100,6 +105,7 @@ impl Connection {
                         let method = if let Frame::Method(method) = frame {
                             method.id()
                         } else {
+                            // Header and body frames belong to a `basic.publish`.
                             super::publisher::PUBLISH
                         };
                         self.raise(broker, id, code, &text, method);
@@ -130,6 +136,7 @@ impl Connection {
         }
     }
 
+    /// Runs a frame of the channel `id`. Channel 0 is the connection itself.
     fn run_frame(
         &mut self,
         broker: &mut Broker<'_>,
@@ -283,6 +290,8 @@ impl Connection {
     fn take_turns(&mut self, broker: &mut Broker<'_>) {
         let mut streaming = self.shared.streaming;
         let shared = &mut self.shared;
+        // A link may queue up again, so the loop is bounded: one round for each waiting link, and
+        // one for the large message.
         for _ in 0..=shared.turns.len() {
             let may_write = shared.output.fill().is_ready && shared.streaming.is_none();
             let mut next = streaming.take();
@@ -292,7 +301,7 @@ impl Connection {
             let Some(link) = next else {
                 break;
             };
-            if let Some(channel) = self.channels.get_mut(&(link.link as u16)) {
+            if let Some(channel) = self.channels.get_mut(&channel_of(link)) {
                 channel.take_turn(broker, shared, link);
             }
         }
@@ -312,6 +321,28 @@ impl Connection {
                 "delivery acknowledgement on channel {id} timed out: x-consumer-timeout is {ms} ms"
             );
             self.raise(broker, id, super::PRECONDITION_FAILED, &text, NO_METHOD);
+        }
+    }
+
+    /// Closes the connection if partly received messages take too much memory, or if a partly sent
+    /// message can no longer be completed.
+    #[inline]
+    fn check_unfinished_messages(&mut self, broker: &mut Broker<'_>) {
+        let buffered_bytes: usize = self
+            .channels
+            .values()
+            .map(|channel| channel.publisher.buffered_bytes())
+            .sum();
+        let limit = packhorse_content::MAX_WHOLE_BYTES as usize;
+
+        if buffered_bytes > limit {
+            let text = format!(
+                "unfinished messages must have at most {limit} bytes, got {buffered_bytes}"
+            );
+            self.fail(broker, RESOURCE_ERROR, &text, NO_METHOD);
+        } else if self.shared.output.fill().is_mid_frame && self.shared.streaming.is_none() {
+            let text = "the large message that was being sent is damaged or gone";
+            self.fail(broker, CONNECTION_FORCED, text, NO_METHOD);
         }
     }
 
@@ -403,6 +434,7 @@ impl Frontend for Connection {
                         Err(error) if self.phase == Phase::Open => {
                             shared.failure = Some(error.into())
                         }
+                        // During the handshake, the declaration enters the virtual host.
                         Err(error) => shared.failure = Some(Stop::Failed(NOT_ALLOWED, error.text)),
                     }
                 }
@@ -415,24 +447,24 @@ impl Frontend for Connection {
                 shared.wait = None;
             }
             Event::Link(link, answer)
-                if let Some(channel) = self.channels.get_mut(&(link.link as u16)) =>
+                if let Some(channel) = self.channels.get_mut(&channel_of(link)) =>
             {
                 if let Err(Stop::Failed(code, text)) = channel.handle(broker, shared, link, answer)
                 {
-                    self.raise(broker, link.link as u16, code, &text, NO_METHOD);
+                    self.raise(broker, channel_of(link), code, &text, NO_METHOD);
                 }
             }
             Event::Transaction(answer) => {
                 let (_, response) = shared.session.txns.on_txn_answer(broker, answer);
                 if let Some((asker, response)) = response
-                    && let Some(channel) = self.channels.get_mut(&(asker.link.link as u16))
+                    && let Some(channel) = self.channels.get_mut(&channel_of(asker.link))
                     && channel.link == asker.link
                     && let Err(Stop::Failed(code, text)) =
                         channel.on_txn_response(broker, shared, asker.tag, response)
                 {
                     self.raise(
                         broker,
-                        asker.link.link as u16,
+                        channel_of(asker.link),
                         code,
                         &text,
                         Method::TxCommit.id(),
@@ -510,30 +542,7 @@ impl Frontend for Connection {
         }
         self.take_turns(broker);
 
-        let buffered_bytes: usize = self
-            .channels
-            .values()
-            .map(|channel| channel.publisher.buffered_bytes())
-            .sum();
-        let limit = packhorse_content::MAX_WHOLE_BYTES as usize;
-        if buffered_bytes > limit {
-            self.fail(
-                broker,
-                RESOURCE_ERROR,
-                &format!(
-                    "unfinished messages must have at most {limit} bytes, got {buffered_bytes}"
-                ),
-                NO_METHOD,
-            );
-        } else if self.shared.output.fill().is_mid_frame && self.shared.streaming.is_none() {
-            self.fail(
-                broker,
-                CONNECTION_FORCED,
-                "the large message that was being sent is damaged or gone",
-                NO_METHOD,
-            );
-        }
-
+        self.check_unfinished_messages(broker);
         self.shared.copied_bytes = 0;
         self.report_blocked(broker);
 
@@ -593,6 +602,7 @@ impl Frontend for Connection {
     fn shrink(&mut self) {
         self.shared.output.free_spare();
         self.shared.buffers = Default::default();
+        // `BytesMut` cannot shrink in place, so copy it.
         self.unread = self.unread[..].into();
         for channel in self.channels.values_mut() {
             channel.publisher.shrink();

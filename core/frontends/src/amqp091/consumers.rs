@@ -53,8 +53,14 @@ pub(super) struct Consumers {
     /// that the transaction requeues, and all that it settles after that. Freeing their credit
     /// sooner would let a later message overtake the requeued one.
     committing: Vec<Sent>,
-    /// The temporary queue for direct replies, and the link that keeps it once that is open.
-    replies: Option<(QueueName, Option<Box<Producer>>)>,
+    replies: Option<ReplyQueue>,
+}
+
+/// A channel's temporary queue for direct replies.
+struct ReplyQueue {
+    name: QueueName,
+    /// The link that keeps the queue alive, once that is open.
+    owner: Option<Box<Producer>>,
 }
 
 impl Consumers {
@@ -67,7 +73,7 @@ impl Consumers {
     }
 
     pub(super) fn reply_queue(&self) -> Option<&QueueName> {
-        self.replies.as_ref().map(|(name, _)| name)
+        self.replies.as_ref().map(|replies| &replies.name)
     }
 
     /// Describes the consumers' links for operators, who know the channel by the number `session`.
@@ -183,6 +189,7 @@ impl Consumers {
         self.run(broker, shared, number, None);
     }
 
+    /// Runs `basic.consume`: checks the queue, opens a link to it, and starts the deliveries.
     pub(super) fn subscribe(
         &mut self,
         broker: &mut Broker<'_>,
@@ -252,6 +259,8 @@ impl Consumers {
 
         self.by_tag.insert(tag.clone(), number);
         self.activate(broker, shared, number, Mode::Consuming(tag), no_ack);
+
+        // A preceding `basic.qos` was meant for this consumer. The others get their old limits.
         if self.ledger.late_prefetch.take().is_some() {
             self.ledger.passed_over.clear();
             self.run_all(broker, shared);
@@ -290,27 +299,29 @@ impl Consumers {
         shared: &mut Shared,
         no_ack: bool,
     ) -> Result<QueueName, Stop> {
-        match &mut self.replies {
-            _ if !no_ack => refuse(PRECONDITION_FAILED, "reply consumer cannot acknowledge"),
-            Some(_) if shared.opened.is_none() => {
-                refuse(PRECONDITION_FAILED, "reply consumer already set")
-            }
-            Some((name, owner)) => {
-                if owner.is_none()
-                    && let Some(Link::Producer(link)) = shared.opened.take()
-                {
-                    *owner = Some(link);
-                }
-                Ok(name.clone())
-            }
-            None => {
-                let link = shared.next_link(self.channel)?;
-                let (name, _) = self
-                    .replies
-                    .insert((broker.name_temporary(link, false), None));
-                shared.begin_open(broker, link, Some(name), LinkSpec::PRODUCER)
-            }
+        if !no_ack {
+            return refuse(PRECONDITION_FAILED, "reply consumer cannot acknowledge");
         }
+
+        let Some(replies) = &mut self.replies else {
+            let link = shared.next_link(self.channel)?;
+            let is_topic = false;
+            let name = broker.name_temporary(link, is_topic);
+            let replies = self.replies.insert(ReplyQueue { name, owner: None });
+            return shared.begin_open(broker, link, Some(&replies.name), LinkSpec::PRODUCER);
+        };
+
+        // The frame runs twice more: with the queue's owner link, and with the consumer's link.
+        let is_same_frame = shared.opened.is_some();
+        if !is_same_frame {
+            return refuse(PRECONDITION_FAILED, "reply consumer already set");
+        }
+        if replies.owner.is_none()
+            && let Some(Link::Producer(link)) = shared.opened.take()
+        {
+            replies.owner = Some(link);
+        }
+        Ok(replies.name.clone())
     }
 
     /// Runs `basic.get`, through a link that has credit for one message.
@@ -530,10 +541,22 @@ impl Consumers {
         // once, or the queue would give the message to a consumer of lower priority. Under a global
         // prefetch, the freed credit concerns all subscribers.
         let has_requeued = !defers && *outcome == RETURN_SEEN;
-        if has_requeued || self.ledger.global_prefetch != u32::MAX {
+        if has_requeued || self.ledger.has_global_prefetch() {
             self.run_all(broker, shared);
         }
         Ok(())
+    }
+
+    /// Runs `basic.recover`, which takes effect at once even on a transacted channel.
+    pub(super) fn requeue_all(
+        &mut self,
+        broker: &mut Broker<'_>,
+        shared: &mut Shared,
+    ) -> Result<(), Stop> {
+        // Tag 0 with `is_multiple` covers every unacknowledged delivery of the channel.
+        let is_multiple = true;
+        let defers = false;
+        self.acknowledge(broker, shared, 0, is_multiple, &RETURN_SEEN, defers)
     }
 
     fn settle_one(
@@ -578,6 +601,7 @@ impl Consumers {
         }
     }
 
+    /// Frees the credit that was held back during the commit.
     pub(super) fn on_committed(&mut self, broker: &mut Broker<'_>, shared: &mut Shared) {
         if self.committing.is_empty() {
             return;
@@ -589,36 +613,38 @@ impl Consumers {
         self.run_all(broker, shared);
     }
 
-    /// Ends the transaction's deferred settlements. For a commit, `commits` is the transaction that
-    /// takes them. For a rollback it is `None`, and the deliveries become unacknowledged again.
-    pub(super) fn end_transaction(
+    /// Passes the deferred acks and nacks to the transaction that is about to commit.
+    pub(super) fn commit_deferred(
         &mut self,
         broker: &mut Broker<'_>,
         shared: &mut Shared,
-        commits: Option<TxnHandle>,
+        txn: TxnHandle,
     ) {
         let mut deferred = std::mem::take(&mut self.deferred);
-        if commits.is_some() {
-            // As in RabbitMQ, consecutive settlements of one kind take effect in the order of their
-            // deliveries.
-            for run in deferred.chunk_by_mut(|(_, first), (_, second)| first == second) {
-                run.sort_unstable_by_key(|(sent, _)| sent.tag);
-            }
-
-            for (sent, outcome) in deferred {
-                if outcome == RETURN_SEEN || !self.committing.is_empty() {
-                    self.committing.push(sent);
-                } else {
-                    self.release_credit(shared, sent);
-                }
-                self.settle_one(broker, shared, sent, outcome, commits);
-            }
-
-            if self.ledger.global_prefetch != u32::MAX {
-                self.run_all(broker, shared);
-            }
-            return;
+        // As in RabbitMQ, consecutive settlements of one kind take effect in the order of their
+        // deliveries.
+        for run in deferred.chunk_by_mut(|(_, first), (_, second)| first == second) {
+            run.sort_unstable_by_key(|(sent, _)| sent.tag);
         }
+
+        for (sent, outcome) in deferred {
+            let follows_requeue = !self.committing.is_empty();
+            if outcome == RETURN_SEEN || follows_requeue {
+                self.committing.push(sent);
+            } else {
+                self.release_credit(shared, sent);
+            }
+            self.settle_one(broker, shared, sent, outcome, Some(txn));
+        }
+
+        if self.ledger.has_global_prefetch() {
+            self.run_all(broker, shared);
+        }
+    }
+
+    /// Discards the deferred acks and nacks, so that their deliveries are unacknowledged again.
+    pub(super) fn roll_back_deferred(&mut self) {
+        let deferred = std::mem::take(&mut self.deferred);
 
         self.ledger
             .unacked
@@ -674,7 +700,9 @@ impl Consumers {
     }
 
     fn close_replies(&mut self, broker: &mut Broker<'_>, shared: &mut Shared) {
-        if let Some((_, Some(owner))) = self.replies.take() {
+        if let Some(replies) = self.replies.take()
+            && let Some(owner) = replies.owner
+        {
             shared.end_link(broker, Link::Producer(owner), CloseReason::Lost);
         }
     }
@@ -687,7 +715,7 @@ impl Consumers {
             subscriber.pump.consumer.revoke_credit(broker);
         }
 
-        self.end_transaction(broker, shared, None);
+        self.roll_back_deferred();
         for sent in std::mem::take(&mut self.ledger.unacked) {
             if let Some(subscriber) = self.all.get_mut(&sent.subscriber)
                 && subscriber.pump.consumer.queue_type(broker) == Some(QueueType::Quorum)

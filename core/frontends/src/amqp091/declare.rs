@@ -10,6 +10,13 @@ use packhorse_engine::mail::{Declaration, ExchangeChange, QueueAction};
 use packhorse_model::{FullName, QueueName};
 use packhorse_session::links::{Broker, arguments};
 
+/// The destination of a binding, as the client names it.
+#[derive(Clone, Copy)]
+enum BindTo<'a> {
+    Exchange(&'a str),
+    Queue(&'a str),
+}
+
 #[derive(Default)]
 pub(super) struct Declarer {
     /// The channel's latest queue, which the empty name stands for.
@@ -23,10 +30,11 @@ pub(super) fn generated_name(broker: &mut Broker<'_>, kind: &str) -> String {
 impl Declarer {
     /// Returns the full name of the queue that a method names.
     pub(super) fn queue(&self, shared: &Shared, name: &str) -> Result<QueueName, Stop> {
+        if !name.is_empty() {
+            return Ok(QueueName::new(&shared.qualify(name)?).map_err(Error::from)?);
+        }
+
         match &self.latest {
-            _ if !name.is_empty() => {
-                Ok(QueueName::new(&shared.qualify(name)?).map_err(Error::from)?)
-            }
             Some(latest) => Ok(latest.clone()),
             None => refuse(NOT_FOUND, "no previously declared queue"),
         }
@@ -35,17 +43,17 @@ impl Declarer {
     fn binding(
         &self,
         shared: &Shared,
-        [source, to, key]: [&str; 3],
-        to_exchange: bool,
+        source: &str,
+        to: BindTo<'_>,
+        key: &str,
         table: Table<'_>,
     ) -> Result<ExchangeBinding, Stop> {
-        let destination = if to_exchange {
-            shared.qualify(to)?
-        } else {
-            self.queue(shared, to)?.to_string()
+        let (given_name, destination) = match to {
+            BindTo::Exchange(name) => (name, shared.qualify(name)?),
+            BindTo::Queue(name) => (name, self.queue(shared, name)?.to_string()),
         };
         // If a binding names neither queue nor key, the key is the name of the latest queue.
-        let key = if to.is_empty() && key.is_empty() {
+        let key = if given_name.is_empty() && key.is_empty() {
             FullName::parse(&destination).local().into()
         } else {
             key.into()
@@ -53,7 +61,7 @@ impl Declarer {
 
         Ok(ExchangeBinding {
             source: shared.qualify(source)?,
-            to_exchange,
+            to_exchange: matches!(to, BindTo::Exchange(_)),
             destination,
             key,
             arguments: arguments::canonical(table),
@@ -128,7 +136,13 @@ impl Declarer {
                 no_wait,
                 arguments,
             } => (
-                Bind(self.binding(shared, [source, destination, key], true, arguments)?),
+                Bind(self.binding(
+                    shared,
+                    source,
+                    BindTo::Exchange(destination),
+                    key,
+                    arguments,
+                )?),
                 no_wait,
                 Method::ExchangeBindOk,
             ),
@@ -139,7 +153,13 @@ impl Declarer {
                 no_wait,
                 arguments,
             } => (
-                Unbind(self.binding(shared, [source, destination, key], true, arguments)?),
+                Unbind(self.binding(
+                    shared,
+                    source,
+                    BindTo::Exchange(destination),
+                    key,
+                    arguments,
+                )?),
                 no_wait,
                 Method::ExchangeUnbindOk,
             ),
@@ -150,7 +170,7 @@ impl Declarer {
                 no_wait,
                 arguments,
             } => (
-                Bind(self.binding(shared, [exchange, queue, key], false, arguments)?),
+                Bind(self.binding(shared, exchange, BindTo::Queue(queue), key, arguments)?),
                 no_wait,
                 Method::QueueBindOk,
             ),
@@ -160,7 +180,8 @@ impl Declarer {
                 key,
                 arguments,
             } => (
-                Unbind(self.binding(shared, [exchange, queue, key], false, arguments)?),
+                Unbind(self.binding(shared, exchange, BindTo::Queue(queue), key, arguments)?),
+                // This method has no `no-wait` flag.
                 false,
                 Method::QueueUnbindOk,
             ),
@@ -171,6 +192,7 @@ impl Declarer {
         Ok(if no_wait { None } else { Some(reply) })
     }
 
+    /// Declares, purges or deletes a queue. Returns the reply, if the client wants one.
     fn run_on_queue<'a>(
         &'a mut self,
         broker: &mut Broker<'_>,

@@ -99,6 +99,7 @@ impl Login {
                     ..
                 },
             ) => {
+                // If the password check has to wait, this frame runs again as `Accepted`.
                 if self.stage == Stage::Started {
                     let step = shared
                         .session
@@ -187,6 +188,7 @@ impl Login {
         shared.session.peer.properties = texts.collect();
     }
 
+    /// Acts on the result of checking the credentials: accepts them, waits, or refuses the login.
     pub(super) fn advance(
         &mut self,
         broker: &mut Broker<'_>,

@@ -18,6 +18,7 @@ mod subscriber;
 pub use connection::Connection;
 
 use packhorse_engine::error::{Error, ErrorKind};
+use packhorse_engine::mail::LinkRef;
 
 /// A reply code and its name.
 type Code = (u16, &'static str);
@@ -61,6 +62,12 @@ impl From<Error> for Stop {
 
 fn refuse<T>(code: Code, text: impl Into<String>) -> Result<T, Stop> {
     Err(Stop::Failed(code, text.into()))
+}
+
+/// Returns the channel that a link belongs to. `Shared::next_link` stores it in the reference.
+#[inline]
+fn channel_of(link: LinkRef) -> u16 {
+    link.link as u16
 }
 
 /// Caps a count for a reply. The field has 32 bits, which some clients read as signed.

@@ -28,7 +28,9 @@ const KEPT_BYTES: usize = 256 << 10;
 /// How the body of an arriving message is handled. Routing decides this before the body arrives.
 enum BodyHandling {
     /// The body is collected in memory, and published to this number of queues.
-    Stored(usize),
+    Stored {
+        copies: usize,
+    },
     /// The body is large, and streams into the files of its queues.
     Uploaded,
     /// The message is mandatory and unroutable, so it goes back to the client.
@@ -120,6 +122,7 @@ impl Publisher {
         self.content.shrink_to_fit();
     }
 
+    /// Runs `basic.publish`, whose content follows. The channel's first message opens its link.
     pub(super) fn begin(
         &mut self,
         broker: &mut Broker<'_>,
@@ -188,7 +191,7 @@ impl Publisher {
             ) => {
                 *missing -= part.len();
                 match handling {
-                    BodyHandling::Stored(_) => self.content.extend_from_slice(part),
+                    BodyHandling::Stored { .. } => self.content.extend_from_slice(part),
                     BodyHandling::Uploaded => {
                         self.content.extend_from_slice(part);
                         if *missing == 0 || self.content.len() as u64 >= CHUNK_BYTES {
@@ -255,13 +258,16 @@ impl Publisher {
             properties.headers.unwrap_or_default(),
             &[],
         ) {
-            Ok(routing) if routing.copies > 0 => BodyHandling::Stored(routing.copies),
+            Ok(routing) if routing.copies > 0 => BodyHandling::Stored {
+                copies: routing.copies,
+            },
             Ok(_) if is_mandatory => BodyHandling::Returned,
             Ok(_) => BodyHandling::Dropped,
             Err(error) if error.kind == ErrorKind::NotJoined => BodyHandling::Refused(error.into()),
             Err(error) => return Err(error.into()),
         };
-        if is_mandatory && matches!(handling, BodyHandling::Stored(1)) {
+        if is_mandatory && matches!(handling, BodyHandling::Stored { copies: 1 }) {
+            // This is the tag that `finish` will give the message.
             self.last_mandatory_tag = self.published + u64::from(self.confirms);
         }
 
@@ -286,7 +292,7 @@ impl Publisher {
 
         let is_large = length > 0 && self.content.len() + length as usize > LARGE_FROM_BYTES;
         let handling = match handling {
-            BodyHandling::Stored(_) if is_large => BodyHandling::Uploaded,
+            BodyHandling::Stored { .. } if is_large => BodyHandling::Uploaded,
             BodyHandling::Returned if is_large => BodyHandling::Spooled(Box::default()),
             handling => handling,
         };
@@ -336,7 +342,7 @@ impl Publisher {
         let confirm = self.confirms.then_some(self.published);
         let relay = self.relay.as_mut().expect("the message has begun");
         let body = match handling {
-            BodyHandling::Stored(copies) => {
+            BodyHandling::Stored { copies } => {
                 shared.copied_bytes += copies * self.content.len();
                 Ok(Body::Small(Payload::Slice(&self.content)))
             }
@@ -447,6 +453,7 @@ impl Publisher {
         }
     }
 
+    /// Writes a chunk of the message that is being sent back, and confirms it after the last.
     fn on_return_read(
         &mut self,
         broker: &mut Broker<'_>,

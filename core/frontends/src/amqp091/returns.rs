@@ -73,7 +73,7 @@ impl LargeReturn {
         Frame::encode_body(
             &chunk,
             shared.frame_bytes,
-            self.link.link as u16,
+            super::channel_of(self.link),
             &mut frames,
         );
         shared.output.stream(Piece::Chunk {

@@ -57,6 +57,7 @@ pub(super) struct Ledger {
     pub(super) last_tag: u64,
     /// The large message that is being sent. It cannot be acknowledged yet.
     unfinished: Option<Sent>,
+    /// The limit for all consumers of the channel together, or `u32::MAX` if there is none.
     pub(super) global_prefetch: u32,
     /// The unsettled deliveries that count towards the global prefetch.
     pub(super) consumed: u32,
@@ -88,6 +89,11 @@ impl Default for Ledger {
 }
 
 impl Ledger {
+    #[inline]
+    pub(super) fn has_global_prefetch(&self) -> bool {
+        self.global_prefetch != u32::MAX
+    }
+
     /// Returns how many messages the global prefetch allows a subscriber.
     #[inline]
     fn free_for(&self, subscriber: u32) -> u32 {
@@ -281,7 +287,7 @@ impl Writer<'_> {
         };
 
         let out = self.output.next_frame();
-        let channel = terms.link.link as u16;
+        let channel = super::channel_of(terms.link);
         let start = out.len();
         Frame::Method(method).encode(channel, out);
         let size = Frame::Header(message.body.len() as u64 + message.unread, properties)
@@ -298,6 +304,7 @@ impl Writer<'_> {
 
         let is_consumed = matches!(terms.mode, Mode::Consuming(_));
         if !is_consumed {
+            // One message completes a `basic.get`.
             terms.mode = Mode::Idle;
         }
         self.ledger.last_tag = tag;
@@ -400,7 +407,7 @@ impl Sink for Writer<'_> {
         Frame::encode_body(
             &chunk,
             self.frame_bytes,
-            self.terms.link.link as u16,
+            super::channel_of(self.terms.link),
             &mut frames,
         );
         self.output.stream(Piece::Chunk {
@@ -419,6 +426,7 @@ impl Sink for Writer<'_> {
         self.end_streaming();
     }
 
+    /// The queue is empty: a consumer gives up its claim, and a `basic.get` gets its empty reply.
     fn drained(&mut self) {
         if let Mode::Consuming(_) = self.terms.mode {
             return self.ledger.release_claim(self.terms.link.generation);
@@ -426,6 +434,6 @@ impl Sink for Writer<'_> {
 
         self.terms.mode = Mode::Idle;
         Frame::Method(Method::GetEmpty)
-            .encode(self.terms.link.link as u16, self.output.next_frame());
+            .encode(super::channel_of(self.terms.link), self.output.next_frame());
     }
 }
