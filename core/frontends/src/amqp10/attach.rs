@@ -1,6 +1,6 @@
 //! The peer's `attach`, and the reply once the broker has opened or refused the link.
 
-use super::consumer::Outbound;
+use super::consumer::{IfBlocked, Outbound};
 use super::errors::Refused;
 use super::filter::Filters;
 use super::link::{Kind, Link, Wire, token_of};
@@ -197,6 +197,7 @@ impl Request<'_> {
 }
 
 impl Connection {
+    /// Registers the peer's link and asks the broker to open it. The reply waits for the result.
     pub(super) fn on_attach(&mut self, broker: &mut Broker<'_>, event: &AttachEvent<'_>) {
         if let Some(old) = event.stolen.and_then(|old| self.engine.link_token(old)) {
             self.close_link(broker, old, CloseReason::Stolen);
@@ -253,6 +254,7 @@ impl Connection {
         }
     }
 
+    /// Answers a producer's `attach`, and gives it its first credit.
     pub(super) fn accept_producer(
         &mut self,
         broker: &mut Broker<'_>,
@@ -263,10 +265,11 @@ impl Connection {
         let Opening {
             termini, numbering, ..
         } = self.take_opening(token);
-        let properties = numbering
-            .zip(floor)
-            .map(|(numbering, floor)| producer::answer(numbering.producer.0, floor));
-        let properties = properties
+        let answer = match (numbering, floor) {
+            (Some(numbering), Some(floor)) => Some(producer::answer(numbering.producer.0, floor)),
+            _ => None,
+        };
+        let properties = answer
             .as_deref()
             .and_then(|bytes| Map::from_encoded(bytes, &self.limits).ok());
         self.accept(
@@ -295,7 +298,7 @@ impl Connection {
             None,
         );
         // The peer may have issued credit before the reply.
-        self.use_credit(broker, token, credit_txn.as_deref(), false);
+        self.use_credit(broker, token, credit_txn.as_deref(), IfBlocked::Retry);
     }
 
     /// Takes what a link has kept from the peer's `attach`. Returns the default for a bridge's
@@ -317,19 +320,7 @@ impl Connection {
         termini: &Termini,
         properties: Option<Map<'_>>,
     ) {
-        let mut offered = Vec::new();
-        if let Kind::Consumer(outbound) = &opened
-            && outbound.tags.is_some()
-        {
-            offered.push(rollback::CAPABILITY);
-            // This capability is a Packhorse extension, so it is offered only to clients that use
-            // the rollback extension.
-            if outbound.pump.consumer.has_created {
-                offered.push(packhorse_amqp10::CREATED_CAPABILITY);
-            }
-        }
-        offered.extend(termini.capability);
-
+        let offered = capabilities_to_offer(&opened, termini);
         let max_message_size = if let Kind::Producer(_) = opened {
             broker.env().config.max_message_bytes
         } else {
@@ -372,6 +363,22 @@ impl Connection {
         let _ = self.engine.refuse_link(wire.id, &why.error());
         self.close_link(broker, token, CloseReason::Clean);
     }
+}
+
+fn capabilities_to_offer(opened: &Kind, termini: &Termini) -> Vec<&'static str> {
+    let mut offered = Vec::new();
+    if let Kind::Consumer(outbound) = opened
+        && outbound.uses_rollback_extension()
+    {
+        offered.push(rollback::CAPABILITY);
+        // This capability is a Packhorse extension, so it is offered only to clients that use
+        // the rollback extension.
+        if outbound.pump.consumer.has_created {
+            offered.push(packhorse_amqp10::CREATED_CAPABILITY);
+        }
+    }
+    offered.extend(termini.capability);
+    offered
 }
 
 /// Reads the link properties that rank a consumer. Artemis and RabbitMQ name the priority

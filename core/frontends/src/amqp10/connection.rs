@@ -159,9 +159,22 @@ impl Connection {
         self.remote.is_some()
     }
 
+    /// Returns why the socket should not be read now, if there is a reason.
+    #[inline]
+    fn reason_to_pause(&self) -> Option<Pause> {
+        match &self.pipelined {
+            // During a login check, reading pauses only once further input has arrived. Until then
+            // the broker must notice a hang-up, which cancels the check.
+            Some(bytes) if !bytes.is_empty() => Some(Pause::Broker),
+            None if !self.engine.wants_read() => Some(Pause::Peer),
+            _ => None,
+        }
+    }
+
     fn on_frame(&mut self, broker: &mut Broker<'_>, event: Event<'_>) {
         match event {
             Event::Transfer(transfer) => self.on_transfer(broker, &transfer),
+            // The range covers no delivery that the engine knows.
             Event::Disposition {
                 count: 0, state, ..
             } => self.on_stale_disposition(broker, state.as_ref()),
@@ -364,13 +377,7 @@ impl Frontend for Connection {
             self.send_deferred_closes(broker);
             self.engine.flush(now_ms);
             turn.has_output = self.engine.output_len() > 0;
-            turn.pause = match &self.pipelined {
-                // During a login check, reading pauses only once further input has arrived. Until
-                // then the broker must notice a hang-up, which cancels the check.
-                Some(bytes) if !bytes.is_empty() => Some(Pause::Broker),
-                None if !self.engine.wants_read() => Some(Pause::Peer),
-                _ => None,
-            };
+            turn.pause = self.reason_to_pause();
             if self.engine.wants_close() {
                 self.close_links(broker, None, CloseReason::Lost);
                 self.closed = true;
@@ -378,6 +385,7 @@ impl Frontend for Connection {
         }
 
         if self.closed {
+            // The connection may have closed since the call above, and its end must be reported.
             self.end_remote_turn(broker);
         }
         turn.is_finished = self.closed;

@@ -56,9 +56,22 @@ impl Outbound {
         }
     }
 
+    pub(super) fn uses_rollback_extension(&self) -> bool {
+        self.tags.is_some()
+    }
+
     pub(super) fn is_sending(&self) -> bool {
         self.sending.is_some()
     }
+}
+
+/// What a blocked link does when it gets credit.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(super) enum IfBlocked {
+    /// The link tries to send at once.
+    Retry,
+    /// The link keeps its place among the blocked links, which `unblock` resumes in order.
+    AwaitTurn,
 }
 
 /// The unsent part of a delivery that is sent in chunks.
@@ -203,7 +216,8 @@ impl Sender<'_> {
     #[cold]
     fn refuse(&mut self, delivery: &Delivery, misuse: Misuse, length: u64) -> Unsent {
         // A pre-settled message cannot be skipped without losing it silently.
-        if misuse != Misuse::TooLarge || delivery.id.is_none() {
+        let is_pre_settled = delivery.id.is_none();
+        if misuse != Misuse::TooLarge || is_pre_settled {
             return self.fail(misuse);
         }
 
@@ -274,6 +288,7 @@ impl Sink for Sender<'_> {
         self.sending.is_some()
     }
 
+    /// Sends a message that is in memory: in one piece if it fits, and otherwise in chunks.
     #[inline]
     fn send(
         &mut self,
@@ -295,6 +310,7 @@ impl Sink for Sender<'_> {
             )
             .unwrap_or(0);
 
+            // The new header replaces the first `skip` bytes of the stored content.
             let rest = &content[skip..];
             let mut shared = delivery.message.body.take();
             if let Some(bytes) = &mut shared {
@@ -405,21 +421,21 @@ impl Connection {
                 ..
             }) => opening.credit_txn = id.map(Vec::from),
             // A blocked link waits for its turn, even if its own frame opens the window.
-            _ => self.use_credit(broker, token, id, opened.is_some()),
+            _ if opened.is_some() => self.use_credit(broker, token, id, IfBlocked::AwaitTurn),
+            _ => self.use_credit(broker, token, id, IfBlocked::Retry),
         }
         if opened.is_some() {
             self.unblock(broker, opened);
         }
     }
 
-    /// Records the transaction that the link's credit is for, and sends what the credit allows. If
-    /// `takes_turns` is set, a blocked link sends nothing now, and waits for `unblock`.
+    /// Records the transaction that the link's credit is for, and sends what the credit allows.
     pub(super) fn use_credit(
         &mut self,
         broker: &mut Broker<'_>,
         token: u64,
         txn_id: Option<&[u8]>,
-        takes_turns: bool,
+        if_blocked: IfBlocked,
     ) {
         let Some((wire, outbound)) = self.links.outbound(token) else {
             return;
@@ -436,7 +452,7 @@ impl Connection {
         };
 
         outbound.pump.consumer.on_credit(txns, txn);
-        let awaits_turn = takes_turns && outbound.is_blocked;
+        let awaits_turn = if_blocked == IfBlocked::AwaitTurn && outbound.is_blocked;
         if !awaits_turn {
             self.run_pump(broker, token, None);
         }
@@ -474,7 +490,8 @@ impl Connection {
             failure: None,
         };
 
-        // A link that has had its turn goes to the end of the list if it blocks again.
+        // A new message or a drain does not change a blocked link's place. Any other run is its
+        // turn, after which it goes to the end of the list if it blocks again.
         let has_turn = !matches!(answer, Some(Answer::Deliver(_) | Answer::Drained { .. }));
         if has_turn && *is_blocked {
             *is_blocked = false;
@@ -499,7 +516,7 @@ impl Connection {
     /// Resumes the blocked links of one session, or of all sessions. The first link that sends may
     /// use up the whole window, so for fairness it moves to the end of the list.
     pub(super) fn unblock(&mut self, broker: &mut Broker<'_>, session: Option<SessionId>) {
-        let mut first = None;
+        let mut first_to_send = None;
         for token in std::mem::take(&mut self.outflow.blocked) {
             let Some((wire, outbound)) = self.links.outbound(token) else {
                 continue;
@@ -510,8 +527,9 @@ impl Connection {
                 outbound.is_blocked = false;
                 let written = self.engine.output_len();
                 self.run_pump(broker, token, None);
-                if first.is_none() && self.engine.output_len() > written {
-                    first = Some(token);
+                let has_sent = self.engine.output_len() > written;
+                if has_sent && first_to_send.is_none() {
+                    first_to_send = Some(token);
                 }
             }
         }
@@ -520,7 +538,7 @@ impl Connection {
             .outflow
             .blocked
             .iter()
-            .position(|token| Some(*token) == first)
+            .position(|token| Some(*token) == first_to_send)
         {
             self.outflow.blocked[index..].rotate_left(1);
         }

@@ -42,6 +42,13 @@ pub(super) struct Coordinator {
     pub(super) requests: VecDeque<(u64, Vec<u8>)>,
 }
 
+/// The result of trying to submit a valid request.
+pub(super) enum Submission {
+    Taken,
+    /// The request must be tried again when a producer's backlog has been published.
+    AwaitsBacklog,
+}
+
 /// What the coordinator links of a connection share.
 #[derive(Default)]
 pub(super) struct Coordinators {
@@ -89,7 +96,10 @@ impl TxnLinks for LentLinks<'_> {
 
     fn has_partial_delivery(&self, txn: TxnHandle) -> bool {
         let is_partial = |link: &Link| matches!(&link.kind, Kind::Producer(inbound) if inbound.partial_txn() == Some(txn));
-        Some(txn) <= self.newest_fragmented_txn && self.links.iter().any(is_partial)
+        let may_have_one = self
+            .newest_fragmented_txn
+            .is_some_and(|newest| txn <= newest);
+        may_have_one && self.links.iter().any(is_partial)
     }
 
     fn on_completed(&mut self, link: LinkRef, settling: Settling) {
@@ -100,6 +110,7 @@ impl TxnLinks for LentLinks<'_> {
 }
 
 impl Link {
+    /// Tops up a coordinator link's credit once half is used. Unanswered requests count against it.
     fn renew_request_credit(&self, engine: &mut engine::Connection) {
         let credit = CREDIT.saturating_sub(self.wire.owed);
         if matches!(self.kind, Kind::Coordinator(_)) && engine.credit(self.wire.id) <= credit / 2 {
@@ -154,6 +165,7 @@ impl Connection {
         link.renew_request_credit(&mut self.engine);
     }
 
+    /// Collects the frames of a request to the coordinator, and submits it when it is complete.
     pub(super) fn on_request_frame(&mut self, broker: &mut Broker<'_>, frame: &TransferEvent<'_>) {
         let Some((wire, coordinator)) = self.links.coordinator(frame.token) else {
             return;
@@ -190,6 +202,7 @@ impl Connection {
         }
     }
 
+    /// Submits a link's requests in order, until one must wait.
     fn submit_requests(&mut self, broker: &mut Broker<'_>, token: u64) {
         while let Some((tag, message)) = self
             .links
@@ -197,8 +210,8 @@ impl Connection {
             .and_then(|(_, link)| link.requests.pop_front())
         {
             match self.try_submit(broker, token, tag, &message) {
-                Ok(true) => {}
-                Ok(false) => {
+                Ok(Submission::Taken) => {}
+                Ok(Submission::AwaitsBacklog) => {
                     if let Some((_, coordinator)) = self.links.coordinator(token) {
                         coordinator.requests.push_front((tag, message));
                         self.coordinators.stalled.insert(token);
@@ -219,14 +232,14 @@ impl Connection {
         }
     }
 
-    /// Decodes a request and submits it. Returns false if it must wait for a producer's backlog.
+    /// Decodes a request and submits it.
     fn try_submit(
         &mut self,
         broker: &mut Broker<'_>,
         token: u64,
         tag: u64,
         message: &[u8],
-    ) -> Result<bool, BadRequest> {
+    ) -> Result<Submission, BadRequest> {
         let message = MessageView::parse(message, &self.limits).map_err(Refused::from)?;
         if let Some(rollback) =
             Rollback::read(&message).map_err(|why| Refused::new("amqp:decode-error", why))?
@@ -248,7 +261,7 @@ impl Connection {
         };
         match self.command(broker, TxnCommand::Request(asker, request)) {
             Ok(()) => {}
-            Err(Unfinished::Backlog) => return Ok(false),
+            Err(Unfinished::Backlog) => return Ok(Submission::AwaitsBacklog),
             Err(Unfinished::PartialDelivery) => {
                 //= amqp10 4.4.1
                 let why = "a delivery in the transaction is not complete; send its last frame before ending the work";
@@ -260,7 +273,7 @@ impl Connection {
                 self.links.answered(token, 1);
             }
         }
-        Ok(true)
+        Ok(Submission::Taken)
     }
 
     pub(super) fn command(

@@ -60,6 +60,8 @@ impl Teardown {
 }
 
 impl Connection {
+    /// Handles the peer's `detach`. With `closed`, the link's durable subscription ends too.
+    /// `answered` means that the broker has sent its own `detach` already, so no reply is due.
     pub(super) fn on_detach(
         &mut self,
         broker: &mut Broker<'_>,
@@ -101,6 +103,7 @@ impl Connection {
         }
     }
 
+    /// Handles the peer's `end` of a session. Unless it is `answered` already, schedules the reply.
     pub(super) fn on_end(
         &mut self,
         broker: &mut Broker<'_>,
@@ -124,6 +127,7 @@ impl Connection {
         }
     }
 
+    /// Handles the peer's `close`. Unless it is `answered` already, schedules the reply.
     pub(super) fn on_close(
         &mut self,
         broker: &mut Broker<'_>,
@@ -178,6 +182,7 @@ impl Connection {
         }
     }
 
+    /// Keeps the reason why a subscription was not removed, for the reply to the link's `detach`.
     pub(super) fn on_unsubscribe_refused(
         &mut self,
         broker: &mut Broker<'_>,
@@ -216,7 +221,8 @@ impl Connection {
         broker.log(Level::Warn, self.id, text);
         // The refused frame may have been a settlement in any of the connection's transactions, so
         // none of them may commit.
-        if self.links.outbound(token).is_some() {
+        let is_consumer = self.links.outbound(token).is_some();
+        if is_consumer {
             self.session
                 .txns
                 .mark_txn(broker, TxnMark::AllFailed(Cause::OperationFailed));
@@ -269,8 +275,12 @@ impl Connection {
     }
 
     pub(super) fn shut_down(&mut self, broker: &mut Broker<'_>, why: Closing<'_>) {
+        if self.closed {
+            return;
+        }
+
         match why {
-            _ if self.closed => {}
+            // The registry closes a connection to another broker itself, after its lanes.
             Closing::Shutdown
                 if self
                     .remote
@@ -362,7 +372,8 @@ impl Connection {
             return;
         };
         self.close_link(broker, token, reason);
-        let _ = self.engine.detach(id, true, Some(&why.error()));
+        let closed = true;
+        let _ = self.engine.detach(id, closed, Some(&why.error()));
     }
 
     /// Closes a link in the broker. It stays in the table until both sides have detached.
@@ -391,6 +402,7 @@ impl Connection {
                     .close_link(broker, session::Link::Consumer(outbound.pump), reason);
             }
             Kind::Coordinator(coordinator) => {
+                // Requests that were never submitted get no answer.
                 link.wire.answered(coordinator.requests.len() as u32);
                 self.on_txn_event(broker, TxnEvent::ControlClosed(self.links.link_ref(token)));
             }
@@ -408,7 +420,9 @@ impl Connection {
         for token in self.links.tokens(session) {
             self.close_link(broker, token, reason);
         }
-        if session.is_none() {
+
+        let ends_connection = session.is_none();
+        if ends_connection {
             self.session.release_client_ids(broker);
             self.unread
                 .extend(self.pipelined.take().unwrap_or_default());

@@ -91,6 +91,7 @@ impl Remote {
         Ok(())
     }
 
+    /// Chooses between lanes and a plain bridge, by the plan and by what the peer's `open` offers.
     fn on_open_reply(
         &mut self,
         broker: &mut Broker<'_>,
@@ -118,8 +119,8 @@ impl Remote {
                 return Err(Stall::same_broker(true));
             }
             (BridgeProtocol::Auto | BridgeProtocol::Amqp, _, DialPlan::Bridge(bridge)) => {
-                let [product, version] =
-                    ["product", "version"].map(|key| property(key).and_then(|text| text.as_text()));
+                let product = property("product").and_then(|text| text.as_text());
+                let version = property("version").and_then(|text| text.as_text());
                 self.plain = Some(Plain::new(
                     bridge,
                     product.unwrap_or_default(),

@@ -30,6 +30,7 @@ impl Connection {
         self.engine.take_outcomes(&mut outcomes);
         let mut rest = &outcomes[..];
         while let Some(first) = rest.first() {
+            // Acks in a transaction are handled in batches, and all else one at a time.
             let accepted = match state {
                 Some(DeliveryState::Transactional(TransactionalState {
                     txn_id,
@@ -80,6 +81,8 @@ impl Connection {
         )
     }
 
+    /// Settles one delivery as the peer has decided. The settlement joins the transaction that the
+    /// frame names, or else the one that the delivery is enlisted in.
     #[inline]
     fn on_outcome(
         &mut self,

@@ -29,7 +29,7 @@ pub(super) struct Filters {
 }
 
 impl Filters {
-    /// A message must pass every filter, so several selectors are joined with `AND`.
+    /// Reads a source's filters. A message must pass all, so selectors are joined with `AND`.
     //= amqp10 3.5.8
     pub(super) fn read(source: &Source<'_>) -> Result<Filters, Refused> {
         let mut selectors = Vec::new();
@@ -40,8 +40,11 @@ impl Filters {
             .iter()
             .filter_map(|(_, filter)| recognize(filter))
         {
+            if code == NO_LOCAL {
+                no_local = true;
+                continue;
+            }
             match value.as_text() {
-                _ if code == NO_LOCAL => no_local = true,
                 None if value.is_null() => {}
                 Some(text) if text.trim().is_empty() => {}
                 Some(text) => selectors.push(parse(text)?),

@@ -88,6 +88,16 @@ pub(super) fn token_of(link: LinkRef) -> u64 {
     u64::from(link.generation) << 32 | u64::from(link.link)
 }
 
+#[inline]
+fn slot_of(token: u64) -> u32 {
+    token as u32
+}
+
+#[inline]
+fn generation_of(token: u64) -> u32 {
+    (token >> 32) as u32
+}
+
 impl LinkTable {
     pub(super) fn new(origin: LinkRef) -> LinkTable {
         LinkTable {
@@ -119,15 +129,15 @@ impl LinkTable {
 
     pub(super) fn remove(&mut self, token: u64) {
         if self.get(token).is_some() {
-            let link = self.slots.remove(token as u32 as usize);
+            let link = self.slots.remove(slot_of(token) as usize);
             self.by_session.remove(&(link.wire.session, token));
         }
     }
 
     pub(super) fn link_ref(&self, token: u64) -> LinkRef {
         LinkRef {
-            link: token as u32,
-            generation: (token >> 32) as u32,
+            link: slot_of(token),
+            generation: generation_of(token),
             ..self.origin
         }
     }
@@ -135,8 +145,8 @@ impl LinkTable {
     #[inline]
     pub(super) fn get(&mut self, token: u64) -> Option<&mut Link> {
         self.slots
-            .get_mut(token as u32 as usize)
-            .filter(|link| link.generation == (token >> 32) as u32)
+            .get_mut(slot_of(token) as usize)
+            .filter(|link| link.generation == generation_of(token))
     }
 
     #[inline]

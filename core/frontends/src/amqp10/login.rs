@@ -133,7 +133,8 @@ impl Connection {
             }
             Notice::ClientIdUnavailable(error) => {
                 let why = Refused::new("amqp:connection:forced", error.text);
-                if self.pipelined.is_some() {
+                let awaits_open_reply = self.pipelined.is_some();
+                if awaits_open_reply {
                     self.refuse_open(broker, &why)
                 } else {
                     self.expel(broker, &why)

@@ -20,7 +20,15 @@ pub(super) const CAPABILITIES: [&str; 4] = [
     SOLE_CONNECTION,
 ];
 
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum OpenReply {
+    Accept,
+    Refuse,
+}
+
 impl Connection {
+    /// Admits or refuses the peer. A lane tunnel is answered at once, and a client when its
+    /// container id is granted.
     pub(super) fn on_open(&mut self, broker: &mut Broker<'_>, open: &Open<'_>) {
         self.session.peer.client_id = open.container_id.into();
         self.session.peer.is_authenticated = true;
@@ -51,30 +59,35 @@ impl Connection {
             });
         if let Err(why) = admitted.map_err(Refused::from).and(exclusivity) {
             self.refuse_open(broker, &why);
-        } else if is_tunnel
-            && matches!(
-                self.session.peer.user,
-                packhorse_engine::mail::Principal::External(_)
-            )
-        {
-            // The broker keeps topic messages for a disconnected bridge, and needs the bridge's
-            // rights for that. So those rights must not depend on an external login.
-            let text =
-                "a bridge must log in with an account of this broker, not through OIDC or LDAP";
-            self.refuse_open(broker, &Refused::new("amqp:unauthorized-access", text));
         } else if is_tunnel {
-            self.accept_open(broker, &[tunnel::CAPABILITY]);
-            let remote = self.remote.get_or_insert_default();
-            remote.tunnel = Some(Tunnel::accept(broker.env().mono_ms));
-            remote.report_opened(broker, &self.session.peer);
+            self.open_tunnel(broker);
         } else {
             // Further input waits until the container id is granted.
             self.pipelined = Some(Vec::new());
         }
     }
 
+    fn open_tunnel(&mut self, broker: &mut Broker<'_>) {
+        if matches!(
+            self.session.peer.user,
+            packhorse_engine::mail::Principal::External(_)
+        ) {
+            // The broker keeps topic messages for a disconnected bridge, and needs the bridge's
+            // rights for that. So those rights must not depend on an external login.
+            let text =
+                "a bridge must log in with an account of this broker, not through OIDC or LDAP";
+            self.refuse_open(broker, &Refused::new("amqp:unauthorized-access", text));
+            return;
+        }
+
+        self.accept_open(broker, &[tunnel::CAPABILITY]);
+        let remote = self.remote.get_or_insert_default();
+        remote.tunnel = Some(Tunnel::accept(broker.env().mono_ms));
+        remote.report_opened(broker, &self.session.peer);
+    }
+
     pub(super) fn accept_open(&mut self, broker: &mut Broker<'_>, capabilities: &[&str]) {
-        self.answer_open(broker, capabilities, false);
+        self.answer_open(broker, capabilities, OpenReply::Accept);
 
         let peer = &self.session.peer;
         let container = clip(&peer.client_id);
@@ -85,11 +98,11 @@ impl Connection {
     }
 
     pub(super) fn refuse_open(&mut self, broker: &mut Broker<'_>, why: &Refused) {
-        self.answer_open(broker, &[SOLE_CONNECTION], true);
+        self.answer_open(broker, &[SOLE_CONNECTION], OpenReply::Refuse);
         self.expel(broker, why);
     }
 
-    fn answer_open(&mut self, broker: &mut Broker<'_>, capabilities: &[&str], refuses: bool) {
+    fn answer_open(&mut self, broker: &mut Broker<'_>, capabilities: &[&str], kind: OpenReply) {
         let mut properties = Vec::new();
         ValueWriter::map(&mut properties, |map| {
             codec::put_symbol(map.next(), "product");
@@ -106,7 +119,7 @@ impl Connection {
                     self.engine.peer_max_frame_size(),
                 );
             }
-            if refuses {
+            if kind == OpenReply::Refuse {
                 // This makes a client wait for the `close` instead of reporting success.
                 codec::put_symbol(map.next(), "amqp:connection-establishment-failed");
                 codec::put_boolean(map.next(), true);

@@ -56,6 +56,13 @@ struct LinkFlow {
     moving: u64,
 }
 
+/// A session that several links use.
+struct SharedSession {
+    id: SessionId,
+    links: u32,
+}
+
+/// The state of a bridge that speaks plain AMQP 1.0.
 #[derive(Default)]
 pub(super) struct Plain {
     prefix: String,
@@ -64,8 +71,7 @@ pub(super) struct Plain {
     by_token: SortedMap<u64, Key>,
     /// The links that need a visit at the end of a turn, each with the earliest monotonic time.
     due: SortedSet<(u64, Key)>,
-    /// The sessions that links share, each with its number of links.
-    sessions: Vec<(SessionId, u32)>,
+    sessions: Vec<SharedSession>,
     attaches: u64,
     /// Why the bridge is closing, and until when it waits for settlements.
     closing: Option<(Stall, u64)>,
@@ -147,7 +153,7 @@ impl Plain {
     }
 
     fn forget_session(&mut self, session: SessionId) {
-        self.sessions.retain(|(shared, _)| *shared != session);
+        self.sessions.retain(|shared| shared.id != session);
     }
 
     /// Opens a link in the broker, after the peer has accepted it.
@@ -192,6 +198,7 @@ impl Plain {
         broker.open_link(links.link_ref(token), &Principal::System, queue, spec)
     }
 
+    /// Sends the `attach` for a link, and registers the link as waiting for the peer's answer.
     fn attach(
         &mut self,
         broker: &Broker<'_>,
@@ -211,7 +218,8 @@ impl Plain {
             outcomes: Symbols::from_slice(&OUTCOMES),
             ..Source::default()
         };
-        let (role, source, target) = match key.1 {
+        let (_, peer_role) = key;
+        let (role, source, target) = match peer_role {
             LinkRole::Consumer => (
                 Role::Sender,
                 source,
@@ -269,15 +277,18 @@ impl Plain {
         engine.set_link_token(id, token)
     }
 
+    /// Returns the session on which to attach a link, and begins a new one if necessary.
     fn choose_session(
         &mut self,
         engine: &mut engine::Connection,
         key: Key,
     ) -> Result<SessionId, Misuse> {
         let link = self.links.get_mut(&key).ok_or(Misuse::NoLink)?;
-        link.own_session = link
-            .own_session
-            .filter(|session| engine.session_token(*session).is_some());
+        let has_ended = |session| engine.session_token(session).is_none();
+        if link.own_session.is_some_and(has_ended) {
+            link.own_session = None;
+        }
+
         // A link that was refused retries on its own session, because some brokers refuse a link by
         // ending the session. If the peer allows no more sessions, the link shares one again.
         if link.own_session.is_none() && link.was_refused && !self.sessions.is_empty() {
@@ -287,18 +298,40 @@ impl Plain {
             return Ok(session);
         }
 
-        if let Some((session, count)) = self
+        if let Some(shared) = self
             .sessions
             .iter_mut()
-            .find(|(_, count)| *count < LINKS_PER_SESSION)
+            .find(|shared| shared.links < LINKS_PER_SESSION)
         {
-            *count += 1;
-            return Ok(*session);
+            shared.links += 1;
+            return Ok(shared.id);
         }
 
         let session = engine.begin(0)?;
-        self.sessions.push((session, 1));
+        self.sessions.push(SharedSession {
+            id: session,
+            links: 1,
+        });
         Ok(session)
+    }
+}
+
+/// Returns a link's status, with its traffic since the last one. Only an open link has a `flow`.
+fn take_status(link: &mut BridgeLink, flow: Option<LinkFlow>) -> PlainStatus {
+    let state = match (flow, &link.stall) {
+        (Some(_), _) => LinkState::Up,
+        (None, Some(_)) => LinkState::Refused,
+        (None, None) => LinkState::Handshaking,
+    };
+
+    let LinkFlow { credit, moving } = flow.unwrap_or_default();
+    let mut traffic = std::mem::take(&mut link.traffic);
+    traffic.moving = moving;
+    PlainStatus {
+        state,
+        stall: link.stall.clone(),
+        credit,
+        traffic,
     }
 }
 
@@ -333,6 +366,7 @@ impl Connection {
                 };
                 let _ = self.engine.refuse_link(attach.link, &error);
             }
+            // A `detach` with the reason follows.
             Event::Attach(attach) if attach.refused => {}
             Event::Attach(attach) => {
                 if let Err(error) =
@@ -473,12 +507,12 @@ impl Connection {
 
         plain.by_token.remove(&token);
         let session = failed.map(|link| link.wire.session);
-        if let Some((_, count)) = plain
+        if let Some(shared) = plain
             .sessions
             .iter_mut()
-            .find(|(shared, _)| Some(*shared) == session)
+            .find(|shared| Some(shared.id) == session)
         {
-            *count = count.saturating_sub(1);
+            shared.links = shared.links.saturating_sub(1);
         }
     }
 
@@ -525,8 +559,8 @@ impl Connection {
             link.current_window(now_ms)
         };
 
-        if token.is_none()
-            && window > 0
+        let needs_attach = token.is_none() && window > 0;
+        if needs_attach
             && let Err(misuse) = plain.attach(broker, &mut self.engine, &mut self.links, key)
         {
             let text = format!("the link cannot be attached: {misuse}");
@@ -537,32 +571,21 @@ impl Connection {
 
         let plain = self.remote.as_mut()?.plain.as_mut()?;
         let link = plain.links.get_mut(&key)?;
-        let state = match (flow, &link.stall) {
-            (Some(_), _) => LinkState::Up,
-            (None, Some(_)) => LinkState::Refused,
-            (None, None) => LinkState::Handshaking,
-        };
-        let LinkFlow { credit, moving } = flow.unwrap_or_default();
-        let mut traffic = std::mem::take(&mut link.traffic);
-        traffic.moving = moving;
-        let status = Box::new(PlainStatus {
-            state,
-            stall: link.stall.clone(),
-            credit,
-            traffic,
-        });
+        let (queue, peer_role) = key;
+        let status = Box::new(take_status(link, flow));
         broker.report_peer(
             session_of(&self.session.peer),
-            PeerReport::Plain(key.0, key.1, status),
+            PeerReport::Plain(queue, peer_role, status),
         );
 
         if now_ms < link.retry_at_ms {
             plain.due.insert((link.retry_at_ms, key));
-        } else if link.window == 0
-            && link.token.is_none()
-            && let Some(session) = plain.links.remove(&key).and_then(|link| link.own_session)
-        {
-            let _ = self.engine.end(session, None);
+        } else if link.window == 0 && link.token.is_none() {
+            // The link is neither wanted nor attached.
+            let removed = plain.links.remove(&key)?;
+            if let Some(session) = removed.own_session {
+                let _ = self.engine.end(session, None);
+            }
         }
         Some(())
     }

@@ -43,6 +43,19 @@ impl Inbound {
     }
 }
 
+/// Returns the identity of a numbered message, and moves the producer's next number past it.
+#[inline]
+fn record_number(numbering: &mut Numbering, Tag { number, lowest }: Tag) -> Identity {
+    let fresh = number >= numbering.next;
+    numbering.next = numbering.next.max(number.saturating_add(1));
+    Identity::Number(Numbered {
+        producer: numbering.producer,
+        number,
+        lowest,
+        fresh,
+    })
+}
+
 impl Link {
     /// Sends the outcome of a delivery. If `state_key` is not 0, equal keys must mean equal states.
     /// The engine can then merge dispositions without comparing their states.
@@ -66,9 +79,12 @@ impl Link {
 }
 
 impl Connection {
+    /// Handles a `transfer`. A message of one frame is published straight from the input, and a
+    /// longer one is collected first.
     pub(super) fn on_transfer(&mut self, broker: &mut Broker<'_>, frame: &TransferEvent<'_>) {
         let token = frame.token;
         let Some((wire, inbound)) = self.links.inbound(token) else {
+            // The only other links that receive transfers are those to the coordinator.
             return self.on_request_frame(broker, frame);
         };
         if frame.aborted {
@@ -86,20 +102,14 @@ impl Connection {
 
         let mut identity = None;
         if frame.first
-            && let Some(Numbering { producer, next, .. }) = inbound.numbering.as_deref_mut()
+            && let Some(numbering) = inbound.numbering.as_deref_mut()
         {
-            let Some(Tag { number, lowest }) = Tag::read(frame.tag) else {
+            let Some(tag) = Tag::read(frame.tag) else {
                 let why = "a numbered producer's delivery-tag must be the message's number followed by the lowest \
                            unconfirmed number, 8 bytes each";
                 return self.fail_link(broker, token, &Refused::new("amqp:invalid-field", why));
             };
-            identity = Some(Identity::Number(Numbered {
-                producer: *producer,
-                number,
-                lowest,
-                fresh: number >= *next,
-            }));
-            *next = (*next).max(number.saturating_add(1));
+            identity = Some(record_number(numbering, tag));
         }
 
         let mut envelope = Envelope::new(frame, identity);
@@ -322,6 +332,8 @@ impl Connection {
         }
     }
 
+    /// Publishes what is ready in a producer's backlog, and resumes what has waited for that: the
+    /// link's credit, its close, and requests to the coordinator.
     pub(super) fn on_signal(
         &mut self,
         broker: &mut Broker<'_>,
@@ -377,7 +389,10 @@ impl Connection {
         inbound: Inbound,
         reason: CloseReason,
     ) {
-        if let (Some(handle), CloseReason::Lost) = (inbound.partial_txn(), reason) {
+        // A transaction must not commit without its half-received message.
+        if reason == CloseReason::Lost
+            && let Some(handle) = inbound.partial_txn()
+        {
             self.session
                 .txns
                 .mark_txn(broker, TxnMark::Failed(handle, Cause::OperationFailed));

@@ -4,6 +4,8 @@
 //! 2. The transaction is rolled back, and all deliveries return to their queues.
 //! 3. The peer is answered, and the consumers resume in the next epoch.
 
+use super::consumer::IfBlocked;
+use super::coordinator::Submission;
 use super::errors::Refused;
 use super::link::LinkTable;
 use super::{Connection, txn_id};
@@ -42,6 +44,7 @@ impl Tags {
         self.ids = Vec::new();
     }
 
+    /// Returns the next delivery tag, and remembers its id if the delivery is unsettled.
     pub(super) fn assign(&mut self, delivery: Option<DeliveryId>) -> [u8; 12] {
         let tag = self.next;
         self.next.id = tag.id.wrapping_add(1);
@@ -53,13 +56,20 @@ impl Tags {
     }
 }
 
+/// A consumer that a rollback names.
+#[derive(Debug)]
+struct Participant {
+    /// The token of the consumer's link, unless that is gone.
+    link: Option<u64>,
+    position: Position,
+}
+
 /// A rollback in progress. A coordinator link has at most one.
 #[derive(Debug)]
 struct PendingRollback {
     tag: u64,
     txn: Option<TxnHandle>,
-    /// The request's consumers, each with the token of its link unless that is gone.
-    consumers: Vec<(Option<u64>, Position)>,
+    consumers: Vec<Participant>,
     unconfirmed_halts: usize,
 }
 
@@ -87,7 +97,7 @@ fn find_consumers(
     token: u64,
     request: &Rollback<'_>,
     max_frame: u32,
-) -> Result<Vec<(Option<u64>, Position)>, Refused> {
+) -> Result<Vec<Participant>, Refused> {
     let max = MAX_CONSUMERS.min((max_frame as usize - RESULT_OVERHEAD_BYTES) / COUNT_BYTES);
     if request.consumers.len() > max {
         let why = format!(
@@ -110,28 +120,30 @@ fn find_consumers(
     }
 
     let find = |position: &Position| match enrolled.remove(&position.consumer) {
-        Some((_, false)) => {
+        Some((_, is_in_epoch)) if !is_in_epoch => {
             let why = format!(
                 "consumer {} is not in epoch {}",
                 position.consumer, request.epoch
             );
             Err(Refused::new("amqp:precondition-failed", why))
         }
-        found => Ok((found.map(|(link, _)| link), *position)),
+        found => Ok(Participant {
+            link: found.map(|(link, _)| link),
+            position: *position,
+        }),
     };
     request.consumers.iter().map(find).collect()
 }
 
 impl Connection {
-    /// Begins a rollback by halting its consumers. Returns false if the request must first wait for
-    /// a producer's backlog.
+    /// Begins a rollback by halting its consumers.
     pub(super) fn begin_rollback(
         &mut self,
         broker: &mut Broker<'_>,
         token: u64,
         tag: u64,
         request: &Rollback<'_>,
-    ) -> Result<bool, Refused> {
+    ) -> Result<Submission, Refused> {
         if self.rollbacks.0.contains_key(&token) {
             return Err(Refused::new(
                 "amqp:illegal-state",
@@ -152,12 +164,12 @@ impl Connection {
         if let Some(handle) = txn
             && self.command(broker, TxnCommand::Stop(handle)).is_err()
         {
-            return Ok(false);
+            return Ok(Submission::AwaitsBacklog);
         }
 
         let coordinator = self.links.link_ref(token);
         let mut unconfirmed_halts = 0;
-        for (link, _) in &consumers {
+        for Participant { link, .. } in &consumers {
             if let Some((_, outbound)) = link.and_then(|link| self.links.outbound(link)) {
                 outbound.pump.consumer.halt(broker, coordinator);
                 unconfirmed_halts += 1;
@@ -172,7 +184,7 @@ impl Connection {
         };
         self.rollbacks.0.insert(token, rollback);
         self.undo_if_halted(broker, token);
-        Ok(true)
+        Ok(Submission::Taken)
     }
 
     #[cold]
@@ -205,7 +217,7 @@ impl Connection {
             let _ = self.command(broker, TxnCommand::RollBackStopped(asker, handle));
         }
 
-        for (link, position) in &self.rollbacks.0[&token].consumers {
+        for Participant { link, position } in &self.rollbacks.0[&token].consumers {
             let Some((wire, outbound)) = link.and_then(|link| self.links.outbound(link)) else {
                 continue;
             };
@@ -219,6 +231,7 @@ impl Connection {
             tags.next.epoch = tags.next.epoch.wrapping_add(1);
         }
 
+        // With a transaction, the rollback finishes when the outcome arrives.
         if txn.is_none() {
             self.finish_rollback(broker, token);
         }
@@ -229,7 +242,7 @@ impl Connection {
         let Some(PendingRollback { tag, consumers, .. }) = self.rollbacks.0.remove(&token) else {
             return;
         };
-        let restore = |(link, position): &(Option<u64>, Position)| {
+        let restore = |Participant { link, position }: &Participant| {
             let (wire, outbound) = self.links.outbound((*link)?)?;
             outbound.pump.consumer.end_halt();
             let count = self.engine.delivery_count(wire.id)?;
@@ -250,8 +263,8 @@ impl Connection {
 
         // The answer must precede the deliveries that use the restored credit.
         self.engine.settle_now();
-        for link in consumers.iter().filter_map(|(link, _)| *link) {
-            self.use_credit(broker, link, None, false);
+        for link in consumers.iter().filter_map(|consumer| consumer.link) {
+            self.use_credit(broker, link, None, IfBlocked::Retry);
         }
     }
 }

@@ -26,14 +26,19 @@ pub(super) fn requested(
         _ => link_name,
     };
 
-    let key = || SubscriptionKey {
-        client_id: (!global).then(|| container.into()),
-        name: name.into(),
-        durable,
+    // Only a subscription that can be found again needs a key.
+    let key = if shared || durable {
+        Some(SubscriptionKey {
+            client_id: (!global).then(|| container.into()),
+            name: name.into(),
+            durable,
+        })
+    } else {
+        None
     };
     let no_local = no_local.then(|| ClientKey::of(container));
     TopicSpec {
-        key: (shared || durable).then(key),
+        key,
         shared,
         no_local,
         ..TopicSpec::default()
@@ -96,6 +101,7 @@ impl Lookup {
                 .ok_or_else(|| found.missing.expect("a failed lookup has a reason"))
         };
 
+        // The name of an unshared subscription may contain a `|`, so try the whole name first.
         let (binding, address) = find(attach.name).or_else(|_| find(name))?;
         Ok(Lookup {
             address,

@@ -15,6 +15,9 @@ use packhorse_session::links::{Broker, LARGE_FROM_BYTES, Producer, TxnMark, TxnW
 use packhorse_session::session::{self, Message, Session, Upload};
 use packhorse_txn::Cause;
 
+/// The `message-format` of a message that consists of the standard's sections.
+const STANDARD_FORMAT: u32 = 0;
+
 /// What the frames of a delivery have said about it so far.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Envelope {
@@ -74,7 +77,9 @@ impl Envelope {
         limits: &Limits,
     ) -> Result<(Head, usize), Refused> {
         match self.format {
-            0 => self.read_sections(broker, producer, &MessageView::parse(bytes, limits)?),
+            STANDARD_FORMAT => {
+                self.read_sections(broker, producer, &MessageView::parse(bytes, limits)?)
+            }
             _ if producer.producer_state().is_relay => Err(no_destination()),
             format => {
                 // The broker does not read other formats, but it still checks the user id. Many
@@ -217,19 +222,17 @@ impl Partial {
             _ => return Ok(()),
         };
 
-        let ((head, start), scan) = if self.envelope.format == 0 {
+        let mut scan = None;
+        let (head, start) = if self.envelope.format == STANDARD_FORMAT {
             // The sections before the body may still be incomplete. Their size has its own limit.
             let Some(view) = MessageView::parse_prefix(bytes, None, limits)? else {
                 return Ok(());
             };
-            let mut scan = view.body_scan(limits);
+            let scan = scan.insert(view.body_scan(limits));
             scan.push(&bytes[view.layout().body_start()..])?;
-            (
-                self.envelope.read_sections(broker, producer, &view)?,
-                Some(scan),
-            )
+            self.envelope.read_sections(broker, producer, &view)?
         } else {
-            (self.envelope.read(broker, producer, bytes, limits)?, None)
+            self.envelope.read(broker, producer, bytes, limits)?
         };
 
         session.upload(

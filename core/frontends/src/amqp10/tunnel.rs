@@ -209,13 +209,13 @@ impl Tunnel {
             if self.has_sent_ready {
                 self.push_ready(now_ms);
             } else if self.unsent.is_empty() {
+                // Before `Ready`, an empty delivery serves as the heartbeat.
                 self.unsent.push_back(Bytes::new());
             }
         }
 
-        if let Some(link) = self
-            .receiver
-            .filter(|link| engine.credit(*link) < CREDIT / 2)
+        if let Some(link) = self.receiver
+            && engine.credit(link) < CREDIT / 2
         {
             engine.grant(link, CREDIT).map_err(misused)?;
         }
