@@ -126,12 +126,11 @@ impl Channel {
     /// channel consumes in a transaction: its commit may be what frees the space, so it could
     /// deadlock.
     pub(super) fn may_wait_for_credit(&self) -> bool {
-        !self.work.holds_acks()
-            || !self
-                .consumers
-                .all
-                .values()
-                .any(|consumer| consumer.has_held_acks() || consumer.has_unacknowledged())
+        let has_messages =
+            |consumer: &Subscriber| consumer.has_held_acks() || consumer.has_unacknowledged();
+        let consumes_in_transaction =
+            self.work.holds_acks() && self.consumers.all.values().any(has_messages);
+        !consumes_in_transaction
     }
 
     /// Returns the correlation id of a packet's response, or `None` if it gets none.
@@ -178,6 +177,7 @@ impl Channel {
                 self.sender.open_relay(broker, shared, id, header)?;
                 self.sender.begin_large(broker, header);
             }
+            // Only the last chunk of a message has an `end`.
             Packet::SendChunk { bytes, end, .. } if end.0.is_none() => {
                 self.sender.add_chunk(broker, self.link, bytes)
             }
@@ -224,6 +224,7 @@ impl Channel {
                 return result;
             }
             Packet::CreateConsumer { ref consumer } => {
+                // Only a consumer that is restored after a reconnect asks for no response.
                 shared.has_reconnected |= !consumer.responds;
                 self.consumers.create(broker, shared, names, id, consumer)?;
                 if consumer.responds {
@@ -236,19 +237,7 @@ impl Channel {
                 }
             }
             Packet::CloseConsumer { consumer } => {
-                let Some(subscriber) = self.consumers.all.get(&consumer) else {
-                    return Ok(Reply::DONE);
-                };
-                let needs_barrier = subscriber.pump.consumer.state().has_consumed
-                    || subscriber.source.subscription.is_some();
-                if subscriber.has_held_acks() {
-                    self.transactor(broker, shared, names).keep_acks(consumer)?;
-                }
-                self.consumers
-                    .discard(broker, shared, names, consumer, CloseReason::Clean);
-                if needs_barrier {
-                    return Ok(self.replies.when_durable(broker));
-                }
+                return self.close_consumer(broker, shared, names, consumer);
             }
             Packet::Start => self.consumers.set_started(broker, shared, names, true),
             Packet::Stop => self.consumers.set_started(broker, shared, names, false),
@@ -257,9 +246,8 @@ impl Channel {
                 return Ok(self.replies.when_durable(broker));
             }
             Packet::Commit { .. } => {
-                return self
-                    .transactor(broker, shared, names)
-                    .commit(confirm.is_some());
+                let responds = confirm.is_some();
+                return self.transactor(broker, shared, names).commit(responds);
             }
             Packet::Rollback { has_seen_next } => {
                 // With CLIENT_ACKNOWLEDGE, the client has already sent an ack for each message that
@@ -272,6 +260,31 @@ impl Channel {
             }
             Packet::Confirmed { .. } => {}
             _ => return self.run_xa(broker, shared, names, packet),
+        }
+        Ok(Reply::DONE)
+    }
+
+    /// Closes a consumer at the client's request. Its uncommitted acks stay with the transaction.
+    fn close_consumer(
+        &mut self,
+        broker: &mut Broker<'_>,
+        shared: &mut Shared,
+        names: &mut Destinations,
+        consumer: i64,
+    ) -> Result<Reply, Stop> {
+        let Some(subscriber) = self.consumers.all.get(&consumer) else {
+            return Ok(Reply::DONE);
+        };
+        let needs_barrier = subscriber.pump.consumer.state().has_consumed
+            || subscriber.source.subscription.is_some();
+
+        if subscriber.has_held_acks() {
+            self.transactor(broker, shared, names).keep_acks(consumer)?;
+        }
+        self.consumers
+            .discard(broker, shared, names, consumer, CloseReason::Clean);
+        if needs_barrier {
+            return Ok(self.replies.when_durable(broker));
         }
         Ok(Reply::DONE)
     }
@@ -320,18 +333,13 @@ impl Channel {
             Packet::XaJoin { xid } => (Some(xid), Verb::Join),
             Packet::XaResume { xid } => (Some(xid), Verb::Resume),
             Packet::XaSuspend => (None, Verb::Suspend),
-            Packet::XaEnd { xid, fails } => {
-                (Some(xid), if *fails { Verb::Fail } else { Verb::End })
-            }
+            Packet::XaEnd { xid, fails: true } => (Some(xid), Verb::Fail),
+            Packet::XaEnd { xid, .. } => (Some(xid), Verb::End),
             Packet::XaPrepare { xid } => (Some(xid), Verb::Prepare),
-            Packet::XaCommit { xid, is_one_phase } => (
-                Some(xid),
-                if *is_one_phase {
-                    Verb::CommitOnePhase
-                } else {
-                    Verb::Commit
-                },
-            ),
+            Packet::XaCommit { xid, is_one_phase } if *is_one_phase => {
+                (Some(xid), Verb::CommitOnePhase)
+            }
+            Packet::XaCommit { xid, .. } => (Some(xid), Verb::Commit),
             Packet::XaRollback { xid } => (Some(xid), Verb::Rollback),
             Packet::XaForget { xid } => (Some(xid), Verb::Forget),
             Packet::XaRecover => return Ok(self.transactor(broker, shared, names).list_prepared()),
@@ -625,7 +633,8 @@ impl Channel {
             }
             Published::Refused(error) => {
                 shared.warn(broker, &error);
-                if self.must_close_for(&error, confirm.is_some()) {
+                let responds = confirm.is_some();
+                if self.must_close_for(&error, responds) {
                     return Err(UNREPORTED_REFUSAL);
                 }
 

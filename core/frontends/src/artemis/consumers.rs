@@ -93,6 +93,8 @@ impl Consumers {
         if reason == CloseReason::Clean {
             subscriber.settle_deferred(broker, shared);
         }
+        // The application has seen the messages that it has acknowledged. With `Stolen` they return
+        // flagged as redelivered.
         let reason = if reason == CloseReason::Clean && subscriber.has_held_acks() {
             CloseReason::Stolen
         } else {
@@ -178,7 +180,9 @@ impl Consumers {
 
         for subscriber in self.all.values_mut() {
             if subscriber.oldest_unacknowledged() == Some(oldest) {
-                subscriber.acknowledge(oldest, false);
+                // The rollback counts an attempt for each acknowledged delivery.
+                let is_cumulative = false;
+                subscriber.acknowledge(oldest, is_cumulative);
                 subscriber.last_failed = oldest;
             } else {
                 subscriber.flag_next(broker, shared);

@@ -58,6 +58,20 @@ pub(super) struct Declaration {
     pub(super) is_restored: bool,
 }
 
+/// A temporary destination, under the broker's name for it.
+struct TemporaryName {
+    name: QueueName,
+    is_topic: bool,
+}
+
+impl TemporaryName {
+    #[inline]
+    fn of(broker: &Broker<'_>, alias: &str, is_topic: bool) -> TemporaryName {
+        let name = temporary_name(alias, is_topic, broker.env().id);
+        TemporaryName { name, is_topic }
+    }
+}
+
 struct OwnTemporary {
     name: QueueName,
     is_topic: bool,
@@ -140,6 +154,29 @@ fn check_queue_name(name: &str) -> Result<(), Stop> {
     refuse(ErrorKind::NotImplemented, text)
 }
 
+/// Creates the ordinary queue that an anycast queue stands for.
+fn create_anycast_queue(
+    broker: &mut Broker<'_>,
+    shared: &Shared,
+    replies: &Replies,
+    new: &Declaration,
+) -> Result<Reply, Stop> {
+    check_queue_name(&new.address)?;
+
+    let has_filter = new.filter != Filter::default();
+    let is_own_address = new.name == new.address;
+    if has_filter || new.is_temporary || (!is_own_address && !new.is_auto_created) {
+        return refuse(
+            ErrorKind::NotImplemented,
+            "an anycast queue must have the name of its address, and no filter",
+        );
+    }
+
+    let address = format!("queue://{}", new.name);
+    broker.create_destination(replies.receipt(), &shared.session.peer.user, &address)?;
+    Ok(Reply::After(1))
+}
+
 fn has_wildcards(address: &str) -> bool {
     address
         .split('.')
@@ -147,6 +184,12 @@ fn has_wildcards(address: &str) -> bool {
 }
 
 impl Source {
+    /// Returns whether this is a subscription to a topic, as opposed to a queue.
+    #[inline]
+    pub(super) fn is_subscription(&self) -> bool {
+        self.subscription.is_some()
+    }
+
     fn is_durable_subscription(&self) -> bool {
         self.subscription.as_ref().is_some_and(|key| key.durable)
     }
@@ -182,8 +225,8 @@ impl Source {
         is_queue: bool,
     ) -> Result<(), Stop> {
         let name = clip(&new.name);
-        let is_subscription = self.subscription.is_some();
-        let is_other_kind = is_subscription == is_queue;
+        let wants_subscription = !is_queue;
+        let is_other_kind = self.is_subscription() != wants_subscription;
         if is_other_kind && !self.is_temporary {
             let text =
                 format!("over Core, a queue and a subscription cannot both be named \"{name}\"");
@@ -231,7 +274,7 @@ impl Source {
         browses: bool,
         priority: i32,
     ) -> Result<LinkSpec, Stop> {
-        if self.subscription.is_none() {
+        if !self.is_subscription() {
             check_queue_name(&self.name)?;
         }
 
@@ -317,18 +360,23 @@ impl Destinations {
         broker: &Broker<'_>,
         shared: &Shared,
         alias: &str,
-    ) -> Option<(QueueName, bool)> {
+    ) -> Option<TemporaryName> {
         if let Some(own) = self.temporaries.get(alias) {
-            return Some((own.name.clone(), own.is_topic));
-        } else if !ends_with_uuid(alias) {
+            return Some(TemporaryName {
+                name: own.name.clone(),
+                is_topic: own.is_topic,
+            });
+        }
+        if !ends_with_uuid(alias) {
             return None;
         }
 
-        let names = [false, true]
-            .map(|is_topic| (temporary_name(alias, is_topic, broker.env().id), is_topic));
-        names
-            .into_iter()
-            .find(|(name, _)| look_up(broker, shared, name.as_str()).own_alias.is_some())
+        // The alias does not tell a queue from a topic, so try both.
+        let candidates = [false, true].map(|is_topic| TemporaryName::of(broker, alias, is_topic));
+        candidates.into_iter().find(|candidate| {
+            let existing = look_up(broker, shared, candidate.name.as_str());
+            existing.own_alias.is_some()
+        })
     }
 
     /// Replaces `out` with the broker's address for messages to `address`. Returns whether that is
@@ -344,6 +392,7 @@ impl Destinations {
         check_address(address)?;
         let mut temporary = self.temporary(broker, shared, address);
         let (name, is_topic) = match (address.split_once("::"), is_topic) {
+            // `ADDRESS::QUEUE` names one queue of the address.
             (Some((_, queue)), _)
                 if is_topic != Some(true) && look_up(broker, shared, queue).is_queue =>
             {
@@ -357,21 +406,20 @@ impl Destinations {
                 return refuse(ErrorKind::NotFound, text);
             }
             (None, Some(is_topic)) if parse_uuid(address).is_none() => (address, is_topic),
+            // The message has no routing type, or its address may be that of a temporary.
             (None, _) => {
                 let existing = look_up(broker, shared, address);
                 let is_topic = is_topic.unwrap_or(existing.is_topic && !existing.is_queue);
                 // A message for a temporary destination that has ended must not create a queue.
                 if !existing.is_queue && !existing.is_topic && parse_uuid(address).is_some() {
-                    temporary.get_or_insert_with(|| {
-                        (temporary_name(address, is_topic, broker.env().id), is_topic)
-                    });
+                    temporary.get_or_insert_with(|| TemporaryName::of(broker, address, is_topic));
                 }
                 (address, is_topic)
             }
         };
 
         let (name, is_topic) = match &temporary {
-            Some((name, is_topic)) => (name.as_str(), *is_topic),
+            Some(temporary) => (temporary.name.as_str(), temporary.is_topic),
             None => (name, is_topic),
         };
         out.clear();
@@ -388,10 +436,10 @@ impl Destinations {
     ) -> String {
         let temporary = self.temporary(broker, shared, &source.address);
         let name = match &temporary {
-            Some((name, _)) => name.as_str(),
+            Some(temporary) => temporary.name.as_str(),
             None => source.address.as_str(),
         };
-        let is_topic = source.subscription.is_some();
+        let is_topic = source.is_subscription();
         [prefix(is_topic), name].concat()
     }
 
@@ -406,7 +454,8 @@ impl Destinations {
             Some((address, name)) => (Some(address), name),
             None => (None, text),
         };
-        let key = key_of(name, true);
+        let durable = true;
+        let key = key_of(name, durable);
         let is_temporary = self.temporary(broker, shared, name).is_some();
         let existing = broker.find_existing(&shared.session.peer.user, name, Some(&key));
         let queue = Source {
@@ -430,6 +479,7 @@ impl Destinations {
                         .filter(|text| !text.trim().is_empty())
                         .unwrap_or_default()
                         .into(),
+                    // A durable subscription can leave out only its own client's messages.
                     no_local: binding.no_local.and(key.client_id.clone()),
                 };
                 Source {
@@ -452,6 +502,7 @@ impl Destinations {
         }
     }
 
+    /// Answers a query about a queue, whether or not it exists.
     pub(super) fn describe_queue(
         &self,
         broker: &Broker<'_>,
@@ -459,7 +510,10 @@ impl Destinations {
         replies: &mut Replies,
         name: &str,
     ) -> Result<Reply, Stop> {
-        let [filter_buffer, address_buffer, name_buffer] = &mut <[Vec<u8>; 3]>::default();
+        let filter_buffer = &mut Vec::new();
+        let address_buffer = &mut Vec::new();
+        let name_buffer = &mut Vec::new();
+
         let source = self.find(broker, shared, name)?;
         let auto_create = look_up(broker, shared, name).auto_creates;
         let mut info = QueueInfo {
@@ -519,8 +573,9 @@ impl Destinations {
             auto_creates: auto_create,
             ..
         } = look_up(broker, shared, address);
+        let names_queue = address != text;
         let has_queue =
-            is_queue || address != text || self.temporary(broker, shared, address).is_some();
+            is_queue || names_queue || self.temporary(broker, shared, address).is_some();
         let named = if has_queue {
             self.find(broker, shared, text)?
         } else {
@@ -532,6 +587,7 @@ impl Destinations {
             .values()
             .map(|transient| &transient.source)
             .filter(|source| source.address == text);
+        // Each name needs a buffer for its wire form.
         let mut names = Vec::from_iter(
             named
                 .iter()
@@ -573,7 +629,7 @@ impl Destinations {
 
         // The client's old connection may still own the temporary destination.
         if new.is_restored
-            && shared.opened.is_none()
+            && !shared.has_opened_link()
             && !self.temporaries.contains_key(&new.address)
             && self.temporary(broker, shared, &new.address).is_some()
             && self.postpone(broker, shared)
@@ -585,7 +641,7 @@ impl Destinations {
         let is_topic = look_up(broker, shared, &new.address).is_topic;
         // The JMS client takes `TOPIC::QUEUE` for an anycast queue.
         let is_queue = new.is_anycast && (is_own_address || !is_topic);
-        if shared.opened.is_none()
+        if !shared.has_opened_link()
             && let Some(existing) = self.find(broker, shared, &new.name)?
         {
             if new.is_restored {
@@ -602,16 +658,7 @@ impl Destinations {
         }
 
         if is_queue {
-            check_queue_name(&new.address)?;
-            if has_filter || new.is_temporary || (!is_own_address && !new.is_auto_created) {
-                return refuse(
-                    ErrorKind::NotImplemented,
-                    "an anycast queue must have the name of its address, and no filter",
-                );
-            }
-            let address = format!("queue://{}", new.name);
-            broker.create_destination(replies.receipt(), &shared.session.peer.user, &address)?;
-            return Ok(Reply::After(1));
+            return create_anycast_queue(broker, shared, replies, &new);
         }
 
         // After a reconnect, the client recreates a subscription but not the temporary topic that
@@ -621,7 +668,8 @@ impl Destinations {
             && parse_uuid(&new.address).is_some()
             && !self.temporaries.contains_key(&new.address)
         {
-            self.open_temporary(broker, shared, replies, &new.address, true)?;
+            let as_topic = true;
+            self.open_temporary(broker, shared, replies, &new.address, as_topic)?;
         }
 
         // In Artemis, a queue that is neither durable nor temporary outlives its connection, until
@@ -644,6 +692,8 @@ impl Destinations {
         may_wait
     }
 
+    /// Creates a temporary destination by opening the link that owns it. Records the destination
+    /// when the packet runs again with that link.
     fn open_temporary(
         &mut self,
         broker: &mut Broker<'_>,
@@ -687,6 +737,8 @@ impl Destinations {
         Ok(())
     }
 
+    /// Creates or joins a subscription by opening a consumer link to it. When the packet runs again
+    /// with that link, a durable subscription closes it, and any other keeps it as its anchor.
     fn subscribe(
         &mut self,
         broker: &mut Broker<'_>,
@@ -720,7 +772,7 @@ impl Destinations {
             is_temporary,
             is_configured: false,
         };
-        if shared.opened.is_none() {
+        if !shared.has_opened_link() {
             let limit = broker.env().config.max_links;
             if self.transients.len() >= limit as usize {
                 let text =
@@ -729,13 +781,10 @@ impl Destinations {
             }
             let link = shared.next_link(replies.receipt().link.link)?;
             let address = self.address_of(broker, shared, &source);
-            return shared.begin_open(
-                broker,
-                link,
-                Some(&address),
-                None,
-                source.consumer_spec(&source.filter, false, 0)?,
-            );
+            let browses = false;
+            let priority = 0;
+            let spec = source.consumer_spec(&source.filter, browses, priority)?;
+            return shared.begin_open(broker, link, Some(&address), None, spec);
         }
 
         self.drop_anchor(broker, shared, &source.name);
@@ -812,11 +861,12 @@ impl Destinations {
             is_temporary,
             ..
         } = source;
+        if self.consumers.contains_key(&name) {
+            let text = format!("the queue \"{name}\" has consumers");
+            return refuse(ErrorKind::Locked, text);
+        }
+
         match subscription {
-            _ if self.consumers.contains_key(&name) => refuse(
-                ErrorKind::Locked,
-                format!("the queue \"{name}\" has consumers"),
-            ),
             Some(key) if key.durable => {
                 broker.remove_subscription(replies.receipt(), &shared.session.peer.user, key);
                 Ok(Reply::After(1))

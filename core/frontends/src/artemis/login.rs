@@ -101,6 +101,7 @@ impl Login {
         }
     }
 
+    /// Acts on the result of checking the credentials: admits the client, waits, or refuses it.
     pub(super) fn advance(
         &self,
         broker: &mut Broker<'_>,
@@ -175,18 +176,22 @@ impl Login {
 
     /// Tells a client that has logged in of the best address to fail over to, if that has changed.
     pub(super) fn announce_backup(&mut self, broker: &Broker<'_>, shared: &mut Shared) {
+        if !shared.session.peer.is_authenticated {
+            return;
+        }
+
         let env = broker.env();
-        let is_trusted = shared.session.peer.is_authenticated;
-        let server = env
-            .network
-            .failover_servers
-            .iter()
-            .find(|server| server.tls == self.is_encrypted && is_trusted);
-        let backup = server
-            .map(|server| Connector::new(&server.address.host, server.address.port, server.tls));
+        let mut servers = env.network.failover_servers.iter();
+        let Some(server) = servers.find(|server| server.tls == self.is_encrypted) else {
+            return;
+        };
+        let backup = Some(Connector::new(
+            &server.address.host,
+            server.address.port,
+            server.tls,
+        ));
 
         if let Some(member) = &mut self.topology
-            && backup.is_some()
             && member.backup != backup
         {
             member.backup = backup;
@@ -208,12 +213,15 @@ impl Login {
         value: &str,
         is_unique: bool,
     ) -> Result<(), Stop> {
-        match self.claim {
-            _ if key != CLIENT_ID && is_unique => {
+        if key != CLIENT_ID {
+            if is_unique {
                 let text = format!("the unique metadata {:?} is not supported", clip(key));
                 return refuse(ErrorKind::NotImplemented, text);
             }
-            _ if key != CLIENT_ID => {}
+            return Ok(());
+        }
+
+        match self.claim {
             Claim::None if value.len() > 1024 => {
                 let text = format!(
                     "a client id must have at most 1024 bytes, got {}",
@@ -238,6 +246,7 @@ impl Login {
                 }
             }
             Claim::Decided if is_unique => return Err(Login::in_use(shared)),
+            // The packet runs again after its claim, or a later session repeats the id.
             _ => self.claim = Claim::Decided,
         }
         Ok(())

@@ -96,9 +96,11 @@ impl Replies {
         }
     }
 
+    /// Returns the entry with this tag, if it still waits for an answer.
     fn entry(&mut self, tag: u64) -> Option<&mut Entry> {
+        let index = usize::try_from(tag.checked_sub(self.first)?).ok()?;
         self.waiting
-            .get_mut(tag.checked_sub(self.first)?.try_into().ok()?)
+            .get_mut(index)
             .filter(|entry| entry.unanswered > 0)
     }
 
@@ -157,6 +159,7 @@ pub(super) struct Confirmations {
 }
 
 impl Confirmations {
+    /// Returns `None` for a negative window, with which the client asks for no confirmations.
     pub(super) fn new(window: i32, has_reconnected: bool) -> Option<Confirmations> {
         Some(Confirmations {
             window_bytes: window.try_into().ok()?,

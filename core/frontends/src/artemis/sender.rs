@@ -52,27 +52,44 @@ enum SentBody<'a> {
     Spooled(&'a mut Spool),
 }
 
+/// Describes a message whose stored form has been written to a buffer.
+struct Encoded {
+    arrival: Arrival,
+    /// The offset of the content in the buffer.
+    start: usize,
+    /// Set for a large body, which this converts later. The buffer then holds only the fields.
+    importer: Option<Box<Importer>>,
+}
+
 impl SentBody<'_> {
-    /// Encodes the message's stored form into `out`. Returns its metadata, the offset of its
-    /// content in `out`, and for a large body an importer. In that case `out` holds only the
-    /// fields, and the importer converts the body later.
+    /// Encodes the message's stored form into `out`.
     #[inline]
     fn encode(
         &self,
         incoming: &Incoming<'_>,
         buffers: &mut Buffers,
         out: &mut Vec<u8>,
-    ) -> Result<(Arrival, usize, Option<Box<Importer>>), Error> {
+    ) -> Result<Encoded, Error> {
         let length = match self {
             SentBody::Memory(bytes) => match incoming.encode(bytes, buffers, out)? {
-                Some((arrival, start)) => return Ok((arrival, start, None)),
+                Some((arrival, start)) => {
+                    return Ok(Encoded {
+                        arrival,
+                        start,
+                        importer: None,
+                    });
+                }
                 None => bytes.len() as u64,
             },
             SentBody::Spooled(spool) => spool.length(),
         };
 
         let (arrival, start, importer) = incoming.import(length, buffers, out)?;
-        Ok((arrival, start, Some(Box::new(importer))))
+        Ok(Encoded {
+            arrival,
+            start,
+            importer: Some(Box::new(importer)),
+        })
     }
 
     fn open_reader(self, broker: &mut Broker<'_>) -> Result<SpoolReader, Error> {
@@ -177,6 +194,7 @@ impl Sender {
         result
     }
 
+    /// Publishes the message of a `Send` packet. A large body has been spooled to `split_body`.
     pub(super) fn send_whole(
         &mut self,
         broker: &mut Broker<'_>,
@@ -244,8 +262,11 @@ impl Sender {
         };
 
         let mut buffer = std::mem::take(&mut shared.content);
-        let (Arrival { head, duplicate_id }, start, importer) =
-            sent.encode(&incoming, &mut shared.buffers, &mut buffer)?;
+        let Encoded {
+            arrival: Arrival { head, duplicate_id },
+            start,
+            importer,
+        } = sent.encode(&incoming, &mut shared.buffers, &mut buffer)?;
         let content = &buffer[start..];
 
         let identity = if env.config.duplicate_ids.max > 0 {
@@ -258,7 +279,8 @@ impl Sender {
             .relay
             .as_mut()
             .expect("the relay opens before the first message");
-        broker.check_message(relay, Some((&self.target, Some(false))), || {
+        let bare_is_topic = Some(false);
+        broker.check_message(relay, Some((&self.target, bare_is_topic)), || {
             stored_user_id(&head, content, content.len() as u64)
         })?;
 
@@ -286,8 +308,8 @@ impl Sender {
         shared.content = buffer;
         shared.wait = relay.producer_state().has_backlog.then_some(Wait::Backlog);
         match result? {
-            Published::Pending => Ok(Reply::After(confirm.is_some().into())),
-            Published::Staged(..) => Ok(Reply::DONE),
+            Published::Pending if confirm.is_some() => Ok(Reply::After(1)),
+            Published::Pending | Published::Staged(..) => Ok(Reply::DONE),
             Published::Refused(error) => Err(error.into()),
         }
     }

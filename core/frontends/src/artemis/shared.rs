@@ -156,6 +156,11 @@ impl Shared {
         self.session.close_link(broker, link, reason);
     }
 
+    /// Returns whether the packet is running again, with the link that it has requested.
+    pub(super) fn has_opened_link(&self) -> bool {
+        self.opened.is_some()
+    }
+
     /// Closes the link that the running packet has opened and not taken.
     pub(super) fn drop_opened(&mut self, broker: &mut Broker<'_>) {
         if let Some(link) = self.opened.take() {

@@ -66,14 +66,25 @@ struct Flow {
 impl Flow {
     /// Estimates how many messages the credit covers.
     fn allowed(&self) -> u32 {
-        let messages = self
-            .estimated_bytes
-            .map_or(1, |estimate| (self.credit - 1) / estimate + 1);
         if self.is_stopped || self.credit <= 0 {
-            0
-        } else {
-            messages.min(i32::MAX.into()) as u32
+            return 0;
         }
+
+        // Round up, because a message may begin while any credit is left.
+        let messages = match self.estimated_bytes {
+            Some(estimate) => (self.credit - 1) / estimate + 1,
+            None => 1,
+        };
+        messages.min(i32::MAX.into()) as u32
+    }
+
+    /// Updates the estimated size of a message with that of the latest one.
+    #[inline]
+    fn record_size(&mut self, bytes: i64) {
+        let decayed = self
+            .estimated_bytes
+            .map_or(0, |estimate| estimate - estimate / 8);
+        self.estimated_bytes = Some(decayed.max(bytes));
     }
 
     /// Answers a forced delivery, if one is requested, with the marker for an empty queue. Returns
@@ -205,7 +216,8 @@ impl Subscriber {
         // A drain that has used up the earlier credit does not show that the queue is empty.
         self.pump.consumer.on_credit(&mut shared.session.txns, None);
         // A client without a window asks for each message with one byte.
-        if bytes == 1 && self.flow.estimated_bytes.is_none() && !self.browses() {
+        let has_sent_nothing = self.flow.estimated_bytes.is_none();
+        if bytes == 1 && has_sent_nothing && !self.browses() {
             self.pump.consumer.mark_exactly(broker);
         }
 
@@ -221,6 +233,7 @@ impl Subscriber {
         };
     }
 
+    /// Handles `ForceDelivery`: the client wants either a message or word that the queue is empty.
     pub(super) fn force(&mut self, shared: &mut Shared, sequence: i64) {
         self.flow.forced = Some(sequence);
         self.pump.consumer.on_credit(&mut shared.session.txns, None);
@@ -275,6 +288,7 @@ impl Subscriber {
                 .turns
                 .push_back((self.flow.channel, self.flow.consumer));
         }
+        // An ack that has waited for the end of its large message can take effect now.
         if self.deferred != self.flow.streaming {
             self.settle_deferred(broker, shared);
         }
@@ -358,8 +372,9 @@ impl Subscriber {
             None => 0,
         };
 
+        let removes_at_once = txn.is_none() && outcome.is_none();
         for delivery in self.held.drain(..).skip(staged) {
-            if self.flow.streaming == Some(delivery) && txn.is_none() && outcome.is_none() {
+            if removes_at_once && self.flow.streaming == Some(delivery) {
                 self.deferred = Some(delivery);
             } else {
                 let settlement = Settlement {
@@ -399,9 +414,8 @@ impl Subscriber {
     pub(super) fn take_back_all(&mut self, broker: &mut Broker<'_>, shared: &mut Shared) {
         self.settle_deferred(broker, shared);
         self.held.sort_unstable();
-        self.pump.take_back(broker, &|delivery| {
-            self.held.binary_search(&delivery).is_ok()
-        });
+        let was_seen = |delivery: DeliveryId| self.held.binary_search(&delivery).is_ok();
+        self.pump.take_back(broker, &was_seen);
 
         self.held.clear();
         self.flow.sent.clear();
@@ -423,6 +437,7 @@ struct Writer<'a> {
 }
 
 impl Writer<'_> {
+    /// Writes a message, or the header of a large one. Charges the credit and records the delivery.
     fn write(&mut self, broker: &Broker<'_>, delivery: &Delivery, stored: Stored<'_>) {
         let Deliver {
             head,
@@ -443,7 +458,7 @@ impl Writer<'_> {
             id: *self.last_delivery,
             source: view::Target {
                 name: &self.source.address,
-                is_topic: self.source.subscription.is_some(),
+                is_topic: self.source.is_subscription(),
             },
             alias_of: &|name| self.names.client_name(broker, self.user, name),
             wall_offset_ms: env.wall_ms.saturating_sub_unsigned(
@@ -484,10 +499,7 @@ impl Writer<'_> {
         let size = packet.encode(flow.channel.into(), self.output.next_frame()) as i64;
         flow.credit -= size;
         flow.resumption = Resumption::Done;
-        let decayed = flow
-            .estimated_bytes
-            .map_or(0, |estimate| estimate - estimate / 8);
-        flow.estimated_bytes = Some(decayed.max(size + unsent));
+        flow.record_size(size + unsent);
 
         // A message answers a forced delivery. A message that can expire does not, because the
         // client may discard it and go on waiting.
@@ -588,8 +600,12 @@ impl Sink for Writer<'_> {
     }
 
     fn abort(&mut self) {
-        self.flow.is_broken |= self.flow.streaming.is_some();
-        self.is_open &= !self.flow.is_broken;
+        if self.flow.streaming.is_some() {
+            self.flow.is_broken = true;
+        }
+        if self.flow.is_broken {
+            self.is_open = false;
+        }
     }
 
     fn drained(&mut self) {
