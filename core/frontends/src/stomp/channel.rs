@@ -86,9 +86,15 @@ pub(crate) enum Command<'a> {
 /// Why a channel closes with an error.
 pub(crate) struct Failure<'a> {
     pub(crate) text: &'a str,
-    /// Set if the running command has caused the failure. The inner value is the id of the receipt
-    /// that the command has asked for, if any.
-    pub(crate) of_command: Option<Option<&'a str>>,
+    pub(crate) origin: FailureOrigin<'a>,
+}
+
+pub(crate) enum FailureOrigin<'a> {
+    /// The running command has failed. The error takes the place of its `receipt`.
+    Command {
+        receipt: Option<&'a str>,
+    },
+    Connection,
 }
 
 /// What the connection may know about its channel.
@@ -309,7 +315,7 @@ impl Channel {
         terms: Box<Terms>,
         receipt: u64,
     ) -> Result<(), Error> {
-        if sources.members.len() > 1 || !sources.patterns.is_empty() {
+        if sources.is_group() {
             return self.open_group(broker, sources, spec, *terms, receipt);
         }
 
@@ -372,6 +378,11 @@ impl Channel {
         self.open(broker, link, Some(&address), spec)
     }
 
+    /// Returns whether the channel has ever subscribed to an exchange, and so may own queues.
+    fn has_subscribed_to_exchange(&self) -> bool {
+        self.unbound.is_some()
+    }
+
     fn next_link(&mut self) -> Result<LinkRef, Error> {
         let exhausted = || {
             Error::new(
@@ -424,6 +435,7 @@ impl Channel {
     }
 
     fn publish(&mut self, broker: &mut Broker<'_>, message: Message<'_>) -> Result<(), Error> {
+        // A message in a transaction is confirmed by the commit.
         let confirm = if message.txn.is_none() {
             self.receipts.expect_answer(self.command)
         } else {
@@ -543,7 +555,7 @@ impl Channel {
                 self.wait = None;
             }
             Event::ConsumerOpened(consumer) => {
-                if self.unbound.is_some() {
+                if self.has_subscribed_to_exchange() {
                     // An auto-delete queue is deleted after its last consumer only if that consumer
                     // has a role.
                     consumer.set_role(broker, ConsumerRole::Shared);
@@ -608,31 +620,41 @@ impl Channel {
                     return check(resumed.result);
                 }
             }
-            Answer::Ended(error)
-                if let Some(Wait::Group(number)) = self.wait
-                    && !self.subscriptions.is_streaming()
-                    && self
-                        .groups
-                        .get(number)
-                        .is_some_and(|group| group.links.contains(&link.generation)) =>
-            {
-                return Err(error);
-            }
-            Answer::Ended(error) if self.drop_member(broker, link.generation) => match error.kind {
-                ErrorKind::Deleted => {}
-                _ => self.refuse(broker, None, &error),
-            },
-            // The protocol cannot tell the client that one subscription has ended.
-            Answer::Ended(error)
-                if let Some(terms) = self.subscriptions.terms(link.generation).or(self
-                    .groups
-                    .of_link(link.generation)
-                    .map(|group| &group.terms)) =>
-            {
-                let text = format!("{}: {}", terms.destination, error.text);
-                self.fail_channel(broker, CloseReason::Stolen, &text);
-            }
+            Answer::Ended(error) => return self.on_link_ended(broker, link.generation, error),
             _ => {}
+        }
+        Ok(())
+    }
+
+    /// Handles the end of a subscriber's link. Returns the error if it fails the running command.
+    fn on_link_ended(
+        &mut self,
+        broker: &mut Broker<'_>,
+        generation: u32,
+        error: Error,
+    ) -> Result<(), Error> {
+        // The link belongs to the group that the running `SUBSCRIBE` is opening.
+        if let Some(Wait::Group(number)) = self.wait
+            && !self.subscriptions.is_streaming()
+            && let Some(group) = self.groups.get(number)
+            && group.links.contains(&generation)
+        {
+            return Err(error);
+        }
+
+        let subscription_continues = self.drop_member(broker, generation);
+        if subscription_continues {
+            if error.kind != ErrorKind::Deleted {
+                self.refuse(broker, None, &error);
+            }
+            return Ok(());
+        }
+
+        // The protocol cannot tell the client that one subscription has ended.
+        let group_terms = self.groups.of_link(generation).map(|group| &group.terms);
+        if let Some(terms) = self.subscriptions.terms(generation).or(group_terms) {
+            let text = format!("{}: {}", terms.destination, error.text);
+            self.fail_channel(broker, CloseReason::Stolen, &text);
         }
         Ok(())
     }
@@ -669,7 +691,9 @@ impl Channel {
         while self.output.fill().is_ready
             && let Some(reply) = self.receipts.pop_due()
         {
-            self.encoder.reply(&mut self.output, &reply, true);
+            let is_authenticated = true;
+            self.encoder
+                .reply(&mut self.output, &reply, is_authenticated);
         }
         self.take_turns(broker);
     }
@@ -718,7 +742,7 @@ impl Channel {
     ) {
         let failure = Failure {
             text,
-            of_command: None,
+            origin: FailureOrigin::Connection,
         };
         self.close_channel(broker, reason, Some(failure));
     }
@@ -736,28 +760,8 @@ impl Channel {
         }
         self.is_closing = true;
 
-        if let Some(Failure { text, of_command }) = failure {
-            let level = if reason == CloseReason::Shutdown {
-                Level::Debug
-            } else {
-                Level::Warn
-            };
-            let peer = &self.session.peer;
-            let line = format!(
-                "{} connection from {} closed: {text}",
-                ServerEncoder::PROTOCOL,
-                peer.address
-            );
-            broker.log(level, peer.origin.connection, line);
-
-            if of_command.is_some() {
-                self.receipts.cancel(self.command);
-            }
-            let receipt = of_command.flatten().map(Box::from);
-            self.failure = Some(Box::new(Reply {
-                receipt,
-                error: Some(text.into()),
-            }));
+        if let Some(failure) = failure {
+            self.record_failure(broker, reason, failure);
         }
 
         self.cancel_wait(broker);
@@ -773,9 +777,42 @@ impl Channel {
             );
         }
 
-        if self.unbound.is_some() && reason != CloseReason::Shutdown {
+        if self.has_subscribed_to_exchange() && reason != CloseReason::Shutdown {
             self.declare(broker, Declaration::Release);
         }
         self.session.log_out(broker);
+    }
+
+    /// Logs why the channel closes, and keeps the `ERROR` frame that follows the last receipt.
+    fn record_failure(
+        &mut self,
+        broker: &mut Broker<'_>,
+        reason: CloseReason,
+        Failure { text, origin }: Failure<'_>,
+    ) {
+        let level = if reason == CloseReason::Shutdown {
+            Level::Debug
+        } else {
+            Level::Warn
+        };
+        let peer = &self.session.peer;
+        let line = format!(
+            "{} connection from {} closed: {text}",
+            ServerEncoder::PROTOCOL,
+            peer.address
+        );
+        broker.log(level, peer.origin.connection, line);
+
+        let receipt = match origin {
+            FailureOrigin::Command { receipt } => {
+                self.receipts.cancel(self.command);
+                receipt.map(Box::from)
+            }
+            FailureOrigin::Connection => None,
+        };
+        self.failure = Some(Box::new(Reply {
+            receipt,
+            error: Some(text.into()),
+        }));
     }
 }

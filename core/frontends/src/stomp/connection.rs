@@ -113,7 +113,9 @@ impl Connection {
     pub(super) fn fatal(&mut self, broker: &mut Broker<'_>, error: Error) -> Error {
         let failure = Failure {
             text: &error.text,
-            of_command: Some(self.frame.get("receipt")),
+            origin: channel::FailureOrigin::Command {
+                receipt: self.frame.get("receipt"),
+            },
         };
         self.channel
             .close_channel(broker, CloseReason::Failed, Some(failure));

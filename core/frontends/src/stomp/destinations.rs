@@ -36,7 +36,8 @@ pub(super) fn resolve<'a>(
 /// Returns whether the frame names another connection's temporary destination.
 pub(super) fn is_remote(frame: &Frame) -> bool {
     let text = frame.get("destination").unwrap_or_default().trim();
-    text.starts_with(REMOTE) || Temporary::parse(Target::parse(text, false).name).is_some()
+    let bare_is_topic = false;
+    text.starts_with(REMOTE) || Temporary::parse(Target::parse(text, bare_is_topic).name).is_some()
 }
 
 /// If the frame names a temporary destination that does not exist yet, returns the command that

@@ -107,27 +107,7 @@ impl Connection {
     /// Takes the current frame's next step, and returns the one after it.
     fn step(&mut self, broker: &mut Broker<'_>, input: &mut &[u8]) -> Result<Step, Error> {
         match self.input.step {
-            step @ (Step::Decode | Step::Skip) => {
-                match self.input.decoder.next(input, &mut self.frame) {
-                    Ok(Some(Event::End)) if step == Step::Skip => Ok(Step::Finish),
-                    Ok(_) if step == Step::Skip => Ok(Step::Skip),
-                    Ok(Some(Event::Head)) => Ok(Step::Prepare),
-                    Ok(Some(Event::Body(piece))) if self.frame.command() == Command::Send => {
-                        self.on_body(broker, piece).map(|()| Step::Decode)
-                    }
-                    Ok(Some(Event::End)) => Ok(Step::Run),
-                    Ok(_) => Ok(Step::Decode),
-                    Err(error @ packhorse_stomp::Error::BodyTooLarge { .. })
-                        if self.phase == Phase::Open =>
-                    {
-                        Err(self.fatal(
-                            broker,
-                            invalid(format!("{error} (limits.max_message_bytes)")),
-                        ))
-                    }
-                    Err(error) => Err(self.fatal(broker, invalid(error.to_string()))),
-                }
-            }
+            step @ (Step::Decode | Step::Skip) => self.decode(broker, input, step),
             Step::Prepare => {
                 self.prepare(broker)?;
                 Ok(if self.is_waiting() {
@@ -144,6 +124,36 @@ impl Connection {
                 self.channel.finish_command();
                 Ok(Step::Decode)
             }
+        }
+    }
+
+    /// Decodes the next part of a frame, and returns the step that follows. With `Step::Skip`, the
+    /// part is discarded.
+    #[inline]
+    fn decode(
+        &mut self,
+        broker: &mut Broker<'_>,
+        input: &mut &[u8],
+        step: Step,
+    ) -> Result<Step, Error> {
+        match self.input.decoder.next(input, &mut self.frame) {
+            Ok(Some(Event::End)) if step == Step::Skip => Ok(Step::Finish),
+            Ok(_) if step == Step::Skip => Ok(Step::Skip),
+            Ok(Some(Event::Head)) => Ok(Step::Prepare),
+            Ok(Some(Event::Body(piece))) if self.frame.command() == Command::Send => {
+                self.on_body(broker, piece).map(|()| Step::Decode)
+            }
+            Ok(Some(Event::End)) => Ok(Step::Run),
+            Ok(_) => Ok(Step::Decode),
+            Err(error @ packhorse_stomp::Error::BodyTooLarge { .. })
+                if self.phase == Phase::Open =>
+            {
+                Err(self.fatal(
+                    broker,
+                    invalid(format!("{error} (limits.max_message_bytes)")),
+                ))
+            }
+            Err(error) => Err(self.fatal(broker, invalid(error.to_string()))),
         }
     }
 

@@ -27,6 +27,13 @@ pub(super) struct Handshake {
     heart_beat: HeartBeat,
 }
 
+/// How escape sequences in credentials are read.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Escapes {
+    Decode,
+    Keep,
+}
+
 impl Connection {
     pub(super) fn connect(&mut self, broker: &mut Broker<'_>) -> Result<(), Error> {
         self.channel.encoder.version = self.frame.version()?;
@@ -35,13 +42,12 @@ impl Connection {
             .heart_beat(self.channel.encoder.version)?
             .answer(MIN_HEART_BEAT_MS);
         self.phase = Phase::Admitting;
-        self.authenticate(broker, true)
+        self.authenticate(broker, Escapes::Decode)
     }
 
-    /// Checks the credentials of `CONNECT`. With `may_unescape`, escapes in them are decoded first.
-    /// The standard has no escapes in this frame, but some clients use them, and ActiveMQ Classic
-    /// decodes them.
-    fn authenticate(&mut self, broker: &mut Broker<'_>, may_unescape: bool) -> Result<(), Error> {
+    /// Checks the credentials of `CONNECT`. The standard has no escapes in this frame, but some
+    /// clients use them, and ActiveMQ Classic decodes them. So both readings are tried.
+    fn authenticate(&mut self, broker: &mut Broker<'_>, escapes: Escapes) -> Result<(), Error> {
         let is_padded = self.channel.encoder.version == Version::V1_0;
         let get = |name| {
             self.frame
@@ -49,7 +55,7 @@ impl Connection {
                 .map(|text| if is_padded { text.trim() } else { text })
         };
         let unescaped = |name| match get(name) {
-            Some(text) if may_unescape => guess_unescaped(text),
+            Some(text) if escapes == Escapes::Decode => guess_unescaped(text),
             _ => None,
         };
         let user = unescaped("login");
@@ -75,7 +81,9 @@ impl Connection {
             Ok(LoginStep::Accepted(..)) => {}
             Ok(_) => return Ok(()),
             Err(error) if error.kind == ErrorKind::Limit => return Err(error),
-            Err(_) if self.handshake.tries_unescaped => return self.authenticate(broker, false),
+            Err(_) if self.handshake.tries_unescaped => {
+                return self.authenticate(broker, Escapes::Keep);
+            }
             Err(error) => {
                 // Only the log gets the reason, which would reveal whether the user exists.
                 let text = format!(

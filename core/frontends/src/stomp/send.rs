@@ -107,13 +107,8 @@ impl Connection {
             address,
         )?;
         for member in members {
-            destination(
-                broker,
-                &channel.temporaries,
-                &self.frame,
-                member,
-                others.push_mut(String::new()),
-            )?;
+            let address = others.push_mut(String::new());
+            destination(broker, &channel.temporaries, &self.frame, member, address)?;
         }
         let default_durable = channel.producers.address_next(broker, address, others)?;
         // For ActiveMQ's applications, `expiration` is an ordinary property.
@@ -131,14 +126,16 @@ impl Connection {
             Some(name) if env.populates_user_id => Some(&**name),
             _ => None,
         };
+        let bare_is_topic = false;
+        let reply_to = self
+            .frame
+            .identifier("reply-to")?
+            .map(|text| resolve(&channel.temporaries, text, bare_is_topic));
         let message = Incoming {
             frame: &self.frame,
             message_id,
             to,
-            reply_to: self
-                .frame
-                .identifier("reply-to")?
-                .map(|text| resolve(&channel.temporaries, text, false)),
+            reply_to,
             default_durable,
             transformed,
             user,
@@ -223,6 +220,7 @@ impl Connection {
         ))
     }
 
+    /// Publishes a complete `SEND`, whose body is in its final file, in memory or in a spool.
     pub(super) fn finish_send(&mut self, broker: &mut Broker<'_>) -> Result<bool, Error> {
         let txn = self.transaction()?;
         let (Arrival { head, duplicate_id }, body) =

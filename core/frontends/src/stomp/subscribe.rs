@@ -75,6 +75,28 @@ fn consumer_options(frame: &Frame) -> Result<ConsumerOptions, Error> {
     Ok(options)
 }
 
+fn ack_mode(frame: &Frame) -> Result<AckMode, Error> {
+    match frame.get("ack").map_or("auto", str::trim) {
+        "auto" => Ok(AckMode::Auto),
+        "client" => Ok(AckMode::Cumulative),
+        "client-individual" => Ok(AckMode::Individual),
+        other => {
+            Err(HeaderError::invalid("ack", "auto, client or client-individual", other).into())
+        }
+    }
+}
+
+/// Reads the prefetch from ActiveMQ's header, the address options or RabbitMQ's header, in that
+/// order of precedence.
+fn requested_prefetch(frame: &Frame, options: &str) -> Result<Option<u32>, Error> {
+    let in_header = frame.value("activemq.prefetchSize", "a number of messages")?;
+    let in_address = AddressOptions::from_query(options)?.prefetch;
+    match in_header.or(in_address) {
+        None => prefetch_count(frame),
+        given => Ok(given),
+    }
+}
+
 impl Connection {
     fn durable_key(&self) -> Result<Option<SubscriptionKey>, Error> {
         let Some(name) = self.frame.durable_name().transpose() else {
@@ -108,20 +130,7 @@ impl Connection {
             )));
         }
 
-        let ack = match frame.get("ack").map_or("auto", str::trim) {
-            "auto" => AckMode::Auto,
-            "client" => AckMode::Cumulative,
-            "client-individual" => AckMode::Individual,
-            other => {
-                return Err(HeaderError::invalid(
-                    "ack",
-                    "auto, client or client-individual",
-                    other,
-                )
-                .into());
-            }
-        };
-
+        let ack = ack_mode(frame)?;
         let browses = is_set(frame, "browser");
         if browses && target.is_topic {
             return Err(invalid(format!(
@@ -129,18 +138,14 @@ impl Connection {
             )));
         }
 
-        let prefetch = frame.value("activemq.prefetchSize", "a number of messages")?;
-        let prefetch = prefetch.or(AddressOptions::from_query(options)?.prefetch);
-        let prefetch = match prefetch {
-            None => prefetch_count(frame)?,
-            given => given,
-        };
+        let prefetch = requested_prefetch(frame, options)?;
         let destination = frame.required("destination")?;
         let window_bytes: Option<i64> =
             frame.value("consumer-window-size", "a number of bytes, or -1")?;
         let (prefetch, window_bytes) = match window_bytes {
             // These deliveries are settled when they are written, so no limit applies.
             _ if ack == AckMode::Auto || browses => (None, None),
+            // A window in bytes replaces the default prefetch. A negative one is unlimited.
             Some(bytes) => (prefetch.or(Some(MAX_PREFETCH)), u64::try_from(bytes).ok()),
             None => (prefetch, None),
         };
@@ -213,16 +218,16 @@ impl Connection {
         Ok((sources, target))
     }
 
+    /// Translates `SUBSCRIBE`. Either a subscription name or RabbitMQ's headers make it durable.
     pub(super) fn subscribe(&self, broker: &Broker<'_>) -> Result<Command<'static>, Error> {
         let (sources, target) = self.read_sources(broker)?;
         let mut terms = self.read_terms(target, &sources.options)?;
         let mut key = self.durable_key()?;
-        if key.is_none()
-            && let Some(member) = sources.members.last()
-        {
+        let has_durable_name = key.is_some();
+        if !has_durable_name && let Some(member) = sources.members.last() {
             terms.durable = rabbitmq::durable(&self.frame, &terms.name, target, &member.address)?;
         }
-        Self::check_subscription(&sources, target, &terms, key.is_some())?;
+        Self::check_subscription(&sources, target, &terms, has_durable_name)?;
         rabbitmq::check_queue_arguments(broker, &self.frame, target, terms.durable.as_ref())?;
         if let Some(Durable::Subscription(shared_key)) = &terms.durable {
             key = Some(shared_key.clone());
@@ -263,8 +268,7 @@ impl Connection {
         terms: &Terms,
         has_durable_name: bool,
     ) -> Result<(), Error> {
-        let is_group = sources.members.len() > 1 || !sources.patterns.is_empty();
-        if is_group && (has_durable_name || terms.durable.is_some() || terms.browses) {
+        if sources.is_group() && (has_durable_name || terms.durable.is_some() || terms.browses) {
             let text = format!(
                 "a STOMP browser or durable subscription must have one destination, got \"{:.200}\"",
                 terms.destination
@@ -333,25 +337,7 @@ impl Connection {
         }
 
         let text = self.frame.acknowledged(version)?;
-        let subscription = self.frame.get("subscription");
-        let by_message = |id: &str| match self
-            .channel
-            .find_delivery(AckTarget::Message { id, subscription })
-        {
-            Found::PossiblyLate if version >= Version::V1_2 => Found::Unknown,
-            found => found,
-        };
-        let found = match AckToken::parse(text) {
-            Some(AckToken(subscriber, number)) if version >= Version::V1_2 => self
-                .channel
-                .find_delivery(AckTarget::Id(AckId { subscriber, number })),
-            _ => match by_message(text) {
-                found @ Found::Unacknowledged(_) => found,
-                missing => guess_unescaped(text).map_or(missing, |text| by_message(&text)),
-            },
-        };
-
-        match found {
+        match self.find_acknowledged(text, version) {
             Found::Unacknowledged(last) => {
                 let failure = if rejects {
                     Some(nack_outcome(&self.frame)?)
@@ -368,6 +354,30 @@ impl Connection {
                     "{command} names \"{text}\", which is not an unacknowledged message"
                 )))
             }
+        }
+    }
+
+    /// Looks up the delivery that `text` names: by its ack token from STOMP 1.2 on, and otherwise
+    /// by its message id, first as written and then without escapes.
+    #[inline]
+    fn find_acknowledged(&self, text: &str, version: Version) -> Found {
+        let subscription = self.frame.get("subscription");
+        let by_message = |id: &str| match self
+            .channel
+            .find_delivery(AckTarget::Message { id, subscription })
+        {
+            Found::PossiblyLate if version >= Version::V1_2 => Found::Unknown,
+            found => found,
+        };
+
+        match AckToken::parse(text) {
+            Some(AckToken(subscriber, number)) if version >= Version::V1_2 => self
+                .channel
+                .find_delivery(AckTarget::Id(AckId { subscriber, number })),
+            _ => match by_message(text) {
+                found @ Found::Unacknowledged(_) => found,
+                missing => guess_unescaped(text).map_or(missing, |text| by_message(&text)),
+            },
         }
     }
 }

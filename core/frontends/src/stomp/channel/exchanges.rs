@@ -16,6 +16,7 @@ pub(super) struct Unbound {
 }
 
 impl Unbound {
+    /// Plans three declarations: check the exchange `source`, declare the queue, and bind it.
     pub(super) fn new(
         broker: &mut Broker<'_>,
         origin: LinkRef,
@@ -39,12 +40,10 @@ impl Unbound {
             QueueName::new(&host.qualify(&format!("stomp-subscription.{nonce:032x}")))?
         };
 
+        let (_, settings) = arguments::queue(&queue, Default::default())?;
         let steps = [
             Declaration::Exchange(ExchangeChange::Inspect(source.clone())),
-            Declaration::Queue(
-                queue.clone(),
-                QueueAction::Declare(declared, arguments::queue(&queue, Default::default())?.1),
-            ),
+            Declaration::Queue(queue.clone(), QueueAction::Declare(declared, settings)),
             Declaration::Exchange(ExchangeChange::Bind(ExchangeBinding {
                 source,
                 destination: queue.to_string(),

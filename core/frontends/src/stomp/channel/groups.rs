@@ -27,6 +27,13 @@ pub(crate) struct Sources {
     pub(crate) options: String,
 }
 
+impl Sources {
+    /// Returns whether the subscription can have several destinations, and so needs a group.
+    pub(crate) fn is_group(&self) -> bool {
+        self.members.len() > 1 || !self.patterns.is_empty()
+    }
+}
+
 pub(super) struct Group {
     pub(super) terms: Terms,
     spec: ConsumerSpec,
@@ -117,6 +124,7 @@ impl Groups {
 }
 
 impl Channel {
+    /// Opens a link to each named destination and to each existing queue that matches a pattern.
     pub(super) fn open_group(
         &mut self,
         broker: &mut Broker<'_>,

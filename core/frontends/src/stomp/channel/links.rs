@@ -31,7 +31,9 @@ impl Producers {
             others.insert(0, to.into());
             return broker.address_composite(self.relay(), &others);
         }
-        broker.check_message(self.relay(), Some((to, Some(false))), || None)
+
+        let bare_is_topic = Some(false);
+        broker.check_message(self.relay(), Some((to, bare_is_topic)), || None)
     }
 
     pub(crate) fn relay(&mut self) -> &mut Producer {

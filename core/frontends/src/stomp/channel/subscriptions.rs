@@ -6,7 +6,7 @@
 //! the message and acknowledges it again, as it does with ActiveMQ Classic.
 
 use super::receipts::Reply;
-use super::unacked::{AckId, Sent, Unacked, all_of};
+use super::unacked::{AckId, Deferred, Sent, Unacked, all_of};
 use super::{Channel, Temporaries, Wait};
 use bytes::Bytes;
 use packhorse_content::stream::{Outline, Target};
@@ -306,6 +306,7 @@ impl Channel {
                 // An unknown subscription name becomes generation 0, which matches no subscriber.
                 let named = subscription.map(|name| by_name.get(name).copied().unwrap_or(0));
                 let terms = named.and_then(|named| self.subscriptions.terms(named));
+                // With individual acks, no other ack can have covered the message.
                 let is_exact =
                     terms.is_some_and(|terms| terms.ack == AckMode::Individual && !terms.browses);
                 let found = match named.and_then(|number| self.groups.get(number)) {
@@ -449,6 +450,7 @@ impl Channel {
         }
     }
 
+    /// Settles one subscriber's share of an `ACK` or `NACK`, or defers it to the commit of `txn`.
     fn settle_with(
         &mut self,
         broker: &mut Broker<'_>,
@@ -488,7 +490,8 @@ impl Channel {
 
             // The receipt for a `NACK` waits for a confirm of its own, because a barrier does not
             // cover the message's move to the dead-letter queue.
-            let confirm = if failure.is_some() {
+            let is_nack = failure.is_some();
+            let confirm = if is_nack {
                 self.receipts.expect_answer(self.command)
             } else {
                 None
@@ -524,7 +527,7 @@ impl Channel {
             .take_deferred(txn, None)
             .into_iter()
             .peekable();
-        while let Some((id, sent, _)) = restored.next() {
+        while let Some(Deferred { id, sent, .. }) = restored.next() {
             self.subscriptions
                 .subscribers
                 .get_mut(&id.subscriber)
@@ -537,7 +540,7 @@ impl Channel {
             // sent.
             let is_last_of_subscriber = restored
                 .peek()
-                .is_none_or(|(next, ..)| next.subscriber != id.subscriber);
+                .is_none_or(|next| next.id.subscriber != id.subscriber);
             if is_last_of_subscriber {
                 self.serve(broker, id.subscriber, None);
             }
@@ -546,12 +549,10 @@ impl Channel {
 
     /// Passes a transaction's settlements on to their queues, for one subscriber or for all.
     fn stage(&mut self, broker: &mut Broker<'_>, txn: TxnHandle, of: Option<u32>) {
-        for (id, Sent { delivery, .. }, outcome) in
-            self.subscriptions.unacked.take_deferred(txn, of)
-        {
+        for Deferred { id, sent, failure } in self.subscriptions.unacked.take_deferred(txn, of) {
             let settlement = Settlement {
-                delivery,
-                outcome,
+                delivery: sent.delivery,
+                outcome: failure,
                 confirm: None,
                 txn: Some(txn),
             };
@@ -639,12 +640,14 @@ struct Writer<'a> {
 impl Writer<'_> {
     fn write(&mut self, broker: &Broker<'_>, delivery: &Delivery, stored: Stored<'_>) {
         let id = self.unacked.next_id(self.generation);
-        let is_outstanding = &|message_id: &str| {
-            self.unacked
-                .find_all(message_id, (!self.is_member).then_some(id.subscriber))
-                .next()
-                .is_some()
+        // An `ACK` cannot tell the members of a group apart, so a member searches all subscribers.
+        let searched = if self.is_member {
+            None
+        } else {
+            Some(id.subscriber)
         };
+        let is_outstanding =
+            &|message_id: &str| self.unacked.find_all(message_id, searched).next().is_some();
         let heading = Heading {
             id,
             terms: &self.prefetch.terms,
@@ -740,6 +743,7 @@ impl Sink for Writer<'_> {
         self.end_streaming();
     }
 
+    /// Ends a browse. Only a browser asks for a drain, and it takes no messages afterwards.
     fn drained(&mut self) {
         self.prefetch.terms.prefetch = 0;
         self.encoder

@@ -33,6 +33,14 @@ pub(super) struct Sent {
     pub(super) message: u64,
 }
 
+/// A delivery that is settled in an open transaction.
+pub(super) struct Deferred {
+    pub(super) id: AckId,
+    pub(super) sent: Sent,
+    /// The outcome of a `NACK`, or `None` for an `ACK`.
+    pub(super) failure: Option<Outcome>,
+}
+
 #[derive(Default)]
 pub(super) struct Unacked {
     sent: SortedMap<AckId, Sent>,
@@ -79,6 +87,7 @@ impl Unacked {
 
     /// Returns the subscribers that have unacknowledged deliveries.
     pub(super) fn subscribers(&self) -> impl Iterator<Item = u32> {
+        // Ids sort by subscriber first, so one lookup skips all deliveries of a subscriber.
         let from = |subscriber| {
             let first = AckId {
                 subscriber,
@@ -106,17 +115,13 @@ impl Unacked {
     }
 
     /// Takes what a transaction has settled, for one subscriber or for all.
-    pub(super) fn take_deferred(
-        &mut self,
-        txn: TxnHandle,
-        of: Option<u32>,
-    ) -> Vec<(AckId, Sent, Option<Outcome>)> {
+    pub(super) fn take_deferred(&mut self, txn: TxnHandle, of: Option<u32>) -> Vec<Deferred> {
         let (first, last) = all_of(of).into_inner();
         let taken = self
             .deferred
             .extract_if((txn, first)..=(txn, last), |_, _| true);
         taken
-            .map(|((_, id), (sent, failure))| (id, sent, failure))
+            .map(|((_, id), (sent, failure))| Deferred { id, sent, failure })
             .collect()
     }
 
