@@ -15,6 +15,9 @@
 //! A *barrier* is a request that the broker answers once all earlier work is durable. A *turn* is
 //! one pass of the shard's event loop.
 //!
+//! A *drain* asks a queue to deliver what it has now, and to report when nothing is left. A *halt*
+//! asks it to stop delivering to a link, and to confirm that no delivery is still on its way.
+//!
 //! `CloseReason::Stolen` is not only for links that were taken over. Front ends also choose it
 //! whenever unsettled messages should be redelivered without using a delivery attempt.
 //!

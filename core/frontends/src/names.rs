@@ -111,6 +111,7 @@ impl LinkNames {
         }
 
         claim.successors.push(by);
+        // Only the first successor ends the old link. Later ones just wait for it to close.
         if claim.successors.len() == 1 {
             let text = format!(
                 "a connection from {peer} attached a link with the same container id and name"

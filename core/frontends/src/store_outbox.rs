@@ -26,15 +26,33 @@ enum State {
     },
 }
 
+impl State {
+    /// Records that a published row was refused.
+    fn on_refused(&mut self, row: u64, error: Error) {
+        if let State::Publishing {
+            unanswered,
+            refused,
+        } = self
+        {
+            *unanswered -= 1;
+            refused.push((row, refusal(error)));
+        }
+    }
+}
+
 /// The rows for one address.
 struct Feed {
     address: Arc<str>,
     producer: Option<Box<Producer>>,
     credit: u32,
     state: State,
-    /// Set when no more rows will be fetched. The inner value is the error to record with the
-    /// remaining rows, or `None` if they should be tried again.
-    end: Option<Option<String>>,
+    /// Set when no more rows will be fetched.
+    end: Option<FeedEnd>,
+}
+
+struct FeedEnd {
+    /// The error to record with the remaining rows, or `None` if they should be tried again.
+    error: Option<String>,
 }
 
 /// Publishes the rows of the store's outbox, with one producer per address.
@@ -206,7 +224,7 @@ impl StoreOutbox {
         }
 
         feed.state = State::Idle;
-        if let Some(error) = feed.end.take() {
+        if let Some(FeedEnd { error }) = feed.end.take() {
             request(OutboxRequest::Close(error));
             match feed.producer.take() {
                 Some(producer) => {
@@ -231,12 +249,13 @@ impl StoreOutbox {
 }
 
 impl Feed {
+    /// Publishes a batch of fetched rows. An empty batch ends the feed.
     fn publish(&mut self, broker: &mut Broker<'_>, rows: Vec<OutboxRow>) {
         let producer = match &mut self.producer {
             Some(producer) if self.end.is_none() && !rows.is_empty() => producer,
             _ => {
                 self.state = State::Idle;
-                self.end.get_or_insert(None);
+                self.end.get_or_insert(FeedEnd { error: None });
                 return;
             }
         };
@@ -265,36 +284,25 @@ impl Feed {
             (Answer::Confirmed { first, last }, State::Publishing { unanswered, .. }, _) => {
                 *unanswered -= last - first + 1
             }
-            (
-                Answer::Rejected { tag, error },
-                State::Publishing {
-                    unanswered,
-                    refused,
-                },
-                _,
-            ) => {
-                *unanswered -= 1;
-                refused.push((tag, refusal(error)));
-            }
+            (Answer::Rejected { tag, error }, state, _) => state.on_refused(tag, error),
             (Answer::Producer(signal), state, Some(producer)) => {
                 self.credit = broker
                     .on_signal(producer, &TxnWork::default(), signal, self.credit)
                     .unwrap_or(self.credit);
                 while let Some(resumed) = broker.publish_backlog(producer, &mut TxnWork::default())
                 {
-                    if let (Some(row), Published::Refused(error)) =
-                        (resumed.confirm, resumed.result)
-                        && let State::Publishing {
-                            unanswered,
-                            refused,
-                        } = state
+                    if let Some(row) = resumed.confirm
+                        && let Published::Refused(error) = resumed.result
                     {
-                        *unanswered -= 1;
-                        refused.push((row, refusal(error)));
+                        state.on_refused(row, error);
                     }
                 }
             }
-            (Answer::Ended(error), ..) => self.end = Some(refusal(error)),
+            (Answer::Ended(error), ..) => {
+                self.end = Some(FeedEnd {
+                    error: refusal(error),
+                })
+            }
             _ => {}
         }
     }

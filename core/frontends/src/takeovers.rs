@@ -47,7 +47,10 @@ impl Takeovers {
             .contests
             .binary_search_by(|(other, _)| other.cmp(&name))
         {
-            Ok(index) => (index, self.contests.remove(index).1.count + 1),
+            Ok(index) => {
+                let (_, earlier) = self.contests.remove(index);
+                (index, earlier.count + 1)
+            }
             Err(index) => (index, 1),
         };
 
