@@ -158,7 +158,8 @@ fn renew_for_dead_letter(view: &MessageView<'_>, stated: DuplicateId) -> Duplica
     let sequence = view
         .message_annotation(ORIGINAL_SEQUENCE)
         .and_then(|value| value.as_integer());
-    if sequence.is_none() && view.application_property(FAILURE_CAUSE).is_none() {
+    let is_dead_letter = sequence.is_some() || view.application_property(FAILURE_CAUSE).is_some();
+    if !is_dead_letter {
         return stated;
     }
 
@@ -226,6 +227,27 @@ pub struct Front {
     pub qualifies_reply_to: bool,
 }
 
+/// Returns the header of a delivery. It states only the fields that differ from the defaults or
+/// that the producer has stated.
+#[inline]
+fn delivery_header(head: &Head, deliveries: u32, now_ms: u64) -> Header {
+    Header {
+        durable: if head.flags.has(HeadFlags::DURABLE_SAID) {
+            Some(true)
+        } else {
+            None
+        },
+        priority: head.stated_priority(),
+        ttl: times::remaining_ttl(head, now_ms),
+        first_acquirer: None,
+        delivery_count: if deliveries > 0 {
+            Some(deliveries)
+        } else {
+            None
+        },
+    }
+}
+
 /// Appends the sections that precede a message's content in a delivery: a header, and the
 /// annotations and properties if they have changed. Returns how many bytes at the start of the
 /// content they replace.
@@ -247,7 +269,6 @@ pub fn put_front(
     now_ms: u64,
     limits: &Limits,
 ) -> Option<usize> {
-    let deliveries = *deliveries;
     if head.message_format != 0 {
         return Some(0);
     }
@@ -255,21 +276,7 @@ pub fn put_front(
         return stamp.put(out, front, content, whole, now_ms, limits);
     }
 
-    let header = Header {
-        durable: if head.flags.has(HeadFlags::DURABLE_SAID) {
-            Some(true)
-        } else {
-            None
-        },
-        priority: head.stated_priority(),
-        ttl: times::remaining_ttl(head, now_ms),
-        first_acquirer: None,
-        delivery_count: if deliveries > 0 {
-            Some(deliveries)
-        } else {
-            None
-        },
-    };
+    let header = delivery_header(head, *deliveries, now_ms);
 
     let encoded_added = overlay
         .as_deref()
@@ -336,6 +343,7 @@ pub fn put_front(
         }
         .encode(out);
 
+        // The stored content resumes with the section after the properties.
         let next = view.layout().application_properties();
         return Some(if next.is_empty() {
             view.layout().body_start()

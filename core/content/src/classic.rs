@@ -88,12 +88,17 @@ pub fn copy_scheduled(
     }
 
     // Only a browser sees the scheduling properties.
+    let is_browse = browsed.is_some();
     let is_kept = |name: &str| {
-        ![JOB_ID, DUPLICATE_ID].contains(&name) && (browsed.is_some() || !name.starts_with(PREFIX))
+        ![JOB_ID, DUPLICATE_ID].contains(&name) && (is_browse || !name.starts_with(PREFIX))
     };
     let message_id = stamp.message_id();
     // The time to live counts from the timestamp, so a copy that expires gets a new one.
-    let timestamp = expiration.and(Some(stamp.wall_ms));
+    let timestamp = if expiration.is_some() {
+        Some(stamp.wall_ms)
+    } else {
+        None
+    };
 
     let mut out = Vec::new();
     match head.format {
@@ -109,7 +114,7 @@ pub fn copy_scheduled(
                 message_id,
                 producer_id: message_id.producer_id,
                 transaction_id: None,
-                persistent: message.persistent && browsed.is_none(),
+                persistent: message.persistent && !is_browse,
                 expiration: expiration.unwrap_or(0),
                 timestamp: timestamp.unwrap_or(message.timestamp),
                 content: message.content.filter(|content| !content.is_empty()),

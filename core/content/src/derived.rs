@@ -83,6 +83,7 @@ pub(crate) fn failure_cause(letter: &DeadLetter) -> &str {
 /// Returns the annotations that tell a wildcard subscriber the topic, unless the message names it.
 /// `start` is the first part of the content.
 pub fn topic_annotation(head: &Head, start: &[u8], topic: &QueueName) -> Option<Bytes> {
+    // An OpenWire message always names its destination.
     if head.format == ContentFormat::OpenWire {
         return None;
     }
@@ -126,6 +127,7 @@ pub(crate) fn sent_to<'a>(queue: &'a str, stated: Option<Target<'a>>) -> Target<
 
     match (queue.rsplit_once("::"), stated) {
         (_, Some(stated)) if stated.name == queue => stated,
+        // A subscription with wildcards: only the message knows its topic.
         (Some((topic, _)), Some(stated)) if is_pattern(topic) => Target {
             is_topic: true,
             ..stated
@@ -134,6 +136,7 @@ pub(crate) fn sent_to<'a>(queue: &'a str, stated: Option<Target<'a>>) -> Target<
             name: topic,
             is_topic: true,
         },
+        // A queue that a topic feeds, such as that of a virtual topic.
         (None, Some(stated)) if stated.is_topic => stated,
         (None, _) => Target {
             name: queue,

@@ -193,6 +193,7 @@ impl<'a> MessageFields<'a> {
     /// also for a dead letter.
     fn destination(&self) -> Value<'_> {
         let stated = self.stated_destination();
+        // For OpenWire, `None` means a temporary or an original destination, which is shown as is.
         if stated.is_none() && matches!(self.stored, Stored::OpenWire(_)) {
             return self.stored(Field::Destination);
         }

@@ -125,6 +125,13 @@ struct Recoding {
     second: Pass,
 }
 
+/// Starts the second pass of a [`Recoding`]. Without `lengths`, it only measures.
+fn recoding_pass(kind: MessageKind, fields: &[u8], lengths: Option<Vec<u32>>) -> Pass {
+    // The first pass has decompressed the body.
+    let is_compressed = false;
+    Pass::new(&[artemis::recoder(kind, fields)], is_compressed, lengths)
+}
+
 impl Recoding {
     fn push(&mut self, chunk: Bytes, is_last: bool) -> Result<Vec<u8>, Error> {
         let amqp = self.first.push(chunk, is_last)?;
@@ -296,7 +303,7 @@ impl Converter {
             && matches!(plan.kind, MessageKind::Map | MessageKind::Stream)
         {
             let kind = MessageKind::Map;
-            let second = Pass::new(&[artemis::recoder(kind, &fields)], false, None);
+            let second = recoding_pass(kind, &fields, None);
             let recoding = Recoding {
                 fields,
                 plan,
@@ -332,6 +339,7 @@ impl Converter {
             return Progress::Preparing;
         }
 
+        // This measurement has ended, and whatever follows reads the body from its start.
         recoding.first = self.begin_pass(&recoding.plan, Some(recoding.lengths.clone()));
         let fields = recoding.fields.clone();
         if fits {
@@ -340,15 +348,15 @@ impl Converter {
                 kind: recoding.kind,
                 length: recoding.second.written(),
             };
-            let recoder = artemis::recoder(recoding.kind, &recoding.fields);
-            recoding.second = Pass::new(&[recoder], false, Some(recoding.second.into_lengths()));
+            let lengths = recoding.second.into_lengths();
+            recoding.second = recoding_pass(recoding.kind, &recoding.fields, Some(lengths));
             self.stage = Stage::SendingRecoded(recoding);
             return Progress::Ready(outline);
         }
 
         if recoding.kind == MessageKind::Map {
             recoding.kind = MessageKind::Stream;
-            recoding.second = Pass::new(&[artemis::recoder(recoding.kind, &fields)], false, None);
+            recoding.second = recoding_pass(recoding.kind, &fields, None);
             self.stage = Stage::MeasuringRecoded(recoding);
             return Progress::Preparing;
         }

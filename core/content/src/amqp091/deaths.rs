@@ -83,8 +83,9 @@ impl Death<'_> {
 
     /// Returns the encoded routing keys that a consumer may see.
     fn shown_keys(&self, view: &MessageView<'_>) -> Vec<u8> {
+        let (from, _) = self.message;
         let mut out = Vec::new();
-        Value::from(self.message.0.key).put(&mut out);
+        Value::from(from.key).put(&mut out);
 
         let copies = keys::in_force(view).get("CC");
         let copies = copies.into_iter().flat_map(Value::items);
@@ -100,7 +101,8 @@ impl Death<'_> {
     fn history(&self, view: &MessageView<'_>) -> Vec<u8> {
         let (from, properties) = self.message;
 
-        // A repeated death only counts, and its entry keeps describing the first one.
+        // A second death in the same queue for the same reason only raises its entry's count. The
+        // other fields keep describing the first one.
         let (same, others): (Vec<_>, Vec<_>) = deaths(self.earlier_headers())
             .partition(|(queue, reason, _)| *queue == self.queue && *reason == self.reason_name());
         let earlier = |name| {
@@ -145,7 +147,8 @@ impl Death<'_> {
             ..Properties::default()
         });
 
-        // These headers are replaced. The duplicate id is dropped.
+        // Every death replaces `x-death` and the `x-last-death-*` headers, and drops the duplicate
+        // id. Only the first one sets the `x-first-death-*` headers.
         let is_first = self.earlier_headers().get(FIRST_DEATH_HEADERS[0]).is_none();
         let names = if is_first {
             [FIRST_DEATH_HEADERS, LAST_DEATH_HEADERS].concat()
@@ -171,7 +174,8 @@ impl Death<'_> {
 
         let mut out = Vec::new();
 
-        // A replaced routing key ends the others, although the header `CC` stays.
+        // If the queue replaces the routing key, the keys in `CC` no longer route the message. The
+        // header stays visible, so an empty hidden table overrides it.
         let hidden = keys::hidden(&view);
         if !self.keeps_routing_keys && old.headers.unwrap_or_default().get("CC").is_some() {
             keys::put_hidden(&mut out, Table::default());
@@ -191,6 +195,7 @@ impl Death<'_> {
         codec::put_descriptor(&mut out, Section::ApplicationProperties.code().into());
         ValueWriter::map(&mut out, |map| {
             copy_entries(map, view.application_properties(), is_kept);
+            // `names` has one or two groups of three headers, each in this order.
             let values = [self.queue, self.reason_name(), from.exchange];
             for (name, text) in names.iter().zip(values.iter().cycle()) {
                 codec::put_string(map.next(), name);

@@ -30,14 +30,18 @@ fn seconds_to_millis(seconds: u64) -> Option<i64> {
 }
 
 /// Takes a property that is text, and leaves any other.
-fn take_text<'a>(property: &mut Option<&'a [u8]>, must_be_ascii: bool) -> Option<&'a str> {
+fn take_text<'a>(property: &mut Option<&'a [u8]>) -> Option<&'a str> {
     let text = str::from_utf8((*property)?).ok()?;
-    if must_be_ascii && !text.is_ascii() {
-        return None;
-    }
-
     *property = None;
     Some(text)
+}
+
+/// As [`take_text`], for a property that AMQP 1.0 holds as a symbol, which must be ASCII.
+fn take_ascii<'a>(property: &mut Option<&'a [u8]>) -> Option<&'a str> {
+    if !(*property)?.is_ascii() {
+        return None;
+    }
+    take_text(property)
 }
 
 /// Returns whether a header can be an application property.
@@ -90,7 +94,9 @@ pub(super) fn put_annotations(
             codec::put_binary(map.next(), extras);
         }
         copy_entries(map, others, |name| {
-            name != EXCHANGE && name != ROUTING_KEY && (name != EXTRAS || extras.is_none())
+            let is_replaced =
+                name == EXCHANGE || name == ROUTING_KEY || (name == EXTRAS && extras.is_some());
+            !is_replaced
         });
     });
 }
@@ -203,14 +209,14 @@ impl Incoming<'_> {
         }
         let mut binary_id = Vec::new();
         let properties = codec::Properties {
-            message_id: take_text(&mut extras.message_id, false).map(MessageId::String),
+            message_id: take_text(&mut extras.message_id).map(MessageId::String),
             user_id: extras.user_id.take(),
-            subject: take_text(&mut extras.message_type, false),
-            reply_to: take_text(&mut extras.reply_to, false).map(queue_of),
-            correlation_id: take_text(&mut extras.correlation_id, false)
+            subject: take_text(&mut extras.message_type),
+            reply_to: take_text(&mut extras.reply_to).map(queue_of),
+            correlation_id: take_text(&mut extras.correlation_id)
                 .map(|text| correlation_id(text, &mut binary_id)),
-            content_type: take_text(&mut extras.content_type, true),
-            content_encoding: take_text(&mut extras.content_encoding, true),
+            content_type: take_ascii(&mut extras.content_type),
+            content_encoding: take_ascii(&mut extras.content_encoding),
             creation_time,
             ..Default::default()
         };

@@ -48,6 +48,7 @@ pub(super) fn in_force<'a>(view: &MessageView<'a>) -> Table<'a> {
         .unwrap_or_default()
 }
 
+/// Returns the table that [`put_hidden`] has stored, if any.
 pub(super) fn hidden<'a>(view: &MessageView<'a>) -> Option<Table<'a>> {
     let table = view.delivery_annotations()?.get(ANNOTATION)?.as_binary()?;
     Some(Table(table))
@@ -56,6 +57,7 @@ pub(super) fn hidden<'a>(view: &MessageView<'a>) -> Option<Table<'a>> {
 /// Returns whether content begins with the section that [`put_hidden`] writes.
 #[inline]
 pub(crate) fn has_hidden(content: &[u8]) -> bool {
+    // These bytes are the descriptor of the delivery annotations.
     matches!(content, [0x00, 0x53, 0x71, ..])
 }
 

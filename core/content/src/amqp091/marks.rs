@@ -97,6 +97,7 @@ pub fn end_delay(content: &[u8], delay_ms: u64) -> Vec<u8> {
 
         let negated = 0i64.saturating_sub_unsigned(delay_ms);
         codec::put_string(map.next(), DELAY_HEADER);
+        // A long stays a long. Any other type becomes an int if the number fits.
         match i32::try_from(negated) {
             Ok(short) if !matches!(header.data(), Data::Long(_)) => {
                 codec::put_int(map.next(), short)

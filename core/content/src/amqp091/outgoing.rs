@@ -59,6 +59,32 @@ fn put_reply_to(address: &str, out: &mut Vec<u8>) {
     out.extend_from_slice(name.as_bytes());
 }
 
+/// Replaces `table` with a message's headers: its application properties, the `unmapped` headers
+/// that could not become such, and the delivery count.
+#[inline]
+fn put_headers(message: &Outgoing<'_>, unmapped: Table<'_>, table: &mut Vec<u8>) {
+    let Outgoing { view, delivery, .. } = message;
+
+    table.clear();
+    for (name, value) in view.application_properties().unwrap_or_default().iter() {
+        let Some(name) = name.as_text() else { continue };
+        let is_outdated = match name {
+            DELIVERY_COUNT => delivery.deliveries > 0,
+            // Nothing else marks a dead letter in this protocol, so its queue would take it for a
+            // duplicate if it came back.
+            DUPLICATE_ID => message.is_dead_letter(),
+            _ => false,
+        };
+        if name.len() <= MAX_SHORT_BYTES && !is_outdated {
+            put_header(name, value.data(), table);
+        }
+    }
+    table.extend_from_slice(unmapped.0);
+    if delivery.deliveries > 0 {
+        Value::I64(delivery.deliveries.into()).put_entry(DELIVERY_COUNT, table);
+    }
+}
+
 /// Returns how a consumer of `queue` sees a message.
 pub fn describe<'a>(
     message: &Outgoing<'a>,
@@ -80,25 +106,7 @@ pub fn describe<'a>(
         ..Properties::default()
     });
 
-    let unmapped = extras.headers.unwrap_or_default();
-    table.clear();
-    for (name, value) in view.application_properties().unwrap_or_default().iter() {
-        let Some(name) = name.as_text() else { continue };
-        let is_outdated = match name {
-            DELIVERY_COUNT => delivery.deliveries > 0,
-            // Nothing else marks a dead letter in this protocol, so its queue would take it for a
-            // duplicate if it came back.
-            DUPLICATE_ID => message.is_dead_letter(),
-            _ => false,
-        };
-        if name.len() <= MAX_SHORT_BYTES && !is_outdated {
-            put_header(name, value.data(), table);
-        }
-    }
-    table.extend_from_slice(unmapped.0);
-    if delivery.deliveries > 0 {
-        Value::I64(delivery.deliveries.into()).put_entry(DELIVERY_COUNT, table);
-    }
+    put_headers(message, extras.headers.unwrap_or_default(), table);
 
     // The ids and the reply-to are written one after the other into one buffer.
     other.clear();

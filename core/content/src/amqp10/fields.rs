@@ -162,6 +162,7 @@ pub(crate) fn typed_id<'a>(id: &'a str, binary: &'a mut Vec<u8>) -> Option<Messa
 /// Formats a UUID with its hyphens, after `prefix`.
 pub(crate) fn uuid(prefix: &str, bytes: [u8; 16]) -> Cow<'static, str> {
     let mut text = format!("{prefix}{:032x}", u128::from_be_bytes(bytes));
+    // Insert from the back, so that the earlier positions stay valid.
     for at in [20, 16, 12, 8] {
         text.insert(prefix.len() + at, '-');
     }

@@ -56,7 +56,10 @@ impl NewMessage {
         if message_format == 0 {
             let view = MessageView::parse(&encoded, &Limits::default())
                 .map_err(|error| format!("the message is invalid: {error}"))?;
-            read_times(&view, &mut opaque_head(0, true, 0), 0).map_err(|error| error.text)?;
+
+            // This only validates the delay, so the head is a placeholder.
+            let persistent = true;
+            read_times(&view, &mut opaque_head(0, persistent, 0), 0).map_err(|error| error.text)?;
         }
 
         Ok(NewMessage {
@@ -100,12 +103,14 @@ impl NewMessage {
         let view = match parsed {
             Ok(view) if self.message_format == 0 => view,
             _ => {
-                let head = opaque_head(self.message_format, true, broker_ms);
+                let persistent = true;
+                let head = opaque_head(self.message_format, persistent, broker_ms);
                 return (head, self.encoded.clone());
             }
         };
 
-        let (mut head, start) = read(&view, false, broker_ms);
+        let default_durable = false;
+        let (mut head, start) = read(&view, default_durable, broker_ms);
         if let Some(delay_ms) = self.delay_ms {
             read_expiry(&view, &mut head, wall_ms);
             head.delay_by(delay_ms);

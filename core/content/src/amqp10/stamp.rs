@@ -75,6 +75,19 @@ impl Stamp {
         overlay.annotations = merge_annotations(&overlay.annotations, &annotation);
         let replaced = put_front(out, &front, content, whole, now_ms, limits)?;
 
+        // Copy the content up to the application properties, and write those anew.
+        let mut section = view.layout().application_properties();
+        if section.is_empty() {
+            let body_start = view.layout().body_start();
+            section = body_start..body_start;
+        }
+        out.extend_from_slice(&content[replaced..section.start]);
+        self.put_application_properties(out, &view);
+        Some(section.end)
+    }
+
+    /// Appends the message's application properties, with this stamp as the duplicate id.
+    fn put_application_properties(&self, out: &mut Vec<u8>, view: &MessageView<'_>) {
         // Keep the id that a producer has set, but not the stamp of an earlier bridge.
         let original = view
             .application_property(DUPLICATE_ID)
@@ -91,13 +104,6 @@ impl Stamp {
                 || (key == schedule::JOB_ID && needs_job_id)
         };
 
-        // Copy the content up to the application properties, and write those anew.
-        let mut section = view.layout().application_properties();
-        if section.is_empty() {
-            let body_start = view.layout().body_start();
-            section = body_start..body_start;
-        }
-        out.extend_from_slice(&content[replaced..section.start]);
         codec::put_descriptor(out, Section::ApplicationProperties.code().into());
         ValueWriter::map(out, |map| {
             let properties = view.application_properties().unwrap_or_default();
@@ -119,7 +125,5 @@ impl Stamp {
             codec::put_string(map.next(), DUPLICATE_ID);
             codec::put_string(map.next(), &self.id);
         });
-
-        Some(section.end)
     }
 }

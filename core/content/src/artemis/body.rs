@@ -166,6 +166,8 @@ pub(super) fn from_amqp10<'a>(view: &MessageView<'a>, out: &'a mut Vec<u8>) -> (
     out.clear();
     let first_part = parts.next();
     let second_part = parts.next();
+    // The first four cases are binary bodies. `converted` is the Core type of what was written to
+    // `out`, or `None` if the body fits none.
     let converted = match (first_part, second_part, view.body().next()) {
         (Some(NULL_OBJECT), None, _) if is_object => Some(kind::OBJECT),
         (Some(bytes), None, _)

@@ -55,6 +55,15 @@ pub(crate) fn body_too_large(limit: u64, length: u64) -> Error {
     ))
 }
 
+/// How a body is stored.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum BodyForm {
+    /// As the AMQP value of its JMS type.
+    Converted,
+    /// As the bytes that the client has sent, with an annotation that records their Core type.
+    Raw,
+}
+
 /// The values of the reserved properties, in the order of their names.
 struct Reserved<'a>([Option<Value<'a>>; property::RESERVED.len()]);
 
@@ -137,9 +146,10 @@ impl Incoming<'_> {
         }
 
         let body = inflated.as_deref().unwrap_or(body);
-        self.put_fields(&reserved, false, buffers, out)?;
-        if body::to_amqp10(self.header.kind, body, out).is_none() {
-            self.put_fields(&reserved, true, buffers, out)?;
+        self.put_fields(&reserved, BodyForm::Converted, buffers, out)?;
+        let is_exact = body::to_amqp10(self.header.kind, body, out).is_some();
+        if !is_exact {
+            self.put_fields(&reserved, BodyForm::Raw, buffers, out)?;
             message::write_data(out, body);
         }
 
@@ -156,12 +166,13 @@ impl Incoming<'_> {
         buffers: &mut Buffers,
         out: &mut Vec<u8>,
     ) -> Result<(Arrival, usize, Importer), Error> {
+        // Only the import shows whether the body converts exactly, so prepare the fields for both.
         let reserved = Reserved::of(self.header);
-        self.put_fields(&reserved, true, buffers, out)?;
+        self.put_fields(&reserved, BodyForm::Raw, buffers, out)?;
         let (_, start) = self.read_arrival(out)?;
         let raw_fields = Bytes::copy_from_slice(&out[start..]);
 
-        self.put_fields(&reserved, false, buffers, out)?;
+        self.put_fields(&reserved, BodyForm::Converted, buffers, out)?;
         let (arrival, start) = self.read_arrival(out)?;
         let fields = Bytes::copy_from_slice(&out[start..]);
 
@@ -206,19 +217,19 @@ impl Incoming<'_> {
             if is_end {
                 return Ok(Some(out));
             }
-            if input.len() == input_before && out.len() == output_before {
+            let is_stuck = input.len() == input_before && out.len() == output_before;
+            if is_stuck {
                 return Err(incomplete_zlib());
             }
         }
         Ok(None)
     }
 
-    /// Replaces `out` with the sections that precede the body. With `is_raw`, they describe a body
-    /// that is stored as bytes, and record its Core type.
+    /// Replaces `out` with the sections that precede a body in the given `form`.
     fn put_fields(
         &self,
         reserved: &Reserved<'_>,
-        is_raw: bool,
+        form: BodyForm,
         buffers: &mut Buffers,
         out: &mut Vec<u8>,
     ) -> Result<(), Error> {
@@ -232,6 +243,7 @@ impl Incoming<'_> {
             user_buffer,
             content_type_buffer,
         ] = &mut buffers.texts;
+        let is_raw = form == BodyForm::Raw;
         let kind = if is_raw { kind::BYTES } else { header.kind };
 
         let mut temporary = None;
@@ -311,21 +323,7 @@ impl Incoming<'_> {
         };
         fields.encode(out);
 
-        let mut others = header
-            .properties
-            .iter()
-            .filter(|(name, _)| reserved_index(*name).is_none())
-            .peekable();
-        if others.peek().is_some() {
-            codec::put_descriptor(out, Section::ApplicationProperties.code().into());
-            ValueWriter::map(out, |map| {
-                // A property is stored even if its conversion is not exact.
-                for (name, value) in others {
-                    put_amqp10(map.next(), Value::Text(name));
-                    put_amqp10(map.next(), value);
-                }
-            });
-        }
+        put_application_properties(header, out);
         Ok(())
     }
 
@@ -346,6 +344,26 @@ impl Incoming<'_> {
                 .as_str();
         }
         Target { name, is_topic }
+    }
+}
+
+/// Appends the properties that are not reserved, if there are any.
+#[inline]
+fn put_application_properties(header: &Header<'_>, out: &mut Vec<u8>) {
+    let mut others = header
+        .properties
+        .iter()
+        .filter(|(name, _)| reserved_index(*name).is_none())
+        .peekable();
+    if others.peek().is_some() {
+        codec::put_descriptor(out, Section::ApplicationProperties.code().into());
+        ValueWriter::map(out, |map| {
+            // A property is stored even if its conversion is not exact.
+            for (name, value) in others {
+                put_amqp10(map.next(), Value::Text(name));
+                put_amqp10(map.next(), value);
+            }
+        });
     }
 }
 

@@ -184,6 +184,7 @@ impl Outgoing<'_> {
         }
     }
 
+    /// Writes the application properties, and for a dead letter its origin and cause.
     fn put_properties(&self, view: &MessageView<'_>, map: &mut PropertyWriter<'_>) {
         let letter = self
             .delivery

@@ -164,6 +164,7 @@ fn properties<'a>(
 ) -> Result<Option<&'a [u8]>, Error> {
     let map = view.application_properties().unwrap_or_default();
     let mut content_type = shown_content_type(view);
+    // An application property of the same name takes precedence.
     if content_type.is_some() && map.get(CONTENT_TYPE).is_some() {
         content_type = None;
     }

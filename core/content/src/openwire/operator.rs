@@ -38,7 +38,7 @@ impl StoredMessage<'_> {
             _ => None,
         };
 
-        // A preview lacks its last byte, which marks the result as incomplete.
+        // A preview counts as one byte longer than it is, so that `is_complete` returns false.
         let missing = u64::from(whole.is_none());
         let content = whole.or_else(|| preview(&message?));
         let bytes = content
@@ -74,12 +74,17 @@ impl StoredMessage<'_> {
     }
 }
 
-/// Returns the converted fields, and a data section that lacks its last byte.
+/// Builds a stand-in for a message whose body cannot be converted: the converted fields, and the
+/// stored bytes as a data section.
+///
+/// The section states one byte more than it holds. Readers therefore treat the result as a message
+/// that was only partly read, and never take the stand-in for the real body.
 fn preview(message: &Message<'_>) -> Option<Bytes> {
     let content = message.content.unwrap_or_default();
     let start = match message.kind {
         MessageKind::Blob => message.blob.url.unwrap_or_default().as_bytes(),
         MessageKind::Text if !message.compressed => {
+            // Skip the text's length.
             content.get(size_of::<i32>()..).unwrap_or_default()
         }
         _ => content,

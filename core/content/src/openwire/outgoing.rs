@@ -119,6 +119,7 @@ fn set_destination<'a>(
             .any(|segment| matches!(segment, "*" | ">"))
     };
 
+    // A wildcard subscriber sees the topic that the message was sent to, and not its own pattern.
     if consumed.kind == DestinationKind::Topic && message.destination != consumed && is_wildcard() {
         message.destination.kind = DestinationKind::Topic;
         return;

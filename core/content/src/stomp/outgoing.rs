@@ -15,7 +15,9 @@ impl<'a> Outgoing<'a> {
     /// Applies the transformation that the subscription or else the message asks for. Text and
     /// bytes stay as they are.
     pub fn transform(&mut self, wanted: Option<&str>) {
-        if self.kind != Kind::Encoded && self.properties.content_type != Some(amqp10::JAVA_OBJECT) {
+        let is_text_or_bytes =
+            self.kind != Kind::Encoded && self.properties.content_type != Some(amqp10::JAVA_OBJECT);
+        if is_text_or_bytes {
             return;
         }
         let Some(name) =
@@ -84,9 +86,10 @@ impl<'a> Outgoing<'a> {
         }
 
         // A message in a group always has a sequence number.
-        let group_sequence = properties
-            .group_sequence
-            .or(properties.group_id.and(Some(0)));
+        let group_sequence = match properties.group_sequence {
+            None if properties.group_id.is_some() => Some(0),
+            stated => stated,
+        };
         let user_id = properties.user_id.filter(|id| !id.is_empty());
         frame
             .optional("correlation-id", properties.correlation_id.map(id_text))

@@ -210,6 +210,8 @@ pub(super) fn plan(head: &Head, start: &[u8], total: u64, target: Target) -> Opt
     Some((Bytes::copy_from_slice(fields), plan))
 }
 
+/// A step in converting an AMQP body.
+///
 /// `in_map` has the encoding of the strings in a map message. It is `None` in a stream message,
 /// which cannot nest.
 #[derive(Clone, Copy, Debug)]
@@ -244,6 +246,7 @@ fn items(extent: Extent, in_map: Option<Strings>) -> pass::Part {
 }
 
 impl Part {
+    /// Reads this part from `input`, writes its conversion, and schedules the parts that follow.
     pub(super) fn step(self, input: &mut &[u8], out: &mut Writer) -> Result<(), Error> {
         let has_body = |input| MessageView::stored(input).layout().body_kind().is_some();
 
@@ -300,6 +303,7 @@ pub(super) fn small_value<'a>(input: &mut &'a [u8]) -> Option<Value<'a>> {
 /// Continues with the inside of a value that exceeds the window.
 fn open(extent: Extent, in_map: Option<Strings>, out: &mut Writer) -> Result<(), Error> {
     let nested = || items(extent, Some(Strings::Modified));
+    // Only the type code of `start` is written, so its length is a placeholder.
     let (start, inside) = match extent.value_type {
         Type::String | Type::Symbol => {
             let coding = if in_map == Some(Strings::Standard) {

@@ -71,6 +71,8 @@ pub(in crate::stream) enum Part {
 }
 
 impl Part {
+    /// Converts this part from AMQP to Core. `then` schedules in front of what is pending, so the
+    /// rest of a collection is scheduled before the current item is converted.
     pub(super) fn step(self, input: &mut &[u8], out: &mut Writer) -> Result<(), Error> {
         match self {
             Part::Map if next_section(input) == Some(Section::Value) => {

@@ -80,6 +80,7 @@ pub(in crate::stream) enum Part {
 }
 
 impl Part {
+    /// Converts this part from Core to AMQP, and schedules the parts that follow.
     pub(super) fn step(self, input: &mut &[u8], out: &mut Writer) -> Result<(), Error> {
         match self {
             Part::Bytes => {

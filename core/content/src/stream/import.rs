@@ -205,6 +205,7 @@ impl Importer {
         Ok(ImportStep::Measuring)
     }
 
+    /// Measures one more chunk. If the body does not fit the form, starts again with the fallback.
     fn measure(
         &mut self,
         mut pass: Pass,

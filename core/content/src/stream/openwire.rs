@@ -29,7 +29,7 @@ pub(super) fn plan(
     }
 
     let fields = &start[..start.len() - content.len()];
-    let mut body_start = fields.len() as u64;
+    let body_start = fields.len() as u64;
     if let Target::OpenWire(_) = target {
         let plan = Plan::verbatim(kind, body_start..total);
         return Ok(Some((Bytes::copy_from_slice(fields), plan)));
@@ -37,59 +37,61 @@ pub(super) fn plan(
 
     let is_amqp = target == Target::Amqp10;
     let is_compressed = message.compressed && body_start < total;
-    // The length of the result, if that is known without measuring.
-    let mut length = None;
-    let parts = match kind {
-        MessageKind::Plain => Vec::new(),
-        MessageKind::Bytes | MessageKind::Object => {
-            let mut body_length = None;
-            if !is_compressed {
-                let header_bytes = if is_amqp {
-                    DATA.len() + BINARY.len() + size_of::<u32>()
-                } else {
-                    0
-                };
-                body_length = Some(total - body_start);
-                length = Some(total - body_start + header_bytes as u64);
-            } else if kind == MessageKind::Bytes {
-                // Compressed bytes follow their original length.
-                body_length = Some(read_length(&mut &*content)?.into());
-                body_start += PREFIX_BYTES as u64;
-            }
-
-            let mut body = Run(body_length, Coding::Copy);
-            if kind == MessageKind::Object && body_length == Some(0) {
-                body = Literal(NULL_OBJECT);
-                length = None;
-            }
-
-            if !is_amqp {
-                vec![body]
-            } else if length.is_some()
-                && let Some(bytes) = body_length
-            {
-                vec![Literal(DATA), Literal(BINARY), Number(bytes as u32), body]
-            } else {
-                vec![Literal(DATA), Literal(BINARY), Sized(vec![body])]
-            }
+    let measured = |parts| Plan::new(kind, body_start, parts);
+    let mut plan = match kind {
+        MessageKind::Plain => measured(Vec::new()),
+        MessageKind::Bytes if is_compressed => {
+            // Compressed bytes follow their original length.
+            let length = read_length(&mut &*content)?;
+            let parts = binary_parts(Run(Some(length.into()), Coding::Copy), is_amqp);
+            Plan::new(kind, body_start + PREFIX_BYTES as u64, parts)
         }
-        MessageKind::Text => vec![OpenWire(Part::TextBody { is_amqp })],
-        MessageKind::Map => vec![Literal(VALUE), OpenWire(Part::MapBody)],
-        MessageKind::Stream => vec![
+        MessageKind::Object if is_compressed => {
+            measured(binary_parts(Run(None, Coding::Copy), is_amqp))
+        }
+        MessageKind::Object if body_start == total => {
+            measured(binary_parts(Literal(NULL_OBJECT), is_amqp))
+        }
+        MessageKind::Bytes | MessageKind::Object if is_amqp => {
+            data_section(kind, body_start, total - body_start)
+        }
+        MessageKind::Bytes | MessageKind::Object => Plan::verbatim(kind, body_start..total),
+        MessageKind::Text => measured(vec![OpenWire(Part::TextBody { is_amqp })]),
+        MessageKind::Map => measured(vec![Literal(VALUE), OpenWire(Part::MapBody)]),
+        MessageKind::Stream => measured(vec![
             Literal(SEQUENCE),
             Literal(LIST),
             Sized(vec![OpenWire(Part::StreamBody)]),
-        ],
+        ]),
         MessageKind::Blob => return Err(blob_error()),
     };
+    plan.is_compressed = is_compressed;
 
-    let fields = fields_to_amqp10(&message)?;
-    let plan = Plan {
-        is_compressed,
-        length,
-        ..Plan::new(kind, body_start, parts)
-    };
-    Ok(Some((fields, plan)))
+    Ok(Some((fields_to_amqp10(&message)?, plan)))
+}
+
+/// Returns the parts for a binary body whose length is measured. For AMQP they form a data section.
+fn binary_parts(body: pass::Part, is_amqp: bool) -> Vec<pass::Part> {
+    if is_amqp {
+        vec![Literal(DATA), Literal(BINARY), Sized(vec![body])]
+    } else {
+        vec![body]
+    }
+}
+
+/// Returns the plan that copies `length` stored bytes into an AMQP data section, without measuring.
+fn data_section(kind: MessageKind, start: u64, length: u64) -> Plan {
+    let parts = vec![
+        Literal(DATA),
+        Literal(BINARY),
+        Number(length as u32),
+        Run(Some(length), Coding::Copy),
+    ];
+    let header_bytes = DATA.len() + BINARY.len() + size_of::<u32>();
+    Plan {
+        length: Some(header_bytes as u64 + length),
+        ..Plan::new(kind, start, parts)
+    }
 }
 
 #[derive(Clone, Copy, Debug)]
@@ -114,6 +116,7 @@ pub(in crate::stream) enum Part {
 }
 
 impl Part {
+    /// Reads this part from `input`, writes its conversion, and schedules the parts that follow.
     pub(super) fn step(self, input: &mut &[u8], out: &mut Writer) -> Result<(), Error> {
         match self {
             Part::TextBody { is_amqp } => {
@@ -182,7 +185,19 @@ impl Part {
 
 /// Continues with the inside of a value that exceeds the window.
 fn open(start: ValueStart, out: &mut Writer) {
-    let items = |left, has_keys| OpenWire(Part::Items { left, has_keys });
+    let entries = |left| {
+        OpenWire(Part::Items {
+            left,
+            has_keys: true,
+        })
+    };
+    let items = |left| {
+        OpenWire(Part::Items {
+            left,
+            has_keys: false,
+        })
+    };
+
     out.then(match start {
         ValueStart::String(length) => [
             Literal(STRING),
@@ -192,14 +207,8 @@ fn open(start: ValueStart, out: &mut Writer) {
             Literal(BINARY),
             Sized(vec![Run(Some(length.into()), Coding::Copy)]),
         ],
-        ValueStart::Map(count) => [
-            Literal(MAP),
-            Sized(vec![Number(2 * count), items(count, true)]),
-        ],
-        ValueStart::List(count) => [
-            Literal(LIST),
-            Sized(vec![Number(count), items(count, false)]),
-        ],
+        ValueStart::Map(count) => [Literal(MAP), Sized(vec![Number(2 * count), entries(count)])],
+        ValueStart::List(count) => [Literal(LIST), Sized(vec![Number(count), items(count)])],
     });
 }
 

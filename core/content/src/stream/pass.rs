@@ -85,6 +85,7 @@ impl Writer {
 
     /// Writes a number that [`Writer::fill`] provides later. It is right only in the second pass.
     pub(super) fn reserve(&mut self) -> usize {
+        // The first pass creates the slots, and the second visits them in the same order.
         if self.next_slot == self.lengths.len() {
             self.lengths.push(0);
         }
@@ -144,6 +145,7 @@ impl Writer {
             Some(left) if left <= input.len() as u64 => left as usize,
             Some(_) if is_end => return Err(truncated()),
             None if is_end => input.len(),
+            // The run continues in the next chunk. Convert only whole characters now.
             _ => {
                 let length = match coding {
                     Coding::Copy => input.len(),
@@ -250,6 +252,7 @@ impl Pass {
         self.input_bytes += (self.input.len() - before) as u64;
 
         let mut input = &self.input[..];
+        // A part runs only with a full window of input, so that no small value is cut in two.
         while (is_end || input.len() >= WINDOW_BYTES)
             && let Some(part) = self.writer.stack.pop()
         {
@@ -290,7 +293,7 @@ impl Pass {
 }
 
 /// Returns the length of `text` without its last character, which may be incomplete. A surrogate
-/// pair stays together.
+/// pair stays together. `text` is at least a window long, so the indexes cannot underflow.
 fn whole_characters(text: &[u8]) -> usize {
     let is_continuation = |byte: u8| matches!(byte, 0x80..0xc0);
     let end = (text.len() - 4..text.len())

@@ -15,6 +15,7 @@ impl<'a> Target<'a> {
     /// What precedes the name of another connection's temporary queue and topic, as in ActiveMQ
     /// Classic.
     const REMOTE: [&'static str; 2] = ["/remote-temp-queue/", "/remote-temp-topic/"];
+    /// Each pair has the prefix of a queue and that of a topic.
     const PREFIXES: [[&'static str; 2]; 4] = [
         ["/queue/", "/topic/"],
         ["queue://", "topic://"],
@@ -57,6 +58,7 @@ impl<'a> Target<'a> {
 
 impl std::fmt::Display for Target<'_> {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        // Flattened, these are in the order of `jms_kind`.
         let prefixes = [Target::PREFIXES[0], Target::REMOTE];
         let prefix = prefixes.as_flattened()[self.jms_kind() as usize];
         write!(f, "{prefix}{}", self.name)
