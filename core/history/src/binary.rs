@@ -253,9 +253,11 @@ impl Decoder {
         Ok(())
     }
 
+    /// Decodes a queue name, which is stored as a number. On first use, the text follows it.
     fn name(&mut self, record: &mut Vec<u8>, end: usize, at: &mut usize) -> Result<Value, String> {
         let number = take_number(&record[..end], at)?;
-        if number == self.names.len() as u64 {
+        let is_first_use = number == self.names.len() as u64;
+        if is_first_use {
             let value = take_text(&record[..end], at)?;
             if let Value::Text(from, to) = value {
                 self.names.push(record[from as usize..to as usize].to_vec());

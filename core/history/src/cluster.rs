@@ -101,7 +101,8 @@ impl ClusterOracle {
 
         self.check_wait(number, now);
         let message = &mut self.messages[number as usize];
-        let is_first = !std::mem::replace(&mut message.is_delivered, true);
+        let is_first = !message.is_delivered;
+        message.is_delivered = true;
         let Some(group) = &message.group else {
             return true;
         };
@@ -113,12 +114,17 @@ impl ClusterOracle {
 
         // A new owner may get messages again, beginning with the oldest one that is not
         // acknowledged.
-        let ahead = [
-            progress.by_consumer.insert(consumer, number),
-            is_first.then_some(progress.delivered),
-            (!message.is_acknowledged).then_some(progress.acknowledged),
-        ];
-        if let Some(later) = ahead.into_iter().flatten().find(|other| *other > number) {
+        let previous = progress.by_consumer.insert(consumer, number).unwrap_or(0);
+        let overtaken_by = if previous > number {
+            Some(previous)
+        } else if is_first && progress.delivered > number {
+            Some(progress.delivered)
+        } else if !message.is_acknowledged && progress.acknowledged > number {
+            Some(progress.acknowledged)
+        } else {
+            None
+        };
+        if let Some(later) = overtaken_by {
             self.violations.push(format!(
                 "order: in {group}, message {number} came after {later}, at {now} µs"
             ));
@@ -185,6 +191,8 @@ impl ClusterOracle {
         self.calm = None;
     }
 
+    /// Checks how long a message without a group has waited for its first delivery. Only the time
+    /// within the current period without faults counts.
     fn check_wait(&mut self, number: u64, now: u64) {
         let Some(Calm { since, limit }) = self.calm else {
             return;
@@ -266,8 +274,8 @@ impl ClusterOracle {
 
 /// Describes the first time at which two connections owned `name` at once.
 fn find_rivals(name: &str, mut periods: Vec<(Range<u64>, u32)>) -> Option<String> {
-    sort_by(&mut periods, |a, b| {
-        (a.0.start, a.0.end).cmp(&(b.0.start, b.0.end))
+    sort_by(&mut periods, |(a, _), (b, _)| {
+        (a.start, a.end).cmp(&(b.start, b.end))
     });
     let mut owner = 0;
     let mut until = 0;

@@ -113,37 +113,49 @@ impl FanOut {
     /// Records a delivery.
     pub fn receive(&mut self, index: usize, body: &[u8], is_redelivered: bool) {
         let number = FanOut::number(body);
-        let group = self
-            .groups
-            .range(..=number)
-            .next_back()
-            .map(|(_, group)| group);
-        let subscription = &mut self.subscriptions[index];
-        let problem = match group.filter(|group| number < group.end && body == FanOut::body(number))
-        {
-            None => Some("was never sent, or is damaged"),
-            Some(_) if !subscription.takes(number) => Some("does not match the selector"),
-            Some(_) if !subscription.received.insert(number) => {
-                (!is_redelivered).then_some("was redelivered without the flag")
-            }
-            Some(_) if is_redelivered || self.is_unordered => None,
-            Some(group) => {
-                let latest = subscription
-                    .latest
-                    .entry((group.link, FanOut::priority(number)))
-                    .or_default();
-                *latest = number.max(*latest);
-
-                // A message that could not be read is set aside, and may be readable after a
-                // restart. So it may come late, but never early.
-                (*latest > number && !self.damaged.contains(&number))
-                    .then_some("was delivered out of order")
-            }
-        };
-        if let Some(problem) = problem {
+        if let Err(problem) = self.check_delivery(index, number, body, is_redelivered) {
             self.violations
                 .push(format!("subscription {index}: message {number} {problem}"));
         }
+    }
+
+    /// Adds a delivery to its subscription. The error says which rule the delivery breaks.
+    fn check_delivery(
+        &mut self,
+        index: usize,
+        number: u64,
+        body: &[u8],
+        is_redelivered: bool,
+    ) -> Result<(), &'static str> {
+        let subscription = &mut self.subscriptions[index];
+        let group = match self.groups.range(..=number).next_back() {
+            Some((_, group)) if number < group.end && body == FanOut::body(number) => group,
+            _ => return Err("was never sent, or is damaged"),
+        };
+        if !subscription.takes(number) {
+            return Err("does not match the selector");
+        }
+
+        let is_first = subscription.received.insert(number);
+        if !is_first && !is_redelivered {
+            return Err("was redelivered without the flag");
+        }
+        if is_redelivered || self.is_unordered {
+            return Ok(());
+        }
+
+        let latest = subscription
+            .latest
+            .entry((group.link, FanOut::priority(number)))
+            .or_default();
+        *latest = number.max(*latest);
+
+        // A message that could not be read is set aside, and may be readable after a restart. So it
+        // may come late, but never early.
+        if *latest > number && !self.damaged.contains(&number) {
+            return Err("was delivered out of order");
+        }
+        Ok(())
     }
 
     /// Returns how many different messages each subscription has received.
@@ -168,6 +180,8 @@ impl FanOut {
             .collect()
     }
 
+    /// Describes the violation, if any, of one group. A confirmed group must reach all its
+    /// subscriptions, a refused one none, and an unanswered one either all or none.
     fn judge(&self, numbers: Range<u64>, stored: Option<bool>) -> Option<String> {
         let all = self.subscriptions.iter();
         let intact = numbers

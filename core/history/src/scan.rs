@@ -619,6 +619,8 @@ impl Scanner<'_> {
         }
     }
 
+    /// Decodes the escape after a backslash and writes its character at offset `to`. Returns the
+    /// offset after that character.
     fn escape(&mut self, to: usize) -> Result<usize, String> {
         let Some(&byte) = self.line.get(self.at) else {
             return Err(self.expected("an escape"));

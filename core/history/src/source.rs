@@ -57,6 +57,7 @@ impl<R: BufRead> Source<R> {
             return source.open_binary();
         }
         if !source.read_line()? {
+            // Tell a header that was cut short from a file that is no history.
             let compared = source.line.len().min(BEGINNING.len());
             let cut = source.line[..compared] == BEGINNING[..compared];
             return if cut {
@@ -209,6 +210,7 @@ impl<R: BufRead> Source<R> {
         HistoryError::new(&self.name, self.number, what)
     }
 
+    /// Reads the next line and parses it into `fields`. Returns false if there is no complete line.
     fn read_line(&mut self) -> Result<bool, HistoryError> {
         self.line.clear();
         self.number += 1;
@@ -219,7 +221,9 @@ impl<R: BufRead> Source<R> {
         if read == 0 {
             return Ok(false);
         }
-        if self.line.pop_if(|last| *last == b'\n').is_none() {
+
+        let has_newline = self.line.pop_if(|last| *last == b'\n').is_some();
+        if !has_newline {
             if read == LINE_BYTES {
                 return Err(self.error(format!("a line of more than {LINE_BYTES} bytes")));
             }

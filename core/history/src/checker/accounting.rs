@@ -20,6 +20,7 @@ struct Bounds {
 }
 
 impl Bounds {
+    /// Counts one message. An uncertain one raises only the upper bound.
     fn add(&mut self, presence: Certainty) {
         self.least += i64::from(presence == Certainty::Yes);
         self.most += i64::from(presence != Certainty::No);
@@ -73,7 +74,7 @@ impl Ledger {
     /// Adds one message to the ranges of every reading that it may affect.
     pub(super) fn add(&mut self, record: &Record, case: &Case<'_>) {
         for reached in case.reach {
-            let is_home = reached.queue == case.sent.queue;
+            let is_destination = reached.queue == case.sent.queue;
             for expected in &mut self.expectations[reached.queue as usize] {
                 let known = Known {
                     record,
@@ -87,17 +88,21 @@ impl Ledger {
                     .reach
                     .iter()
                     .any(|other| other.queue != case.sent.queue && other.at <= known.at);
-                let here = |certainty| match (certainty, moved, is_home) {
-                    (Certainty::No, ..) | (_, false, false) => Certainty::No,
-                    (_, true, _) => Certainty::Maybe,
-                    (certainty, false, true) => certainty,
+                let here = |certainty: Certainty| {
+                    if moved && certainty != Certainty::No {
+                        Certainty::Maybe
+                    } else if is_destination {
+                        certainty
+                    } else {
+                        Certainty::No
+                    }
                 };
                 let present = match known.present() {
                     Certainty::Yes if known.may_be_removed() => Certainty::Maybe,
                     present => present,
                 };
                 expected.depth.add(here(present));
-                expected.enqueued.add(if is_home {
+                expected.enqueued.add(if is_destination {
                     known.stored()
                 } else {
                     here(known.stored())
@@ -128,7 +133,8 @@ impl Ledger {
                 expected.depth.most = expected.depth.most.saturating_sub(purged);
 
                 // A queue that was deleted and recreated restarts its totals.
-                expected.reading.after_end |= record.operations.may_be_new(number as u32, at);
+                expected.reading.totals_were_reset |=
+                    record.operations.may_have_been_deleted(number as u32, at);
                 expected.judge(record, number as u32, report);
             }
         }
@@ -163,7 +169,7 @@ impl Expected {
         bounded.push(("acquired", counters.acquired, acquired));
 
         // Totals restart with the broker process, so they are checked only until it first ends.
-        if !self.reading.after_end {
+        if !self.reading.totals_were_reset {
             bounded.push(("enqueued", counters.enqueued, self.enqueued));
             bounded.push(("acknowledged", counters.acknowledged, self.acknowledged));
             bounded.push(("dead_lettered", counters.dead_lettered, self.dead_lettered));
@@ -252,9 +258,7 @@ impl Known<'_> {
 
         // Nothing was in flight, so a message that was observed later must already have been
         // stored.
-        let seen =
-            !self.case.receipts.is_empty() || !self.case.fates.is_empty() || self.case.misrouted;
-        if confirmed || seen {
+        if confirmed || self.case.was_observed() {
             Certainty::Yes
         } else {
             Certainty::Maybe
@@ -267,7 +271,7 @@ impl Known<'_> {
         let sent = self.case.sent;
         if transaction
             .commit_from
-            .is_none_or(|(from, _)| from > self.at)
+            .is_none_or(|commit| commit.at > self.at)
         {
             return Certainty::No;
         }
@@ -275,11 +279,10 @@ impl Known<'_> {
         let confirmed = sent.answer == Answer::Confirmed && sent.answer_at <= self.at;
 
         // A local transaction whose commit was requested is decided once nothing is in flight.
-        let seen = match transaction.xid {
-            None => {
-                !self.case.receipts.is_empty() || !self.case.fates.is_empty() || self.case.misrouted
-            }
-            Some(_) => self.seen_before().next().is_some(),
+        let seen = if transaction.is_branch() {
+            self.seen_before().next().is_some()
+        } else {
+            self.case.was_observed()
         };
         if confirmed || seen {
             Certainty::Yes
@@ -303,12 +306,12 @@ impl Known<'_> {
                     let transaction = self.record.transactions.get(receipt.tx);
                     let commit_requested = transaction
                         .and_then(|transaction| transaction.commit_from)
-                        .is_some_and(|(from, _)| from <= self.at);
+                        .is_some_and(|commit| commit.at <= self.at);
                     if commit_requested {
                         known = Certainty::Maybe;
                     }
                 }
-                End::Acknowledged if self.arrived(receipt) => return Certainty::Yes,
+                End::Acknowledged if self.outcome_arrived(receipt) => return Certainty::Yes,
                 End::Acknowledged | End::AcknowledgedInTx => known = Certainty::Maybe,
                 _ => {}
             }
@@ -334,7 +337,7 @@ impl Known<'_> {
 
     /// Returns whether the delivery's outcome certainly reached the broker and was kept: it was
     /// confirmed, or neither the link nor the broker failed.
-    fn arrived(&self, receipt: &Receipt) -> bool {
+    fn outcome_arrived(&self, receipt: &Receipt) -> bool {
         if receipt.is_confirmed() && receipt.confirm_at <= self.at {
             return true;
         }
@@ -375,9 +378,9 @@ impl Known<'_> {
                 .get(receipt.consumer)
                 .detached
                 .is_some_and(|detached| !detached.orderly),
-            End::Acknowledged | End::AcknowledgedInTx => !self.arrived(receipt),
+            End::Acknowledged | End::AcknowledgedInTx => !self.outcome_arrived(receipt),
             // A release in a transaction may have been rolled back, which counts as an attempt.
-            End::GivenBack | End::Declined => receipt.returned_in != NONE,
+            End::Released | End::Declined => receipt.returned_in != NONE,
         });
         if tried {
             Certainty::Maybe
@@ -394,11 +397,11 @@ impl Known<'_> {
         let answered = sent.answer_place.is_some().then_some(sent.answer_at);
 
         // A branch outlives its process, because others can still decide it.
-        let in_branch = transaction.is_some_and(|transaction| transaction.xid.is_some());
+        let in_branch = transaction.is_some_and(|transaction| transaction.is_branch());
         let process_replaced = if in_branch {
             None
         } else {
-            self.record.files[sent.place.file()].followed_at
+            self.record.files[sent.place.file()].replaced_at
         };
         let asked =
             transaction.map_or(sent.at, |transaction| transaction.last_asked().max(sent.at));
@@ -469,7 +472,7 @@ impl Known<'_> {
     }
 
     /// Returns whether the message may be held by an undecided branch that acknowledged it.
-    fn hidden(&self) -> bool {
+    fn may_be_held_by_branch(&self) -> bool {
         self.case
             .receipts
             .iter()
@@ -477,7 +480,7 @@ impl Known<'_> {
             .any(|receipt| {
                 let transaction = self.record.transactions.get(receipt.tx);
                 transaction.is_some_and(|transaction| {
-                    transaction.xid.is_some() && !transaction.over(self.at)
+                    transaction.is_branch() && !transaction.is_completed_at(self.at)
                 })
             })
     }
@@ -493,7 +496,10 @@ impl Known<'_> {
         let queue = self.record.queues.get(sent.queue);
         sent.answer == Answer::Confirmed
             && sent.answer_at <= self.at
-            && !(sent.ttl || sent.damaged_at.is_some() || *misrouted || self.hidden())
+            && !(sent.ttl
+                || sent.damaged_at.is_some()
+                || *misrouted
+                || self.may_be_held_by_branch())
             && self.removers().next().is_none()
             && self.acknowledged() == Certainty::No
             && !fates.iter().any(|fate| fate.at <= self.at)

@@ -49,7 +49,7 @@ struct Work {
     /// A missing message that the transaction sent: the one whose queue was seen empty last.
     missing: Option<Proof>,
     /// The earliest redelivery of a message that the transaction acknowledged.
-    back: Option<Proof>,
+    redelivered: Option<Proof>,
     pending: Vec<Pending>,
 }
 
@@ -71,18 +71,18 @@ impl Proof {
 
 impl Atomic {
     /// Notes that a transaction has work.
-    pub(super) fn worked(&mut self, tx: u32) {
+    pub(super) fn note_work(&mut self, tx: u32) {
         self.works.entry(tx).or_default();
     }
 
     /// Notes that a message sent by the transaction was observed.
-    pub(super) fn seen(&mut self, tx: u32, proof: Proof) {
+    pub(super) fn note_send_seen(&mut self, tx: u32, proof: Proof) {
         keep_earliest(&mut self.works.entry(tx).or_default().seen, proof);
     }
 
     /// Notes that a message was delivered or browsed. If a transaction sent it, checks that it was
     /// allowed to be visible.
-    pub(super) fn shown(
+    pub(super) fn check_visible(
         &mut self,
         record: &Record,
         case: &Case<'_>,
@@ -96,7 +96,7 @@ impl Atomic {
             return;
         };
 
-        self.seen(
+        self.note_send_seen(
             sent.tx,
             Proof::new(case, at, [("sent", sent.place), (how, place)]),
         );
@@ -107,26 +107,26 @@ impl Atomic {
         ];
         let early = transaction
             .commit_from
-            .is_none_or(|(from, _)| at.saturating_add(slack) < from);
+            .is_none_or(|commit| at.saturating_add(slack) < commit.at);
         if transaction.undecided(at, slack) {
             let what = "visible although the branch that sent it is in doubt";
-            self.pending(sent.tx, Invariant::Prepared, case, &events, what);
+            self.defer_violation(sent.tx, Invariant::Prepared, case, &events, what);
         } else if sent.answer == Answer::RolledBack {
             let what = "visible although the transaction that sent it did not commit";
-            self.pending(sent.tx, Invariant::Phantom, case, &events, what);
+            self.defer_violation(sent.tx, Invariant::Phantom, case, &events, what);
         } else if early {
             let what = "visible before the commit of its transaction was requested";
-            self.pending(sent.tx, Invariant::Phantom, case, &events[..1], what);
+            self.defer_violation(sent.tx, Invariant::Phantom, case, &events[..1], what);
         }
     }
 
     /// Notes that a message acknowledged by the transaction is permanently gone.
-    pub(super) fn gone(&mut self, tx: u32, proof: Proof) {
+    pub(super) fn note_acknowledged_gone(&mut self, tx: u32, proof: Proof) {
         keep_earliest(&mut self.works.entry(tx).or_default().gone, proof);
     }
 
     /// Notes that a message sent by the transaction is missing.
-    pub(super) fn missing(&mut self, tx: u32, proof: Proof) {
+    pub(super) fn note_send_missing(&mut self, tx: u32, proof: Proof) {
         let missing = &mut self.works.entry(tx).or_default().missing;
         if missing.is_none_or(|known| proof.at > known.at) {
             *missing = Some(proof);
@@ -134,12 +134,12 @@ impl Atomic {
     }
 
     /// Notes that a message acknowledged by the transaction was redelivered.
-    pub(super) fn back(&mut self, tx: u32, proof: Proof) {
-        keep_earliest(&mut self.works.entry(tx).or_default().back, proof);
+    pub(super) fn note_redelivered(&mut self, tx: u32, proof: Proof) {
+        keep_earliest(&mut self.works.entry(tx).or_default().redelivered, proof);
     }
 
     /// Defers a violation for one of the transaction's messages until I6 has been checked.
-    pub(super) fn pending(
+    pub(super) fn defer_violation(
         &mut self,
         tx: u32,
         invariant: Invariant,
@@ -229,7 +229,7 @@ impl Work {
 
         // The commit happened no later than its reply, its first visible effect, or the next quiet
         // reading.
-        let reply_at = transaction.committed.map(|(at, _)| at);
+        let reply_at = transaction.committed.map(|reply| reply.at);
         let effects_at = [self.seen, self.gone]
             .into_iter()
             .flatten()
@@ -241,11 +241,11 @@ impl Work {
             .min()
             .unwrap_or(u64::MAX);
         let missing = self.missing.filter(|proof| proof.at >= committed_by);
-        let Some(rollback_proof) = self.back.or(missing) else {
+        let Some(rollback_proof) = self.redelivered.or(missing) else {
             return false;
         };
 
-        let what = match (self.seen.is_some(), self.back.is_some()) {
+        let what = match (self.seen.is_some(), self.redelivered.is_some()) {
             (true, true) => {
                 "one of its sends is visible, but a message that it acknowledged was redelivered"
             }
@@ -287,6 +287,6 @@ fn keep_earliest(slot: &mut Option<Proof>, proof: Proof) {
 pub(super) fn moments(moments: &[(&'static str, Option<Moment>)]) -> Vec<(&'static str, Place)> {
     moments
         .iter()
-        .filter_map(|(what, moment)| moment.map(|(_, place)| (*what, place)))
+        .filter_map(|(what, moment)| moment.map(|moment| (*what, moment.place)))
         .collect()
 }

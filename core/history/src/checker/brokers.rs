@@ -124,7 +124,7 @@ impl Brokers {
     }
 
     /// Returns how often any broker ended in `from..=to`.
-    pub(crate) fn count_ends(&self, from: u64, to: u64) -> usize {
+    pub(crate) fn count_stops(&self, from: u64, to: u64) -> usize {
         self.all
             .iter()
             .flat_map(|broker| &broker.ends)

@@ -89,7 +89,7 @@ pub(super) fn judge(record: &Record, atomic: &mut Atomic, report: &mut Report) {
             removers: &[],
             fates: &[],
         };
-        atomic.shown(record, &case, browsed.at, browsed.place, "shown");
+        atomic.check_visible(record, &case, browsed.at, browsed.place, "shown");
 
         // A message that an in-doubt branch acknowledged must be hidden.
         let hidden = receipts
@@ -101,7 +101,7 @@ pub(super) fn judge(record: &Record, atomic: &mut Atomic, report: &mut Report) {
                 ("shown", browsed.place),
             ];
             let what = "shown to a browser although the branch that acknowledged it is in doubt";
-            atomic.pending(receipt.tx, Invariant::Prepared, &case, &events, what);
+            atomic.defer_violation(receipt.tx, Invariant::Prepared, &case, &events, what);
         }
 
         let sent_place = ("sent", sent.place);
@@ -186,5 +186,5 @@ fn is_held_in_doubt(
     receipt.end_at + slack < browser.at
         && branch.in_doubt(browser.at, slack)
         && branch.undecided(browsed.at, slack)
-        && !record.forced(branch, (receipt.queue, receipt.end_at), browsed.at)
+        && !record.may_have_purged_work(branch, receipt.queue, receipt.end_at, browsed.at)
 }

@@ -54,7 +54,7 @@ impl Claims {
     }
 
     /// Adds a missing message that a purge or delete could explain.
-    pub(super) fn miss(&mut self, case: &Case<'_>, events: &[(&'static str, Place)]) {
+    pub(super) fn add_missing(&mut self, case: &Case<'_>, events: &[(&'static str, Place)]) {
         let message = case.id;
         let queue = case.sent.queue;
         let operations = case.removers.to_vec();
@@ -67,8 +67,8 @@ impl Claims {
     }
 
     /// Adds a claim for each queue in which the message was seen without having been sent there.
-    pub(super) fn arrive(&mut self, record: &Record, case: &Case<'_>) {
-        if case.reach.len() < 2 {
+    pub(super) fn add_moved(&mut self, record: &Record, case: &Case<'_>) {
+        if !case.may_have_moved() {
             return;
         }
 
@@ -123,7 +123,7 @@ fn explain(
             .map(|operation| operation.messages),
     );
     for claim in claims {
-        if explanation.find(claim.operations.clone()) {
+        if explanation.try_assign(claim.operations.clone()) {
             continue;
         }
 

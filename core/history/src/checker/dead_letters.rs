@@ -62,6 +62,7 @@ impl<'r> DeadLetters<'r> {
         }
     }
 
+    /// Reports the message if it was dead-lettered without a cause that the run's policy allows.
     pub(super) fn judge(&mut self, case: &Case<'_>, report: &mut Report) {
         let record = self.record;
         let Some(policy) = &record.policy else {
@@ -114,7 +115,7 @@ impl<'r> DeadLetters<'r> {
     /// Assigns each of the `attempts` to one of the `links` that explains no other attempt. Returns
     /// whether that is possible.
     fn charge(&mut self, links: &[u32], mut attempts: Range<u32>) -> bool {
-        attempts.all(|_| self.charged.find(links.to_vec()))
+        attempts.all(|_| self.charged.try_assign(links.to_vec()))
     }
 
     /// Returns whether a link was lost while its broker kept running.
@@ -128,6 +129,7 @@ impl<'r> DeadLetters<'r> {
         })
     }
 
+    /// Returns whether the broker may have counted this delivery as a failed attempt.
     fn may_have_failed(&self, receipt: &Receipt) -> bool {
         match receipt.end {
             End::Failed | End::RolledBack | End::AcknowledgedInTx | End::Rejected => true,
@@ -140,11 +142,12 @@ impl<'r> DeadLetters<'r> {
                 .is_some_and(|detached| detached.orderly),
             // A release in a transaction counts if that rolls back.
             End::Declined => receipt.returned_in != NONE,
-            End::Acknowledged | End::GivenBack => false,
+            End::Acknowledged | End::Released => false,
         }
     }
 
-    /// Returns indexes into `lost_links`.
+    /// Returns the lost links to which the broker may have sent the message before it was
+    /// dead-lettered, as indexes into `lost_links`.
     fn links_that_may_have_held(&self, case: &Case<'_>, letter: &Fate) -> Vec<u32> {
         let options = &self.record.options;
         let may_have_held = |index: &u32| {

@@ -4,6 +4,7 @@
 //! shorter than the real one.
 
 use super::judge::Case;
+use super::messages::{Place, Timing};
 use super::record::Record;
 use crate::report::{Invariant, Report};
 
@@ -28,6 +29,7 @@ impl ClockFaults {
             .any(|fault| fault.from <= to && from <= fault.to)
     }
 
+    /// Records that a fault starts or ends. Ignores faults that do not concern a clock.
     pub(crate) fn note(&mut self, kind: &str, target: &str, start: bool, at: u64) {
         if !kind.starts_with("clock") {
             return;
@@ -45,21 +47,28 @@ impl ClockFaults {
     }
 }
 
+/// Checks the first delivery of a message against its delay, and its expiry against its time to
+/// live.
 pub(super) fn judge(record: &Record, case: &Case<'_>, report: &mut Report) {
     let sent = case.sent;
-    let times = (sent.ttl || sent.delayed).then(|| record.messages.times[&case.id]);
-    let (ttl_ms, delay_ms) = times.unwrap_or_default();
-    let mut check = |what: &'static str, (at, place), limit: &str, limit_ms: u64| {
-        let ends = record.brokers.count_ends(sent.at, at) as u64;
-        // A broker measures its downtime with the wall clock.
-        if ends > 0 && record.clock_faults.any_between(sent.at, at) {
+    let Timing { ttl_ms, delay_ms } = if sent.ttl || sent.delayed {
+        record.messages.times[&case.id]
+    } else {
+        Timing::default()
+    };
+
+    let mut check = |what: &'static str, at: u64, place: Place, limit: &str, limit_ms: u64| {
+        // Skip the check if a broker restarted and a wall clock was changed since the send. A
+        // broker measures its downtime with the wall clock, so its timers may then fire early.
+        let restarts = record.brokers.count_stops(sent.at, at) as u64;
+        if restarts > 0 && record.clock_faults.any_between(sent.at, at) {
             return;
         }
 
         report.count_checked(Invariant::Early, 1);
         let elapsed_ns = at.saturating_sub(sent.at);
         let longest_possible_ms =
-            elapsed_ns.saturating_add(record.options.slack_ns) / 1_000_000 + ROUNDING_MS + ends;
+            elapsed_ns.saturating_add(record.options.slack_ns) / 1_000_000 + ROUNDING_MS + restarts;
         if longest_possible_ms < limit_ms {
             let sentence = format!(
                 "{what} {} ms after the send, but its {limit} is {limit_ms} ms",
@@ -75,28 +84,24 @@ pub(super) fn judge(record: &Record, case: &Case<'_>, report: &mut Report) {
         }
     };
 
-    // An operator can move a message back after it has expired during its delay.
     if let Some(first) = case.receipts.first()
         && sent.delayed
     {
-        let delay_ms = if sent.ttl && case.reach.len() > 1 {
+        // A message can expire during its delay. If an operator then moves it back, it has waited
+        // only for its time to live.
+        let delay_ms = if sent.ttl && case.may_have_moved() {
             delay_ms.min(ttl_ms)
         } else {
             delay_ms
         };
-        check("delivered", (first.at, first.place), "delay", delay_ms);
+        check("delivered", first.at, first.place, "delay", delay_ms);
     }
 
     let Some(expired) = case.fates.iter().rfind(|fate| !fate.dead) else {
         return;
     };
     if sent.ttl {
-        check(
-            "expired",
-            (expired.at, expired.place),
-            "time to live",
-            ttl_ms,
-        );
+        check("expired", expired.at, expired.place, "time to live", ttl_ms);
     } else if record
         .policy
         .as_ref()

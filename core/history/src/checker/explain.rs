@@ -24,13 +24,15 @@ impl Explanation {
     }
 
     /// Adds a message that one of `operations` must explain. Returns false if none can take it.
-    pub(super) fn find(&mut self, operations: Vec<u32>) -> bool {
+    pub(super) fn try_assign(&mut self, operations: Vec<u32>) -> bool {
         let message = self.candidates.len() as u32;
         self.candidates.push(operations);
         let mut visited = vec![false; self.capacity.len()];
         self.place(message, &mut visited)
     }
 
+    /// Assigns `message` to one of its candidates that is not yet `visited`, and returns whether
+    /// that succeeded.
     fn place(&mut self, message: u32, visited: &mut [bool]) -> bool {
         for at in 0..self.candidates[message as usize].len() {
             let operation = self.candidates[message as usize][at] as usize;
@@ -44,6 +46,7 @@ impl Explanation {
                 return true;
             }
 
+            // The operation is full. Try to move one of its messages to another operation.
             for slot in 0..self.taken[operation].len() {
                 let other = self.taken[operation][slot];
                 if self.place(other, visited) {
@@ -63,16 +66,16 @@ mod tests {
     #[test]
     fn earlier_messages_are_reassigned_to_free_capacity() {
         let mut explanation = Explanation::new([Some(1), Some(1), None].into_iter());
-        assert!(explanation.find(vec![0, 1]));
-        assert!(explanation.find(vec![0]), "the first moves to 1");
+        assert!(explanation.try_assign(vec![0, 1]));
+        assert!(explanation.try_assign(vec![0]), "the first moves to 1");
         assert!(
-            !explanation.find(vec![0, 1]),
+            !explanation.try_assign(vec![0, 1]),
             "there are two places for three"
         );
         assert!(
-            explanation.find(vec![1, 2]) && explanation.find(vec![2]),
+            explanation.try_assign(vec![1, 2]) && explanation.try_assign(vec![2]),
             "2 takes any number"
         );
-        assert!(!explanation.find(vec![]));
+        assert!(!explanation.try_assign(vec![]));
     }
 }

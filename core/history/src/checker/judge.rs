@@ -20,7 +20,7 @@ use super::claims::Claims;
 use super::dead_letters::DeadLetters;
 use super::messages::{Answer, Fate, NONE, Place, Receipt, Sent};
 use super::operators::Reached;
-use super::record::Record;
+use super::record::{Record, Unreadable};
 use crate::event::MessageId;
 use crate::report::{Evidence, Invariant, Report, Totals, Violation};
 use packhorse_model::sort_by_key;
@@ -43,6 +43,16 @@ pub(super) struct Case<'r> {
 }
 
 impl Case<'_> {
+    /// Returns whether an operator may have moved the message to another queue.
+    pub(super) fn may_have_moved(&self) -> bool {
+        self.reach.len() > 1
+    }
+
+    /// Returns whether the message was ever delivered, or found dead-lettered or expired.
+    pub(super) fn was_observed(&self) -> bool {
+        !self.receipts.is_empty() || !self.fates.is_empty() || self.misrouted
+    }
+
     /// Reports a violation that concerns this message.
     pub(super) fn violates(
         &self,
@@ -101,24 +111,7 @@ pub(super) fn judge(record: &Record, report: &mut Report) {
                     .filter(|receipt| can_be_from(record, &reach, receipt)),
             );
 
-            // Only a delivery or an expiry can lead to a dead-letter queue.
-            let dead_letter_queues = if all_receipts.is_empty() && !sent.ttl {
-                &[]
-            } else {
-                &dead_letter_queues[..]
-            };
-            let outcome_arrived = |receipt: &Receipt| {
-                let detached = record.consumers.get(receipt.consumer).detached;
-                receipt.is_confirmed()
-                    || detached.is_some_and(|detached| detached.orderly && detached.answered)
-            };
-            let removers = record.operations.removers(
-                &reach,
-                &all_receipts,
-                dead_letter_queues,
-                outcome_arrived,
-                record.options.slack_ns,
-            );
+            let removers = find_removers(record, sent, &reach, &all_receipts, &dead_letter_queues);
             fates.clear();
             fates.extend(record.messages.fates(sent.seen));
             let case = Case {
@@ -140,11 +133,12 @@ pub(super) fn judge(record: &Record, report: &mut Report) {
             }
 
             judge.check_phantom(&all_receipts, &mut atomic, report);
-            claims.arrive(record, &case);
+            claims.add_moved(record, &case);
             let lost = judge.check_loss(&mut claims, &mut atomic, report);
             judge.note_missing_send(&mut atomic);
             judge.check_drained_in_doubt(&mut atomic);
-            if !judge.check_transacted_acks(&mut atomic) {
+            let is_already_reported = judge.check_transacted_acks(&mut atomic);
+            if !is_already_reported {
                 judge.check_duplicates(report);
             }
             super::place::judge(record, &case, report);
@@ -178,13 +172,45 @@ pub(super) fn judge(record: &Record, report: &mut Report) {
     };
 }
 
+/// Returns the indexes of the purges and deletes that could explain a message's absence.
+fn find_removers(
+    record: &Record,
+    sent: &Sent,
+    reach: &[Reached],
+    receipts: &[Receipt],
+    dead_letter_queues: &[u32],
+) -> Vec<u32> {
+    // Only a delivery or an expiry can lead to a dead-letter queue.
+    let dead_letter_queues = if receipts.is_empty() && !sent.ttl {
+        &[]
+    } else {
+        dead_letter_queues
+    };
+    let outcome_arrived = |receipt: &Receipt| {
+        let detached = record.consumers.get(receipt.consumer).detached;
+        receipt.is_confirmed()
+            || detached.is_some_and(|detached| detached.orderly && detached.answered)
+    };
+
+    record.operations.removers(
+        reach,
+        receipts,
+        dead_letter_queues,
+        outcome_arrived,
+        record.options.slack_ns,
+    )
+}
+
 /// Returns whether the message can have been in the queue that this delivery came from.
 fn can_be_from(record: &Record, reach: &[Reached], receipt: &Receipt) -> bool {
-    // The destination queue is always allowed. A delivery that seems to precede its send has
-    // nothing to do with moves.
-    let home = reach[0].queue == receipt.queue;
+    // The message needs no move to reach its destination, so the time does not matter there.
+    let destination = reach[0].queue;
+    if receipt.queue == destination {
+        return true;
+    }
+
     let latest = receipt.at.saturating_add(record.options.slack_ns);
-    home || reach
+    reach
         .iter()
         .any(|reached| reached.queue == receipt.queue && reached.at <= latest)
 }
@@ -203,7 +229,12 @@ fn count_checked_events(record: &Record, report: &mut Report) {
 
 /// Checks I2: every message that a client observed must have been sent in this run.
 fn check_never_sent(record: &Record, report: &mut Report) {
-    for &(place, is_intact, queue) in &record.unreadable {
+    for &Unreadable {
+        place,
+        is_intact,
+        queue,
+    } in &record.unreadable
+    {
         let what = if is_intact {
             "received a message from another run"
         } else {
@@ -246,6 +277,14 @@ fn check_never_sent(record: &Record, report: &mut Report) {
     }
 }
 
+/// A send or acknowledgement, with the transaction that it belongs to, or `NONE`.
+struct TransactedWork {
+    tx: u32,
+    queue: u32,
+    since: u64,
+    place: Place,
+}
+
 /// Runs the checks of one message.
 struct Judge<'r, 'c> {
     record: &'r Record,
@@ -274,7 +313,7 @@ impl Judge<'_, '_> {
         let sent = self.case.sent;
         let fate = self.case.fates.last().map(|fate| (fate.at, fate.place));
         if let Some((at, place)) = all.first().map(|first| (first.at, first.place)).or(fate) {
-            atomic.shown(self.record, self.case, at, place, "received");
+            atomic.check_visible(self.record, self.case, at, place, "received");
         }
 
         let Some(first) = all.first() else { return };
@@ -320,7 +359,7 @@ impl Judge<'_, '_> {
     /// Checks I2: a message must not be redelivered to a link that returned it as
     /// undeliverable-here. This does not apply to messages that may have been moved.
     fn check_undeliverable_here(&self, report: &mut Report) {
-        if self.case.reach.len() > 1
+        if self.case.may_have_moved()
             || self.record.queues.get(self.case.sent.queue).spread == Some(Spread::AnyRoute)
         {
             return;
@@ -356,7 +395,7 @@ impl Judge<'_, '_> {
             let Some(transaction) = self.record.transactions.get(first.tx) else {
                 continue;
             };
-            atomic.worked(first.tx);
+            atomic.note_work(first.tx);
             let again = receipts
                 .iter()
                 .find(|again| again.place != first.place && self.sent_after(first, again));
@@ -367,11 +406,11 @@ impl Judge<'_, '_> {
             };
             if self
                 .record
-                .forced(transaction, (first.queue, first.end_at), at)
+                .may_have_purged_work(transaction, first.queue, first.end_at, at)
             {
                 continue;
             }
-            atomic.back(
+            atomic.note_redelivered(
                 first.tx,
                 Proof::new(
                     self.case,
@@ -387,10 +426,10 @@ impl Judge<'_, '_> {
             is_violation |= transaction.undecided(at, self.slack()) || first.is_confirmed();
             if transaction.undecided(at, self.slack()) {
                 let what = "redelivered although the branch that acknowledged it is in doubt";
-                atomic.pending(first.tx, Invariant::Prepared, self.case, &events, what);
+                atomic.defer_violation(first.tx, Invariant::Prepared, self.case, &events, what);
             } else if first.is_confirmed() {
                 let what = "redelivered although the transaction that acknowledged it committed";
-                atomic.pending(first.tx, Invariant::Duplicate, self.case, &events, what);
+                atomic.defer_violation(first.tx, Invariant::Duplicate, self.case, &events, what);
             }
         }
         is_violation
@@ -400,17 +439,26 @@ impl Judge<'_, '_> {
     /// there.
     fn check_drained_in_doubt(&self, atomic: &mut Atomic) {
         let Case { sent, receipts, .. } = self.case;
-        let acknowledged = receipts.iter().map(|receipt| {
-            (
-                receipt.tx,
-                (receipt.queue, receipt.end_at),
-                receipt.end_place,
-            )
+        let send = TransactedWork {
+            tx: sent.tx,
+            queue: sent.queue,
+            since: sent.at,
+            place: sent.place,
+        };
+        let acknowledgements = receipts.iter().map(|receipt| TransactedWork {
+            tx: receipt.tx,
+            queue: receipt.queue,
+            since: receipt.end_at,
+            place: receipt.end_place,
         });
-        for (tx, part, place) in
-            std::iter::once((sent.tx, (sent.queue, sent.at), sent.place)).chain(acknowledged)
+
+        for TransactedWork {
+            tx,
+            queue,
+            since,
+            place,
+        } in std::iter::once(send).chain(acknowledgements)
         {
-            let queue = part.0;
             let Some(transaction) = self
                 .record
                 .transactions
@@ -420,33 +468,38 @@ impl Judge<'_, '_> {
                 continue;
             };
 
-            let volatile = !sent.persistent
+            let lost_in_restart = !sent.persistent
                 && self.record.ended_between(
                     self.record.queues.get(queue).broker,
                     sent.at,
                     u64::MAX,
                 );
-            let excused =
-                volatile || sent.damaged_at.is_some() || sent.ttl || sent.answer == Answer::Refused;
+            let excused = lost_in_restart
+                || sent.damaged_at.is_some()
+                || sent.ttl
+                || sent.answer == Answer::Refused;
             if excused {
                 continue;
             }
 
             let mut drained = self.record.queues.get(queue).drained.iter();
             let is_held_at = |at: u64| {
-                transaction.in_doubt(at, self.slack()) && !self.record.forced(transaction, part, at)
+                transaction.in_doubt(at, self.slack())
+                    && !self
+                        .record
+                        .may_have_purged_work(transaction, queue, since, at)
             };
-            if let Some((_, empty)) = drained.find(|(at, _)| is_held_at(*at)) {
+            if let Some(empty) = drained.find(|empty| is_held_at(empty.at)) {
                 let prepared = transaction
                     .prepared
-                    .map_or(Place::default(), |(_, place)| place);
+                    .map_or(Place::default(), |prepared| prepared.place);
                 let events = [
                     ("in the branch", place),
                     ("prepared", prepared),
-                    ("seen empty", *empty),
+                    ("seen empty", empty.place),
                 ];
                 let what = "held by an in-doubt branch, but its queue was reported empty";
-                atomic.pending(tx, Invariant::Prepared, self.case, &events, what);
+                atomic.defer_violation(tx, Invariant::Prepared, self.case, &events, what);
                 return;
             }
         }
@@ -496,7 +549,7 @@ impl Record {
                 .queues
                 .find(name)
                 .and_then(|queue| queue.drained.last());
-            last.is_some_and(|(at, _)| at + slack >= after)
+            last.is_some_and(|empty| empty.at + slack >= after)
         })
     }
 }

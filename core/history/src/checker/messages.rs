@@ -26,6 +26,7 @@ impl Place {
         self.0 & ((1 << 40) - 1)
     }
 
+    /// Returns false for the default value, which stands for an event that did not happen.
     pub(crate) fn is_some(self) -> bool {
         self.0 != 0
     }
@@ -63,13 +64,20 @@ pub(crate) struct Sent {
     /// When the harness corrupted the stored body or made it unreadable.
     pub(crate) damaged_at: Option<u64>,
     /// Whether the message was resent because its connection was lost before the reply.
-    pub(crate) again: bool,
+    pub(crate) is_resent: bool,
 }
 
 impl Sent {
     pub(crate) fn in_tx(&self) -> bool {
         self.tx != NONE
     }
+}
+
+/// A message's time to live and delivery delay. Each is 0 if the message has none.
+#[derive(Clone, Copy, Debug, Default)]
+pub(crate) struct Timing {
+    pub(crate) ttl_ms: u64,
+    pub(crate) delay_ms: u64,
 }
 
 /// The heads of a message's linked lists of receipts and fates, newest first.
@@ -99,7 +107,7 @@ pub(crate) enum End {
     /// time.
     RolledBack,
     /// Released, which leaves the delivery count unchanged.
-    GivenBack,
+    Released,
     /// Released, but undeliverable to this link or released in a transaction.
     Declined,
     /// Returned as failed, which increments the delivery count.
@@ -190,6 +198,7 @@ pub(crate) struct Producer {
 }
 
 impl Producer {
+    /// Finds a message in `sent`. Sequences are usually consecutive, which saves the search.
     fn position(&self, sequence: u64) -> Option<usize> {
         let first = self.sent.first()?.sequence;
         let guess = usize::try_from(sequence.checked_sub(first)?).ok()?;
@@ -214,8 +223,8 @@ pub(crate) struct Messages {
     fates: Vec<Fate>,
     /// The index of each reason that a dead letter has given.
     pub(crate) reasons: SortedMap<String, u32>,
-    /// The time to live and the delay in milliseconds, of the messages that have either.
-    pub(crate) times: Map<MessageId, (u64, u64)>,
+    /// Only for the messages that have a time to live or a delay.
+    pub(crate) times: Map<MessageId, Timing>,
     /// Messages that were observed without a recorded send. The send may still follow, if its
     /// timestamp is slightly later.
     pub(crate) orphans: Map<MessageId, Seen>,

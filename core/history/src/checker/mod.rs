@@ -83,6 +83,13 @@ pub enum Spread {
     AnyRoute,
 }
 
+/// What the merge takes next from a file.
+#[derive(PartialEq, Eq, PartialOrd, Ord)]
+enum Item {
+    Event,
+    Header,
+}
+
 /// Reads and checks a history. `files` has one reader per client process, with the name to use in
 /// the report. All files are read in parallel, merged by time.
 ///
@@ -109,7 +116,7 @@ pub fn check_network<R: BufRead>(
 
     let mut sources: Vec<Source<R>> = Vec::new();
 
-    // The next item of each file, earliest first: its time, its file, and whether it is the header.
+    // The next item of each file, earliest first: its time, its file, and its kind.
     let mut merge = BinaryHeap::new();
     for (name, reader) in files {
         let Some(source) = Source::open(name.clone(), reader)? else {
@@ -120,13 +127,13 @@ pub fn check_network<R: BufRead>(
         };
         check_same_run(&sources, &source)?;
         let index = record.add_file(source.name(), source.header());
-        merge.push(Reverse((source.header().mono_ns, index, true)));
+        merge.push(Reverse((source.header().mono_ns, index, Item::Header)));
         sources.push(source);
     }
 
-    while let Some(Reverse((at, index, is_header))) = merge.pop() {
+    while let Some(Reverse((at, index, item))) = merge.pop() {
         let source = &mut sources[index];
-        if is_header {
+        if item == Item::Header {
             record
                 .begin(index, at)
                 .map_err(|what| HistoryError::new(source.name(), 1, what))?;
@@ -139,7 +146,7 @@ pub fn check_network<R: BufRead>(
         while source.advance()? {
             now = now.max(source.at_ns());
             if merge.peek().is_some_and(|Reverse((next, ..))| *next < now) {
-                merge.push(Reverse((now, index, false)));
+                merge.push(Reverse((now, index, Item::Event)));
                 break;
             }
             record_event(&mut record, index, source)?;

@@ -85,8 +85,8 @@ impl Operations {
         Ok(())
     }
 
-    /// Runs after all files are read. An unanswered operation can take effect until its broker
-    /// ends.
+    /// Sets the latest time at which each unanswered operation can have taken effect: the next stop
+    /// of its broker. Call it after all files are read.
     pub(crate) fn finish(&mut self, brokers: &Brokers, queues: &Queues) {
         for operation in self
             .all
@@ -111,6 +111,8 @@ impl Operations {
             queue: sent.queue,
             at: sent.at,
         });
+
+        // Moves can form chains, so repeat until no queue is added or reached earlier.
         let mut changed = true;
         while changed {
             changed = false;
@@ -184,6 +186,7 @@ impl Operations {
                 OperationKind::Move(_) => false,
                 OperationKind::Delete => there,
                 OperationKind::Purge => {
+                    // A purge spares a message that a consumer holds for its whole duration.
                     let held = |receipt: &Receipt| {
                         let settled = receipt.end_place.is_some();
                         receipt.queue == operation.queue
@@ -215,15 +218,15 @@ impl Operations {
         on_queue.map(|operation| operation.at).min()
     }
 
-    /// Returns whether messages sent to `home` must leave `queue` in send order. That holds if no
-    /// move brings them back and they cannot arrive by two routes.
-    pub(crate) fn keeps_order(&self, queue: u32, home: u32) -> bool {
+    /// Returns whether messages whose destination was `sent_to` must leave `queue` in send order.
+    /// That holds if no move brings them back and they cannot arrive by two routes.
+    pub(crate) fn keeps_order(&self, queue: u32, sent_to: u32) -> bool {
         self.all.iter().all(|operation| match operation.what {
             OperationKind::Move(target) if target == queue => {
-                home != queue && operation.queue == home
+                sent_to != queue && operation.queue == sent_to
             }
-            // After a move into `home`, a message may pass through `queue` a second time.
-            OperationKind::Move(target) => target != home,
+            // After a move into `sent_to`, a message may pass through `queue` a second time.
+            OperationKind::Move(target) => target != sent_to,
             _ => true,
         })
     }
@@ -262,7 +265,7 @@ impl Operations {
     }
 
     /// Returns whether `queue` may have been deleted before `at`.
-    pub(crate) fn may_be_new(&self, queue: u32, at: u64) -> bool {
+    pub(crate) fn may_have_been_deleted(&self, queue: u32, at: u64) -> bool {
         self.all.iter().any(|operation| {
             operation.queue == queue
                 && operation.what == OperationKind::Delete
@@ -272,23 +275,26 @@ impl Operations {
 }
 
 impl Record {
-    /// Returns whether a forced purge or delete may have rolled back the branch's work in `queue`,
-    /// done at `since`, by time `at` and before the branch completed.
-    pub(crate) fn forced(
+    /// Returns whether a forced purge or delete of `queue` may have rolled back the branch's work
+    /// there between `since` and `at`. One that came after the branch had completed does not count.
+    pub(crate) fn may_have_purged_work(
         &self,
         transaction: &Transaction,
-        (queue, since): (u32, u64),
+        queue: u32,
+        since: u64,
         at: u64,
     ) -> bool {
         let slack = self.options.slack_ns;
         let mut emptied =
             self.operations
                 .emptied(queue, since.saturating_sub(slack), at.saturating_add(slack));
-        transaction.xid.is_some()
-            && emptied.any(|operation| !transaction.over(operation.at.saturating_sub(slack)))
+        transaction.is_branch()
+            && emptied
+                .any(|operation| !transaction.is_completed_at(operation.at.saturating_sub(slack)))
     }
 }
 
+/// Returns whether the message can have been in the operation's queue before the operation ended.
 fn was_there(reach: &[Reached], operation: &Operation, slack: u64) -> bool {
     let mut reach = reach.iter();
     reach.any(|reached| {

@@ -36,51 +36,60 @@ pub(super) fn judge(record: &Record, report: &mut Report) {
         if producer.sent.iter().any(Sent::in_tx) {
             check_transacted_producer(record, producer, &mut scratch, report);
         }
+        check_plain_sends(record, producer, &mut scratch, report);
+    }
+}
 
-        // The earliest observed delivery among the messages sent later, by destination queue, queue
-        // of the first delivery, and priority.
-        let mut later: Map<(u32, u32, u8), Receipt> = Seed::fixed(6).map();
-        for sent in producer.sent.iter().rev() {
-            if sent.in_tx()
-                || sent.delayed
-                || sent.answer == Answer::Refused
-                || record.queues.get(sent.queue).filtered
-            {
-                continue;
-            }
+/// Checks a producer's non-transactional messages across links: none may be dispatched for the
+/// first time after a later one has been received.
+fn check_plain_sends(
+    record: &Record,
+    producer: &Producer,
+    scratch: &mut Vec<Receipt>,
+    report: &mut Report,
+) {
+    // The earliest observed delivery among the messages sent later, by destination queue, queue
+    // of the first delivery, and priority.
+    let mut later: Map<(u32, u32, u8), Receipt> = Seed::fixed(6).map();
+    for sent in producer.sent.iter().rev() {
+        if sent.in_tx()
+            || sent.delayed
+            || sent.answer == Answer::Refused
+            || record.queues.get(sent.queue).filtered
+        {
+            continue;
+        }
 
-            record.messages.collect(sent.seen, &mut scratch);
-            let Some(&first) = scratch.first() else {
-                continue;
-            };
-            if !record.operations.keeps_order(first.queue, sent.queue) {
-                continue;
-            }
+        record.messages.collect(sent.seen, scratch);
+        let Some(&first) = scratch.first() else {
+            continue;
+        };
+        if !record.operations.keeps_order(first.queue, sent.queue) {
+            continue;
+        }
 
-            let key = (sent.queue, first.queue, sent.priority);
-            let Some(seen) = later.get_mut(&key) else {
-                later.insert(key, first);
-                continue;
-            };
+        let key = (sent.queue, first.queue, sent.priority);
+        let Some(seen) = later.get_mut(&key) else {
+            later.insert(key, first);
+            continue;
+        };
 
-            let overtaken = seen.at + record.options.slack_ns < first.from
-                && seen.consumer != first.consumer
-                && first.is_unflagged()
-                && !may_be_unavailable(record, sent, &first, seen);
-            if overtaken {
-                let message = MessageId::new(producer.id, sent.sequence);
-                let events = [
-                    ("sent", sent.place),
-                    ("overtaken by", seen.place),
-                    ("first received", first.place),
-                ];
-                let what =
-                    "dispatched after a later message of the same producer had been received";
-                add(record, message, sent, &events, what, report);
-            }
-            if first.at < seen.at {
-                *seen = first;
-            }
+        let overtaken = seen.at + record.options.slack_ns < first.from
+            && seen.consumer != first.consumer
+            && first.is_unflagged()
+            && !may_be_unavailable(record, sent, &first, seen);
+        if overtaken {
+            let message = MessageId::new(producer.id, sent.sequence);
+            let events = [
+                ("sent", sent.place),
+                ("overtaken by", seen.place),
+                ("first received", first.place),
+            ];
+            let what = "dispatched after a later message of the same producer had been received";
+            report_violation(record, message, sent, &events, what, report);
+        }
+        if first.at < seen.at {
+            *seen = first;
         }
     }
 }
@@ -112,16 +121,10 @@ impl Entered {
     /// Returns whether this message certainly entered the queue before `other`.
     fn before(&self, other: &Entered, slack: u64) -> bool {
         if self.tx == other.tx {
-            // Two non-transactional sends are compared by `judge` instead.
+            // Two non-transactional sends are compared by `check_plain_sends` instead.
             return self.tx != NONE && self.message.sequence < other.message.sequence;
         }
-        let (by, here) = self.by;
-        let (from, there) = other.from;
-        if here.file() == there.file() {
-            here < there
-        } else {
-            by.saturating_add(slack) < from
-        }
+        self.by.certainly_precedes(other.from, slack)
     }
 }
 
@@ -177,17 +180,21 @@ fn collect_deliveries(
             continue;
         };
 
-        let transaction = record.transactions.get(sent.tx);
-        let confirmed =
-            (sent.answer == Answer::Confirmed).then_some((sent.answer_at, sent.answer_place));
-        let Some(from) = transaction.map_or(Some((sent.at, sent.place)), |transaction| {
-            transaction.commit_from
-        }) else {
+        // The message entered its queue after its commit was requested, or else after its send.
+        let from = match record.transactions.get(sent.tx) {
+            Some(transaction) => transaction.commit_from,
+            None => Some(Moment::new(sent.at, sent.place)),
+        };
+        let Some(from) = from else {
             continue;
+        };
+        let by = if sent.answer == Answer::Confirmed {
+            Moment::new(sent.answer_at, sent.answer_place)
+        } else {
+            Moment::new(first.at, first.place)
         };
 
         for (index, receipt) in record.messages.chain(sent.seen) {
-            let by = confirmed.unwrap_or((first.at, first.place));
             let entered = Entered {
                 message: MessageId::new(producer.id, sent.sequence),
                 tx: sent.tx,
@@ -216,16 +223,17 @@ fn check_arrival_order(
     report: &mut Report,
 ) {
     let slack = record.options.slack_ns;
-    // `latest` is the delivered message whose plain send or commit was requested last. `last` is
-    // the highest delivered message of each transaction.
-    let mut latest: [Option<Entered>; 2] = [None; 2];
-    let mut last: Map<u32, Entered> = Seed::fixed(11).map();
+    // Of the messages delivered so far, these entered the queue last. They are the candidates for
+    // having overtaken the next one.
+    let mut latest_plain: Option<Entered> = None;
+    let mut latest_transacted: Option<Entered> = None;
+    let mut last_by_tx: Map<u32, Entered> = Seed::fixed(11).map();
+
     for entered in link {
-        let overtakers = [last.get(&entered.tx).copied(), latest[0], latest[1]]
+        let last_of_same_tx = last_by_tx.get(&entered.tx).copied();
+        let overtaker = [last_of_same_tx, latest_plain, latest_transacted]
             .into_iter()
-            .flatten();
-        let overtaker = overtakers
-            .into_iter()
+            .flatten()
             .find(|other| entered.before(other, slack));
         if let Some(overtaker) = overtaker
             && entered.receipt.is_unflagged()
@@ -238,12 +246,16 @@ fn check_arrival_order(
             check_disorder(record, &disorder, scratch, report);
         }
 
-        let latest = &mut latest[usize::from(entered.tx != NONE)];
+        let latest = if entered.tx == NONE {
+            &mut latest_plain
+        } else {
+            &mut latest_transacted
+        };
         if latest.is_none_or(|known| known.from < entered.from) {
             *latest = Some(*entered);
         }
 
-        let last = last.entry(entered.tx).or_insert(*entered);
+        let last = last_by_tx.entry(entered.tx).or_insert(*entered);
         if last.message.sequence < entered.message.sequence {
             *last = *entered;
         }
@@ -257,18 +269,27 @@ fn check_across_links(record: &Record, queue: &[Entered], report: &mut Report) {
     let mut later: Vec<&Entered> = queue.iter().collect();
     later.sort_by_key(|entered| entered.from);
 
-    // `seen` is the earliest observed plain or transactional message that certainly entered later.
-    // `seen_by_tx` is the earliest observed later message of each transaction.
-    let mut seen: [Option<&Entered>; 2] = [None; 2];
+    // Of the messages that entered the queue after the current one, these were received first. They
+    // are the candidates for having overtaken it.
+    let mut seen_plain: Option<&Entered> = None;
+    let mut seen_transacted: Option<&Entered> = None;
     let mut seen_by_tx: Map<u32, &Entered> = Seed::fixed(12).map();
     for entered in queue {
         while let Some(other) = later.pop_if(|other| other.from > entered.by) {
-            earliest(&mut seen[usize::from(other.tx != NONE)], other);
+            if other.tx == NONE {
+                keep_earliest(&mut seen_plain, other);
+            } else {
+                keep_earliest(&mut seen_transacted, other);
+            }
         }
 
-        let overtakers = [seen_by_tx.get(&entered.tx).copied(), seen[0], seen[1]]
-            .into_iter()
-            .flatten();
+        let overtakers = [
+            seen_by_tx.get(&entered.tx).copied(),
+            seen_plain,
+            seen_transacted,
+        ]
+        .into_iter()
+        .flatten();
         let overtaker = overtakers.into_iter().find(|other| {
             let seen = &other.receipt;
             let first = &entered.receipt;
@@ -277,7 +298,7 @@ fn check_across_links(record: &Record, queue: &[Entered], report: &mut Report) {
                 && entered.before(other, slack)
         });
         if let Some(overtaker) = overtaker {
-            overtaken(record, entered, overtaker, report);
+            check_overtaken(record, entered, overtaker, report);
         }
 
         let same_tx = seen_by_tx.entry(entered.tx).or_insert(entered);
@@ -288,13 +309,14 @@ fn check_across_links(record: &Record, queue: &[Entered], report: &mut Report) {
 }
 
 /// Keeps in `slot` whichever message was observed first.
-fn earliest<'e>(slot: &mut Option<&'e Entered>, entered: &'e Entered) {
+fn keep_earliest<'e>(slot: &mut Option<&'e Entered>, entered: &'e Entered) {
     if slot.is_none_or(|known| entered.receipt.at < known.receipt.at) {
         *slot = Some(entered);
     }
 }
 
-fn overtaken(record: &Record, entered: &Entered, overtaker: &Entered, report: &mut Report) {
+/// Reports a first delivery that was overtaken on another link, unless the history explains that.
+fn check_overtaken(record: &Record, entered: &Entered, overtaker: &Entered, report: &mut Report) {
     let first = &entered.receipt;
     let seen = &overtaker.receipt;
     let Some(sent) = record.messages.sent(entered.message) else {
@@ -307,7 +329,7 @@ fn overtaken(record: &Record, entered: &Entered, overtaker: &Entered, report: &m
             ("first received", first.place),
         ];
         let what = "dispatched after a message that entered the queue later had been received";
-        add(record, entered.message, sent, &events, what, report);
+        report_violation(record, entered.message, sent, &events, what, report);
     }
 }
 
@@ -351,7 +373,7 @@ fn check_disorder(
             ("first received", receipt.place),
         ];
         let what = "delivered after a later message of the same producer on the same link";
-        add(record, message, sent, &events, what, report);
+        report_violation(record, message, sent, &events, what, report);
     }
 }
 
@@ -373,7 +395,7 @@ fn check_priority_inversion(
         return;
     };
     if receipt.queue != sent.queue
-        || record.queues.get(sent.queue).spread.is_some()
+        || record.queues.get(sent.queue).spans_brokers()
         || record.queues.get(sent.queue).filtered
         || record.operations.touched(sent.queue)
         || may_be_unavailable(record, sent, &receipt, &lower)
@@ -396,7 +418,7 @@ fn check_priority_inversion(
         ("first received", receipt.place),
     ];
     let what = "ready, but delivered after a message of lower priority on the same link";
-    add(record, message, sent, &events, what, report);
+    report_violation(record, message, sent, &events, what, report);
 }
 
 /// Returns whether `earlier` was certainly back in its queue before the link of `later` attached,
@@ -411,7 +433,7 @@ fn certainly_back(record: &Record, earlier: &Receipt, later: &Receipt) -> bool {
         .map(|detached| detached.answered_at);
     earlier.consumer != later.consumer
         && earlier.returned_in == NONE
-        && matches!(earlier.end, End::Open | End::GivenBack | End::Declined)
+        && matches!(earlier.end, End::Open | End::Released | End::Declined)
         && back_at.is_some_and(|at| at + record.options.slack_ns < next.attached_at)
 }
 
@@ -419,17 +441,14 @@ fn certainly_back(record: &Record, earlier: &Receipt, later: &Receipt) -> bool {
 /// was resent after a lost connection, and the first attempt may have been refused like others in
 /// that queue, with a reply that was lost.
 pub(super) fn maybe_late(record: &Record, sent: &Sent) -> bool {
-    sent.again && record.queues.get(sent.queue).refuses
+    sent.is_resent && record.queues.get(sent.queue).refuses
 }
 
 /// Returns whether the message may have been legitimately unavailable when `overtaker` was
 /// dispatched.
-///
-/// Either its body was unreadable, in which case later messages proceed. Or `first` was not really
-/// its first delivery: another consumer was attached when `overtaker` was dispatched and then
-/// closed its link, which released its in-flight deliveries unrecorded.
 fn may_be_unavailable(record: &Record, sent: &Sent, first: &Receipt, overtaker: &Receipt) -> bool {
     let slack = record.options.slack_ns;
+    // Later messages pass one that had to be resent, or whose body is unreadable.
     if maybe_late(record, sent) || sent.damaged_at.is_some_and(|at| at <= overtaker.at + slack) {
         return true;
     }
@@ -440,6 +459,7 @@ fn may_be_unavailable(record: &Record, sent: &Sent, first: &Receipt, overtaker: 
         return true;
     }
 
+    // The message may have been in flight to another link, which released it unread when it closed.
     let here = [
         Some(sent.queue),
         Some(first.queue).filter(|queue| *queue != sent.queue),
@@ -450,12 +470,13 @@ fn may_be_unavailable(record: &Record, sent: &Sent, first: &Receipt, overtaker: 
         .any(|unread| {
             unread.consumer != first.consumer
                 && unread.attached_at <= overtaker.at + slack
-                && unread.over_at + slack >= sent.at
+                && unread.released_by + slack >= sent.at
                 && unread.detached_at <= first.at + slack
         })
 }
 
-fn add(
+/// Reports a violation of I5, unless the queue's messages take several routes and have no order.
+fn report_violation(
     record: &Record,
     message: MessageId,
     sent: &Sent,

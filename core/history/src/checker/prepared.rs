@@ -9,7 +9,7 @@ use super::brokers::Brokers;
 use super::messages::Place;
 use super::operators::OperationKind;
 use super::record::Record;
-use super::transactions::{List, Request, RequestKind, Transaction, code};
+use super::transactions::{List, Reply, Request, RequestKind, Transaction, code};
 use crate::report::{Invariant, Report};
 use packhorse_model::{SortedMap, SortedSet};
 
@@ -20,7 +20,7 @@ pub(super) fn judge(record: &Record, report: &mut Report) {
             .transactions
             .all
             .iter()
-            .filter(|transaction| transaction.xid.is_some())
+            .filter(|transaction| transaction.is_branch())
     };
     report.count_checked(
         Invariant::Prepared,
@@ -72,12 +72,12 @@ fn check_replies(record: &Record, report: &mut Report) {
         .all
         .iter()
         .enumerate()
-        .filter(|(_, transaction)| transaction.xid.is_some())
+        .filter(|(_, transaction)| transaction.is_branch())
     {
         let parts = parts.get(&(index as u32));
-        for asked in &branch.asked {
+        for asked in &branch.requests {
             if let Some(what) = wrongly_answered(record, branch, asked, parts) {
-                let answered = asked.answer.map_or(Place::default(), |(_, place, _)| place);
+                let answered = asked.answer.map_or(Place::default(), |reply| reply.place);
                 let xid = branch.xid.as_deref().unwrap_or_default();
                 report_violation(
                     record,
@@ -123,7 +123,7 @@ fn parts(record: &Record) -> SortedMap<u32, Parts> {
         if record
             .transactions
             .get(tx)
-            .is_some_and(|transaction| transaction.xid.is_some())
+            .is_some_and(|transaction| transaction.is_branch())
         {
             let since = all.entry(tx).or_default().entry(queue).or_insert(at);
             *since = at.min(*since);
@@ -137,28 +137,23 @@ fn wrongly_listed(record: &Record, branch: &Transaction, list: &List) -> Option<
     let slack = record.options.slack_ns;
     let latest = list.at.saturating_add(slack);
     let prepared = |request: &Request| request.kind == RequestKind::Prepare && request.at <= latest;
-    if !branch.asked.iter().any(prepared) {
+    if !branch.requests.iter().any(prepared) {
         return Some("listed by recover before any prepare request");
     }
 
-    let completes = |request: &Request| match (request.kind, request.answer) {
-        (
-            RequestKind::Commit | RequestKind::Rollback | RequestKind::Forget,
-            Some((at, _, code::OK)),
-        ) => at.saturating_add(slack) < list.asked_at,
-        (RequestKind::Prepare, Some((at, _, code))) => {
-            (code == code::READ_ONLY || code::rolled_back(code))
-                && at.saturating_add(slack) < list.asked_at
-        }
-        _ => false,
+    let completes = |request: &Request| {
+        let precedes_recover = |reply: Reply| reply.at.saturating_add(slack) < list.asked_at;
+        request.completes_branch() && request.answer.is_some_and(precedes_recover)
     };
+
+    // A branch that an operator has decided stays listed until it is forgotten.
     let decided = |request: &Request| request.may_be_heuristic_decision() && request.at <= latest;
-    let awaits_forget = branch.asked.iter().any(decided)
+    let awaits_forget = branch.requests.iter().any(decided)
         && !branch
-            .asked
+            .requests
             .iter()
             .any(|request| request.kind == RequestKind::Forget && completes(request));
-    if branch.asked.iter().any(completes) && !awaits_forget {
+    if branch.requests.iter().any(completes) && !awaits_forget {
         return Some("listed by recover after it had completed");
     }
     None
@@ -177,12 +172,12 @@ fn must_be_listed(record: &Record, branch: &Transaction, list: &List) -> bool {
     let known = |at: u64| at.saturating_add(slack) <= list.asked_at;
     let forgotten =
         |asked: &Request| asked.may_forget() && asked.at <= list.at.saturating_add(slack);
-    if branch.asked.iter().any(forgotten) {
+    if branch.requests.iter().any(forgotten) {
         return false;
     }
 
-    let in_doubt =
-        branch.prepared.is_some_and(|(at, _)| known(at)) && branch.undecided(list.at, slack);
+    let in_doubt = branch.prepared.is_some_and(|prepared| known(prepared.at))
+        && branch.undecided(list.at, slack);
     in_doubt || branch.decided.is_some_and(known)
 }
 
@@ -194,7 +189,11 @@ fn wrongly_answered(
     parts: Option<&Parts>,
 ) -> Option<&'static str> {
     let slack = record.options.slack_ns;
-    let (at, answer_place, code) = asked.answer?;
+    let Reply {
+        at,
+        place: answer_place,
+        code,
+    } = asked.answer?;
     if !matches!(
         asked.kind,
         RequestKind::Prepare | RequestKind::Commit | RequestKind::Rollback
@@ -205,7 +204,7 @@ fn wrongly_answered(
     let latest = at.saturating_add(slack);
     let others = || {
         branch
-            .asked
+            .requests
             .iter()
             .filter(|other| other.place != asked.place && other.at <= latest)
     };
@@ -223,22 +222,28 @@ fn wrongly_answered(
         })
     };
     let operator_intervened = || forced() || others().any(Request::may_be_heuristic_decision);
-    let prepared = branch.prepared.is_some_and(|(since, place)| {
-        place != answer_place && since.saturating_add(slack) <= asked.at
+    let prepared = branch.prepared.is_some_and(|prepared| {
+        prepared.place != answer_place && prepared.at.saturating_add(slack) <= asked.at
     });
     match code {
-        code::MIXED | code::HEURISTIC_ROLLED_BACK | code::HEURISTIC_COMMITTED | code::HAZARD => {
-            (!operator_intervened())
-                .then_some("reported as heuristically completed without an operator's decision")
+        code::MIXED | code::HEURISTIC_ROLLED_BACK | code::HEURISTIC_COMMITTED | code::HAZARD
+            if !operator_intervened() =>
+        {
+            Some("reported as heuristically completed without an operator's decision")
         }
         code::NOT_THERE if prepared => {
             let decided = others()
                 .any(|other| other.may_commit() || other.may_roll_back() || other.may_forget());
-            (!decided && !forced()).then_some("prepared and undecided, but unknown to the broker")
+            if decided || forced() {
+                return None;
+            }
+            Some("prepared and undecided, but unknown to the broker")
         }
         code if code::rolled_back(code) && prepared && asked.kind != RequestKind::Rollback => {
-            let decided = others().any(Request::may_roll_back);
-            (!decided && !forced()).then_some("prepared, then rolled back without a request")
+            if others().any(Request::may_roll_back) || forced() {
+                return None;
+            }
+            Some("prepared, then rolled back without a request")
         }
         _ => None,
     }

@@ -5,6 +5,7 @@ use super::Spread;
 use super::brokers::Brokers;
 use super::consumers::Consumers;
 use super::messages::Place;
+use super::transactions::Moment;
 use crate::event::Counters;
 use packhorse_model::{Map, sort_by_key};
 
@@ -26,7 +27,16 @@ pub(crate) struct Unread {
     pub(crate) attached_at: u64,
     pub(crate) detached_at: u64,
     /// The time by which the broker had certainly released them.
-    pub(crate) over_at: u64,
+    pub(crate) released_by: u64,
+}
+
+/// A pre-settled link that ended with deliveries possibly in flight. Those messages are
+/// legitimately lost.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct PresettledLoss {
+    pub(crate) detached_at: u64,
+    /// The broker may have kept sending to the link until this time.
+    pub(crate) noticed_by: u64,
 }
 
 /// A reading of the broker's counters.
@@ -37,8 +47,9 @@ pub(crate) struct Reading {
     pub(crate) counters: Counters,
     /// Whether the queue had no attached link at the time.
     pub(crate) unattended: bool,
-    /// The broker had ended at least once before.
-    pub(crate) after_end: bool,
+    /// The queue's totals may have restarted from zero, because the broker had stopped before or
+    /// the queue had been deleted.
+    pub(crate) totals_were_reset: bool,
 }
 
 /// One queue.
@@ -50,16 +61,14 @@ pub(crate) struct Queue {
     /// Set if it spans several brokers.
     pub(crate) spread: Option<Spread>,
     /// The times at which the queue was seen empty.
-    pub(crate) drained: Vec<(u64, Place)>,
+    pub(crate) drained: Vec<Moment>,
     /// Whether a consumer with a selector ever attached, which makes it unknown what the others
     /// should have received.
     pub(crate) filtered: bool,
     /// Whether the queue ever refused a message.
     pub(crate) refuses: bool,
     pub(crate) unread: Vec<Unread>,
-    /// For each pre-settled link that ended with deliveries possibly in flight: when it ended, and
-    /// until when the broker may have kept sending. Those messages are legitimately lost.
-    pub(crate) presettled_lost: Vec<(u64, u64)>,
+    pub(crate) presettled_lost: Vec<PresettledLoss>,
     pub(crate) readings: Vec<Reading>,
     /// The times of the quiet counter readings, in ascending order.
     pub(crate) quiet: Vec<u64>,
@@ -71,10 +80,14 @@ pub(crate) struct Queue {
 }
 
 impl Queue {
+    pub(crate) fn spans_brokers(&self) -> bool {
+        self.spread.is_some()
+    }
+
     /// Returns the last time at or before `at` at which the queue was seen empty.
     pub(crate) fn drained_before(&self, at: u64) -> Option<u64> {
-        let after = self.drained.partition_point(|(drained, _)| *drained <= at);
-        after.checked_sub(1).map(|last| self.drained[last].0)
+        let after = self.drained.partition_point(|drained| drained.at <= at);
+        after.checked_sub(1).map(|last| self.drained[last].at)
     }
 
     /// Returns the time of the first quiet reading at or after `at`.
@@ -89,15 +102,14 @@ impl Queue {
     pub(crate) fn lost_presettled(&self, sent: u64, until: u64) -> bool {
         self.presettled_lost
             .iter()
-            .any(|(from, over)| *from <= until && *over >= sent)
+            .any(|loss| loss.detached_at <= until && loss.noticed_by >= sent)
     }
 
     /// Ends the current period without deliveries, because an event at `now` ends or explains it.
     /// Records the period as a gap if it was long enough.
     ///
-    /// `alive` has the time of each file's last tick. Links attached before the broker last ended
-    /// died with its previous process.
-    pub(crate) fn interrupt(
+    /// `alive` has the time of each file's last tick.
+    pub(crate) fn end_gap(
         &mut self,
         now: u64,
         stuck_ns: u64,
@@ -115,9 +127,11 @@ impl Queue {
         let mut with_credit = None;
         for &index in &self.attached {
             let consumer = links.get(index);
+            // A link from before the broker's last stop died with that process.
             if consumer.attached_at < last_end {
                 continue;
             }
+            // After its last tick, a client may have received messages without recording them.
             if consumer.may_get_more() {
                 to = to.min(alive[consumer.file as usize]);
             }

@@ -9,12 +9,12 @@ use super::browse::{Browsed, Browser};
 use super::consumers::{Consumers, Detached};
 use super::dead_letters::Policy;
 use super::early::ClockFaults;
-use super::messages::{Answer, End, Messages, NONE, Place, Receipt, Seen, Sent};
+use super::messages::{Answer, End, Messages, NONE, Place, Receipt, Seen, Sent, Timing};
 use super::operators::{Operation, OperationKind, Operations};
-use super::queues::{Queues, Reading, Unread};
+use super::queues::{PresettledLoss, Queues, Reading, Unread};
 use super::subscriptions::Subscriptions;
-use super::transactions::{RequestKind, Transactions};
-use crate::event::{BrokerChange, Event, Header, MessageId};
+use super::transactions::{LocalReply, Moment, RequestKind, Transactions};
+use crate::event::{BrokerChange, Counters, Event, Header, MessageId};
 use crate::report::Totals;
 use packhorse_model::{Map, SortedMap};
 
@@ -29,12 +29,13 @@ pub(crate) struct File {
     pub(crate) consumes: bool,
     /// When the process's next incarnation started. From then on, no request of this incarnation is
     /// in flight.
-    pub(crate) followed_at: Option<u64>,
+    pub(crate) replaced_at: Option<u64>,
     begun: bool,
     consumers: Vec<u32>,
 }
 
-/// An unflagged delivery that arrived on a link after a delivery that it should have preceded.
+/// A delivery that is not marked as a redelivery, and arrived on its link after one that it should
+/// have preceded. `receipt` and `earlier` are their indexes in [`Messages::receipts`].
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Disorder {
     pub(crate) message: MessageId,
@@ -56,6 +57,14 @@ pub(crate) struct Found {
     pub(crate) message: MessageId,
     pub(crate) survey: u32,
     pub(crate) place: Place,
+    pub(crate) queue: u32,
+}
+
+/// A delivery without a usable message id.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct Unreadable {
+    pub(crate) place: Place,
+    pub(crate) is_intact: bool,
     pub(crate) queue: u32,
 }
 
@@ -95,9 +104,7 @@ pub(crate) struct Record {
     /// Priority inversions: deliveries that followed one of lower priority on the same link,
     /// although their message was ready.
     pub(crate) inversions: Vec<Disorder>,
-    /// Deliveries without a usable message id: the event, whether the body was intact, and the
-    /// queue.
-    pub(crate) unreadable: Vec<(Place, bool, u32)>,
+    pub(crate) unreadable: Vec<Unreadable>,
     pub(crate) totals: Totals,
     /// The highest sequence number delivered, and its receipt, by link, producer, destination queue
     /// and priority.
@@ -148,17 +155,19 @@ impl Record {
         for index in 0..self.files.len() {
             let other = &mut self.files[index];
             if other.begun && other.process == process && other.incarnation < incarnation {
-                other.followed_at.get_or_insert(at);
+                other.replaced_at.get_or_insert(at);
                 self.close_links(index, at);
             }
         }
         Ok(())
     }
 
+    /// Records the links that a process left attached as lost.
     fn close_links(&mut self, file: usize, at: u64) {
         for consumer in std::mem::take(&mut self.files[file].consumers) {
             if self.consumers.get(consumer).detached.is_none() {
-                self.detach(consumer, at, false);
+                let orderly = false;
+                self.detach(consumer, at, orderly);
             }
         }
     }
@@ -173,6 +182,8 @@ impl Record {
     ) -> Result<(), String> {
         self.totals.events += 1;
         let place = Place::new(file, line);
+        let moment = Moment { at, place };
+
         match *event {
             Event::Send {
                 message,
@@ -186,8 +197,10 @@ impl Record {
             } => {
                 self.totals.sent += 1;
                 let queue = self.queues.index(queue, at);
-                if (ttl_ms, delay_ms) != (0, 0) {
-                    self.messages.times.insert(message, (ttl_ms, delay_ms));
+                if ttl_ms != 0 || delay_ms != 0 {
+                    self.messages
+                        .times
+                        .insert(message, Timing { ttl_ms, delay_ms });
                 }
 
                 let sent = Sent {
@@ -205,7 +218,7 @@ impl Record {
                     delayed: delay_ms != 0,
                     tx: tx.map_or(NONE, |tx| self.transactions.index(tx)),
                     damaged_at: None,
-                    again: false,
+                    is_resent: false,
                 };
                 self.messages.send(message.producer, sent).map_err(|before| {
                     format!(
@@ -214,11 +227,13 @@ impl Record {
                     )
                 })?;
             }
-            Event::SentOk { message } => self.answered(message, Answer::Confirmed, at, place)?,
+            Event::SentOk { message } => self.note_answer(message, Answer::Confirmed, at, place)?,
             Event::SentRejected { message, .. } => {
-                self.answered(message, Answer::Refused, at, place)?
+                self.note_answer(message, Answer::Refused, at, place)?
             }
-            Event::SentUnknown { message } => self.answered(message, Answer::Unknown, at, place)?,
+            Event::SentUnknown { message } => {
+                self.note_answer(message, Answer::Unknown, at, place)?
+            }
             Event::Attach {
                 consumer,
                 queue,
@@ -239,17 +254,7 @@ impl Record {
                 link.filtered = filtered;
                 self.queues.get_mut(queue).filtered |= filtered;
             }
-            Event::Credit { consumer, credit } => {
-                let index = self.link(consumer, file)?;
-                let link = self.consumers.get(index);
-                let queue = link.queue;
-                let before = link.credit().unwrap_or(0);
-                if (before == 0) != (credit == 0) {
-                    self.interrupt(queue, at);
-                }
-
-                self.consumers.get_mut(index).grant(credit, at, place);
-            }
+            Event::Credit { consumer, credit } => self.note_credit(consumer, credit, moment)?,
             Event::Recv {
                 message,
                 consumer,
@@ -261,7 +266,8 @@ impl Record {
             } => {
                 let queue = self.queues.index(queue, at);
                 let index = match self.consumers.find(consumer) {
-                    Some(_) => self.link(consumer, file)?,
+                    Some(_) => self.link_in_file(consumer, file)?,
+                    // The attach was not recorded, so the link may have existed since time 0.
                     None => self.attach(consumer, file, queue, at, 0),
                 };
                 let mut receipt = Receipt::new(at, 0, place, index, queue);
@@ -285,12 +291,12 @@ impl Record {
                 self.totals.acknowledged += 1;
                 let Some(tx) = tx else {
                     return self
-                        .settled(message, consumer, End::Acknowledged, at, place)
+                        .note_settlement(message, consumer, End::Acknowledged, at, place)
                         .map(drop);
                 };
                 let tx = self.transactions.index(tx);
                 if let Some(receipt) =
-                    self.settled(message, consumer, End::AcknowledgedInTx, at, place)?
+                    self.note_settlement(message, consumer, End::AcknowledgedInTx, at, place)?
                 {
                     receipt.tx = tx;
                 }
@@ -299,12 +305,12 @@ impl Record {
                 message,
                 consumer,
                 tx,
-            } => self.returned(message, consumer, (End::GivenBack, tx), at, place)?,
+            } => self.note_return(message, consumer, End::Released, tx, at, place)?,
             Event::Reject {
                 message,
                 consumer,
                 tx,
-            } => self.returned(message, consumer, (End::Rejected, tx), at, place)?,
+            } => self.note_return(message, consumer, End::Rejected, tx, at, place)?,
             Event::Modified {
                 message,
                 consumer,
@@ -315,9 +321,9 @@ impl Record {
                 let end = match (delivery_failed, undeliverable_here) {
                     (true, _) => End::Failed,
                     (false, true) => End::Declined,
-                    (false, false) => End::GivenBack,
+                    (false, false) => End::Released,
                 };
-                self.returned(message, consumer, (end, tx), at, place)?;
+                self.note_return(message, consumer, end, tx, at, place)?;
                 if undeliverable_here
                     && let Some(index) = self.consumers.find(consumer)
                     && let Some(receipt) = self
@@ -337,7 +343,7 @@ impl Record {
                 orderly,
                 confirmed: false,
             } => {
-                let index = self.link(consumer, file)?;
+                let index = self.link_in_file(consumer, file)?;
                 if self.consumers.get(index).detached.is_some() {
                     return Err(format!("consumer {consumer} has been detached before"));
                 }
@@ -355,25 +361,13 @@ impl Record {
             }
             Event::Drained { queue } => {
                 let queue = self.queues.index(queue, at);
-                self.queues.get_mut(queue).drained.push((at, place));
+                self.queues.get_mut(queue).drained.push(moment);
             }
-            Event::Counters { queue, counters } => {
-                let index = self.queues.index(queue, at);
-                let after_end = self.brokers.has_ended(self.queues.get(index).broker);
-                let queue = self.queues.get_mut(index);
-                let unattended = queue.attached.is_empty();
-                queue.readings.push(Reading {
-                    at,
-                    place,
-                    counters,
-                    unattended,
-                    after_end,
-                });
-            }
-            Event::Broker { change } => self.changed(Brokers::ALL, change, at),
+            Event::Counters { queue, counters } => self.note_counters(queue, counters, moment),
+            Event::Broker { change } => self.note_broker_change(Brokers::ALL, change, at),
             Event::Node { broker, change } => {
                 let broker = self.brokers.index(broker);
-                self.changed(broker, change, at);
+                self.note_broker_change(broker, change, at);
             }
             Event::Host { queue, broker } => {
                 let broker = self.brokers.index(broker);
@@ -385,7 +379,7 @@ impl Record {
                 target,
                 start,
             } => {
-                self.interrupt_all(self.brokers.find(target), at);
+                self.end_gaps_of_broker(self.brokers.find(target), at);
                 self.brokers.fault(kind, target, start);
                 self.clock_faults.note(kind, target, start, at);
             }
@@ -410,8 +404,7 @@ impl Record {
                 priority,
             } => {
                 let queue = self.queues.index(queue, at);
-                self.subscriptions
-                    .subscribe(queue, topic, priority, (at, place));
+                self.subscriptions.subscribe(queue, topic, priority, moment);
             }
             Event::Publish {
                 message,
@@ -419,8 +412,8 @@ impl Record {
                 priority,
             } => self
                 .subscriptions
-                .publish(message, topic, priority, (at, place))?,
-            Event::Published { message } => self.subscriptions.confirm(message, (at, place))?,
+                .publish(message, topic, priority, moment)?,
+            Event::Published { message } => self.subscriptions.confirm(message, moment)?,
             Event::Copy { message, queue } => {
                 let queue = self.queues.index(queue, at);
                 self.subscriptions.receive(message, queue);
@@ -431,28 +424,8 @@ impl Record {
                 place,
                 complete: false,
             }),
-            Event::Survey { start: false } => {
-                let survey = self.surveys.last_mut().filter(|survey| !survey.complete);
-                survey
-                    .ok_or("the end of a survey that has not begun")?
-                    .complete = true;
-            }
-            Event::Present { message, queue } => {
-                if self.surveys.last().is_none_or(|survey| survey.complete) {
-                    return Err(format!(
-                        "message {message} is found while there is no survey"
-                    ));
-                }
-
-                let survey = self.surveys.len() as u32 - 1;
-                let queue = self.queues.index(queue, at);
-                self.found.push(Found {
-                    message,
-                    survey,
-                    place,
-                    queue,
-                });
-            }
+            Event::Survey { start: false } => self.end_survey()?,
+            Event::Present { message, queue } => self.note_found(message, queue, moment)?,
             Event::Purge {
                 operation: id,
                 queue,
@@ -465,7 +438,7 @@ impl Record {
                     OperationKind::Purge
                 };
                 let queue = self.queues.index(queue, at);
-                self.interrupt(queue, at);
+                self.end_gap(queue, at);
                 self.operations.record(Operation {
                     id,
                     what,
@@ -483,10 +456,10 @@ impl Record {
                 messages,
             } => {
                 let target = self.queues.index(target, at);
-                self.interrupt(target, at);
+                self.end_gap(target, at);
                 let what = OperationKind::Move(target);
                 let queue = self.queues.index(queue, at);
-                self.interrupt(queue, at);
+                self.end_gap(queue, at);
                 self.operations.record(Operation {
                     id,
                     what,
@@ -497,22 +470,7 @@ impl Record {
                     messages,
                 })?;
             }
-            Event::Browser { consumer, queue } => {
-                let queue = self.queues.index(queue, at);
-                let browser = Browser {
-                    at,
-                    place,
-                    queue,
-                    file: file as u32,
-                };
-                if self.consumers.find(consumer).is_some()
-                    || self.browsers.insert(consumer, browser).is_some()
-                {
-                    return Err(format!(
-                        "browser {consumer} attaches again; link numbers must be unique"
-                    ));
-                }
-            }
+            Event::Browser { consumer, queue } => self.attach_browser(consumer, queue, moment)?,
             Event::Browsed {
                 message,
                 consumer,
@@ -565,23 +523,32 @@ impl Record {
             Event::TxBegin { tx, xid, broker } => {
                 self.totals.transactions += 1;
                 let broker = broker.map_or(Brokers::ALL, |broker| self.brokers.index(broker));
-                self.transactions.begin(tx, xid, broker, (at, place))?;
+                self.transactions.begin(tx, xid, broker, moment)?;
             }
-            Event::CommitSent { tx } => self.transactions.commit_sent(tx, (at, place))?,
-            Event::CommitOk { tx } => self.transactions.answered(tx, Some(true), (at, place))?,
-            Event::CommitUnknown { tx } => self.transactions.answered(tx, None, (at, place))?,
-            Event::RollbackOk { tx } => self.transactions.answered(tx, Some(false), (at, place))?,
+            Event::CommitSent { tx } => self.transactions.commit_sent(tx, moment)?,
+            Event::CommitOk { tx } => {
+                self.transactions
+                    .answered(tx, LocalReply::Committed, moment)?
+            }
+            Event::CommitUnknown { tx } => {
+                self.transactions
+                    .answered(tx, LocalReply::Unknown, moment)?
+            }
+            Event::RollbackOk { tx } => {
+                self.transactions
+                    .answered(tx, LocalReply::RolledBack, moment)?
+            }
             Event::Xa { verb, xid, code } => {
                 self.transactions
-                    .xa(xid, RequestKind::from(verb), code, (at, place))?
+                    .xa(xid, RequestKind::from(verb), code, moment)?
             }
             Event::RecoverList { xids, broker } => {
                 let broker = broker.map_or(Brokers::ALL, |broker| self.brokers.index(broker));
-                self.transactions.list(xids, broker, (at, place))?;
+                self.transactions.list(xids, broker, moment)?;
             }
             Event::Decide { xid, commit, code } => {
                 self.transactions
-                    .xa(xid, RequestKind::Decide { commit }, code, (at, place))?
+                    .xa(xid, RequestKind::Decide { commit }, code, moment)?
             }
         }
         Ok(())
@@ -591,7 +558,7 @@ impl Record {
     /// history counts too.
     pub(crate) fn finish(&mut self) {
         let last = self.alive.iter().copied().max().unwrap_or(0);
-        self.interrupt_all(Brokers::ALL, last);
+        self.end_gaps_of_broker(Brokers::ALL, last);
         self.queues.finish();
         self.operations.finish(&self.brokers, &self.queues);
         self.transactions
@@ -600,38 +567,129 @@ impl Record {
             .sort_by_key(|found| (found.message, found.survey, found.place));
     }
 
-    /// A graceful shutdown releases, unflagged, the messages that were assigned to a link but not
-    /// yet sent. A client may have lost its link before the broker noticed. A requested shutdown is
-    /// recorded before it begins.
-    fn note_orderly_stop(&mut self, broker: u32, at: u64, is_requested: bool) {
-        let last_end = self.brokers.last_end(broker);
+    fn note_credit(
+        &mut self,
+        consumer: u32,
+        credit: u32,
+        Moment { at, place }: Moment,
+    ) -> Result<(), String> {
+        let index = self.link_in_file(consumer, place.file())?;
+        let link = self.consumers.get(index);
+        let had_credit = link.credit().unwrap_or(0) > 0;
+        let has_credit = credit > 0;
+        if had_credit != has_credit {
+            self.end_gap(link.queue, at);
+        }
+
+        self.consumers.get_mut(index).grant(credit, at, place);
+        Ok(())
+    }
+
+    fn note_counters(&mut self, queue: &str, counters: Counters, Moment { at, place }: Moment) {
+        let index = self.queues.index(queue, at);
+        let queue = self.queues.get_mut(index);
+        queue.readings.push(Reading {
+            at,
+            place,
+            counters,
+            unattended: queue.attached.is_empty(),
+            totals_were_reset: self.brokers.has_ended(queue.broker),
+        });
+    }
+
+    fn end_survey(&mut self) -> Result<(), String> {
+        let Some(survey) = self.surveys.last_mut().filter(|survey| !survey.complete) else {
+            return Err("the end of a survey that has not begun".to_owned());
+        };
+        survey.complete = true;
+        Ok(())
+    }
+
+    /// Records that the running survey has found a message in `queue`.
+    fn note_found(
+        &mut self,
+        message: MessageId,
+        queue: &str,
+        Moment { at, place }: Moment,
+    ) -> Result<(), String> {
+        if self.surveys.last().is_none_or(|survey| survey.complete) {
+            return Err(format!(
+                "message {message} is found while there is no survey"
+            ));
+        }
+
+        let survey = self.surveys.len() as u32 - 1;
+        let queue = self.queues.index(queue, at);
+        self.found.push(Found {
+            message,
+            survey,
+            place,
+            queue,
+        });
+        Ok(())
+    }
+
+    fn attach_browser(
+        &mut self,
+        consumer: u32,
+        queue: &str,
+        Moment { at, place }: Moment,
+    ) -> Result<(), String> {
+        let browser = Browser {
+            at,
+            place,
+            queue: self.queues.index(queue, at),
+            file: place.file() as u32,
+        };
+        if self.consumers.find(consumer).is_some()
+            || self.browsers.insert(consumer, browser).is_some()
+        {
+            return Err(format!(
+                "browser {consumer} attaches again; link numbers must be unique"
+            ));
+        }
+        Ok(())
+    }
+
+    /// Records each link whose unsent messages a graceful shutdown of `broker` may have released.
+    ///
+    /// Such messages return to their queue without the redelivered flag, and no client has seen
+    /// them. The order checks need this record to excuse their late arrival.
+    fn note_graceful_shutdown(&mut self, broker: u32, at: u64, is_requested: bool) {
+        let previous_stop = self.brokers.last_end(broker);
         let unaware_ns = self.options.unaware_ns;
+        // A request is recorded before the shutdown begins, so the broker needs some more time.
+        let released_by = if is_requested {
+            at.saturating_add(unaware_ns)
+        } else {
+            at
+        };
+
         for (index, link) in self.consumers.all.iter().enumerate() {
             let queue = self.queues.get_mut(link.queue);
-            let may_exist = link
-                .detached
-                .is_none_or(|end| !end.answered && end.at.saturating_add(unaware_ns) >= at);
-            let is_current = link.attached_at >= last_end || queue.spread.is_some();
-            if Brokers::concerns(broker, queue.broker)
-                && is_current
-                && may_exist
-                && link.may_get_more()
-            {
-                let over_at = if is_requested {
-                    at.saturating_add(unaware_ns)
-                } else {
-                    at
-                };
-                queue.unread.push(Unread {
-                    consumer: index as u32,
-                    attached_at: link.attached_at,
-                    detached_at: at,
-                    over_at,
-                });
+            if !Brokers::concerns(broker, queue.broker) {
+                continue;
             }
+
+            // If the queue spans brokers, the link may be on one that did not stop.
+            let ended_at_previous_stop = link.attached_at < previous_stop && !queue.spans_brokers();
+            let broker_knows_of_detach = link
+                .detached
+                .is_some_and(|end| end.answered || end.at.saturating_add(unaware_ns) < at);
+            if ended_at_previous_stop || broker_knows_of_detach || !link.may_get_more() {
+                continue;
+            }
+
+            queue.unread.push(Unread {
+                consumer: index as u32,
+                attached_at: link.attached_at,
+                detached_at: at,
+                released_by,
+            });
         }
     }
 
+    /// Records that the harness has damaged a message on purpose, which excuses its loss.
     fn mark_damaged(&mut self, message: MessageId, at: u64) -> Result<(), String> {
         let was_published = self.subscriptions.excuse(message);
         if was_published {
@@ -646,17 +704,22 @@ impl Record {
         Ok(())
     }
 
-    fn changed(&mut self, broker: u32, change: BrokerChange, at: u64) {
-        self.interrupt_all(broker, at);
+    fn note_broker_change(&mut self, broker: u32, change: BrokerChange, at: u64) {
+        self.end_gaps_of_broker(broker, at);
         if let BrokerChange::Exit(code @ (None | Some(0))) = change {
-            self.note_orderly_stop(broker, at, code.is_none());
+            // An exit that was only requested so far has no exit code.
+            let is_requested = code.is_none();
+            self.note_graceful_shutdown(broker, at, is_requested);
         }
-        self.totals.broker_ends += u64::from(change != BrokerChange::Start);
-        self.brokers
-            .changed(broker, change == BrokerChange::Start, at);
+
+        let is_up = change == BrokerChange::Start;
+        self.totals.broker_ends += u64::from(!is_up);
+        self.brokers.changed(broker, is_up, at);
     }
 
-    fn answered(
+    /// Records the broker's answer to a send. A second answer may follow only `Unknown`, and means
+    /// that the client has resent the message.
+    fn note_answer(
         &mut self,
         message: MessageId,
         answer: Answer,
@@ -672,7 +735,7 @@ impl Record {
             if sent.answer != Answer::Unknown {
                 return Err(format!("a second answer for message {message}"));
             }
-            sent.again = true;
+            sent.is_resent = true;
         }
         if answer == Answer::Refused {
             self.queues.get_mut(sent.queue).refuses = true;
@@ -690,7 +753,8 @@ impl Record {
         Ok(())
     }
 
-    fn link(&self, consumer: u32, file: usize) -> Result<u32, String> {
+    /// Returns the index of a consumer's link. Fails if it is unknown or belongs to another file.
+    fn link_in_file(&self, consumer: u32, file: usize) -> Result<u32, String> {
         let Some(index) = self.consumers.find(consumer) else {
             return Err(format!(
                 "consumer {consumer} has neither attached nor received"
@@ -707,7 +771,7 @@ impl Record {
     }
 
     fn attach(&mut self, consumer: u32, file: usize, queue: u32, at: u64, attached_at: u64) -> u32 {
-        self.interrupt(queue, at);
+        self.end_gap(queue, at);
         let index = self
             .consumers
             .add(consumer, file as u32, queue, attached_at);
@@ -717,9 +781,11 @@ impl Record {
         index
     }
 
+    /// Ends a link, and records that its in-flight deliveries may have been released or lost.
+    /// `orderly` means that the client closed the link and did not just lose it.
     fn detach(&mut self, index: u32, at: u64, orderly: bool) {
         let queue = self.consumers.get(index).queue;
-        self.interrupt(queue, at);
+        self.end_gap(queue, at);
         let link = self.consumers.get_mut(index);
         link.detached = Some(Detached {
             at,
@@ -732,27 +798,31 @@ impl Record {
 
         // If the broker died, the link ended with it. Otherwise the broker may notice the end only
         // later.
-        let died = queue.spread.is_none()
+        let died = !queue.spans_brokers()
             && self.brokers.ended_between(
                 queue.broker,
                 link.attached_at,
                 at + self.options.slack_ns,
             );
-        let over_at = if died {
+        let noticed_by = if died {
             at
         } else {
             at + self.options.unaware_ns
         };
+
         if orderly && link.may_get_more() {
             queue.unread.push(Unread {
                 consumer: index,
                 attached_at: link.attached_at,
                 detached_at: at,
-                over_at,
+                released_by: noticed_by,
             });
         }
         if link.presettled && (!orderly || link.may_get_more()) {
-            queue.presettled_lost.push((at, over_at));
+            queue.presettled_lost.push(PresettledLoss {
+                detached_at: at,
+                noticed_by,
+            });
         }
     }
 
@@ -763,7 +833,7 @@ impl Record {
         file: usize,
         at: u64,
     ) -> Result<(), String> {
-        let index = self.link(consumer, file)?;
+        let index = self.link_in_file(consumer, file)?;
         let link = self.consumers.get_mut(index);
         let Some(Detached {
             at: asked_at,
@@ -777,19 +847,21 @@ impl Record {
             ));
         };
 
-        // Every delivery to the link is recorded, so none was released unread.
         *answered = true;
         *answered_at = at;
-        let at = *asked_at;
+
+        // Every delivery to the link is recorded, so none was released unread or lost.
         let queue = self.queues.get_mut(link.queue);
         queue.unread.retain(|unread| unread.consumer != index);
-        queue.presettled_lost.retain(|(from, _)| *from != at);
+        queue
+            .presettled_lost
+            .retain(|loss| loss.detached_at != *asked_at);
         Ok(())
     }
 
     /// Records the reply to a detach. By then the broker has released the unread deliveries.
     fn confirm_detach(&mut self, consumer: u32, file: usize, at: u64) -> Result<(), String> {
-        let index = self.link(consumer, file)?;
+        let index = self.link_in_file(consumer, file)?;
         let link = self.consumers.get_mut(index);
         let Some(detached) = link.detached.as_mut().filter(|detached| detached.orderly) else {
             return Err(format!(
@@ -805,14 +877,14 @@ impl Record {
             .rev()
             .find(|unread| unread.consumer == index)
         {
-            unread.over_at = at;
+            unread.released_by = at;
         }
         Ok(())
     }
 
     fn receive(&mut self, message: MessageId, mut receipt: Receipt) {
         self.totals.received += 1;
-        self.interrupt(receipt.queue, receipt.at);
+        self.end_gap(receipt.queue, receipt.at);
         let link = self.consumers.get_mut(receipt.consumer);
         receipt.from = link.receive();
         if link.presettled {
@@ -821,8 +893,11 @@ impl Record {
             receipt.end_place = receipt.place;
         }
         if message == MessageId::NONE {
-            self.unreadable
-                .push((receipt.place, receipt.crc_ok, receipt.queue));
+            self.unreadable.push(Unreadable {
+                place: receipt.place,
+                is_intact: receipt.crc_ok,
+                queue: receipt.queue,
+            });
             return;
         }
 
@@ -854,26 +929,29 @@ impl Record {
             }
         }
         link.note_delivery(priority, receipt.from, index);
+
         let key = (
             receipt.consumer,
             message.producer,
             sent.queue,
             sent.priority,
         );
-        let highest = self.highest.entry(key).or_insert((message.sequence, index));
-        if message.sequence > highest.0 {
-            *highest = (message.sequence, index);
-        } else if message.sequence < highest.0 && receipt.is_unflagged() {
+        let (highest_sequence, highest_receipt) =
+            self.highest.entry(key).or_insert((message.sequence, index));
+        if message.sequence > *highest_sequence {
+            *highest_sequence = message.sequence;
+            *highest_receipt = index;
+        } else if message.sequence < *highest_sequence && receipt.is_unflagged() {
             self.disorders.push(Disorder {
                 message,
                 receipt: index,
-                earlier: highest.1,
+                earlier: *highest_receipt,
             });
         }
     }
 
     /// Records how a delivery was settled, and returns its receipt unless the body was unreadable.
-    fn settled(
+    fn note_settlement(
         &mut self,
         message: MessageId,
         consumer: u32,
@@ -902,16 +980,17 @@ impl Record {
     }
 
     /// Records that a delivery was released, modified or rejected, possibly in a transaction.
-    fn returned(
+    fn note_return(
         &mut self,
         message: MessageId,
         consumer: u32,
-        (end, tx): (End, Option<u64>),
+        end: End,
+        tx: Option<u64>,
         at: u64,
         place: Place,
     ) -> Result<(), String> {
         let tx = tx.map(|tx| self.transactions.index(tx));
-        if let Some(receipt) = self.settled(message, consumer, end, at, place)? {
+        if let Some(receipt) = self.note_settlement(message, consumer, end, at, place)? {
             receipt.returned_in = tx.unwrap_or(NONE);
         }
         Ok(())
@@ -954,8 +1033,9 @@ impl Record {
             .min()
     }
 
-    fn interrupt(&mut self, queue: u32, now: u64) {
-        self.queues.get_mut(queue).interrupt(
+    /// Ends the period in which a queue has delivered nothing, and records it if it was long.
+    fn end_gap(&mut self, queue: u32, now: u64) {
+        self.queues.get_mut(queue).end_gap(
             now,
             self.options.stuck_ns,
             &self.consumers,
@@ -965,10 +1045,10 @@ impl Record {
     }
 
     /// Ends the current delivery gap of every queue of a broker.
-    fn interrupt_all(&mut self, broker: u32, now: u64) {
+    fn end_gaps_of_broker(&mut self, broker: u32, now: u64) {
         for queue in 0..self.queues.all.len() as u32 {
             if Brokers::concerns(broker, self.queues.get(queue).broker) {
-                self.interrupt(queue, now);
+                self.end_gap(queue, now);
             }
         }
     }

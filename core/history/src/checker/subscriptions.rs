@@ -42,7 +42,7 @@ impl Subscriptions {
         self.topics.len() - 1
     }
 
-    /// A subscription that is resumed keeps the time of its first acknowledgement.
+    /// Records that the broker has acknowledged a subscription. Resuming it later changes nothing.
     pub(crate) fn subscribe(
         &mut self,
         queue: u32,
@@ -101,6 +101,7 @@ impl Subscriptions {
     }
 }
 
+/// Reports each message that a subscription was owed, and had not delivered when it was seen empty.
 pub(super) fn judge(record: &Record, report: &mut Report) {
     let Subscriptions {
         topics,
@@ -108,13 +109,8 @@ pub(super) fn judge(record: &Record, report: &mut Report) {
         copies,
         ..
     } = &record.subscriptions;
-    let precedes = |(at, place): Moment, (later_at, later): Moment| {
-        if place.file() == later.file() {
-            place < later
-        } else {
-            at.saturating_add(record.options.slack_ns) < later_at
-        }
-    };
+    let slack = record.options.slack_ns;
+
     for (&message, publication) in publications {
         let Some(confirmed) = publication.confirmed else {
             continue;
@@ -125,11 +121,13 @@ pub(super) fn judge(record: &Record, report: &mut Report) {
 
         for (&queue, subscription) in &topics[publication.topic] {
             let is_owed = publication.priority >= subscription.least_priority
-                && precedes(subscription.acknowledged, publication.sent);
-            let Some(drained) = record.queues.get(queue).drained.last() else {
+                && subscription
+                    .acknowledged
+                    .certainly_precedes(publication.sent, slack);
+            let Some(drained) = record.queues.get(queue).drained.last().copied() else {
                 continue;
             };
-            if !is_owed || !precedes(confirmed, *drained) {
+            if !is_owed || !confirmed.certainly_precedes(drained, slack) {
                 continue;
             }
 
@@ -139,10 +137,10 @@ pub(super) fn judge(record: &Record, report: &mut Report) {
             }
 
             let events = [
-                ("subscribed", subscription.acknowledged.1),
-                ("published", publication.sent.1),
-                ("confirmed", confirmed.1),
-                ("seen empty", drained.1),
+                ("subscribed", subscription.acknowledged.place),
+                ("published", publication.sent.place),
+                ("confirmed", confirmed.place),
+                ("seen empty", drained.place),
             ];
             let what =
                 "the subscription existed before this confirmed publish, but never delivered it";

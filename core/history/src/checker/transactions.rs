@@ -12,7 +12,27 @@ use crate::report::Totals;
 use packhorse_model::Map;
 
 /// The time and location of an event.
-pub(crate) type Moment = (u64, Place);
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
+pub(crate) struct Moment {
+    pub(crate) at: u64,
+    pub(crate) place: Place,
+}
+
+impl Moment {
+    pub(crate) fn new(at: u64, place: Place) -> Moment {
+        Moment { at, place }
+    }
+
+    /// Returns whether this event certainly happened before `other`. Within one file, the order of
+    /// the lines decides. Events of different files must be more than `slack` ns apart.
+    pub(crate) fn certainly_precedes(self, other: Moment, slack: u64) -> bool {
+        if self.place.file() == other.place.file() {
+            self.place < other.place
+        } else {
+            self.at.saturating_add(slack) < other.at
+        }
+    }
+}
 
 /// The XA return codes that the checker distinguishes.
 pub(crate) mod code {
@@ -66,30 +86,61 @@ pub(crate) struct Request {
     pub(crate) kind: RequestKind,
     pub(crate) at: u64,
     pub(crate) place: Place,
-    /// The time, location and code of the reply.
-    pub(crate) answer: Option<(u64, Place, i32)>,
+    pub(crate) answer: Option<Reply>,
+}
+
+/// The broker's reply to an XA request.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct Reply {
+    pub(crate) at: u64,
+    pub(crate) place: Place,
+    pub(crate) code: i32,
+}
+
+/// What a client learned about the outcome of its local transaction.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum LocalReply {
+    Committed,
+    RolledBack,
+    /// The commit was requested, but the client did not learn its outcome.
+    Unknown,
 }
 
 impl Request {
+    /// Returns the XA return code, or `None` if the request was never answered.
+    fn reply_code(&self) -> Option<i32> {
+        self.answer.map(|reply| reply.code)
+    }
+
+    /// Returns whether the reply says that the branch needs no further request.
+    pub(crate) fn completes_branch(&self) -> bool {
+        let Some(code) = self.reply_code() else {
+            return false;
+        };
+        match self.kind {
+            RequestKind::Commit | RequestKind::Rollback | RequestKind::Forget => code == code::OK,
+            RequestKind::Prepare => code == code::READ_ONLY || code::rolled_back(code),
+            RequestKind::Decide { .. } | RequestKind::Other(_) => false,
+        }
+    }
+
     /// Returns whether this request may have committed the branch.
     pub(crate) fn may_commit(&self) -> bool {
-        match (self.kind, self.answer) {
+        match (self.kind, self.reply_code()) {
             (RequestKind::Commit | RequestKind::Decide { commit: true }, None) => true,
-            (RequestKind::Prepare, Some((_, _, code))) => code == code::READ_ONLY,
-            (RequestKind::Commit, Some((_, _, code))) => {
-                may_have_acted(code) && !code::rolled_back(code)
-            }
-            (RequestKind::Decide { commit: true }, Some((_, _, code))) => code == code::OK,
+            (RequestKind::Prepare, Some(code)) => code == code::READ_ONLY,
+            (RequestKind::Commit, Some(code)) => may_have_acted(code) && !code::rolled_back(code),
+            (RequestKind::Decide { commit: true }, Some(code)) => code == code::OK,
             _ => false,
         }
     }
 
     /// Returns whether this request may have rolled back the prepared branch.
     pub(crate) fn may_roll_back(&self) -> bool {
-        match (self.kind, self.answer) {
+        match (self.kind, self.reply_code()) {
             (RequestKind::Rollback | RequestKind::Decide { commit: false }, None) => true,
-            (RequestKind::Rollback, Some((_, _, code))) => may_have_acted(code),
-            (RequestKind::Decide { commit: false }, Some((_, _, code))) => code == code::OK,
+            (RequestKind::Rollback, Some(code)) => may_have_acted(code),
+            (RequestKind::Decide { commit: false }, Some(code)) => code == code::OK,
             _ => false,
         }
     }
@@ -102,7 +153,7 @@ impl Request {
 
     /// Returns whether this request may have made the broker forget the branch.
     pub(crate) fn may_forget(&self) -> bool {
-        self.kind == RequestKind::Forget && self.answer.is_none_or(|(_, _, code)| code == code::OK)
+        self.kind == RequestKind::Forget && self.reply_code().is_none_or(|code| code == code::OK)
     }
 }
 
@@ -143,7 +194,7 @@ pub(crate) struct Transaction {
     pub(crate) xid: Option<Box<str>>,
     pub(crate) broker: u32,
     pub(crate) begun: Option<Moment>,
-    pub(crate) asked: Vec<Request>,
+    pub(crate) requests: Vec<Request>,
     /// The first request that may have committed the transaction. It was not committed before that.
     pub(crate) commit_from: Option<Moment>,
     /// The time of the first request that may have rolled the branch back.
@@ -178,6 +229,11 @@ impl Transaction {
         }
     }
 
+    /// Returns whether this is an XA branch rather than a local transaction.
+    pub(crate) fn is_branch(&self) -> bool {
+        self.xid.is_some()
+    }
+
     pub(crate) fn has_conflicting_outcomes(&self) -> bool {
         self.committed.is_some() && self.rolled_back.is_some()
     }
@@ -196,14 +252,14 @@ impl Transaction {
     /// Returns the earliest time at which the prepared branch can have been decided.
     pub(crate) fn decided_from(&self) -> u64 {
         self.commit_from
-            .map_or(u64::MAX, |(at, _)| at)
+            .map_or(u64::MAX, |commit| commit.at)
             .min(self.rollback_from.unwrap_or(u64::MAX))
     }
 
     /// Returns whether the branch was certainly prepared and undecided at `at`.
     pub(crate) fn in_doubt(&self, at: u64, slack: u64) -> bool {
         self.prepared
-            .is_some_and(|(since, _)| since.saturating_add(slack) <= at)
+            .is_some_and(|prepared| prepared.at.saturating_add(slack) <= at)
             && self.undecided(at, slack)
     }
 
@@ -214,45 +270,45 @@ impl Transaction {
     }
 
     /// Returns whether the transaction was known to be committed or rolled back at `at`.
-    pub(crate) fn over(&self, at: u64) -> bool {
-        let known = |moment: Option<Moment>| moment.is_some_and(|(known, _)| known <= at);
+    pub(crate) fn is_completed_at(&self, at: u64) -> bool {
+        let known = |moment: Option<Moment>| moment.is_some_and(|known| known.at <= at);
         known(self.committed) || known(self.rolled_back)
     }
 
     /// Returns the time of the last request for the transaction.
     pub(crate) fn last_asked(&self) -> u64 {
-        let last = self.asked.iter().map(|asked| asked.at).max();
-        last.or(self.commit_from.map(|(at, _)| at)).unwrap_or(0)
+        let last = self.requests.iter().map(|asked| asked.at).max();
+        last.or(self.commit_from.map(|commit| commit.at))
+            .unwrap_or(0)
     }
 
     /// Returns whether an event certainly happened after the commit was requested.
     fn is_after_commit(&self, at: u64, place: Place, slack: u64) -> bool {
-        let Some((commit_at, commit_place)) = self.commit_from else {
+        let Some(commit) = self.commit_from else {
             return false;
         };
-        if place.file() == commit_place.file() {
-            place > commit_place
-        } else {
-            at > commit_at.saturating_add(slack)
-        }
+        commit.certainly_precedes(Moment { at, place }, slack)
     }
 
     /// Derives a branch's state from its requests and replies. A local transaction's state is
     /// already set.
     fn conclude(&mut self) {
-        for request in &self.asked {
+        for request in &self.requests {
             if request.may_commit() {
-                keep_earliest(&mut self.commit_from, (request.at, request.place));
+                keep_earliest(
+                    &mut self.commit_from,
+                    Moment::new(request.at, request.place),
+                );
             }
             if request.may_roll_back() {
                 self.rollback_from = Some(self.rollback_from.unwrap_or(u64::MAX).min(request.at));
             }
 
-            let Some((at, place, code)) = request.answer else {
+            let Some(Reply { at, place, code }) = request.answer else {
                 continue;
             };
 
-            let moment = (at, place);
+            let moment = Moment { at, place };
             match (request.kind, code) {
                 (RequestKind::Prepare, code::OK) => keep_earliest(&mut self.prepared, moment),
                 (RequestKind::Prepare, code::READ_ONLY)
@@ -287,13 +343,13 @@ impl Transaction {
 
         // The commit was reported without a recorded request, so it can have happened at any time.
         if self.commit_from.is_none() && self.committed.is_some() {
-            self.commit_from = Some((0, Place::default()));
+            self.commit_from = Some(Moment::default());
         }
     }
 }
 
 fn keep_earliest(slot: &mut Option<Moment>, moment: Moment) {
-    if slot.is_none_or(|(at, _)| moment.0 < at) {
+    if slot.is_none_or(|known| moment.at < known.at) {
         *slot = Some(moment);
     }
 }
@@ -365,8 +421,8 @@ impl Transactions {
 
                 // Take over the verbs of other processes that were read before this event.
                 Some(other) => {
-                    self.all[index as usize].asked =
-                        std::mem::take(&mut self.all[*other as usize].asked)
+                    self.all[index as usize].requests =
+                        std::mem::take(&mut self.all[*other as usize].requests)
                 }
                 None => {}
             }
@@ -390,34 +446,34 @@ impl Transactions {
     pub(crate) fn commit_sent(&mut self, id: u64, moment: Moment) -> Result<(), String> {
         let index = self.index(id);
         let transaction = &mut self.all[index as usize];
-        match transaction.commit_from {
-            _ if transaction.xid.is_some() => Err(format!(
-                "transaction {id} is a branch and must use the XA events"
-            )),
-            Some(_) => Err(format!("the commit of transaction {id} is asked for again")),
-            None => {
-                transaction.commit_from = Some(moment);
-                Ok(())
-            }
-        }
-    }
-
-    /// Records a local transaction's reported outcome: committed (`Some(true)`), rolled back
-    /// (`Some(false)`) or unknown (`None`).
-    pub(crate) fn answered(
-        &mut self,
-        id: u64,
-        committed: Option<bool>,
-        moment: Moment,
-    ) -> Result<(), String> {
-        let index = self.index(id);
-        let transaction = &mut self.all[index as usize];
-        if transaction.xid.is_some() {
+        if transaction.is_branch() {
             return Err(format!(
                 "transaction {id} is a branch and must use the XA events"
             ));
         }
-        if committed != Some(false) && transaction.commit_from.is_none() {
+        if transaction.commit_from.is_some() {
+            return Err(format!("the commit of transaction {id} is asked for again"));
+        }
+
+        transaction.commit_from = Some(moment);
+        Ok(())
+    }
+
+    /// Records a local transaction's reported outcome.
+    pub(crate) fn answered(
+        &mut self,
+        id: u64,
+        reply: LocalReply,
+        moment: Moment,
+    ) -> Result<(), String> {
+        let index = self.index(id);
+        let transaction = &mut self.all[index as usize];
+        if transaction.is_branch() {
+            return Err(format!(
+                "transaction {id} is a branch and must use the XA events"
+            ));
+        }
+        if reply != LocalReply::RolledBack && transaction.commit_from.is_none() {
             return Err(format!(
                 "an answer to the commit of transaction {id}, which was not asked for"
             ));
@@ -425,15 +481,19 @@ impl Transactions {
 
         // A client that is killed after recording an outcome may ask again. The first answer
         // counts.
-        match (committed, transaction.committed, transaction.rolled_back) {
-            (Some(true), first, None) => transaction.committed = first.or(Some(moment)),
-            (Some(false), None, first) => transaction.rolled_back = first.or(Some(moment)),
-            (Some(_), ..) => {
+        match reply {
+            LocalReply::Committed if transaction.rolled_back.is_none() => {
+                transaction.committed.get_or_insert(moment);
+            }
+            LocalReply::RolledBack if transaction.committed.is_none() => {
+                transaction.rolled_back.get_or_insert(moment);
+            }
+            LocalReply::Committed | LocalReply::RolledBack => {
                 return Err(format!(
                     "a second answer for transaction {id} contradicts the first"
                 ));
             }
-            (None, ..) => {}
+            LocalReply::Unknown => {}
         }
         Ok(())
     }
@@ -447,10 +507,10 @@ impl Transactions {
         code: Option<i32>,
         moment: Moment,
     ) -> Result<(), String> {
-        let (at, place) = moment;
+        let Moment { at, place } = moment;
         let branch = self.branch(xid);
         let Some(code) = code else {
-            branch.asked.push(Request {
+            branch.requests.push(Request {
                 kind,
                 at,
                 place,
@@ -460,7 +520,7 @@ impl Transactions {
         };
 
         let mut open = branch
-            .asked
+            .requests
             .iter_mut()
             .rev()
             .filter(|asked| asked.answer.is_none());
@@ -470,7 +530,7 @@ impl Transactions {
                 "an answer for branch {xid}, which has no matching request"
             ));
         };
-        asked.answer = Some((at, place, code));
+        asked.answer = Some(Reply { at, place, code });
         Ok(())
     }
 
@@ -482,7 +542,7 @@ impl Transactions {
         broker: u32,
         moment: Moment,
     ) -> Result<(), String> {
-        let (at, place) = moment;
+        let Moment { at, place } = moment;
         let Some(xids) = xids else {
             self.asking.insert(place.file(), (at, broker));
             return Ok(());
@@ -528,6 +588,7 @@ impl Transactions {
         self.apply_to_acknowledgements(messages, totals, slack);
     }
 
+    /// Replaces the answer to each transactional send with the outcome of its transaction.
     fn apply_to_sends(&self, messages: &mut Messages, totals: &mut Totals, slack: u64) {
         for sent in messages
             .producers
@@ -551,7 +612,7 @@ impl Transactions {
             };
 
             // The reply to the send itself only meant that the transaction accepted the message.
-            let (answer, (at, place)) = match outcome {
+            let (answer, Moment { at, place }) = match outcome {
                 Outcome::Committed => {
                     (Answer::Confirmed, transaction.committed.unwrap_or_default())
                 }
@@ -569,6 +630,7 @@ impl Transactions {
         }
     }
 
+    /// Corrects the outcome of each delivery that was released or rejected in a transaction.
     fn apply_to_returns(&self, messages: &mut Messages, slack: u64) {
         for receipt in messages
             .receipts
@@ -591,12 +653,13 @@ impl Transactions {
                 (Outcome::NotCommitted, _) => End::Failed,
                 // The release took effect at an unknown time, so I9 cannot tell since when the
                 // message is ready.
-                (_, End::GivenBack) => End::Declined,
+                (_, End::Released) => End::Declined,
                 (_, end) => end,
             };
         }
     }
 
+    /// Marks each transactional acknowledgement as confirmed or rolled back, if that is known.
     fn apply_to_acknowledgements(&self, messages: &mut Messages, totals: &mut Totals, slack: u64) {
         for receipt in messages
             .receipts
@@ -609,7 +672,10 @@ impl Transactions {
             if receipt.end != End::AcknowledgedInTx {
                 continue;
             }
-            (receipt.confirm_at, receipt.confirm_place) = Moment::default();
+
+            // Only the reply to the commit confirms an acknowledgement in a transaction.
+            receipt.confirm_at = 0;
+            receipt.confirm_place = Place::default();
             match transaction.outcome() {
                 Outcome::Unknown | Outcome::Mixed => {}
                 _ if transaction.is_after_commit(receipt.end_at, receipt.end_place, slack) => {
@@ -619,8 +685,9 @@ impl Transactions {
                 Outcome::Committed => {
                     receipt.end = End::Acknowledged;
                     totals.acknowledged_confirmed += 1;
-                    (receipt.confirm_at, receipt.confirm_place) =
-                        transaction.committed.unwrap_or_default();
+                    let reply = transaction.committed.unwrap_or_default();
+                    receipt.confirm_at = reply.at;
+                    receipt.confirm_place = reply.place;
                 }
             }
         }

@@ -17,7 +17,7 @@ impl Judge<'_, '_> {
         if let Some(acknowledged) = receipts.iter().find(confirmed)
             && let Some(fate) = self.case.fates.first()
         {
-            self.after_acknowledgement(
+            self.report_seen_after_ack(
                 acknowledged,
                 fate.place,
                 "it was found in another queue",
@@ -39,16 +39,18 @@ impl Judge<'_, '_> {
                         || (first.confirm_at <= again.at && self.sent_after(first, again)))
             });
             if let Some(again) = again {
-                self.after_acknowledgement(first, again.place, "it was received again", report);
+                self.report_seen_after_ack(first, again.place, "it was received again", report);
                 return;
             }
         }
-        if !self.check_unflagged_duplicates(report) {
+
+        let is_reported = self.check_unflagged_duplicates(report);
+        if !is_reported {
             self.check_counts(report);
         }
     }
 
-    fn after_acknowledgement(
+    fn report_seen_after_ack(
         &self,
         first: &Receipt,
         again: Place,
@@ -76,10 +78,9 @@ impl Judge<'_, '_> {
             return true;
         }
 
-        // With equal counts, `later` can have been sent first only in two cases. Its consumer
-        // released it in between, which it does only after recording it, unless it was in flight
-        // when the link closed. Or the broker died in between, so that both counts may derive from
-        // the state on disk.
+        // With equal counts, the order of arrival decides, unless `later` can have been sent first
+        // and read late. That is possible if its link was closed while it was in flight, which
+        // released it. It is also possible if the broker died, and took both counts from the disk.
         let closed = self.record.consumers.get(later.consumer).detached;
         let unread =
             closed.is_some_and(|closed| closed.orderly && closed.at <= first.at + self.slack());
@@ -115,8 +116,8 @@ impl Judge<'_, '_> {
             .filter(|receipt| receipt.is_unflagged())
         {
             if let Some(first) = before
-                && !self.returned_unseen(first, receipt.at)
-                && !self.returned_unseen(receipt, first.at)
+                && !self.was_released_before(first, receipt.at)
+                && !self.was_released_before(receipt, first.at)
             {
                 let events = [
                     ("received", first.place),
@@ -134,10 +135,10 @@ impl Judge<'_, '_> {
     }
 
     /// Returns whether the delivery was released, with its count unchanged, before `at`.
-    fn returned_unseen(&self, receipt: &Receipt, at: u64) -> bool {
+    fn was_released_before(&self, receipt: &Receipt, at: u64) -> bool {
         let latest = at + self.slack();
         match receipt.end {
-            End::GivenBack | End::Declined => receipt.end_at <= latest,
+            End::Released | End::Declined => receipt.end_at <= latest,
             End::Open => {
                 let closed = self.record.consumers.get(receipt.consumer).detached;
                 closed.is_some_and(|closed| closed.orderly && closed.at <= latest)

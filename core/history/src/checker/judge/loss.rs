@@ -5,6 +5,7 @@ use crate::checker::atomic::{Atomic, Proof};
 use crate::checker::claims::Claims;
 use crate::checker::messages::{Answer, End, Place, Receipt};
 use crate::checker::operators::Reached;
+use crate::checker::transactions::Moment;
 use crate::report::{Invariant, Report};
 
 /// Whether a message that nobody acknowledged is provably gone.
@@ -15,7 +16,7 @@ enum Absence {
     /// The message may have been dropped legitimately.
     Excused,
     /// A queue that it can have reached was never seen empty afterwards.
-    NotLooked,
+    NeverSeenEmpty,
     /// It may be in a dead-letter or expiry queue that was never seen empty.
     MayBeElsewhere,
 }
@@ -40,7 +41,7 @@ impl Judge<'_, '_> {
             fates,
             ..
         } = self.case;
-        let safe_at = match (sent.answer, receipts.first()) {
+        let stored_at = match (sent.answer, receipts.first()) {
             (Answer::Confirmed, _) => sent.answer_at,
             (Answer::Unknown, Some(first)) if sent.persistent => first.at,
             (Answer::Unknown | Answer::Refused | Answer::RolledBack, _) => return false,
@@ -55,10 +56,10 @@ impl Judge<'_, '_> {
             return false;
         }
 
-        let (empty_at, drained) = match self.absence(safe_at) {
+        let (empty_at, drained) = match self.absence(stored_at) {
             Absence::Gone { empty_at, drained } => (empty_at, drained),
             Absence::Excused => return false,
-            Absence::NotLooked => {
+            Absence::NeverSeenEmpty => {
                 report.totals.not_judged_for_loss += 1;
                 return false;
             }
@@ -68,6 +69,20 @@ impl Judge<'_, '_> {
             }
         };
         report.count_checked(Invariant::Lost, u64::from(sent.persistent));
+        self.explain_absence(empty_at, drained, claims, atomic, report)
+    }
+
+    /// Attributes a message that is provably gone to a transaction or an operator, or else reports
+    /// it as lost. Returns true if it is or may be lost. See [`Absence::Gone`] for the arguments.
+    fn explain_absence(
+        &self,
+        empty_at: u64,
+        drained: Place,
+        claims: &mut Claims,
+        atomic: &mut Atomic,
+        report: &mut Report,
+    ) -> bool {
+        let Case { sent, receipts, .. } = self.case;
         let last = receipts
             .last()
             .map_or(Place::default(), |receipt| receipt.place);
@@ -93,16 +108,17 @@ impl Judge<'_, '_> {
             .iter()
             .filter(|receipt| receipt.end == End::AcknowledgedInTx);
         if let Some(first) = in_doubt.next() {
-            if in_doubt.next().is_none() && self.case.removers.is_empty() {
+            let is_only_explanation = in_doubt.next().is_none() && self.case.removers.is_empty();
+            if is_only_explanation {
                 let signs = [("acknowledged", first.end_place), ("seen empty", drained)];
-                atomic.gone(first.tx, Proof::new(self.case, empty_at, signs));
+                atomic.note_acknowledged_gone(first.tx, Proof::new(self.case, empty_at, signs));
             }
             return false;
         }
         if !self.case.removers.is_empty() {
             // Whether the operators removed enough messages to include this one is checked once all
             // missing messages are known.
-            claims.miss(self.case, &events);
+            claims.add_missing(self.case, &events);
             return true;
         }
         if let Some(undone) = receipts
@@ -111,13 +127,13 @@ impl Judge<'_, '_> {
             .find(|receipt| receipt.end == End::RolledBack)
         {
             let signs = [("acknowledged", undone.end_place), ("seen empty", drained)];
-            atomic.gone(undone.tx, Proof::new(self.case, empty_at, signs));
+            atomic.note_acknowledged_gone(undone.tx, Proof::new(self.case, empty_at, signs));
             let what = "acknowledged in a transaction that did not commit and never redelivered, but its queue is empty";
-            atomic.pending(undone.tx, Invariant::Lost, self.case, &events, what);
+            atomic.defer_violation(undone.tx, Invariant::Lost, self.case, &events, what);
             return true;
         }
         if sent.in_tx() && receipts.is_empty() {
-            atomic.missing(
+            atomic.note_send_missing(
                 sent.tx,
                 Proof::new(
                     self.case,
@@ -126,7 +142,7 @@ impl Judge<'_, '_> {
                 ),
             );
             let what = "sent in a committed transaction and never received, but its queue is empty";
-            atomic.pending(sent.tx, Invariant::Lost, self.case, &events, what);
+            atomic.defer_violation(sent.tx, Invariant::Lost, self.case, &events, what);
             return true;
         }
 
@@ -141,16 +157,16 @@ impl Judge<'_, '_> {
         true
     }
 
-    /// Determines whether the message is provably gone, given that it was stored at `safe_at` and
+    /// Determines whether the message is provably gone, given that it was stored at `stored_at` and
     /// never acknowledged.
-    fn absence(&self, safe_at: u64) -> Absence {
+    fn absence(&self, stored_at: u64) -> Absence {
         let Case { sent, receipts, .. } = self.case;
         let queue = self.record.queues.get(sent.queue);
 
         // Every queue that could hold the message must have been seen empty.
         let seen_empty = |reached: &Reached| {
             let since = if reached.queue == sent.queue {
-                safe_at
+                stored_at
             } else {
                 reached.at
             };
@@ -160,17 +176,15 @@ impl Judge<'_, '_> {
                 .drained
                 .last()
                 .copied()
-                .filter(|(at, _)| *at >= since)
+                .filter(|empty| empty.at >= since)
         };
-        let empty: Option<Vec<(u64, Place)>> = self.case.reach.iter().map(seen_empty).collect();
+        let empty: Option<Vec<Moment>> = self.case.reach.iter().map(seen_empty).collect();
         let Some(empty) = empty else {
-            return Absence::NotLooked;
+            return Absence::NeverSeenEmpty;
         };
 
-        let empty_at = empty.iter().map(|(at, _)| *at).min();
-        let (Some(empty_at), Some((drained_at, drained))) = (empty_at, empty.into_iter().max())
-        else {
-            return Absence::NotLooked;
+        let (Some(earliest), Some(latest)) = (empty.iter().min(), empty.iter().max()) else {
+            return Absence::NeverSeenEmpty;
         };
         if !sent.persistent && self.record.ended_between(queue.broker, sent.at, u64::MAX) {
             return Absence::Excused;
@@ -188,41 +202,36 @@ impl Judge<'_, '_> {
 
         // The message may be in an expiry or dead-letter queue that was not seen empty.
         let options = &self.record.options;
-        let elsewhere = (sent.ttl && !self.record.was_drained(&options.expiry_queues, drained_at))
-            || (!receipts.is_empty()
-                && !self
-                    .record
-                    .was_drained(&options.dead_letter_queues, drained_at));
-        if elsewhere {
+        let may_be_in = |queues: &[String]| !self.record.was_drained(queues, latest.at);
+        let was_delivered = !receipts.is_empty();
+        if (sent.ttl && may_be_in(&options.expiry_queues))
+            || (was_delivered && may_be_in(&options.dead_letter_queues))
+        {
             Absence::MayBeElsewhere
         } else {
-            Absence::Gone { empty_at, drained }
+            Absence::Gone {
+                empty_at: earliest.at,
+                drained: latest.place,
+            }
         }
     }
 
     /// Collects evidence for I6: if a message from a transaction with an unknown outcome is
     /// provably gone, the transaction did not commit.
     pub(super) fn note_missing_send(&self, atomic: &mut Atomic) {
-        let Case {
-            sent,
-            receipts,
-            misrouted,
-            fates,
-            ..
-        } = self.case;
+        let sent = self.case.sent;
         let Some(transaction) = self.record.transactions.get(sent.tx) else {
             return;
         };
-        atomic.worked(sent.tx);
-        let left_no_trace =
-            receipts.is_empty() && fates.is_empty() && !misrouted && self.case.removers.is_empty();
+        atomic.note_work(sent.tx);
+        let left_no_trace = !self.case.was_observed() && self.case.removers.is_empty();
         if sent.answer != Answer::Unknown || sent.damaged_at.is_some() || !left_no_trace {
             return;
         }
 
-        let since = transaction.commit_from.map_or(0, |(at, _)| at);
+        let since = transaction.commit_from.map_or(0, |commit| commit.at);
         if let Absence::Gone { empty_at, drained } = self.absence(since) {
-            atomic.missing(
+            atomic.note_send_missing(
                 sent.tx,
                 Proof::new(
                     self.case,

@@ -18,7 +18,7 @@ struct Ready {
 
 impl Judge<'_, '_> {
     /// Checks I9: the message must not have been ready throughout one of its queue's delivery gaps.
-    pub(super) fn check_stuck(&self, used: &mut [bool], report: &mut Report) {
+    pub(super) fn check_stuck(&self, reported: &mut [bool], report: &mut Report) {
         let Case {
             sent,
             receipts,
@@ -50,13 +50,13 @@ impl Judge<'_, '_> {
         let mut gone = false;
         for receipt in receipts.iter() {
             if let Some(ready) = ready {
-                self.stuck_between(ready, receipt.at, Some(receipt), used, report);
+                self.stuck_between(ready, receipt.at, Some(receipt), reported, report);
             }
             gone |= matches!(
                 receipt.end,
                 End::Acknowledged | End::AcknowledgedInTx | End::Rejected
             );
-            ready = if receipt.end == End::GivenBack && !gone {
+            ready = if receipt.end == End::Released && !gone {
                 Some(Ready {
                     since: receipt.end_at,
                     removable_from: receipt.from,
@@ -66,16 +66,18 @@ impl Judge<'_, '_> {
             };
         }
         if let Some(ready) = ready {
-            self.stuck_between(ready, u64::MAX, None, used, report);
+            self.stuck_between(ready, u64::MAX, None, reported, report);
         }
     }
 
+    /// Reports each delivery gap during which the message was ready for too long, up to `until`.
+    /// `reported` has one flag for each gap of the queue.
     fn stuck_between(
         &self,
         ready: Ready,
         until: u64,
         next_delivery: Option<&Receipt>,
-        used: &mut [bool],
+        reported: &mut [bool],
         report: &mut Report,
     ) {
         let sent = self.case.sent;
@@ -91,21 +93,21 @@ impl Judge<'_, '_> {
         );
         let until = until.min(taken.unwrap_or(u64::MAX));
         let first = queue.gaps.partition_point(|gap| gap.to <= ready.since);
-        for (gap, used) in queue
+        for (gap, reported) in queue
             .gaps
             .iter()
-            .zip(used)
+            .zip(reported)
             .skip(first)
             .take_while(|(gap, _)| gap.from < until)
         {
             let from = gap.from.max(ready.since + self.slack());
             let to = gap.to.min(until);
-            if *used || to.saturating_sub(from) < self.record.options.stuck_ns {
+            if *reported || to.saturating_sub(from) < self.record.options.stuck_ns {
                 continue;
             }
 
             // Report each gap once, because all other waiting messages would report the same.
-            *used = true;
+            *reported = true;
             let consumer = self.record.consumers.get(gap.consumer);
             let events = [
                 ("confirmed", sent.answer_place),
