@@ -120,6 +120,7 @@ impl Batch {
     pub fn share_piece(&mut self, bytes: Bytes) -> u32 {
         debug_assert!(!self.sealed, "a sealed batch takes no more bytes");
         self.pieces.push(bytes);
+        // Sealing inserts piece 0 at the front, which moves this piece up by one.
         self.pieces.len() as u32
     }
 

@@ -68,11 +68,16 @@ impl Blame {
             return Blame::default();
         }
 
-        let (crashes, passed) = match marked_ms & PASSED {
-            0 => (self.crashes() + 1, self.passed()),
+        let mut crashes = self.crashes();
+        let mut passed = self.passed();
+        let has_passed_probation = marked_ms & PASSED != 0;
+        if has_passed_probation {
             // Other messages are more likely causes, so this one need not be dispatched alone.
-            _ => (self.crashes().min(1), self.passed() + 1),
-        };
+            crashes = crashes.min(1);
+            passed += 1;
+        } else {
+            crashes += 1;
+        }
         Blame(crashes.min(0xffff) | passed.min(0xffff) << 16)
     }
 }

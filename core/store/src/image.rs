@@ -124,6 +124,18 @@ impl Entry {
         }
     }
 
+    fn durable(head: Head, content: Payload) -> Entry {
+        let volatile = false;
+        Entry::new(head, content, volatile)
+    }
+
+    /// Returns whether the entry is on its way to a dead-letter queue.
+    fn is_leaving(&self) -> bool {
+        self.overlay
+            .as_ref()
+            .is_some_and(|overlay| overlay.leaves())
+    }
+
     fn recovered(&self, key: EntryKey) -> RecoveredEntry {
         RecoveredEntry {
             key,
@@ -140,19 +152,15 @@ impl Entry {
     /// `crashed_ms` is `None` after a graceful shutdown.
     fn on_restart(&mut self, marked: bool, crashed_ms: Option<u64>) {
         // Entries that are held, or leaving for the dead-letter queue, are never dispatched.
-        if self.held
-            || self
-                .overlay
-                .as_ref()
-                .is_some_and(|overlay| overlay.leaves())
-        {
+        if self.held || self.is_leaving() {
             return;
         }
 
         // Suspects are dispatched only under exact marks, so dispatch marks do not apply to them.
-        let delivered = self
-            .suspect
-            .map_or(marked, |suspect| suspect.marked_ms.is_some());
+        let delivered = match self.suspect {
+            Some(suspect) => suspect.marked_ms.is_some(),
+            None => marked,
+        };
         if delivered {
             self.deliveries = crate::after_interruption(self.deliveries, self.attempts);
         }
@@ -221,18 +229,7 @@ impl Image {
                 let entry = Entry::new(*head, self.payload(*content, pieces), *volatile);
                 self.insert(*queue, *sequence, entry);
             }
-            Op::Acknowledge { queue, first, last } => {
-                while let Some(queue) = self.queues.get_mut(queue)
-                    && let Some((&sequence, _)) = queue.entries.range(*first..=*last).next()
-                    && let Some(entry) = queue.entries.remove(&sequence)
-                {
-                    assert!(
-                        !entry.held,
-                        "what a branch in doubt removes is nobody else's"
-                    );
-                    self.drop_content(&entry.content);
-                }
-            }
+            Op::Acknowledge { queue, first, last } => self.acknowledge(*queue, *first, *last),
             Op::Redeliver {
                 entry,
                 deliveries,
@@ -337,17 +334,7 @@ impl Image {
                     queue.settings = settings.clone();
                 }
             }
-            Op::QueueDelete { id } => {
-                if let Some(queue) = self.queues.remove(id) {
-                    for entry in queue.entries.values() {
-                        self.drop_content(&entry.content);
-                    }
-                }
-                self.drop_queue_parts(*id);
-                self.end_handovers(*id);
-                self.producers.retain(|(queue, _)| queue != id);
-                self.ids.retain(|(queue, _)| queue != id);
-            }
+            Op::QueueDelete { id } => self.delete_queue(*id),
             Op::Reserve { queue, up_to } => {
                 if let Some(queue) = self.queues.get_mut(queue) {
                     queue.reserved = queue.reserved.max(*up_to);
@@ -390,15 +377,38 @@ impl Image {
                 content,
             } => {
                 let content = self.payload(*content, pieces);
-                self.insert(
-                    entry.queue,
-                    entry.sequence,
-                    Entry::new(*head, content, false),
-                );
+                self.insert(entry.queue, entry.sequence, Entry::durable(*head, content));
             }
             Op::Lane(op) => self.apply_lane(op.0, &op.1),
             Op::Meta(meta) => self.apply_meta(meta),
         }
+    }
+
+    /// Removes the entries of an inclusive range.
+    fn acknowledge(&mut self, id: QueueId, first: Sequence, last: Sequence) {
+        while let Some(queue) = self.queues.get_mut(&id)
+            && let Some((&sequence, _)) = queue.entries.range(first..=last).next()
+            && let Some(entry) = queue.entries.remove(&sequence)
+        {
+            assert!(
+                !entry.held,
+                "what a branch in doubt removes is nobody else's"
+            );
+            self.drop_content(&entry.content);
+        }
+    }
+
+    fn delete_queue(&mut self, id: QueueId) {
+        if let Some(queue) = self.queues.remove(&id) {
+            for entry in queue.entries.values() {
+                self.drop_content(&entry.content);
+            }
+        }
+
+        self.drop_queue_parts(id);
+        self.end_handovers(id);
+        self.producers.retain(|(queue, _)| *queue != id);
+        self.ids.retain(|(queue, _)| *queue != id);
     }
 
     /// Returns an operation's content, and counts the reference to its file.
@@ -514,6 +524,7 @@ impl Image {
                     queue: *id,
                     sequence: *sequence,
                 };
+                // No consumer can have received an entry that is moving to another node.
                 if moving.contains(&key) {
                     entry.suspect = None;
                     continue;
@@ -636,6 +647,7 @@ impl Image {
                 continue;
             };
 
+            // The first body is loaded even if it exceeds the byte limit.
             let full = !bodies.is_empty() && buffer.len() + bytes.len() > load.bytes as usize;
             if bodies.len() as u32 == load.count || full {
                 break;

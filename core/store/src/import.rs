@@ -48,7 +48,7 @@ pub struct Importer<T> {
 }
 
 impl<T: ImportTarget> Importer<T> {
-    /// Creates the queues.
+    /// Begins an import by creating the queues among `facts`, in the order of their ids.
     pub fn begin(target: T, facts: &[Recovered]) -> Result<Importer<T>, T::Error> {
         let mut importer = Importer {
             target,
@@ -76,7 +76,8 @@ impl<T: ImportTarget> Importer<T> {
                     };
                     by_serial.insert(id.serial(), vec![create]);
                 }
-                // The id of a deleted queue must stay used.
+                // If the newest queue was deleted, create and delete a placeholder with its id, so
+                // that the target never reuses that id.
                 Recovered::NextQueueId(QueueId(next @ 1..)) => {
                     let id = QueueId(next - 1);
                     by_serial
@@ -377,7 +378,8 @@ impl<T: ImportTarget> Importer<T> {
         self.extend(decided.map(Op::Heuristic))
     }
 
-    /// Origins outlive the lane that brought them, so they arrive over a temporary one.
+    /// Restores the origins of entries. Only a lane can record origins, and the one that brought
+    /// them may be gone, so this opens a temporary lane.
     fn add_origins(&mut self, queue: QueueId, run: OriginRun) -> Result<(), T::Error> {
         let lane = LaneId {
             role: LaneRole::Target,

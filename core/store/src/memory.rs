@@ -254,6 +254,7 @@ impl Memory {
         self.next_run(shards, seed, Some(crashed_ms))
     }
 
+    /// Returns the store after a restart. `crashed_ms` is `None` after a graceful shutdown.
     fn next_run(&self, shards: u16, seed: u64, crashed_ms: Option<u64>) -> Memory {
         let world = self.world.borrow();
         let mut image = world.image.clone();
@@ -446,9 +447,9 @@ impl Store for MemoryStore {
                 Cursor::Entries(after) => match world.image.recover_after(after, owned) {
                     Some(entry) => {
                         let mut key = entry.key;
-                        if let Some(page) = world
-                            .page_entries
-                            .map(|limit| world.image.recover_page(key, limit))
+                        // The page is empty if this entry must be reported individually.
+                        if let Some(limit) = world.page_entries
+                            && let page = world.image.recover_page(key, limit)
                             && let Some(last) = page.sequences.last()
                         {
                             key.sequence = last.end - 1;

@@ -53,7 +53,8 @@ pub enum OutboxRequest {
     FetchForTopic(u32, String),
     /// Asks what the nodes of the database have under this name.
     LookUp(String),
-    /// The fetched rows are confirmed, except these. A row with an error is not offered again.
+    /// Ends a fetch, and lists the rows that were not confirmed, each by its id and with an
+    /// optional error. A row with an error is not offered again.
     Finish(Vec<(u64, Option<String>)>),
     /// Ends the offer. Rows of an unfinished fetch were not used. An error applies to all rows of
     /// the address.

@@ -120,8 +120,7 @@ impl<T: Clone + PartialEq> Runs<T> {
         }
         self.remove(run.keys());
 
-        // Merge with the run before. A merge with the run after has that run's last key, so the
-        // insertion replaces it.
+        // Merge with the run before.
         if let Some(key) = run.first.checked_sub(1)
             && self
                 .by_last
@@ -134,6 +133,8 @@ impl<T: Clone + PartialEq> Runs<T> {
                 ..before
             };
         }
+
+        // Merge with the run after. The result has the same last key, so it replaces that run.
         if let Some(after) = self
             .iter_from(run.first)
             .next()

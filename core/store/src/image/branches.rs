@@ -146,7 +146,8 @@ impl Image {
         self.drop_unlisted_parts(commit.txn);
 
         if let Some(xid) = &commit.xid {
-            self.remembered.complete(xid, true, commit.at_ms);
+            let is_committed = true;
+            self.remembered.complete(xid, is_committed, commit.at_ms);
         }
         if let Some(token) = &commit.token {
             self.remembered.committed(token, commit.at_ms);
@@ -162,24 +163,14 @@ impl Image {
             let Some(work) = self.take_all_ops(prepare.txn, *queue, part, pieces) else {
                 continue;
             };
+
+            // The totals include operations on non-persistent messages, which are not stored.
             let all = figures.adds + figures.removes;
             volatile += all
                 .checked_sub(count_messages(&work))
                 .expect("a part's figures count all of its operations");
 
-            for work in &work {
-                if let Work::Acknowledge { sequence, .. } = *work
-                    && let Some(entry) = self.entry(&EntryKey {
-                        queue: *queue,
-                        sequence,
-                    })
-                {
-                    assert!(!entry.held, "an entry is in one branch");
-                    // The consumer settled the entry, so it did not cause a crash.
-                    entry.held = true;
-                    entry.suspect = None;
-                }
-            }
+            self.hold_acknowledged(*queue, &work);
             parts.insert(*queue, work);
         }
         self.drop_unlisted_parts(prepare.txn);
@@ -205,6 +196,20 @@ impl Image {
         assert!(before.is_none(), "an xid is prepared once");
     }
 
+    /// Holds the entries that a prepared branch has acknowledged in `queue`.
+    fn hold_acknowledged(&mut self, queue: QueueId, work: &[Work]) {
+        for work in work {
+            if let Work::Acknowledge { sequence, .. } = *work
+                && let Some(entry) = self.entry(&EntryKey { queue, sequence })
+            {
+                assert!(!entry.held, "an entry is in one branch");
+                entry.held = true;
+                // The consumer settled the entry, so it did not cause a crash.
+                entry.suspect = None;
+            }
+        }
+    }
+
     pub(super) fn decide(&mut self, decide: &Decide) {
         let branch = self
             .branches
@@ -218,6 +223,8 @@ impl Image {
             .complete(&decide.xid, decide.commit, decide.at_ms);
     }
 
+    /// Applies an operator's decision of a whole branch, or the forced rollback of its part in one
+    /// queue. Either way, the branch stays stored.
     pub(super) fn heuristic(&mut self, heuristic: &Heuristic) {
         let branch = self
             .branches
@@ -385,7 +392,7 @@ impl Image {
                     self.insert(
                         queue,
                         first + u64::from(index),
-                        Entry::new(head, content, false),
+                        Entry::durable(head, content),
                     );
                 }
                 Work::Acknowledge {

@@ -106,6 +106,7 @@ impl Image {
         }
     }
 
+    /// Returns the entries that are being handed over to another node.
     pub(super) fn moving(&self) -> BTreeSet<EntryKey> {
         let mut moving = BTreeSet::new();
         for (id, lane) in &self.lanes {

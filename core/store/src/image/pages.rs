@@ -5,8 +5,8 @@ use crate::{LoadEntries, LoadedEntries, RecoveredEntry, RecoveredPage};
 use packhorse_model::EntryKey;
 
 impl Image {
-    /// Returns up to `limit` entries from `first` on, ending before the first one that must be
-    /// listed.
+    /// Summarizes up to `limit` entries from `first` on as a page. Stops at the first entry whose
+    /// state a page cannot express, which recovery must report individually.
     pub(crate) fn recover_page(&self, first: EntryKey, limit: usize) -> RecoveredPage {
         let mut page = RecoveredPage::new(first.queue);
         let moving = self.moving();
@@ -15,13 +15,9 @@ impl Image {
             .range(first.sequence..)
             .take(limit)
         {
-            let is_leaving = entry
-                .overlay
-                .as_ref()
-                .is_some_and(|overlay| overlay.leaves());
             if entry.held
                 || entry.suspect.is_some()
-                || is_leaving
+                || entry.is_leaving()
                 || moving.contains(&EntryKey { sequence, ..first })
             {
                 break;

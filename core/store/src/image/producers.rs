@@ -34,7 +34,8 @@ impl Producers {
     ) {
         let (used_ms, mut producer) = match self.remove(key) {
             Some(known) => known,
-            // The producer may have been forgotten, along with other and possibly higher numbers.
+            // Only an operation without a number registers a producer. This one may have been
+            // forgotten, and a new entry would claim that its other numbers were never stored.
             None if stored.is_some() => return,
             None => (
                 at_ms,
@@ -48,6 +49,8 @@ impl Producers {
         producer.floor = producer.floor.max(floor);
         producer.stored.extend(stored);
         producer.drop_below_floor();
+
+        // Limit the gaps by raising the floor past the lowest runs.
         while producer.runs().len() > gaps_max as usize + 1 {
             let (_, lowest_run_end) = producer.runs()[0];
             producer.floor = lowest_run_end.saturating_add(1);

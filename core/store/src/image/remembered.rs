@@ -83,6 +83,9 @@ impl Remembered {
         };
         let (used_ms, mut state) = self.sessions.remove(session).unwrap_or((at_ms, new));
         state.commit(counter);
+
+        // Limit the gaps. The floor rises past each forgotten run, so that its numbers count as
+        // unknown and not as uncommitted.
         while state.runs.len() as u64 > u64::from(self.bounds.gaps_max) + 1 {
             let Some((_, last)) = state.runs.pop_first() else {
                 break;
@@ -137,6 +140,7 @@ impl Remembered {
 }
 
 impl Session {
+    /// Adds a committed number, and joins the runs that end just before it and begin just after it.
     fn commit(&mut self, counter: u64) {
         let before = self
             .runs
