@@ -130,6 +130,7 @@ impl Fold {
         match record {
             Record::Enqueue { volatile: true, .. } => return Ok(()),
             Record::Start { jump, before } => return self.restart(before, jump, read),
+            // The index cannot read pages, so look up a paged source for it first.
             Record::Relocate { from, .. } => {
                 if let Some(stored) = self.paged_bodies.find(&self.index, from, read)? {
                     self.index.record_source(from, stored);
@@ -137,7 +138,8 @@ impl Fold {
                         .remove_entries(from.queue, from.sequence, from.sequence);
                 }
             }
-            // The key's previous entry may not have been removed, if that record is in a gap.
+            // Drop the origin of the key's previous entry. A repair may have skipped the damaged
+            // record that removed that entry.
             Record::Reinsert { entry, .. } => {
                 if let Some(contents) = self
                     .index

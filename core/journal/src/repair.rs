@@ -71,21 +71,7 @@ impl<'a> Inspection<'a> {
         let mut findings = Findings::default();
         let layout = Layout::read(&mut source, &mut findings)?;
 
-        let mut strict = match replay_as_start(&mut source) {
-            Ok(replayed) => Some(replayed),
-            Err(error) => {
-                findings.problems.push(describe(error));
-                None
-            }
-        };
-        // A start does not read every page. A damaged one needs the tolerant replay, which rebuilds
-        // it.
-        if let Some(replayed) = &mut strict {
-            let read = &mut |extent| layout.read_page(&mut source, extent);
-            if !replayed.fold.take_damaged_pages(read).is_empty() {
-                strict = None;
-            }
-        }
+        let strict = replay_strictly(&mut source, &layout, &mut findings);
         let Replayed {
             mut fold,
             time,
@@ -193,6 +179,28 @@ impl<'a> Inspection<'a> {
         }
         self.findings
     }
+}
+
+/// Reads the store as a start does. Returns `None` if it is damaged and needs the tolerant replay.
+fn replay_strictly(
+    source: &mut Source<'_>,
+    layout: &Layout,
+    findings: &mut Findings,
+) -> Option<Replayed> {
+    let mut replayed = match replay_as_start(source) {
+        Ok(replayed) => replayed,
+        Err(error) => {
+            findings.problems.push(describe(error));
+            return None;
+        }
+    };
+
+    // A start does not read every page, and only the tolerant replay can rebuild a damaged one.
+    let read = &mut |extent| layout.read_page(source, extent);
+    if !replayed.fold.take_damaged_pages(read).is_empty() {
+        return None;
+    }
+    Some(replayed)
 }
 
 /// Describes why a start fails, without the advice.

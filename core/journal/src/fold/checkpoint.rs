@@ -25,9 +25,10 @@ impl Listed {
         let Some(ranges) = self.ranges.get(&key.queue) else {
             return false;
         };
+        let at = ranges.partition_point(|&(_, last)| last < key.sequence);
         ranges
-            .get(ranges.partition_point(|range| range.1 < key.sequence))
-            .is_some_and(|range| range.0 <= key.sequence)
+            .get(at)
+            .is_some_and(|&(first, _)| first <= key.sequence)
     }
 }
 

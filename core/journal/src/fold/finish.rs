@@ -58,7 +58,9 @@ impl Fold {
         live.lanes = take(&mut self.index.lanes);
         live.values = take(&mut self.index.values);
 
-        // A listed entry takes several times the memory of an indexed one.
+        // A queue with more than `max_listed` entries is reported in summaries. Lower that limit if
+        // the index is large, because a listed entry takes several times the memory of an indexed
+        // one.
         let rules = live.pager.rules;
         let resident = self
             .index

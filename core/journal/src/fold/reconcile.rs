@@ -36,6 +36,7 @@ fn unlocated(sequence: Sequence) -> Paged {
         Stored::Body {
             place: Place::default(),
             length: 0,
+            // The checksum of an empty body is 0.
             crc: 1,
         },
         None,
@@ -147,6 +148,7 @@ impl Fold {
         &mut self,
         tolerance: &mut Tolerance,
     ) -> Map<QueueId, QueueId> {
+        // A subscription's definition is a value whose key is the queue's id in big-endian order.
         let keys = self
             .index
             .values
@@ -232,8 +234,8 @@ impl Fold {
         branches.iter().map(|(txn, _)| *txn).collect()
     }
 
-    /// If two branches remove the same entry, the earlier one was rolled back in a gap. Only the
-    /// later one keeps it.
+    /// Leaves each entry to the latest branch that removes it. An earlier branch with the same
+    /// entry must have been rolled back in a gap.
     fn drop_repeated_removals(&mut self) {
         let mut held = SortedSet::new();
         for txn in self.branch_ids().iter().rev() {

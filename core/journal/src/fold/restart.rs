@@ -64,11 +64,12 @@ fn restart_pages(
         return Ok(unpaged);
     };
 
+    // After a crash, the marked entries become suspects. Suspects, and entries that a branch holds
+    // or a lane moves, must be in memory.
     let suspected = if end == RunEnd::Stop { &[] } else { marks };
-    let must_leave_page = |first, last| {
-        [&*held, moving]
-            .iter()
-            .any(|set| set.range(first..=last).next().is_some())
+    let must_leave_page = |first: Sequence, last: Sequence| {
+        held.range(first..=last).next().is_some()
+            || moving.range(first..=last).next().is_some()
             || !overlapping(suspected, first, last).is_empty()
     };
 
@@ -139,6 +140,8 @@ fn restart_entries(
     });
 }
 
+/// Counts the delivery that the end of the run may have interrupted, and updates whether the entry
+/// is suspected of causing crashes.
 fn restart_entry(note: &mut Note, is_marked: bool, end: RunEnd) {
     // A suspect is dispatched only under an exact mark, never under the mark of a range.
     let may_have_been_delivered = match &note.suspect {

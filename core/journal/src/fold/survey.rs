@@ -111,7 +111,8 @@ impl Fold {
             .first_in(from, Sequence::MAX, None)
             .map(|(_, page)| page)
             .collect();
-        // Beyond the end of one of these pages, the next page of its layer may come first.
+        // Stop where the first of these pages ends. Later entries may be in a page that is not in
+        // this list.
         let last = pages
             .iter()
             .map(|page| page.members.last())
@@ -166,6 +167,7 @@ impl Fold {
             .branches
             .iter()
             .flat_map(|(_, branch)| branch.parts.values());
+        // `recovered_transactions` lists the operations in this same order.
         ops.zip(parts.flat_map(|part| part.works()).map(StoredWork::content))
             .collect()
     }

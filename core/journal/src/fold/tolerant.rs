@@ -49,8 +49,10 @@ impl Tolerance {
         }
     }
 
-    /// Records a gap. Unless it follows all blocks that the checkpoint reflects, the checkpoint can
-    /// hold later messages.
+    /// Records a gap in the log.
+    ///
+    /// `follows_checkpoint` means that the gap lies after all blocks that the checkpoint reflects.
+    /// It can then hold only sequences above those in the checkpoint.
     pub(crate) fn on_gap(&mut self, follows_checkpoint: bool) {
         let checkpointed = std::mem::take(&mut self.checkpointed);
         if follows_checkpoint {
@@ -80,6 +82,7 @@ impl Tolerance {
         skipped
     }
 
+    /// Advances a queue's latest sequence, and records those that it has skipped across a gap.
     fn on_added(&mut self, queue: QueueId, Numbers { first, count }: Numbers) {
         let (next, gaps) = self.latest.entry(queue).or_default();
         let follows_gap = *gaps < self.gaps;
@@ -158,23 +161,25 @@ impl Fold {
                 result => result?,
             }
 
-            // A committed sequence without an entry belongs to a message that was in a gap.
-            for (id, Numbers { first, count }) in committed {
-                let is_missing = |sequence| {
-                    self.index
-                        .get(id)
-                        .is_some_and(|queue| !queue.contains(sequence))
-                };
-                let mut missing = (first..first.saturating_add(count.into()))
-                    .filter(|sequence| is_missing(*sequence));
-                if let Some(first) = missing.next() {
-                    tolerance
-                        .skipped
-                        .push((id, first, Some(missing.next_back().unwrap_or(first))));
-                }
+            for (id, numbers) in committed {
+                self.note_missing_sequences(id, numbers, tolerance);
             }
         }
         Ok(())
+    }
+
+    /// Records the sequences of a commit that have no entry. Their messages were in a gap.
+    fn note_missing_sequences(&self, id: QueueId, numbers: Numbers, tolerance: &mut Tolerance) {
+        let Some(queue) = self.index.get(id) else {
+            return;
+        };
+
+        let end = numbers.first.saturating_add(numbers.count.into());
+        let mut missing = (numbers.first..end).filter(|sequence| !queue.contains(*sequence));
+        if let Some(first) = missing.next() {
+            let last = missing.next_back().unwrap_or(first);
+            tolerance.skipped.push((id, first, Some(last)));
+        }
     }
 
     /// Applies a block of a cold segment. An entry that is known keeps all but its location.
@@ -256,6 +261,8 @@ impl Fold {
         Ok(())
     }
 
+    /// Prepares for a record of a transaction whose earlier records may be lost. Reports a commit
+    /// or prepare that has lost work, and changes it so that the rest can be applied.
     fn admit_transaction(
         &mut self,
         record: &mut TxnRecord,
@@ -263,7 +270,8 @@ impl Fold {
     ) -> Result<(), ApplyError> {
         let (txn, parts, what) = match record {
             TxnRecord::TxOps(ops) => {
-                // The record that discarded the earlier operations may be lost.
+                // Record 0 begins a part anew. Drop any earlier operations, because the record that
+                // discarded them may be in a gap.
                 if ops.record == 0 && tolerance.gaps > 0 {
                     self.index.transactions.drop_open(&(ops.txn, ops.queue));
                 }
@@ -308,14 +316,13 @@ impl Fold {
             self.index.transactions.drop_open(&(txn, part.queue));
         }
 
-        let found = self
-            .index
-            .transactions
-            .open
-            .get(&(txn, part.queue))
-            .map_or((0, 0), |open| (open.records, open.ops));
-        let differs = found != (part.ahead.records, part.ahead.ops);
-        (part.ahead.records, part.ahead.ops) = found;
+        let open = self.index.transactions.open.get(&(txn, part.queue));
+        let records = open.map_or(0, |open| open.records);
+        let ops = open.map_or(0, |open| open.ops);
+        let differs = records != part.ahead.records || ops != part.ahead.ops;
+
+        part.ahead.records = records;
+        part.ahead.ops = ops;
         differs
     }
 }

@@ -139,7 +139,8 @@ fn field(head: &[u8], at: usize) -> u32 {
 
 /// Corrects one flipped bit in a block's header. Returns `None` if that cannot explain the damage.
 fn correct_header(head: &mut [u8; HEADER], salt: u32) -> Option<()> {
-    if (field(head, 0) ^ field(b"phBK", 0)).count_ones() > 1 {
+    let wrong_magic_bits = (field(head, 0) ^ field(b"phBK", 0)).count_ones();
+    if wrong_magic_bits > 1 {
         return None;
     }
 
@@ -156,8 +157,8 @@ fn correct_header(head: &mut [u8; HEADER], salt: u32) -> Option<()> {
     Some(())
 }
 
-/// Recovers the salt of a segment without a header. It seeds both checksums of a block: one yields
-/// it, the other confirms it.
+/// Recovers the salt of a segment whose header is lost. The salt seeds both checksums of a block,
+/// so it can be computed from the checksum of a block's header and verified with the other one.
 pub(super) fn find_salt(source: &mut Source<'_>, file: &SegmentFile) -> Option<u32> {
     let mut blocks = Blocks::new(*file, 0, UNIT);
     for offset in (UNIT..file.size).step_by(UNIT as usize) {

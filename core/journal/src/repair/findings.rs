@@ -28,7 +28,7 @@ pub struct Findings {
     pub bytes: u64,
     /// Damage to files, and what follows from it for queues and transactions.
     pub problems: Vec<String>,
-    /// What can also result from a crash.
+    /// Irregularities that need not be damage, because a crash can cause them too.
     pub warnings: Vec<String>,
     /// Messages whose content is damaged or cannot be found.
     pub lost: Vec<Messages>,

@@ -60,6 +60,7 @@ pub(super) struct Layout {
 }
 
 impl Layout {
+    /// Reads the header of every file, and chooses the files that belong to the store.
     pub(super) fn read(
         source: &mut Source<'_>,
         findings: &mut Findings,
@@ -192,12 +193,13 @@ impl Layout {
 
         let newest = self.checkpoint.map(|(_, header)| header);
         for (name, header, is_blank) in unusable {
-            // A checkpoint overwrites the older file and writes its header last. A graceful stop
-            // completes one.
+            // A crash during a checkpoint leaves a blank or outdated header, because the header is
+            // written last. After a graceful shutdown, that cannot be the cause.
             let is_older = header
                 .zip(newest)
                 .is_some_and(|(header, newest)| header.number < newest.number);
-            if (is_blank || is_older) && !newest.is_some_and(|newest| newest.position.stopped) {
+            let was_shut_down = newest.is_some_and(|newest| newest.position.stopped);
+            if (is_blank || is_older) && !was_shut_down {
                 findings.warnings.push(format!(
                     "{name} is unusable: it was interrupted or is damaged"
                 ));
@@ -206,6 +208,7 @@ impl Layout {
             }
         }
 
+        // Checkpoints alternate between two files, so both exist from the second checkpoint on.
         if count == 1
             && let Some((slot, header)) = self.checkpoint
             && header.number > 1

@@ -19,13 +19,21 @@ use packhorse_model::SortedSet;
 use packhorse_store::{RESERVE, Remember};
 use std::ops::Bound;
 
+/// Whether a replay takes messages from the copies that compaction has written to cold segments.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum ColdCopies {
+    Skip,
+    Apply,
+}
+
+/// Replays all that is readable, and adds the gaps and their consequences to `findings`.
 pub(super) fn replay(
     source: &mut Source<'_>,
     layout: &Layout,
     findings: &mut Findings,
 ) -> Result<Replayed, JournalError> {
     let before = findings.clone();
-    let replayed = replay_once(source, layout, findings, false)?;
+    let replayed = replay_once(source, layout, findings, ColdCopies::Skip)?;
     if layout.checkpoint.is_some() || findings.gaps.is_empty() {
         return Ok(replayed);
     }
@@ -35,14 +43,14 @@ pub(super) fn replay(
     // may be all that is left of a message.
     drop(replayed);
     *findings = before;
-    replay_once(source, layout, findings, true)
+    replay_once(source, layout, findings, ColdCopies::Apply)
 }
 
 fn replay_once(
     source: &mut Source<'_>,
     layout: &Layout,
     findings: &mut Findings,
-    use_copies: bool,
+    copies: ColdCopies,
 ) -> Result<Replayed, JournalError> {
     let (checkpoint, mut fold) = match layout.load_checkpoint(source) {
         Some((header, mut fold, held)) => {
@@ -59,9 +67,9 @@ fn replay_once(
     let mut chain = position.map_or(0, |position| position.chain);
     let mut run = position.map_or(0, |position| position.run);
     let mut time = position.map(|position| (position.broker_ms, position.wall_ms));
-    let seen = checkpoint.map_or(0, |header| header.seen);
+    let last_checkpointed = checkpoint.map_or(0, |header| header.seen);
     // The highest block that is known to have been written.
-    let mut highest_written = seen.max(layout.head.map_or(0, |head| head.block));
+    let mut highest_written = last_checkpointed.max(layout.head.map_or(0, |head| head.block));
     let mut tolerance = Tolerance::new(&fold);
     let mut corrected = Vec::new();
 
@@ -79,14 +87,17 @@ fn replay_once(
         for_each_block(source, layout, file, offset, &mut |source, block| {
             let header = block.header;
             if header.run == COLD_RUN {
-                if use_copies && let Some(meta) = block.meta {
+                if copies == ColdCopies::Apply
+                    && let Some(meta) = block.meta
+                {
                     fold.apply_copies(&meta, block.content, &mut tolerance)?;
                 }
                 return Ok(());
             }
 
             highest_written = highest_written.max(header.number);
-            // A later run repeats the numbers of the blocks that it has discarded.
+            // Skip a block whose number was already applied, unless it is from a later run. Such a
+            // run reuses the numbers of the blocks that it has discarded.
             if header.number < next_block && header.run <= run {
                 return Ok(());
             }
@@ -104,7 +115,7 @@ fn replay_once(
                     from_ms,
                     until_ms: Some(header.wall_ms),
                 });
-                tolerance.on_gap(next_block > seen);
+                tolerance.on_gap(next_block > last_checkpointed);
             }
             if block.corrected {
                 corrected.push((file.id, block.offset));
@@ -131,7 +142,7 @@ fn replay_once(
             from_ms: time.map(|(_, wall_ms)| wall_ms),
             until_ms: None,
         });
-        tolerance.on_gap(next_block > seen);
+        tolerance.on_gap(next_block > last_checkpointed);
     }
 
     if !findings.gaps.is_empty() {
@@ -285,7 +296,9 @@ fn rebuild_pages(
 
     let mut history = Fold::new(Remember::default());
     let mut tolerance = Tolerance::new(&history);
-    tolerance.on_gap(false);
+    // This replay begins in the middle of the log, so all that precedes it counts as a gap.
+    let follows_checkpoint = false;
+    tolerance.on_gap(follows_checkpoint);
     for file in segments.iter().map(|id| &layout.segments[id]) {
         for_each_block(
             source,

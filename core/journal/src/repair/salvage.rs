@@ -22,6 +22,7 @@ const SHARD: ShardId = ShardId(0);
 const SKIPPED_RUNS: u32 = 16;
 
 impl Driver<'_> {
+    /// Completes all submitted work, and discards the events, which no shard is there to take.
     fn settle(&mut self) -> Result<(), JournalError> {
         self.run_until(Log::quiet)?;
         self.log.poll(SHARD, &mut Vec::new());
@@ -102,7 +103,9 @@ impl Inspection<'_> {
                     importer.target().settle()?;
                 }
                 Item::Entry(mut entry, Some(body)) => {
-                    entry.deliveries = entry.deliveries.max(has_gaps.into());
+                    if has_gaps {
+                        entry.deliveries = entry.deliveries.max(1);
+                    }
                     importer.add_entry(entry, body)?;
                 }
                 Item::Work(op, Some(body)) => importer.add_work(op.txn, op.queue, op.op, body)?,

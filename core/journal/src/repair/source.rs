@@ -11,7 +11,8 @@ pub(super) struct Source<'a> {
     pub(super) progress: Progress,
     /// The first read error of each file, with its offset.
     pub(super) unreadable: SortedMap<FileName, (u64, String)>,
-    /// Recovery corrects a wrong bit with a write, and then reads the block again.
+    /// The file, offset and bytes of each absorbed write. Later reads must reflect them, because
+    /// recovery corrects a wrong bit with a write and then reads the block again.
     writes: Vec<(FileName, u64, Vec<u8>)>,
 }
 

@@ -174,6 +174,7 @@ impl Walk<'_, '_> {
         }
     }
 
+    /// Reads the bodies of the batch, then counts each message and passes it to the visitor.
     fn flush(&mut self) -> Result<(), JournalError> {
         let batch = std::mem::take(&mut self.batch);
         self.batch_bytes = 0;
@@ -203,32 +204,30 @@ impl Walk<'_, '_> {
                 None => Some(Bytes::new()),
             };
 
-            let (entry, txn, slot) = match &mut item {
-                Item::Entry(entry, slot) => (Some((entry.key, entry.content)), None, slot),
-                Item::Work(op, slot) => (
-                    added_entry(op).map(|entry| (entry.key, entry.content)),
-                    Some(op.txn),
-                    slot,
-                ),
+            let is_intact = body.is_some();
+            match &mut item {
+                Item::Entry(entry, slot) => {
+                    self.count(entry, None, is_intact);
+                    *slot = body;
+                }
+                Item::Work(op, slot) => {
+                    if let Some(entry) = added_entry(op) {
+                        self.count(&entry, Some(op.txn), is_intact);
+                    }
+                    *slot = body;
+                }
                 Item::Large(_) => unreachable!("large content is not batched"),
-            };
-            if let Some((key, content)) = entry {
-                self.count(key, txn, body.as_ref().map(|_| content.length()));
             }
 
-            *slot = body;
             self.is_stopped = !(self.visit)(&self.inspection.fold, item)?;
         }
         Ok(())
     }
 
-    /// Adds a message to the findings. `size` is `None` if it is damaged.
-    fn count(
-        &mut self,
-        EntryKey { queue, sequence }: EntryKey,
-        txn: Option<TxnId>,
-        size: Option<u64>,
-    ) {
+    /// Adds a message to the findings. `txn` is the branch that adds it, if any. Consecutive
+    /// damaged messages are reported as one loss.
+    fn count(&mut self, entry: &RecoveredEntry, txn: Option<TxnId>, is_intact: bool) {
+        let EntryKey { queue, sequence } = entry.key;
         let Inspection {
             findings,
             fold,
@@ -236,9 +235,9 @@ impl Walk<'_, '_> {
             ..
         } = &mut *self.inspection;
         source.progress.messages += 1;
-        if let Some(size) = size {
+        if is_intact {
             findings.messages += 1;
-            findings.bytes += size;
+            findings.bytes += entry.content.length();
             self.open_losses.remove(&(queue, txn));
             return;
         }
