@@ -23,6 +23,7 @@ mod verify;
 
 use crate::block::{self, BlockHeader, HEADER, UNIT};
 use crate::bytes_io::Rng;
+use crate::checkpoint::{Header, HeldSegment};
 use crate::checkpointer::{Checkpointer, SegmentInfo};
 use crate::error::JournalError;
 use crate::fold::Fold;
@@ -41,7 +42,7 @@ use bytes::Bytes;
 use packhorse_model::{LargeId, Now, SortedMap};
 use packhorse_store::{Predecessor, RESERVE, UncleanExit};
 use replay::{Replay, replay};
-use scan::{LogEnd, Scan, Window, apply_error};
+use scan::{LogEnd, Scan, SegmentEnd, Window, apply_error};
 
 pub(crate) use bit_flip::{POLYNOMIAL, flipped_bit};
 pub(crate) use space::TRIM_MARGIN;
@@ -179,7 +180,7 @@ pub fn recover_after(
         summary,
         mut found,
         held,
-        covered,
+        checkpoint,
         tail_at,
         log_head,
         mut fold,
@@ -198,16 +199,9 @@ pub fn recover_after(
 
     // Apply this run's Start record in memory first, because that can still reveal damage.
     let inherited_runs = predecessor.map_or(0, |store| store.run as u32);
-    let checkpoint_run = covered.map_or(0, |header| header.position.run);
+    let checkpoint_run = checkpoint.map_or(0, |header| header.position.run);
     let run = found.run.max(checkpoint_run).max(inherited_runs) + 1;
-    let started_at_ms = match time {
-        Some((broker_ms, wall_ms)) => {
-            // Broker time advances by the downtime, and stands still if the wall clock went back.
-            let downtime_ms = u64::try_from(now.wall_ms.saturating_sub(wall_ms)).unwrap_or(0);
-            broker_ms.saturating_add(downtime_ms)
-        }
-        None => predecessor.map_or(0, |store| store.broker_ms),
-    };
+    let started_at_ms = broker_time_at_start(time, predecessor, now);
     let previous_end = if stopped || exit == UncleanExit::Kill {
         RunEnd::Stop
     } else {
@@ -236,7 +230,8 @@ pub fn recover_after(
 
     supply.set_covered_block(found.covers());
     if let Some(volume) = volume {
-        if run == inherited_runs + 1 {
+        let is_new_journal = run == inherited_runs + 1;
+        if is_new_journal {
             space::check_volume(volume, options.segment_bytes)?;
         }
         supply.set_free_bytes(volume.free_bytes);
@@ -246,17 +241,18 @@ pub fn recover_after(
         supply.adopt_spare(*name, *size);
     }
 
-    let is_used = |segment: &FoundSegment| {
-        let id = segment.header.id;
-        segment.blocks
-            || segment.cold
-            || corrected.iter().any(|(segment, _)| *segment == id)
-            || held.iter().any(|held| held.id == id)
-            || covered.is_some_and(|header| header.position.place.segment == id)
+    let usage = SegmentUsage {
+        checkpoint,
+        held: &held,
+        corrected: &corrected,
+        tail_at,
+        tail_ends: &ends,
+        next_block: number,
     };
-    // An empty cut stays until this start's cut replaces it.
+    // Recycle unused segments before the cut is written, because it may need their space. An
+    // earlier cut must stay until the new one replaces it, even if it is empty.
     let is_recycled_early =
-        |segment: &FoundSegment| volume.is_some() && !is_used(segment) && !segment.header.cut;
+        |segment: &FoundSegment| volume.is_some() && !usage.is_used(segment) && !segment.header.cut;
     if let Some(monitor) = &monitor {
         for segment in &found.segments {
             if is_recycled_early(segment) {
@@ -265,11 +261,15 @@ pub fn recover_after(
         }
         found.recycle_unused(&mut supply);
 
-        let is_end_certain = log_head.is_some() && torn.is_none();
-        let tail = found.segments[tail_at..].iter_mut().zip(
-            ends.iter()
-                .map(|end| (end.offset, is_end_certain || end.block < number)),
-        );
+        let is_log_end_certain = log_head.is_some() && torn.is_none();
+        let tail = found.segments[tail_at..]
+            .iter_mut()
+            .zip(&ends)
+            .map(|(segment, end)| space::TailSegment {
+                segment,
+                used: end.offset,
+                is_end_certain: is_log_end_certain || end.block < number,
+            });
         space::make_space(&mut disk, &mut supply, monitor, options.segment_bytes, tail)?;
     }
 
@@ -300,24 +300,20 @@ pub fn recover_after(
     for (at, segment) in found.segments.iter().enumerate() {
         let SegmentHeader { id, salt, .. } = segment.header;
         let size = segment.size;
-        if is_used(segment) {
-            let end = match at.checked_sub(tail_at) {
-                Some(at) => ends.get(at).map_or(number, |end| number.min(end.block)),
-                None => held
-                    .iter()
-                    .find(|held| held.id == id)
-                    .map_or(0, |held| held.end),
-            };
+        if usage.is_used(segment) {
+            let end = usage.end_block(at, id);
             segments.insert(id, SegmentInfo { size, salt, end });
         } else if !is_recycled_early(segment) {
             supply.recycle(id, size);
         }
     }
     let bytes = segments.values().map(|info| info.size).sum();
-    // Untrimmed sizes, so that many short runs also bring on the checkpoint that frees their files.
+
+    // Count the segments at their size before trimming. Many short runs then also bring on the
+    // checkpoint that frees their files.
     let tail_bytes = found.segments[tail_at..]
         .iter()
-        .filter(|segment| is_used(segment))
+        .filter(|segment| usage.is_used(segment))
         .map(|segment| segment.header.size)
         .sum();
 
@@ -339,11 +335,7 @@ pub fn recover_after(
     }
 
     // Turn the replayed state into the live index and the lists that the shards load.
-    let mut index = Index::new(options.seed);
-    index.set_slice(options.slice_operations);
-    index.pager.rules = safeguards
-        .paging
-        .unwrap_or(Paging::for_segments(options.segment_bytes));
+    let mut index = empty_index(options, safeguards);
     fold.summarize = safeguards.paged;
     let pages = if safeguards.paged {
         Some(
@@ -406,6 +398,71 @@ pub fn recover_after(
     Ok(Recovery { log, report })
 }
 
+/// What the checkpoint and the replay say about the segments of earlier runs.
+struct SegmentUsage<'a> {
+    checkpoint: Option<Header>,
+    /// The segments that the checkpoint refers to.
+    held: &'a [HeldSegment],
+    /// The segment and offset of each block in which a flipped bit was corrected.
+    corrected: &'a [(u32, u64)],
+    /// The position of the first replayed segment among all that were found.
+    tail_at: usize,
+    /// Where each replayed segment ends.
+    tail_ends: &'a [SegmentEnd],
+    next_block: u64,
+}
+
+impl SegmentUsage<'_> {
+    /// Returns whether the segment holds blocks, or the checkpoint refers to it.
+    fn is_used(&self, segment: &FoundSegment) -> bool {
+        let id = segment.header.id;
+        segment.has_log_blocks
+            || segment.is_cold
+            || self.corrected.iter().any(|(segment, _)| *segment == id)
+            || self.held.iter().any(|held| held.id == id)
+            || self
+                .checkpoint
+                .is_some_and(|header| header.position.place.segment == id)
+    }
+
+    /// Returns the first block number after segment `id`, which was found at position `at`.
+    fn end_block(&self, at: usize, id: u32) -> u64 {
+        let was_replayed = at >= self.tail_at;
+        if was_replayed {
+            let end = self.tail_ends.get(at - self.tail_at);
+            end.map_or(self.next_block, |end| self.next_block.min(end.block))
+        } else {
+            let held = self.held.iter().find(|held| held.id == id);
+            held.map_or(0, |held| held.end)
+        }
+    }
+}
+
+/// Returns the broker time in ms at which this run begins. `last_block_time` is the broker time and
+/// wall time of the log's last block, if there is one.
+fn broker_time_at_start(
+    last_block_time: Option<(u64, i64)>,
+    predecessor: Option<Predecessor>,
+    now: Now,
+) -> u64 {
+    let Some((broker_ms, wall_ms)) = last_block_time else {
+        return predecessor.map_or(0, |store| store.broker_ms);
+    };
+
+    // Broker time advances by the downtime, and stands still if the wall clock went back.
+    let downtime_ms = u64::try_from(now.wall_ms.saturating_sub(wall_ms)).unwrap_or(0);
+    broker_ms.saturating_add(downtime_ms)
+}
+
+fn empty_index(options: &Options, safeguards: Safeguards) -> Index {
+    let mut index = Index::new(options.seed);
+    index.set_slice(options.slice_operations);
+    index.pager.rules = safeguards
+        .paging
+        .unwrap_or(Paging::for_segments(options.segment_bytes));
+    index
+}
+
 /// Applies the Start record in `meta`. Unless the caller accepts pages, also reads all their
 /// entries.
 fn apply_start(
@@ -437,7 +494,9 @@ fn write_cut(
     header: &BlockHeader,
     meta: &[u8],
 ) -> Result<(Segment, u32), JournalError> {
-    let (mut active, steps) = supply.plan(header.padded(), header.number, true, Some(FIRST_BYTES));
+    let is_cut = true;
+    let (mut active, steps) =
+        supply.plan(header.padded(), header.number, is_cut, Some(FIRST_BYTES));
     for step in steps {
         disk.run(step)?;
     }
@@ -566,8 +625,12 @@ fn find_store(
     store[..8].copy_from_slice(&rng.next().to_le_bytes());
     store[8..].copy_from_slice(&rng.next().to_le_bytes());
     let store = predecessor.map_or(store, |store| store.broker.0);
+    write_store_file(disk, store)?;
+    Ok(store)
+}
 
-    // Write under a temporary name, so that a crash never leaves a partial STORE file.
+/// Writes the STORE file under a temporary name first, so that a crash never leaves a partial one.
+fn write_store_file(disk: &mut Disk<'_>, store: [u8; 16]) -> Result<(), JournalError> {
     let name = FileName::StoreTemp;
     disk.run(DiskOp::Unlink { name })?;
     disk.run(DiskOp::Create { name, length: 0 })?;
@@ -583,7 +646,7 @@ fn find_store(
     })?;
     disk.run(DiskOp::SyncDir { dir: Dir::Large })?;
     disk.run(DiskOp::SyncDir { dir: Dir::Root })?;
-    Ok(store)
+    Ok(())
 }
 
 /// A segment with a valid header.
@@ -592,9 +655,9 @@ struct FoundSegment {
     header: SegmentHeader,
     size: u64,
     /// Its first block has a valid header and belongs to the log.
-    blocks: bool,
+    has_log_blocks: bool,
     /// It begins with a block of copies instead.
-    cold: bool,
+    is_cold: bool,
 }
 
 fn damaged(name: FileName, offset: u64, what: String, fold: &Fold) -> JournalError {

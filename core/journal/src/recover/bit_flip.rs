@@ -96,6 +96,7 @@ impl Scan<'_, '_> {
             return Ok(false);
         }
         if !BlockHeader::meta_matches(&head, &meta, segment.salt) {
+            // Bytes 56 to 59 of the header hold the metadata's checksum.
             let expected = u32::from_le_bytes([head[56], head[57], head[58], head[59]]);
             match flipped_bit(segment.salt, &meta, expected) {
                 Some(in_meta) if bit.is_none() => {
@@ -117,8 +118,18 @@ impl Scan<'_, '_> {
             return Ok(false);
         }
 
-        // Rewrite the unit that holds the bit, changing nothing else.
-        let name = FileName::Segment(segment.id);
+        self.flip_on_disk(FileName::Segment(segment.id), offset, bit)?;
+        self.end.corrected.push((segment.id, offset));
+        Ok(true)
+    }
+
+    /// Flips one bit of the block at `offset`, by rewriting the unit that holds the bit.
+    fn flip_on_disk(
+        &mut self,
+        name: FileName,
+        offset: u64,
+        bit: usize,
+    ) -> Result<(), JournalError> {
         let unit = offset + (bit as u64 / 8) / UNIT * UNIT;
         let mut bytes = self.disk.read(name, unit, UNIT as u32)?.to_vec();
         flip(&mut bytes, bit - (unit - offset) as usize * 8);
@@ -130,9 +141,9 @@ impl Scan<'_, '_> {
             sync: true,
         })?;
 
+        // The read-ahead buffer still holds the old bytes.
         self.window = super::Window::default();
-        self.end.corrected.push((segment.id, offset));
-        Ok(true)
+        Ok(())
     }
 }
 

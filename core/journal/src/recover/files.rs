@@ -107,14 +107,14 @@ impl Files {
             let first_block = bytes
                 .get(UNIT as usize..)
                 .and_then(|block| BlockHeader::decode(block, header.salt));
-            let blocks = first_block.is_some_and(|(block, _)| block.run == header.run);
-            let cold = first_block.is_some_and(|(block, _)| block.run == COLD_RUN);
+            let has_log_blocks = first_block.is_some_and(|(block, _)| block.run == header.run);
+            let is_cold = first_block.is_some_and(|(block, _)| block.run == COLD_RUN);
 
             if name != FileName::Segment(header.id) {
                 // A freed segment is in the pool, or was taken from there by a process that died
                 // before it wrote the new header.
                 let freed = newest.is_some_and(|newest| !newest.needs(header.id));
-                if freed || !(blocks || cold) {
+                if freed || !(has_log_blocks || is_cold) {
                     // The file was recycled, or renamed for a new use whose header was never
                     // written.
                     if name.dir() == Dir::Pool {
@@ -137,8 +137,8 @@ impl Files {
             files.segments.push(FoundSegment {
                 header,
                 size,
-                blocks,
-                cold,
+                has_log_blocks,
+                is_cold,
             });
         }
 

@@ -25,7 +25,7 @@ pub(super) struct Replay {
     /// The segments that the checkpoint refers to.
     pub(super) held: Vec<HeldSegment>,
     /// The header of the checkpoint that the replay began with.
-    pub(super) covered: Option<Header>,
+    pub(super) checkpoint: Option<Header>,
     /// The position in `found.segments` of the first segment that was replayed.
     pub(super) tail_at: usize,
     pub(super) log_head: Option<LogHead>,
@@ -47,7 +47,7 @@ pub(super) fn replay(
     let found = Files::find(disk, store, summary.as_ref())?;
     checkpoint_files.check_coverage(&found, summary.as_ref())?;
 
-    let (mut fold, held, covered) = match newest {
+    let (mut fold, held, checkpoint) = match newest {
         Some(LoadedCheckpoint {
             fold, held, header, ..
         }) => (fold, held, Some(header)),
@@ -68,8 +68,8 @@ pub(super) fn replay(
     let is_small = held_bytes <= checked_bytes;
     for segment in &held {
         let has_covered_blocks =
-            covered.is_some_and(|header| segment.id <= header.position.place.segment);
-        find_listed(
+            checkpoint.is_some_and(|header| segment.id <= header.position.place.segment);
+        check_held_segment(
             disk,
             &found.segments,
             segment,
@@ -80,12 +80,12 @@ pub(super) fn replay(
     }
 
     // Segments before the checkpoint's place are needed only for their bodies.
-    let tail_at = covered.map_or(0, |header| {
+    let tail_at = checkpoint.map_or(0, |header| {
         found
             .segments
             .partition_point(|segment| segment.header.id < header.position.place.segment)
     });
-    if let Some(LogPosition { place, .. }) = covered.map(|header| header.position)
+    if let Some(LogPosition { place, .. }) = checkpoint.map(|header| header.position)
         && found
             .segments
             .get(tail_at)
@@ -102,18 +102,18 @@ pub(super) fn replay(
         disk,
         &found.segments[tail_at..],
         fold,
-        covered.as_ref(),
+        checkpoint.as_ref(),
         log_head,
     );
     scan.run()?;
     let Scan { fold, end, .. } = scan;
 
-    if let Some(LogPosition { place, block, .. }) = covered.map(|header| header.position)
+    if let Some(LogPosition { place, block, .. }) = checkpoint.map(|header| header.position)
         && end.ends[0].offset > u64::from(place.offset)
         && held.iter().all(|held| held.id != place.segment)
     {
-        // The next checkpoint may list messages in this segment, and a start then reads it from its
-        // beginning. Report damage now.
+        // The log continued in the checkpoint's last segment, whose earlier blocks were not checked
+        // above. The next checkpoint may make a start read them, so report any damage now.
         let salt = found.segments[tail_at].header.salt;
         let segment = HeldSegment {
             id: place.segment,
@@ -122,11 +122,12 @@ pub(super) fn replay(
             listed: 0,
             whole: 0,
         };
-        find_listed(
+        let has_covered_blocks = true;
+        check_held_segment(
             disk,
             &found.segments,
             &segment,
-            true,
+            has_covered_blocks,
             is_small,
             &mut Fold::default(),
         )?;
@@ -137,7 +138,7 @@ pub(super) fn replay(
         summary,
         found,
         held,
-        covered,
+        checkpoint,
         tail_at,
         log_head,
         fold,
@@ -287,7 +288,7 @@ fn read_all(
 
 /// Checks a segment that the checkpoint needs, and finds the entries that it lists there. All
 /// covered blocks of the segment must be readable.
-fn find_listed(
+fn check_held_segment(
     disk: &mut Disk<'_>,
     segments: &[FoundSegment],
     held: &HeldSegment,

@@ -60,7 +60,8 @@ impl Window {
         Ok(bytes.slice(..bytes.len().min(length as usize)))
     }
 
-    /// Adapts the size of the next reads to the block that was just read.
+    /// Sizes the next reads on the assumption that the next block resembles this one. If it is
+    /// mostly content, only its metadata is read, with a margin.
     pub(super) fn adapt_to(&mut self, header: &BlockHeader) {
         let metadata =
             block::padded(u64::from(header.meta) + u64::from(header.meta) / 4 + UNIT) as u32;
@@ -171,7 +172,8 @@ impl<'a, 'd> Scan<'a, 'd> {
     pub(super) fn run(&mut self) -> Result<(), JournalError> {
         loop {
             self.read()?;
-            if !self.check_tail()? {
+            let has_corrected_block = self.check_tail()?;
+            if !has_corrected_block {
                 return Ok(());
             }
         }
@@ -179,7 +181,7 @@ impl<'a, 'd> Scan<'a, 'd> {
 
     /// Continues reading blocks at `stop`.
     pub(super) fn read(&mut self) -> Result<(), JournalError> {
-        let from = self.stop.0;
+        let (from, from_offset) = self.stop;
         self.end.ends.truncate(from);
 
         for at in from..self.segments.len() {
@@ -189,7 +191,7 @@ impl<'a, 'd> Scan<'a, 'd> {
             }
 
             let limit = self.limit(at);
-            let mut offset = if at == from { self.stop.1 } else { UNIT };
+            let mut offset = if at == from { from_offset } else { UNIT };
             while self.end.number < limit {
                 let Some(length) = self.block_at(at, offset)? else {
                     break;

@@ -64,22 +64,34 @@ pub(super) fn check_volume(volume: Volume, segment_bytes: u64) -> Result<(), Jou
     Ok(())
 }
 
+/// A segment that the start has replayed.
+pub(super) struct TailSegment<'a> {
+    pub(super) segment: &'a mut FoundSegment,
+    /// The bytes up to the end of its last readable block.
+    pub(super) used: u64,
+    /// If false, evidence of a torn write may follow the used bytes. It is kept if the start can do
+    /// without that space.
+    pub(super) is_end_certain: bool,
+}
+
 /// Trims the segments of earlier runs, and makes sure that the start has a spare file or free
-/// space.
-///
-/// `tail` holds each scanned segment with its used bytes and whether that end is certain. Behind an
-/// uncertain end may lie evidence of a torn write, which is kept if the start can do without its
 /// space.
 pub(super) fn make_space<'a>(
     disk: &mut Disk<'_>,
     supply: &mut Supply,
     monitor: &SpaceMonitor,
     segment_bytes: u64,
-    tail: impl Iterator<Item = (&'a mut FoundSegment, (u64, bool))>,
+    tail: impl Iterator<Item = TailSegment<'a>>,
 ) -> Result<(), JournalError> {
-    let is_exhausted = reclaim(disk, supply)? < segment_bytes && supply.spare_count() == 0;
+    let free_bytes = reclaim(disk, supply)?;
+    let is_exhausted = free_bytes < segment_bytes && supply.spare_count() == 0;
 
-    for (segment, (used, is_end_certain)) in tail {
+    for TailSegment {
+        segment,
+        used,
+        is_end_certain,
+    } in tail
+    {
         // Another process could take trimmed space, whereas a whole segment returns to the reserve.
         let may_refill_reserve = monitor.is_tight() && segment.size == segment_bytes;
         if is_exhausted {

@@ -78,7 +78,8 @@ pub(super) fn holds_blocks(
 /// Checks presence, length and header of each large message's file. The content is checked when it
 /// is read.
 ///
-/// Unless `is_strict`, only a file of another store is an error: its content could pass that check.
+/// Without `is_strict`, only a file of another store is an error. A later read would detect any
+/// other damage, but such a file has valid checksums.
 pub(super) fn check_large_files(
     disk: &mut Disk<'_>,
     fold: &Fold,
@@ -146,10 +147,11 @@ impl Scan<'_, '_> {
 
         let (at, offset) = self.stop;
         match self.segments.get(at) {
-            // A file's size is synced with its header, before the first block is written.
+            // Without HEAD, a short file is the only sign of lost blocks. No crash causes one,
+            // because a file's size is synced before its first block is written.
             Some(last)
                 if self.head.is_none()
-                    && last.blocks
+                    && last.has_log_blocks
                     && last.is_truncated()
                     && self.end.number < self.limit(at) =>
             {
@@ -193,7 +195,7 @@ impl Scan<'_, '_> {
         let next = self
             .segments
             .iter()
-            .find(|segment| segment.header.id > last_id && segment.blocks);
+            .find(|segment| segment.header.id > last_id && segment.has_log_blocks);
         let end_id = next
             .map(|segment| segment.header.id)
             .or(head)
