@@ -127,7 +127,8 @@ pub(crate) struct Page {
     pub(crate) extent: Extent,
     /// The live entries, always exact.
     pub(crate) members: Members,
-    /// Encoded, because a short page may have each of its bodies in another segment.
+    /// A [`Usage`] for each segment with bodies. The list is encoded to save memory, because every
+    /// body may lie in a different segment.
     usage: Box<[u8]>,
     /// All of a page's entries are volatile, or none.
     pub(crate) volatile: bool,
@@ -215,8 +216,8 @@ impl Page {
         .read(bytes)
     }
 
-    /// Makes the page refer to new bytes. These hold `entries`: an earlier result of
-    /// [`Page::read_stored`] with other places.
+    /// Makes the page refer to the copy that compaction has written at `extent`. `entries` are
+    /// those in the copy, of which some may have been removed since.
     pub(crate) fn replace_bytes(&mut self, extent: Extent, entries: &[Paged]) {
         let live: Vec<Entry> = entries
             .iter()

@@ -173,7 +173,7 @@ impl Encoded {
         }
     }
 
-    /// Writes shard and ticket into the batch's header.
+    /// Fills in the shard and ticket of the Batch record, which begins the metadata.
     pub(crate) fn stamp(&mut self, shard: u16, ticket: u64) {
         self.meta[12..14].copy_from_slice(&shard.to_le_bytes());
         self.meta[16..24].copy_from_slice(&ticket.to_le_bytes());
@@ -631,7 +631,7 @@ pub(crate) enum Record<'a> {
     },
     Lane(Box<(LaneId, LaneOp)>),
     Value(Box<Meta>),
-    /// An index page. Only checkpoints give it an effect.
+    /// An index page. A replay ignores it, and uses only the pages that its checkpoint lists.
     Page {
         content: BatchContent,
     },
@@ -828,8 +828,9 @@ fn decode(code: u8, flags: u8, body: &[u8]) -> Result<Record<'_>, Malformed> {
         }
         code::PAGE => {
             let _queue = reader.u64()?;
+            let is_large = false;
             Record::Page {
-                content: read_content(&mut reader, false)?,
+                content: read_content(&mut reader, is_large)?,
             }
         }
         code::VALUE => Record::Value(lanes::read_value(flags, &mut reader)?),

@@ -13,6 +13,7 @@ const HEAD: u8 = 2;
 const COUNTS: u8 = 4;
 const OVERLAY: u8 = 8;
 const SIMILAR_OVERLAY: u8 = 16;
+const KNOWN_FLAGS: u8 = SEGMENT | HEAD | COUNTS | OVERLAY | SIMILAR_OVERLAY;
 
 /// What the first entry is compared with.
 const ORIGIN: Entry = Entry {
@@ -172,7 +173,7 @@ pub(crate) fn decode(
 /// Turns the previous entry into the next one.
 #[inline]
 fn advance(entry: &mut Entry, flags: u8, reader: &mut Reader<'_>) -> Result<(), Malformed> {
-    if flags >= 2 * SIMILAR_OVERLAY {
+    if flags & !KNOWN_FLAGS != 0 {
         return Err(Malformed);
     }
 

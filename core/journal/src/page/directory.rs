@@ -29,6 +29,7 @@ impl Pages {
         self.layers.is_empty()
     }
 
+    /// Adds a page to the first layer in which it overlaps no other page, or to a new layer.
     pub(crate) fn insert(&mut self, page: Page) {
         let first = page.members.first();
         let last = page.members.last();
@@ -75,9 +76,10 @@ impl Pages {
             .enumerate()
             .skip(after.map_or(0, |key| key.layer))
             .flat_map(move |(layer, pages)| {
-                let from = after
-                    .filter(|key| key.layer == layer)
-                    .map_or(Bound::Unbounded, |key| Bound::Excluded(key.last));
+                let from = match after {
+                    Some(key) if key.layer == layer => Bound::Excluded(key.last),
+                    _ => Bound::Unbounded,
+                };
                 pages
                     .range((from, Bound::Unbounded))
                     .map(move |(&last, page)| (PageKey { layer, last }, &**page))
@@ -140,12 +142,17 @@ impl Pages {
                 .take_while(|(_, page)| page.members.first() <= last)
             {
                 let key = PageKey { layer, last: end };
-                if page.members.remove(first, last) && (!page.stale || page.members.is_empty()) {
+                let has_lost_entries = page.members.remove(first, last);
+                if !has_lost_entries {
+                    continue;
+                }
+
+                if !page.stale || page.members.is_empty() {
                     page.stale = true;
                     changed(key, page);
-                    if page.members.is_empty() {
-                        emptied.push(key);
-                    }
+                }
+                if page.members.is_empty() {
+                    emptied.push(key);
                 }
             }
         }

@@ -50,7 +50,8 @@ impl Members {
             words: words.into(),
         };
 
-        if members.last() - members.first == len as u64 - 1 {
+        let is_single_range = members.last() - members.first == len as u64 - 1;
+        if is_single_range {
             members.words = Box::default();
         }
         members
@@ -121,6 +122,8 @@ impl Members {
                 self.len = end.saturating_sub(last) as usize;
                 return true;
             }
+
+            // Any other removal may leave a gap, so convert the range to a bitmap.
             self.words = (self.first / 64..=end / 64)
                 .map(|word| (word, mask(word, self.first, end)))
                 .collect();
@@ -139,6 +142,8 @@ impl Members {
 
     /// The members as maximal inclusive ranges, ascending.
     pub(crate) fn ranges(&self) -> impl Iterator<Item = (Sequence, Sequence)> {
+        // Take the runs of set bits out of each word, lowest first. A word without bits has 64
+        // trailing zeros, so `checked_shr` ends it.
         let runs = self.words.iter().flat_map(|&(word, mut bits)| {
             std::iter::from_fn(move || {
                 let low = bits.trailing_zeros();
@@ -160,20 +165,24 @@ impl Members {
         let mut runs = runs.chain(single).peekable();
         std::iter::from_fn(move || {
             let (first, mut last) = runs.next()?;
-            while let Some(next) = runs.next_if(|next| next.0 - 1 == last) {
-                last = next.1;
+            while let Some((_, end)) = runs.next_if(|&(start, _)| start - 1 == last) {
+                last = end;
             }
             Some((first, last))
         })
     }
 
+    /// Writes the number of bitmap words, and then the words. A single range has no words, and is
+    /// written as its first sequence and its length instead.
     pub(super) fn put(&self, out: &mut Vec<u8>) {
         put_varint(out, self.words.len() as u64);
         if !self.has_gaps() {
             put_varint(out, self.first);
             put_varint(out, self.len as u64);
+            return;
         }
 
+        // Each word is preceded by the number of empty words that were skipped before it.
         let mut next = 0;
         for &(word, bits) in &self.words {
             put_varint(out, word - next);
@@ -182,7 +191,7 @@ impl Members {
         }
     }
 
-    /// Reads a set that is not empty.
+    /// Reads what [`Members::put`] wrote. An empty set is malformed.
     pub(super) fn decode(reader: &mut Reader<'_>) -> Result<Members, Malformed> {
         let mut words = Vec::new();
         let mut next = 0;

@@ -165,7 +165,9 @@ fn read_runs<T>(
         let first = reader.varint()?;
         let count = reader.varint()?;
         let value = reader.varint()?;
-        first.checked_add(count).ok_or(Malformed)?;
+        if first.checked_add(count).is_none() {
+            return Err(Malformed);
+        }
         Ok(Run {
             first,
             count,

@@ -115,11 +115,13 @@ impl TxnRecord {
 
     /// Returns the entries of `queue` that this commit removes or this prepare holds.
     pub(crate) fn removed(&self, queue: QueueId) -> impl Iterator<Item = Sequence> {
-        let (parts, is_commit): (&[Part], bool) = match self {
-            TxnRecord::Commit(commit) => (&commit.parts, true),
-            TxnRecord::Prepare(prepare) => (&prepare.parts, false),
-            _ => (&[], false),
+        let is_commit = matches!(self, TxnRecord::Commit(_));
+        let parts: &[Part] = match self {
+            TxnRecord::Commit(commit) => &commit.parts,
+            TxnRecord::Prepare(prepare) => &prepare.parts,
+            _ => &[],
         };
+
         let works = parts
             .iter()
             .filter(move |part| part.queue == queue)
