@@ -139,7 +139,7 @@ impl Job {
         section: &mut Vec<u8>,
     ) {
         self.walk.moved(index, section);
-        index.watch(false);
+        index.end_checkpoint();
         self.header.seen = next_block - 1;
         self.header.next_queue = index.next_queue();
 
@@ -180,6 +180,7 @@ pub(crate) struct Checkpointer {
     bytes: u64,
     changed: bool,
     begun_us: u64,
+    /// When to try again after a checkpoint has found the disk full. Otherwise 0.
     not_before_us: u64,
     number: u64,
     /// The size of the last checkpoint of this run.
@@ -265,10 +266,14 @@ impl Checkpointer {
     /// have just found the disk full.
     pub(crate) fn request(&mut self, now_us: u64) -> bool {
         let failed_recently =
-            self.not_before_us > 0 && now_us < self.begun_us.saturating_add(FULL_DISK_INTERVAL_US);
+            self.found_disk_full() && now_us < self.begun_us.saturating_add(FULL_DISK_INTERVAL_US);
         let possible = self.is_enabled() && !failed_recently;
         self.requested |= possible && self.job.is_none();
         possible
+    }
+
+    fn found_disk_full(&self) -> bool {
+        self.not_before_us > 0
     }
 
     /// Repeats at once the checkpoint that found the disk full.
@@ -296,20 +301,24 @@ impl Checkpointer {
             && (self.changed || has_unneeded_segment())
     }
 
-    /// Returns whether a checkpoint should begin. `stop` means that a graceful shutdown has nothing
-    /// else left to do.
-    pub(crate) fn is_due(&self, now_us: u64, stop: bool) -> bool {
-        let full = self.bytes >= self.rules.every_bytes;
-        let old = now_us >= self.begun_us.saturating_add(self.rules.every_us);
-        let at_stop = stop && self.rules.at_stop;
-        let scheduled = self.changed && now_us >= self.not_before_us && (full || old || at_stop);
-        self.job.is_none() && (scheduled || self.requested)
+    /// Returns whether a checkpoint should begin, because it was requested or its interval is over.
+    pub(crate) fn is_due(&self, now_us: u64) -> bool {
+        let is_interval_over = self.bytes >= self.rules.every_bytes
+            || now_us >= self.begun_us.saturating_add(self.rules.every_us);
+        let is_scheduled = self.changed && now_us >= self.not_before_us && is_interval_over;
+        !self.is_running() && (is_scheduled || self.requested)
+    }
+
+    /// Returns whether a graceful shutdown that has written its last block should begin a
+    /// checkpoint.
+    pub(crate) fn is_due_at_shutdown(&self, now_us: u64) -> bool {
+        !self.is_running() && self.rules.at_stop && self.changed && now_us >= self.not_before_us
     }
 
     /// Returns whether a graceful shutdown must still wait for a checkpoint.
     pub(crate) fn delays_shutdown(&self) -> bool {
         // On a full disk, the shutdown skips its checkpoint.
-        self.job.is_some() || (self.rules.at_stop && self.changed && self.not_before_us == 0)
+        self.job.is_some() || (self.rules.at_stop && self.changed && !self.found_disk_full())
     }
 
     /// When a checkpoint becomes due if nothing else happens.
@@ -452,7 +461,7 @@ impl Checkpointer {
                 self.job = None;
                 self.changed = true;
                 self.not_before_us = now_us + RETRY_US;
-                index.watch(false);
+                index.end_checkpoint();
                 return Ok(None);
             }
             Err(error) => return Err(error),

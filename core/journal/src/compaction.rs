@@ -101,6 +101,8 @@ impl Pass {
 
         if self.step.is_empty() {
             self.step = Step::default();
+            // If something is pending although the step took nothing, the cold segment is full or
+            // does not exist yet.
             return if self.pending.is_empty() {
                 Next::Done
             } else {
@@ -130,7 +132,8 @@ impl Pass {
         Next::Moved
     }
 
-    /// Fills the step. Returns `None` when it is full or the search has ended.
+    /// Adds what the search finds to the step. Returns what the caller must do before that can
+    /// continue, or `None` once the step is full or the search has ended.
     fn gather(&mut self, index: &Index) -> Option<Next> {
         if self.pending.is_empty() && self.step.is_open() {
             self.pending.extend(index.find_pinned(
@@ -178,6 +181,7 @@ impl Pass {
     /// Takes the result of a read. What cannot be verified is not copied.
     pub(crate) fn on_read(&mut self, result: IoResult, index: &Index, statistics: &mut Compaction) {
         let bytes = result.ok().and_then(IoDone::into_bytes).unwrap_or_default();
+        // A step reads pages while it is being filled, and bodies once it is closed.
         let failed = if self.step.is_open() {
             self.on_page(&bytes, index)
         } else {

@@ -314,15 +314,16 @@ impl Marks {
     /// drawn earlier.
     pub(crate) fn normalize(&mut self, floor: Sequence) {
         self.ranges
-            .retain(|range| range.1 >= floor.saturating_sub(packhorse_store::RESERVE));
+            .retain(|&(_, last)| last >= floor.saturating_sub(packhorse_store::RESERVE));
         self.ranges.sort_unstable();
-        self.ranges.dedup_by(|next, kept| {
-            let joined = next.0 <= kept.1.saturating_add(1);
-            if joined {
-                kept.1 = kept.1.max(next.1);
-            }
-            joined
-        });
+        self.ranges
+            .dedup_by(|(next_first, next_last), (_, kept_last)| {
+                let touches = *next_first <= kept_last.saturating_add(1);
+                if touches {
+                    *kept_last = (*kept_last).max(*next_last);
+                }
+                touches
+            });
         self.normalized_len = self.ranges.len();
     }
 }
@@ -518,12 +519,14 @@ impl Index {
             Record::Page { .. } => {}
             Record::Producer(numbering) => {
                 self.catch_up_for_deduplication(unlinks)?;
-                let exists = self.queues.contains_key(&numbering.key.0);
+                let (queue, ..) = &numbering.key;
+                let exists = self.queues.contains_key(queue);
                 self.transactions.record_producer(numbering, exists);
             }
             Record::DuplicateId { key, at_ms } => {
                 self.catch_up_for_deduplication(unlinks)?;
-                let exists = self.queues.contains_key(&key.0);
+                let (queue, ..) = &key;
+                let exists = self.queues.contains_key(queue);
                 self.transactions.record_duplicate_id(key, at_ms, exists);
             }
             Record::Reinsert {
@@ -607,7 +610,8 @@ impl Index {
         };
 
         queue.facts.marks.add(first, u64::from(count));
-        // A replay may still add entries below the lowest one that its checkpoint holds.
+        // Normalizing drops the marks far below the lowest entry. A replay skips it, because it may
+        // still add lower entries.
         if queue.facts.marks.needs_normalizing() && !self.is_replay {
             queue.normalize_marks();
         }
@@ -748,7 +752,7 @@ impl Index {
         }
     }
 
-    /// Takes an entry out of its queue. Its body stays counted.
+    /// Takes an entry out of its queue. Its body still counts as live, and keeps its segment.
     fn take(&mut self, key: EntryKey) -> Option<Paged> {
         let queue = self.queues.get_mut(&key.queue)?;
         queue
@@ -897,14 +901,23 @@ impl Index {
         self.queues.get_mut(&id).map(Box::as_mut)
     }
 
-    /// Begins or ends a checkpoint's view. While it lasts, the index records relocations for
-    /// [`Index::moved`] and keeps a snapshot of the transactions.
-    pub(crate) fn watch(&mut self, watch: bool) {
-        if watch {
-            self.pager.replay_cost = 0;
-        }
-        self.moved = watch.then(Vec::new);
-        self.transactions.watch(watch);
+    /// Begins to record relocations for [`Index::moved`], and takes a snapshot of the transactions.
+    /// A checkpoint needs both, because the index changes while the checkpoint walks it.
+    pub(crate) fn begin_checkpoint(&mut self) {
+        self.pager.replay_cost = 0;
+        self.moved = Some(Vec::new());
+        self.transactions.begin_snapshot();
+    }
+
+    /// Drops what [`Index::begin_checkpoint`] keeps.
+    pub(crate) fn end_checkpoint(&mut self) {
+        self.moved = None;
+        self.transactions.end_snapshot();
+    }
+
+    #[inline]
+    fn is_checkpointing(&self) -> bool {
+        self.moved.is_some()
     }
 
     /// Returns the previous key and content of the entries that were relocated since the last call.

@@ -97,7 +97,7 @@ impl LargeFiles {
             LargeOp::Chunk { bytes, .. } => self.file(id).waiting.push_back(bytes),
             LargeOp::End { .. } => self.file(id).ended = true,
             LargeOp::Abort { .. } => {
-                // A complete file is no longer in `files`.
+                // A complete file is no longer in `files`. Add it again, so that it gets deleted.
                 let file = self.files.entry(id).or_insert_with(|| File {
                     shard,
                     stage: Stage::Synced,
@@ -134,11 +134,7 @@ impl LargeFiles {
     /// Returns the next disk operation, if any.
     pub(crate) fn next_io(&mut self, store: &[u8; 16], now_us: u64) -> Option<(LargeId, DiskOp)> {
         if self.waiting_for_space > 0 {
-            let due = |file: &File| {
-                file.retry
-                    .as_ref()
-                    .is_some_and(|(_, at_us)| *at_us <= now_us)
-            };
+            let due = |file: &File| file.retry_at_us().is_some_and(|at_us| at_us <= now_us);
             self.ready.extend(
                 self.files
                     .iter()
@@ -154,12 +150,7 @@ impl LargeFiles {
             if file.running.is_some() {
                 continue;
             }
-            if !file.aborted
-                && file
-                    .retry
-                    .as_ref()
-                    .is_some_and(|(_, at_us)| *at_us > now_us)
-            {
+            if !file.aborted && file.retry_at_us().is_some_and(|at_us| at_us > now_us) {
                 continue;
             }
 
@@ -174,26 +165,12 @@ impl LargeFiles {
                 file.stage = Stage::Open;
             }
 
-            let name = FileName::Large(id.0);
-            // Content is synced first and the directory last. Only then may a batch refer to the
-            // file.
-            let op = match file.stage {
-                _ if file.aborted && file.stage == Stage::New => {
-                    self.files.remove(&id);
-                    continue;
-                }
-                _ if file.aborted => DiskOp::Unlink { name },
-                Stage::New => DiskOp::Create { name, length: 0 },
-                Stage::Open if !file.waiting.is_empty() => file.write(id, store),
-                Stage::Open if file.ended && file.written == 0 => DiskOp::Write {
-                    name,
-                    offset: 0,
-                    pieces: vec![header(id, store)],
-                    sync: true,
-                },
-                Stage::Open if file.ended => DiskOp::Sync { name },
-                Stage::Open => continue,
-                Stage::Synced => DiskOp::SyncDir { dir: Dir::Large },
+            if file.aborted && file.stage == Stage::New {
+                self.files.remove(&id);
+                continue;
+            }
+            let Some(op) = file.next_op(id, store) else {
+                continue;
             };
             file.running = Some(op.clone());
             return Some((id, op));
@@ -220,10 +197,7 @@ impl LargeFiles {
         if self.waiting_for_space == 0 {
             return None;
         }
-        self.files
-            .values()
-            .filter_map(|file| file.retry.as_ref().map(|(_, at_us)| *at_us))
-            .min()
+        self.files.values().filter_map(File::retry_at_us).min()
     }
 
     /// Takes the result of an operation. Returns the event for the file's shard, if any. An error
@@ -241,7 +215,8 @@ impl LargeFiles {
         let running = file.running.take().expect("its step was running");
 
         match result {
-            // A failed sync may have dropped the pages, and a second one would report success.
+            // Never retry a sync. The failure may have dropped the unwritten data from the page
+            // cache, and a second sync would then report success.
             Err(error) if matches!(running, DiskOp::Sync { .. }) => return Err(error),
             // Only this file's producer has to wait.
             Err(error) if error.kind == IoErrorKind::NoSpace && !file.aborted => {
@@ -291,6 +266,35 @@ impl LargeFiles {
 }
 
 impl File {
+    fn retry_at_us(&self) -> Option<u64> {
+        self.retry.as_ref().map(|(_, at_us)| *at_us)
+    }
+
+    /// Returns the file's next disk operation, or `None` if it waits for more content.
+    #[inline]
+    fn next_op(&mut self, id: LargeId, store: &[u8; 16]) -> Option<DiskOp> {
+        let name = FileName::Large(id.0);
+        if self.aborted {
+            return Some(DiskOp::Unlink { name });
+        }
+
+        // Content is synced first and the directory last. Only then may a batch refer to the file.
+        Some(match self.stage {
+            Stage::New => DiskOp::Create { name, length: 0 },
+            Stage::Open if !self.waiting.is_empty() => self.write(id, store),
+            Stage::Open if !self.ended => return None,
+            // The header is written with the first content, so an empty message still lacks it.
+            Stage::Open if self.written == 0 => DiskOp::Write {
+                name,
+                offset: 0,
+                pieces: vec![header(id, store)],
+                sync: true,
+            },
+            Stage::Open => DiskOp::Sync { name },
+            Stage::Synced => DiskOp::SyncDir { dir: Dir::Large },
+        })
+    }
+
     /// Builds a write of the waiting content. It rewrites the partial unit with its new length,
     /// followed by further units.
     fn write(&mut self, id: LargeId, store: &[u8; 16]) -> DiskOp {

@@ -60,8 +60,10 @@ impl Line {
         self.insert_inside(item);
     }
 
-    /// Inserts before the end. It puts placeholders in the next gaps, so that a backlog that
-    /// returns over a lane does not shift the rest of the line once for each message.
+    /// Inserts an item that does not belong at the end.
+    ///
+    /// Each such insertion shifts items, and a backlog that returns over a lane causes many. So
+    /// this also fills the next gaps with dead items, which later insertions overwrite in place.
     #[cold]
     fn insert_inside(&mut self, item: Entry) {
         let at = self.position(item.sequence);

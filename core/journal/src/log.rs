@@ -30,7 +30,7 @@ use crate::scrub::{ScrubCursor, ScrubDamage, ScrubStep};
 use crate::snapshot::Snapshot;
 use crate::space::{Space, SpaceMonitor};
 use crate::supply::{Segment, Supply, SupplyTask};
-use blocks::Writer;
+use blocks::{Block, BlockPlan, Writer};
 use bytes::Bytes;
 use compaction::{CompactionContext, Compactor, Progress};
 use loads::{LoadContext, Loads};
@@ -338,13 +338,15 @@ impl Log {
             return false;
         }
 
-        self.writer.is_due(now.mono_us, self.space.lazy_us(), || {
+        let wants_empty_block = || {
             self.pages_due()
                 || self.is_roll_due(UNIT)
                 || self
                     .mark_expiry_us()
                     .is_some_and(|at_us| at_us <= now.mono_us)
-        })
+        };
+        self.writer
+            .is_due(now.mono_us, self.space.lazy_us(), wants_empty_block)
     }
 
     /// Returns whether the side lane may have got work since it last had none.
@@ -422,7 +424,7 @@ impl Log {
 
     /// Ends the log for good: drops all waiting work, and tells every shard.
     fn fail(&mut self, failure: Failure) {
-        self.index.watch(false);
+        self.index.end_checkpoint();
         self.writer.discard_waiting();
         self.reads.clear();
         self.loads = Loads::default();
@@ -442,16 +444,7 @@ impl Log {
             return None;
         }
 
-        // Use the rest of the active segment: on a small volume, skipping it could waste half of
-        // the space.
-        let preferred_bytes = if self.space.is_monitored() {
-            Some(self.segments.active().free_bytes())
-        } else {
-            None
-        };
-        let plan = self
-            .writer
-            .plan(self.supply.max_block_bytes(), preferred_bytes);
+        let plan = self.plan_block();
 
         // The block may have to wait for index pages to be read, or for a new segment.
         if !self.reads.resolve_sources(&plan.relocated, &mut self.index) {
@@ -486,20 +479,10 @@ impl Log {
         self.index.expire_marks(block.header.broker_ms);
         self.remove_when_durable(unlinks);
 
-        self.side_due |= self.space.consume(block.overhead_bytes, &mut self.shards);
-        self.checkpoints
-            .on_block(block.header.padded(), block.header.count > 0);
-        self.maintain_pages(now.mono_us);
-        if plan.batches > 0 {
-            self.reclaimer.on_batch(now.mono_us);
-            self.review_soon(now.mono_us);
-        }
+        self.schedule_side_work(&plan, &block, now.mono_us);
 
-        let active = self.segments.active();
-        self.side_due |= (active.is_half_full() && self.supply.is_idle())
-            || self.checkpoints.is_due(now.mono_us, false);
         let write = DiskOp::Write {
-            name: FileName::Segment(active.id),
+            name: FileName::Segment(self.segments.active().id),
             offset,
             pieces: block.pieces,
             sync: true,
@@ -508,6 +491,38 @@ impl Log {
         Some((Work::Block { number }, write))
     }
 
+    /// Chooses the batches of the next block.
+    #[inline]
+    fn plan_block(&self) -> BlockPlan {
+        // Use the rest of the active segment: on a small volume, skipping it could waste half of
+        // the space.
+        let preferred_bytes = if self.space.is_monitored() {
+            Some(self.segments.active().free_bytes())
+        } else {
+            None
+        };
+        self.writer
+            .plan(self.supply.max_block_bytes(), preferred_bytes)
+    }
+
+    /// Accounts for a new block, and wakes the side lane if the block gives it work.
+    #[inline]
+    fn schedule_side_work(&mut self, plan: &BlockPlan, block: &Block, now_us: u64) {
+        self.side_due |= self.space.consume(block.overhead_bytes, &mut self.shards);
+        let has_batches = block.header.count > 0;
+        self.checkpoints
+            .on_block(block.header.padded(), has_batches);
+        self.maintain_pages(now_us);
+        if plan.batches > 0 {
+            self.reclaimer.on_batch(now_us);
+            self.review_soon(now_us);
+        }
+
+        let needs_next_segment = self.segments.active().is_half_full() && self.supply.is_idle();
+        self.side_due |= needs_next_segment || self.checkpoints.is_due(now_us);
+    }
+
+    /// Confirms the batches that a flush has made durable, and resumes the work that waited for it.
     fn on_flushed(&mut self, number: u64, now_us: u64) {
         // The backlog throttles all shards, including those that have no batch in it.
         if self.writer.unflushed_bytes() >= BACKLOG_BYTES.min(self.capacity().unflushed_bytes / 2) {
@@ -701,12 +716,15 @@ impl Log {
     /// Starts the page refresh and the review of segments, if they are due.
     fn run_maintenance(&mut self, now_us: u64) {
         self.refresher.begin_round_if_due(&mut self.index, now_us);
-        if !self.writer.is_closing()
-            && self
-                .refresher
-                .read_next(&mut self.index, self.writer.durable_end(), &mut self.reads)
-        {
-            self.maintain_pages(now_us);
+        if !self.writer.is_closing() {
+            let has_deferred_pages = self.refresher.read_next(
+                &mut self.index,
+                self.writer.durable_end(),
+                &mut self.reads,
+            );
+            if has_deferred_pages {
+                self.maintain_pages(now_us);
+            }
         }
 
         if self.reclaimer.begin_review(now_us) && !self.writer.is_closing() {
@@ -771,6 +789,8 @@ impl Log {
             .map(|op| (Work::Checkpoint, op))
     }
 
+    /// Passes a result to the supply. Unblocks the flush lane if the next segment is now ready, and
+    /// tells the shards if the disk has become full or has space again.
     fn on_supply_io(
         &mut self,
         task: SupplyTask,
@@ -832,11 +852,11 @@ impl Log {
         Ok(())
     }
 
+    /// Begins a checkpoint if one is due, and returns the running checkpoint's next operation.
     fn next_checkpoint_io(&mut self, now: Now) -> Option<DiskOp> {
         let needs_space = self.segments.is_blocked() && self.supply.is_full();
-        let is_due = self
-            .checkpoints
-            .is_due(now.mono_us, self.writer.is_closed())
+        let is_due = self.checkpoints.is_due(now.mono_us)
+            || (self.writer.is_closed() && self.checkpoints.is_due_at_shutdown(now.mono_us))
             || (needs_space
                 && self
                     .checkpoints
@@ -856,6 +876,8 @@ impl Log {
             .next_io(&mut self.index, self.segments.all(), next_block, durable)
     }
 
+    /// Passes a result to the checkpointer. A completed checkpoint frees segments. One that found
+    /// the disk full is repeated if a spare file can be deleted to make space.
     fn on_checkpoint_io(&mut self, result: IoResult, now_us: u64) -> Result<(), IoError> {
         let no_space = is_no_space(&result);
         if let Some(older) = self.checkpoints.on_io(result, &mut self.index, now_us)? {

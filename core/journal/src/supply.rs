@@ -178,15 +178,15 @@ impl Supply {
         match name {
             _ if size != self.segment_bytes => self.discard(name),
             FileName::Pool(number) => self.pool.push_back(number),
-            FileName::PoolTemp(number) if self.reserve.is_some() => {
+            FileName::PoolTemp(number) if self.knows_free_space() => {
                 self.unwritten.push_back(number)
             }
             _ => self.discard(name),
         }
     }
 
-    /// Records that segments were freed which only a checkpoint of this block replaces. New segment
-    /// headers state it.
+    /// Records that a start now needs a checkpoint that covers `block`, because earlier segments
+    /// were freed. New segment headers store this, so that a lost checkpoint is detected.
     pub(crate) fn set_covered_block(&mut self, block: u64) {
         self.covers = self.covers.max(block);
     }
@@ -234,9 +234,11 @@ impl Supply {
         self.recycling.steps.push_back(DiskOp::Unlink { name });
     }
 
-    /// Plans a new segment that fits a block of `bytes`. For `cut`, see [`SegmentHeader`]. With
-    /// `pre_write`, a file that does not come from the pool has at most that size and is filled
-    /// with zeros.
+    /// Plans a new segment that fits a block of `bytes`, and holds no block before number `first`.
+    /// Returns it with the operations that create it.
+    ///
+    /// `cut` marks the first segment of a run. With `pre_write`, a file that does not come from the
+    /// pool has at most that size and is filled with zeros.
     pub(crate) fn plan(
         &mut self,
         bytes: u64,
@@ -347,7 +349,7 @@ impl Supply {
     /// ready or being prepared.
     pub(crate) fn prepare(&mut self, bytes: u64, first: u64, now_us: u64) {
         let spare_fits =
-            self.reserve.is_some() && !self.pool.is_empty() && bytes <= self.max_block_bytes();
+            self.knows_free_space() && !self.pool.is_empty() && bytes <= self.max_block_bytes();
         let due = match &self.next {
             Next::Idle => true,
             Next::Full { job, retry_at_us } => {
@@ -357,7 +359,8 @@ impl Supply {
         };
 
         if due {
-            let (segment, steps) = self.plan(bytes, first, false, None);
+            let is_cut = false;
+            let (segment, steps) = self.plan(bytes, first, is_cut, None);
             let source = match steps.front() {
                 Some(DiskOp::Rename { from, .. }) => Some(*from),
                 _ => None,
@@ -404,27 +407,35 @@ impl Supply {
         self.allocate_io(now_us).map(|op| (SupplyTask::Reserve, op))
     }
 
+    /// Returns whether the disk reports its free space. Only then is a reserve of spares allocated.
+    fn knows_free_space(&self) -> bool {
+        self.reserve.is_some()
+    }
+
     fn has_spare_to_fill(&self) -> bool {
-        match self.reserve {
-            Some(_) => !self.unwritten.is_empty(),
-            None => self.spare_count() < u64::from(self.spares),
+        if self.knows_free_space() {
+            !self.unwritten.is_empty()
+        } else {
+            self.spare_count() < u64::from(self.spares)
         }
     }
 
+    /// Returns the next step of pre-writing a spare file with zeros, if one is due.
     fn fill_io(&mut self, now_us: u64) -> Option<DiskOp> {
         if let Fill::Idle { not_before_us } = self.fill
             && not_before_us <= now_us
             && self.has_spare_to_fill()
         {
             let allocated = self.unwritten.pop_front();
+            let must_create = allocated.is_none();
             let number = allocated.unwrap_or(self.next_pool);
             self.fill = Fill::Filling {
                 number,
                 written: 0,
-                running: allocated.is_none(),
+                running: must_create,
                 next_at_us: now_us,
             };
-            if allocated.is_none() {
+            if must_create {
                 self.next_pool += 1;
                 return Some(DiskOp::Create {
                     name: FileName::PoolTemp(number),
@@ -507,6 +518,8 @@ impl Supply {
                 job,
             } => {
                 job.running = false;
+                // The last two steps are syncs, and a failed sync ends the log.
+                let can_abandon = job.steps.len() >= 2;
                 match result {
                     Ok(_) if job.steps.is_empty() => self.next = Next::Ready(*segment),
                     Ok(_) => {}
@@ -515,7 +528,7 @@ impl Supply {
                         self.next = Next::Idle
                     }
                     // No block is in the file yet, so it is deleted under whichever name it has.
-                    Err(error) if error.kind == IoErrorKind::NoSpace && job.steps.len() >= 2 => {
+                    Err(error) if error.kind == IoErrorKind::NoSpace && can_abandon => {
                         let segment = *segment;
                         let source = *source;
                         self.abandon_next_segment(segment, source, now_us);
@@ -578,6 +591,7 @@ impl Supply {
                 next_at_us,
             } => {
                 *running = false;
+                // Pace the writes. The creation of the file, which wrote nothing, needs no pause.
                 if *written > 0 {
                     let write_us = now_us.saturating_sub(*next_at_us);
                     *next_at_us += FILL_PACE_US.max(FILL_DUTY_FACTOR * write_us);

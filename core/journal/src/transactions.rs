@@ -262,14 +262,23 @@ impl Transactions {
         }
     }
 
-    /// Begins or ends a snapshot of all maps, for a checkpoint.
-    pub(crate) fn watch(&mut self, watch: bool) {
-        self.open.watch(watch);
-        self.branches.watch(watch);
-        self.completed.outcomes.watch(watch);
-        self.sessions.entries.watch(watch);
-        self.producers.entries.watch(watch);
-        self.ids.entries.watch(watch);
+    /// Begins a snapshot of all maps, for a checkpoint.
+    pub(crate) fn begin_snapshot(&mut self) {
+        self.open.begin_snapshot();
+        self.branches.begin_snapshot();
+        self.completed.outcomes.begin_snapshot();
+        self.sessions.entries.begin_snapshot();
+        self.producers.entries.begin_snapshot();
+        self.ids.entries.begin_snapshot();
+    }
+
+    pub(crate) fn end_snapshot(&mut self) {
+        self.open.end_snapshot();
+        self.branches.end_snapshot();
+        self.completed.outcomes.end_snapshot();
+        self.sessions.entries.end_snapshot();
+        self.producers.entries.end_snapshot();
+        self.ids.entries.end_snapshot();
     }
 
     /// Adds a record of operations that are written ahead of their commit or prepare.
@@ -312,7 +321,9 @@ impl Transactions {
         }
 
         if let Some(xid) = xid {
-            self.complete(xid, true, at_ms);
+            // A commit record with an XID is the one-phase commit of a branch.
+            let is_committed = true;
+            self.complete(xid, is_committed, at_ms);
         }
         if let Some(token) = token {
             self.expire(at_ms);
@@ -390,20 +401,19 @@ impl Transactions {
         txn: TxnId,
         part: &Recorded,
         what: &str,
-        exists: bool,
+        queue_exists: bool,
     ) -> Result<Part, ApplyError> {
         let key = (txn, part.queue);
-        let found = self
-            .open
-            .get(&key)
-            .map_or((0, 0), |open| (open.records, open.ops));
-        let expected = (part.ahead.records, part.ahead.ops);
+        let open = self.open.get(&key);
+        let found_records = open.map_or(0, |open| open.records);
+        let found_ops = open.map_or(0, |open| open.ops);
+        let is_complete = found_records == part.ahead.records && found_ops == part.ahead.ops;
         // Deleting a queue has also deleted the operations written ahead in it.
-        if found != expected && exists {
+        if !is_complete && queue_exists {
             return Err(ApplyError::Missing(format!(
                 "the {what} of transaction {txn} expects {} earlier records with {} operations in queue {}, but found \
                  {} with {}",
-                expected.0, expected.1, part.queue, found.0, found.1
+                part.ahead.records, part.ahead.ops, part.queue, found_records, found_ops
             )));
         }
 
@@ -429,8 +439,9 @@ impl Transactions {
 
     /// Removes a part that was written ahead, as a rollback.
     pub(crate) fn drop_open(&mut self, key: &(TxnId, QueueId)) -> Option<EndedPart> {
+        let &(_, queue) = key;
         Some(EndedPart {
-            queue: key.1,
+            queue,
             part: self.open.remove(key)?.part,
             resolution: Resolution::Drop,
         })
@@ -459,6 +470,7 @@ impl Transactions {
                     if list.iter().any(is_obsolete) {
                         let before = list.len();
                         Arc::make_mut(list).retain(|work| !is_obsolete(work));
+                        // The entries that are gone were non-persistent.
                         branch.volatile += (before - list.len()) as u64;
                     }
                 }
@@ -559,7 +571,7 @@ impl Transactions {
             .open
             .iter()
             .map(|(key, _)| *key)
-            .filter(|key| key.1 == queue)
+            .filter(|(_, id)| *id == queue)
             .collect();
         let mut ended: Vec<EndedPart> = open.iter().filter_map(|key| self.drop_open(key)).collect();
 
@@ -622,6 +634,7 @@ impl Transactions {
         works: &[StoredWork],
         at_ms: u64,
     ) {
+        let queue_exists = true;
         for work in works {
             match *work {
                 Work::Number {
@@ -637,10 +650,10 @@ impl Transactions {
                             stored: Some(number),
                             at_ms,
                         },
-                        true,
+                        queue_exists,
                     );
                 }
-                Work::DuplicateId(id) => self.record_duplicate_id((queue, id), at_ms, true),
+                Work::DuplicateId(id) => self.record_duplicate_id((queue, id), at_ms, queue_exists),
                 Work::Add { .. } | Work::Remove { .. } => {}
             }
         }

@@ -91,17 +91,17 @@ impl<K: Ord + Clone, V: Clone> Watched<K, V> {
         }
     }
 
-    /// Begins a snapshot for [`Watched::next_in_snapshot`], or ends it.
-    pub(crate) fn watch(&mut self, watch: bool) {
-        if watch {
-            self.generation += 1;
-            self.watch = Some(Watch {
-                after: None,
-                saved: Vec::new(),
-            });
-        } else {
-            self.watch = None;
-        }
+    /// Begins a snapshot for [`Watched::next_in_snapshot`].
+    pub(crate) fn begin_snapshot(&mut self) {
+        self.generation += 1;
+        self.watch = Some(Watch {
+            after: None,
+            saved: Vec::new(),
+        });
+    }
+
+    pub(crate) fn end_snapshot(&mut self) {
+        self.watch = None;
     }
 
     /// Returns the snapshot's next entry. Each entry that is visited decrements `budget`. `None`
@@ -129,6 +129,7 @@ impl<K: Ord + Clone, V: Clone> Watched<K, V> {
             };
 
             watch.after = Some(key.clone());
+            // An entry that has changed since the snapshot began is new, or was saved before.
             if *changed < self.generation {
                 return Some((key.clone(), value.clone()));
             }
@@ -167,7 +168,7 @@ mod tests {
                 for _ in 0..rng.next() % 30 {
                     change(&mut map, &mut rng);
                 }
-                map.watch(true);
+                map.begin_snapshot();
                 let expected: SortedMap<u64, u64> = map.iter().map(|(k, v)| (*k, *v)).collect();
                 let mut returned = SortedMap::new();
                 loop {
@@ -190,7 +191,7 @@ mod tests {
                     saved += map.watch.as_ref().map_or(0, |watch| watch.saved.len());
                 }
                 if ended {
-                    map.watch(false);
+                    map.end_snapshot();
                     assert_eq!(map.next_in_snapshot(&mut 10), None);
                 } else {
                     assert_eq!(returned, expected);

@@ -284,7 +284,7 @@ fn take(
         }
     }
     walk.moved(index, &mut out);
-    index.watch(false);
+    index.end_checkpoint();
     let held = walk.segments().map(|id| HeldSegment {
         id,
         salt: 7,

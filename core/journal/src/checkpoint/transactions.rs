@@ -184,10 +184,12 @@ impl TransactionWriter {
     ) -> bool {
         while *budget > 0 && out.len() < SLICE_BYTES {
             if let Some(list) = self.lists.front_mut() {
-                if list.write_slice(budget, out, referenced) {
+                let is_list_complete = list.write_slice(budget, out, referenced);
+                if is_list_complete {
                     self.lists.pop_front();
                 }
             } else if !self.write_next_item(transactions, budget, out) {
+                // If the budget did not stop the writing, no item is left.
                 return *budget > 0;
             }
         }
@@ -206,7 +208,8 @@ impl TransactionWriter {
             *budget = budget.saturating_sub(BRANCH_COST);
             put_branch(out, txn, &branch);
             for (queue, part) in branch.parts {
-                self.defer_lists(txn, queue, true, part.lists);
+                let in_doubt = true;
+                self.defer_lists(txn, queue, in_doubt, part.lists);
             }
         } else if let Some(((txn, queue), ahead)) = transactions.open.next_in_snapshot(budget) {
             let start = open(out, code::AHEAD, 0);
@@ -214,7 +217,9 @@ impl TransactionWriter {
             put_u64(out, queue.0);
             put_u32(out, ahead.records);
             close(out, start);
-            self.defer_lists(txn, queue, false, ahead.part.lists);
+
+            let in_doubt = false;
+            self.defer_lists(txn, queue, in_doubt, ahead.part.lists);
         } else if let Some((xid, outcome)) =
             transactions.completed.outcomes.next_in_snapshot(budget)
         {
@@ -366,9 +371,11 @@ fn put_branch(out: &mut Vec<u8>, txn: TxnId, branch: &Branch) {
         decided,
         parts: _,
     } = branch;
-    let flags = decided.as_ref().map_or(0, |decided| {
-        DECIDED | if decided.commit { COMMITTED } else { 0 }
-    });
+    let flags = match decided {
+        Some(decided) if decided.commit => DECIDED | COMMITTED,
+        Some(_) => DECIDED,
+        None => 0,
+    };
 
     let start = open(out, code::BRANCH, flags);
     put_txn(out, txn);

@@ -66,7 +66,7 @@ impl Walk {
     /// Starts a walk. From now on, the index remembers relocated entries and the current state of
     /// the transactions.
     pub(crate) fn new(index: &mut Index, boundary: Place) -> Walk {
-        index.watch(true);
+        index.begin_checkpoint();
         Walk {
             boundary,
             cursor: Cursor::Transactions,
@@ -100,10 +100,13 @@ impl Walk {
             match self.cursor.clone() {
                 Cursor::Transactions => {
                     let transactions = &mut index.transactions;
-                    if self
-                        .writer
-                        .write_slice(transactions, &mut budget, out, &mut self.referenced)
-                    {
+                    let is_complete = self.writer.write_slice(
+                        transactions,
+                        &mut budget,
+                        out,
+                        &mut self.referenced,
+                    );
+                    if is_complete {
                         self.cursor = Cursor::QueueAfter(None);
                     }
                 }
@@ -167,6 +170,8 @@ impl Walk {
         };
     }
 
+    /// Writes the directory entries of a queue's durable pages. Moves the cursor on to the queue's
+    /// entries, unless the slice ends first.
     fn write_pages(
         &mut self,
         index: &mut Index,
@@ -202,6 +207,8 @@ impl Walk {
         }
     }
 
+    /// Writes the entries that a queue has in memory. Moves the cursor on to the queue's origins,
+    /// unless the slice ends first.
     fn write_entries(
         &mut self,
         index: &mut Index,

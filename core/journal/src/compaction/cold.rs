@@ -10,7 +10,7 @@ use bytes::Bytes;
 /// The run in the header of a cold block. Real runs begin at 1, so recovery never takes one for a
 /// block of the log.
 pub(crate) const COLD_RUN: u32 = 0;
-/// The first block of the log beyond a cold segment: it holds none.
+/// Marks a cold segment where other segments state the number of the first block after them.
 pub(crate) const COLD_END: u64 = 0;
 
 impl DiskOp {
@@ -24,6 +24,8 @@ impl DiskOp {
         else {
             return false;
         };
+
+        // In a block's header, the run follows the four bytes of the magic number.
         pieces.first().is_some_and(|head| {
             block::has_magic(head) && head[4..].starts_with(&COLD_RUN.to_le_bytes())
         })

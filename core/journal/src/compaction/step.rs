@@ -92,7 +92,8 @@ impl Step {
         self.segment_capacity = usable(segment_capacity);
     }
 
-    /// Reserves bytes. `needed` includes the bytes that must be in the same block.
+    /// Reserves `bytes` for a body or page, or closes the step if they do not fit. `needed` is what
+    /// the item would take in a block of its own. For a paged body, that includes its page.
     fn admit(&mut self, bytes: usize, needed: usize) -> Admission {
         let limit = if self.is_empty() {
             self.capacity
@@ -111,13 +112,14 @@ impl Step {
         }
     }
 
-    /// The bytes that an entry's body adds to the step.
+    /// Returns the bytes that an entry's body adds to the step. That is 0 only for a shared body
+    /// that is already copied or part of this step.
     fn cost(&self, entry: &Entry, copies: &Copies) -> usize {
         let id = body_id(entry);
         if copies.contains_key(&id) || self.unread.contains_key(&id) {
             0
         } else {
-            ENQUEUE_BYTES + id.1 as usize
+            ENQUEUE_BYTES + entry.without_flags().length as usize
         }
     }
 
@@ -125,7 +127,8 @@ impl Step {
         let cost = self.cost(&reference.entry, copies);
         let admission = self.admit(cost, cost);
         if admission == Admission::Added {
-            if cost > 0 {
+            let needs_copy = cost > 0;
+            if needs_copy {
                 self.unread.insert(
                     body_id(&reference.entry),
                     (reference.queue, reference.entry),
@@ -186,9 +189,8 @@ impl Step {
                 is_page_admitted = true;
                 self.entries += entries.len();
             }
-            if cost > 0
-                && let Some(entry) = next
-            {
+            let needs_copy = cost > 0;
+            if needs_copy && let Some(entry) = next {
                 self.unread.insert(body_id(&entry), (queue, entry));
             }
             next = bodies.next();

@@ -49,9 +49,11 @@ impl Selector {
         }
     }
 
-    /// Returns the victims of the next pass, the emptiest first, if the segments that consumers
-    /// have left alone since the last call exceed twice their live bytes by more than the
-    /// allowance. `segments` are in order of id.
+    /// Returns the segments that the next pass should empty, preferring the emptiest. `segments`
+    /// must be in order of id.
+    ///
+    /// A segment *wastes* what it takes beyond twice its live bytes. Nothing is selected until the
+    /// total waste exceeds the allowance.
     pub(crate) fn select(
         &mut self,
         segments: impl Iterator<Item = Occupancy>,

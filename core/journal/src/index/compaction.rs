@@ -18,7 +18,8 @@ const ITEM_COST: usize = 4;
 #[derive(Clone, Copy, Debug)]
 pub(crate) enum Pinned {
     Body(Reference),
-    /// A page, by its own bytes or by the bodies of its entries from a sequence on.
+    /// A page that lies in such a segment, or whose entries have bodies there. Only the entries
+    /// from the sequence `from` on remain to be moved.
     Page {
         queue: QueueId,
         key: PageKey,
@@ -33,6 +34,7 @@ pub(crate) struct Reference {
     /// A message that a transaction adds is described as a volatile entry whose sequence is its
     /// index.
     pub(crate) entry: Entry,
+    /// The operation that adds the message, or `None` if the message is an entry of the queue.
     work: Option<(TxnId, Position)>,
 }
 
@@ -168,6 +170,8 @@ impl Index {
         slice.found
     }
 
+    /// Searches the parts of prepared branches if `in_doubt`, and else those of open transactions.
+    /// Resumes at `position` in the part `from`, and returns where the search continues.
     fn search_parts(
         &self,
         in_doubt: bool,
@@ -295,11 +299,23 @@ impl Index {
     /// Makes a reference point to a copy of its body, unless it has gone or changed since it was
     /// found.
     pub(crate) fn move_body(&mut self, reference: &Reference, to: Place) {
-        let Reference { queue, entry, work } = *reference;
-        let from = entry.place;
-        let length = entry.without_flags().length;
+        let from = reference.entry.place;
+        let length = reference.entry.without_flags().length;
 
-        let found = match work {
+        if let Some((place, found_length)) = self.body_mut(reference)
+            && *place == from
+            && found_length == length
+        {
+            *place = to;
+            self.live.add_sized(to.segment, 1, length.into());
+            self.live.take(from.segment, 1, length.into());
+        }
+    }
+
+    /// Returns the current place and length of the referenced body, if the reference still exists.
+    fn body_mut(&mut self, reference: &Reference) -> Option<(&mut Place, u32)> {
+        let Reference { queue, entry, work } = *reference;
+        match work {
             Some((txn, position)) => match self.work_mut(txn, queue, position) {
                 Some(Work::Add {
                     content: Stored::Body { place, length, .. },
@@ -315,15 +331,6 @@ impl Index {
                 let length = own.without_flags().length;
                 Some((&mut own.place, length))
             }),
-        };
-
-        if let Some((place, found_length)) = found
-            && *place == from
-            && found_length == length
-        {
-            *place = to;
-            self.live.add_sized(to.segment, 1, length.into());
-            self.live.take(from.segment, 1, length.into());
         }
     }
 

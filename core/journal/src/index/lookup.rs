@@ -92,7 +92,7 @@ impl Lookup {
             .filter_map(|page| page.members.next(from))
             .min();
         let last = match first_paged {
-            // What lies before the first page may be enough.
+            // Stop before the first page, because the entries in memory may already be enough.
             Some(next) if next > from => next - 1,
             _ => pages
                 .iter()
@@ -109,7 +109,9 @@ impl Lookup {
         for Paged { entry, note } in entries {
             let entry = entry.without_flags();
             self.bytes_left -= i64::from(entry.length);
-            if self.found.len() == self.count || (self.bytes_left < 0 && !self.found.is_empty()) {
+            // The first entry is returned even if it exceeds the byte limit.
+            let exceeds_bytes = self.bytes_left < 0 && !self.found.is_empty();
+            if self.found.len() == self.count || exceeds_bytes {
                 return false;
             }
             self.found.push(Paged { entry, note });
@@ -167,7 +169,8 @@ impl Index {
             }
 
             entries.sort_by_key(|paged| paged.entry.sequence);
-            lookup.from = if lookup.extend(entries) {
+            let wants_more = lookup.extend(entries);
+            lookup.from = if wants_more {
                 last.checked_add(1)
             } else {
                 None

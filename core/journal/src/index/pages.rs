@@ -80,6 +80,7 @@ impl Pager {
         }
         queue.insert(entry, &mut self.spares);
 
+        // When its countdown ends, the queue becomes a candidate for paging.
         if queue.until_candidate == 1 {
             self.candidates.push_back(id);
         }
@@ -118,19 +119,23 @@ impl Pager {
         });
     }
 
-    /// How many entries a queue must have in memory to be paged now.
+    /// Returns how many entries a queue must have in memory to be paged now. The more entries all
+    /// queues hold together, the lower the threshold.
     fn threshold(&self, queue: &QueueIndex) -> usize {
-        match self.resident {
-            // Many short queues. Each page is a step larger than the last, which balances the
-            // memory of a queue's directory against that of its resident entries.
-            resident if resident / 2 > self.rules.resident_entries => {
-                let step = self.rules.first_page_entries() / 2;
-                let most = self.rules.min_entries();
-                (step * (2 + queue.pages.iter().take(most / step).count())).min(most)
-            }
-            resident if resident > self.rules.resident_entries => self.rules.min_entries(),
-            resident if resident > self.rules.resident_entries / 8 => self.rules.page_entries,
-            _ => usize::MAX,
+        let target = self.rules.resident_entries;
+        if self.resident / 2 > target {
+            // There are many short queues. Make each page of a queue a step larger than its last,
+            // which balances the memory of its directory against that of its resident entries.
+            let step = self.rules.first_page_entries() / 2;
+            let most = self.rules.min_entries();
+            let pages = queue.pages.iter().take(most / step).count();
+            (step * (2 + pages)).min(most)
+        } else if self.resident > target {
+            self.rules.min_entries()
+        } else if self.resident > target / 8 {
+            self.rules.page_entries
+        } else {
+            usize::MAX
         }
     }
 
@@ -183,7 +188,8 @@ impl QueueIndex {
         self.levels.iter().map(|(_, line)| line.len()).sum()
     }
 
-    /// Returns the oldest entries that can share a page. Volatile and durable entries never do.
+    /// Returns the oldest entries that can share a page. A page holds either volatile or durable
+    /// entries, so this collects both kinds and returns the longer list.
     fn pageable(&self, max_entries: usize, max_bytes: usize) -> Vec<Entry> {
         let mut by_volatility = [Vec::new(), Vec::new()];
         for entry in self.entries_from(0, None) {
@@ -240,7 +246,7 @@ impl QueueIndex {
 impl Index {
     /// Returns whether entries may move between memory and pages.
     pub(crate) fn can_page(&self) -> bool {
-        self.moved.is_none() && !self.frozen
+        !self.is_checkpointing() && !self.frozen
     }
 
     /// Returns whether so many entries are in memory that pages should not wait for other work.
@@ -374,9 +380,11 @@ impl Index {
             };
 
             keys.sort_by_cached_key(|key| key.sequence);
+            // All entries of a page belong to one queue.
+            let queue = keys[0].queue;
             let key_of = |entry: &Entry| EntryKey {
+                queue,
                 sequence: entry.sequence,
-                ..keys[0]
             };
             let found = page.select(bytes, |entry| keys.binary_search(&key_of(entry)).is_ok());
             let found = found.expect("the page has passed its checksum");

@@ -12,7 +12,8 @@ use std::ops::{Deref, DerefMut};
 /// Limits the memory that drained queues leave behind.
 const MAX_SPARES: usize = 256;
 
-/// Dereferences to its contents. A mutable borrow allocates them if there are none.
+/// One queue in the index. It dereferences to its [`Contents`], and a mutable borrow allocates them
+/// if there are none.
 #[derive(Debug)]
 pub(crate) struct QueueIndex {
     pub(crate) facts: QueueFacts,
@@ -148,6 +149,8 @@ impl QueueIndex {
             .iter()
             .filter(|(own, _)| level.is_none_or(|level| level == *own));
         let mut lines: Vec<_> = lines.map(|(_, line)| line.from(from).peekable()).collect();
+
+        // Each level is sorted, so merge them by always taking the lowest next entry.
         std::iter::from_fn(move || {
             let heads = lines
                 .iter_mut()

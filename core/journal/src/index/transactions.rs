@@ -42,6 +42,7 @@ impl Index {
                     .transactions
                     .commit(commit, |id| self.queues.contains_key(&id))?;
 
+                // In each queue, the operations written ahead precede those in this record.
                 for (ahead, recorded) in committed {
                     let queue = recorded.queue;
                     let numbers = recorded.numbers;

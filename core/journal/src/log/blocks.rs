@@ -53,6 +53,13 @@ struct InFlight {
     end: Place,
 }
 
+/// How many flushes are running. At most two overlap.
+enum Flushes {
+    None,
+    One { started_us: u64 },
+    Two,
+}
+
 /// The size and batches of the next block, before pages are added.
 pub(super) struct BlockPlan {
     pub(super) batches: usize,
@@ -201,6 +208,7 @@ impl Writer {
 
     pub(super) fn close(&mut self) {
         self.is_closing = true;
+        // Force one more block, which records the shutdown.
         self.ends_without_batch = false;
     }
 
@@ -253,10 +261,18 @@ impl Writer {
         acknowledged
     }
 
-    /// The oldest running flush, and whether a second one is running.
-    fn running_flush(&self) -> Option<(&InFlight, bool)> {
+    #[inline]
+    fn running_flushes(&self) -> Flushes {
         let mut running = self.in_flight.iter().filter(|block| !block.is_flushed);
-        Some((running.next()?, running.next().is_some()))
+        let Some(oldest) = running.next() else {
+            return Flushes::None;
+        };
+        if running.next().is_some() {
+            return Flushes::Two;
+        }
+        Flushes::One {
+            started_us: oldest.started_us,
+        }
     }
 
     /// Returns whether a block should be built now. A batch that is not urgent may wait for
@@ -267,12 +283,16 @@ impl Writer {
         lazy_us: u64,
         wants_empty_block: impl FnOnce() -> bool,
     ) -> bool {
-        let is_due_at_once = match (self.running_flush(), self.waiting.is_empty()) {
-            (None, false) => {
+        let is_due_at_once = match self.running_flushes() {
+            Flushes::None if self.waiting.is_empty() => {
+                let needs_stop_block = self.is_closing && !self.ends_without_batch;
+                needs_stop_block || wants_empty_block()
+            }
+            Flushes::None => {
                 self.waiting_urgent > 0 || self.is_closing || self.waiting_bytes >= BLOCK_BYTES
             }
-            (None, true) => (self.is_closing && !self.ends_without_batch) || wants_empty_block(),
-            (Some((_, has_second)), _) => !has_second && self.waiting_bytes >= OVERLAP_BYTES,
+            Flushes::One { .. } => self.waiting_bytes >= OVERLAP_BYTES,
+            Flushes::Two => false,
         };
 
         is_due_at_once
@@ -283,11 +303,11 @@ impl Writer {
 
     /// When a block becomes due if nothing else happens.
     pub(super) fn next_deadline(&self, lazy_us: u64) -> Option<u64> {
-        match (self.running_flush(), self.waiting.front()) {
-            (None, Some(first)) => Some(first.at_us + lazy_us),
-            (None, None) if !self.ends_without_batch => Some(self.last_flush_us + IDLE_US),
-            (Some((flush, false)), Some(_)) if self.waiting_urgent > 0 => {
-                Some(flush.started_us + OVERLAP_AGE * self.usual_flush_us)
+        match (self.running_flushes(), self.waiting.front()) {
+            (Flushes::None, Some(first)) => Some(first.at_us + lazy_us),
+            (Flushes::None, None) if !self.ends_without_batch => Some(self.last_flush_us + IDLE_US),
+            (Flushes::One { started_us }, Some(_)) if self.waiting_urgent > 0 => {
+                Some(started_us + OVERLAP_AGE * self.usual_flush_us)
             }
             _ => None,
         }

@@ -37,7 +37,8 @@ pub(super) struct CompactionContext<'a> {
 }
 
 impl CompactionContext<'_> {
-    /// A cold segment also costs the rest of the active one. Neither may come out of the reserve.
+    /// Returns whether a cold segment can be opened without using the reserve. The log must roll
+    /// past it, so it also costs the rest of the active segment.
     fn has_space_for_cold_segment(&self) -> bool {
         let needed = self.supply.segment_bytes() * 3 / 2 + self.segments.active().free_bytes();
         self.space
@@ -285,18 +286,20 @@ impl Compactor {
         };
     }
 
+    /// Ends the pass. Counts the segments that it has emptied, and postpones those that it cannot.
     fn end_pass(&mut self, cx: &CompactionContext<'_>, now_us: u64) -> Progress {
         let Some(pass) = self.pass.take() else {
             return Progress::None;
         };
         self.wants_segment = false;
 
+        let has_copied = !pass.targets.is_empty();
         for id in pass.victims {
             if cx.index.live_in(id) > 0 {
                 if pass.stuck.contains(&id) {
                     self.postponed.insert(id, now_us + STUCK_US);
                 }
-            } else if !pass.targets.is_empty() {
+            } else if has_copied {
                 let size = cx
                     .segments
                     .all()

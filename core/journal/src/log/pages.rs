@@ -77,11 +77,8 @@ impl Refresher {
     }
 
     pub(super) fn begin_round_if_due(&mut self, index: &mut Index, now_us: u64) {
-        if self
-            .next_round_us
-            .take_if(|at_us| *at_us <= now_us)
-            .is_some()
-        {
+        if self.next_round_us.is_some_and(|at_us| at_us <= now_us) {
+            self.next_round_us = None;
             self.round.append(&mut index.pager.stale);
         }
     }
@@ -132,8 +129,8 @@ impl Refresher {
     }
 }
 
-/// Fails if an unreadable page still has entries. Otherwise its segment may have been recycled
-/// during the read.
+/// Fails if the index still needs a page that could not be read. An unneeded page is no damage,
+/// because its segment may have been recycled during the read.
 pub(super) fn check_unneeded(
     index: &Index,
     queue: QueueId,

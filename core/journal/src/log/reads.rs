@@ -107,6 +107,7 @@ impl Reads {
         self.queue.insert(at, read);
     }
 
+    /// Adds a waiter for a page. The first waiter queues the read.
     pub(super) fn await_page(&mut self, queue: QueueId, extent: Extent, waiter: Waiter) {
         let waiters = self.waiters.entry(extent.place).or_default();
         waiters.push(waiter);

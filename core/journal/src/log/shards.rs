@@ -142,7 +142,6 @@ impl Shards {
         }
 
         // Return memory early, because the shard's queues grow while these lists drain.
-
         if recovered.len() <= recovered.capacity() / 4 {
             recovered.shrink_to_fit();
         }

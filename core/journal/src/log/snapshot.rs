@@ -37,7 +37,8 @@ impl Retention {
         !files.is_empty()
     }
 
-    /// The next file of a large message that may be deleted.
+    /// Returns the next file of a large message that may be deleted. Files that the snapshot pins
+    /// are set aside until it has copied them.
     pub(super) fn next_removal(&mut self, needs_space: bool) -> Option<LargeId> {
         loop {
             let id = self.removals.pop_front()?;
@@ -57,6 +58,7 @@ impl Retention {
 
         let is_pinned = match name {
             FileName::Segment(id) => pins.segments.contains(&id),
+            // The files of all large messages are pinned together.
             _ => pins.removals.is_some(),
         };
 
@@ -104,8 +106,7 @@ impl Retention {
         })
     }
 
-    /// Unpins a file that was copied. Large messages are copied before the first segment. Returns
-    /// false if the snapshot was revoked.
+    /// Unpins a file that was copied. Returns false if the snapshot was revoked.
     pub(super) fn release(&mut self, name: FileName) -> bool {
         let Some(pins) = self.pins.as_mut().filter(|pins| !pins.is_revoked) else {
             return false;
@@ -113,6 +114,7 @@ impl Retention {
 
         if let FileName::Segment(id) = name {
             pins.segments.remove(&id);
+            // Large messages are copied before any segment, so their files can go now.
             self.removals
                 .extend(pins.removals.take().into_iter().flatten());
         }

@@ -34,7 +34,8 @@ impl Supply {
         u64::from(self.spares).saturating_sub(self.spare_count())
     }
 
-    /// Free bytes and the bytes of the next segment, less what the reserve lacks.
+    /// Returns how many bytes the log can still write without using the reserve: the free space and
+    /// the next segment, less what is needed to replace missing spares.
     pub(crate) fn bytes_beyond_reserve(&self) -> u64 {
         let missing = self.missing_spares() * self.segment_bytes;
         let free_bytes = match &self.reserve {
@@ -62,7 +63,7 @@ impl Supply {
             return Some(FileName::Pool(number));
         }
 
-        if self.reserve.is_some()
+        if self.knows_free_space()
             && let Fill::Filling {
                 number,
                 running: false,
@@ -111,6 +112,7 @@ impl Supply {
         let Some(reserve) = &mut self.reserve else {
             return false;
         };
+        // Do not refill the reserve before the other file has had time to take the space.
         reserve.not_before_us = now_us + 3 * RETRY_US;
 
         if self.spare_count() > 1
@@ -132,7 +134,7 @@ impl Supply {
 
     /// Returns whether files are about to be deleted or to join the reserve.
     pub(crate) fn is_reclaiming(&self) -> bool {
-        self.reserve.is_some() && (self.recycling.running || !self.recycling.steps.is_empty())
+        self.knows_free_space() && (self.recycling.running || !self.recycling.steps.is_empty())
     }
 
     /// Returns whether the reserve is down to two spares that free space cannot replace.
@@ -152,7 +154,11 @@ impl Supply {
             return None;
         }
 
-        reserve.free_bytes = reserve.free_bytes.checked_sub(self.segment_bytes)?;
+        if reserve.free_bytes < self.segment_bytes {
+            return None;
+        }
+
+        reserve.free_bytes -= self.segment_bytes;
         let number = self.next_pool;
         reserve.allocating = Some(number);
         self.next_pool += 1;

@@ -60,7 +60,7 @@ impl Completed {
 
     /// Forgets the oldest outcome if `when` accepts its broker time. Returns whether it did.
     fn drop_oldest(&mut self, when: impl Fn(u64) -> bool) -> bool {
-        let Some((_, xid)) = self.oldest.pop_first_if(|age, _| when(age.0)) else {
+        let Some((_, xid)) = self.oldest.pop_first_if(|(at_ms, _), _| when(*at_ms)) else {
             return false;
         };
         self.outcomes.remove(&xid);

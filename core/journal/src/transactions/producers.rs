@@ -24,8 +24,8 @@ impl Producers {
     ) {
         if self.entries.get(&key).is_none() {
             if stored.is_some() {
-                // The producer may have been forgotten, so nothing is known about its other
-                // numbers.
+                // Only a record without a number registers a producer. This one may have been
+                // forgotten, and a new entry would claim that its other numbers were never stored.
                 return;
             }
             self.insert(
