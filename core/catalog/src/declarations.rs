@@ -126,8 +126,12 @@ impl DeclaredQueue {
 impl ExchangeBinding {
     /// Estimates the binding's memory on one shard, in bytes.
     pub fn weight(&self) -> usize {
+        const BYTES_PER_BINDING: usize = 512;
+        const BYTES_PER_KEY_WORD: usize = 96;
+
         let texts =
             self.source.len() + self.destination.len() + self.key.len() + self.arguments.len();
-        512 + texts + 96 * self.key.split('.').count()
+        let key_words = self.key.split('.').count();
+        BYTES_PER_BINDING + texts + BYTES_PER_KEY_WORD * key_words
     }
 }

@@ -97,7 +97,8 @@ impl Deleted {
 }
 
 impl Catalog {
-    /// Merges the records of another node.
+    /// Merges the records of another node. If they delete a queue, saves the routes that are
+    /// deleted with it, in case this node still uses the queue.
     pub fn merge_page(
         &mut self,
         batch: &mut Batch,

@@ -96,7 +96,8 @@ pub struct Catalog {
     /// The calls of [`Catalog::hold`] that have not been released.
     holds: usize,
     has_changed: bool,
-    is_stored: bool,
+    /// This broker is in a cluster, or has been in one.
+    was_clustered: bool,
     was_in_force: bool,
 }
 
@@ -115,19 +116,19 @@ impl Catalog {
             is_apart: false,
             holds: 0,
             has_changed: false,
-            is_stored: false,
+            was_clustered: false,
             was_in_force: false,
         }
     }
 
     /// Returns whether this broker has ever been in a cluster. The answer is valid on every shard.
     pub fn is_stored(&self) -> bool {
-        self.is_stored
+        self.was_clustered
     }
 
     /// Records that this broker has been in a cluster.
     pub fn set_stored(&mut self) {
-        self.is_stored = true;
+        self.was_clustered = true;
     }
 
     /// Returns whether this broker has yet to compare its definitions with its cluster's.
@@ -298,7 +299,8 @@ impl Catalog {
         let is_forgotten = new.version == 0
             && is_tombstone(&definition)
             && source == new.values.first().map(|(author, _)| *author);
-        if (old == Some(&definition) && !is_forgotten) || definition.values.is_empty() {
+        let is_unchanged = old == Some(&definition);
+        if (is_unchanged && !is_forgotten) || definition.values.is_empty() {
             return;
         }
 
@@ -341,8 +343,11 @@ impl Catalog {
         set_meta(batch, MetaKind::Catalog, position.encode(), None);
     }
 
-    /// Drops the oldest tombstones beyond the limit. All nodes must have stored the catalog up to
-    /// `position`, and this node must have caught up with them.
+    /// Drops the oldest tombstones beyond the limit. A revoked token is first recorded in its
+    /// account's seal, which then keeps it revoked.
+    ///
+    /// All nodes must have stored the catalog up to `position`, and this node must have caught up
+    /// with them. `is_alone` says that there are no other nodes.
     pub fn forget_tombstones(
         &mut self,
         batch: &mut Batch,
@@ -382,26 +387,25 @@ impl Catalog {
     ) -> Option<(Kind, String, Option<Bytes>)> {
         let definition = Definition::decode(meta.value.as_deref().unwrap_or_default());
         // Continuing without a record could bring back a right that was revoked.
-        let (position, definition) = u64::decode(&meta.key)
-            .ok()
-            .zip(definition.ok())
-            .expect("the catalog is valid");
+        let (Ok(position), Ok(definition)) = (u64::decode(&meta.key), definition) else {
+            panic!("the catalog is valid");
+        };
 
-        let routing = Kind::from_number(definition.kind).filter(|kind| kind.is_routing());
-        let route = routing.map(|kind| {
-            (
-                kind,
-                definition.name.clone(),
-                self.value_of(&definition).cloned(),
-            )
+        let routing_kind = Kind::from_number(definition.kind).filter(|kind| kind.is_routing());
+        let route = routing_kind.map(|kind| {
+            let name = definition.name.clone();
+            let value = self.value_of(&definition).cloned();
+            (kind, name, value)
         });
 
-        // A single broker stores routing records too. Any other kind shows that it was in a
-        // cluster.
-        self.is_stored |= route.is_none();
+        let is_cluster_record = is_cluster_only(definition.kind);
+        if is_cluster_record {
+            self.was_clustered = true;
+        }
 
         if is_registry {
-            if route.is_none() {
+            // The caller applies a routing record itself. Any other waits for its service.
+            if is_cluster_record {
                 self.unapplied
                     .insert((definition.kind, definition.name.clone()));
             }
@@ -422,7 +426,8 @@ impl Catalog {
             kind, name, values, ..
         } = &entry.definition;
         let key = (*kind, name.clone());
-        if values.iter().any(|(_, value)| *value != values[0].1) {
+        let nodes_disagree = values.iter().any(|(_, value)| *value != values[0].1);
+        if nodes_disagree {
             self.conflicts.insert(key.clone());
         } else {
             self.conflicts.remove(&key);
@@ -432,11 +437,13 @@ impl Catalog {
             self.tombstones.insert(position);
         }
 
-        let is_routing = Kind::from_number(*kind).is_some_and(Kind::is_routing);
+        if is_cluster_only(*kind) {
+            self.was_clustered = true;
+        }
+
         self.positions.insert(key, position);
         self.entries.insert(position, entry);
         self.has_changed = true;
-        self.is_stored |= !is_routing;
     }
 
     /// Queues a definition for [`Catalog::pop_unapplied`], so that its service applies it again.
@@ -495,6 +502,12 @@ pub fn is_tombstone(definition: &Definition) -> bool {
     definition.values.iter().all(|(_, value)| value.is_none())
 }
 
+/// Returns whether only the nodes of a cluster store this kind of record. A single broker stores
+/// nothing but routing records.
+fn is_cluster_only(kind: u8) -> bool {
+    !Kind::from_number(kind).is_some_and(Kind::is_routing)
+}
+
 /// Returns whether the tombstone of a record may be dropped when it is old.
 fn may_drop_tombstone(kind: u8, name: &str) -> bool {
     match Kind::from_number(kind) {
@@ -510,6 +523,7 @@ fn may_drop_tombstone(kind: u8, name: &str) -> bool {
 pub fn change_of(definition: &Definition) -> Change {
     match definition.version {
         IMPORTED => Change::Imported,
+        // An explicit change sets the time and leaves the counter bits at zero.
         version if version > 0 && version.trailing_zeros() >= COUNTER_BITS => Change::Explicit,
         _ => Change::Implicit,
     }

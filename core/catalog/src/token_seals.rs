@@ -4,6 +4,12 @@
 //! An account's *seal* is a record that lists the account's valid tokens. A token that is no newer
 //! than the seal and is not listed counts as revoked. Unlike tombstones, a seal does not grow with
 //! the number of revocations.
+//!
+//! These records are all of [`Kind::User`], and differ in their names:
+//!
+//! - `USER` is an account. A user's name contains no colon.
+//! - `USER:HASH:token:NAME` is a token. `HASH` identifies the account that it was issued for.
+//! - `USER:HASH:tokens` is that account's seal.
 
 use crate::{Catalog, Kind, is_tombstone, stable_hash};
 use packhorse_lane::wire::{Definition, Wire};
@@ -26,11 +32,23 @@ pub(super) fn account_of_token(kind: u8, name: &str) -> Option<&str> {
     if kind != Kind::User as u8 {
         return None;
     }
+    // A token's name is `USER:HASH:token:NAME`, so its prefix ends with the second colon.
     let (second_colon, _) = name.match_indices(':').nth(1)?;
     let (prefix, field) = name.split_at(second_colon + 1);
     field.starts_with(TOKEN).then_some(prefix)
 }
 
+/// Returns whether a user record is an account. All other user records have a colon in their name.
+fn is_account(record: &Definition) -> bool {
+    !record.name.contains(':')
+}
+
+/// Returns the name of the seal of the account with this [`amendment_prefix`].
+fn seal_name(prefix: &str) -> String {
+    [prefix, SEAL].concat()
+}
+
+/// Returns the hash by which a seal lists one version of a token.
 fn fingerprint(token: &Definition) -> u64 {
     stable_hash(&(token.name.as_str(), token.version).encode())
 }
@@ -39,7 +57,7 @@ impl Catalog {
     /// Returns the seal of a token's account. Returns `None` if the record is not a token or the
     /// account has no seal.
     pub(super) fn seal_of(&self, kind: u8, name: &str) -> Option<&Definition> {
-        self.get(Kind::User, &[account_of_token(kind, name)?, SEAL].concat())
+        self.get(Kind::User, &seal_name(account_of_token(kind, name)?))
     }
 
     /// Returns whether a record is a token that its account's seal marks as revoked.
@@ -78,11 +96,14 @@ impl Catalog {
     /// Seals the accounts that have no seal, because an earlier release may have dropped their
     /// tombstones.
     pub(super) fn seal_accounts(&mut self, batch: &mut Batch, wall_ms: u64, version: u64) {
+        // An account is identified by the name prefix that its tokens and its seal share.
         let mut prefixes = SortedSet::new();
-        for record in self
-            .list(Kind::User, "")
-            .filter(|record| !record.name.contains(':'))
-        {
+        for record in self.list(Kind::User, "") {
+            if !is_account(record) {
+                continue;
+            }
+
+            // An imported user may have a different account on each node, and each needs a seal.
             let accounts = record
                 .values
                 .iter()
@@ -91,7 +112,8 @@ impl Catalog {
         }
 
         for prefix in prefixes {
-            if self.get(Kind::User, &[&prefix, SEAL].concat()).is_none() {
+            let has_seal = self.get(Kind::User, &seal_name(&prefix)).is_some();
+            if !has_seal {
                 self.seal(batch, wall_ms, &prefix, version);
             }
         }
@@ -99,7 +121,7 @@ impl Catalog {
 
     /// Writes a new seal for the account with this prefix, with a version of `at_least` or higher.
     fn seal(&mut self, batch: &mut Batch, wall_ms: u64, prefix: &str, at_least: u64) {
-        let name = [prefix, SEAL].concat();
+        let name = seal_name(prefix);
         let next = self
             .get(Kind::User, &name)
             .map_or(0, |old| old.version.saturating_add(1));
