@@ -291,17 +291,7 @@ impl Lanes {
                     self.review();
                 }
             }
-            LanesMail::Ending(session) => {
-                // Sessions to nodes end only at a shutdown, during which the others must still be
-                // able to assign homes.
-                if let Some(session) = self.shared.outlets.session(session)
-                    && session.is_cluster()
-                {
-                    self.shared.homes.maintain_arbiter(cx, true);
-                }
-                self.shared.outlets.end(cx, session, self.by_queue.keys());
-                self.review();
-            }
+            LanesMail::Ending(session) => self.on_ending(cx, session),
             LanesMail::Resolved(session, advert) => self.on_resolved(host, session, *advert),
             LanesMail::Lookup(session, advert) => self.on_lookup(host, session, *advert),
             LanesMail::Large(id, event) => self.at(host, id, |queue_lanes, env| {
@@ -325,6 +315,21 @@ impl Lanes {
         }
     }
 
+    /// Begins to close the lanes of a session that is about to end.
+    fn on_ending(&mut self, cx: &mut Context, session: SessionRef) {
+        // Sessions to nodes end at a shutdown. This node passes on the arbiter's role first, so
+        // that the others can still assign homes.
+        if let Some(session) = self.shared.outlets.session(session)
+            && session.is_cluster()
+        {
+            let is_leaving = true;
+            self.shared.homes.maintain_arbiter(cx, is_leaving);
+        }
+        self.shared.outlets.end(cx, session, self.by_queue.keys());
+        self.review();
+    }
+
+    /// Adds a session that has completed its handshake, and lets every queue pair over it.
     fn on_up(&mut self, cx: &mut Context, queues: &QueueSet, session: Arc<Session>) {
         cx.has_peers |= !session.plain;
         for queue in queues.iter() {
@@ -408,20 +413,22 @@ impl Lanes {
     /// served before.
     #[inline]
     pub fn end_turn(&mut self, cx: &mut Context, queues: &mut QueueSet) {
-        if !cx.has_peers
+        let is_standalone = !cx.has_peers
             && !cx.remote_homes.has_replies()
             && cx.network.cluster.is_none()
             && self.by_queue.is_empty()
             && self.shared.outlets.is_empty()
-            && self.shared.agenda.len() == 0
-        {
+            && self.shared.agenda.len() == 0;
+        if is_standalone {
             drop(queues.take_changed());
         } else {
             self.visit_all(cx, queues);
         }
     }
 
-    fn visit_all(&mut self, cx: &mut Context, queues: &mut QueueSet) {
+    /// Gives each queue the turn's confirms and commit replies that must wait for its home node.
+    #[inline]
+    fn hold_replies_for_homes(&mut self, cx: &mut Context, queues: &mut QueueSet) {
         for (id, reply) in cx.remote_homes.take_replies() {
             let mut env = Env {
                 id,
@@ -434,7 +441,12 @@ impl Lanes {
             ordering.confirms.hold(&env, reply);
             env.revisit();
         }
+    }
 
+    /// Puts the changed queues on the agenda. If the pressure on the store has changed, also adds
+    /// those whose credit was withheld because of it.
+    #[inline]
+    fn schedule_changed_queues(&mut self, cx: &mut Context, queues: &mut QueueSet) {
         let Shared {
             agenda, starved, ..
         } = &mut self.shared;
@@ -447,10 +459,17 @@ impl Lanes {
                 agenda.push(id);
             }
         }
+    }
 
+    /// Visits as many queues as fit into one turn, beginning with those that have waited for
+    /// capacity on a session.
+    fn visit_all(&mut self, cx: &mut Context, queues: &mut QueueSet) {
+        self.hold_replies_for_homes(cx, queues);
+        self.schedule_changed_queues(cx, queues);
         cx.storage.seal_volatile();
+
         // A queue that returns to the agenda during these visits waits for the next turn.
-        let mut due = agenda.count_due(cx.now.mono_ms());
+        let mut due = self.shared.agenda.count_due(cx.now.mono_ms());
         for _ in 0..VISITS_PER_TURN {
             let Shared {
                 outlets, agenda, ..

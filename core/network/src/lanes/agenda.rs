@@ -28,7 +28,8 @@ impl UniqueFifo {
     }
 }
 
-/// Times are monotonic milliseconds. A queue has one timer, which each visit sets anew.
+/// The queues that are due for a visit, and the timers of those that will be. A queue has at most
+/// one timer, which each visit sets anew. Times are monotonic milliseconds.
 #[derive(Debug, Default)]
 pub(super) struct Agenda {
     due: UniqueFifo,
@@ -41,6 +42,7 @@ impl Agenda {
         self.due.push(id);
     }
 
+    /// Schedules a visit at `at_ms`, unless the queue has an earlier timer.
     pub(super) fn push_at(&mut self, id: QueueId, at_ms: u64) {
         if self
             .timer_of

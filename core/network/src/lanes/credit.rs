@@ -10,6 +10,7 @@ use packhorse_engine::queues::{POLL_WAIT_MS, capacity_for_peers};
 use packhorse_lane::Tag;
 use packhorse_lane::wire::{CATALOG_VERSION, LaneRefusal, Shortage};
 use packhorse_model::{QueueName, sort_by};
+use packhorse_queue::Queue;
 
 /// How often a waiting poll is looked at again, for its timeouts.
 const POLL_CHECK_MS: u64 = 100;
@@ -33,6 +34,19 @@ impl QueueLanes {
         }
         self.grant(env, supplied, unflushed);
 
+        self.send_adverts(env, name, unflushed);
+
+        let holds_drains = self.poll_awaits_peers(env, unflushed);
+        if holds_drains {
+            env.revisit_at(env.now_ms() + POLL_CHECK_MS);
+        }
+        holds_drains
+    }
+
+    /// Tells each peer the queue's supply and demand. For a plain AMQP peer, which has no adverts,
+    /// sets the windows of its links instead.
+    #[inline]
+    fn send_adverts(&mut self, env: &mut Env<'_>, name: &QueueName, unflushed: u64) {
         for at in 0..self.pairings.len() {
             let pairing = &self.pairings[at];
             if pairing.session.plain {
@@ -55,18 +69,19 @@ impl QueueLanes {
             };
             self.pairings[at].advertise(env, name, moving + arriving, demand, self.activity.polls);
         }
-
-        let is_expected =
-            |pairing: &Pairing| pairing.session.terms.on_demand && pairing.may_supply(env);
-        let holds_drains = self.is_polled(env)
-            && self.activity.demand.credit > 0
-            && (unflushed > 0 || self.awaits_home(env) || self.pairings.iter().any(is_expected));
-        if holds_drains {
-            env.revisit_at(env.now_ms() + POLL_CHECK_MS);
-        }
-        holds_drains
     }
 
+    /// Returns whether a local consumer is polling, and a message from a peer may still reach it.
+    #[inline]
+    fn poll_awaits_peers(&self, env: &Env<'_>, unflushed: u64) -> bool {
+        let is_expected =
+            |pairing: &Pairing| pairing.session.terms.on_demand && pairing.may_supply(env);
+        self.is_polled(env)
+            && self.activity.demand.credit > 0
+            && (unflushed > 0 || self.awaits_home(env) || self.pairings.iter().any(is_expected))
+    }
+
+    /// Returns whether a local consumer has polled within the last [`POLL_WAIT_MS`].
     fn is_polled(&self, env: &Env<'_>) -> bool {
         let demand = &self.activity.demand;
         demand.polls > 0 && demand.consumers > 0 && env.now_ms() < demand.polled_ms + POLL_WAIT_MS
@@ -79,17 +94,23 @@ impl QueueLanes {
         for lane in &mut self.incoming {
             let mut pairings = self.pairings.iter();
             let pairing = pairings.find(|pairing| Some(pairing.session.id) == lane.session);
-            let refusal = match pairing {
-                _ if is_deleted => Some(LaneRefusal::Gone),
-                Some(pairing) => pairing.refusal(env),
-                None if lane.session.is_some()
+            // A lane that has a session but no pairing can no longer use that session.
+            let is_closing = || {
+                lane.session.is_some()
                     || lane
                         .session_to_source(env)
-                        .is_some_and(|id| env.shared.outlets.is_ending(id)) =>
-                {
-                    Some(LaneRefusal::Closing)
-                }
-                None => env.shared.draining.then_some(LaneRefusal::Draining),
+                        .is_some_and(|id| env.shared.outlets.is_ending(id))
+            };
+            let refusal = if is_deleted {
+                Some(LaneRefusal::Gone)
+            } else if let Some(pairing) = pairing {
+                pairing.refusal(env)
+            } else if is_closing() {
+                Some(LaneRefusal::Closing)
+            } else if env.shared.draining {
+                Some(LaneRefusal::Draining)
+            } else {
+                None
             };
             lane.conclude(env, refusal);
         }
@@ -125,46 +146,25 @@ impl QueueLanes {
         // they keep it, and then those that have waited longest.
         let rank = |lane: &Incoming| (lane.outstanding() == 0, lane.meter.progress_ms);
         sort_by(&mut self.incoming, |a, b| rank(a).cmp(&rank(b)));
-        let mut lanes = Vec::new();
-        for (at, lane) in self.incoming.iter().enumerate() {
-            let carries_lane = |pairing: &&Pairing| Some(pairing.session.id) == lane.session;
-            if lane.refusal.is_none()
-                && let Some(pairing) = self.pairings.iter().find(carries_lane)
-            {
-                let capacity = if pairing.restrictions.intake.ignores_limits() {
-                    u64::MAX
-                } else {
-                    capacity_for_peers(queue, lane.last_bytes)
-                };
-                lanes.push((at, pairing, capacity));
-            }
-        }
+        let lanes = grantees(&self.incoming, &self.pairings, queue);
 
         let suppliers = lanes
             .iter()
-            .filter(|(_, pairing, _)| pairing.remote.supply > 0)
+            .filter(|lane| lane.pairing.remote.supply > 0)
             .count();
-        let mut left = if suppliers > 0 {
+        let mut shares_left = if suppliers > 0 {
             suppliers
         } else {
             lanes.len()
         } as u64;
         let mut granted = 0;
-        for (at, pairing, capacity) in lanes {
-            let is_pushed = pairing.session.is_pushed(pairing.remote.evacuates);
-            // Ready messages may not match the consumers' selectors, so they do not reduce the
-            // demand. The source applies the credit of each selector itself.
-            let supplied = if pairing.selectors.is_empty() {
-                supplied
-            } else {
-                unflushed
-            };
-            let demand = if is_pushed {
-                u64::MAX
-            } else {
-                self.wanted_messages(env, pairing).saturating_sub(supplied)
-            };
-            let demand = demand.max(self.fair_credit(env, pairing));
+        for Grantee {
+            at,
+            pairing,
+            capacity,
+        } in lanes
+        {
+            let demand = self.unmet_demand(env, pairing, supplied, unflushed);
 
             let shortage = if pressure.low_space {
                 Some(Shortage::Disk)
@@ -180,14 +180,20 @@ impl QueueLanes {
             let is_unlimited = wanted == u64::MAX;
             let window = u64::from(pairing.session.terms.window);
             let mut count = if is_unlimited { window } else { 0 };
-            if suppliers == 0 || pairing.remote.supply > 0 {
-                count = wanted.saturating_sub(granted).div_ceil(left).min(window);
-                left -= 1;
+            let gets_share = suppliers == 0 || pairing.remote.supply > 0;
+            if gets_share {
+                count = wanted
+                    .saturating_sub(granted)
+                    .div_ceil(shares_left)
+                    .min(window);
+                shares_left -= 1;
                 if !is_unlimited {
                     granted += count;
                 }
             }
 
+            // A store under pressure allows no new credit. A full disk takes back the old credit
+            // too.
             if pressure.low_space || pressure.withholds_credit {
                 count = if pressure.low_space {
                     0
@@ -208,6 +214,33 @@ impl QueueLanes {
         }
     }
 
+    /// Returns how many more messages the queue wants from a peer, ignoring its limits. There is no
+    /// bound if the peer pushes. `supplied` and `unflushed` are as for [`QueueLanes::grant`].
+    #[inline]
+    fn unmet_demand(
+        &self,
+        env: &mut Env<'_>,
+        pairing: &Pairing,
+        supplied: u64,
+        unflushed: u64,
+    ) -> u64 {
+        let is_pushed = pairing.session.is_pushed(pairing.remote.evacuates);
+
+        // Ready messages may not match the consumers' selectors, so they do not reduce the
+        // demand. The source applies the credit of each selector itself.
+        let supplied = if pairing.selectors.is_empty() {
+            supplied
+        } else {
+            unflushed
+        };
+        let demand = if is_pushed {
+            u64::MAX
+        } else {
+            self.wanted_messages(env, pairing).saturating_sub(supplied)
+        };
+        demand.max(self.fair_credit(env, pairing))
+    }
+
     /// Returns how many messages the consumers here, or else those downstream, would take from
     /// `upstream`.
     pub(super) fn wanted_messages(&self, env: &mut Env<'_>, upstream: &Pairing) -> u64 {
@@ -226,6 +259,7 @@ impl QueueLanes {
         !upstream.session.is_cluster() && upstream.remote.supply == 0 && self.is_polled(env)
     }
 
+    /// Returns how many messages may be sent to a pairing's peer now.
     pub(super) fn credit_to(&self, pairing: &Pairing) -> u64 {
         self.lane_of(pairing)
             .map_or(0, |lane| self.outgoing[lane].credit())
@@ -270,6 +304,39 @@ impl QueueLanes {
             None => Vec::new(),
         }
     }
+}
+
+/// An incoming lane that may get credit.
+struct Grantee<'a> {
+    /// The lane's index among the queue's incoming lanes.
+    at: usize,
+    pairing: &'a Pairing,
+    /// How many more of the lane's messages fit into the queue.
+    capacity: u64,
+}
+
+/// Returns the incoming lanes that are attached to a session and not refused.
+#[inline]
+fn grantees<'a>(incoming: &[Incoming], pairings: &'a [Pairing], queue: &Queue) -> Vec<Grantee<'a>> {
+    let mut lanes = Vec::new();
+    for (at, lane) in incoming.iter().enumerate() {
+        let carries_lane = |pairing: &&Pairing| Some(pairing.session.id) == lane.session;
+        if lane.refusal.is_none()
+            && let Some(pairing) = pairings.iter().find(carries_lane)
+        {
+            let capacity = if pairing.restrictions.intake.ignores_limits() {
+                u64::MAX
+            } else {
+                capacity_for_peers(queue, lane.last_bytes)
+            };
+            lanes.push(Grantee {
+                at,
+                pairing,
+                capacity,
+            });
+        }
+    }
+    lanes
 }
 
 /// Returns whether the peer's users and settings are in force here, or it shares none. Until then,

@@ -1,6 +1,7 @@
 //! Keeps a node's messages from starving behind another node's backlog.
 
 use super::Env;
+use super::matching::NO_SELECTOR;
 use super::pairing::Pairing;
 use super::queue_lanes::QueueLanes;
 use packhorse_queue::{Interleaving, Queue};
@@ -19,8 +20,9 @@ impl Pairing {
                 .binary_search_by(|(other, _)| other.as_str().cmp(text))
                 .is_ok()
         };
+        // The demand lists the brokers from the consumers' to the peer.
         let has_own_consumers = self.remote.demand.len() == 1;
-        let serves_selector = || selectors.is_empty() || has("") || has(selector);
+        let serves_selector = || selectors.is_empty() || has(NO_SELECTOR) || has(selector);
         self.is_node() && !(has_own_consumers && serves_selector())
     }
 
@@ -37,20 +39,21 @@ impl Pairing {
 }
 
 impl QueueLanes {
-    /// Lets the messages of nodes without consumers take turns with the backlog, for as long as
-    /// there is one.
+    /// Starts, continues or ends *interleaving*, in which messages from nodes without consumers
+    /// take turns with the local backlog. Otherwise they would wait for as long as that backlog
+    /// lasts.
     pub(super) fn interleave(&mut self, env: &mut Env<'_>, is_arriving: bool) {
         let has_backlog = env.ready() > 0
             && !self
                 .pairings
                 .iter()
                 .any(|pairing| pairing.restrictions.is_homed)
-            && self.reply_path.is_none();
+            && !self.is_temporary();
         // A peer reports no supply for a selector that has no credit. So with selectors, any peer
         // may have messages that starve.
         let selects = has_backlog && env.queue().is_some_and(Queue::has_selector_demand);
         let is_starving = |pairing: &Pairing| {
-            pairing.lacks_consumer("")
+            pairing.lacks_consumer(NO_SELECTOR)
                 && !pairing.remote.evacuates
                 && (selects || pairing.remote.supply > 0)
         };
@@ -83,9 +86,12 @@ impl QueueLanes {
 
     /// Returns the credit that a peer gets whatever the backlog.
     pub(super) fn fair_credit(&self, env: &Env<'_>, pairing: &Pairing) -> u64 {
+        if !self.interleaves || self.activity.demand.consumers == 0 {
+            return 0;
+        }
+
         match &pairing.selectors[..] {
-            _ if !self.interleaves || self.activity.demand.consumers == 0 => 0,
-            [] => pairing.fair_share(env, ""),
+            [] => pairing.fair_share(env, NO_SELECTOR),
             selectors => selectors
                 .iter()
                 .map(|(text, _)| pairing.fair_share(env, text))

@@ -5,7 +5,9 @@
 //! and audience on the next broker, and the last one fans it out. Nothing is copied on the way, so
 //! no ring of bridges duplicates it.
 
-use super::interests::{GRACE_MS, Interests, Way, audience_of, is_in_own_cluster, key_of, own_tag};
+use super::interests::{
+    GRACE_MS, Interests, Way, audience_of, is_in_own_cluster, is_same_subscription, key_of, own_tag,
+};
 use super::{Env, Host};
 use packhorse_engine::context::Context;
 use packhorse_engine::mail::{Binding, Session};
@@ -66,6 +68,25 @@ impl Forwarder {
     fn store(&self, cx: &mut Context, id: QueueId) {
         let value = Some((self.audience, (self.is_kept, self.next_hop)).encode());
         cx.storage.set_meta(MetaKind::Forwarder, id.encode(), value);
+    }
+
+    /// Handles the loss of the route to the audience. `ways` are the topic's remaining routes.
+    fn make_orphan(&mut self, ways: &SortedMap<Audience, Way<'_>>) {
+        self.role = Role::Orphan;
+
+        let is_for_one_subscription = key_of(self.audience).is_some();
+        if is_for_one_subscription && !self.is_kept {
+            self.next_hop = None;
+            return;
+        }
+
+        // Keep sending the remaining messages, because only the subscriber's broker knows whether
+        // they are still wanted. Without a next hop, use the route to the same subscription under
+        // another cluster name.
+        let renamed = ways
+            .iter()
+            .find(|(other, way)| way.durable && is_same_subscription(**other, self.audience));
+        self.next_hop = self.next_hop.or(renamed.map(|(_, way)| way.next_hop()));
     }
 
     /// Returns the session as this forwarder uses it: always pushing, and only to the next hop.
@@ -173,7 +194,10 @@ impl Forwarders {
         id: QueueId,
         reason: DiscardReason,
     ) {
-        let Some((forwarder, queue)) = self.by_id.remove(&id).zip(queues.get(id)) else {
+        let Some(forwarder) = self.by_id.remove(&id) else {
+            return;
+        };
+        let Some(queue) = queues.get(id) else {
             return;
         };
 
@@ -206,7 +230,7 @@ impl Forwarders {
         self.by_id.iter().filter_map(|(&id, forwarder)| {
             let queue = queues.get(id)?;
             let is_orphan = forwarder.role == Role::Orphan;
-            let messages = queue.occupancy().0;
+            let (messages, _) = queue.occupancy();
             let topic = queue.name();
 
             let is_due = if is_orphan {
@@ -252,16 +276,7 @@ impl Forwarders {
             .map(|topic| topic.id)
             .filter(|id| queues.get(*id).is_some());
         if let Some(source) = source {
-            for audience in ways.keys() {
-                self.require(host, topic, *audience);
-            }
-            let is_missing = |(audience, way): (&Audience, &Way<'_>)| {
-                way.durable && self.find(topic, *audience).is_none()
-            };
-            let lacks_one = interests.is_incomplete() || ways.iter().any(is_missing);
-            host.queues
-                .topics_mut()
-                .set_lacks_forwarder(source, lacks_one);
+            self.require_all(host, interests, topic, source, &ways);
         }
 
         let Host { cx, queues, .. } = host;
@@ -270,9 +285,10 @@ impl Forwarders {
             let forwarder = self.by_id.get_mut(&id).expect("the indexes agree");
             let way = ways.get(&audience);
             let selectors = way.and_then(parse_selectors).unwrap_or_default();
+            let feeding_topic = if way.is_some() { source } else { None };
             queues.topics_mut().feed_forwarder(
                 id,
-                way.and(source),
+                feeding_topic,
                 selectors,
                 way.and_then(|way| way.cluster_key),
             );
@@ -302,21 +318,8 @@ impl Forwarders {
                 forwarder.role = Role::Recipient;
                 forwarder.next_hop = None;
                 forwarder.is_kept = false;
-            } else if was_kept || key_of(audience).is_none() {
-                // Keep sending the remaining messages, because only the subscriber's broker knows
-                // whether they are still wanted. Without a next hop, use the route to the same
-                // subscription under another cluster name.
-                let is_renamed = |other: Audience| {
-                    key_of(other).is_some_and(|key| Some(key) == key_of(audience))
-                };
-                let renamed = ways
-                    .iter()
-                    .find(|(other, way)| way.durable && is_renamed(**other));
-                forwarder.role = Role::Orphan;
-                forwarder.next_hop = old_hop.or(renamed.map(|(_, way)| way.next_hop()));
             } else {
-                forwarder.role = Role::Orphan;
-                forwarder.next_hop = None;
+                forwarder.make_orphan(&ways);
             }
 
             let has_new_hop = forwarder.next_hop != old_hop;
@@ -328,6 +331,28 @@ impl Forwarders {
             }
         }
         changed
+    }
+
+    /// Creates a forwarder for each remote audience in `ways`. Then tells the local topic,
+    /// `source`, whether a durable subscription is left without one.
+    fn require_all(
+        &mut self,
+        host: &mut Host<'_>,
+        interests: &Interests,
+        topic: &QueueName,
+        source: QueueId,
+        ways: &SortedMap<Audience, Way<'_>>,
+    ) {
+        for audience in ways.keys() {
+            self.require(host, topic, *audience);
+        }
+        let is_missing = |(audience, way): (&Audience, &Way<'_>)| {
+            way.durable && self.find(topic, *audience).is_none()
+        };
+        let lacks_one = interests.is_incomplete() || ways.iter().any(is_missing);
+        host.queues
+            .topics_mut()
+            .set_lacks_forwarder(source, lacks_one);
     }
 
     /// Keeps forwarders working after their audience's cluster was renamed.
@@ -349,12 +374,12 @@ impl Forwarders {
             }
 
             let next_hop = self.by_id[&id].next_hop;
-            if next_hop.is_none()
+            let is_subscribed_here = next_hop.is_none()
                 && queues
                     .topics()
                     .bindings_of(topic)
-                    .any(|binding| binding.is_durable() && binding.digest() == Some(key))
-            {
+                    .any(|binding| binding.is_durable() && binding.digest() == Some(key));
+            if is_subscribed_here {
                 local.insert(old);
                 continue;
             }
@@ -401,7 +426,8 @@ fn has_messages(queues: &QueueSet, id: QueueId) -> bool {
     queues.get(id).is_some_and(|queue| queue.occupancy().0 > 0)
 }
 
-/// Returns `None` if the audience gets every message.
+/// Parses an audience's selectors. Returns `None` if it gets every message, because one of its
+/// subscriptions has no valid selector.
 fn parse_selectors(way: &Way<'_>) -> Option<Vec<Arc<Selector>>> {
     let distinct = SortedSet::from_iter(way.selectors.iter().copied());
     distinct

@@ -30,11 +30,12 @@ pub(super) struct Gossip {
     pending: SortedMap<BrokerId, (Vec<Interest>, GossipSource)>,
     /// Nodes that an operator has abandoned here, and perhaps not yet on the other nodes.
     abandoned: SortedSet<BrokerId>,
-    exchanges: SortedMap<SessionRef, Exchange>,
+    by_session: SortedMap<SessionRef, SessionGossip>,
 }
 
+/// The gossip that was last sent and received over one session.
 #[derive(Debug, Default)]
-struct Exchange {
+struct SessionGossip {
     /// The hash of what was last sent about each node.
     sent: SortedMap<BrokerId, u64>,
     sent_queues: Vec<QueueName>,
@@ -42,6 +43,7 @@ struct Exchange {
 }
 
 impl Gossip {
+    /// Records that a node has reported its own subscriptions, which override all gossip about it.
     pub(super) fn on_own_list(&mut self, from: &Session) {
         self.reporting.insert(from.peer(), from.id);
         self.pending.remove(&from.peer());
@@ -70,6 +72,7 @@ impl Gossip {
         !self.abandoned.contains(&node) && known.add(cx, node, list, from)
     }
 
+    /// Applies a node's subscriptions from the database as gossip. Returns whether any were new.
     fn learn_stored(&mut self, cx: &mut Context, known: &mut Interests, node: &OtherNode) -> bool {
         let bindings = node
             .subscriptions
@@ -81,13 +84,15 @@ impl Gossip {
         self.learn(cx, known, node.broker, list, None)
     }
 
+    /// Forgets the sessions that have ended. Their nodes no longer report for themselves, so the
+    /// saved gossip about them now applies.
     pub(super) fn end_sessions(
         &mut self,
         cx: &mut Context,
         known: &mut Interests,
         is_up: impl Fn(SessionRef) -> bool,
     ) {
-        self.exchanges.retain(|session, _| is_up(*session));
+        self.by_session.retain(|session, _| is_up(*session));
         for (node, _) in self.reporting.extract_if(.., |_, session| !is_up(*session)) {
             let (list, from) = self.pending.remove(&node).unwrap_or_default();
             known.add(cx, node, list, from);
@@ -102,18 +107,21 @@ impl Gossip {
         known: &Interests,
         queues: &QueueSet,
     ) {
-        let exchange = self.exchanges.entry(to.id).or_default();
-        let former = exchange.sent.keys().map(|node| (*node, Vec::new()));
+        let gossip = self.by_session.entry(to.id).or_default();
+        // A node whose interests have all ended gets an empty list. For any other node, the current
+        // list replaces that.
+        let former = gossip.sent.keys().map(|node| (*node, Vec::new()));
         let current = known
             .durable_of_nodes()
             .filter(|(node, list)| *node != to.peer() && !list.is_empty());
         for (node, interests) in SortedMap::from_iter(former.chain(current)) {
             let hash = stable_hash(&interests.encode());
-            if exchange.sent.insert(node, hash) != Some(hash) {
+            if gossip.sent.insert(node, hash) != Some(hash) {
                 outlets.send_topic(to.id, TopicFrame::Hearsay { node, interests });
             }
         }
 
+        // A node with a catalog learns of the queues from there.
         if has_catalog(to) {
             return;
         }
@@ -128,8 +136,8 @@ impl Gossip {
                 bytes <= 4 * MAX_LIST_BYTES
             });
         let names: Vec<_> = names.cloned().collect();
-        if names != exchange.sent_queues {
-            exchange.sent_queues.clone_from(&names);
+        if names != gossip.sent_queues {
+            gossip.sent_queues.clone_from(&names);
             outlets.send_topic(to.id, TopicFrame::VirtualQueues(names));
         }
     }
@@ -142,7 +150,7 @@ impl Gossip {
         from: &Session,
         names: Vec<QueueName>,
     ) {
-        let known = &mut self.exchanges.entry(from.id).or_default().received_queues;
+        let known = &mut self.by_session.entry(from.id).or_default().received_queues;
         let old = std::mem::replace(known, SortedSet::from_iter(names));
         for name in known.difference(&old) {
             require_virtual_queue(host.cx, host.topology, name.as_str());
@@ -150,7 +158,8 @@ impl Gossip {
     }
 }
 
-/// The publisher's node makes the copy for a virtual topic's queue, so every node needs the queue.
+/// Creates a virtual topic's queue unless it exists. Every node needs the queue, because the
+/// publisher's node makes the copy for it.
 fn require_virtual_queue(cx: &mut Context, topology: &mut Topology, name: &str) {
     if let Ok(name) = QueueName::new(name)
         && virtual_topic_of(&name).is_some()

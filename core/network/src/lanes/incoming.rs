@@ -34,8 +34,8 @@ pub(super) struct Incoming {
     pub(super) refusal: Option<LaneRefusal>,
     pub(super) conflict: Option<Conflict>,
     pub(super) meter: Meter,
-    /// The size of the latest message; the maximum before the first, so that a byte limit begins
-    /// with one credit.
+    /// The size of the latest message, from which the credit under a byte limit is estimated. It
+    /// starts at `u64::MAX`, so that such a lane begins with one credit.
     pub(super) last_bytes: u64,
     /// A lent message has arrived since the queue's last visit.
     pub(super) has_borrowed: bool,
@@ -62,7 +62,7 @@ struct Upload {
     received: u64,
     written: u64,
     /// The first chunk must still be searched for a duplicate id.
-    is_checked: bool,
+    checks_duplicate: bool,
     id: Option<DuplicateId>,
 }
 
@@ -102,6 +102,7 @@ impl Incoming {
         }
     }
 
+    /// Detaches the lane if its session has ended.
     pub(super) fn check_session(&mut self, env: &mut Env<'_>) {
         if let Some(session) = self.session
             && env.shared.outlets.session(session).is_none()
@@ -144,6 +145,8 @@ impl Incoming {
         self.unflushed.iter().map(|(_, count)| count).sum()
     }
 
+    /// Passes the source's request to the protocol, and carries out the resulting writes and
+    /// responses. Aborts an upload that the target no longer expects.
     pub(super) fn on_request(
         &mut self,
         env: &mut Env<'_>,
@@ -215,7 +218,9 @@ impl Incoming {
             return;
         }
 
-        transfer.streamed = transfer.streamed.filter(|length| *length > 0);
+        if transfer.streamed == Some(0) {
+            transfer.streamed = None;
+        }
         self.last_bytes = transfer.streamed.unwrap_or(transfer.content.len() as u64);
         if let Some(reason) = self.check(env, &transfer, via) {
             return self.refuse(env, reason);
@@ -229,10 +234,11 @@ impl Incoming {
                 transfer.route.split_off_last();
             }
         }
-        let is_checked = via.is_some_and(|via| via.restrictions.intake == Intake::Deduplicated)
+        let checks_duplicate = via
+            .is_some_and(|via| via.restrictions.intake == Intake::Deduplicated)
             && is_new(&transfer);
 
-        // An empty overlay serves only to exempt its message from that check.
+        // The source adds an empty overlay only to exempt a message from the duplicate check.
         if transfer
             .overlay
             .as_deref()
@@ -247,23 +253,17 @@ impl Incoming {
             self.route = Bytes::copy_from_slice(transfer.route);
         }
 
-        // A returning message may find its old position taken by its own entry, which still waits
-        // for the confirm of its way out. Refuse it until that confirm frees the position.
-        let expects_confirm = |lane: &Outgoing| {
-            lane.moving() > 0 && env.shared.outlets.newest_to(lane.id.peer).is_some()
-        };
-        if self.occupant(env, transfer.home_sequence) == Some(State::Moving)
-            && outgoing.iter().any(expects_confirm)
-        {
+        if self.has_overtaken_confirm(env, transfer.home_sequence, outgoing) {
             return self.refuse(env, MessageRefusal::Busy);
         }
 
+        // Only another node of the cluster may hand over a message that is still delayed.
         if transfer.head.due_ms().is_some() && !via.is_some_and(Pairing::is_node) {
             transfer.head.flags = transfer.head.flags.without(HeadFlags::DELAYED);
         }
         transfer.head = localize(transfer.head, env.cx.broker_ms());
         let Some(length) = transfer.streamed else {
-            let id = if is_checked {
+            let id = if checks_duplicate {
                 stored_duplicate_id(&transfer.head, transfer.content, self.last_bytes)
             } else {
                 None
@@ -271,6 +271,18 @@ impl Incoming {
             return self.store(env, Payload::Slice(transfer.content), transfer, id);
         };
 
+        self.begin_upload(env, transfer, length, checks_duplicate);
+    }
+
+    /// Creates the file for a streamed message of `length` bytes, whose content follows in chunks.
+    #[inline]
+    fn begin_upload(
+        &mut self,
+        env: &mut Env<'_>,
+        transfer: Transfer<'_>,
+        length: u64,
+        checks_duplicate: bool,
+    ) {
         let transfer = Transfer {
             route: &[],
             group: None,
@@ -284,9 +296,24 @@ impl Incoming {
             length,
             received: 0,
             written: 0,
-            is_checked,
+            checks_duplicate,
             id: None,
         }));
+    }
+
+    /// Returns whether a message has come back to this queue before its departure was confirmed.
+    /// Its old entry then still occupies `sequence`, until that confirm frees the position.
+    #[inline]
+    fn has_overtaken_confirm(
+        &self,
+        env: &Env<'_>,
+        sequence: Sequence,
+        outgoing: &[Outgoing],
+    ) -> bool {
+        let expects_confirm = |lane: &Outgoing| {
+            lane.moving() > 0 && env.shared.outlets.newest_to(lane.id.peer).is_some()
+        };
+        self.occupant(env, sequence) == Some(State::Moving) && outgoing.iter().any(expects_confirm)
     }
 
     /// If the arriving message is returning to this queue, returns the state of the entry at its
@@ -314,6 +341,7 @@ impl Incoming {
             return Some(MessageRefusal::TooLarge);
         }
 
+        // The sender of a streamed message is checked when its first chunk arrives.
         if transfer.streamed.is_none()
             && via.is_some_and(|via| {
                 !via.allows_sender(env, &transfer.head, transfer.content, length)
@@ -372,6 +400,7 @@ impl Incoming {
                 .publisher()
                 .is_repeated(env.cx, env.id, id, head.persistent())
         {
+            // The duplicate is dropped but counts as arrived, so that the source gets its confirm.
             env.cx.storage.discard(&payload);
             let arrival = LaneOp::Arrive {
                 epoch,
@@ -391,7 +420,7 @@ impl Incoming {
         };
 
         let occupant = self.occupant(env, home_sequence);
-        let home = self.is_returning && occupant.is_none();
+        let resumes_position = self.is_returning && occupant.is_none();
         // The occupant may be a copy that was reclaimed in doubt, and is delivered first.
         let may_be_duplicate = occupant.is_some_and(|state| state != State::Moving);
         let deliveries = deliveries.saturating_add(may_be_duplicate.into());
@@ -407,13 +436,14 @@ impl Incoming {
             deliveries,
             attempts,
             origin,
-            home,
+            home: resumes_position,
         };
 
         match env
             .queues
             .change(env.cx, env.id, |queue, turn, _| queue.arrive(arrival, turn))
         {
+            // The content is only in memory, not in the store.
             Some(Arrived::Stored(sequence)) if stored.is_none() => {
                 let key = EntryKey {
                     queue: env.id,
@@ -426,15 +456,24 @@ impl Incoming {
         }
 
         self.target.arrive();
-        match self.unflushed.back_mut() {
-            _ if env.id.is_transient() => {}
-            Some((ticket, count)) if *ticket == env.cx.storage.ticket() => *count += 1,
-            _ => self.unflushed.push_back((env.cx.storage.ticket(), 1)),
+        if !env.id.is_transient() {
+            self.add_unflushed(env.cx.storage.ticket());
         }
         self.meter.totals.received_total += 1;
         self.meter.progress_ms = Some(env.now_ms());
     }
 
+    /// Counts one arrival that becomes ready when the batch with this ticket is durable.
+    #[inline]
+    fn add_unflushed(&mut self, ticket: Ticket) {
+        match self.unflushed.back_mut() {
+            Some((last, count)) if *last == ticket => *count += 1,
+            _ => self.unflushed.push_back((ticket, 1)),
+        }
+    }
+
+    /// Appends a chunk to the file of the message that is being streamed. The first chunk has the
+    /// message's properties, so the sender is checked and the duplicate id is read there.
     pub(super) fn on_chunk(
         &mut self,
         env: &mut Env<'_>,
@@ -458,7 +497,7 @@ impl Incoming {
             return self.refuse(env, MessageRefusal::Sender);
         }
 
-        if std::mem::take(&mut upload.is_checked) {
+        if std::mem::take(&mut upload.checks_duplicate) {
             upload.id = stored_duplicate_id(&upload.transfer.head, bytes, upload.length);
         }
         upload.received += bytes.len() as u64;
@@ -568,6 +607,7 @@ impl Incoming {
         }
     }
 
+    /// Takes a step of the protocol that stores nothing, and sends its responses.
     fn respond(
         &mut self,
         env: &mut Env<'_>,

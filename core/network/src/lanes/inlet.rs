@@ -2,6 +2,7 @@
 //! it is for.
 
 use super::ordering::duplicate_ids;
+use super::pairing::{QUEUE_ADVERT, refusal_of, wants_answer};
 use super::topics::SUBSCRIPTION_ADVERT;
 use super::transit::{Transit, aged};
 use super::{Host, Lanes, replies};
@@ -13,7 +14,7 @@ use packhorse_engine::mail::{
 };
 use packhorse_engine::queues::QueueSet;
 use packhorse_engine::topology::{Topology, Waiter, virtual_topic_of};
-use packhorse_lane::wire::{Advert, Frame, LaneRefusal, Malformed, QueueState, ToTarget};
+use packhorse_lane::wire::{Advert, Frame, LaneRefusal, Malformed, ToTarget};
 use packhorse_model::{Address, QueueId, QueueKind, ShardId, SortedMap};
 use std::sync::Arc;
 
@@ -43,6 +44,7 @@ impl Lanes {
         }
     }
 
+    /// Starts a session on all shards, if both brokers are ready.
     fn try_start(&mut self, cx: &mut Context, queues: &QueueSet, id: SessionRef) {
         let inlet = self.inlets.get_mut(&id).filter(|inlet| inlet.peer_is_ready);
         let Some(session) = inlet.and_then(|inlet| inlet.accepted.take()) else {
@@ -64,6 +66,8 @@ impl Lanes {
         self.on_up(cx, queues, session);
     }
 
+    /// Handles the complete frames among the received bytes, and keeps the rest for the next call.
+    /// Closes the connection if a frame is malformed.
     pub(super) fn on_received(&mut self, host: &mut Host<'_>, id: SessionRef, mut bytes: Vec<u8>) {
         let inlet = self.inlets.entry(id).or_default();
         if inlet.failed {
@@ -78,7 +82,8 @@ impl Lanes {
         let result = self.split(host, id, &mut rest);
 
         let inlet = self.inlets.entry(id).or_default();
-        inlet.partial = if rest.len() == bytes.len() {
+        let consumed_nothing = rest.len() == bytes.len();
+        inlet.partial = if consumed_nothing {
             bytes
         } else {
             rest.to_vec()
@@ -108,7 +113,8 @@ impl Lanes {
                 topology,
                 queues,
             } = host;
-            if self.count_transit(cx, id, &mut frame, bytes) {
+            let is_modified = self.count_transit(cx, id, &mut frame, bytes);
+            if is_modified {
                 rewritten.clear();
                 frame.write(&mut rewritten);
                 bytes = &rewritten;
@@ -159,8 +165,8 @@ impl Lanes {
         Ok(())
     }
 
-    /// Notes a frame's stamp. Returns whether it has changed the frame, by shortening the time to
-    /// live of its message.
+    /// Estimates a frame's time in transit from its timestamp, and deducts it from the time to live
+    /// of the frame's message. Returns whether that has changed the frame.
     fn count_transit(
         &mut self,
         cx: &Context,
@@ -285,7 +291,7 @@ impl Lanes {
             .auto_create
             && topology.directory().by_name(name.as_str()).is_none();
         let is_needed = is_pushed || is_relayed || is_subscribed;
-        if !is_needed || advert.kind != 0 || !terms.covers(name) || !may_create {
+        if !is_needed || advert.kind != QUEUE_ADVERT || !terms.covers(name) || !may_create {
             return self.answer_missing(from, advert, LaneRefusal::NotFound);
         }
 
@@ -308,6 +314,7 @@ impl Lanes {
         topology.require_address(cx, &from.principal, address, waiter);
     }
 
+    /// Passes an advert to the shard of its queue, after the attempt to find or create that queue.
     pub(super) fn on_resolved(&mut self, host: &mut Host<'_>, id: SessionRef, advert: Advert) {
         let frame = Frame::Advert(advert);
         let mut bytes = Vec::new();
@@ -321,19 +328,10 @@ impl Lanes {
         }
     }
 
+    /// Refuses an advert for a queue that does not exist here, if the peer has asked for an answer.
     fn answer_missing(&mut self, from: &Session, advert: Advert, refusal: LaneRefusal) {
-        if advert.question > 0 {
-            let state = QueueState {
-                refusal: Some(refusal),
-                ..QueueState::default()
-            };
-            let answer = Advert {
-                queue: QueueId(0),
-                question: 0,
-                answer: advert.question,
-                state,
-                ..advert
-            };
+        if wants_answer(&advert) {
+            let answer = refusal_of(advert, refusal);
             self.shared
                 .outlets
                 .send(Some(from.id), &Frame::Advert(answer));
@@ -354,7 +352,7 @@ fn local_queue(topology: &Topology, frame: &Frame<'_>) -> Option<QueueId> {
             ..
         }) if name.is_temporary() => topology.temporary(name),
         Frame::Advert(Advert {
-            kind: kind @ (0 | SUBSCRIPTION_ADVERT),
+            kind: kind @ (QUEUE_ADVERT | SUBSCRIPTION_ADVERT),
             name,
             ..
         }) => {

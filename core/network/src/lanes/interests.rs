@@ -52,6 +52,20 @@ impl Neighbor {
         }
     }
 
+    fn node(peer: BrokerId) -> Neighbor {
+        Neighbor {
+            peer,
+            bridge: None,
+            is_local: false,
+        }
+    }
+
+    /// Returns whether the neighbor is a node of this broker's cluster, and not the peer of a
+    /// bridge.
+    pub(super) fn is_node(&self) -> bool {
+        self.bridge.is_none()
+    }
+
     /// Returns whether it is the bridge that this broker defines under `name`.
     pub(super) fn is_bridge(&self, name: &str) -> bool {
         self.is_local
@@ -73,6 +87,7 @@ wire_struct! {
 }
 
 impl Received {
+    /// Returns whether the terms, and the rights of the neighbor's user, let it receive a topic.
     fn allows(&self, cx: &Context, topic: &QueueName) -> bool {
         let may_receive = |name| {
             cx.access
@@ -83,11 +98,14 @@ impl Received {
             && (cx.access.is_open() || self.user.as_deref().is_none_or(may_receive))
     }
 
+    /// Returns the interests in a topic. The list has the wildcard patterns first, which are all
+    /// tested, and then the exact names in order, which are found by binary search.
     fn matching(&self, topic: &QueueName) -> impl Iterator<Item = &Interest> {
         let (wildcards, exact) = self
             .interests
             .split_at(self.interests.partition_point(has_wildcards));
-        let exact = exact[exact.partition_point(|interest| interest.topic < *topic)..].iter();
+        let first_match = exact.partition_point(|interest| interest.topic < *topic);
+        let exact = exact[first_match..].iter();
         let wildcards = wildcards
             .iter()
             .filter(move |interest| subscribes_to(&Pattern::of_topic(&interest.topic), topic));
@@ -104,6 +122,7 @@ impl Received {
             .collect()
     }
 
+    /// Encodes the durable interests for the store, or returns `None` if there are none.
     fn stored(&self) -> Option<Vec<u8>> {
         let interests = self.durable();
         if interests.is_empty() {
@@ -217,6 +236,8 @@ impl Interests {
                 .set_meta(MetaKind::Interests, neighbor.encode(), new.stored());
         }
 
+        // The session is part of the comparison, so that every interest counts as changed after a
+        // reconnect.
         let before = old.iter().flat_map(|old| {
             old.received
                 .interests
@@ -232,7 +253,7 @@ impl Interests {
         let differing = before.difference(&after).chain(after.difference(&before));
         let mut changed =
             SortedSet::from_iter(differing.map(|(_, interest)| Pattern::of_topic(&interest.topic)));
-        if neighbor.bridge.is_none() && self.untracked.remove_nodes(&|node| node == neighbor.peer) {
+        if neighbor.is_node() && self.untracked.remove_nodes(&|node| node == neighbor.peer) {
             changed = SortedSet::from_iter([Pattern::any()]);
         }
 
@@ -255,11 +276,7 @@ impl Interests {
         mut interests: Vec<Interest>,
         from: GossipSource,
     ) -> bool {
-        let neighbor = Neighbor {
-            peer: node,
-            bridge: None,
-            is_local: false,
-        };
+        let neighbor = Neighbor::node(node);
         let known = self
             .tables
             .get(&neighbor)
@@ -283,19 +300,9 @@ impl Interests {
             interests.extend_from_slice(&table.received.interests);
         }
         let interests = condense(interests);
-        if table.is_none() && self.tables.len() >= MAX_NEIGHBORS
-            || interests.encode().len() > MAX_GOSSIP_BYTES
-        {
-            let text = format!(
-                "topic messages are refused, because the subscriptions of a node that is not connected do not fit: the \
-                 limits are {MAX_NEIGHBORS} brokers and {MAX_GOSSIP_BYTES} bytes of subscriptions per node; start \
-                 that node, or run `packhorse cluster abandon-peer` for nodes that are gone and restart this one"
-            );
-            let is_new = self.untracked.insert(node, from);
-            if is_new {
-                cx.outbox.warn(text);
-            }
-            return is_new;
+        let has_too_many_neighbors = table.is_none() && self.tables.len() >= MAX_NEIGHBORS;
+        if has_too_many_neighbors || interests.encode().len() > MAX_GOSSIP_BYTES {
+            return self.add_untracked(cx, node, from);
         }
 
         let received = Received {
@@ -319,19 +326,34 @@ impl Interests {
         true
     }
 
+    /// Records that a node's subscriptions exceed the limits, and warns once. Returns whether that
+    /// is new.
+    fn add_untracked(&mut self, cx: &mut Context, node: BrokerId, from: GossipSource) -> bool {
+        let text = format!(
+            "topic messages are refused, because the subscriptions of a node that is not connected do not fit: the \
+             limits are {MAX_NEIGHBORS} brokers and {MAX_GOSSIP_BYTES} bytes of subscriptions per node; start \
+             that node, or run `packhorse cluster abandon-peer` for nodes that are gone and restart this one"
+        );
+        let is_new = self.untracked.insert(node, from);
+        if is_new {
+            cx.outbox.warn(text);
+        }
+        is_new
+    }
+
     /// Returns the durable interests of each node of the cluster.
     pub(super) fn durable_of_nodes(&self) -> impl Iterator<Item = (BrokerId, Vec<Interest>)> {
         let nodes = self
             .tables
             .iter()
-            .filter(|(neighbor, _)| neighbor.bridge.is_none());
+            .filter(|(neighbor, _)| neighbor.is_node());
         nodes.map(|(neighbor, table)| (neighbor.peer, table.received.durable()))
     }
 
     /// Applies the cluster's current name to the subscriptions of its nodes.
     pub(super) fn rename_cluster(&mut self, cx: &Context) {
         for (neighbor, table) in self.tables.iter_mut() {
-            if neighbor.bridge.is_none() {
+            if neighbor.is_node() {
                 for interest in &mut table.received.interests {
                     move_to_own_cluster(cx, interest);
                 }
@@ -344,8 +366,7 @@ impl Interests {
     pub(super) fn former_names(&self, session: &Session) -> SortedSet<Neighbor> {
         let mut names = SortedSet::new();
         for (neighbor, table) in &self.tables {
-            let is_dialed =
-                neighbor.bridge.is_some() && !neighbor.is_local && !session.label.is_local;
+            let is_dialed = !neighbor.is_node() && !neighbor.is_local && !session.label.is_local;
             if !is_dialed || neighbor.peer != session.peer() || table.session.is_some() {
                 continue;
             }
@@ -363,13 +384,8 @@ impl Interests {
 
     /// Forgets the interests of the neighbors that are gone. Returns whether there were any.
     pub(super) fn forget(&mut self, cx: &mut Context, is_gone: NeighborFilter<'_>) -> bool {
-        self.untracked.remove_nodes(&|peer| {
-            is_gone(&Neighbor {
-                peer,
-                bridge: None,
-                is_local: false,
-            })
-        });
+        self.untracked
+            .remove_nodes(&|peer| is_gone(&Neighbor::node(peer)));
 
         let before = self.tables.len();
         for (neighbor, _) in self.tables.extract_if(.., |neighbor, _| is_gone(neighbor)) {
@@ -425,7 +441,7 @@ impl Interests {
                 };
                 let way = ways.entry(interest.audience).or_insert(new);
                 if let Audience::Subscription { key, .. } = interest.audience
-                    && neighbor.bridge.is_none()
+                    && neighbor.is_node()
                     && interest.hops == 0
                 {
                     way.cluster_key = Some(key);
@@ -448,11 +464,11 @@ impl Interests {
         let Session {
             terms, principal, ..
         } = session;
-        let extend = |mut interest: Interest| {
+        let add_own_hop = |mut interest: Interest| {
             interest.path.push(own_tag(cx));
-            interest.hops = interest
-                .hops
-                .saturating_add(u8::from(!session.is_cluster()));
+            if !session.is_cluster() {
+                interest.hops = interest.hops.saturating_add(1);
+            }
             Interest {
                 max_hops: interest.max_hops.min(terms.max_hops),
                 ..interest
@@ -467,6 +483,8 @@ impl Interests {
                     .contains(Right::Send)
         };
 
+        // A subscription that is the same throughout the catalog has its own queue on every node,
+        // so a node with the catalog need not forward messages for it.
         let local = queues
             .topics()
             .bindings()
@@ -474,7 +492,7 @@ impl Interests {
         let local = local.map(|(_, binding)| local_interest(cx, binding));
         let mut wanted: Vec<_> = local
             .chain(self.relayed_to(cx, session))
-            .map(extend)
+            .map(add_own_hop)
             .collect();
         wanted.retain(|interest| {
             interest.hops <= interest.max_hops
@@ -492,7 +510,7 @@ impl Interests {
                 no_local: None,
                 origin: Default::default(),
             };
-            wanted.push(extend(Interest {
+            wanted.push(add_own_hop(Interest {
                 max_hops: 0,
                 ..local_interest(cx, &all)
             }));
@@ -506,7 +524,7 @@ impl Interests {
         let peer = Tag::from(session.peer()).value;
         let mut relayed = Vec::new();
         for (from, table) in &self.tables {
-            if from.bridge.is_none() && session.is_cluster() {
+            if from.is_node() && session.is_cluster() {
                 continue;
             }
             let onward = table.received.interests.iter().filter(|interest| {
@@ -546,6 +564,12 @@ pub(super) fn key_of(audience: Audience) -> Option<u64> {
     }
 }
 
+/// Returns whether two audiences are the same subscription, whatever its cluster is called.
+pub(super) fn is_same_subscription(a: Audience, b: Audience) -> bool {
+    key_of(a).is_some() && key_of(a) == key_of(b)
+}
+
+/// Returns the hash of the name of this broker's cluster.
 fn own_cluster(cx: &Context) -> Option<u64> {
     cx.network
         .cluster

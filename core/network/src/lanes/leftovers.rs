@@ -20,10 +20,11 @@ use packhorse_engine::options::LaneOptions;
 use packhorse_lane::Route;
 use packhorse_lane::wire::Wire;
 use packhorse_model::{BrokerId, QueueKind, QueueName};
+use packhorse_queue::Queue;
 
 /// How long leftovers wait for another local consumer.
 const DELAY_MS: u64 = 200;
-/// More than this is a backlog, as after a drain, and stays until there is demand.
+/// A queue with more messages, as after a drain, keeps them until there is demand.
 const MAX_LEFTOVERS: u64 = 2048;
 
 impl QueueLanes {
@@ -32,9 +33,9 @@ impl QueueLanes {
         let Some(node) = self.owner_of_leftovers(env) else {
             return self.send(env, name);
         };
-        self.steer(node, Flow::Pushed, Scope::PublishedAt(node));
+        self.set_flow_to(node, Flow::Pushed, Scope::PublishedAt(node));
         self.send(env, name);
-        self.steer(node, Flow::Usual, Scope::All);
+        self.set_flow_to(node, Flow::Usual, Scope::All);
     }
 
     /// Returns whether leftovers are on their way to a node, so that its messages would overtake
@@ -47,7 +48,7 @@ impl QueueLanes {
             && !to.remote.evacuates
     }
 
-    fn steer(&mut self, node: BrokerId, flow: Flow, scope: Scope) {
+    fn set_flow_to(&mut self, node: BrokerId, flow: Flow, scope: Scope) {
         for pairing in &mut self.pairings {
             if pairing.is_node() && pairing.session.peer() == node {
                 pairing.restrictions.flow = flow;
@@ -61,14 +62,19 @@ impl QueueLanes {
         let has_more = |pairing: &&Pairing| {
             pairing.is_node() && pairing.remote.supply > 0 && pairing.remote.refusal.is_none()
         };
+        let is_short = |queue: &Queue| {
+            let (paged, _) = queue.paged();
+            let (in_memory, _) = queue.unpaged();
+            paged == 0 && in_memory <= MAX_LEFTOVERS
+        };
+        let takes_nothing = |pairing: &Pairing| {
+            !pairing.has_demand() && (pairing.session.is_cluster() || !pairing.pushes())
+        };
+
         let is_unwanted = self.activity.demand.consumers == 0
             && env.ready() > 0
-            && env
-                .queue()
-                .is_some_and(|queue| queue.paged().0 == 0 && queue.unpaged().0 <= MAX_LEFTOVERS)
-            && self.pairings.iter().all(|pairing| {
-                !pairing.has_demand() && (pairing.session.is_cluster() || !pairing.pushes())
-            });
+            && env.queue().is_some_and(is_short)
+            && self.pairings.iter().all(takes_nothing);
         if !is_unwanted || self.ordering.is_some() || !may_return(env) {
             return None;
         }
@@ -92,20 +98,26 @@ impl QueueLanes {
 
 /// Returns whether the queue's kind and settings allow leftovers to be sent back.
 fn may_return(env: &Env<'_>) -> bool {
-    let network = &env.cx.network;
+    let Some(queue) = env.queue() else {
+        return false;
+    };
+    let Some(cluster) = &env.cx.network.cluster else {
+        return false;
+    };
+
     // With limits, the first node might take back only some leftovers, which would break their
     // order.
-    let limits = env
-        .queue()
-        .filter(|queue| !queue.has_groups())
-        .map(|queue| &queue.settings().limits);
-    limits.is_some_and(|limits| limits.max_messages.is_none() && limits.max_bytes.is_none())
-        && env.id.kind() == QueueKind::Queue
-        && !env.id.is_transient()
+    let limits = &queue.settings().limits;
+    let is_unlimited = limits.max_messages.is_none() && limits.max_bytes.is_none();
+    let is_ordinary = env.id.kind() == QueueKind::Queue && !env.id.is_transient();
+    // An operator who has raised the delay wants messages to wait for their consumer's return.
+    let is_delay_raised =
+        env.cx.network.lanes.return_delay_ms > LaneOptions::default().return_delay_ms;
+
+    !queue.has_groups()
+        && is_unlimited
+        && is_ordinary
         && !env.shared.draining
-        && network
-            .cluster
-            .as_ref()
-            .is_some_and(|cluster| cluster.redistribute)
-        && network.lanes.return_delay_ms <= LaneOptions::default().return_delay_ms
+        && cluster.redistribute
+        && !is_delay_raised
 }

@@ -18,9 +18,14 @@ const MIN_GROUP_GRACE_MS: u64 = 1_000;
 /// The grace period while the peer reports messages that could still return.
 const MAX_GROUP_GRACE_MS: u64 = 30_000;
 
+/// The selector text of a consumer that takes all messages.
+pub(super) const NO_SELECTOR: &str = "";
+
 /// Selectors with their credit. An empty list, like an empty selector, stands for all messages.
 pub(super) type Selectors = Vec<(String, u64)>;
 
+/// Returns the selectors if they fit into an advert, or else the empty list, which asks for all
+/// messages.
 pub(super) fn within_limits(selectors: Selectors) -> Selectors {
     let bytes: usize = selectors.iter().map(|(text, _)| text.len()).sum();
     if selectors.len() <= MAX_SELECTORS && bytes <= MAX_SELECTOR_BYTES {
@@ -36,7 +41,7 @@ pub(super) fn covers(wide: &Selectors, narrow: &Selectors) -> bool {
         wide.binary_search_by(|(other, _)| other.as_str().cmp(text))
             .is_ok()
     };
-    if wide.is_empty() || has("") {
+    if wide.is_empty() || has(NO_SELECTOR) {
         return true;
     }
     !narrow.is_empty() && narrow.iter().all(|(text, _)| has(text))
@@ -52,7 +57,7 @@ impl QueueLanes {
                 .downstreams(upstream)
                 .any(|downstream| !downstream.remote.selectors.is_empty());
         if !is_selective
-            || self.reply_path.is_some()
+            || self.is_temporary()
             || env.id.kind() != QueueKind::Queue
             || !upstream.session.terms.on_demand
         {
@@ -68,6 +73,8 @@ impl QueueLanes {
         }
     }
 
+    /// Returns the selectors to advertise to `upstream`, each with its credit. They come from the
+    /// local consumers and from the peers whose demand is relayed.
     fn collect_selectors(&self, env: &Env<'_>, upstream: &Pairing) -> Selectors {
         let local = env
             .queue()
@@ -75,7 +82,7 @@ impl QueueLanes {
         let wants_all = local.is_none() && self.activity.demand.consumers > 0;
         let mut demand = local.unwrap_or_default();
         if wants_all {
-            demand.insert("", self.activity.demand.credit);
+            demand.insert(NO_SELECTOR, self.activity.demand.credit);
         }
 
         if self.interleaves {
@@ -86,19 +93,19 @@ impl QueueLanes {
 
         for downstream in self.downstreams(upstream) {
             let selectors = &downstream.remote.selectors;
-            let unfiltered = selectors
-                .is_empty()
-                .then(|| ("", self.credit_to(downstream)));
-            for (text, credit) in selectors
-                .iter()
-                .map(|(text, credit)| (text.as_str(), *credit))
-                .chain(unfiltered)
-            {
-                // One consumer may be reachable over several paths, so credit is not added up.
+            // One consumer may be reachable over several paths, so credit is not added up.
+            let mut raise_credit = |text, credit: u64| {
                 demand
                     .entry(text)
                     .and_modify(|known| *known = credit.max(*known))
                     .or_insert(credit);
+            };
+
+            if selectors.is_empty() {
+                raise_credit(NO_SELECTOR, self.credit_to(downstream));
+            }
+            for (text, credit) in selectors {
+                raise_credit(text.as_str(), *credit);
             }
         }
 
@@ -112,10 +119,12 @@ impl QueueLanes {
         )
     }
 
-    /// Tells the queue which peers take only some of its messages.
+    /// Tells the queue which peers take only some of its messages, because of selectors or message
+    /// groups. Clears the demand of the other peers, and frees their groups once no earlier message
+    /// can come back.
     pub(super) fn restrict_peers(&self, env: &mut Env<'_>) {
         let Some(queue) = env.queue() else { return };
-        if env.id.kind() == QueueKind::Forwarder || self.reply_path.is_some() {
+        if env.id.kind() == QueueKind::Forwarder || self.is_temporary() {
             return;
         }
 
@@ -153,7 +162,7 @@ impl QueueLanes {
         }
 
         for peer in former {
-            env.update_peer(|queue| queue.set_peer_demand(peer, &[], true, now_ms));
+            env.update_peer(|queue| clear_peer_demand(queue, peer, now_ms));
         }
         for peer in known {
             if !self.awaits_groups(env, peer) {
@@ -174,28 +183,31 @@ impl QueueLanes {
     /// Returns whether earlier messages of orphaned groups may still come back from a peer.
     fn awaits_groups(&self, env: &mut Env<'_>, peer: BrokerId) -> bool {
         let since_ms = env.queue().and_then(|queue| queue.orphaned_groups_ms(peer));
-        let Some((since_ms, moving)) = since_ms.zip(self.moving_to(peer)) else {
+        let Some(since_ms) = since_ms else {
+            return false;
+        };
+        let Some(moving) = self.moving_to(peer) else {
             return false;
         };
 
         let is_relay = self
             .pairings
             .iter()
-            .any(|to| to.session.peer() == peer && to.remote.demand.len() > 1);
-        match self
-            .ordering
-            .as_ref()
-            .and_then(|ordering| ordering.loans.is_open(peer))
+            .any(|to| to.session.peer() == peer && to.is_relay());
+        if let Some(ordering) = &self.ordering
+            && let Some(is_loan_open) = ordering.loans.is_open(peer)
         {
-            Some(true) => {
+            if is_loan_open {
                 // Schedule the next visit, which recalls the lent messages.
                 env.revisit_at(since_ms + 1);
                 return true;
             }
-            Some(false) if !is_relay => return false,
-            _ => {}
+            if !is_relay {
+                return false;
+            }
         }
 
+        // No loan says where the messages are, so wait for as long as their return could take.
         let has_supply = self
             .pairings
             .iter()
@@ -236,12 +248,19 @@ impl QueueLanes {
     }
 }
 
+/// Makes the queue stop matching messages for a peer.
+#[inline]
+fn clear_peer_demand(queue: &mut Queue, peer: BrokerId, now_ms: u64) {
+    let is_confirmed = true;
+    queue.set_peer_demand(peer, &[], is_confirmed, now_ms);
+}
+
 impl Env<'_> {
     /// Frees the groups of a peer that has none of their messages.
     pub(super) fn release_groups(&mut self, peer: BrokerId) {
         let now_ms = self.now_ms();
         self.update_peer(|queue| {
-            queue.set_peer_demand(peer, &[], true, now_ms);
+            clear_peer_demand(queue, peer, now_ms);
             queue.release_orphaned_groups(peer);
         });
     }

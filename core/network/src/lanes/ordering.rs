@@ -220,8 +220,7 @@ impl Visit<'_, '_> {
 
         for pairing in self.nodes_mut() {
             // A node that relays demand must pass messages on, which a borrower may not do.
-            let relays_demand = pairing.remote.demand.len() > 1;
-            if !relays_demand {
+            if !pairing.is_relay() {
                 pairing.restrictions.send_policy.lending = Lending::Groups;
             }
         }
@@ -263,6 +262,13 @@ impl OrderState {
             self.yield_to(visit, successor);
         }
 
+        self.apply_role(visit, is_homed);
+    }
+
+    /// Adds the restrictions of a node that is not the home, and asks for a home if one is missing.
+    /// `is_homed` says that the queue has a home or needs one.
+    #[inline]
+    fn apply_role(&mut self, visit: &mut Visit<'_, '_>, is_homed: bool) {
         match &mut self.role {
             Role::Home(_) => {}
             &mut Role::Follower {
@@ -295,8 +301,9 @@ impl OrderState {
         }
     }
 
-    /// Sets `may_repeat` on a home or beside a plain AMQP bridge, and otherwise clears it once the
-    /// queue is empty.
+    /// Tracks whether the queue may hold messages whose duplicate ids the home already knows. That
+    /// is so on the home itself or beside a plain AMQP bridge, and stays so until the queue is
+    /// empty.
     fn update_may_repeat(&mut self, visit: &Visit<'_, '_>) {
         let is_home = matches!(self.role, Role::Home(_));
         if is_home || visit.queue_lanes.pairings.iter().any(|to| to.session.plain) {
@@ -383,6 +390,7 @@ fn can_have_home(env: &Env<'_>) -> bool {
 }
 
 impl QueueLanes {
+    /// Returns the pairing over the newest session to a node.
     fn pairing_to_node(&self, node: BrokerId) -> Option<&Pairing> {
         self.pairings
             .iter()

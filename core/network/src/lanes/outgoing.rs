@@ -152,6 +152,7 @@ impl Outgoing {
         self.current_credit().map(|credit| credit.max_message_bytes)
     }
 
+    /// Detaches the lane if its session has ended.
     pub(super) fn check_session(&mut self, env: &mut Env<'_>) {
         if let Some(session) = self.session
             && env.shared.outlets.session(session).is_none()
@@ -160,6 +161,7 @@ impl Outgoing {
         }
     }
 
+    /// Moves the lane to another session, on which it must attach again.
     pub(super) fn use_session(&mut self, env: &mut Env<'_>, id: SessionRef) {
         if self.session != Some(id)
             && let Some(session) = env.shared.outlets.session(id).cloned()
@@ -195,6 +197,7 @@ impl Outgoing {
         self.send(env, ToTarget::Forget);
     }
 
+    /// Takes back the moving messages, and deletes the lane from the store.
     pub(super) fn forget(&mut self, env: &mut Env<'_>) {
         self.detach(env);
         self.reclaim(env, self.source.moving(), Reclaim::Plain);
@@ -202,7 +205,8 @@ impl Outgoing {
         self.meter.retire(env);
     }
 
-    /// Applies `lanes.reclaim_after_ms` to a lane without a connection.
+    /// Takes back the moving messages of a disconnected lane once it has waited for
+    /// `lanes.reclaim_after_ms`. A value of 0 waits forever.
     pub(super) fn await_peer(&mut self, env: &mut Env<'_>) {
         let after_ms = env.cx.network.lanes.reclaim_after_ms;
         let is_holding = after_ms > 0
@@ -228,6 +232,8 @@ impl Outgoing {
         sequences.len() as u64
     }
 
+    /// Takes back the messages with these lane numbers, and returns their sequence numbers. `how`
+    /// says what the queue does with them.
     fn reclaim(
         &mut self,
         env: &mut Env<'_>,
@@ -268,9 +274,11 @@ impl Outgoing {
         }
     }
 
+    /// Passes the target's response to the protocol, and acts on the resulting change of phase.
     fn on_response(&mut self, env: &mut Env<'_>, response: Response) {
         let phase = self.source.phase();
         let confirmed = self.meter.totals.confirmed_total;
+        // Only `Busy` is worth a retry. After any other refusal, the message must leave the lane.
         if let Response::Refuse {
             epoch,
             number,
@@ -291,6 +299,7 @@ impl Outgoing {
         }
 
         match (phase, self.source.phase(), response) {
+            // The target has accepted the new epoch, which settles all earlier ones.
             (Phase::Proposed, Phase::Active, _) => env.write(
                 self.id,
                 LaneOp::Close {
@@ -348,11 +357,13 @@ impl Outgoing {
         self.apply(env, name, actions);
     }
 
+    /// Carries out the protocol's actions, and frees what was held for messages that they settle.
     fn apply(&mut self, env: &mut Env<'_>, name: Option<&QueueName>, actions: Vec<SourceAction>) {
         for action in actions {
             match action {
                 Action::Write(SourceRecord::Epoch(epoch)) => {
                     let name = name.expect("a new epoch has a label").clone();
+                    // `recover` reads the last used epoch and its end from the label.
                     let label = (name, (self.source.used(), self.source.moving().end))
                         .encode()
                         .into();

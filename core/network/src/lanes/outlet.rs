@@ -66,7 +66,7 @@ impl Outlets {
         self.0.insert(outlet.session.id, outlet);
     }
 
-    /// Returns whether any session was removed.
+    /// Removes the sessions that `is_gone` selects, and returns whether there were any.
     pub(super) fn remove(&mut self, is_gone: impl Fn(&Session) -> bool) -> bool {
         let removed = self.0.extract_if(.., |_, outlet| is_gone(&outlet.session));
         removed.count() > 0
@@ -103,6 +103,8 @@ impl Outlets {
         self.send(Some(id), &Frame::Topic(frame));
     }
 
+    /// Adds a frame to the session's output for this turn, and notes whether it must wait for the
+    /// store. Does nothing without a session.
     pub(super) fn send_stamped(
         &mut self,
         id: Option<SessionRef>,
@@ -127,6 +129,8 @@ impl Outlets {
         self.0.get(&id).is_none_or(|outlet| outlet.ending)
     }
 
+    /// Marks a session as ending. The registry gets `PeersMail::Quiet` once all `queues` have
+    /// closed their lanes on it.
     pub(super) fn end<'a>(
         &mut self,
         cx: &mut Context,
@@ -152,6 +156,7 @@ impl Outlets {
         }
     }
 
+    /// Takes a queue that has waited for capacity on a session which has some again.
     pub(super) fn pop_waiting(&mut self) -> Option<QueueId> {
         self.0
             .values_mut()
@@ -172,6 +177,9 @@ impl Outlets {
             .any(|outlet| !outlet.frames.is_empty() || outlet.can_resume() || is_quiet(outlet))
     }
 
+    /// Sends each session's frames: at once if they are only flow control and overtake nothing, or
+    /// else when the turn's batch is durable. Also reports the ending sessions that have no lanes
+    /// left.
     pub(super) fn flush(&mut self, cx: &mut Context) {
         for (&id, outlet) in self.0.iter_mut() {
             if !outlet.frames.is_empty() {

@@ -22,6 +22,11 @@ use packhorse_lane::wire::{
 use packhorse_model::{Head, QueueId, QueueKind, QueueName};
 use std::sync::Arc;
 
+/// The kind of the adverts of ordinary queues.
+pub(super) const QUEUE_ADVERT: u8 = 0;
+/// The queue id in the advert of a broker that has no queue of that name.
+const NO_QUEUE: QueueId = QueueId(0);
+
 /// Minimum time between adverts that only update an estimate.
 const ESTIMATE_MS: u64 = 250;
 /// How long a poll waits for a peer's answer.
@@ -78,13 +83,34 @@ struct AdvertExchange {
     retry_delay_ms: u64,
 }
 
+/// Returns whether the sender of an advert asks for one in return. Questions are numbered from 1.
+#[inline]
+pub(super) fn wants_answer(advert: &Advert) -> bool {
+    advert.question > 0
+}
+
+/// Returns the answer to an advert for a queue that does not exist here.
+pub(super) fn refusal_of(advert: Advert, refusal: LaneRefusal) -> Advert {
+    let state = QueueState {
+        refusal: Some(refusal),
+        ..QueueState::default()
+    };
+    Advert {
+        queue: NO_QUEUE,
+        question: 0,
+        answer: advert.question,
+        state,
+        ..advert
+    }
+}
+
 impl Pairing {
     pub(super) fn new(env: &Env<'_>, session: Arc<Session>, is_temporary: bool) -> Pairing {
         Pairing {
             may_send: false,
             may_receive: false,
             trusts_senders: false,
-            remote_id: QueueId(0),
+            remote_id: NO_QUEUE,
             remote_exists: false,
             remote: QueueState::default(),
             remote_demand_since_ms: 0,
@@ -108,6 +134,8 @@ impl Pairing {
         }
     }
 
+    /// Derives what may cross the session from its terms and the rights of the peer's user. Sending
+    /// to the peer needs that user's right to receive, and the other way around.
     pub(super) fn authorize(&mut self, env: &Env<'_>, name: &QueueName) {
         let Session {
             terms, principal, ..
@@ -127,7 +155,8 @@ impl Pairing {
             // Any such peer may deliver replies, and the broker that owns the temporary destination
             // may take them. Other peers need the right to receive, because the replies are not
             // theirs.
-            self.may_send = self.may_send || !terms.receives;
+            let peer_is_owner = !terms.receives;
+            self.may_send |= peer_is_owner;
             self.may_receive = terms.receives;
         }
 
@@ -170,11 +199,24 @@ impl Pairing {
 
     /// Returns whether the peer's queue with this id has been deleted or replaced.
     pub(super) fn is_remote_gone(&self, queue: QueueId) -> bool {
+        // A later queue of the same name has a higher id.
         self.remote_id > queue || self.remote_id == queue && !self.remote_exists
     }
 
     pub(super) fn has_demand(&self) -> bool {
         !self.remote.demand.is_empty()
+    }
+
+    /// Returns whether the peer's demand comes from consumers on a broker behind it.
+    #[inline]
+    pub(super) fn is_relay(&self) -> bool {
+        self.remote.demand.len() > 1
+    }
+
+    /// Returns whether the queue is a temporary destination, or a proxy for one.
+    #[inline]
+    fn is_temporary(&self) -> bool {
+        self.lookup_hops.is_some()
     }
 
     /// Returns whether ready messages would go to the peer if it had permission to take them.
@@ -197,19 +239,22 @@ impl Pairing {
 
     /// Returns whether a polling consumer should wait for this peer.
     pub(super) fn may_supply(&self, env: &Env<'_>) -> bool {
-        let is_expected = self
-            .exchange
-            .asked_ms
-            .map_or(self.remote.supply > 0, |at| env.now_ms() < at + ANSWER_MS);
+        let is_expected = match self.exchange.asked_ms {
+            // The peer's supply is unknown until it answers.
+            Some(asked_ms) => env.now_ms() < asked_ms + ANSWER_MS,
+            None => self.remote.supply > 0,
+        };
         is_expected && self.refusal(env).is_none()
     }
 
+    /// Makes the next visit advertise again to a peer that did not have the queue.
     pub(super) fn refresh(&mut self) {
         if !self.remote_exists {
             self.exchange.sent = None;
         }
     }
 
+    /// Records the state of the peer's queue, and which side still owes the other an answer.
     pub(super) fn on_advert(&mut self, env: &mut Env<'_>, advert: Advert) {
         let Advert {
             queue,
@@ -227,7 +272,7 @@ impl Pairing {
 
         // Successive queues of one name may live on different shards, whose adverts can overtake
         // each other.
-        let is_stale = if queue == QueueId(0) {
+        let is_stale = if queue == NO_QUEUE {
             self.remote_exists
         } else {
             queue < self.remote_id
@@ -236,15 +281,15 @@ impl Pairing {
             return;
         }
 
-        self.remote_exists = queue != QueueId(0) && state.refusal != Some(LaneRefusal::Gone);
+        self.remote_exists = queue != NO_QUEUE && state.refusal != Some(LaneRefusal::Gone);
         self.exchange.owes_answer |=
             question > 0 && (queue, question) != (self.remote_id, self.exchange.peer_question);
         self.remote_id = queue.max(self.remote_id);
         self.exchange.peer_question = question;
 
-        if state.demand.contains(&env.broker().into())
-            || state.demand.len() > self.session.terms.max_hops.into()
-        {
+        let is_loop = state.demand.contains(&env.broker().into());
+        let is_too_far = state.demand.len() > self.session.terms.max_hops.into();
+        if is_loop || is_too_far {
             state.demand = Vec::new();
         }
         if !self.has_demand() {
@@ -257,8 +302,19 @@ impl Pairing {
             self.exchange.retry_delay_ms = 0;
         }
 
-        if let Some(refusal) = state.refusal
-            && refusal != LaneRefusal::Closing
+        if let Some(refusal) = state.refusal {
+            self.warn_of_refusal(env, refusal);
+        }
+
+        self.remote = QueueState {
+            selectors: within_limits(state.selectors),
+            ..state
+        };
+    }
+
+    /// Logs a new refusal by the peer if it holds up messages that should be pushed there.
+    fn warn_of_refusal(&self, env: &mut Env<'_>, refusal: LaneRefusal) {
+        if refusal != LaneRefusal::Closing
             && self.remote.refusal != Some(refusal)
             && self.pushes()
             && self.backlog > 0
@@ -268,11 +324,6 @@ impl Pairing {
             let why = describe_refusal(refusal).text;
             env.warn(&format!("messages cannot go to broker \"{peer}\": {why}"));
         }
-
-        self.remote = QueueState {
-            selectors: within_limits(state.selectors),
-            ..state
-        };
     }
 
     /// Sends an advert if the peer needs one. If a local consumer `polls`, also asks for a fresh
@@ -332,21 +383,29 @@ impl Pairing {
             return true;
         }
 
+        if self.is_temporary() {
+            return false;
+        }
+
+        // After the first advert, only new demand is a reason to ask again.
+        if let Some((sent, _)) = &self.exchange.sent {
+            return sent.demand.is_empty() && !state.demand.is_empty();
+        }
+
+        let Restrictions {
+            is_homed, report, ..
+        } = &self.restrictions;
+        let needs_reports = *is_homed || report.lends || report.holds;
         // A user without permission learns only of queues that the bridge names.
         let is_named = || self.session.terms.include.has_name(name.as_str());
-        match &self.exchange.sent {
-            _ if self.lookup_hops.is_some() => false,
-            None if self.restrictions.is_homed
-                || self.restrictions.report.lends
-                || self.restrictions.report.holds =>
-            {
-                true
-            }
-            None => state.supply > 0 || !state.demand.is_empty() || state.withholds && is_named(),
-            Some((sent, _)) => sent.demand.is_empty() && !state.demand.is_empty(),
-        }
+        needs_reports
+            || state.supply > 0
+            || !state.demand.is_empty()
+            || (state.withholds && is_named())
     }
 
+    /// Returns whether `state` differs enough from the last advert to send another. A change in
+    /// only the number of messages waits for [`ESTIMATE_MS`].
     fn needs_advert(&self, env: &mut Env<'_>, state: &QueueState) -> bool {
         let Some((sent, sent_ms)) = &self.exchange.sent else {
             return true;
@@ -369,10 +428,12 @@ impl Pairing {
         self.exchange.sent = Some((state.clone(), env.now_ms()));
         self.exchange.owes_answer = false;
 
-        let kind = match env.id.kind() {
-            _ if self.lookup_hops.is_some() => replies::ADVERT_KIND,
-            QueueKind::Subscription => SUBSCRIPTION_ADVERT,
-            _ => 0,
+        let kind = if self.is_temporary() {
+            replies::ADVERT_KIND
+        } else if env.id.kind() == QueueKind::Subscription {
+            SUBSCRIPTION_ADVERT
+        } else {
+            QUEUE_ADVERT
         };
         let advert = Advert {
             kind,

@@ -81,6 +81,7 @@ impl QueueLanes {
         };
 
         let terms = &session.terms;
+        // The queue counts the pushing links of bridges among its consumers.
         let has_consumers = demand.consumers > demand.bridges;
         let to_same_peer = self
             .pairings
@@ -116,6 +117,7 @@ impl QueueLanes {
         links.set_windows(env, &session, name, push, pull);
     }
 
+    /// Stores a link's status, and adds the traffic in it to the link's totals.
     pub(super) fn on_plain_status(
         &mut self,
         env: &Env<'_>,
@@ -142,8 +144,8 @@ impl QueueLanes {
     }
 }
 
-/// A plain peer cannot list its queues, so a bridge pulls into those that exist here, and creates
-/// those that it names.
+/// Creates the queues that a bridge pulls by name from a plain AMQP peer. Such a peer cannot list
+/// its queues, so the bridge pulls only into queues that exist here.
 pub(super) fn create_pulled_queues(cx: &mut Context, topology: &mut Topology, session: &Session) {
     if !(session.plain && session.terms.receives && session.id.shard == cx.shard()) {
         return;

@@ -19,6 +19,11 @@ use std::collections::VecDeque;
 /// disk is full.
 const TIMEOUT_MS: u64 = 10_000;
 
+/// The flag `relay` of a `Sync` whose receiver must ask its other peers before it answers.
+const WITH_RELAY: bool = true;
+/// The flag `relay` of a `Sync` whose receiver answers only for itself.
+const WITHOUT_RELAY: bool = false;
+
 #[derive(Debug, Default)]
 pub(super) struct Propagation {
     /// Acknowledgements for this node's clients.
@@ -80,6 +85,7 @@ impl<T> Waiters<T> {
         });
     }
 
+    /// Returns whether a waiter still needs this node's answer.
     fn awaits(&self, waiter: &Waiter<T>, node: &Session) -> bool {
         let answered = self
             .sessions
@@ -117,7 +123,9 @@ impl<T> Waiters<T> {
         }
     }
 
-    /// Takes the first waiter if its wait is over, with a node that has failed to answer in time.
+    /// Takes the first waiter's reply if all nodes have answered or its deadline has passed. In the
+    /// latter case, also returns a node that has not answered. While `is_held`, only the deadline
+    /// ends the wait.
     fn pop<'a>(
         &mut self,
         cx: &Context,
@@ -160,6 +168,7 @@ impl Propagation {
         self.received.retain(|(session, _)| is_up(*session));
     }
 
+    /// Delays the acknowledgement of a subscription until the other nodes know of it.
     pub(super) fn hold(
         &mut self,
         cx: &mut Context,
@@ -198,6 +207,8 @@ impl Propagation {
         }
     }
 
+    /// Handles the answer to a `Sync`. This node asks for a relay only on behalf of its own
+    /// clients, so the flag says which waiters the answer is for.
     pub(super) fn on_synced(&mut self, from: SessionRef, relay: bool) {
         if relay {
             self.own.on_answer(from)
@@ -211,8 +222,8 @@ impl Propagation {
         outlets.send_topic(to, TopicFrame::Synced { relay });
     }
 
-    /// Releases what needs no further answer. Asks for the missing answers if the nodes have the
-    /// current lists.
+    /// Sends the acknowledgements and answers whose wait is over. Then sends `Sync` for the
+    /// remaining ones, if `may_ask` says that the nodes have the current lists of subscriptions.
     #[inline]
     pub(super) fn update(
         &mut self,
@@ -246,23 +257,28 @@ impl Propagation {
             cx.outbox.warn(text);
         }
 
-        while let Some((to, _)) = self.relayed.pop(cx, outlets, false) {
-            self.answer(outlets, to, true);
+        // Unlike this node's own acknowledgements, relays do not wait for nodes that are still
+        // connecting.
+        let is_held = false;
+        while let Some((to, _)) = self.relayed.pop(cx, outlets, is_held) {
+            self.answer(outlets, to, WITH_RELAY);
         }
         if may_ask && !outlets.sessions().any(|node| is_synchronizing(cx, node)) {
-            self.own.ask(outlets, true);
-            self.relayed.ask(outlets, false);
+            self.own.ask(outlets, WITH_RELAY);
+            self.relayed.ask(outlets, WITHOUT_RELAY);
         }
     }
 }
 
 impl Lanes {
+    /// Answers a node's `Sync`, now that its lists are durable here. With `relay`, the answer first
+    /// waits for all other nodes.
     pub(super) fn on_sync_stored(&mut self, cx: &Context, from: SessionRef, relay: bool) {
         let propagation = &mut self.topics.propagation;
         if relay {
             propagation.relayed.push(cx, Some(from), from);
         } else {
-            propagation.answer(&mut self.shared.outlets, from, false);
+            propagation.answer(&mut self.shared.outlets, from, WITHOUT_RELAY);
         }
     }
 }

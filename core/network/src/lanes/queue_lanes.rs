@@ -71,23 +71,7 @@ impl Activity {
         let now_ms = env.now_ms();
         let before = std::mem::replace(&mut self.demand, demand);
 
-        if demand.consumers > 0 {
-            self.local = Local::Present;
-        } else if before.consumers > 0 {
-            let total = env
-                .queue()
-                .map_or(0, |queue| queue.stats().acknowledged_total);
-            self.local = if self.acknowledged < total {
-                Local::Finished
-            } else {
-                Local::Present
-            };
-            self.acknowledged = total;
-            self.left_ms = now_ms;
-        }
-        if self.absent_at_ms().is_some_and(|at_ms| at_ms <= now_ms) {
-            self.local = Local::Absent;
-        }
+        self.update_presence(env, &before, now_ms);
 
         self.active_ms = self.active_ms.max(demand.credited_ms);
         if before.credit > 0 || demand.credit > 0 {
@@ -114,6 +98,30 @@ impl Activity {
         };
         self.polls = demand.polls != before.polls && demand.credit > ready;
     }
+
+    /// Tracks whether the queue has consumers. If the last ones have acknowledged a message before
+    /// they left, they count as finished. Otherwise they count as present for another
+    /// [`ABSENT_MS`].
+    #[inline]
+    fn update_presence(&mut self, env: &Env<'_>, before: &Demand, now_ms: u64) {
+        if self.demand.consumers > 0 {
+            self.local = Local::Present;
+        } else if before.consumers > 0 {
+            let total = env
+                .queue()
+                .map_or(0, |queue| queue.stats().acknowledged_total);
+            self.local = if self.acknowledged < total {
+                Local::Finished
+            } else {
+                Local::Present
+            };
+            self.acknowledged = total;
+            self.left_ms = now_ms;
+        }
+        if self.absent_at_ms().is_some_and(|at_ms| at_ms <= now_ms) {
+            self.local = Local::Absent;
+        }
+    }
 }
 
 impl QueueLanes {
@@ -137,12 +145,19 @@ impl QueueLanes {
             && self.reply_path.is_none()
     }
 
+    /// Returns whether the queue is a temporary destination, or a proxy for one.
+    #[inline]
+    pub(super) fn is_temporary(&self) -> bool {
+        self.reply_path.is_some()
+    }
+
     pub(super) fn pairing(&mut self, session: SessionRef) -> Option<&mut Pairing> {
         self.pairings
             .iter_mut()
             .find(|pairing| pairing.session.id == session)
     }
 
+    /// Updates the pairings if sessions or permissions have changed since the last call.
     #[inline]
     pub(super) fn renew_pairings(&mut self, env: &mut Env<'_>) {
         if self.generation != Some(env.shared.generation) {
@@ -176,9 +191,11 @@ impl QueueLanes {
 
         if env.queue().is_some() {
             for session in outlets.sessions() {
-                let usable = match self.reply_path {
-                    Some(_) => reply_session(env.cx, session, name),
-                    None => env.usable_session(session, name),
+                let is_temporary = self.is_temporary();
+                let usable = if is_temporary {
+                    reply_session(env.cx, session, name)
+                } else {
+                    env.usable_session(session, name)
                 };
                 let Some(session) = usable else { continue };
                 match self
@@ -188,10 +205,9 @@ impl QueueLanes {
                 {
                     // The next hop of a forwarder may have changed.
                     Some(pairing) => pairing.session = session,
-                    None => push_exact(
-                        &mut self.pairings,
-                        Pairing::new(env, session, self.reply_path.is_some()),
-                    ),
+                    None => {
+                        push_exact(&mut self.pairings, Pairing::new(env, session, is_temporary))
+                    }
                 }
             }
         }
@@ -237,11 +253,8 @@ impl QueueLanes {
             self.send_with_leftovers(env, &name);
             self.report_peer_credit(env);
             let holds_drains = self.receive(env, &name);
-            env.queues.watch(
-                env.id,
-                !self.pairings.is_empty() || self.ordering.is_some(),
-                holds_drains,
-            );
+            let is_watched = !self.pairings.is_empty() || self.ordering.is_some();
+            env.queues.watch(env.id, is_watched, holds_drains);
         }
 
         if env.id.kind() == QueueKind::Forwarder {
@@ -250,12 +263,17 @@ impl QueueLanes {
         if env.queue().is_none() {
             self.reply_path = None;
         }
-        env.shared.outlets.finish(env.id, |session| {
-            self.outgoing
-                .iter()
-                .any(|lane| lane.session == Some(session) && lane.is_open())
-                || self.incoming.iter().any(|lane| lane.is_closing_on(session))
-        });
+        env.shared
+            .outlets
+            .finish(env.id, |session| self.has_lane_to_close(session));
+    }
+
+    /// Returns whether a lane of this queue must still close before the session can end.
+    fn has_lane_to_close(&self, session: SessionRef) -> bool {
+        self.outgoing
+            .iter()
+            .any(|lane| lane.session == Some(session) && lane.is_open())
+            || self.incoming.iter().any(|lane| lane.is_closing_on(session))
     }
 
     pub(super) fn on_advert(&mut self, env: &mut Env<'_>, session: SessionRef, advert: Advert) {
@@ -264,6 +282,8 @@ impl QueueLanes {
         }
     }
 
+    /// Passes a frame from the peer's queue `source` to its incoming lane. If there is no such
+    /// lane, a proposal opens one or is refused, and other frames are ignored.
     pub(super) fn on_source_frame(
         &mut self,
         env: &mut Env<'_>,
@@ -337,6 +357,7 @@ impl QueueLanes {
         env.queue().is_some() && lanes < MAX_LANES_PER_PEER
     }
 
+    /// Passes a frame from the peer's queue `target` to its outgoing lane.
     pub(super) fn on_target_frame(
         &mut self,
         env: &mut Env<'_>,
@@ -350,7 +371,8 @@ impl QueueLanes {
             .find(|lane| (lane.id.peer, lane.id.peer_queue) == (from.peer(), target));
         match (lane.filter(|lane| lane.is_open()), body) {
             (Some(lane), body) => lane.on_frame(env, from.id, body),
-            // The frame that closed the lane was lost with its connection.
+            // The target takes the lane to be open, so the frame that closed it was lost with its
+            // connection. Send that again.
             (None, ToSource::Release { epoch, .. }) => {
                 let body = ToTarget::Request(Request::Close { epoch });
                 let frame = Frame::ToTarget {

@@ -73,13 +73,14 @@ pub(super) fn reply_session(
 }
 
 impl Lanes {
-    /// Registry only: handles an advert for a temporary name that the connection's shard did not
-    /// know.
+    /// Handles an advert for a temporary name that the connection's shard did not know. Creates a
+    /// proxy if the lookup can continue through another peer. Runs on the registry.
     pub(super) fn on_lookup(&mut self, host: &mut Host<'_>, id: SessionRef, advert: Advert) {
         let Some(from) = self.shared.outlets.session(id).cloned() else {
             return;
         };
 
+        // A lookup carries its hop limit in the field `supply`.
         let hops = advert.state.supply.min(MAX_HOPS.into()) as u8;
         if advert.question > 0
             && hops > 1
@@ -101,6 +102,8 @@ impl Lanes {
         self.on_resolved(host, id, advert);
     }
 
+    /// Returns whether `from` may use a temporary name, and another session could take its replies
+    /// further.
     fn can_pass_on(&self, cx: &Context, from: &Session, name: &QueueName) -> bool {
         let Some(upstream) = reply_session(cx, from, name) else {
             return false;

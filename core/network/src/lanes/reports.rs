@@ -156,6 +156,14 @@ impl Row {
     }
 }
 
+/// The messages that a queue has for one peer, and what holds them up.
+struct Supply {
+    backlog: u64,
+    state: LinkState,
+    stall: Option<Stall>,
+}
+
+/// Builds the rows of one queue.
 struct Inspection<'a> {
     lanes: &'a Lanes,
     queue_lanes: &'a QueueLanes,
@@ -196,55 +204,55 @@ impl Inspection<'_> {
     }
 
     /// Returns the backlog for a peer, and what holds it up before any lane is involved.
-    fn supply(&self, pairing: &Pairing) -> (u64, LinkState, Option<Stall>) {
+    fn supply(&self, pairing: &Pairing) -> Supply {
         let unforwardable = "the ready messages came from this peer, exceed the hop limit, or have a size or user id that it refuses";
         let is_wanted = pairing.pushes()
             || pairing.has_demand() && self.queue_lanes.activity.demand.consumers == 0;
-        match pairing.remote.refusal {
-            _ if self.queue.is_some_and(Queue::is_paused) => (
-                self.ready(),
-                LinkState::Up,
-                Some(Stall::new("paused", "the queue is paused")),
-            ),
-            _ if pairing.withholds(self.ready()) => (
-                self.ready(),
-                LinkState::Refused,
-                Some(describe_refusal(LaneRefusal::Unauthorized)),
-            ),
-            Some(refusal) => (
-                pairing.backlog,
-                LinkState::Refused,
-                Some(describe_refusal(refusal)),
-            ),
-            None if pairing.has_reported(|report| report.wants_home)
-                && !pairing.restrictions.is_homed =>
-            {
-                (pairing.backlog, LinkState::Up, Some(awaiting_home()))
-            }
-            None if is_wanted && pairing.backlog == 0 && self.ready() > 0 => (
-                0,
-                LinkState::Up,
-                Some(Stall::new("not-forwardable", unforwardable)),
-            ),
-            None => {
-                let lacks_demand =
-                    pairing.backlog > 0 && !pairing.pushes() && !pairing.has_demand();
-                (
-                    pairing.backlog,
-                    LinkState::Up,
-                    lacks_demand.then(|| describe_shortage(Shortage::NoDemand)),
-                )
-            }
+
+        let mut supply = Supply {
+            backlog: pairing.backlog,
+            state: LinkState::Up,
+            stall: None,
+        };
+        if self.queue.is_some_and(Queue::is_paused) {
+            supply.backlog = self.ready();
+            supply.stall = Some(Stall::new("paused", "the queue is paused"));
+        } else if pairing.withholds(self.ready()) {
+            supply.backlog = self.ready();
+            supply.state = LinkState::Refused;
+            supply.stall = Some(describe_refusal(LaneRefusal::Unauthorized));
+        } else if let Some(refusal) = pairing.remote.refusal {
+            supply.state = LinkState::Refused;
+            supply.stall = Some(describe_refusal(refusal));
+        } else if pairing.has_reported(|report| report.wants_home) && !pairing.restrictions.is_homed
+        {
+            supply.stall = Some(awaiting_home());
+        } else if is_wanted && pairing.backlog == 0 && self.ready() > 0 {
+            supply.stall = Some(Stall::new("not-forwardable", unforwardable));
+        } else if pairing.backlog > 0 && !pairing.pushes() && !pairing.has_demand() {
+            supply.stall = Some(describe_shortage(Shortage::NoDemand));
         }
+        supply
     }
 
+    /// Describes an outgoing lane. Of several reasons for a stall, it reports a conflict first,
+    /// then a missing connection, a refusal, a silent peer, and last a lack of credit.
     fn outgoing(&self, lane: &Outgoing) -> Row {
         let pairing = self.queue_lanes.pairings.iter().find(|pairing| {
             Some(pairing.session.id) == lane.session && pairing.session.terms.sends
         });
-        let (backlog, state, stall) = pairing.map_or((0, LinkState::Disabled, None), |pairing| {
-            self.supply(pairing)
-        });
+        let Supply {
+            backlog,
+            state,
+            stall,
+        } = match pairing {
+            Some(pairing) => self.supply(pairing),
+            None => Supply {
+                backlog: 0,
+                state: LinkState::Disabled,
+                stall: None,
+            },
+        };
 
         let phase = lane.source().phase();
         let waited_ms = self.now_ms - lane.waiting_since_ms;
@@ -343,6 +351,9 @@ impl Inspection<'_> {
         }
     }
 
+    /// Returns a row for one direction of a pairing that has no lane, if there is something to
+    /// show: a plain AMQP link, ready messages that should leave, or messages that the peer
+    /// withholds for lack of permission.
     fn without_lane(&self, pairing: &Pairing, outgoing: bool) -> Option<Row> {
         let peer = pairing.session.peer();
         let idle = Meter::default();
@@ -374,7 +385,11 @@ impl Inspection<'_> {
             if !is_expected || self.ready() == 0 || self.queue_lanes.lane_of(pairing).is_some() {
                 return None;
             }
-            (report.traffic.backlog, report.state, report.stall) = self.supply(pairing);
+
+            let supply = self.supply(pairing);
+            report.traffic.backlog = supply.backlog;
+            report.state = supply.state;
+            report.stall = supply.stall;
             if !pairing.pushes() && !pairing.remote_exists && pairing.may_send {
                 report.state = LinkState::Up;
                 report.stall = Some(describe_shortage(Shortage::NoDemand));
@@ -436,11 +451,12 @@ impl Lanes {
             .id
             .as_ref()
             .or(filter.after.as_ref())
-            .map_or(QueueId(0), |id| position(id).0);
+            .map_or(QueueId(0), |id| queue_of(id));
 
         let mut page: Vec<LaneReport> = Vec::new();
         for (queue, name, row) in self.rows(cx, queues, first) {
-            if page.len() >= length && position(&page[length - 1].id).0 < queue {
+            // The rows of one queue are not sorted, so a full page can end only between queues.
+            if page.len() >= length && queue_of(&page[length - 1].id) < queue {
                 break;
             }
 
@@ -467,11 +483,19 @@ impl Lanes {
         survey.lanes.truncate(length);
     }
 
+    /// Adds this shard's lanes to a survey, as a list or as totals.
     pub(super) fn survey(&self, cx: &Context, queues: &QueueSet, survey: &mut Survey) {
         if let Subject::Lanes(filter) = &survey.subject {
             return self.list(cx, queues, &filter.clone(), survey);
         }
 
+        Self::count_messages(queues, survey);
+        self.count_open_lanes(cx, survey);
+        self.sum_traffic(cx, queues, survey);
+    }
+
+    /// Counts this shard's messages, and those that wait for each disconnected bridge.
+    fn count_messages(queues: &QueueSet, survey: &mut Survey) {
         survey.messages += queues.rounds().copies_in_transit();
         for queue in queues.iter() {
             let stats = queue.stats();
@@ -484,7 +508,10 @@ impl Lanes {
                 }
             }
         }
+    }
 
+    /// Counts the lanes that a drain must wait for. A home that has yet to move counts as one.
+    fn count_open_lanes(&self, cx: &Context, survey: &mut Survey) {
         for queue_lanes in self.by_queue.values() {
             let is_home = queue_lanes
                 .ordering
@@ -505,7 +532,11 @@ impl Lanes {
                 .count();
             survey.open_lanes += (outgoing + incoming) as u64;
         }
+    }
 
+    /// Sums the traffic of present and past lanes by bridge or node, and notes the first stall of
+    /// each.
+    fn sum_traffic(&self, cx: &Context, queues: &QueueSet, survey: &mut Survey) {
         for (label, totals) in self.shared.retired.iter() {
             let (traffic, _) = survey.sums.entry(label.clone()).or_default();
             traffic.add(totals);
@@ -635,11 +666,17 @@ fn lane_id(queue: QueueId, outgoing: bool, peer: BrokerId, peer_queue: QueueId) 
 
 /// Returns the id under which operators know an outgoing lane.
 pub fn outgoing_lane_id(lane: LaneId) -> String {
-    lane_id(lane.queue, true, lane.peer, lane.peer_queue)
+    let is_outgoing = true;
+    lane_id(lane.queue, is_outgoing, lane.peer, lane.peer_queue)
 }
 
-/// Lanes are ordered by the number of the local queue, with which their id begins.
-fn position(id: &str) -> (QueueId, &str) {
+/// Returns the local queue of a lane, with whose number the lane's id begins.
+fn queue_of(id: &str) -> QueueId {
     let number = id.split('-').next().and_then(|number| number.parse().ok());
-    (QueueId(number.unwrap_or(0)), id)
+    QueueId(number.unwrap_or(0))
+}
+
+/// Returns the key by which lanes are ordered.
+fn position(id: &str) -> (QueueId, &str) {
+    (queue_of(id), id)
 }

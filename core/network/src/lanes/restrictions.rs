@@ -91,6 +91,7 @@ impl Intake {
 }
 
 impl SendPolicy {
+    /// Returns whether the message at `sequence` may be sent. `own` is this node.
     #[inline]
     pub(super) fn includes(
         &self,
@@ -98,22 +99,24 @@ impl SendPolicy {
         sequence: Sequence,
         origin: Option<&Origin>,
     ) -> bool {
+        if self.below.is_some_and(|below| sequence >= below) {
+            return false;
+        }
+
         let lender = || Origin::lender(&origin?.route);
-        self.below.is_none_or(|below| sequence < below)
-            && match self.scope {
-                Scope::All => true,
-                Scope::PublishedAt(node) => {
-                    origin.is_some_and(|origin| origin.route.starts_with(&node.0))
-                }
-                Scope::NotBorrowed(former) => {
-                    lender().is_none_or(|node| node == own || Some(node) == former)
-                }
-                Scope::LentBy(node) => lender() == Some(node),
-                Scope::Inherited(former) => {
-                    lender().is_some_and(|node| node == former || node == own)
-                }
-                Scope::NotLentBy(node) => lender() != Some(node),
+        match self.scope {
+            Scope::All => true,
+            Scope::PublishedAt(node) => {
+                // An encoded route begins with the id of the message's first broker.
+                origin.is_some_and(|origin| origin.route.starts_with(&node.0))
             }
+            Scope::NotBorrowed(former) => {
+                lender().is_none_or(|node| node == own || Some(node) == former)
+            }
+            Scope::LentBy(node) => lender() == Some(node),
+            Scope::Inherited(former) => lender().is_some_and(|node| node == former || node == own),
+            Scope::NotLentBy(node) => lender() != Some(node),
+        }
     }
 
     pub(super) fn is_leftovers(&self) -> bool {
@@ -130,7 +133,7 @@ impl SendPolicy {
 #[derive(Debug, Default)]
 pub(super) struct Reports {
     pub(super) heard: Option<(QueueId, CustodyReport)>,
-    told: Option<(QueueId, CustodyReport)>,
+    sent: Option<(QueueId, CustodyReport)>,
 }
 
 impl Pairing {
@@ -152,8 +155,8 @@ impl Pairing {
     pub(super) fn send_report(&mut self, env: &mut Env<'_>) {
         let target = self.remote_id;
         let report = self.restrictions.report;
-        if self.is_node() && self.remote_exists && self.reports.told != Some((target, report)) {
-            self.reports.told = Some((target, report));
+        if self.is_node() && self.remote_exists && self.reports.sent != Some((target, report)) {
+            self.reports.sent = Some((target, report));
             let frame = Frame::Custody {
                 source: env.id,
                 target,

@@ -52,30 +52,41 @@ pub(super) enum Local {
 }
 
 impl Rules {
+    /// Returns whether the peer is a node of this broker's cluster.
+    #[inline]
+    pub(super) fn is_within_cluster(&self) -> bool {
+        self.max_hops.is_none()
+    }
+
     /// Returns how many bridges from its first broker a message is once it has reached the peer.
     pub(super) fn hops(&self, route: &Route) -> u8 {
-        route
-            .hops_to(self.own)
-            .unwrap_or(0)
-            .saturating_add(self.max_hops.is_some().into())
+        let so_far = route.hops_to(self.own).unwrap_or(0);
+        if self.is_within_cluster() {
+            so_far
+        } else {
+            so_far.saturating_add(1)
+        }
     }
 
     /// Returns how long the local consumers must have been idle before a message may go, or `None`
     /// if it never may.
     fn delay_ms(&self, route: &Route) -> Option<u64> {
-        if route.hops_to(self.peer).is_none() || self.evacuates {
+        let is_new_to_peer = route.hops_to(self.peer).is_none();
+        if is_new_to_peer || self.evacuates {
             let is_in_reach = self.max_hops.is_none_or(|max| self.hops(route) <= max);
             return is_in_reach.then_some(0);
         }
 
-        // The message has been at the peer before.
+        // The message has been at the peer before. From `max_bounces` transfers on, each further
+        // one doubles its wait.
         let excess = route.transfers().checked_sub(self.options.max_bounces);
         let hold_ms = excess.map_or(1, |excess| {
             (BOUNCE_HOLD_MS << excess.min(6)).min(MAX_BOUNCE_HOLD_MS)
         });
         let delay_ms = self.options.return_delay_ms;
         let is_delay_raised = delay_ms > LaneOptions::default().return_delay_ms;
-        if self.has_successor && excess.is_none() && !is_delay_raised {
+        let is_bouncing = excess.is_some();
+        if self.has_successor && !is_bouncing && !is_delay_raised {
             return Some(0);
         }
 
@@ -127,6 +138,7 @@ impl Selection {
         &mut LaneCursor,
         impl FnMut(Sequence, u64, Option<&Origin>) -> bool,
     ) {
+        // The search starts over if a message that it has passed over may go now.
         if self.rules != Some(rules) || self.shortest_delay_ms.is_some_and(|delay| delay <= idle_ms)
         {
             self.cursor = LaneCursor::default();
@@ -152,7 +164,7 @@ impl Selection {
                 // would overtake it.
                 let rules = Rules {
                     evacuates: rules.evacuates
-                        || rules.max_hops.is_none() && Origin::lender(route).is_some(),
+                        || rules.is_within_cluster() && Origin::lender(route).is_some(),
                     ..rules
                 };
                 last_route = route.clone();

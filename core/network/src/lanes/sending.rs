@@ -19,12 +19,15 @@ const BRIDGE_DELAY_MS: u64 = 100;
 const MAX_AWAITED_DELAY_MS: u64 = 1_000;
 
 impl QueueLanes {
+    /// Closes the outgoing lanes that are not needed, and shares the ready messages among the
+    /// peers.
     pub(super) fn send(&mut self, env: &mut Env<'_>, name: &QueueName) {
-        if self.reply_path.is_none() {
+        if !self.is_temporary() {
             self.choose_evacuation(env, name);
         }
         for at in (0..self.outgoing.len()).rev() {
-            if !self.maintain(env, name, at) {
+            let is_kept = self.maintain(env, name, at);
+            if !is_kept {
                 self.outgoing.remove(at).forget(env);
             }
         }
@@ -44,8 +47,9 @@ impl QueueLanes {
         }
 
         // Peers take turns when messages come one at a time.
-        self.pairings
-            .rotate_left(first_served.map_or(0, |at| at + 1));
+        if let Some(at) = first_served {
+            self.pairings.rotate_left(at + 1);
+        }
     }
 
     /// Tells the queue how many messages the consumers on other nodes are waiting for. The queue
@@ -103,6 +107,7 @@ impl QueueLanes {
 
         let lane_credit = match self.lane_of(pairing).map(|lane| &self.outgoing[lane]) {
             Some(lane) if lane.shortage().is_some() => 0,
+            // The size limit is known only while the lane is active and the target has sent credit.
             Some(lane) if lane.max_message_bytes().is_some() => lane.credit().max(1),
             // The lane opens with the first message.
             _ => pairing.session.terms.window.into(),
@@ -110,9 +115,11 @@ impl QueueLanes {
         lane_credit.min(awaited_by(env, pairing))
     }
 
-    /// A draining node sends each queue to one other node, which keeps the order. One with
-    /// consumers is preferred.
+    /// Marks the pairings over which messages are pushed to a node. A draining node chooses a
+    /// single node for each queue, which keeps the messages in order.
     fn choose_evacuation(&mut self, env: &Env<'_>, name: &QueueName) {
+        // The lowest rank wins: a node that can take the messages, then one with consumers, then
+        // the one that is already chosen.
         let rank = |pairing: &&Pairing| {
             let shortage = self
                 .lane_of(pairing)
@@ -154,7 +161,7 @@ impl QueueLanes {
     pub(super) fn route_to(&self, env: &Env<'_>, peer: BrokerId) -> Option<usize> {
         let cluster = env.cx.network.cluster.as_ref();
         let redistributes = env.id.kind() == packhorse_model::QueueKind::Subscription
-            || self.reply_path.is_some()
+            || self.is_temporary()
             || cluster.is_some_and(|cluster| cluster.redistribute)
                 && env
                     .queue()
@@ -177,6 +184,7 @@ impl QueueLanes {
             .map(|(at, _)| at)
     }
 
+    /// Returns the index of the outgoing lane to a pairing's queue.
     pub(super) fn lane_of(&self, pairing: &Pairing) -> Option<usize> {
         let remote = (pairing.session.peer(), pairing.remote_id);
         self.outgoing
@@ -200,6 +208,7 @@ impl QueueLanes {
         });
         let wanted = wanted.map(|pairing| pairing.session.id);
 
+        // A lane that is not wanted can be closed over any session to its peer.
         let Some(session) = wanted
             .or(lane.session)
             .or(env.shared.outlets.newest_to(peer))
@@ -227,6 +236,8 @@ impl QueueLanes {
         released != Some(LaneRefusal::Gone) && !is_gone
     }
 
+    /// Opens the lane of the pairing at index `at`, if there are messages to send or demand to
+    /// relay.
     fn attach_if_needed(&mut self, env: &mut Env<'_>, name: &QueueName, at: usize) {
         let pairing = &self.pairings[at];
         // A broker that relays demand needs this lane before it has any message, because it passes
@@ -268,10 +279,13 @@ impl QueueLanes {
             return;
         }
 
-        let lane = self.lane_of(pairing).unwrap_or(self.outgoing.len());
-        if lane == self.outgoing.len() {
-            push_exact(&mut self.outgoing, Outgoing::new(id));
-        }
+        let lane = match self.lane_of(pairing) {
+            Some(lane) => lane,
+            None => {
+                push_exact(&mut self.outgoing, Outgoing::new(id));
+                self.outgoing.len() - 1
+            }
+        };
         self.outgoing[lane].use_session(env, pairing.session.id);
         self.outgoing[lane].attach(env, name);
     }
@@ -308,6 +322,7 @@ impl QueueLanes {
             lane.send_messages(env, &rules, share, cursor, &mut filter)
         });
 
+        // A loan must be stored in the same batch as the departure of its messages.
         if let Some(ordering) = &mut self.ordering
             && self
                 .outgoing
@@ -319,6 +334,7 @@ impl QueueLanes {
                 .on_lent(env, rules.peer, pairing.restrictions.report.is_exclusive);
         }
 
+        // Find out whether more messages may go to this peer, for the next advert.
         let backlog =
             env.queues
                 .lend_with_contents(env.cx, env.id, |queue, contents, turn, out| {
@@ -372,7 +388,16 @@ impl QueueLanes {
         };
         let surplus = env.ready().saturating_sub(local_credit);
 
-        let delay_ms = match &env.cx.network.cluster {
+        let delay_ms = self.local_preference_ms(env, pairing);
+        let since_ms = self.activity.refusing_ms.or(self.activity.kept_up_ms);
+        let is_due = surplus > 0 && since_ms.is_none_or(|at_ms| env.has_reached(at_ms + delay_ms));
+        if is_due { surplus } else { 0 }
+    }
+
+    /// Returns how long messages are left to the local consumers before this peer may have them.
+    #[inline]
+    fn local_preference_ms(&self, env: &Env<'_>, pairing: &Pairing) -> u64 {
+        match &env.cx.network.cluster {
             Some(cluster)
                 if cluster.redistribution_delay_ms <= BRIDGE_DELAY_MS
                     && has_successor(&self.activity, pairing) =>
@@ -382,11 +407,7 @@ impl QueueLanes {
             Some(cluster) if pairing.session.is_cluster() => cluster.redistribution_delay_ms,
             _ if pairing.session.terms.prefer_local => BRIDGE_DELAY_MS,
             _ => 0,
-        };
-
-        let since_ms = self.activity.refusing_ms.or(self.activity.kept_up_ms);
-        let is_due = surplus > 0 && since_ms.is_none_or(|at_ms| env.has_reached(at_ms + delay_ms));
-        if is_due { surplus } else { 0 }
+        }
     }
 
     /// Returns whether a peer's demand is ignored, in favor of a shorter path or an exclusive
@@ -399,8 +420,8 @@ impl QueueLanes {
                 && other.remote.demand.len() < path.len()
                 && covers(&other.remote.selectors, &pairing.remote.selectors)
         };
-        path.len() > 1 && self.pairings.iter().any(is_shorter)
-            || self.is_exclusive_elsewhere(env, pairing)
+        let has_shorter_path = pairing.is_relay() && self.pairings.iter().any(is_shorter);
+        has_shorter_path || self.is_exclusive_elsewhere(env, pairing)
     }
 
     /// Returns how long the local consumers have taken no messages, which is compared with the
@@ -442,6 +463,7 @@ fn awaited_by(env: &Env<'_>, pairing: &Pairing) -> u64 {
     }
 }
 
+/// Collects the rules that decide which messages may go to a pairing's peer.
 fn rules(env: &Env<'_>, pairing: &Pairing, lane: Option<&Outgoing>, activity: &Activity) -> Rules {
     let Pairing {
         session,
@@ -449,6 +471,7 @@ fn rules(env: &Env<'_>, pairing: &Pairing, lane: Option<&Outgoing>, activity: &A
         evacuates,
         ..
     } = pairing;
+    // A message needs enough hops left to get from the peer to the consumers behind it.
     let hops_beyond = if pairing.pushes() {
         0
     } else {
@@ -459,6 +482,7 @@ fn rules(env: &Env<'_>, pairing: &Pairing, lane: Option<&Outgoing>, activity: &A
         peer: session.peer(),
         max_hops: (!session.is_cluster())
             .then(|| session.terms.max_hops.saturating_sub(hops_beyond)),
+        // A lane that dead-letters oversized messages must select them too.
         max_bytes: lane
             .filter(|lane| !lane.dead_letters(env))
             .and_then(Outgoing::max_message_bytes)

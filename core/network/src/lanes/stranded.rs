@@ -5,7 +5,7 @@
 
 use super::Lanes;
 use super::forwarders::Backlog;
-use super::interests::{Neighbor, NeighborFilter, key_of};
+use super::interests::{Neighbor, NeighborFilter, is_same_subscription};
 use packhorse_engine::command::{Alarm, NetworkReply, Reply, conflict};
 use packhorse_engine::context::Context;
 use packhorse_engine::mail::{Body, BridgeRemoval, Defined, PeersMail, Session};
@@ -17,6 +17,8 @@ use packhorse_queue::DiscardReason;
 /// Topics that get an alarm of their own.
 const MAX_ALARMS: usize = 10;
 
+/// Returns whether a neighbor's node or bridge still exists. A bridge that the peer defines is
+/// assumed to.
 fn is_defined(defined: &Defined, neighbor: &Neighbor) -> bool {
     match &neighbor.bridge {
         Some(name) => !neighbor.is_local || defined.bridges.contains(name.as_str()),
@@ -41,9 +43,7 @@ impl Lanes {
                     .ways(cx, backlog.topic, &|neighbor| !is_gone(neighbor))
             };
             let ways = ways.entry(backlog.topic).or_insert_with(find);
-            let is_renamed = |other: &Audience| {
-                key_of(*other).is_some_and(|key| Some(key) == key_of(backlog.audience))
-            };
+            let is_renamed = |other: &Audience| is_same_subscription(*other, backlog.audience);
             backlog.is_orphan
                 || !(ways.contains_key(&backlog.audience) || ways.keys().any(is_renamed))
         };
@@ -146,10 +146,13 @@ impl Lanes {
             ref peers,
         } = removal;
         let mut waiting = self.cut_off_without(cx, queues, &|neighbor| neighbor.is_bridge(name));
+        // A backlog that has no route already counts only if it last went to one of this bridge's
+        // peers.
         waiting.retain(|backlog| {
             !backlog.is_orphan || backlog.next_hop.is_some_and(|peer| peers.contains(&peer))
         });
-        let (ids, messages) = total(&waiting);
+        let ids = forwarder_ids(&waiting);
+        let messages = total_messages(&waiting);
 
         if messages > 0 && !force {
             let detail = format!(
@@ -178,7 +181,8 @@ impl Lanes {
     ) {
         let stranded = self.stranded(cx, queues);
         let peers = SortedSet::from_iter(stranded.iter().filter_map(|backlog| backlog.next_hop));
-        let (ids, messages) = total(&stranded);
+        let ids = forwarder_ids(&stranded);
+        let messages = total_messages(&stranded);
 
         let neighbors = self
             .topics
@@ -190,7 +194,7 @@ impl Lanes {
             .interests
             .forget(cx, &|neighbor| obsolete.contains(neighbor));
         for neighbor in obsolete.iter() {
-            if neighbor.bridge.is_none() {
+            if neighbor.is_node() {
                 self.topics.gossip.abandon(neighbor.peer);
             }
         }
@@ -217,7 +221,7 @@ impl Lanes {
         let topics = || {
             stranded
                 .chunk_by(|a, b| a.topic == b.topic)
-                .map(|same| (same[0].topic, total(same).1))
+                .map(|same| (same[0].topic, total_messages(same)))
         };
         let others: u64 = topics()
             .skip(MAX_ALARMS)
@@ -242,9 +246,10 @@ impl Lanes {
     }
 }
 
-fn total(backlogs: &[Backlog<'_>]) -> (Vec<QueueId>, u64) {
-    (
-        backlogs.iter().map(|backlog| backlog.id).collect(),
-        backlogs.iter().map(|backlog| backlog.messages).sum(),
-    )
+fn forwarder_ids(backlogs: &[Backlog<'_>]) -> Vec<QueueId> {
+    backlogs.iter().map(|backlog| backlog.id).collect()
+}
+
+fn total_messages(backlogs: &[Backlog<'_>]) -> u64 {
+    backlogs.iter().map(|backlog| backlog.messages).sum()
 }

@@ -4,6 +4,7 @@
 use super::gossip::Gossip;
 use super::interests::{Interests, MAX_LIST_BYTES, Neighbor};
 use super::outlet::Outlets;
+use super::pairing::{refusal_of, wants_answer};
 use super::propagation::Propagation;
 use super::{Env, Host, Lanes};
 use packhorse_access::Right;
@@ -12,8 +13,8 @@ use packhorse_engine::mail::{Binding, Body, Defined, PeersMail, REGISTRY, Sessio
 use packhorse_engine::queues::QueueSet;
 use packhorse_engine::topology::{Waiter, is_uniform};
 use packhorse_lane::wire::{
-    Advert, Audience, CATALOG_VERSION, Interest, LaneRefusal, NamedSubscription, QueueState,
-    Standing, TopicFrame, Wire,
+    Advert, Audience, CATALOG_VERSION, Interest, LaneRefusal, NamedSubscription, Standing,
+    TopicFrame, Wire,
 };
 use packhorse_model::{Address, Pattern, QueueId, QueueKind, QueueName, SortedMap, SortedSet};
 use packhorse_queue::DiscardReason;
@@ -82,8 +83,11 @@ impl Env<'_> {
         session: &Arc<Session>,
         name: &QueueName,
     ) -> Option<Arc<Session>> {
+        if !session.terms.covers(name) {
+            return None;
+        }
+
         match self.id.kind() {
-            _ if !session.terms.covers(name) => None,
             QueueKind::Queue => Some(session.clone()),
             _ if !session.carries_topics => None,
             QueueKind::Forwarder => Some(self.shared.forwarders.get(self.id)?.view_of(session)),
@@ -161,22 +165,7 @@ impl Lanes {
             .is_some_and(|at_ms| at_ms <= now_ms);
         if topics.generation != self.shared.generation || has_expired {
             topics.generation = self.shared.generation;
-            let is_up = |session| self.shared.outlets.session(session).is_some();
-            topics.interests.expire(now_ms, is_up);
-            topics
-                .gossip
-                .end_sessions(host.cx, &mut topics.interests, is_up);
-            topics.propagation.end_sessions(is_up);
-            topics.sent.retain(|session, _| is_up(*session));
-            topics.withdrawn.retain(|session| is_up(*session));
-
-            let nodes = self
-                .shared
-                .outlets
-                .sessions()
-                .filter(|session| session.is_cluster());
-            host.subscriptions()
-                .retain_nodes(&SortedSet::from_iter(nodes.map(|node| node.peer())));
+            self.forget_ended_sessions(host, now_ms);
             self.route_topics(host, &Pattern::any());
         }
 
@@ -194,6 +183,30 @@ impl Lanes {
         );
     }
 
+    /// Drops the state of the sessions that have ended, and the interests that have expired since.
+    fn forget_ended_sessions(&mut self, host: &mut Host<'_>, now_ms: u64) {
+        let topics = &mut self.topics;
+        let is_up = |session| self.shared.outlets.session(session).is_some();
+        topics.interests.expire(now_ms, is_up);
+        topics
+            .gossip
+            .end_sessions(host.cx, &mut topics.interests, is_up);
+        topics.propagation.end_sessions(is_up);
+        topics.sent.retain(|session, _| is_up(*session));
+        topics.withdrawn.retain(|session| is_up(*session));
+
+        let nodes = self
+            .shared
+            .outlets
+            .sessions()
+            .filter(|session| session.is_cluster());
+        host.subscriptions()
+            .retain_nodes(&SortedSet::from_iter(nodes.map(|node| node.peer())));
+    }
+
+    /// Sends each peer the lists that have changed for it: this broker's interests, and for a node
+    /// also the names of subscriptions and the gossip. Then pauses further rounds in proportion to
+    /// the work.
     fn send_interests(&mut self, cx: &Context, queues: &QueueSet) {
         let topics = &mut self.topics;
         let mut work = 0;
@@ -202,7 +215,7 @@ impl Lanes {
                 .topics()
                 .named_subscriptions(MAX_LIST_BYTES, &|_| false)
         });
-        let other_names = LazyCell::new(|| {
+        let names_outside_catalog = LazyCell::new(|| {
             queues
                 .topics()
                 .named_subscriptions(MAX_LIST_BYTES, &|binding| is_uniform(cx, binding))
@@ -219,7 +232,7 @@ impl Lanes {
             }
             let names = || {
                 if has_catalog(&session) {
-                    &*other_names
+                    &*names_outside_catalog
                 } else {
                     &*all_names
                 }
@@ -282,7 +295,8 @@ impl Lanes {
 
     /// Tells the nodes without a catalog to remove a durable subscription too.
     pub(super) fn on_unsubscribed(&mut self, key: u64) {
-        if self.topics.removing.remove(&key) {
+        let came_from_node = self.topics.removing.remove(&key);
+        if came_from_node {
             return;
         }
 
@@ -341,18 +355,7 @@ impl Lanes {
                 self.on_forwarder_advert(host, from, audience, advert)
             }
             TopicFrame::Unsubscribed { key } if from.is_cluster() => {
-                let named = host
-                    .queues
-                    .topics()
-                    .bindings()
-                    .find(|(_, binding)| binding.digest() == Some(key));
-                if let Some((id, _)) = named
-                    && host.queues.topics().consumers(id) == 0
-                {
-                    self.topics.removing.insert(key);
-                    host.subscriptions()
-                        .end_subscription(id, DiscardReason::Unsubscribed);
-                }
+                self.on_node_unsubscribed(host, key)
             }
             TopicFrame::Named(names) if from.is_cluster() => {
                 let changed =
@@ -367,6 +370,23 @@ impl Lanes {
         }
     }
 
+    /// Removes a durable subscription that another node has removed, unless it has consumers here.
+    fn on_node_unsubscribed(&mut self, host: &mut Host<'_>, key: u64) {
+        let named = host
+            .queues
+            .topics()
+            .bindings()
+            .find(|(_, binding)| binding.digest() == Some(key));
+        if let Some((id, _)) = named
+            && host.queues.topics().consumers(id) == 0
+        {
+            self.topics.removing.insert(key);
+            host.subscriptions()
+                .end_subscription(id, DiscardReason::Unsubscribed);
+        }
+    }
+
+    /// Replaces a peer's interests, and routes the affected topics again.
     fn on_interests(&mut self, host: &mut Host<'_>, from: &Session, interests: Vec<Interest>) {
         let changed = self.topics.interests.replace(host.cx, from, interests);
         let is_renamed = self.forget_former_names(host.cx, from);
@@ -382,6 +402,8 @@ impl Lanes {
 
         if from.is_cluster() {
             self.topics.gossip.on_own_list(from);
+            // An older version does not report how far it has joined, so its list counts as that
+            // report.
             if !from.reports_standing {
                 host.cx
                     .outbox
@@ -390,6 +412,8 @@ impl Lanes {
         }
     }
 
+    /// Passes the advert of a peer's forwarder to the local one. Creates that first if the peer has
+    /// messages and may send them.
     fn on_forwarder_advert(
         &mut self,
         host: &mut Host<'_>,
@@ -421,23 +445,13 @@ impl Lanes {
             self.at(host, id, |queue_lanes, env| {
                 queue_lanes.on_advert(env, from.id, advert)
             });
-        } else if advert.question > 0 {
-            let refusal = Some(if may_send {
+        } else if wants_answer(&advert) {
+            let refusal = if may_send {
                 LaneRefusal::NotFound
             } else {
                 LaneRefusal::Unauthorized
-            });
-            let state = QueueState {
-                refusal,
-                ..QueueState::default()
             };
-            let advert = Advert {
-                queue: QueueId(0),
-                question: 0,
-                answer: advert.question,
-                state,
-                ..advert
-            };
+            let advert = refusal_of(advert, refusal);
             self.shared
                 .outlets
                 .send_topic(from.id, TopicFrame::Advert { audience, advert });

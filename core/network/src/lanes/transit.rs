@@ -39,10 +39,16 @@ impl Transit {
     }
 }
 
-/// Converts the times of a head to the age and the remaining time to live, as a transfer carries
-/// them.
+/// Returns whether a message is delayed. Its `arrived_ms` is then the end of the delay.
+#[inline]
+fn is_delayed(head: &Head) -> bool {
+    head.due_ms().is_some()
+}
+
+/// Makes the times of a head relative to now, for a transfer. In the result, `arrived_ms` is the
+/// message's age, or its remaining delay if it is delayed. The time to live is what remains of it.
 pub(super) fn relative(head: &Head, now_ms: u64) -> Head {
-    if head.due_ms().is_some() {
+    if is_delayed(head) {
         return Head {
             arrived_ms: head.arrived_ms.saturating_sub(now_ms),
             ..*head
@@ -62,9 +68,10 @@ pub(super) fn relative(head: &Head, now_ms: u64) -> Head {
     }
 }
 
-/// Counts time in transit against the head of a transfer.
+/// Adds the time in transit to the age in a [`relative`] head, and deducts it from the remaining
+/// delay or time to live.
 pub(super) fn aged(head: Head, transit_ms: u64) -> Head {
-    if head.due_ms().is_some() {
+    if is_delayed(&head) {
         return relative(&head, transit_ms);
     }
 
@@ -79,9 +86,10 @@ pub(super) fn aged(head: Head, transit_ms: u64) -> Head {
     }
 }
 
-/// Converts the head of a transfer to this broker's clock, which may be younger than the message.
+/// Converts a [`relative`] head to this broker's clock. The expiry is computed from now and not
+/// from the arrival, because the message may be older than this clock.
 pub(super) fn localize(head: Head, now_ms: u64) -> Head {
-    if head.due_ms().is_some() {
+    if is_delayed(&head) {
         return Head {
             arrived_ms: now_ms + head.arrived_ms.min(MAX_DURATION_MS),
             ..head

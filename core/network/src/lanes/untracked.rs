@@ -20,7 +20,8 @@ impl Untracked {
         self.0.is_empty()
     }
 
-    /// Returns whether the entry is new.
+    /// Records that the gossip from `from` about `node` exceeds the limits. Returns whether the
+    /// entry is new.
     pub(super) fn insert(&mut self, node: BrokerId, from: GossipSource) -> bool {
         let source = from.map(|(id, _)| id);
         let is_listed = self.0.len() < MAX_ENTRIES || self.0.contains_key(&(Some(node), source));

@@ -64,13 +64,17 @@ impl Borrowing {
         previous.is_some_and(|check| check.first == first)
     }
 
-    /// Starts or ends the return of messages to `lender`.
+    /// Starts or ends the return of messages to `lender`. They return if no consumer is here, the
+    /// lender recalls them, this node drains, or they have waited too long while the lender has
+    /// other consumers.
     fn update_return(
         &mut self,
         visit: &mut Visit<'_, '_>,
         lender: BrokerId,
         home: Option<BrokerId>,
     ) {
+        // A lender gets nothing back if another node is the home. Without a home, the same holds if
+        // it has left the cluster or deleted the queue.
         let lacks_queue = visit
             .node(lender)
             .is_some_and(|to| !to.remote_exists && to.remote.refusal.is_some());
@@ -85,19 +89,19 @@ impl Borrowing {
         }
 
         if let Some(pairing) = visit.node(lender)
-            && let Some(heard) = pairing.latest_report()
-            && (heard.is_home || home.is_none())
+            && let Some(report) = pairing.latest_report()
+            && (report.is_home || home.is_none())
         {
             let demand = &visit.queue_lanes.activity.demand;
             let is_unattended = demand.consumers == 0
                 && !demand.stopped
                 && visit.queue_lanes.downstreams(pairing).next().is_none();
 
-            self.is_unclaimed = heard.hands_over;
-            if !heard.hands_over {
-                if is_unattended || heard.recalls || visit.env.shared.draining {
+            self.is_unclaimed = report.hands_over;
+            if !report.hands_over {
+                if is_unattended || report.recalls || visit.env.shared.draining {
                     self.is_returning = true;
-                } else if heard.has_takers && visit.env.ready() > 0 {
+                } else if report.has_takers && visit.env.ready() > 0 {
                     // A message of a group never goes stale, because only the group's consumer may
                     // take it.
                     let first_if_ungrouped = |env: &Env<'_>| {

@@ -43,9 +43,11 @@ impl GroupDrain {
                 .map(|to| to.session.peer())
         };
         // A borrower comes first, because it already has the earlier messages of its groups.
-        self.successor = borrower
-            .or(self.successor.filter(|node| accepts(*node)))
-            .or_else(best);
+        if borrower.is_some() {
+            self.successor = borrower;
+        } else if !self.successor.is_some_and(accepts) {
+            self.successor = best();
+        }
         let Some(node) = self.successor else { return };
 
         // The remaining messages may follow the lent ones only when a single node has all of those,

@@ -89,9 +89,9 @@ impl Home {
         borrowings: &mut Borrowings,
         own: CustodyReport,
     ) -> Option<Successor> {
-        self.elect(visit, loans, own);
+        self.elect_exclusive_node(visit, loans, own);
         self.choose_successor(visit, loans, own);
-        self.direct(visit, loans);
+        self.direct_messages(visit, loans);
         loans.restrain(visit);
 
         let has_credit = has_usable_credit(visit) && self.handover.is_none();
@@ -134,9 +134,12 @@ impl Home {
         // An inherited message that this node has lent and got back names this node as its lender.
         let lenders = [self.former?, visit.env.broker()];
         let queue = visit.env.queue()?;
-        let is_waiting = lenders
-            .into_iter()
-            .any(|lender| Borrowed(queue).first_waiting(lender, false).is_some());
+        let includes_delayed = false;
+        let is_waiting = lenders.into_iter().any(|lender| {
+            Borrowed(queue)
+                .first_waiting(lender, includes_delayed)
+                .is_some()
+        });
         let is_held = loans.open().next().is_some() || has_unsettled(queue);
 
         if has_credit {
@@ -160,7 +163,7 @@ impl Home {
 
     /// Chooses the node whose exclusive consumer gets all messages. The present holder stays. A new
     /// one is the oldest candidate with the highest priority.
-    fn elect(&mut self, visit: &Visit<'_, '_>, loans: &Loans, own: CustodyReport) {
+    fn elect_exclusive_node(&mut self, visit: &Visit<'_, '_>, loans: &Loans, own: CustodyReport) {
         let priority = |node| {
             let report = if node == visit.env.broker() {
                 own
@@ -208,6 +211,8 @@ impl Home {
             self.paused_ms = None;
         }
 
+        // The pause lasts `PAUSE_MS` from the start of a return. While a node has not reported, it
+        // also lasts that long from when this node became the home.
         let lacks_report = visit
             .nodes()
             .any(|to| to.latest_report().is_none() && to.remote.refusal.is_none());
@@ -224,7 +229,7 @@ impl Home {
     }
 
     /// Decides which local consumers and which other nodes get messages.
-    fn direct(&mut self, visit: &mut Visit<'_, '_>, loans: &Loans) {
+    fn direct_messages(&mut self, visit: &mut Visit<'_, '_>, loans: &Loans) {
         let waits = self.must_pause(visit, loans);
         visit.gate.home = Some(visit.env.broker());
         visit.gate.serving = match self.holder {
@@ -234,7 +239,7 @@ impl Home {
             None => Serving::All,
         };
 
-        let takers = visit.nodes().filter(|to| to.has_demand()).count()
+        let nodes_with_consumers = visit.nodes().filter(|to| to.has_demand()).count()
             + usize::from(visit.queue_lanes.activity.demand.consumers > 0);
         // Distinct copies of topic messages, and distinct dead letters, may share a duplicate id.
         // Queues that receive those must not drop them.
@@ -247,6 +252,7 @@ impl Home {
             let heard = pairing.latest_report();
             let restrictions = &mut pairing.restrictions;
             restrictions.flow = match self.holder {
+                // The exclusive consumer is not on the peer, or has left it.
                 Some(holder) if holder != node || !self.candidates.contains(&node) => {
                     Flow::Bypassed
                 }
@@ -262,7 +268,7 @@ impl Home {
             restrictions.report.is_home = true;
             restrictions.report.is_exclusive = self.holder.is_some();
             restrictions.report.recalls = restrictions.flow == Flow::Bypassed && heard.is_some();
-            restrictions.report.has_takers = self.holder.is_none() && takers > 1;
+            restrictions.report.has_takers = self.holder.is_none() && nodes_with_consumers > 1;
         }
     }
 
@@ -279,6 +285,8 @@ impl Home {
                         || (report.is_preferred && may_move_to(to.session.peer()))
                 })
         };
+        // Prefer the node that is already chosen. Then come, in this order, the one with the
+        // exclusive consumer, a borrower, one with consumers, and the lowest id.
         let rank = |to: &&Pairing| {
             let node = to.session.peer();
             let is_chosen = self

@@ -64,7 +64,8 @@ impl Loans {
             },
         );
 
-        if before.is_none_or(|loan| loan.is_exclusive != is_exclusive) {
+        let is_stored = before.is_some_and(|loan| loan.is_exclusive == is_exclusive);
+        if !is_stored {
             env.cx.storage.set_meta(
                 MetaKind::Loan,
                 (env.id, node).encode(),
@@ -108,9 +109,13 @@ impl Loans {
             };
             if visit.node(node).is_some_and(is_empty) {
                 let in_transit = visit.queue_lanes.moving_to(node).unwrap_or(0);
-                loan.is_open &= in_transit > 0;
+                if in_transit == 0 {
+                    loan.is_open = false;
+                }
             }
-            loan.is_recovered &= loan.is_open;
+            if !loan.is_open {
+                loan.is_recovered = false;
+            }
 
             let is_in_use = visit.node(node).is_some_and(Pairing::has_demand)
                 && (!loan.is_exclusive || visit.latest_report(node).exclusive.is_some());

@@ -107,6 +107,14 @@ impl Outgoing {
         outlet.in_flight_bytes += bytes;
         outlet.has_transfers = true;
 
+        self.record_batch(env, rules, count, bytes);
+        self.send_batch(env, rules, batch, lane_version);
+        count
+    }
+
+    /// Records that `count` messages with a total of `bytes` now wait for the target's confirm.
+    #[inline]
+    fn record_batch(&mut self, env: &Env<'_>, rules: &Rules, count: u64, bytes: u64) {
         if self.moving() == 0 {
             self.waiting_since_ms = env.now_ms();
         }
@@ -116,11 +124,10 @@ impl Outgoing {
         if rules.send_policy.is_leftovers() {
             self.leftovers_end = self.source.next_number();
         }
-
-        self.send_batch(env, rules, batch, lane_version);
-        count
     }
 
+    /// Encodes the messages of a batch, and takes back those that the peer cannot accept. Stops
+    /// after a message that must be streamed.
     fn send_batch(
         &mut self,
         env: &mut Env<'_>,
@@ -128,6 +135,7 @@ impl Outgoing {
         batch: Vec<Departed>,
         lane_version: u16,
     ) {
+        // Consecutive messages usually have the same route, so it is extended only when it changes.
         let mut route_before = None;
         let mut route = Vec::new();
         let mut was_lent = false;
@@ -185,7 +193,7 @@ impl Outgoing {
         // Remove former borrowers from the route of a message that was lent. Otherwise the return
         // delay would apply to it, and the rest of its group would overtake it.
         if !is_loan
-            && rules.max_hops.is_none()
+            && rules.is_within_cluster()
             && before.is_some_and(|route| Origin::lender(route).is_some())
         {
             route.forget_other_nodes(rules.own);
@@ -210,6 +218,7 @@ impl Outgoing {
         encoded
     }
 
+    /// Takes back a message without sending it, and tells the target not to wait for its number.
     #[cold]
     fn skip(&mut self, env: &mut Env<'_>, number: u64, why: &str) {
         self.reject(env, number, why);
@@ -219,6 +228,8 @@ impl Outgoing {
         });
     }
 
+    /// Sends a message's `Transfer` frame. A small body is part of the frame. For a large one, this
+    /// prepares the download that streams it.
     fn send_message(&mut self, env: &mut Env<'_>, message: Departed, route: &[u8]) {
         const CACHED: &str = "the body of a leaving message stays cached for the turn";
         let Departed {
@@ -231,7 +242,7 @@ impl Outgoing {
         let number = *number;
         let head = relative(head, env.cx.broker_ms());
         let length = content.length();
-        let (content, from) = match *content {
+        let (content, stream_source) = match *content {
             Content::Body(place) if length <= INLINE_BYTES => {
                 (cache.look(place).expect(CACHED), None)
             }
@@ -242,7 +253,8 @@ impl Outgoing {
             Content::Large { id, .. } => (&[][..], Some(Place::File(id))),
         };
 
-        // A home node never drops a message with an overlay as a duplicate, even if that is empty.
+        // An overlay, even an empty one, keeps the home node from dropping the message as a
+        // duplicate.
         let mut overlay = message.overlay;
         if env.queues.has_unchecked_ids(env.id) {
             overlay.get_or_insert_default();
@@ -260,9 +272,10 @@ impl Outgoing {
             route,
             overlay,
             group: None,
-            streamed: from.is_some().then_some(length),
+            streamed: stream_source.is_some().then_some(length),
             content,
         };
+        // The target uses the stamp to deduct the time in transit from the time to live.
         let stamp_ms = (transfer.head.ttl_ms != 0).then(|| env.now_ms());
         env.shared.outlets.send_stamped(
             self.session,
@@ -271,7 +284,7 @@ impl Outgoing {
         );
 
         self.meter.totals.sent_total += 1;
-        self.download = from.map(|from| {
+        self.download = stream_source.map(|from| {
             Box::new(Download {
                 number,
                 from,
@@ -283,6 +296,7 @@ impl Outgoing {
         });
     }
 
+    /// Streams the current large message until the window is full or a file read is pending.
     fn send_chunks(&mut self, env: &mut Env<'_>) {
         while let Some(download) = &mut self.download
             && download.reading.is_none()
@@ -321,6 +335,8 @@ impl Outgoing {
         self.send(env, chunk);
     }
 
+    /// Sends a chunk that was read from a large message's file, or gives up on the message if the
+    /// read has failed.
     pub(in crate::lanes) fn on_read(
         &mut self,
         env: &mut Env<'_>,
