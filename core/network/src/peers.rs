@@ -118,6 +118,7 @@ impl Peers {
                 }
             }
             PeersMail::Closed { session, dial, why } => self.on_closed(cx, session, dial, *why),
+            // This mail only has to wake the peers.
             PeersMail::InForce => {}
             PeersMail::Forget(node) => self.forget(cx, node),
             PeersMail::Conflict(peer) => {
@@ -268,6 +269,7 @@ impl Peers {
         }
     }
 
+    /// Decides which bridges and nodes this broker should dial.
     fn plan_dials(&mut self, cx: &Context) {
         if self.stopping {
             self.dials.replace(std::iter::empty());
@@ -297,7 +299,7 @@ impl Peers {
         let is_late = connection
             .deadline_ms
             .is_some_and(|deadline| deadline <= cx.now.mono_ms());
-        let is_bridge = connection.opened.member.is_none();
+        let is_bridge = !connection.is_node();
         let is_dropped = is_bridge
             && connection
                 .opened
@@ -305,7 +307,7 @@ impl Peers {
                 .is_some_and(|token| self.dials.by_token(token).is_none());
         // A circuit is a session that is relayed over other sessions. At a shutdown, those stay
         // open until the circuit has closed its lanes.
-        let may_carry = || {
+        let may_carry_circuit = || {
             self.stopping
                 && self
                     .connections
@@ -314,7 +316,7 @@ impl Peers {
         };
 
         match connection.stage {
-            Stage::Ending { shards } if (shards == 0 && !may_carry()) || is_late => {
+            Stage::Ending { shards } if (shards == 0 && !may_carry_circuit()) || is_late => {
                 self.close(cx, session, self.ending_reason())
             }
             _ if self.stopping || is_dropped => self.end(cx, session),
@@ -373,6 +375,8 @@ impl Peers {
         self.on_closed(cx, session, dial, why);
     }
 
+    /// Forgets a closed connection, and reports the loss of a node. If this broker has dialed,
+    /// schedules the next attempt. Otherwise logs why the peer has gone.
     fn on_closed(&mut self, cx: &mut Context, session: SessionRef, dial: Option<u64>, why: Stall) {
         let connection = self.connections.remove(&session);
         let member = connection
@@ -381,7 +385,9 @@ impl Peers {
         self.note_refusal(cx, member.is_some(), &why);
 
         if let Some(node) = member {
-            if why.text.starts_with(Stall::BY_PEER) && why.text.ends_with(STOPPING) {
+            let has_shut_down =
+                why.text.starts_with(Stall::BY_PEER) && why.text.ends_with(STOPPING);
+            if has_shut_down {
                 cx.outbox.post(Body::Links(LinksMail::NodeStopped(node)));
             }
             self.report_connecting(cx);

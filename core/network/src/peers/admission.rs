@@ -65,7 +65,7 @@ impl Peers {
                     .any(|(_, user)| user.id != StoredUsers::FIRST_ADMIN_ID)
             });
         if is_new && (has_users || cx.catalog.has_deliberate_definitions()) {
-            self.facts.set(cx, facts::ALONE, Some(1));
+            self.facts.insert(cx, facts::ALONE);
         }
         self.update_admission(cx);
     }
@@ -77,10 +77,10 @@ impl Peers {
         if let Some(cluster) = &network.cluster {
             if network.shares_database {
                 if network.other_nodes.is_empty() {
-                    self.facts.set(cx, facts::ALONE, None);
+                    self.facts.remove(cx, facts::ALONE);
                 }
             } else if self.is_routing() && !self.has_met(cluster) {
-                self.facts.set(cx, facts::ALONE, Some(1));
+                self.facts.insert(cx, facts::ALONE);
             }
         }
 
@@ -172,7 +172,7 @@ impl Peers {
         let mut nodes = self
             .connections
             .values()
-            .filter(|connection| connection.opened.member.is_some());
+            .filter(|connection| connection.is_node());
         !cx.members.is_complete && nodes.any(is_unread)
     }
 
@@ -249,7 +249,7 @@ impl Peers {
             overlap.reconcile(cx, node);
         }
 
-        self.facts.set(cx, facts::ALONE, None);
+        self.facts.remove(cx, facts::ALONE);
         self.join_conflicts.clear();
         cx.catalog.set_apart(false);
     }

@@ -58,9 +58,9 @@ impl Peers {
     /// Tells all connected nodes about each other.
     pub(super) fn announce_members(&self, cx: &mut Context) {
         let nodes = || {
-            self.connections.values().filter(|connection| {
-                connection.stage == Stage::Up && connection.opened.member.is_some()
-            })
+            self.connections
+                .values()
+                .filter(|connection| connection.stage == Stage::Up && connection.is_node())
         };
         let member = |connection: &Connection| {
             Some(Member {

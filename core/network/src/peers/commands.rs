@@ -41,9 +41,13 @@ impl Peers {
         );
         let subject = match command {
             NetworkCommand::Configure(options) => return self.configure(cx, id, *options),
-            NetworkCommand::BridgeRemove(name) => return self.remove_bridge(cx, id, name, false),
+            NetworkCommand::BridgeRemove(name) => {
+                let force = false;
+                return self.remove_bridge(cx, id, name, force);
+            }
             NetworkCommand::BridgeForceRemove(name) => {
-                return self.remove_bridge(cx, id, name, true);
+                let force = true;
+                return self.remove_bridge(cx, id, name, force);
             }
             NetworkCommand::DiscardStranded => {
                 cx.outbox.post(Body::Lanes(LanesMail::DiscardStranded(id)));
@@ -140,7 +144,7 @@ impl Peers {
             Some((cluster.name, cluster.secret, cluster.advertise, cluster.tls))
         };
         if identity(&options) != identity(&cx.network) {
-            for session in self.select(&|connection| connection.opened.member.is_some()) {
+            for session in self.select(&|connection| connection.is_node()) {
                 self.end(cx, session);
             }
         }
@@ -188,6 +192,8 @@ impl Peers {
         Ok(Subject::Bridge { name, new })
     }
 
+    /// Begins the removal of a bridge by asking the lanes to release it. Without `force`, they
+    /// refuse while topic messages wait for the bridge.
     fn remove_bridge(
         &mut self,
         cx: &mut Context,
@@ -358,38 +364,7 @@ impl Peers {
         self.conflicts.remove(&done.peer);
 
         match done.cause {
-            AbandonCause::Command(id) => {
-                if let Some(known) = self.known.remove(&done.peer) {
-                    cx.storage
-                        .set_meta(MetaKind::Peer, done.peer.encode(), None);
-                    if known.cluster.is_some() && id.is_some() {
-                        cx.define(Kind::Node, &hex(done.peer), None, Change::Explicit);
-                    }
-                    cx.outbox.info(format!(
-                        "peer \"{}\" {}",
-                        known.node,
-                        if id.is_some() { "abandoned" } else { "removed" }
-                    ));
-                }
-
-                self.token_key = None;
-                self.refusal = None;
-                self.dials.retry_now();
-
-                // Without a command, the node's removal came from the catalog, which
-                // `on_node_defined` has put on hold.
-                let Some(id) = id else {
-                    return cx.catalog.release();
-                };
-                reply_when_durable(
-                    cx,
-                    id,
-                    NetworkReply::Abandoned {
-                        lanes: done.lanes,
-                        messages: done.messages,
-                    },
-                );
-            }
+            AbandonCause::Command(id) => self.forget_abandoned(cx, done, id),
             AbandonCause::NewToken(session, token) => {
                 if let Some(known) = self.known.get_mut(&done.peer) {
                     known.peer_token = token;
@@ -399,6 +374,46 @@ impl Peers {
                 }
             }
         }
+    }
+
+    /// Deletes the record of an abandoned peer. `id` is the operator's command to reply to, or
+    /// `None` if the peer was removed through the catalog.
+    fn forget_abandoned(&mut self, cx: &mut Context, done: &Abandonment, id: Option<u64>) {
+        let is_by_operator = id.is_some();
+        if let Some(known) = self.known.remove(&done.peer) {
+            cx.storage
+                .set_meta(MetaKind::Peer, done.peer.encode(), None);
+            if known.cluster.is_some() && is_by_operator {
+                cx.define(Kind::Node, &hex(done.peer), None, Change::Explicit);
+            }
+            cx.outbox.info(format!(
+                "peer \"{}\" {}",
+                known.node,
+                if is_by_operator {
+                    "abandoned"
+                } else {
+                    "removed"
+                }
+            ));
+        }
+
+        // A new key gives the peer a new token, by which it notices that it was abandoned.
+        self.token_key = None;
+        self.refusal = None;
+        self.dials.retry_now();
+
+        // For a removal through the catalog, `on_node_defined` has put the catalog on hold.
+        let Some(id) = id else {
+            return cx.catalog.release();
+        };
+        reply_when_durable(
+            cx,
+            id,
+            NetworkReply::Abandoned {
+                lanes: done.lanes,
+                messages: done.messages,
+            },
+        );
     }
 }
 

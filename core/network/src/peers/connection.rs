@@ -67,10 +67,20 @@ impl Connection {
         self.hello.as_ref().map(|hello| hello.broker)
     }
 
+    /// Returns whether the peer has logged in as a node of this broker's cluster.
+    pub(super) fn is_node(&self) -> bool {
+        self.opened.member.is_some()
+    }
+
+    /// Returns whether this connection is a bridge that the peer has dialed.
+    pub(super) fn is_inbound_bridge(&self) -> bool {
+        self.opened.dial.is_none() && !self.is_node()
+    }
+
     /// If the peer has dialed a bridge to this broker, returns the user that it logged in as. A
     /// guest's name is empty.
     pub(super) fn login(&self) -> Option<&str> {
-        if self.opened.dial.is_some() || self.opened.member.is_some() {
+        if !self.is_inbound_bridge() {
             return None;
         }
         Some(self.opened.principal.user().map_or("", |user| user))
@@ -196,7 +206,7 @@ impl Connection {
             terms,
             principal: self.opened.principal.clone(),
             plain: self.opened.plain.is_some(),
-            reports_standing: self.opened.member.is_some() && lane_version >= STANDING_VERSION,
+            reports_standing: self.is_node() && lane_version >= STANDING_VERSION,
             lane_version,
             carries_topics: lane_version >= TOPICS_VERSION,
             address: self.opened.address.to_string(),

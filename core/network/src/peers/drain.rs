@@ -4,14 +4,14 @@
 use super::connection::Stage;
 use super::{Peers, bridges};
 use packhorse_catalog::stable_hash;
-use packhorse_engine::command::LinkState;
 use packhorse_engine::context::Context;
 use packhorse_engine::mail::{Body, LanesMail, Survey};
 use packhorse_engine::options::{Bridge, BridgeDirection, BridgeMode};
 use packhorse_lane::wire::{Control, Frame, STANDING_VERSION, Wire};
 use std::sync::Arc;
 
-/// Bridges with the same hash take the same queues to the same address.
+/// Hashes a bridge's address and patterns. Bridges with the same hash take the same queues to the
+/// same place.
 fn hash(bridge: &Bridge) -> u64 {
     let address = (bridge.peer.host.as_str(), bridge.peer.port);
     let patterns = (bridge.include.clone(), bridge.exclude.clone());
@@ -28,28 +28,7 @@ impl Peers {
         });
         let hashes: Vec<_> = own.values().map(hash).collect();
 
-        // For each of these bridges: whether all connected nodes have it too.
-        let mut shared = vec![true; own.len()];
-        for node in self.connections.values_mut().filter(|connection| {
-            connection.stage == Stage::Up && connection.opened.member.is_some()
-        }) {
-            if node.sent_bridges != hashes
-                && node
-                    .hello
-                    .as_ref()
-                    .is_some_and(|hello| hello.version >= STANDING_VERSION)
-            {
-                node.sent_bridges.clone_from(&hashes);
-                let session = node.opened.session;
-                cx.outbox.send(
-                    session.shard,
-                    session.frame(&Frame::Control(Control::Bridges(hashes.clone()))),
-                );
-            }
-            for (is_shared, hash) in shared.iter_mut().zip(&hashes) {
-                *is_shared &= node.bridges.contains(hash);
-            }
-        }
+        let shared = self.announce_bridges(cx, &hashes);
 
         let lacking = own
             .values()
@@ -59,14 +38,42 @@ impl Peers {
         // A connected two-way bridge retains nothing. The messages that it leaves here came from
         // its peer and cannot go back, so they must move to another node.
         let retains = |bridge: &&Bridge| {
-            bridge.direction == BridgeDirection::Push
-                || self.bridge_state(bridge).0 != LinkState::Up
+            bridge.direction == BridgeDirection::Push || !self.is_bridge_up(bridge)
         };
         let retaining: Arc<[_]> = lacking.filter(retains).map(bridges::terms).collect();
         if std::mem::replace(&mut self.retaining, retaining.clone()) != retaining {
             cx.outbox
                 .send_to_all(|| Body::Lanes(LanesMail::Retaining(retaining.clone())));
         }
+    }
+
+    /// Sends the hashes of this node's static bridges to the nodes that lack the current list.
+    /// Returns, for each hash, whether all connected nodes have that bridge too.
+    fn announce_bridges(&mut self, cx: &mut Context, hashes: &[u64]) -> Vec<bool> {
+        let mut shared = vec![true; hashes.len()];
+        for node in self
+            .connections
+            .values_mut()
+            .filter(|connection| connection.stage == Stage::Up && connection.is_node())
+        {
+            if node.sent_bridges != hashes
+                && node
+                    .hello
+                    .as_ref()
+                    .is_some_and(|hello| hello.version >= STANDING_VERSION)
+            {
+                hashes.clone_into(&mut node.sent_bridges);
+                let session = node.opened.session;
+                cx.outbox.send(
+                    session.shard,
+                    session.frame(&Frame::Control(Control::Bridges(hashes.to_vec()))),
+                );
+            }
+            for (is_shared, hash) in shared.iter_mut().zip(hashes) {
+                *is_shared &= node.bridges.contains(hash);
+            }
+        }
+        shared
     }
 
     /// Names a bridge that keeps a drain from finishing.

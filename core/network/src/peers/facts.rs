@@ -51,11 +51,20 @@ impl Facts {
     pub(super) fn replace(&mut self, cx: &mut Context, prefix: &str, value: Option<&str>) {
         let names = self.0.keys().filter(|name| name.starts_with(prefix));
         for name in Vec::from_iter(names.cloned()) {
-            self.set(cx, &name, None);
+            self.remove(cx, &name);
         }
         if let Some(value) = value {
-            self.set(cx, &format!("{prefix}{value}"), Some(1));
+            self.insert(cx, &format!("{prefix}{value}"));
         }
+    }
+
+    /// Adds a fact of which only the presence matters.
+    pub(super) fn insert(&mut self, cx: &mut Context, name: &str) {
+        self.set(cx, name, Some(1));
+    }
+
+    pub(super) fn remove(&mut self, cx: &mut Context, name: &str) {
+        self.set(cx, name, None);
     }
 
     /// Sets a fact, or removes it if `value` is `None`. Only a change is written to the store.

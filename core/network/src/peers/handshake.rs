@@ -58,7 +58,21 @@ pub(super) fn removed() -> Stall {
     )
 }
 
+/// Enters a node's cluster and address in its record.
+fn record_membership(cx: &Context, connection: &Connection, known: &mut KnownPeer) {
+    let cluster = cx.network.cluster.as_ref();
+    known.cluster = cluster.map(|cluster| cluster.name.clone());
+
+    // A relayed connection may not reveal the address. The stored one then stays.
+    let address = connection.advertised_address();
+    if address.is_some() || !connection.opened.session.is_circuit() {
+        known.address = address;
+    }
+}
+
 impl Peers {
+    /// Registers a new connection and begins its handshake, unless it is no longer wanted or
+    /// exceeds the limit.
     pub(super) fn on_opened(&mut self, cx: &mut Context, opened: Opened) {
         let session = opened.session;
         let is_plain = opened.plain.is_some();
@@ -66,7 +80,9 @@ impl Peers {
         let is_dropped = opened.dial.is_some() && dial.is_none();
         let terms = match dial.map(|(_, dial)| &dial.plan) {
             Some(DialPlan::Bridge(bridge)) => Some(bridges::terms(bridge)),
-            _ => opened.member.map(|_| cluster_terms()),
+            _ if opened.member.is_some() => Some(cluster_terms()),
+            // A bridge that the peer has dialed sends its terms in its hello.
+            _ => None,
         };
 
         let connection = Connection {
@@ -92,7 +108,8 @@ impl Peers {
 
         if is_dropped {
             self.end(cx, session);
-        } else if self.connections.len() > MAX_PEERS && self.connections[&session].login().is_some()
+        } else if self.connections.len() > MAX_PEERS
+            && self.connections[&session].is_inbound_bridge()
         {
             self.close(
                 cx,
@@ -155,7 +172,7 @@ impl Peers {
         let Some(connection) = self.connections.get_mut(&session) else {
             return;
         };
-        let is_node = connection.opened.member.is_some();
+        let is_node = connection.is_node();
 
         let result = match control {
             Control::Hello(hello) if connection.stage == Stage::AwaitingHello => {
@@ -220,6 +237,7 @@ impl Peers {
         }
     }
 
+    /// Checks and stores the peer's `Hello`, and continues the handshake.
     fn on_hello(
         &mut self,
         cx: &mut Context,
@@ -262,7 +280,7 @@ impl Peers {
 
         // A peer that has dialed a bridge must show its token first.
         connection.stage = Stage::AwaitingToken;
-        if connection.login().is_some() {
+        if connection.is_inbound_bridge() {
             Ok(())
         } else {
             self.contest(cx, session)
@@ -351,7 +369,9 @@ impl Peers {
                     Some(known.encode()),
                 );
             }
-            self.close(cx, session, Stall::same_broker(false));
+
+            let is_same_run = false;
+            self.close(cx, session, Stall::same_broker(is_same_run));
         }
     }
 
@@ -397,7 +417,7 @@ impl Peers {
         let hello = connection.hello.as_ref().expect("the peer has said hello");
         self.authenticate(cx, connection)?;
 
-        if connection.opened.member.is_some() {
+        if connection.is_node() {
             if let Some(stall) = self.apart_stall(cx) {
                 return Err(stall);
             }
@@ -426,7 +446,7 @@ impl Peers {
                     remedy(cx, hello.broker)
                 ),
             )),
-            None if self.known.len() >= MAX_PEERS && connection.login().is_some() => {
+            None if self.known.len() >= MAX_PEERS && connection.is_inbound_bridge() => {
                 Err(Stall::new(
                     "limit",
                     format!("a broker remembers at most {MAX_PEERS} peers; abandon unused ones"),
@@ -485,20 +505,12 @@ impl Peers {
         if let Some(bridge) = &accepted.label.bridge {
             known.bridge = Some((bridge.clone(), accepted.label.is_local));
         } else {
-            known.cluster = cx
-                .network
-                .cluster
-                .as_ref()
-                .map(|cluster| cluster.name.clone());
-            // A relayed connection may not reveal the address. The stored one then stays.
-            let address = connection.advertised_address();
-            if address.is_some() || !session.is_circuit() {
-                known.address = address;
-            }
+            record_membership(cx, connection, &mut known);
         }
 
         self.supersede(cx, session)?;
-        if accepted.label.bridge.is_none() {
+        let is_node = accepted.label.bridge.is_none();
+        if is_node {
             self.admit(cx, session, peer);
         }
         cx.storage
@@ -540,6 +552,8 @@ impl Peers {
         Ok(())
     }
 
+    /// Marks a session as established and logs that. If the peer is a node, tells the cluster layer
+    /// and the other nodes.
     pub(super) fn on_up(&mut self, cx: &mut Context, session: SessionRef) {
         self.set_stage(session, Stage::Up, None);
         let Some(connection) = self.connections.get(&session) else {

@@ -122,7 +122,7 @@ impl Peers {
         let mut nodes = self
             .connections
             .values()
-            .filter(|connection| connection.opened.member.is_some());
+            .filter(|connection| connection.is_node());
         let is_connecting = self.join.state.routing == Routing::Deferred
             || nodes.any(|node| !matches!(node.stage, Stage::Up | Stage::Ending { .. }));
         if std::mem::replace(&mut self.join.is_connecting, is_connecting) != is_connecting {
@@ -130,6 +130,7 @@ impl Peers {
                 .post(Body::Lanes(LanesMail::Connecting(is_connecting)));
         }
 
+        // The cluster layer gets the same news, together with the known nodes.
         let known = cx.network.cluster.as_ref().map(|cluster| KnownNodes {
             names: self
                 .known_members(cluster)
@@ -158,7 +159,32 @@ impl Peers {
         // other members.
         let has_joined = stored.unwrap_or_else(|| self.known_members(cluster).next().is_some());
 
-        // The wait starts over for another cluster, or for other seeds before the first join.
+        let is_new = self.restart_if_reconfigured(cx, cluster, has_joined);
+        let is_open = !is_new && self.join.state.routing == Routing::Open;
+        let state = if is_open {
+            self.join.state
+        } else {
+            self.assess(cx, cluster, has_joined)
+        };
+
+        let has_answer = self.standings().next().is_some();
+        let has_joined = has_joined || (state.routing == Routing::Open && has_answer);
+        if stored != Some(has_joined) {
+            let joined = self.join.stored.insert((cluster.name.clone(), has_joined));
+            cx.storage
+                .set_meta(MetaKind::JoinedCluster, Vec::new(), Some(joined.encode()));
+        }
+        state
+    }
+
+    /// Restarts the wait for other nodes if the cluster's name has changed, or its seeds have
+    /// before the first join. Returns whether it did.
+    fn restart_if_reconfigured(
+        &mut self,
+        cx: &mut Context,
+        cluster: &Cluster,
+        has_joined: bool,
+    ) -> bool {
         let old = self
             .join
             .settings
@@ -180,22 +206,7 @@ impl Peers {
                 cx.outbox.post(JoinState::WAITING.mail());
             }
         }
-
-        let is_open = !is_new && self.join.state.routing == Routing::Open;
-        let state = if is_open {
-            self.join.state
-        } else {
-            self.assess(cx, cluster, has_joined)
-        };
-
-        let has_joined =
-            has_joined || (state.routing == Routing::Open && self.standings().next().is_some());
-        if stored != Some(has_joined) {
-            let joined = self.join.stored.insert((cluster.name.clone(), has_joined));
-            cx.storage
-                .set_meta(MetaKind::JoinedCluster, Vec::new(), Some(joined.encode()));
-        }
-        state
+        is_new
     }
 
     /// Decides whether a node that does not route topic messages yet may begin to.

@@ -25,6 +25,7 @@ pub(super) struct Placement {
 }
 
 impl Placement {
+    /// Writes the placement to the catalog.
     fn define(&self, cx: &mut Context, change: Change) {
         let value = [
             (self.node, self.drained_node).encode(),
@@ -47,6 +48,7 @@ fn runs_everywhere(cx: &Context, bridge: &Bridge) -> bool {
 pub(super) fn list(cx: &Context, only: Option<&str>) -> Vec<Placement> {
     let records = cx.catalog.list(Kind::Bridge, only.unwrap_or_default());
     Vec::from_iter(records.filter_map(|record| {
+        // A record is named `BRIDGE@` or `BRIDGE@NODE`.
         let (name, _) = record.name.rsplit_once('@')?;
         if only.is_some_and(|only| only != name) {
             return None;
@@ -73,7 +75,11 @@ pub(super) fn list(cx: &Context, only: Option<&str>) -> Vec<Placement> {
 /// Adds or replaces a bridge in the catalog. Unless it runs everywhere, a new bridge is placed on
 /// this node, and a replaced one stays where it is.
 pub(super) fn put(cx: &mut Context, bridge: Bridge) {
-    let node = (!runs_everywhere(cx, &bridge)).then(|| cx.storage.broker_id());
+    let node = if runs_everywhere(cx, &bridge) {
+        None
+    } else {
+        Some(cx.storage.broker_id())
+    };
     let old = list(cx, Some(&bridge.name));
     if old.is_empty() {
         let placement = Placement {
@@ -128,7 +134,7 @@ impl Peers {
     /// Copies this node's stored bridges into the catalog, unless that was done before.
     pub(super) fn import_bridges(&mut self, cx: &mut Context) {
         if !self.shares_bridges() {
-            self.facts.set(cx, facts::BRIDGES_IMPORTED, Some(1));
+            self.facts.insert(cx, facts::BRIDGES_IMPORTED);
             let own = cx.storage.broker_id();
             for (name, bridge) in self.stored_bridges(cx) {
                 let key = format!("{name}@{}", hex(own));
@@ -167,16 +173,22 @@ impl Peers {
                 bridge,
                 ..
             } = placement;
+            let is_for_every_node = node.is_none();
+            let stays_here = drained_node == own && (self.draining || is_for_every_node);
+
             // Of several placements with one name, this node's own wins over one for every node.
-            let stays_here = drained_node == own && (self.draining || node.is_none());
             if node == own || stays_here {
                 wanted.insert(bridge.name.clone(), bridge);
-            } else if node.is_none() {
+            } else if is_for_every_node {
                 wanted.entry(bridge.name.clone()).or_insert(bridge);
             }
         }
 
-        // Make the stored bridges match the wanted ones.
+        self.replace_stored_bridges(cx, wanted);
+    }
+
+    /// Makes this node's stored bridges match `wanted`, writing only those that differ.
+    fn replace_stored_bridges(&mut self, cx: &mut Context, wanted: SortedMap<String, Bridge>) {
         let mut old = self.stored_bridges(cx);
         for (name, bridge) in wanted {
             if old.remove(&name).as_ref() != Some(&bridge) {

@@ -51,7 +51,7 @@ impl Peers {
     fn has_node_up(&self) -> bool {
         self.connections
             .values()
-            .any(|connection| connection.opened.member.is_some() && connection.stage == Stage::Up)
+            .any(|connection| connection.is_node() && connection.stage == Stage::Up)
     }
 
     fn node_dials(&self) -> impl Iterator<Item = &Dial> {
@@ -61,9 +61,11 @@ impl Peers {
             .map(|(_, dial)| dial)
     }
 
+    /// Records what another node's acceptance proves: this node is not a copy, and its secret is
+    /// right.
     pub(super) fn on_accepted_by_node(&mut self, cx: &mut Context) {
         self.readiness.has_met_original = false;
-        self.facts.set(cx, facts::COPY, None);
+        self.facts.remove(cx, facts::COPY);
         self.facts.set(cx, facts::SECRET, secret_hash(cx));
     }
 
@@ -73,14 +75,14 @@ impl Peers {
         let is_verdict = is_member && why.text.starts_with(Stall::BY_PEER);
         match why.code {
             "node-removed" if is_verdict => {
-                self.facts.set(cx, facts::REMOVED, Some(1));
-                self.facts.set(cx, facts::FORGOTTEN, Some(1));
+                self.facts.insert(cx, facts::REMOVED);
+                self.facts.insert(cx, facts::FORGOTTEN);
             }
             // This node is not a copy if another has accepted it. With a shared database, the lease
             // already ensures that only one process runs as this node.
             _ if self.has_node_up() || cx.network.shares_database => {}
             "duplicate-broker" | "forked-or-restored" if is_verdict => {
-                self.facts.set(cx, facts::COPY, Some(1))
+                self.facts.insert(cx, facts::COPY)
             }
             "duplicate-broker" if !is_member => {
                 self.readiness.has_met_original |= !self.readiness.is_verified
@@ -114,6 +116,13 @@ impl Peers {
             cx.outbox.send_to_all(|| Body::Closure(closure));
         }
 
+        self.update_verification(cx)
+    }
+
+    /// Ends the wait for other nodes to accept or refuse this one, once one has answered, none is
+    /// reachable or the time is up. Answers the commands that wait for that, and returns the
+    /// deadline while the wait lasts.
+    fn update_verification(&mut self, cx: &mut Context) -> Option<u64> {
         let deadline_ms = *self
             .readiness
             .deadline_ms
@@ -121,10 +130,11 @@ impl Peers {
         let nodes = || {
             self.connections
                 .values()
-                .filter(|connection| connection.opened.member.is_some())
+                .filter(|connection| connection.is_node())
         };
         let is_alone = nodes().next().is_none() && self.node_dials().all(|dial| dial.failures > 0);
-        let is_answered = closure.is_some() || nodes().any(|node| node.heard().is_some());
+        let is_answered =
+            self.readiness.closure.is_some() || nodes().any(|node| node.heard().is_some());
         self.readiness.is_verified |= is_alone
             || is_answered
             || cx.network.shares_database

@@ -95,7 +95,7 @@ impl Removal {
         let nodes = Vec::from_iter(nodes.keys().copied());
 
         // This node's own removal is complete only when another node knows of it.
-        let is_unheard =
+        let is_unannounced =
             is_marked(cx, REMOVED_NODE, own) && !is_forgotten && !cx.network.shares_database;
         let is_unreachable = |node| {
             cx.members
@@ -104,11 +104,11 @@ impl Removal {
                 .is_some_and(|member| member.path.is_none())
         };
         match nodes[..] {
-            [] if is_unheard && is_named(own, &cx.config.broker_name) => {
+            [] if is_unannounced && is_named(own, &cx.config.broker_name) => {
                 cx.outbox.reply(
                     id,
                     Reply::Network(NetworkReply::Removal {
-                        obstacle: Some(UNHEARD.into()),
+                        obstacle: Some(UNANNOUNCED.into()),
                     }),
                 );
             }
@@ -144,6 +144,7 @@ impl Removal {
         Ok(())
     }
 
+    /// Replies to the removal command `id` with the answer of the node that is to leave.
     pub(super) fn on_response(
         &mut self,
         cx: &mut Context,
@@ -183,7 +184,7 @@ fn check_versions(cx: &Context) -> Result<(), Refusal> {
     Err(conflict("node-outdated", detail))
 }
 
-const UNHEARD: &str =
+const UNANNOUNCED: &str =
     "the node is empty, and must keep running until it has told another node of its removal";
 const NO_SUCCESSOR: &str =
     "no other node is reachable and active, so none can take over; start one or cancel its drain";
@@ -218,6 +219,8 @@ impl Peers {
             return;
         };
 
+        // Two surveys in a row must find the node empty, because one can miss a message that is
+        // between shards.
         if obstacle.is_some() || !departure.was_empty {
             *departure = Departure {
                 was_empty: obstacle.is_none(),
@@ -230,8 +233,13 @@ impl Peers {
             );
         }
 
+        self.record_own_removal(cx);
+    }
+
+    /// Marks this node as removed, in its own store and in the catalog.
+    fn record_own_removal(&mut self, cx: &mut Context) {
         self.removal.departure = None;
-        self.facts.set(cx, facts::REMOVED, Some(1));
+        self.facts.insert(cx, facts::REMOVED);
         let address = cx
             .network
             .cluster
@@ -286,11 +294,10 @@ impl Peers {
         ))
     }
 
+    /// Acts on a node record of the catalog if it marks this node, or a known one, as removed.
     pub(super) fn on_node_defined(&mut self, cx: &mut Context, name: &str) {
         match name.strip_prefix(REMOVED_NODE).and_then(parse_hex) {
-            Some(node) if node == cx.storage.broker_id() => {
-                self.facts.set(cx, facts::REMOVED, Some(1))
-            }
+            Some(node) if node == cx.storage.broker_id() => self.facts.insert(cx, facts::REMOVED),
             Some(node) if self.known.contains_key(&node) => {
                 // The removed node stops announcing its removal as soon as one node refuses it. So
                 // the record must be durable here before this node does that.
@@ -322,6 +329,7 @@ impl Peers {
 
         let own = cx.storage.broker_id();
         if is_marked(cx, DRAINING_NODE, own) != self.draining {
+            // An empty value sets the mark, and a tombstone clears it.
             cx.define(
                 Kind::Node,
                 &mark(DRAINING_NODE, own),

@@ -35,7 +35,7 @@ impl Peers {
             .bridges
             .all(cx)
             .into_values()
-            .filter(|bridge| self.bridge_state(bridge).0 != LinkState::Up);
+            .filter(|bridge| !self.is_bridge_up(bridge));
 
         Survey {
             id,
@@ -132,6 +132,11 @@ impl Peers {
         self.state(self.dials.get(&key), &|connection| {
             connection.dial.as_ref() == Some(&key)
         })
+    }
+
+    pub(super) fn is_bridge_up(&self, bridge: &Bridge) -> bool {
+        let (state, _) = self.bridge_state(bridge);
+        state == LinkState::Up
     }
 
     fn bridge_reports(&self, cx: &Context, survey: &Survey) -> Vec<BridgeReport> {
@@ -257,6 +262,13 @@ impl Peers {
         }
         sort_by(&mut nodes, |a, b| a.node.cmp(&b.node));
 
+        self.add_unanswered_addresses(cx, &mut nodes);
+        nodes
+    }
+
+    /// Adds a report for each dialed address that belongs neither to one of `nodes`, nor to this
+    /// node or a removed one.
+    fn add_unanswered_addresses(&self, cx: &Context, nodes: &mut Vec<PeerReport>) {
         for (key, dial) in self.dials.iter().filter(|(_, dial)| !dial.is_own_seed()) {
             if let DialKey::Node(address) = key
                 && !removal::is_removed_seed(cx, address, dial.broker)
@@ -273,7 +285,6 @@ impl Peers {
                 nodes.push(report);
             }
         }
-        nodes
     }
 
     /// Explains why a node is connected through a third one, if it is.

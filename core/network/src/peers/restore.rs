@@ -9,7 +9,7 @@ use super::Peers;
 use packhorse_catalog::stable_hash;
 use packhorse_engine::command::{Alarm, Refusal, RefusalKind, Stall};
 use packhorse_engine::context::Context;
-use packhorse_engine::options::Bridge;
+use packhorse_engine::options::{Bridge, NetworkOptions};
 
 /// The code of the alarm, and of the reason why a bridge or a node does not connect.
 const CODE: &str = "restored";
@@ -34,12 +34,25 @@ fn short_hash(text: &str) -> String {
 }
 
 impl Peers {
-    /// Detects a restore, by comparing the store's backup and database with those of the last run.
-    /// Then decides whether this node may rejoin its cluster.
+    /// Detects a restore, and decides whether this node may rejoin its cluster. The first call of a
+    /// run logs what stays disconnected.
     pub(super) fn update_restore(&mut self, cx: &mut Context) {
         let network = cx.network.clone();
-        let options = &network.restore;
+        self.detect_restore(cx, &network);
+        self.try_rejoin(cx, &network);
 
+        if !self.has_checked_restore {
+            self.has_checked_restore = true;
+            for alarm in self.restore_alarms(cx) {
+                cx.outbox.warn(alarm.text);
+            }
+        }
+    }
+
+    /// Records a restore if the store comes from another backup, or is in another database, than in
+    /// the last run. That stops all bridges, and keeps the node out of its cluster.
+    fn detect_restore(&mut self, cx: &mut Context, network: &NetworkOptions) {
+        let options = &network.restore;
         let mut source = None;
         if let Some(backup) = &options.backup
             && self.facts.value_of(BACKUP) != Some(backup.as_str())
@@ -57,25 +70,21 @@ impl Peers {
         if let Some(source) = source {
             self.facts.replace(cx, RESTORED, Some(&short_hash(source)));
             self.facts.replace(cx, STARTED, None);
-            self.facts.set(cx, APART, Some(1));
+            self.facts.insert(cx, APART);
         }
+    }
 
-        // A node rejoins if it was restored at its former site (machine and address), or if the
-        // operator has confirmed this restore.
+    /// Lets the node rejoin if it was restored at its former site (machine and address), or if the
+    /// operator has confirmed this restore. Remembers the site of a node that is in its cluster.
+    fn try_rejoin(&mut self, cx: &mut Context, network: &NetworkOptions) {
+        let options = &network.restore;
         if let Some(site) = options.site.as_deref().map(short_hash) {
             let is_at_last_site = self.facts.value_of(SITE) == Some(site.as_str());
             if is_at_last_site || self.facts.value_of(RESTORED) == Some(options.rejoin.as_str()) {
-                self.facts.set(cx, APART, None);
+                self.facts.remove(cx, APART);
             }
             if !is_at_last_site && !self.facts.has(APART) {
                 self.facts.replace(cx, SITE, Some(&site));
-            }
-        }
-
-        if !self.has_checked_restore {
-            self.has_checked_restore = true;
-            for alarm in self.restore_alarms(cx) {
-                cx.outbox.warn(alarm.text);
             }
         }
     }

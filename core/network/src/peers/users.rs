@@ -1,9 +1,9 @@
 //! Shares the users of a journal node through the catalog.
 //!
-//! The shell owns the users file, and passes it in for an *exchange*. An exchange finds the edits
-//! in the file, enters them in the catalog, and returns what the file should now hold, with a
-//! revision number. The revision in the file later shows whether that result was written, so an
-//! outdated file is never mistaken for an edited one.
+//! The shell owns the users file, and passes it in with [`UserCommand::Exchange`] for a *sync*. A
+//! sync finds the edits in the file, enters them in the catalog, and returns what the file should
+//! now hold, with a revision number. The revision in the file later shows whether that result was
+//! written, so an outdated file is never mistaken for an edited one.
 
 mod fields;
 pub(super) mod records;
@@ -39,10 +39,29 @@ wire_struct! {
         /// The node whose imported users apply here. Once chosen it stays, so that no later import
         /// gains access.
         source: Option<BrokerId>,
-        /// The file at the last exchange.
+        /// The file at the last sync.
         seen: Summary,
         /// The latest contents that the shell was asked to write to the file.
         offered: Summary,
+    }
+}
+
+impl FileState {
+    /// Returns the revision under which the shell should write `users`. Reuses that of the file, or
+    /// of a pending offer, if it has exactly these users.
+    fn revision_for(&mut self, cx: &mut Context, users: &Users) -> Option<u64> {
+        let has_these_users = |summary: &Summary| {
+            summary.revision.is_some() && *summary == Summary::of(users, summary.revision)
+        };
+        if has_these_users(&self.seen) {
+            return self.seen.revision;
+        }
+
+        let was_offer_written = self.offered.revision == self.seen.revision;
+        if was_offer_written || !has_these_users(&self.offered) {
+            self.offered = Summary::of(users, Some(cx.random()));
+        }
+        self.offered.revision
     }
 }
 
@@ -71,7 +90,7 @@ pub(super) struct SharedUsers {
     pub(super) file: FileState,
     /// The pending [`UserCommand::Watch`].
     watcher: Option<u64>,
-    /// The catalog has changed since the last exchange.
+    /// The catalog has changed since the last sync.
     is_stale: bool,
     /// The catalog is on hold: its changes count as in force only when the shell has applied the
     /// users.
@@ -80,32 +99,60 @@ pub(super) struct SharedUsers {
     has_synchronized: bool,
 }
 
+fn cluster_requires_login(cx: &Context) -> bool {
+    cx.catalog.get(Kind::User, LOGIN).is_some()
+}
+
+/// Returns whether a node is reachable, and its catalog is synchronized with this one's.
 fn is_current(member: &&Member) -> bool {
     member.path.is_some() && !member.is_synchronizing
 }
 
 impl SharedUsers {
-    /// Asks the shell for an exchange if the event may have changed the users.
+    /// Asks the shell to sync the users file with the catalog, if the event may have changed the
+    /// users.
     pub(super) fn on_event(&mut self, cx: &mut Context, event: &ServiceEvent) {
         self.has_synchronized |= cx.members.others.values().any(|member| is_current(&member));
-        let is_due = match event {
+        let may_change_users = match event {
             ServiceEvent::Started | ServiceEvent::Defined(..) => true,
             ServiceEvent::MembersChanged(before) => cx.members.is_complete && !before.is_complete,
             _ => false,
         };
 
-        let has_users = !cx.access.is_open() || cx.catalog.get(Kind::User, LOGIN).is_some();
-        if is_due && has_users && cx.network.shares_users {
-            self.is_stale = true;
-            if !self.is_holding {
-                self.is_holding = true;
-                cx.catalog.hold();
-            }
-            self.notify(cx);
+        let has_users = !cx.access.is_open() || cluster_requires_login(cx);
+        if may_change_users && has_users && cx.network.shares_users {
+            self.request_sync(cx);
         }
     }
 
-    fn notify(&mut self, cx: &mut Context) {
+    /// Tells the shell that the users file is outdated.
+    fn request_sync(&mut self, cx: &mut Context) {
+        self.is_stale = true;
+
+        // A change of users takes effect only when the shell has applied it. Until then, the hold
+        // keeps this node from acknowledging the change to other nodes.
+        if !self.is_holding {
+            self.is_holding = true;
+            cx.catalog.hold();
+        }
+        self.wake_watcher(cx);
+    }
+
+    /// Makes command `id` wait for the next change of users. The shell sends it after it has
+    /// applied the last change, so it also ends the hold on the catalog.
+    fn watch(&mut self, cx: &mut Context, id: u64) {
+        // Only one command can wait, so an earlier one is answered.
+        self.wake_watcher(cx);
+        self.watcher = Some(id);
+
+        if self.is_stale {
+            self.wake_watcher(cx);
+        } else if std::mem::take(&mut self.is_holding) {
+            cx.catalog.release();
+        }
+    }
+
+    fn wake_watcher(&mut self, cx: &mut Context) {
         if let Some(id) = self.watcher.take() {
             cx.outbox.reply(id, Reply::Network(NetworkReply::Done));
         }
@@ -120,16 +167,7 @@ impl SharedUsers {
         }
 
         let result = match command {
-            UserCommand::Watch => {
-                self.notify(cx);
-                self.watcher = Some(id);
-                if self.is_stale {
-                    self.notify(cx);
-                } else if std::mem::take(&mut self.is_holding) {
-                    cx.catalog.release();
-                }
-                return;
-            }
+            UserCommand::Watch => return self.watch(cx, id),
             _ if !is_shared => None,
             UserCommand::AwaitReplication => {
                 return reply_when_replicated(cx, id, NetworkReply::Done);
@@ -144,7 +182,7 @@ impl SharedUsers {
                 users,
                 revision: None,
             }),
-            UserCommand::Exchange(file) => match self.exchange(cx, file.as_deref()) {
+            UserCommand::Exchange(file) => match self.sync_file(cx, file.as_deref()) {
                 // The new revision must be durable before it is written to the file. After a crash,
                 // a file with an unknown revision would be taken for another node's.
                 Some(new) if Some(&new) != file.as_deref() => {
@@ -175,10 +213,7 @@ impl SharedUsers {
         let reached = others().filter(is_current).count() + 1;
         let is_in_minority = reached * 2 < nodes;
         let is_cut_off = (nodes > 1 && !self.has_synchronized) || is_in_minority;
-        if cx.members.is_complete
-            && cx.catalog.get(Kind::User, LOGIN).is_none()
-            && !(grants_access && is_cut_off)
-        {
+        if cx.members.is_complete && !cluster_requires_login(cx) && !(grants_access && is_cut_off) {
             return Ok(());
         }
 
@@ -194,7 +229,11 @@ impl SharedUsers {
     /// Returns the node whose imported users apply here: the one chosen before, else the first that
     /// imported any, else this node.
     fn source(&self, cx: &Context) -> BrokerId {
-        let importer = || Some(cx.catalog.get(Kind::User, IMPORTERS)?.values.first()?.0);
+        let importer = || {
+            let importers = cx.catalog.get(Kind::User, IMPORTERS)?;
+            let (node, _) = importers.values.first()?;
+            Some(*node)
+        };
         self.file
             .source
             .or_else(importer)
@@ -203,10 +242,10 @@ impl SharedUsers {
 
     /// Enters the file's edits in the catalog. Returns what the file should hold, or `None` if the
     /// cluster has no users.
-    fn exchange(&mut self, cx: &mut Context, file: Option<&StoredUsers>) -> Option<StoredUsers> {
+    fn sync_file(&mut self, cx: &mut Context, file: Option<&StoredUsers>) -> Option<StoredUsers> {
         let before = self.file.clone();
         if let Some(file) = file {
-            self.take_in(cx, file);
+            self.record_file(cx, file);
         }
 
         let source = self.source(cx);
@@ -222,20 +261,7 @@ impl SharedUsers {
             decline_imports(cx, source);
         }
 
-        // Reuse the revision of the file, or of a pending offer, if it has exactly these users.
-        let FileState { seen, offered, .. } = &mut self.file;
-        let is_result = |summary: &Summary| {
-            summary.revision.is_some() && *summary == Summary::of(&users, summary.revision)
-        };
-        let revision = if is_result(seen) {
-            seen.revision
-        } else {
-            if offered.revision == seen.revision || !is_result(offered) {
-                *offered = Summary::of(&users, Some(cx.random()));
-            }
-            offered.revision
-        };
-
+        let revision = self.file.revision_for(cx, &users);
         if self.file != before {
             cx.storage
                 .set_meta(MetaKind::UsersFile, Vec::new(), Some(self.file.encode()));
@@ -243,11 +269,11 @@ impl SharedUsers {
         Some(StoredUsers { users, revision })
     }
 
-    /// Enters the file's users in the catalog: all of them at the first exchange, and later only
+    /// Enters the file's users in the catalog: all of them at the first sync, and later only
     /// the edits.
-    fn take_in(&mut self, cx: &mut Context, file: &StoredUsers) {
+    fn record_file(&mut self, cx: &mut Context, file: &StoredUsers) {
         let StoredUsers { users, revision } = file;
-        if cx.catalog.get(Kind::User, LOGIN).is_none() {
+        if !cluster_requires_login(cx) {
             cx.define(
                 Kind::User,
                 LOGIN,
@@ -258,8 +284,8 @@ impl SharedUsers {
 
         let new = Summary::of(users, *revision);
         let FileState { seen, offered, .. } = &self.file;
-        let is_first_exchange = offered.revision.is_none();
-        if is_first_exchange {
+        let is_first_sync = offered.revision.is_none();
+        if is_first_sync {
             for (name, user) in users
                 .iter()
                 .filter(|(_, user)| user.id != StoredUsers::FIRST_ADMIN_ID)

@@ -41,6 +41,7 @@ fn describe(kind: Kind, name: &str, difference: &str) -> String {
 }
 
 impl Overlap {
+    /// Adds those records of a page of the cluster's catalog that the comparison needs.
     pub(super) fn extend(&mut self, cx: &Context, page: Vec<Definition>) {
         for record in page {
             let Some(kind) = Kind::from_number(record.kind) else {
@@ -128,6 +129,8 @@ impl Overlap {
                     }
                 }
                 Verdict::KeepOwn => {
+                    // Define the local value again, with a version that beats the cluster's
+                    // tombstone.
                     let values = vec![(
                         cx.storage.broker_id(),
                         cx.catalog.value(*kind, name).cloned(),
@@ -181,6 +184,8 @@ impl Overlap {
         }
     }
 
+    /// Compares two accounts of one user name. They conflict if the merge would change the user's
+    /// credentials or rights.
     fn judge_user(
         &self,
         cx: &Context,
@@ -215,7 +220,9 @@ impl Overlap {
         }
     }
 
+    /// Returns whether every node of the cluster has imported its own value into the record.
     fn has_value_of_each_node(&self, record: &Definition) -> bool {
+        // `Kind::User` follows `Kind::Node`, so this range covers all records of nodes.
         let nodes = self
             .0
             .range((Kind::Node, String::new())..(Kind::User, String::new()));

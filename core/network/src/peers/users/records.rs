@@ -18,6 +18,7 @@ pub(super) const LOGIN: &str = ":login";
 /// The name of a record with one value for each node that joined with users of its own.
 pub(in crate::peers) const IMPORTERS: &str = ":importers";
 
+/// Returns the records of all accounts. Every other user record has a colon in its name.
 pub(in crate::peers) fn accounts(cx: &Context) -> impl Iterator<Item = &Definition> {
     cx.catalog
         .list(Kind::User, "")
@@ -48,6 +49,9 @@ fn amended(cx: &Context, name: &str, account: &[u8]) -> Fields {
     apply_amendments(cx, account, &prefix, cx.catalog.list(Kind::User, &prefix))
 }
 
+/// Returns an account's fields as changed by those `records` whose names begin with `prefix`. The
+/// rest of such a name is the field. A record without a value removes its field, as does a revoked
+/// token.
 fn apply_amendments<'a>(
     cx: &Context,
     account: &[u8],
