@@ -38,9 +38,8 @@ const CALL_TIMEOUT_MS: u64 = 10_000;
 
 /// Returns whether other nodes may hold messages of the queue.
 pub(crate) fn spans_nodes(cx: &Context, queue: QueueId) -> bool {
-    cx.network.cluster.is_some()
-        && is_ordinary(queue)
-        && !(cx.members.is_complete && cx.members.others.is_empty())
+    let is_only_node = cx.members.is_complete && cx.members.others.is_empty();
+    cx.network.cluster.is_some() && is_ordinary(queue) && !is_only_node
 }
 
 fn is_ordinary(queue: QueueId) -> bool {
@@ -178,12 +177,11 @@ impl Browsing<'_, '_> {
         match event {
             ServiceEvent::Request(caller, payload) => self.on_request(caller, payload),
             ServiceEvent::Response { token, result, .. } => {
+                let browser = token >> SOURCE_BITS;
                 let source = (token % (1 << SOURCE_BITS)) as usize;
-                links
-                    .browsers
-                    .change(cx, token >> SOURCE_BITS, |browse, cx| {
-                        browse.on_response(cx, source, result)
-                    })
+                links.browsers.change(cx, browser, |browse, cx| {
+                    browse.on_response(cx, source, result)
+                })
             }
             ServiceEvent::Timer(NO_BROWSER) => links.cursors.expire(cx, queues),
             ServiceEvent::Timer(number) => links.browsers.change(cx, number, Browse::on_timer),

@@ -115,6 +115,7 @@ impl Branches<'_> {
     /// Parses and submits a forwarded request. Returns `None` if this node does not understand the
     /// request or does not know its user.
     fn submit_forwarded(&mut self, to: ReplyTo, request: &str) -> Option<()> {
+        // A request is `status SESSION COUNTER` or `VERB XID USER`. A guest's name is empty.
         let mut words = request.splitn(3, ' ');
         match (words.next()?, words.next()?, words.next()?) {
             ("status", session, counter) => {
@@ -152,6 +153,7 @@ impl Branches<'_> {
     /// Sends an answer that is addressed to [`OTHER_NODES`].
     pub fn answer_forwarded(&mut self, answer: &TxnAnswer) {
         if let Some((to, text)) = encode_answer(answer) {
+            // `on_forwarded` has split the command's id over these two fields.
             let id = u64::from(to.control.number) << 32 | u64::from(to.question);
             self.cx
                 .outbox

@@ -15,7 +15,8 @@ impl Broker<'_> {
             .addresses()
             .parse_address(address, self.addresses().is_only_topic(address))
             .ok()?;
-        let may_be_topic = parsed.kind() == QueueKind::Topic || parsed.name().as_str() == address;
+        let has_no_prefix = parsed.name().as_str() == address;
+        let may_be_topic = parsed.kind() == QueueKind::Topic || has_no_prefix;
         let is_missing = matches!(self.topology.resolve(&parsed), Ok(None));
         (may_be_topic && is_missing && !parsed.name().is_temporary()).then(|| parsed.name().clone())
     }

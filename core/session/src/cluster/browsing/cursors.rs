@@ -75,6 +75,8 @@ impl Cursors {
         self.open.len().max(self.links.len()) + self.file_reads.len()
     }
 
+    /// Serves a browser's request. `queue` is the local queue that it names, if that exists. The
+    /// responses to `Read` and `Chunk` follow when their data is ready.
     pub(super) fn on_request(
         &mut self,
         cx: &mut Context,
@@ -92,6 +94,7 @@ impl Cursors {
 
         let response = match (request, queue) {
             (Request::Open { .. } | Request::Read { .. }, None) => Response::NoQueue,
+            // Opening a cursor that exists only renews its lease.
             (Request::Open { cursor, .. }, _) if self.renew(cx, key(&cursor)).is_some() => {
                 Response::Done
             }
@@ -156,6 +159,8 @@ impl Cursors {
         Some(cursor)
     }
 
+    /// Adds a cursor, and attaches it to its queue as a browser. Fails with the reason for the
+    /// caller.
     fn insert(
         &mut self,
         cx: &mut Context,
@@ -253,7 +258,8 @@ impl Cursors {
             return false;
         };
         cursor.consumer = Some(consumer);
-        cursor.serve(cx, queues, false);
+        let is_exhausted = false;
+        cursor.serve(cx, queues, is_exhausted);
         true
     }
 
@@ -310,6 +316,7 @@ impl Cursor {
             return cx.respond(reader, Response::NoCursor.encode());
         };
         self.unread.advance(released as usize);
+        // An empty buffer would otherwise keep its memory.
         if self.unread.is_empty() {
             self.unread = BytesMut::new();
         }
@@ -317,7 +324,8 @@ impl Cursor {
         self.offset = offset;
         // Calls can overtake each other, and the browser waits only for its latest one.
         self.reader = self.reader.max(Some(reader));
-        self.serve(cx, queues, false);
+        let is_exhausted = false;
+        self.serve(cx, queues, is_exhausted);
     }
 
     /// Sends a page to the waiting reader if the page is full or the queue has no more messages
@@ -351,6 +359,12 @@ impl Cursor {
             self.phase = Phase::Filling;
         }
 
+        self.set_queue_credit(cx, queues, consumer);
+    }
+
+    /// Tells the queue how many more messages the cursor wants in its present phase.
+    #[inline]
+    fn set_queue_credit(&self, cx: &mut Context, queues: &mut QueueSet, consumer: ConsumerId) {
         let credit = match self.phase {
             Phase::Idle => 0,
             // One delivery is enough to learn that the queue has messages again.

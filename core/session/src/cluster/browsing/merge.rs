@@ -22,6 +22,8 @@ const NO_QUEUE_MS: u64 = 500;
 const RENEW_MS: u64 = LEASE_MS / 3;
 /// Maximum entries in `Browse::seen`. Each entry covers a run of 64 sequence numbers.
 const MAX_SEEN_RUNS: usize = 1 << 15;
+/// The index of this node among a browser's sources.
+const OWN_SOURCE: usize = 0;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Phase {
@@ -46,7 +48,7 @@ pub(super) struct Browse {
     /// The total number of deliveries that the link's credit allows.
     limit: u64,
     /// The number of deliveries made so far.
-    given: u64,
+    delivered: u64,
     drains: bool,
     /// The messages already delivered, so that one that moves to another node is not delivered
     /// again. Maps `(sequence / 64, queue)` to a bitmap of 64 sequence numbers.
@@ -80,7 +82,7 @@ impl Browse {
             sources: vec![Source::new(cx.storage.broker_id())],
             phase: Phase::Opening,
             limit: 0,
-            given: 0,
+            delivered: 0,
             drains: false,
             seen: SortedMap::new(),
             renew_at_ms: cx.now.mono_ms() + RENEW_MS,
@@ -93,6 +95,8 @@ impl Browse {
         self.drains = drain;
     }
 
+    /// Returns the node that has a delivered message. The epoch in the delivery's key is the index
+    /// of its source.
     pub(super) fn holder(&self, cx: &Context, key: DeliveryKey) -> Option<Holder> {
         self.sources
             .get(key.epoch as usize)
@@ -111,6 +115,8 @@ impl Browse {
         }
     }
 
+    /// Renews the leases of the cursors if that is due, and marks the nodes to ask for new
+    /// messages.
     pub(super) fn on_timer(&mut self, cx: &mut Context) {
         self.timer_ms = None;
         let renews = self.renew_at_ms <= cx.now.mono_ms();
@@ -179,7 +185,7 @@ impl Browse {
     fn fail_at(&mut self, cx: &mut Context, index: usize, why: &str) {
         let node = match cx.members.others.get(&self.sources[index].node) {
             Some(member) => member.name.clone(),
-            None if index == 0 => cx.config.broker_name.clone(),
+            None if index == OWN_SOURCE => cx.config.broker_name.clone(),
             None => hex(self.sources[index].node),
         };
         let text = format!(
@@ -208,8 +214,16 @@ impl Browse {
             );
         }
 
+        self.deliver_merged(cx);
+        self.ask_sources(cx);
+    }
+
+    /// Delivers the messages that have arrived while the link has credit, and answers a drain that
+    /// is complete.
+    #[inline]
+    fn deliver_merged(&mut self, cx: &mut Context) {
         // The first message overall is known only when the next message of every node is.
-        while self.given < self.limit && !self.sources.iter().any(Source::is_awaited) {
+        while self.delivered < self.limit && !self.sources.iter().any(Source::is_awaited) {
             let next = self
                 .sources
                 .iter()
@@ -217,15 +231,19 @@ impl Browse {
                 .filter_map(|(index, source)| Some((source.rank()?, index)))
                 .min();
             match next {
-                Some((_, index)) => self.show(cx, index),
+                Some((_, index)) => self.deliver_next(cx, index),
                 None if self.drains => self.on_end(cx),
                 None => break,
             }
         }
-        if self.drains && self.given >= self.limit {
+        if self.drains && self.delivered >= self.limit {
             self.answer_drain(cx);
         }
+    }
 
+    /// Sends each node the request that it needs, and sets the timer for the next retry or renewal.
+    #[inline]
+    fn ask_sources(&mut self, cx: &mut Context) {
         let mut due_ms = self.renew_at_ms;
         for index in 0..self.sources.len() {
             if let Some(at_ms) = self.ask(cx, index) {
@@ -258,7 +276,7 @@ impl Browse {
             }
 
             // The browser must not wait for a node that has left, or is too old to serve cursors.
-            let is_remote = index > 0;
+            let is_remote = index != OWN_SOURCE;
             let others = &cx.members.others;
             if is_remote
                 && others
@@ -290,7 +308,8 @@ impl Browse {
     fn answer_drain(&mut self, cx: &mut Context) {
         cx.outbox
             .answer(self.link, Answer::Drained { limit: self.limit });
-        self.set_credit(0, false);
+        self.limit = 0;
+        self.drains = false;
     }
 
     /// Records that the message at a position in a queue was delivered. Returns false if it had
@@ -309,7 +328,7 @@ impl Browse {
 
     /// Delivers a source's next message to the link, unless the link already got it from another
     /// node.
-    fn show(&mut self, cx: &mut Context, index: usize) {
+    fn deliver_next(&mut self, cx: &mut Context, index: usize) {
         let Some(shown) = self.sources[index].messages.pop_front() else {
             return;
         };
@@ -334,6 +353,8 @@ impl Browse {
             return;
         }
 
+        // A small body travels with the delivery and is not in the cache, so only the length of its
+        // `Resident` has a meaning.
         let (content, body) = match file {
             Some((id, length)) => (
                 Content::Large {
@@ -358,7 +379,7 @@ impl Browse {
         };
         let past = Past::default();
 
-        self.given += 1;
+        self.delivered += 1;
         cx.outbox.answer(
             self.link,
             Answer::Deliver(Deliver {
@@ -378,7 +399,7 @@ impl Browse {
     fn ask(&mut self, cx: &mut Context, index: usize) -> Option<u64> {
         let source = &mut self.sources[index];
         let now_ms = cx.now.mono_ms();
-        let has_credit = self.given < self.limit;
+        let has_credit = self.delivered < self.limit;
         let wants_more = if self.phase == Phase::Opening {
             !source.has_answered
         } else {
@@ -394,7 +415,7 @@ impl Browse {
         // Do not read from a node that is still synchronizing: the users and rights that protect
         // its messages may not be in force here yet.
         let (is_ready, why) = match cx.members.others.get(&source.node) {
-            None if index == 0 => (
+            None if index == OWN_SOURCE => (
                 cx.members.is_complete || source.has_answered,
                 "it has not joined the cluster yet",
             ),

@@ -144,7 +144,12 @@ impl Source {
         match Response::decode(payload).map_err(|why| why.to_string())? {
             Response::Done => self.has_cursor = true,
             Response::Page(page) => self.on_page(cx, &page)?,
-            Response::Chunk(bytes) => return Ok(self.chunk.take().map(|_| bytes)),
+            Response::Chunk(bytes) => {
+                let was_awaited = self.chunk.take().is_some();
+                if was_awaited {
+                    return Ok(Some(bytes));
+                }
+            }
             Response::NoQueue => {
                 self.has_cursor = false;
                 self.is_at_end = true;
@@ -161,6 +166,8 @@ impl Source {
         Ok(None)
     }
 
+    /// Decodes the complete messages of a page, and keeps the start of an incomplete one. Each
+    /// message is preceded by its length as a `u32`.
     fn on_page(&mut self, cx: &Context, page: &Page) -> Result<(), String> {
         self.queue = page.queue;
         self.is_at_end = page.is_last;

@@ -80,6 +80,7 @@ pub(super) struct Arbiter {
 /// Recognizes OpenWire connection ids, and the unique client ids that Qpid JMS and ActiveMQ's
 /// clients generate.
 fn is_generated(id: &str) -> bool {
+    // The OpenWire front end claims a connection id with a NUL in front of it.
     if id.starts_with('\0') {
         return true;
     }
@@ -121,6 +122,7 @@ impl Arbiter {
     /// Returns the stamp for a new claim: the time in microseconds, raised above every stamp that
     /// this node has seen.
     pub(super) fn next_stamp(&mut self, cx: &Context) -> u64 {
+        // A stamp is also a timer token, so it must lie above `UPDATE` and `FENCE`.
         self.observe(cx.wall_ms().saturating_mul(1000).max(FENCE));
         self.last_stamp += 1;
         self.last_stamp
@@ -182,10 +184,11 @@ impl Arbiter {
             WAIT_MS
         };
         if waited_ms >= timeout_ms {
-            return self.turn_away(cx, rivals);
+            return self.reject_holders(cx, rivals);
         }
 
-        if candidate.awaited > 0 {
+        let is_round_in_progress = candidate.awaited > 0;
+        if is_round_in_progress {
             return;
         }
 
@@ -215,6 +218,8 @@ impl Arbiter {
         }
     }
 
+    /// Gives the holders their id. An exclusive id is then announced if it is generated, or kept
+    /// under the lease if it is chosen.
     fn grant(&mut self, cx: &mut Context, id: &str, rivals: &mut Rivals) {
         self.withdraw(cx, rivals.stamp);
         rivals.grant(&mut cx.outbox);
@@ -241,7 +246,7 @@ impl Arbiter {
 
         if has_ended {
             for rivals in leased(table) {
-                self.turn_away(cx, rivals);
+                self.reject_holders(cx, rivals);
             }
         } else if self.is_renewing {
             for node in self.nodes.reachable() {
@@ -254,7 +259,7 @@ impl Arbiter {
 
     /// Refuses or closes the holders, because their id may be in use on a node that does not
     /// answer.
-    fn turn_away(&mut self, cx: &mut Context, rivals: &Rivals) {
+    fn reject_holders(&mut self, cx: &mut Context, rivals: &Rivals) {
         rivals.tell_holders(&mut cx.outbox, ClientIdEvent::Unavailable);
         if !self.has_alarm {
             self.update_alarm(cx);
@@ -291,7 +296,7 @@ impl Arbiter {
             ServiceEvent::Timer(UPDATE) => self.resend(cx, table),
             ServiceEvent::Timer(FENCE) if self.nodes.fence_at_ms().is_some() => {
                 for rivals in leased(table) {
-                    self.turn_away(cx, rivals);
+                    self.reject_holders(cx, rivals);
                 }
             }
             ServiceEvent::Timer(RENEW) => self.renew(cx, table),
@@ -323,9 +328,10 @@ impl Arbiter {
                     .and_then(|payload| Response::decode(&payload).ok());
                 match token {
                     UPDATE => self.on_updated(cx, table, from, response),
+                    // The token of a renewal is `RENEW` plus the time at which it was sent.
                     RENEW.. if response.is_some() => self.nodes.renew(from, token - RENEW),
                     RENEW.. => {}
-                    stamp => self.on_verdict(cx, table, stamp, from, response.as_ref()),
+                    stamp => self.on_claim_response(cx, table, stamp, from, response.as_ref()),
                 }
             }
             _ => {}
@@ -383,7 +389,7 @@ impl Arbiter {
     }
 
     /// Handles a node's response to a claim, and grants the id once the whole round has agreed.
-    fn on_verdict(
+    fn on_claim_response(
         &mut self,
         cx: &mut Context,
         table: &mut Table,
@@ -434,21 +440,7 @@ impl Arbiter {
             {
                 return Response::Busy;
             }
-            Request::Claim(theirs) => match self.record_tenure(cx, table, caller.node, &theirs) {
-                Some(Conflict { own, .. }) if own.is_granted() => {
-                    let evicts =
-                        own.contest(&mut cx.outbox, theirs.user.as_deref(), theirs.closes_old);
-                    return if evicts {
-                        Response::Busy
-                    } else {
-                        Response::InUse
-                    };
-                }
-                // Both claims are undecided, and the older one goes first.
-                Some(conflict) if conflict.is_own_older => return Response::Busy,
-                Some(conflict) => self.repeat_round(conflict.own),
-                None => {}
-            },
+            Request::Claim(theirs) => return self.answer_claim(cx, table, caller.node, &theirs),
             Request::Hold(mut tenures) => {
                 tenures.retain(|theirs| self.overrules(cx, table, caller.node, theirs));
                 return Response::Overruled(
@@ -462,6 +454,36 @@ impl Arbiter {
             Request::Reset => self.nodes.reset(caller),
             Request::Renew => {}
         }
+        Response::Agreed
+    }
+
+    /// Decides whether another node may grant an id. `Busy` makes it ask again.
+    fn answer_claim(
+        &mut self,
+        cx: &mut Context,
+        table: &Table,
+        node: BrokerId,
+        theirs: &Tenure,
+    ) -> Response {
+        let Some(Conflict { own, is_own_older }) = self.record_tenure(cx, table, node, theirs)
+        else {
+            return Response::Agreed;
+        };
+
+        if own.is_granted() {
+            let evicts = own.contest(&mut cx.outbox, theirs.user.as_deref(), theirs.closes_old);
+            return if evicts {
+                Response::Busy
+            } else {
+                Response::InUse
+            };
+        }
+
+        // Both claims are undecided, and the older one goes first.
+        if is_own_older {
+            return Response::Busy;
+        }
+        self.repeat_round(own);
         Response::Agreed
     }
 

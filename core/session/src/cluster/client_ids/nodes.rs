@@ -39,6 +39,12 @@ struct Node {
     reset_number: u64,
 }
 
+impl Node {
+    fn is_reachable(&self) -> bool {
+        self.path.is_some()
+    }
+}
+
 /// The other members of the cluster, except those too old to support cluster-wide client ids.
 #[derive(Debug, Default)]
 pub(super) struct Nodes {
@@ -99,11 +105,9 @@ impl Nodes {
     /// Returns the number of reachable nodes, including this one, minus the number of unreachable
     /// nodes. It is negative in a minority.
     fn margin(&self) -> isize {
-        1 + self
-            .nodes
-            .values()
-            .map(|node| if node.path.is_some() { 1 } else { -1 })
-            .sum::<isize>()
+        let reachable_others = self.reachable().count() as isize;
+        let unreachable = self.nodes.len() as isize - reachable_others;
+        1 + reachable_others - unreachable
     }
 
     /// In a minority, returns the monotonic time at which the holders must close.
@@ -116,13 +120,13 @@ impl Nodes {
     }
 
     pub(super) fn are_all_reachable(&self) -> bool {
-        self.nodes.values().all(|node| node.path.is_some())
+        self.nodes.values().all(|node| node.is_reachable())
     }
 
     pub(super) fn reachable(&self) -> impl Iterator<Item = BrokerId> {
         self.nodes
             .iter()
-            .filter(|(_, node)| node.path.is_some())
+            .filter(|(_, node)| node.is_reachable())
             .map(|(id, _)| *id)
     }
 
@@ -135,6 +139,7 @@ impl Nodes {
     /// Returns whether this node may grant exclusive ids with the consent of the reachable nodes
     /// alone.
     pub(super) fn has_quorum(&self, now_ms: u64) -> bool {
+        // The ids of a node that was never reached are unknown, so its lease must run out first.
         self.prevails()
             && self
                 .nodes
@@ -177,7 +182,7 @@ impl Nodes {
         }
         self.nodes
             .values()
-            .all(|node| node.path.is_some() || node.has_stopped)
+            .all(|node| node.is_reachable() || node.has_stopped)
     }
 
     /// Returns whether an unreachable node may still have a holder of the id.
@@ -185,7 +190,7 @@ impl Nodes {
         let mut lost = self
             .nodes
             .values()
-            .filter(|node| node.path.is_none() && node.ids.contains(id));
+            .filter(|node| !node.is_reachable() && node.ids.contains(id));
         // Only a minority closes its holders. So unless this side prevails, the lost node may keep
         // the id for longer than the lease.
         lost.any(|node| now_ms < node.since_ms + LEASE_MS || !self.prevails())

@@ -116,9 +116,11 @@ impl Rivals {
         if self.holders.remove(&connection).is_none() {
             self.waiting.retain(|claim| claim.connection != connection);
         }
-        self.holders
-            .is_empty()
-            .then(|| std::mem::take(&mut self.waiting))
+
+        if !self.holders.is_empty() {
+            return None;
+        }
+        Some(std::mem::take(&mut self.waiting))
     }
 
     pub(super) fn tell_holders(&self, outbox: &mut Outbox, event: ClientIdEvent) {
