@@ -81,6 +81,11 @@ use packhorse_model::{
 };
 use temporary::Temporaries;
 
+/// The value of `bare_is_topic` with which an address without a prefix names a queue.
+pub(crate) const BARE_IS_QUEUE: bool = false;
+/// The value of `bare_is_topic` with which an address without a prefix names a topic.
+const BARE_IS_TOPIC: bool = true;
+
 /// Something that the broker tells a front end.
 #[derive(Debug)]
 pub enum Event {
@@ -196,6 +201,13 @@ impl Links {
             let mail = Body::Queues(QueuesMail::NoProducers(queue));
             cx.outbox.send(cx.outbox.owner(queue), mail);
         }
+    }
+
+    /// Returns this shard's connections of a client session, except `kept`.
+    fn other_connections(&self, session: ClientSession, kept: ConnectionId) -> Vec<ConnectionId> {
+        let all = (session, ConnectionId(0))..=(session, ConnectionId(u64::MAX));
+        let connections = self.client_sessions.range(all).map(|(_, id)| *id);
+        connections.filter(|id| *id != kept).collect()
     }
 
     fn tell_producers(&self, cx: &mut Context, queue: QueueId, answer: impl Fn() -> Answer) {
@@ -393,7 +405,11 @@ impl<'a> Broker<'a> {
         let Some(packhorse_model::Address::Queue(name)) = self.topology.address_of(queue) else {
             return false;
         };
-        let mut bindings = self.topology.exchanges().bindings_to(name.as_str(), false);
+        let is_exchange = false;
+        let mut bindings = self
+            .topology
+            .exchanges()
+            .bindings_to(name.as_str(), is_exchange);
         bindings.next().is_some()
     }
 
@@ -507,15 +523,8 @@ impl<'a> Broker<'a> {
             LinksMail::Probe(queue) if self.is_bound(queue) => {}
             LinksMail::Probe(queue) => self.links.pass_probe(self.cx, queue),
             LinksMail::CloseOthers { session, but } => {
-                let members = self
-                    .links
-                    .client_sessions
-                    .range((session, ConnectionId(0))..=(session, ConnectionId(u64::MAX)));
-                let others: Vec<_> = members
-                    .map(|(_, id)| *id)
-                    .filter(|id| *id != but.control.connection)
-                    .collect();
-                for id in others {
+                let kept = but.control.connection;
+                for id in self.links.other_connections(session, kept) {
                     deliver(self, id, Event::Superseded);
                 }
                 self.cx.outbox.send(

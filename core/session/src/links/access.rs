@@ -52,6 +52,8 @@ pub fn check_no_virtual_host(broker: &Broker<'_>, host: Option<&str>) -> Result<
 }
 
 impl Addresses<'_> {
+    /// Checks a user's right on a destination. A temporary destination that the user may use needs
+    /// no further right.
     pub(super) fn authorize(
         &self,
         user: &Principal,

@@ -168,11 +168,12 @@ impl Consumer {
     pub fn halt(&mut self, broker: &mut Broker<'_>, answer_to: LinkRef) {
         self.halted = true;
         self.report_blocked_credit(broker, 0);
-        if self.id == ALL_NODES {
+        if self.browses_all_nodes() {
+            let drain = false;
             broker
                 .links
                 .browsers
-                .set_credit(broker.cx, self.link, 0, false);
+                .set_credit(broker.cx, self.link, 0, drain);
         }
 
         let halt = Request::Halt {
@@ -197,7 +198,8 @@ impl Consumer {
         self.tell_queue(broker, Input::Retain { consumer: self.id });
     }
 
-    /// See [`Input::MarkExactly`].
+    /// Makes the queue record each pulled message on its own, so that a crash does not flag its
+    /// neighbors as redelivered. See [`Input::MarkExactly`].
     pub fn mark_exactly(&self, broker: &mut Broker<'_>) {
         self.tell_queue(broker, Input::MarkExactly { consumer: self.id });
     }
@@ -230,7 +232,7 @@ impl Consumer {
     /// Gives an input to the queue, unless this is a browser of all nodes, whose keys mean nothing
     /// to the local queue.
     fn tell_queue(&self, broker: &mut Broker<'_>, input: Input<'static>) {
-        if self.id != ALL_NODES {
+        if !self.browses_all_nodes() {
             broker.request(self.queue, Request::Input(input));
         }
     }
@@ -238,11 +240,18 @@ impl Consumer {
     /// Returns the node that has a message, if this is a browser of all nodes.
     #[inline]
     pub(crate) fn holder_of(&self, broker: &Broker<'_>, key: DeliveryKey) -> Option<Holder> {
-        if self.id == ALL_NODES {
+        if self.browses_all_nodes() {
             broker.links.browsers.holder(broker.cx, self.link, key)
         } else {
             None
         }
+    }
+
+    /// Returns whether the link gets its messages from a browser of the whole cluster, and not from
+    /// the local queue.
+    #[inline]
+    fn browses_all_nodes(&self) -> bool {
+        self.id == ALL_NODES
     }
 
     /// Returns how many deliveries are pending or unsettled.
@@ -276,6 +285,8 @@ impl Consumer {
         self.pending.is_empty() && std::mem::take(&mut self.drained)
     }
 
+    /// Changes how new deliveries are acquired, and keeps each transaction's list of acquiring
+    /// links up to date.
     fn set_acquisition(&mut self, txns: &mut TxnWork, new: Acquisition) {
         if let Acquisition::In(old) = std::mem::replace(&mut self.acquisition, new)
             && let Some(acquirers) = txns.acquirers(old)
@@ -314,7 +325,7 @@ impl Consumer {
 
     /// Converts the peer's remaining credit to a limit on the total deliveries from the queue.
     /// Pending deliveries are already received, but have yet to use credit.
-    fn covered(&self, credit: u32) -> u64 {
+    fn dispatch_limit(&self, credit: u32) -> u64 {
         match self.acquisition {
             Acquisition::Suspended => self.received,
             _ => (self.received + u64::from(credit)).saturating_sub(self.pending.len() as u64),
@@ -334,19 +345,20 @@ impl Consumer {
             return;
         }
 
-        let ahead = self.received + self.read_ahead(broker.config());
-        let mut covered = if self.blocked {
+        // Both limits are totals, counted from the consumer's first delivery.
+        let read_ahead_limit = self.received + self.read_ahead(broker.config());
+        let mut peer_limit = if self.blocked {
             self.received
         } else {
-            self.covered(window.credit)
+            self.dispatch_limit(window.credit)
         };
         if let Some(limit) = self.bridge_window {
-            covered =
-                covered.min(self.received + u64::from(limit).saturating_sub(self.in_flight()));
+            let free_window = u64::from(limit).saturating_sub(self.in_flight());
+            peer_limit = peer_limit.min(self.received + free_window);
         }
-        self.granted = covered.min(ahead);
+        self.granted = peer_limit.min(read_ahead_limit);
 
-        if self.id == ALL_NODES {
+        if self.browses_all_nodes() {
             return broker.links.browsers.set_credit(
                 broker.cx,
                 self.link,
@@ -361,10 +373,13 @@ impl Consumer {
         if self.blocked {
             self.report_blocked_credit(
                 broker,
-                self.covered(window.credit).saturating_sub(self.received) as u32,
+                self.dispatch_limit(window.credit)
+                    .saturating_sub(self.received) as u32,
             );
         }
-        let further = (covered - self.granted) as u32;
+
+        // The queue also learns of the peer's credit beyond the read-ahead.
+        let further = (peer_limit - self.granted) as u32;
         let request = Request::Credit {
             consumer: self.id,
             limit: self.granted,
@@ -401,7 +416,7 @@ impl Consumer {
             && self.granted.saturating_sub(self.received) <= self.read_ahead(broker.config()) / 2
         {
             let window = window();
-            if self.covered(window.credit) > self.granted {
+            if self.dispatch_limit(window.credit) > self.granted {
                 self.pass_credit(broker, window);
             }
         }
@@ -415,7 +430,7 @@ impl Consumer {
             return;
         }
 
-        let is_credit_used_up = limit >= self.covered(window.credit);
+        let is_credit_used_up = limit >= self.dispatch_limit(window.credit);
         let is_queue_exhausted = self.received < limit;
         if is_credit_used_up || is_queue_exhausted {
             self.drained = true;
@@ -445,7 +460,9 @@ impl Consumer {
         }
 
         // The cache may evict the body after this turn.
-        if let (Content::Body(place), None) = (deliver.content, &deliver.body) {
+        if let Content::Body(place) = deliver.content
+            && deliver.body.is_none()
+        {
             deliver.body = Some(broker.share_body(place));
         }
         self.pending.push_back(deliver);
@@ -483,14 +500,16 @@ impl Consumer {
     /// instead.
     pub(crate) fn pass_over(&mut self, broker: &mut Broker<'_>, delivery: DeliveryId) {
         if let Some(key) = self.unsettled.remove(delivery) {
-            let outcome = match self.bridge_window {
-                Some(_) => Outcome::Reject {
+            let is_bridge = self.bridge_window.is_some();
+            let outcome = if is_bridge {
+                Outcome::Reject {
                     detail: "too large for the bridge's destination".into(),
-                },
-                None => Outcome::ReturnModified {
+                }
+            } else {
+                Outcome::ReturnModified {
                     undeliverable_here: true,
                     annotations: Bytes::new(),
-                },
+                }
             };
             self.settle_key(broker, key, outcome, None);
         }

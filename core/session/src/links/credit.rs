@@ -104,7 +104,8 @@ impl Producer {
     /// Asks a queue with limits for the link's share of its capacity, unless an answer is
     /// outstanding.
     fn ask_queue(&mut self, broker: &mut Broker<'_>, credit: u32) {
-        if self.credit.asked_with.is_none() {
+        let awaits_answer = self.credit.asked_with.is_some();
+        if !awaits_answer {
             self.credit.asked_with = Some(credit);
             self.credit.registered = true;
             let mean_bytes = self.credit.expected_bytes();
@@ -134,6 +135,7 @@ impl Producer {
             .credit
             .target(broker.config())
             .saturating_sub(uncounted);
+        // The grant may already be due for renewal, or the store may revoke it.
         self.renew(broker, granted).or(Some(granted))
     }
 
@@ -171,6 +173,8 @@ impl Producer {
         Some(granted)
     }
 
+    /// Adapts the credit after the queue's settings have changed. A queue with limits is asked for
+    /// a share, and one without gets the link's share back.
     pub(super) fn on_route_changed(&mut self, broker: &mut Broker<'_>, credit: u32) -> Option<u32> {
         if self.route.limited {
             self.ask_queue(broker, credit);
@@ -193,7 +197,7 @@ impl Producer {
         self.credit = CreditPolicy {
             mean_bytes,
             window,
-            ..CreditPolicy::new(false)
+            ..CreditPolicy::new(self.credit.bridges())
         };
     }
 }

@@ -3,7 +3,7 @@
 //!
 //! A receipt is answered by `Answer::Settled` when the result is durable, or by `Answer::Rejected`.
 
-use super::Broker;
+use super::{BARE_IS_QUEUE, Broker};
 use packhorse_access::Right;
 use packhorse_engine::error::Error;
 use packhorse_engine::mail::{
@@ -18,7 +18,8 @@ use std::sync::Arc;
 impl Broker<'_> {
     /// Checks that `user` could send to an address.
     pub fn check_send(&self, user: &Principal, address: &str) -> Result<(), Error> {
-        self.addresses().find_addressee(user, address, false)?;
+        self.addresses()
+            .find_addressee(user, address, BARE_IS_QUEUE)?;
         Ok(())
     }
 
@@ -81,8 +82,8 @@ impl Broker<'_> {
         user: &Principal,
         address: &str,
     ) -> Result<(), Error> {
-        let (name, _options) = self.addresses().split_address(address, false);
-        let address = self.addresses().parse_address(name, false)?;
+        let (name, _options) = self.addresses().split_address(address, BARE_IS_QUEUE);
+        let address = self.addresses().parse_address(name, BARE_IS_QUEUE)?;
         if self.cx.hides(user, address.name().as_str()) {
             // The user must not learn whether the destination exists, so require the right to
             // create it in either case.
@@ -117,7 +118,7 @@ impl Broker<'_> {
         user: &Principal,
         address: &str,
     ) -> Result<(), Error> {
-        let address = self.addresses().parse_address(address, false)?;
+        let address = self.addresses().parse_address(address, BARE_IS_QUEUE)?;
         self.cx
             .access
             .authorize(user, Right::Delete, address.name().as_str())?;

@@ -79,7 +79,7 @@ impl DirectoryWatch {
 }
 
 /// Returns the event for a queue or topic, or `None` if it is temporary or internal.
-fn ordinary(id: QueueId, name: &QueueName, exists: bool) -> Option<DirectoryEvent> {
+fn ordinary_event(id: QueueId, name: &QueueName, exists: bool) -> Option<DirectoryEvent> {
     let is_topic = id.kind() == QueueKind::Topic;
     let is_ordinary = (is_topic || id.kind() == QueueKind::Queue)
         && !id.is_transient()
@@ -92,8 +92,9 @@ fn ordinary(id: QueueId, name: &QueueName, exists: bool) -> Option<DirectoryEven
     })
 }
 
-fn existing(queue: &QueueDefinition) -> Option<DirectoryEvent> {
-    ordinary(queue.id, &queue.name, true)
+fn creation_event(queue: &QueueDefinition) -> Option<DirectoryEvent> {
+    let exists = true;
+    ordinary_event(queue.id, &queue.name, exists)
 }
 
 impl Broker<'_> {
@@ -128,7 +129,7 @@ impl Broker<'_> {
         let all = directory
             .queues()
             .chain(directory.topics(None))
-            .filter_map(existing);
+            .filter_map(creation_event);
         all.filter(|event| self.may_see(user, event)).collect()
     }
 
@@ -184,9 +185,11 @@ impl Broker<'_> {
                 .iter()
                 .any(|pattern| pattern.matches(queue.name.as_str()))
         });
-        Ok(matching.filter_map(existing).collect())
+        Ok(matching.filter_map(creation_event).collect())
     }
 
+    /// Returns whether a user may hear of a destination. An ordinary one needs any right on it, and
+    /// a temporary one is shown only to its creator and to administrators.
     fn may_see(&self, user: &Principal, event: &DirectoryEvent) -> bool {
         let temporary = match event {
             DirectoryEvent::Ordinary { name, .. } => {
@@ -223,9 +226,10 @@ impl Broker<'_> {
     }
 
     pub(super) fn on_queue_created(&self, id: QueueId) -> Option<DirectoryEvent> {
-        existing(self.topology.directory().by_id(id)?)
+        creation_event(self.topology.directory().by_id(id)?)
     }
 
+    /// Records a new temporary destination of this node, and returns the event for watchers.
     pub(super) fn on_temporary_created(
         &mut self,
         id: QueueId,
@@ -234,6 +238,9 @@ impl Broker<'_> {
         let name = self.topology.directory().by_id(id)?.name.clone();
         let alias = alias.unwrap_or_else(|| name.as_str().into());
         let creator = self.topology.creator(id).cloned();
+
+        // The new destination must be younger than its namesakes on other nodes, even if the clocks
+        // differ.
         let earlier = self
             .links
             .temporaries
@@ -258,13 +265,16 @@ impl Broker<'_> {
         })
     }
 
+    /// Forgets a deleted destination. Returns the event for watchers, unless it is temporary and
+    /// its client has created it again.
     pub(super) fn on_queue_deleted(
         &mut self,
         id: QueueId,
         name: &QueueName,
     ) -> Option<DirectoryEvent> {
         let Some(info) = self.links.directory.temporaries.remove(&id) else {
-            return ordinary(id, name, false);
+            let exists = false;
+            return ordinary_event(id, name, exists);
         };
         // A reconnected client may already have created a new destination under this name.
         if self.topology.temporary(&info.name).is_some() {

@@ -2,7 +2,7 @@
 //!
 //! *Node* is AMQP's term here: a queue, topic or subscription, not a member of a cluster.
 
-use super::Broker;
+use super::{BARE_IS_TOPIC, Broker};
 use packhorse_access::Right;
 use packhorse_engine::error::Error;
 use packhorse_engine::mail::{Binding, LinkRef, Principal, SubscriptionKey};
@@ -96,19 +96,7 @@ impl Broker<'_> {
         if let Some(Temporary { is_topic, .. }) = Temporary::parse(name)
             && let Ok(name) = QueueName::new(name)
         {
-            let is_here =
-                self.topology.temporary(&name).is_some() || self.links.temporaries.has_owner(&name);
-            let exists = is_here || !addresses.has_temporary_ended(&name);
-            let own = addresses
-                .locate_temporary(&name)
-                .filter(|temporary| temporary.creator.as_ref() == user.user());
-            return Existing {
-                is_queue: exists && !is_topic,
-                is_topic: exists && is_topic,
-                is_here,
-                own_alias: own.map(|temporary| &*temporary.alias),
-                ..Existing::default()
-            };
+            return self.find_temporary(user, &name, is_topic);
         }
 
         let subscription = subscription
@@ -140,6 +128,26 @@ impl Broker<'_> {
                 .address_policy(&self.cx.config, name)
                 .auto_create,
             subscription,
+            ..Existing::default()
+        }
+    }
+
+    /// Describes a temporary destination. One of another node counts as existing unless it is known
+    /// to have ended.
+    fn find_temporary(&self, user: &Principal, name: &QueueName, is_topic: bool) -> Existing<'_> {
+        let addresses = self.addresses();
+        let is_here =
+            self.topology.temporary(name).is_some() || self.links.temporaries.has_owner(name);
+        let exists = is_here || !addresses.has_temporary_ended(name);
+        let own = addresses
+            .locate_temporary(name)
+            .filter(|temporary| temporary.creator.as_ref() == user.user());
+
+        Existing {
+            is_queue: exists && !is_topic,
+            is_topic: exists && is_topic,
+            is_here,
+            own_alias: own.map(|temporary| &*temporary.alias),
             ..Existing::default()
         }
     }
@@ -178,36 +186,40 @@ impl Broker<'_> {
                     ..FoundNode::default()
                 }
             }
-            NodeQuery::Subscription { key, user } => {
-                let binding = self
-                    .visible_subscription(user, &key)
-                    .map(|(_, binding)| binding.clone());
-                let address = binding.as_ref().map(|binding| {
-                    let topic = binding.topic.as_str();
-                    let needs_prefix =
-                        topic.contains('/') || !self.addresses().means_topic(topic, true);
-                    if needs_prefix {
-                        format!("topic://{topic}")
-                    } else {
-                        topic.into()
-                    }
-                });
+            NodeQuery::Subscription { key, user } => self.find_subscription_node(user, &key),
+        }
+    }
 
-                let text = || {
-                    format!(
-                        "the attach has no source, and there is no durable subscription {:?}",
-                        &key.name[..key.name.floor_char_boundary(255)]
-                    )
-                };
-                let missing = binding.is_none().then(|| self.cx.not_found(text()));
-                FoundNode {
-                    address,
-                    bare_is_topic: true,
-                    is_topic: true,
-                    binding,
-                    missing,
-                }
+    /// Describes the topic of a durable subscription, or the error if the user can see no such
+    /// subscription.
+    fn find_subscription_node(&self, user: &Principal, key: &SubscriptionKey) -> FoundNode {
+        let binding = self
+            .visible_subscription(user, key)
+            .map(|(_, binding)| binding.clone());
+        let address = binding.as_ref().map(|binding| {
+            let topic = binding.topic.as_str();
+            let needs_prefix =
+                topic.contains('/') || !self.addresses().means_topic(topic, BARE_IS_TOPIC);
+            if needs_prefix {
+                format!("topic://{topic}")
+            } else {
+                topic.into()
             }
+        });
+
+        let text = || {
+            format!(
+                "the attach has no source, and there is no durable subscription {:?}",
+                &key.name[..key.name.floor_char_boundary(255)]
+            )
+        };
+        let missing = binding.is_none().then(|| self.cx.not_found(text()));
+        FoundNode {
+            address,
+            bare_is_topic: true,
+            is_topic: true,
+            binding,
+            missing,
         }
     }
 }

@@ -73,6 +73,10 @@ impl LinkSpec {
         bridges: false,
     });
 
+    fn is_producer(&self) -> bool {
+        matches!(self, LinkSpec::Producer(_))
+    }
+
     fn right(&self) -> Right {
         match self {
             LinkSpec::Producer(_) => Right::Send,
@@ -175,7 +179,7 @@ impl Broker<'_> {
         } = destination;
 
         let exchange = match address {
-            Some(address) if spec.right() == Right::Send => {
+            Some(address) if spec.is_producer() => {
                 self.addresses().find_exchange_address(user, address)?
             }
             _ => None,
@@ -195,7 +199,7 @@ impl Broker<'_> {
             options.apply(spec, &client_id);
         }
 
-        let role = if let LinkSpec::Producer(_) = spec {
+        let role = if spec.is_producer() {
             LinkRole::Producer
         } else {
             LinkRole::Consumer
@@ -229,7 +233,8 @@ impl Broker<'_> {
 
         // A temporary destination is created before the link's name is claimed. The claim then
         // visits every shard, so all of them know the destination before the peer can use it.
-        if !self.create_temporary(link, user) {
+        let awaits_temporary = self.create_temporary(link, user);
+        if !awaits_temporary {
             self.claim_name(link);
         }
         Ok(())
@@ -300,6 +305,8 @@ impl Broker<'_> {
         }
     }
 
+    /// Creates the producer of a registered link. Returns `None` if the open was cancelled
+    /// meanwhile.
     fn finish_producer(
         &mut self,
         link: LinkRef,
@@ -318,6 +325,8 @@ impl Broker<'_> {
             return None;
         };
 
+        // Only a producer for a queue or topic has a route. Any other addresses each message
+        // through its relay.
         let service = address.take_if(|address| is_service(address));
         let route = if address.is_some() {
             self.topology.route(queue)
@@ -351,6 +360,7 @@ impl Broker<'_> {
         Some(Event::ProducerOpened { producer, floor })
     }
 
+    /// Creates the consumer of a link that its queue has accepted.
     fn finish_consumer(
         &mut self,
         link: LinkRef,
@@ -388,6 +398,13 @@ impl Broker<'_> {
         Some(Event::ConsumerOpened(consumer))
     }
 
+    /// Lets a producer finish opening at once. Only one that numbers its messages must ask its
+    /// queue first.
+    fn register_unnumbered(&mut self, link: LinkRef, queue: QueueId) {
+        let step = OpenStep::ProducerRegistered { queue, floor: None };
+        self.cx.outbox.post(step.of(link));
+    }
+
     /// Admits a link that has its name, and registers it with its queue. If the queue must be
     /// created first, this runs again.
     fn resolve(&mut self, link: LinkRef) -> Result<(), Error> {
@@ -404,7 +421,7 @@ impl Broker<'_> {
         // Look a producer's temporary destination up again, because its node may have become known
         // since the open began. A consumer can only use its own, which is on this node.
         let located = match address {
-            Some(address) if spec.right() == Right::Send => {
+            Some(address) if spec.is_producer() => {
                 self.addresses().temporary_address(address.name())
             }
             _ => None,
@@ -424,6 +441,12 @@ impl Broker<'_> {
             opening.address = located;
         }
 
+        self.register_with_queue(link)
+    }
+
+    /// Registers an admitted link with its queue or subscription, or begins to create a missing
+    /// destination.
+    fn register_with_queue(&mut self, link: LinkRef) -> Result<(), Error> {
         let Opening {
             user,
             address,
@@ -431,16 +454,10 @@ impl Broker<'_> {
             ..
         } = &self.links.opening[&link];
         let address = match address {
-            Some(address) if spec.right() != Right::Send || !is_service(address) => address,
+            Some(address) if !spec.is_producer() || !is_service(address) => address,
             // A producer for a service or without an address has no queue to register with.
             _ => {
-                self.cx.outbox.post(
-                    OpenStep::ProducerRegistered {
-                        queue: Route::NONE.queue,
-                        floor: None,
-                    }
-                    .of(link),
-                );
+                self.register_unnumbered(link, Route::NONE.queue);
                 return Ok(());
             }
         };
@@ -458,7 +475,7 @@ impl Broker<'_> {
 
         let Some(route) = self.topology.resolve(address)? else {
             self.addresses().check_auto_create(user, address)?;
-            if spec.right() != Right::Send && address.name().is_temporary() {
+            if !spec.is_producer() && address.name().is_temporary() {
                 return Err(Error::temporary_missing(address.name()));
             }
 
@@ -467,13 +484,14 @@ impl Broker<'_> {
             if let Some(opening) = self.links.opening.get_mut(&link) {
                 opening.has_created = true;
             }
-            TemporaryService(self).require(&user, address, link, false);
+            let is_relay = false;
+            TemporaryService(self).require(&user, address, link, is_relay);
             return Ok(());
         };
 
         // Check exclusivity again: another connection may have created the queue while this link
         // waited.
-        if spec.right() != Right::Send && matches!(address, Address::Queue(_)) {
+        if !spec.is_producer() && matches!(address, Address::Queue(_)) {
             self.addresses()
                 .check_not_exclusive(link, address.name().as_str())?;
         }
@@ -482,13 +500,7 @@ impl Broker<'_> {
             LinkSpec::Producer(ProducerSpec {
                 numbering: None, ..
             }) => {
-                self.cx.outbox.post(
-                    OpenStep::ProducerRegistered {
-                        queue: route.queue,
-                        floor: None,
-                    }
-                    .of(link),
-                );
+                self.register_unnumbered(link, route.queue);
             }
             LinkSpec::Producer(ProducerSpec {
                 numbering: Some(mut numbering),

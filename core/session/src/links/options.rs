@@ -1,7 +1,7 @@
 //! Options in an address, such as `orders?consumer.priority=5`, as ActiveMQ Classic and Artemis
 //! write them.
 
-use super::{Addresses, Broker, ConsumerSpec};
+use super::{Addresses, BARE_IS_QUEUE, Broker, ConsumerSpec};
 use packhorse_engine::error::{Error, ErrorKind};
 use packhorse_engine::mail::ClientKey;
 use packhorse_model::split_options;
@@ -42,7 +42,7 @@ fn pairs(options: &str) -> impl Iterator<Item = (&str, &str)> {
 }
 
 impl AddressOptions {
-    /// Parses the second part of `Addresses::split_address`.
+    /// Parses the options that follow the name in an address, such as `?consumer.priority=5`.
     pub fn from_query(text: &str) -> Result<AddressOptions, Error> {
         let mut options = AddressOptions::default();
         for (key, value) in pairs(text) {
@@ -135,6 +135,7 @@ impl Addresses<'_> {
 impl Broker<'_> {
     /// Returns the part of an address that is to be passed to [`AddressOptions::from_query`].
     pub fn options_in<'a>(&self, address: &'a str) -> &'a str {
-        self.addresses().split_address(address, false).1
+        let (_, options) = self.addresses().split_address(address, BARE_IS_QUEUE);
+        options
     }
 }

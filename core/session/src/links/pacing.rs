@@ -4,7 +4,7 @@
 //! A pause belongs to the connection, because many clients open a new producer for every message.
 
 use super::relay::Recipient;
-use super::{Broker, Publish, TxnWork};
+use super::{BARE_IS_QUEUE, Broker, Publish, TxnWork};
 use packhorse_engine::command::Blocked;
 use packhorse_engine::context::Context;
 use packhorse_engine::error::Error;
@@ -26,6 +26,7 @@ const MAIL_BYTES: u32 = 256;
 #[derive(Debug, Default)]
 pub(super) struct Pauses(SortedMap<(ConnectionId, Pause), LinkRef>);
 
+/// Returns the range of a connection's keys. `Disk` is the lowest reason, and `Shard` the highest.
 fn all_of(connection: ConnectionId) -> RangeInclusive<(ConnectionId, Pause)> {
     (connection, Pause::Disk)..=(connection, Pause::Shard(ShardId(u16::MAX)))
 }
@@ -76,7 +77,7 @@ impl TxnWork {
     ) -> bool {
         let found = broker
             .addresses()
-            .find_recipient(&self.user, address, false);
+            .find_recipient(&self.user, address, BARE_IS_QUEUE);
         let Ok(Recipient::Found(Route {
             queue,
             limited: true,
@@ -212,12 +213,15 @@ impl Broker<'_> {
             }
         }
 
-        if self.cx.owns(route.queue) {
-            return;
+        if !self.cx.owns(route.queue) {
+            self.limit_mail_in_flight(from, txns, message);
         }
+    }
 
-        // Bound the mail in flight to other shards: after enough bytes, pause the connection until
-        // each shard has worked through its mail.
+    /// Counts a message that goes to another shard. After every [`FORWARD_BYTES`], pauses the
+    /// connection until each shard has worked through its mail.
+    #[inline]
+    fn limit_mail_in_flight(&mut self, from: LinkRef, txns: &mut TxnWork, message: &Publish<'_>) {
         txns.forwarded_bytes += message.payload.bytes_in_memory() as u32 + MAIL_BYTES;
         if txns.forwarded_bytes >= FORWARD_BYTES {
             txns.forwarded_bytes = 0;

@@ -52,7 +52,7 @@ impl Connection {
             user,
         } = self.client.as_ref()?;
         Some(Advisory {
-            key: (id.0, u64::MAX),
+            key: connection_key(id),
             connection_id: self.id.as_deref().map(String::from),
             client_id: client_id.to_string(),
             user: user.user().map(Arc::to_string),
@@ -118,6 +118,7 @@ impl Presence {
         )
     }
 
+    /// Records an open link, and announces it if advisories are wanted. A producer has no `spec`.
     pub(super) fn open_link(
         &mut self,
         cx: &mut Context,
@@ -140,7 +141,7 @@ impl Presence {
             subscription,
         };
 
-        if cx.advisories.kinds != 0 {
+        if is_watched(cx) {
             cx.advise(self.describe_link(key, &link));
         }
         self.links.insert(key, link);
@@ -167,12 +168,23 @@ impl Presence {
             cx.outbox
                 .send(REGISTRY, AgentMail::Watch(origin, nothing, None).into());
         }
-        advise_end(cx, (id.0, u64::MAX));
+        advise_end(cx, connection_key(id));
     }
 }
 
+/// Returns whether any connection, on any node, wants advisories.
+fn is_watched(cx: &Context) -> bool {
+    cx.advisories.kinds != 0
+}
+
+/// Returns the key of a connection's own advisory. Those of its links have the link's generation as
+/// their second part.
+fn connection_key(id: ConnectionId) -> (u64, u64) {
+    (id.0, u64::MAX)
+}
+
 fn advise_end(cx: &mut Context, key: (u64, u64)) {
-    if cx.advisories.kinds != 0 {
+    if is_watched(cx) {
         cx.advise(Advisory {
             key,
             has_ended: true,
@@ -199,7 +211,7 @@ impl Broker<'_> {
         });
 
         if is_new
-            && self.cx.advisories.kinds != 0
+            && is_watched(self.cx)
             && let Some(advisory) = connection.describe(id)
         {
             self.cx.advise(advisory);

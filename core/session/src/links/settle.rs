@@ -195,6 +195,7 @@ impl Consumer {
         outcome: Outcome,
         confirm: Option<u64>,
     ) {
+        let wants_confirm = confirm.is_some();
         match self.unsettled.enlisted.get(&id) {
             // One delivery cannot be part of two transactions, so neither may commit.
             Some(&Enlisted { txn: other, .. }) if other != handle => {
@@ -207,7 +208,7 @@ impl Consumer {
                 outcome: Some(index),
                 ..
             }) => {
-                if confirm.is_none() {
+                if !wants_confirm {
                     self.unsettled.remove(id);
                     txns.waive_confirm(handle, index);
                 }
@@ -216,16 +217,17 @@ impl Consumer {
             _ => {}
         }
 
-        let key = if confirm.is_none() {
-            self.unsettled.remove(id)
-        } else {
+        let key = if wants_confirm {
             self.unsettled.keys.get(id.0).copied()
+        } else {
+            self.unsettled.remove(id)
         };
         let Some(key) = key else {
             return txns.fail_txn(broker, handle, Cause::Stale);
         };
 
         let pending = match txns.consume_in(handle) {
+            // The transaction takes no more work. The outcome is applied afterwards, if it commits.
             None => Pending::Late(outcome),
             Some((txn, control)) => {
                 if self.add_removals(broker, txn, control, 1) {
@@ -233,7 +235,7 @@ impl Consumer {
                 } else {
                     self.settle_key(broker, key, RETURN_SEEN, None);
                 }
-                if confirm.is_none() {
+                if !wants_confirm {
                     return;
                 }
                 Pending::Staged
@@ -247,11 +249,11 @@ impl Consumer {
             confirm,
             pending,
         };
-        let outcome = txns.hold(handle, delivery);
-        if confirm.is_some() {
+        let index = txns.hold(handle, delivery);
+        if wants_confirm {
             let enlisted = Enlisted {
                 txn: handle,
-                outcome,
+                outcome: index,
             };
             self.unsettled.enlisted.insert(id, enlisted);
         }

@@ -1,7 +1,7 @@
 //! Consumers of topics. Each joins a subscription, and then is an ordinary consumer of that
 //! subscription's queue.
 
-use super::{Addresses, ConsumerSpec};
+use super::{Addresses, BARE_IS_QUEUE, BARE_IS_TOPIC, ConsumerSpec};
 use packhorse_engine::mail::{
     Binding, ClientKey, Definer, Join, LinkRef, Origin, Principal, SubscriptionKey, TopicsMail,
 };
@@ -68,12 +68,14 @@ impl Addresses<'_> {
     /// Returns whether a topic has this name and no queue does. This decides what a name without a
     /// prefix means when the peer has not said which kind it wants.
     pub fn is_only_topic(&self, name: &str) -> bool {
-        // Options are only cut off here. Opening the link validates them.
-        let (_, options) = self.split_address(name, false);
+        // Cut off the options, unless a queue or a topic has the whole text as its name. They are
+        // validated when the link opens.
+        let (_, options) = self.split_address(name, BARE_IS_QUEUE);
         let name = if options.is_empty() {
             name
         } else {
-            self.split_address(name, true).0
+            let (topic, _) = self.split_address(name, BARE_IS_TOPIC);
+            topic
         };
         self.topology.directory().topic(name).is_some()
             && self.topology.directory().by_name(name).is_none()

@@ -105,6 +105,7 @@ impl<'a> Addresses<'a> {
     pub(super) fn temporary_address(&self, name: &QueueName) -> Option<Address> {
         let mut parts = Temporary::parse(name.as_str())?;
         let mut name = name;
+        // In a cluster, the destination's client may have created it again on another node.
         if !self.cx.members.others.is_empty()
             && !self.temporaries.owners.contains_key(name)
             && let Some(found) = self.locate_temporary(name)
@@ -131,8 +132,8 @@ impl<'a> Addresses<'a> {
         self.temporaries.index.has_ended(name) && self.locate_temporary(name).is_none()
     }
 
-    /// Fails if `name` is a temporary destination of another user, unless `user` is an
-    /// administrator.
+    /// Checks that `user` may delete `name`, if that is a temporary destination. Only its creator
+    /// and administrators may, and only on its home node.
     pub(super) fn check_temporary_creator(
         &self,
         user: &Principal,
@@ -255,6 +256,7 @@ impl Broker<'_> {
             return Ok(());
         }
 
+        // The link is refused either way. The error says whether the destination exists.
         let addresses = self.addresses();
         if self.topology.temporary(name).is_none() && addresses.locate_temporary(name).is_none() {
             let unreachable_home = if addresses.has_temporary_ended(name) {

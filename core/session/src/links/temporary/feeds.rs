@@ -112,6 +112,8 @@ impl Feeds {
         self.answer_waiters(cx);
     }
 
+    /// Sends the next update to each reachable node that has changes to get and no update
+    /// unanswered. A node with a new path starts over with the full list.
     fn send_updates(&mut self, cx: &mut Context, index: &Index) {
         let members = cx.members.clone();
         let path_to = |node: &BrokerId| {
@@ -195,6 +197,8 @@ pub(super) fn schedule(cx: &mut Context, after_ms: u64) {
 }
 
 impl Feed {
+    /// Takes as many unsent names as fit into one update. A name that is no longer in the index is
+    /// sent as a deletion.
     fn next_update(&mut self, index: &Index, version: u64) -> Update {
         let mut changes = Vec::new();
         let mut bytes = 0;

@@ -19,6 +19,8 @@ struct Key {
     nonce: u128,
 }
 
+/// Splits a temporary name into its key and its home node. The name ends with a dot and the nonce
+/// in hex.
 fn split(name: &QueueName) -> Option<(Key, BrokerId)> {
     let parts = Temporary::parse(name.as_str())?;
     let (_, nonce) = name.as_str().rsplit_once('.')?;

@@ -41,7 +41,7 @@ pub(crate) struct Question {
     asker: Asker,
     unanswered: usize,
     /// A node that has not denied having the destination.
-    doubt: Option<BrokerId>,
+    possible_home: Option<BrokerId>,
 }
 
 /// Returns the other nodes that may have a destination. Usually that is the home in its name. But a
@@ -92,11 +92,13 @@ impl TemporaryService<'_, '_> {
         } else if !homes.is_empty() {
             self.ask(&homes, name.clone(), asker);
         } else if name.is_temporary() && is_joining(cx) {
+            // The other nodes are not known yet and cannot be asked. A client whose destination is
+            // not found is told to retry.
             self.conclude(Question {
                 name: name.clone(),
                 asker,
                 unanswered: 0,
-                doubt: None,
+                possible_home: None,
             });
         } else {
             topology.require_address(cx, user, address, waiter);
@@ -118,7 +120,7 @@ impl TemporaryService<'_, '_> {
             name,
             asker,
             unanswered: nodes.len(),
-            doubt: None,
+            possible_home: None,
         };
         state.questions.insert(state.last_question, question);
         for node in nodes {
@@ -136,11 +138,14 @@ impl TemporaryService<'_, '_> {
     /// unknown.
     fn conclude(self, question: Question) {
         let Question {
-            name, asker, doubt, ..
+            name,
+            asker,
+            possible_home,
+            ..
         } = question;
         let error = match self.0.addresses().locate_temporary(&name) {
             Some(_) => None,
-            None => Some(missing(self.0.cx, &name, doubt)),
+            None => Some(missing(self.0.cx, &name, possible_home)),
         };
 
         let outbox = &mut self.0.cx.outbox;
@@ -180,18 +185,8 @@ impl TemporaryService<'_, '_> {
                 from,
                 result,
             } => {
-                let Some(mut question) = state.questions.remove(&token) else {
-                    return;
-                };
-                question.unanswered -= 1;
                 let is_denied = result.is_ok_and(|response| bool::decode(&response) == Ok(false));
-                if !is_denied {
-                    question.doubt = Some(from);
-                }
-                if question.unanswered == 0 || state.index.current(&question.name).is_some() {
-                    return self.conclude(question);
-                }
-                state.questions.insert(token, question);
+                return self.on_find_response(token, from, is_denied);
             }
             ServiceEvent::Timer(_) => state.feeds.run(cx, &state.index),
             ServiceEvent::MembersChanged(before) => {
@@ -220,6 +215,25 @@ impl TemporaryService<'_, '_> {
         }
     }
 
+    /// Counts a node's answer to a lookup, which ends when all have answered or the destination is
+    /// in the index. `is_denied` says that the node does not have it.
+    fn on_find_response(self, token: u64, from: BrokerId, is_denied: bool) {
+        let state = &mut self.0.links.temporaries;
+        let Some(mut question) = state.questions.remove(&token) else {
+            return;
+        };
+        question.unanswered -= 1;
+        if !is_denied {
+            question.possible_home = Some(from);
+        }
+        if question.unanswered == 0 || state.index.current(&question.name).is_some() {
+            return self.conclude(question);
+        }
+        state.questions.insert(token, question);
+    }
+
+    /// Answers a node's lookup, or applies its update. Adds the resulting events for watchers to
+    /// `events`.
     fn on_request(&mut self, caller: Caller, payload: Bytes, events: &mut Vec<DirectoryEvent>) {
         let cx = &mut *self.0.cx;
         let state = &mut self.0.links.temporaries;
@@ -287,6 +301,7 @@ impl TemporaryService<'_, '_> {
         }
     }
 
+    /// Adds another node's destination to the index. Returns the event for watchers if it is new.
     fn insert(&mut self, name: QueueName, details: Details) -> Option<DirectoryEvent> {
         let Broker {
             cx, queues, links, ..
@@ -302,7 +317,8 @@ impl TemporaryService<'_, '_> {
             creator: details.creator.map(Into::into),
             created_ms: details.created_ms,
         };
-        if cx.shard() == REGISTRY && *about.alias != *about.name.as_str() {
+        let is_named_by_client = *about.alias != *about.name.as_str();
+        if cx.shard() == REGISTRY && is_named_by_client {
             queues.reserve_alias(cx, &about.alias, about.creator.as_ref());
         }
 
@@ -314,6 +330,8 @@ impl TemporaryService<'_, '_> {
         })
     }
 
+    /// Removes another node's destination and its local proxy. Returns the event for watchers, if
+    /// any.
     fn remove(&mut self, name: &QueueName) -> Option<DirectoryEvent> {
         end_proxy(self.0.cx, name);
         let index = &mut self.0.links.temporaries.index;
@@ -375,10 +393,10 @@ pub(super) fn is_joining(cx: &Context) -> bool {
     cx.network.cluster.is_some() && !cx.members.is_complete
 }
 
-/// Returns the error for a destination that was not found. `doubt` is a node that may have it, in
-/// which case the client is told to retry.
-pub(super) fn missing(cx: &Context, name: &QueueName, doubt: Option<BrokerId>) -> Error {
-    let why = match doubt.and_then(|node| cx.members.others.get(&node)) {
+/// Returns the error for a destination that was not found. `possible_home` is a node that may have
+/// it, in which case the client is told to retry.
+pub(super) fn missing(cx: &Context, name: &QueueName, possible_home: Option<BrokerId>) -> Error {
+    let why = match possible_home.and_then(|node| cx.members.others.get(&node)) {
         Some(member) => format!("node \"{}\" may have it and is unreachable", member.name),
         None if is_joining(cx) => "this node has not joined its cluster yet".into(),
         None => return Error::temporary_missing(name),
