@@ -23,7 +23,7 @@ mod statistics;
 pub(crate) use job::Job;
 pub(crate) use requests::parse_request;
 
-use crate::links::{Broker, Producer, ProducerSpec, Publish, Published, TxnWork};
+use crate::links::{BARE_IS_QUEUE, Broker, Producer, ProducerSpec, Publish, Published, TxnWork};
 use advisories::Advisories;
 use packhorse_content::classic::Stamp;
 use packhorse_engine::error::Error;
@@ -33,7 +33,8 @@ use packhorse_engine::mail::{
 };
 use packhorse_engine::topology::Route;
 use packhorse_lane::wire::Wire;
-use packhorse_model::Head;
+use packhorse_model::{Head, QueueId};
+use packhorse_queue::ConsumerId;
 use requests::Requests;
 use rerouting::{Rerouter, Source};
 use scheduler::Scheduler;
@@ -120,7 +121,7 @@ impl Agent {
                 self.host_sweep.begin(broker);
             }
             AgentMail::Redeclared(name) => {
-                self.declarations.leases.renew(broker, &name, false);
+                self.declarations.leases.renew(broker, &name);
                 if let Some(queue) = broker.topology.directory().by_name(name.as_str()) {
                     broker
                         .queues
@@ -197,17 +198,20 @@ impl Agent {
 
     /// Passes an answer to the service that owns the link.
     pub fn on_link_answer(&mut self, broker: &mut Broker<'_>, link: LinkRef, answer: Answer) {
-        match answer {
+        match link {
             _ if link.link == publications::LINK => {
                 self.publications.on_answer(broker, link, answer)
             }
-            _ if link == SCHEDULER_LINK => self.scheduler.on_answer(broker, answer),
-            _ if link == REROUTING_LINK => self.dead_letters.on_answer(broker, answer),
-            _ if link == DELAY_LINK => self.delayed.on_answer(broker, answer),
-            _ if link == DECLARATION_LINK => self.declarations.on_created(broker, answer),
-            // Ignore a refused reply: its requester may have left.
-            Answer::Producer(signal) => drop(self.requests.replies.resume(broker, signal)),
-            _ => {}
+            SCHEDULER_LINK => self.scheduler.on_answer(broker, answer),
+            REROUTING_LINK => self.dead_letters.on_answer(broker, answer),
+            DELAY_LINK => self.delayed.on_answer(broker, answer),
+            DECLARATION_LINK => self.declarations.on_created(broker, answer),
+            _ => {
+                if let Answer::Producer(signal) = answer {
+                    // Ignore a refused reply: its requester may have left.
+                    drop(self.requests.replies.resume(broker, signal));
+                }
+            }
         }
 
         self.requests.advance(broker, &mut self.scheduler);
@@ -247,6 +251,23 @@ impl Agent {
             ),
             ("advisory watchers", self.advisories.len()),
         ]
+    }
+}
+
+/// A system queue that a service consumes.
+#[derive(Clone, Copy)]
+struct SourceQueue {
+    queue: QueueId,
+    /// The service's consumer, while it is attached.
+    consumer: Option<ConsumerId>,
+}
+
+impl SourceQueue {
+    fn detached(queue: QueueId) -> SourceQueue {
+        SourceQueue {
+            queue,
+            consumer: None,
+        }
     }
 }
 
@@ -311,7 +332,7 @@ impl Sender {
 
         if let Some(message) = write(stamp)
             && broker
-                .check_message(&mut self.producer, Some((to, Some(false))), || None)
+                .check_message(&mut self.producer, Some((to, Some(BARE_IS_QUEUE))), || None)
                 .is_ok()
         {
             drop(self.send(broker, message, None));

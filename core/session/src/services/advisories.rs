@@ -5,7 +5,7 @@ use super::node_feeds::{Batch, Feeds, Polls};
 use super::statistics::{is_visible, may_inspect};
 use crate::links::Broker;
 use bytes::Bytes;
-use packhorse_access::Right;
+use packhorse_access::{Principal, Right};
 use packhorse_content::{FIELDS_BYTES, fields_length};
 use packhorse_engine::command::{Command, MessageCommand, MessageReply, Reply, Scan};
 use packhorse_engine::mail::{
@@ -50,6 +50,8 @@ impl Roster {
             AdvisoryKind::NoConsumer | AdvisoryKind::Expired | AdvisoryKind::DeadLetter => {
                 return Some(event);
             }
+            // An end carries only its key. The other fields come from the advisory that announced
+            // it.
             _ if event.has_ended => {
                 let announced = Arc::unwrap_or_clone(self.all.remove(&key)?);
                 event = Arc::new(Advisory {
@@ -78,6 +80,66 @@ impl Roster {
     }
 }
 
+/// Returns as much of an advisory on `topic` as a user may see, if anything.
+fn visible_part(
+    broker: &Broker<'_>,
+    user: &Principal,
+    topic: &str,
+    about: &Arc<Advisory>,
+) -> Option<Arc<Advisory>> {
+    let has = |right, name: &str| broker.cx.access.rights(user, name).contains(right);
+    let sees_details = may_inspect(broker, user, about.user.as_deref());
+    if !has(Right::Receive, topic) {
+        return None;
+    }
+    if about.kind == AdvisoryKind::Connection {
+        return sees_details.then(|| about.clone());
+    }
+
+    let destination = &about.destination;
+    if !is_visible(broker, user, destination) {
+        return None;
+    }
+
+    match about.kind {
+        AdvisoryKind::Producer | AdvisoryKind::Consumer if sees_details => Some(about.clone()),
+        AdvisoryKind::Producer | AdvisoryKind::Consumer => Some(Arc::new(anonymize(about))),
+        // The remaining kinds show a message, so the user must be allowed to read it.
+        _ => {
+            let exclusivity = broker
+                .topology
+                .check_exclusive_user(broker.cx, user, destination);
+            let may_read = exclusivity.is_ok()
+                && (has(Right::Browse, destination) || has(Right::Receive, destination));
+            may_read.then(|| about.clone())
+        }
+    }
+}
+
+/// Returns a link's advisory without the fields that identify its client.
+fn anonymize(about: &Advisory) -> Advisory {
+    let Advisory {
+        kind,
+        key,
+        has_ended,
+        destination,
+        is_topic,
+        alias,
+        link_id,
+        ..
+    } = about.clone();
+    Advisory {
+        kind,
+        key,
+        has_ended,
+        destination,
+        is_topic,
+        alias,
+        link_id,
+        ..Advisory::default()
+    }
+}
+
 #[derive(Default)]
 pub(super) struct Advisories {
     watchers: SortedMap<LinkRef, Watcher>,
@@ -98,6 +160,8 @@ impl Advisories {
         self.watchers.len() + self.reads.len()
     }
 
+    /// Replaces the topics that a connection watches. `new` is a consumer that has just opened,
+    /// with its topics. It is told of the existing connections and links.
     pub(super) fn watch(
         &mut self,
         broker: &mut Broker<'_>,
@@ -188,13 +252,13 @@ impl Advisories {
         }
     }
 
-    /// Handles a shard's events. `is_all` marks the list of all its connections and links.
+    /// Handles a shard's events. `is_snapshot` marks the list of all its connections and links.
     pub(super) fn on_events(
         &mut self,
         broker: &mut Broker<'_>,
         period: u64,
         events: Vec<Advisory>,
-        is_all: bool,
+        is_snapshot: bool,
     ) {
         if period != self.interest.period || self.interest.kinds == 0 {
             return;
@@ -212,18 +276,25 @@ impl Advisories {
             Advisory { alias, ..event }
         }));
 
-        self.awaited_shards -= u16::from(is_all);
+        if is_snapshot {
+            self.awaited_shards -= 1;
+        }
         if self.awaited_shards == 0 {
             let events = std::mem::take(&mut self.gathered);
             self.apply(
                 broker,
                 broker.env().id,
                 Batch {
-                    restarts: is_all,
+                    restarts: is_snapshot,
                     events,
                 },
             );
         }
+    }
+
+    fn on_single_event(&mut self, broker: &mut Broker<'_>, advisory: Advisory) {
+        let is_snapshot = false;
+        self.on_events(broker, self.interest.period, vec![advisory], is_snapshot);
     }
 
     /// Updates the roster with a node's events, and tells the watchers.
@@ -277,52 +348,8 @@ impl Advisories {
             if !topics.iter().any(|pattern| pattern.matches(&topic)) {
                 continue;
             }
-
-            let has = |right, name: &str| broker.cx.access.rights(user, name).contains(right);
-            let sees_details = may_inspect(broker, user, about.user.as_deref());
-            let about = match about.kind {
-                _ if !has(Right::Receive, &topic) => continue,
-                AdvisoryKind::Connection if sees_details => about.clone(),
-                AdvisoryKind::Connection => continue,
-                _ if !is_visible(broker, user, &about.destination) => continue,
-                AdvisoryKind::Producer | AdvisoryKind::Consumer if sees_details => about.clone(),
-                // Leave out all that identifies the other user's client.
-                AdvisoryKind::Producer | AdvisoryKind::Consumer => {
-                    let Advisory {
-                        kind,
-                        key,
-                        has_ended,
-                        destination,
-                        is_topic,
-                        alias,
-                        link_id,
-                        ..
-                    } = (**about).clone();
-                    Arc::new(Advisory {
-                        kind,
-                        key,
-                        has_ended,
-                        destination,
-                        is_topic,
-                        alias,
-                        link_id,
-                        ..Advisory::default()
-                    })
-                }
-                // The remaining kinds show a message, so the user must be allowed to read it.
-                _ if broker
-                    .topology
-                    .check_exclusive_user(broker.cx, user, &about.destination)
-                    .is_err() =>
-                {
-                    continue;
-                }
-                _ if has(Right::Browse, &about.destination)
-                    || has(Right::Receive, &about.destination) =>
-                {
-                    about.clone()
-                }
-                _ => continue,
+            let Some(about) = visible_part(broker, user, &topic, about) else {
+                continue;
             };
 
             let delivery = Box::new(AdvisoryDelivery {
@@ -349,7 +376,7 @@ impl Advisories {
     ) {
         let address = match broker.topology.address_of(queue) {
             Some(address) if self.reads.len() < MAX_READS => address,
-            _ => return self.on_events(broker, self.interest.period, vec![advisory], false),
+            _ => return self.on_single_event(broker, advisory),
         };
 
         self.last_read += 1;
@@ -370,6 +397,7 @@ impl Advisories {
         self.reads.insert(id, advisory);
     }
 
+    /// Sends an advisory whose message has been read, with that message's fields if it was found.
     pub(super) fn on_read(&mut self, broker: &mut Broker<'_>, id: u64, reply: Reply) {
         let Some(mut advisory) = self.reads.remove(&id) else {
             return;
@@ -381,6 +409,6 @@ impl Advisories {
             let fields = &content[..fields_length(content).unwrap_or(content.len())];
             advisory.message = Some((message.head, Bytes::copy_from_slice(fields)));
         }
-        self.on_events(broker, self.interest.period, vec![advisory], false);
+        self.on_single_event(broker, advisory);
     }
 }

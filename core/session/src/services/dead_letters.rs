@@ -49,6 +49,8 @@ pub(super) fn has_lost_host(broker: &Broker<'_>, overlay: &Overlay) -> bool {
         .has_ended(broker.cx, letter.address.as_str(), generation)
 }
 
+/// Reads from a letter's overlay where and why it died, and chooses its route.
+/// `DeadLetterRoute::Unknown` leads to the broker's dead-letter queue.
 fn find_origin<'a>(broker: &Broker<'_>, overlay: Option<&'a Overlay>) -> Origin<'a> {
     let Some(letter) = overlay.and_then(|overlay| overlay.dead_letter.as_ref()) else {
         return Origin {
@@ -105,11 +107,7 @@ pub(super) fn address(
     start: Bytes,
 ) -> Result<Bytes, Error> {
     let origin = find_origin(broker, overlay);
-    head.ttl_ms = 0;
-    head.flags = head
-        .flags
-        .without(HeadFlags::ABSOLUTE_EXPIRY.with(HeadFlags::TTL_IMPLIED));
-    head.flags = head.flags.without(HeadFlags::TTL_IN_SECONDS);
+    clear_expiry(head);
 
     let stored_head = *head;
     let mut buffers = Buffers::default();
@@ -163,6 +161,15 @@ pub(super) fn address(
 
     let recipients = list_recipients(broker, producer);
     Ok(Mark::Recipients.replace(&content, Some(&recipients)).into())
+}
+
+#[inline]
+fn clear_expiry(head: &mut Head) {
+    head.ttl_ms = 0;
+    head.flags = head
+        .flags
+        .without(HeadFlags::ABSOLUTE_EXPIRY.with(HeadFlags::TTL_IMPLIED));
+    head.flags = head.flags.without(HeadFlags::TTL_IN_SECONDS);
 }
 
 /// Addresses the producer's next message to the dead-letter exchange, or to the broker's
@@ -221,18 +228,25 @@ fn choose_queues(
 
     // RabbitMQ would drop a letter that has no usable route. Keep it in a dead-letter queue
     // instead.
+    let fallback = fallback_queue(broker, origin)?;
+    producer.address_next(Addressee::Several(vec![Address::Queue(fallback)]));
+    Ok(())
+}
+
+/// Returns the dead-letter queue of the letter's virtual host. Returns the broker's private one
+/// instead if other users must not read the letter, or an application uses that queue's name.
+fn fallback_queue(broker: &Broker<'_>, origin: &Origin<'_>) -> Result<QueueName, Error> {
     let default = origin.host.qualify(&broker.cx.config.dead_letter_queue);
     let is_private = origin.is_exclusive && !broker.cx.access.is_open();
     let is_taken = broker
         .topology
         .is_taken_by_application(&broker.cx.config, &default);
-    let fallback = if is_private || is_taken {
-        QueueName::new(PRIVATE_DEAD_LETTER_QUEUE)?
+
+    if is_private || is_taken {
+        Ok(QueueName::new(PRIVATE_DEAD_LETTER_QUEUE)?)
     } else {
-        QueueName::new(&default)?
-    };
-    producer.address_next(Addressee::Several(vec![Address::Queue(fallback)]));
-    Ok(())
+        Ok(QueueName::new(&default)?)
+    }
 }
 
 /// Returns whether the source queue dead-letters at least once, so that an unroutable letter must
@@ -320,5 +334,8 @@ fn was_sent_here(content: &[u8], queue: &str) -> bool {
     let Some(recipients) = Mark::Recipients.read(content) else {
         return false;
     };
-    recipients.is_empty() || recipients.as_chunks().0.contains(&digest(queue))
+
+    // An empty list means that the recipients were unknown or too many to record.
+    let (digests, _) = recipients.as_chunks();
+    recipients.is_empty() || digests.contains(&digest(queue))
 }

@@ -148,12 +148,9 @@ fn change_exchange(
     };
 
     let result = is_free.and_then(|()| editor(broker).change(user, change));
-    answer(
-        broker,
-        Requester::Link(link),
-        result.map(|()| QueueCounts::default()),
-        true,
-    );
+    let result = result.map(|()| QueueCounts::default());
+    let may_have_changed = true;
+    answer(broker, Requester::Link(link), result, may_have_changed);
 }
 
 impl Task {
@@ -178,28 +175,14 @@ impl Task {
         let queue = find(broker, &self.name);
         let declared = broker.topology.exchanges().queues().get(name).cloned();
 
-        // A release deletes an exclusive queue whose owner is gone. `closed` is the owner's
-        // connection, or `None` for any connection from before this node's restart.
         if let QueueAction::Release(closed) = self.action {
-            let is_over = |(node, (run, connection))| {
-                let is_current = run == broker.cx.incarnation;
-                let has_closed = match closed {
-                    Some(closed) => is_current && closed == connection,
-                    None => !is_current,
-                };
-                node == broker.env().id && has_closed
-            };
-            if !declared.and_then(|queue| queue.owner).is_some_and(is_over) {
-                return Ok(Step::Done);
-            }
-            return Ok(match self.closed_on {
-                Some(shard) => Step::AwaitMail(shard),
-                None => Step::Call(Call::Delete { force: true }),
-            });
+            return Ok(self.begin_release(broker, declared, closed));
         }
 
         editor(broker).authorize_any(&self.user, name)?;
-        if let (Some(Requester::Link(link)), Some(_)) = (self.client, queue) {
+        if let Some(Requester::Link(link)) = self.client
+            && queue.is_some()
+        {
             broker.addresses().check_not_exclusive(link, name)?;
         }
 
@@ -245,6 +228,34 @@ impl Task {
         }
     }
 
+    /// Returns the first step in deleting an exclusive queue, provided that its owner is gone.
+    /// `closed` is the connection that has closed, or `None` for any from before this node's
+    /// restart.
+    fn begin_release(
+        &self,
+        broker: &Broker<'_>,
+        declared: Option<DeclaredQueue>,
+        closed: Option<u64>,
+    ) -> Step {
+        let is_over = |(node, (run, connection))| {
+            let is_current = run == broker.cx.incarnation;
+            let has_closed = match closed {
+                Some(closed) => is_current && closed == connection,
+                None => !is_current,
+            };
+            node == broker.env().id && has_closed
+        };
+        if !declared.and_then(|queue| queue.owner).is_some_and(is_over) {
+            return Step::Done;
+        }
+
+        match self.closed_on {
+            Some(shard) => Step::AwaitMail(shard),
+            None => Step::Call(Call::Delete { force: true }),
+        }
+    }
+
+    /// Checks the user's rights, and begins to create the declared queue with the settings `own`.
     fn create(
         &self,
         broker: &mut Broker<'_>,
@@ -283,6 +294,28 @@ impl Task {
         Ok(Step::AwaitCreation)
     }
 
+    /// Sends a call about the queue `name` to every node, including this one. The responses carry
+    /// the task's `id`.
+    fn call_nodes(&mut self, broker: &mut Broker<'_>, id: u64, name: QueueName, call: Call) {
+        let others = broker.cx.members.others.keys().copied();
+        let nodes = Vec::from_iter(others.chain([broker.env().id]));
+        let timeout_ms = if call == Call::Count {
+            COUNT_TIMEOUT_MS
+        } else {
+            CHANGE_TIMEOUT_MS
+        };
+        let payload = (name, call).encode();
+
+        self.call = call;
+        self.unanswered = nodes.len();
+        self.is_partial = broker.cx.network.cluster.is_some() && !broker.cx.members.is_complete;
+        for node in nodes {
+            broker
+                .cx
+                .call(node, Service::Declarations, id, timeout_ms, payload.clone());
+        }
+    }
+
     /// Returns the next step, once every node has answered the task's call.
     fn conclude(&self, broker: &mut Broker<'_>, leases: &mut Leases) -> Result<Step, Error> {
         let QueueCounts {
@@ -308,7 +341,7 @@ impl Task {
             // the catalog, and restores the queue if it still has messages.
             _ if let Call::Delete { .. } = self.call => Step::Done,
             QueueAction::Inspect | QueueAction::Declare(..) | QueueAction::Consume => {
-                leases.renew(broker, &self.name, false);
+                leases.renew(broker, &self.name);
                 Step::Done
             }
             QueueAction::Delete {
@@ -436,11 +469,12 @@ impl Declarations {
         let declared = broker.topology.exchanges().queues().keys();
         let names: Vec<_> = declared.flat_map(|name| QueueName::new(name)).collect();
         for name in names {
-            self.leases.renew(broker, &name, false);
+            self.leases.renew(broker, &name);
             self.add(broker, Task::new(name, QueueAction::Release(None)));
         }
     }
 
+    /// Adds the task for a client's or an operator's request about a queue.
     pub(super) fn on_action(
         &mut self,
         broker: &mut Broker<'_>,
@@ -483,33 +517,43 @@ impl Declarations {
             Declaration::Queue(name, action) => self.on_action(broker, from, user, name, action),
             Declaration::Enter(prefix) => {
                 let result = self.connections.enter(broker, link, &user, prefix);
-                answer(broker, from, result.map(|()| QueueCounts::default()), false);
+                let result = result.map(|()| QueueCounts::default());
+                let may_have_changed = false;
+                answer(broker, from, result, may_have_changed);
             }
             Declaration::Leave(prefix) => self.connections.leave(link, &prefix),
             Declaration::Release => {
-                let declaring = self
-                    .tasks
-                    .values()
-                    .filter(|task| task.client == Some(from))
-                    .map(|task| task.name.clone());
-                let owned = broker
-                    .topology
-                    .exchanges()
-                    .owned_by(link.connection.0)
-                    .flat_map(QueueName::new);
-                for name in Vec::from_iter(owned.chain(declaring)) {
-                    let mut task = Task::new(name, QueueAction::Release(Some(link.connection.0)));
-                    if link.shard != REGISTRY {
-                        task.closed_on = Some(link.shard);
-                    }
-                    self.add(broker, task);
-                }
-                answer(broker, from, Ok(QueueCounts::default()), true);
+                self.release_exclusive_queues(broker, link);
+                let may_have_changed = true;
+                answer(broker, from, Ok(QueueCounts::default()), may_have_changed);
             }
             Declaration::Exchange(
                 change @ (ExchangeChange::Unbind(_) | ExchangeChange::Delete { .. }),
             ) => self.removals.add(broker, Removal { link, user, change }),
             Declaration::Exchange(change) => change_exchange(broker, link, &user, change),
+        }
+    }
+
+    /// Deletes the exclusive queues of a closing connection, including any that it is still
+    /// declaring.
+    fn release_exclusive_queues(&mut self, broker: &mut Broker<'_>, link: LinkRef) {
+        let from = Requester::Link(link);
+        let declaring = self
+            .tasks
+            .values()
+            .filter(|task| task.client == Some(from))
+            .map(|task| task.name.clone());
+        let owned = broker
+            .topology
+            .exchanges()
+            .owned_by(link.connection.0)
+            .flat_map(QueueName::new);
+        for name in Vec::from_iter(owned.chain(declaring)) {
+            let mut task = Task::new(name, QueueAction::Release(Some(link.connection.0)));
+            if link.shard != REGISTRY {
+                task.closed_on = Some(link.shard);
+            }
+            self.add(broker, task);
         }
     }
 
@@ -521,14 +565,14 @@ impl Declarations {
 
     pub(super) fn on_unused(&mut self, broker: &mut Broker<'_>, queue: QueueId) {
         if let Some(Address::Queue(name)) = broker.topology.address_of(queue) {
-            self.leases.renew(broker, &name, false);
+            self.leases.renew(broker, &name);
             self.add(broker, Task::new(name, QueueAction::Collect));
         }
     }
 
     pub(super) fn on_used(&mut self, broker: &mut Broker<'_>, queue: QueueId) {
         if let Some(Address::Queue(name)) = broker.topology.address_of(queue) {
-            self.leases.renew(broker, &name, false);
+            self.leases.renew(broker, &name);
         }
     }
 
@@ -580,35 +624,13 @@ impl Declarations {
                         .into(),
                     );
                 }
-                Ok(Step::Call(call)) => {
-                    let others = broker.cx.members.others.keys().copied();
-                    let nodes = Vec::from_iter(others.chain([broker.env().id]));
-                    let timeout_ms = if call == Call::Count {
-                        COUNT_TIMEOUT_MS
-                    } else {
-                        CHANGE_TIMEOUT_MS
-                    };
-                    let payload = (name, call).encode();
-
-                    task.call = call;
-                    task.unanswered = nodes.len();
-                    task.is_partial =
-                        broker.cx.network.cluster.is_some() && !broker.cx.members.is_complete;
-                    for node in nodes {
-                        broker.cx.call(
-                            node,
-                            Service::Declarations,
-                            id,
-                            timeout_ms,
-                            payload.clone(),
-                        );
-                    }
-                    return;
-                }
+                Ok(Step::Call(call)) => return task.call_nodes(broker, id, name, call),
                 Ok(Step::Done) | Err(_) => {}
             }
 
-            if let (QueueAction::Release(closed), Err(_)) = (&task.action, &step) {
+            if let QueueAction::Release(closed) = &task.action
+                && step.is_err()
+            {
                 // The exclusive queue cannot be deleted yet, so retry later. Unbind it now, because
                 // nobody could receive the messages routed to it.
                 editor(broker).unbind_queue(name.as_str());
@@ -687,6 +709,7 @@ impl Declarations {
         }
     }
 
+    /// Counts, purges or deletes this node's part of a queue for the calling node.
     fn on_call(&mut self, broker: &mut Broker<'_>, caller: Caller, name: QueueName, call: Call) {
         let Some(queue) = find(broker, &name) else {
             return broker.cx.respond(caller, QueueCounts::default().encode());
@@ -740,6 +763,7 @@ impl Declarations {
             ServiceEvent::Response { token, result, .. }
                 if let Some(task) = self.tasks.get_mut(&token) =>
             {
+                // An empty response is a refusal.
                 task.is_refused |= result.as_ref().is_ok_and(|payload| payload.is_empty());
                 let part = result
                     .ok()

@@ -49,7 +49,9 @@ pub(super) fn address(
     let expiration = properties
         .expiration
         .and_then(|text| str::from_utf8(text).ok()?.parse::<u64>().ok());
-    if let (Some(ttl_ms), None) = (expiration, head.expires_ms()) {
+    if let Some(ttl_ms) = expiration
+        && head.expires_ms().is_none()
+    {
         let ttl_ms = if ttl_ms == 0 {
             Incoming::IMMEDIATE_MS
         } else {

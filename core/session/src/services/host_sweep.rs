@@ -27,7 +27,8 @@ pub(super) struct HostSweep {
 
 impl HostSweep {
     pub(super) fn begin(&mut self, broker: &mut Broker<'_>) {
-        if !self.queues.is_empty() {
+        let is_running = !self.queues.is_empty();
+        if is_running {
             self.must_repeat = true;
             return;
         }
@@ -45,6 +46,7 @@ impl HostSweep {
         }
     }
 
+    /// Deletes the scanned messages whose virtual host is gone, or scans on if there are none.
     fn on_slice(&mut self, broker: &mut Broker<'_>, slice: &Slice) {
         let end = self.rest.end.min(slice.end);
         self.rest = slice.next.unwrap_or(end)..end;

@@ -178,7 +178,8 @@ impl Job {
 
     /// Returns the message that stores the job. It is persistent even if the deliveries are not.
     pub(crate) fn entry(&self, cx: &Context) -> (Head, Vec<u8>) {
-        let mut head = opaque_head(0, true, cx.broker_ms());
+        let is_persistent = true;
+        let mut head = opaque_head(0, is_persistent, cx.broker_ms());
         head.delay_by(self.due_ms.saturating_sub(cx.wall_ms()));
         let properties = [
             (JOB_ID, self.id.as_str()),
@@ -213,8 +214,9 @@ impl Job {
             ..
         } = self.schedule.clone();
         let delivered = self.delivered.wrapping_add(1);
-        let series_continues =
-            repeat == u32::MAX || !delivered.is_multiple_of(u64::from(repeat) + 1);
+        let repeats_forever = repeat == u32::MAX;
+        let series_length = u64::from(repeat) + 1;
+        let series_continues = repeats_forever || !delivered.is_multiple_of(series_length);
 
         let due_ms = if series_continues {
             let is_on_time = now_ms

@@ -3,7 +3,7 @@
 
 use super::job::{ID_PREFIX, MAX_CONTENT_BYTES};
 use super::{Job, REQUEST_COMMAND, Sender};
-use crate::links::Broker;
+use crate::links::{BARE_IS_QUEUE, Broker};
 use packhorse_access::Right;
 use packhorse_content::classic::{Purpose, copy_scheduled, states_delay};
 use packhorse_content::view::Target;
@@ -14,6 +14,7 @@ use packhorse_engine::command::{
 use packhorse_engine::mail::{CommandStep, Inventory, Principal, Query, hex};
 use packhorse_model::{Address, QueueId, QueueKind, SCHEDULER_QUEUE, Sequence};
 use packhorse_queue::entry::State;
+use std::ops::Range;
 
 /// The prefix of the job id of a message with a single delay. Its node, queue, sequence number and
 /// due time follow.
@@ -54,6 +55,7 @@ fn wanted_id(query: &Query) -> Option<&str> {
 
 /// Returns the queue and the sequence number in the id of a message with a single delay.
 fn position(id: &str) -> Option<(QueueId, Sequence)> {
+    // The prefix is followed by `NODE-QUEUE-SEQUENCE-DUE`.
     let mut numbers = id
         .strip_prefix(DELAY_PREFIX)?
         .split('-')
@@ -78,7 +80,7 @@ pub(super) struct JobSearch {
     inventory: Inventory,
     reply_to: String,
     /// The sequence numbers that remain in the current queue, once its search has begun.
-    rest: Option<(Sequence, Sequence)>,
+    rest: Option<Range<Sequence>>,
     pub(super) is_waiting: bool,
     pub(super) failure: Option<String>,
 }
@@ -97,7 +99,7 @@ impl JobSearch {
     /// Moves on if the current queue is finished. Returns the kind of queue to scan next, or `None`
     /// if the search is over.
     pub(super) fn next_queue(&mut self) -> Option<Searched> {
-        if self.rest.take_if(|(from, below)| from >= below).is_some() {
+        if self.rest.take_if(|rest| rest.start >= rest.end).is_some() {
             self.inventory.scheduled.pop();
         }
 
@@ -114,16 +116,16 @@ impl JobSearch {
     pub(super) fn scan(&mut self, broker: &mut Broker<'_>, searched: Searched) {
         let only = wanted_id(&self.inventory.query)
             .and_then(position)
-            .map(|(_, at)| (at, at.saturating_add(1)));
-        let (from, below) = *self.rest.get_or_insert(only.unwrap_or((0, Sequence::MAX)));
+            .map(|(_, at)| at..at.saturating_add(1));
+        let rest = self.rest.get_or_insert(only.unwrap_or(0..Sequence::MAX));
         let states = match searched {
             Searched::Jobs => Vec::new(),
             Searched::Destination => vec![State::Scheduled],
         };
 
         let mut scan = Scan::default();
-        scan.from = from;
-        scan.below = below;
+        scan.from = rest.start;
+        scan.below = rest.end;
         scan.states = states;
         scan.content_bytes = FIELDS_BYTES.into();
 
@@ -157,9 +159,11 @@ impl JobSearch {
                     end,
                     ..
                 } = *slice;
-                self.rest = self
-                    .rest
-                    .map(|(_, below)| (next.unwrap_or(below), below.min(end)));
+                if let Some(rest) = &mut self.rest {
+                    rest.start = next.unwrap_or(rest.end);
+                    rest.end = rest.end.min(end);
+                }
+
                 let sequences = Vec::from_iter(
                     messages
                         .into_iter()
@@ -176,7 +180,7 @@ impl JobSearch {
             }
             Reply::Refused(refusal) => {
                 // An empty range skips the rest of this queue.
-                self.rest = Some((0, 0));
+                self.rest = Some(0..0);
                 if self.failure.is_none() && refusal.kind != RefusalKind::NotFound {
                     self.failure = Some(refusal.detail);
                 }
@@ -203,38 +207,19 @@ impl JobSearch {
             return None;
         };
         let (queue, address) = scheduled.last()?;
-        let content = message.content.as_ref()?;
         let due_ms = broker.cx.wall_ms() + message.due_in_ms.unwrap_or(0);
         if !(due.0..=due.1).contains(&due_ms) {
             return None;
         }
 
-        let (id, is_own, destinations) = if *address == Job::queue() {
-            let job = Job::read(content)?;
-            let is_own = job.belongs_to(&broker.cx.access, user);
-            let destinations = job.live_destinations(broker);
-            if destinations.is_empty() {
-                return None;
-            }
-            message.head = job.head;
-            message.bytes = job.content.len() as u64;
-            message.content = Some(job.content);
-            (job.id, is_own, destinations)
-        } else if message.deliveries == 0
-            && message.due_in_ms.is_some()
-            && states_delay(&message.head, content)
-        {
-            let node = hex(broker.cx.storage.broker_id());
-            (
-                format!(
-                    "{DELAY_PREFIX}{node}-{queue}-{}-{}",
-                    message.sequence, message.head.arrived_ms
-                ),
-                false,
-                vec![address.clone()],
-            )
+        let Scheduled {
+            id,
+            is_own,
+            destinations,
+        } = if *address == Job::queue() {
+            unwrap_job(broker, user, &mut message)?
         } else {
-            return None;
+            describe_delayed(broker, *queue, address, &message)?
         };
 
         let wanted = wanted_id(query);
@@ -266,12 +251,73 @@ impl JobSearch {
             &content[..fields_length(&content)?]
         };
         let destination = destinations[0].qualified();
-        let purpose = Purpose::Browse(Target::parse(&destination, false));
+        let purpose = Purpose::Browse(Target::parse(&destination, BARE_IS_QUEUE));
         replies.reply(broker, &self.reply_to, |stamp| {
             copy_scheduled(&message.head, content, &id, stamp, purpose)
         });
         None
     }
+}
+
+/// What a search must know about a job or a delayed message.
+struct Scheduled {
+    /// The job id that clients see.
+    id: String,
+    /// The searching user is known to have scheduled it.
+    is_own: bool,
+    destinations: Vec<Address>,
+}
+
+/// Reads a job, and replaces `message` with the message that the job sends. Returns `None` if the
+/// job is unreadable or has no destination left.
+fn unwrap_job(
+    broker: &Broker<'_>,
+    user: &Principal,
+    message: &mut MessageReport,
+) -> Option<Scheduled> {
+    let content = message.content.as_ref()?;
+    let job = Job::read(content)?;
+    let is_own = job.belongs_to(&broker.cx.access, user);
+    let destinations = job.live_destinations(broker);
+    if destinations.is_empty() {
+        return None;
+    }
+    message.head = job.head;
+    message.bytes = job.content.len() as u64;
+    message.content = Some(job.content);
+    Some(Scheduled {
+        id: job.id,
+        is_own,
+        destinations,
+    })
+}
+
+/// Describes a message that its sender has delayed. Returns `None` for any other, such as one that
+/// waits for a redelivery.
+fn describe_delayed(
+    broker: &Broker<'_>,
+    queue: QueueId,
+    address: &Address,
+    message: &MessageReport,
+) -> Option<Scheduled> {
+    let content = message.content.as_ref()?;
+    let is_delayed_by_sender = message.deliveries == 0
+        && message.due_in_ms.is_some()
+        && states_delay(&message.head, content);
+    if !is_delayed_by_sender {
+        return None;
+    }
+
+    let node = hex(broker.cx.storage.broker_id());
+    let id = format!(
+        "{DELAY_PREFIX}{node}-{queue}-{}-{}",
+        message.sequence, message.head.arrived_ms
+    );
+    Some(Scheduled {
+        id,
+        is_own: false,
+        destinations: vec![address.clone()],
+    })
 }
 
 /// Returns whether a user may browse or remove another user's scheduled message for `address`.

@@ -29,7 +29,14 @@ pub(super) struct Leases {
 impl Leases {
     /// Restarts a queue's lease because the queue was used. Drops the lease if the queue has no
     /// `x-expires`.
-    pub(super) fn renew(&mut self, broker: &mut Broker<'_>, name: &QueueName, had_consumers: bool) {
+    pub(super) fn renew(&mut self, broker: &mut Broker<'_>, name: &QueueName) {
+        let had_consumers = false;
+        self.restart(broker, name, had_consumers);
+    }
+
+    /// Begins a new lease of `x-expires`. A queue that `had_consumers` is not examined again before
+    /// [`MIN_INTERVAL_MS`].
+    fn restart(&mut self, broker: &mut Broker<'_>, name: &QueueName, had_consumers: bool) {
         let duration = broker
             .topology
             .exchanges()
@@ -57,8 +64,9 @@ impl Leases {
         let Some(lease) = self.by_name.get(name) else {
             return false;
         };
+        // The consumers that the previous check found may have left only just now.
         if has_consumers || lease.had_consumers {
-            self.renew(broker, name, has_consumers);
+            self.restart(broker, name, has_consumers);
         }
         !self.is_recent(broker, name)
     }

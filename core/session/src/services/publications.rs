@@ -60,6 +60,7 @@ impl Publications {
         }
     }
 
+    /// Replies to the command once its message is confirmed or refused.
     pub(super) fn on_answer(&mut self, broker: &mut Broker<'_>, link: LinkRef, answer: Answer) {
         let Some((id, sender)) = self.pending.get_mut(&link.generation) else {
             return;

@@ -5,7 +5,7 @@
 use super::job_search::{self, JobSearch, Searched};
 use super::{REPLY_LINK, Scheduler, Sender, statistics};
 use crate::links::relay::Recipient;
-use crate::links::{Broker, Publish};
+use crate::links::{BARE_IS_QUEUE, Broker, Publish};
 use packhorse_content::MessageFields;
 use packhorse_content::classic::reply_address;
 use packhorse_content::schedule::JOB_ID;
@@ -17,7 +17,7 @@ use packhorse_engine::mail::{
 };
 use packhorse_engine::topology::{ServiceName, Waiter};
 use packhorse_lane::wire::Wire;
-use packhorse_model::{Address, QueueKind, QueueName, ShardId, SortedMap};
+use packhorse_model::{Address, BrokerId, QueueKind, QueueName, ShardId, SortedMap};
 use packhorse_selector::{Field, Fields, Value};
 use std::collections::VecDeque;
 
@@ -40,6 +40,8 @@ fn invalid(text: String) -> Error {
     Error::new(ErrorKind::Invalid, text)
 }
 
+/// Parses a message that was sent to the scheduler or for statistics. Also begins to create its
+/// reply destination if that is missing.
 pub(crate) fn parse_request(
     broker: &mut Broker<'_>,
     user: &Principal,
@@ -71,7 +73,9 @@ pub(crate) fn parse_request(
         let missing = || invalid(format!("a request to {} must have a reply-to", to.name()));
         reply_to = reply_address(&message.head, content).ok_or_else(missing)?;
         if let Recipient::Missing(address) =
-            broker.addresses().find_recipient(user, &reply_to, false)?
+            broker
+                .addresses()
+                .find_recipient(user, &reply_to, BARE_IS_QUEUE)?
             && !address.name().is_temporary()
         {
             // Create the reply destination now, as the user. Otherwise the broker's first reply
@@ -96,6 +100,7 @@ pub(crate) fn parse_request(
     })
 }
 
+/// Derives the query from the service's address and the message's properties.
 fn parse_query(
     to: &Address,
     property: impl Fn(&'static str) -> Option<String>,
@@ -160,6 +165,32 @@ struct Call {
     unanswered: usize,
     rows: Vec<Row>,
     error: Option<Error>,
+}
+
+impl Call {
+    /// Adds a node's response, which is `None` if the node has not answered.
+    fn record(&mut self, broker: &Broker<'_>, from: BrokerId, response: Option<Response>) {
+        match response {
+            Some((rows, None)) => self.rows.extend(rows),
+            Some((_, Some(text))) => self.error = Some(invalid(text)),
+            // Statistics simply leave out a node that does not answer.
+            None if !is_about_jobs(&self.request.query) => {}
+            None => {
+                let name = broker
+                    .cx
+                    .members
+                    .others
+                    .get(&from)
+                    .map_or(&broker.cx.config.broker_name, |member| &member.name);
+                let text = format!(
+                    "node \"{name}\" has not answered, and may have scheduled messages; repeat the request"
+                );
+                self.error = Some(Error::new(ErrorKind::NotJoined, text));
+            }
+        }
+
+        self.unanswered -= 1;
+    }
 }
 
 enum Step {
@@ -250,29 +281,10 @@ impl Requests {
                 from,
                 result,
             } if let Some(call) = self.calls.get_mut(&token) => {
-                match result
+                let response = result
                     .ok()
-                    .and_then(|payload| Response::get(&mut &*payload).ok())
-                {
-                    Some((rows, None)) => call.rows.extend(rows),
-                    Some((_, Some(text))) => call.error = Some(invalid(text)),
-                    // Statistics simply leave out a node that does not answer.
-                    None if !is_about_jobs(&call.request.query) => {}
-                    None => {
-                        let name = broker
-                            .cx
-                            .members
-                            .others
-                            .get(&from)
-                            .map_or(&broker.cx.config.broker_name, |member| &member.name);
-                        let text = format!(
-                            "node \"{name}\" has not answered, and may have scheduled messages; repeat the request"
-                        );
-                        call.error = Some(Error::new(ErrorKind::NotJoined, text));
-                    }
-                }
-
-                call.unanswered -= 1;
+                    .and_then(|payload| Response::get(&mut &*payload).ok());
+                call.record(broker, from, response);
                 if call.unanswered == 0
                     && let Some(call) = self.calls.remove(&token)
                 {
@@ -297,7 +309,8 @@ impl Requests {
     pub(super) fn on_inventory(&mut self, broker: &mut Broker<'_>, mut inventory: Inventory) {
         let shards = broker.cx.config.shards;
         let is_search = is_about_jobs(&inventory.query);
-        if inventory.visited < 2 * shards {
+        let has_visits_left = inventory.visited < 2 * shards;
+        if has_visits_left {
             inventory.visited += 1;
             // After its first visit the inventory returns to the same shard, and after its second
             // it moves on.

@@ -4,7 +4,7 @@
 //! A message is acknowledged once all of its copies are stored. After a crash between the two, it
 //! is published again, and the queues recognize the copies by their duplicate id.
 
-use super::{DELAY_LINK, REROUTING_LINK, Sender, dead_letters, delayed};
+use super::{DELAY_LINK, REROUTING_LINK, Sender, SourceQueue, dead_letters, delayed};
 use crate::links::relay::Addressee;
 use crate::links::{Broker, Files, LARGE_FROM_BYTES, Publish, Published, RETURN_SEEN};
 use bytes::Bytes;
@@ -64,7 +64,7 @@ struct Copying {
 pub(super) struct Rerouter {
     kind: Source,
     /// The system queue, and the consumer once that is attached.
-    source: Option<(QueueId, Option<ConsumerId>)>,
+    source: Option<SourceQueue>,
     is_stopped: bool,
     waiting: VecDeque<Deliver>,
     copying: Copying,
@@ -94,17 +94,18 @@ impl Rerouter {
         }
     }
 
+    /// On the registry, subscribes to the system queue if it is new or was created again.
     pub(super) fn start(&mut self, broker: &mut Broker<'_>) {
         if let Some(queue) = broker
             .topology
             .directory()
             .by_name(self.kind.queue())
             .map(|queue| queue.id)
-            && self.source.is_none_or(|(current, _)| current != queue)
+            && self.source.is_none_or(|source| source.queue != queue)
             && broker.cx.shard() == REGISTRY
         {
             self.forget_letters(broker);
-            self.source = Some((queue, None));
+            self.source = Some(SourceQueue::detached(queue));
             let subscription = Subscription {
                 pre_settled: false,
                 browses: false,
@@ -132,7 +133,10 @@ impl Rerouter {
         queue: QueueId,
         consumer: ConsumerId,
     ) {
-        self.source = Some((queue, Some(consumer)));
+        self.source = Some(SourceQueue {
+            queue,
+            consumer: Some(consumer),
+        });
         self.taken_before = self.taken;
         self.advance(broker);
     }
@@ -145,7 +149,10 @@ impl Rerouter {
     pub(super) fn on_answer(&mut self, broker: &mut Broker<'_>, answer: Answer) {
         match answer {
             Answer::Deliver(mut letter) => {
-                if let (Content::Body(place), None) = (letter.content, &letter.body) {
+                // The cache may evict the body after this turn.
+                if let Content::Body(place) = letter.content
+                    && letter.body.is_none()
+                {
                     letter.body = Some(broker.share_body(place));
                 }
                 self.waiting.push_back(letter);
@@ -175,12 +182,16 @@ impl Rerouter {
     /// Publishes waiting letters until one must wait, and asks the queue for more when none is
     /// left.
     fn advance(&mut self, broker: &mut Broker<'_>) {
-        let Some((queue, Some(consumer))) = self.source else {
+        let Some(SourceQueue {
+            queue,
+            consumer: Some(consumer),
+        }) = self.source
+        else {
             return;
         };
         if self.is_stopped {
             self.forget_letters(broker);
-            self.source = Some((queue, None));
+            self.source = Some(SourceQueue::detached(queue));
             let request = Request::Unsubscribe {
                 consumer,
                 reason: CloseReason::Shutdown,
@@ -188,9 +199,10 @@ impl Rerouter {
             return broker.request(queue, request);
         }
 
+        let was_paused = false;
         while !self.copying.is_reading
             && !self.sender.has_backlog()
-            && !self.sender.producer.pauses_reading(false)
+            && !self.sender.producer.pauses_reading(was_paused)
         {
             match self.waiting.front() {
                 Some(&Deliver {
@@ -222,32 +234,39 @@ impl Rerouter {
     /// Passes on the next part of the first waiting letter. `part` is `None` if it could not be
     /// read.
     fn pass_on(&mut self, broker: &mut Broker<'_>, part: Option<Bytes>) {
-        let (Some((queue, _)), Some(mut letter)) = (self.source, self.waiting.pop_front()) else {
+        let Some(mut letter) = self.waiting.pop_front() else {
             return;
         };
-        let result = match part {
-            Some(part) if !part.is_empty() || letter.body.is_some() => {
-                Some(self.write(broker, queue, &mut letter, part))
-            }
-            _ => None,
+        let Some(SourceQueue { queue, .. }) = self.source else {
+            return;
         };
 
-        // More parts follow, so the letter stays first in line.
-        if let Some(Ok(None)) = result {
-            return self.waiting.push_front(letter);
-        }
-
-        self.taken += 1;
-        self.copying.offset = 0;
-        broker.abort_large(&mut self.sender.producer);
-        let Some(result) = result else {
+        // A body in memory may be empty, but a chunk of a file may not.
+        let Some(part) = part.filter(|part| !part.is_empty() || letter.body.is_some()) else {
+            self.finish_letter(broker);
             return broker.request(queue, Request::Input(Input::Unreadable { key: letter.key }));
         };
 
+        let refusal = match self.write(broker, queue, &mut letter, part) {
+            // More parts follow, so the letter stays first in line.
+            Ok(None) => return self.waiting.push_front(letter),
+            Ok(Some(Published::Refused(error))) | Err(error) => Some(error),
+            Ok(Some(_)) => None,
+        };
+
+        self.finish_letter(broker);
         self.published.insert(self.taken, letter.key);
-        if let Err(error) | Ok(Some(Published::Refused(error))) = result {
+        if let Some(error) = refusal {
             self.settle(broker, self.taken, Err(error));
         }
+    }
+
+    /// Counts a letter as taken, and discards its copy if that is incomplete.
+    #[inline]
+    fn finish_letter(&mut self, broker: &mut Broker<'_>) {
+        self.taken += 1;
+        self.copying.offset = 0;
+        broker.abort_large(&mut self.sender.producer);
     }
 
     /// Writes one part of a letter, and publishes the letter after its last part. Returns `None` if
@@ -278,7 +297,8 @@ impl Rerouter {
 
         let Sender { producer, txns, .. } = &mut self.sender;
         let mut payload = Payload::Slice(&part);
-        if !is_first || !is_last || part.len() > LARGE_FROM_BYTES {
+        let needs_file = !is_first || !is_last || part.len() > LARGE_FROM_BYTES;
+        if needs_file {
             for chunk in part.chunks(LARGE_FROM_BYTES) {
                 broker.write_large(producer, part.slice_ref(chunk), Files::Shared)?;
             }
@@ -288,6 +308,7 @@ impl Rerouter {
             payload = broker.finish_large(producer);
         }
 
+        // The id is the same on every attempt, so queues drop the copies that they already have.
         let id = DuplicateId::of(&(broker.env().id, (queue.0, letter.key.sequence)).encode());
         let identity = (broker.cx.config.duplicate_ids.max > 0).then_some(Identity::Id(id));
         let message = Publish {
@@ -334,10 +355,16 @@ impl Rerouter {
         }
     }
 
+    /// Acknowledges a published letter, or after an error returns it to its queue for another
+    /// attempt.
     fn settle(&mut self, broker: &mut Broker<'_>, tag: u64, result: Result<(), Error>) {
-        let (Some((queue, _)), Some(key)) = (self.source, self.published.remove(&tag)) else {
+        let Some(key) = self.published.remove(&tag) else {
             return;
         };
+        let Some(SourceQueue { queue, .. }) = self.source else {
+            return;
+        };
+
         if let Err(error) = &result
             && self.logged.admit(error.kind, broker.mono_ms())
         {

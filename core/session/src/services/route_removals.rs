@@ -142,6 +142,8 @@ impl RouteRemovals {
         }
 
         let now_ms = broker.mono_ms();
+        // The first round in which all letters have reached the rerouting queue fixes which of them
+        // to wait for. After that, each letter that leaves extends the deadline.
         if !wait.round.is_early {
             wait.limit.get_or_insert(wait.round.next);
         }
@@ -167,6 +169,8 @@ impl RouteRemovals {
     }
 }
 
+/// Sends a probe after this shard's dead letters to the rerouting queue, or reports that some have
+/// not left yet.
 fn follow_letters(broker: &mut Broker<'_>, id: u64) {
     if broker.queues.has_unoffered_letters() {
         return send(broker, REGISTRY, LetterProbe::Early(id));

@@ -1,9 +1,9 @@
 //! Consumes the jobs that are due. One transaction removes a job, sends its message and stores its
 //! successor, so each delivery happens exactly once whatever crashes.
 
-use super::{Job, SCHEDULER_LINK, Sender};
+use super::{Job, SCHEDULER_LINK, Sender, SourceQueue};
 use crate::links::relay::Addressee;
-use crate::links::{Broker, RETURN_SEEN};
+use crate::links::{BARE_IS_QUEUE, Broker, RETURN_SEEN};
 use packhorse_access::Right;
 use packhorse_engine::error::{Error, ErrorKind, Throttle};
 use packhorse_engine::mail::{
@@ -33,7 +33,7 @@ struct Firing {
 
 pub(super) struct Scheduler {
     /// The queue of jobs, and the consumer once that is attached.
-    source: Option<(QueueId, Option<ConsumerId>)>,
+    source: Option<SourceQueue>,
     received: u64,
     gate: Gate,
     is_stopped: bool,
@@ -59,16 +59,17 @@ impl Default for Scheduler {
 }
 
 impl Scheduler {
+    /// On the registry, subscribes to the queue of jobs if it is new or was created again.
     pub(super) fn start(&mut self, broker: &mut Broker<'_>) {
         if let Some(queue) = broker
             .topology
             .directory()
             .by_address(&Job::queue())
             .map(|queue| queue.id)
-            && self.source.is_none_or(|(current, _)| current != queue)
+            && self.source.is_none_or(|source| source.queue != queue)
             && broker.cx.shard() == REGISTRY
         {
-            self.source = Some((queue, None));
+            self.source = Some(SourceQueue::detached(queue));
             let subscription = Subscription {
                 pre_settled: false,
                 browses: false,
@@ -89,7 +90,10 @@ impl Scheduler {
         queue: QueueId,
         consumer: ConsumerId,
     ) {
-        self.source = Some((queue, Some(consumer)));
+        self.source = Some(SourceQueue {
+            queue,
+            consumer: Some(consumer),
+        });
         self.received = 0;
         self.ask_for_next(broker);
     }
@@ -99,16 +103,22 @@ impl Scheduler {
         self.ask_for_next(broker);
     }
 
+    /// Once no job is in progress, gives the queue credit for one more, or unsubscribes if the
+    /// scheduler is stopped.
     fn ask_for_next(&mut self, broker: &mut Broker<'_>) {
         if self.firing.is_some() {
             return;
         }
-        let Some((queue, Some(consumer))) = self.source else {
+        let Some(SourceQueue {
+            queue,
+            consumer: Some(consumer),
+        }) = self.source
+        else {
             return;
         };
 
         if self.is_stopped {
-            self.source = Some((queue, None));
+            self.source = Some(SourceQueue::detached(queue));
             let request = Request::Unsubscribe {
                 consumer,
                 reason: CloseReason::Shutdown,
@@ -128,17 +138,21 @@ impl Scheduler {
     /// Takes no further job until [`Scheduler::resume`]. Returns whether all jobs are in their
     /// queue.
     pub(super) fn halt(&mut self, broker: &mut Broker<'_>) -> bool {
-        match (self.gate, self.source) {
-            (Gate::Open, Some((queue, Some(consumer)))) => {
+        if self.gate == Gate::Open {
+            if let Some(SourceQueue {
+                queue,
+                consumer: Some(consumer),
+            }) = self.source
+            {
                 self.gate = Gate::Halting;
                 let request = Request::Halt {
                     consumer,
                     answer_to: SCHEDULER_LINK,
                 };
                 broker.request(queue, request);
+            } else {
+                self.gate = Gate::Halted;
             }
-            (Gate::Open, _) => self.gate = Gate::Halted,
-            _ => {}
         }
         self.gate == Gate::Halted && self.firing.is_none()
     }
@@ -154,10 +168,10 @@ impl Scheduler {
         let result = match answer {
             Answer::Deliver(deliver)
                 if !self.is_stopped
-                    && let Some((queue, _)) = self.source =>
+                    && let Some(source) = self.source =>
             {
                 self.received += 1;
-                self.fire(broker, queue, &deliver)
+                self.fire(broker, source.queue, &deliver)
             }
             Answer::Producer(ProducerSignal::Committed(error)) => {
                 self.firing = None;
@@ -219,16 +233,7 @@ impl Scheduler {
         } else {
             job.owner(&broker.cx.access)
         };
-        let mut kept = Vec::new();
-        let mut reachable = Vec::new();
-        for address in job.live_destinations(broker) {
-            match examine(broker, owner.as_ref(), &address) {
-                Destination::Ended => continue,
-                Destination::Reachable => reachable.push(address.qualified()),
-                Destination::Missing => {}
-            }
-            kept.push(address);
-        }
+        let Destinations { kept, reachable } = examine_all(broker, owner.as_ref(), &job);
 
         let Some(first) = kept.first() else {
             broker
@@ -271,6 +276,17 @@ impl Scheduler {
         producer.user = owner.unwrap_or(Principal::System);
         self.sender.send(broker, message, txn)?;
 
+        self.store_successor(broker, job, txn)
+    }
+
+    /// Stores the job again for its next delivery, if it has one.
+    #[inline]
+    fn store_successor(
+        &mut self,
+        broker: &mut Broker<'_>,
+        job: Job,
+        txn: Option<TxnHandle>,
+    ) -> Result<(), Error> {
         let Some(next) = job.successor(broker.cx.wall_ms()) else {
             return Ok(());
         };
@@ -353,12 +369,37 @@ enum Destination {
     Ended,
 }
 
+/// The destinations of a due job.
+struct Destinations {
+    /// Those that remain in the job for later deliveries.
+    kept: Vec<Address>,
+    /// The qualified addresses of those that get the message now.
+    reachable: Vec<String>,
+}
+
+#[inline]
+fn examine_all(broker: &Broker<'_>, owner: Option<&Principal>, job: &Job) -> Destinations {
+    let mut kept = Vec::new();
+    let mut reachable = Vec::new();
+    for address in job.live_destinations(broker) {
+        match examine(broker, owner, &address) {
+            Destination::Ended => continue,
+            Destination::Reachable => reachable.push(address.qualified()),
+            Destination::Missing => {}
+        }
+        kept.push(address);
+    }
+    Destinations { kept, reachable }
+}
+
+/// Decides what a job can do with a destination. `owner` is `None` if the job's user was removed.
 fn examine(broker: &Broker<'_>, owner: Option<&Principal>, address: &Address) -> Destination {
     if address.name().is_temporary() {
-        let found =
-            broker
-                .addresses()
-                .find_recipient(&Principal::System, &address.qualified(), false);
+        let found = broker.addresses().find_recipient(
+            &Principal::System,
+            &address.qualified(),
+            BARE_IS_QUEUE,
+        );
         let is_gone = found.is_err_and(|error| error.kind == ErrorKind::NotFound);
         return if is_gone {
             Destination::Ended

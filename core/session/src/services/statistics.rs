@@ -7,6 +7,7 @@ use packhorse_access::Role;
 use packhorse_content::classic::{Primitive, map_message};
 use packhorse_engine::mail::{AdvisoryKind, Inventory, Principal, Query, Row, ServiceRequest, hex};
 use packhorse_model::{Pattern, QueueId, QueueKind, QueueName, SortedMap, is_system_queue};
+use packhorse_queue::Queue;
 
 /// The names of the statistics that are summed over shards and nodes. In a row's numbers, they
 /// follow the age of the oldest message, which is merged by taking the maximum.
@@ -55,7 +56,8 @@ fn add(rows: &mut SortedMap<Vec<(String, String)>, Vec<u64>>, (texts, numbers): 
     let sums = rows.entry(texts).or_default();
     sums.resize(numbers.len(), 0);
     for (index, (sum, number)) in sums.iter_mut().zip(numbers).enumerate() {
-        *sum = if index == 0 {
+        let is_oldest_age = index == 0;
+        *sum = if is_oldest_age {
             number.max(*sum)
         } else {
             number.saturating_add(*sum)
@@ -118,38 +120,7 @@ pub(super) fn add_rows(broker: &Broker<'_>, inventory: &mut Inventory) {
             continue;
         };
 
-        let stats = queue.stats();
-        let enqueued = match queue.id().kind() {
-            QueueKind::Queue => stats.enqueued_total,
-            _ => broker
-                .queues
-                .topics()
-                .topic_report(queue.id())
-                .map_or(0, |topic| topic.published_total),
-        };
-        let first_deliveries: u64 = queue
-            .latency()
-            .delivery
-            .buckets()
-            .map(|(_, count)| count)
-            .sum();
-
-        // The age of the oldest message, and then the values in the order of `SUMS`.
-        let numbers = vec![
-            stats
-                .oldest_arrived_ms
-                .map_or(0, |at_ms| broker.cx.broker_ms().saturating_sub(at_ms)),
-            stats.depth,
-            stats.bytes,
-            enqueued,
-            stats.acknowledged_total + stats.expired_total + stats.dead_lettered_total,
-            first_deliveries + stats.redelivered_total,
-            stats.expired_total,
-            stats.acquired + stats.removing,
-            stats.consumers,
-            0,
-        ];
-        add(rows, (texts, numbers));
+        add(rows, (texts, numbers_of(broker, queue)));
     }
 
     let producers = broker
@@ -165,6 +136,42 @@ pub(super) fn add_rows(broker: &Broker<'_>, inventory: &mut Inventory) {
     }
 }
 
+/// Returns the age of a queue's oldest message, followed by its values in the order of [`SUMS`].
+/// The count of producers is 0, because each shard adds its own.
+fn numbers_of(broker: &Broker<'_>, queue: &Queue) -> Vec<u64> {
+    let stats = queue.stats();
+    let enqueued = match queue.id().kind() {
+        QueueKind::Queue => stats.enqueued_total,
+        _ => broker
+            .queues
+            .topics()
+            .topic_report(queue.id())
+            .map_or(0, |topic| topic.published_total),
+    };
+    let first_deliveries: u64 = queue
+        .latency()
+        .delivery
+        .buckets()
+        .map(|(_, count)| count)
+        .sum();
+
+    vec![
+        stats
+            .oldest_arrived_ms
+            .map_or(0, |at_ms| broker.cx.broker_ms().saturating_sub(at_ms)),
+        stats.depth,
+        stats.bytes,
+        enqueued,
+        stats.acknowledged_total + stats.expired_total + stats.dead_lettered_total,
+        first_deliveries + stats.redelivered_total,
+        stats.expired_total,
+        stats.acquired + stats.removing,
+        stats.consumers,
+        0,
+    ]
+}
+
+/// Returns a row, without numbers, for each consumer of this shard that the user may see.
 fn subscriptions(broker: &Broker<'_>, user: &Principal) -> impl Iterator<Item = Row> {
     let consumers = broker
         .links
@@ -230,6 +237,7 @@ pub(super) fn reply(
         let mut entries = Vec::from_iter(
             texts.map(|(name, text)| (name, Primitive::String(text.as_str().into()))),
         );
+        // The rows of subscriptions have no numbers.
         if let [age_ms, size, bytes, ..] = numbers[..] {
             let derived = [
                 ("averageMessageSize", bytes / size.max(1)),
