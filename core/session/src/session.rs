@@ -336,8 +336,9 @@ impl Session {
             Link::Producer(producer) => {
                 let link = producer.producer_state().link;
                 let kept = broker.end_producer(producer, &mut self.txns, reason);
+                let has_closed = kept.is_none();
                 self.reading
-                    .remove_producer(link, self.uses_credit && kept.is_none());
+                    .remove_producer(link, self.uses_credit && has_closed);
                 return kept;
             }
         }
@@ -350,21 +351,11 @@ impl Session {
         let now_ms = broker.mono_ms();
         let has_socket = !self.peer.is_lost;
 
-        let mut retry_ms = None;
-        if !turn.is_finished && has_socket {
-            let previous = self.peer.pause;
-            (self.peer.pause, retry_ms) = self.reading.decide(broker, connection, &turn);
-            // The peer's silence during the broker's own pause must not count as idleness.
-            if previous == Some(Pause::Broker) {
-                self.heartbeats.on_received(now_ms);
-            }
-            if previous.is_some() != self.peer.pause.is_some() {
-                broker.effect(Effect::Reading {
-                    connection,
-                    paused: previous.is_none(),
-                });
-            }
-        }
+        let retry_ms = if !turn.is_finished && has_socket {
+            self.update_reading(broker, &turn, now_ms)
+        } else {
+            None
+        };
 
         if turn.has_output && has_socket {
             self.heartbeats.on_sent(now_ms);
@@ -387,6 +378,26 @@ impl Session {
         Status::Open {
             deadline_ms: earliest(earliest(own_ms, retry_ms), turn.deadline_ms),
         }
+    }
+
+    /// Pauses or resumes reading from the socket. Returns when to decide again, if no event will
+    /// end the pause.
+    #[inline]
+    fn update_reading(&mut self, broker: &mut Broker<'_>, turn: &Turn, now_ms: u64) -> Option<u64> {
+        let connection = self.peer.origin.connection;
+        let (pause, retry_ms) = self.reading.decide(broker, connection, turn);
+        let previous = std::mem::replace(&mut self.peer.pause, pause);
+
+        // The peer's silence during the broker's own pause must not count as idleness.
+        if previous == Some(Pause::Broker) {
+            self.heartbeats.on_received(now_ms);
+        }
+
+        let paused = pause.is_some();
+        if paused != previous.is_some() {
+            broker.effect(Effect::Reading { connection, paused });
+        }
+        retry_ms
     }
 }
 

@@ -113,9 +113,14 @@ impl Admission {
         })
     }
 
+    /// Turns the registry's news about a claimed client id into a notice for the front end.
     pub(super) fn on_client_id(&mut self, event: ClientIdEvent, now_ms: u64) -> Option<Notice> {
+        if self.claims.is_empty() {
+            return None;
+        }
+
         match event {
-            _ if self.claims.is_empty() => None,
+            // Another connection wants the id. A write shows whether this one's socket is dead.
             ClientIdEvent::Contested => Some(Notice::HeartbeatDue),
             ClientIdEvent::Evicted => Some(Notice::Evicted),
             ClientIdEvent::Unavailable => {
@@ -128,12 +133,13 @@ impl Admission {
                     text,
                 )))
             }
-            _ if self.wait != Wait::ClientId => None,
+            ClientIdEvent::Granted | ClientIdEvent::InUse if self.wait != Wait::ClientId => None,
             ClientIdEvent::Granted => {
                 self.end_handshake();
                 Some(Notice::ClientIdGranted)
             }
             ClientIdEvent::InUse => {
+                // The holder may be closing, so the claim fails only after a grace period.
                 self.deadline_ms.get_or_insert(now_ms + GRACE_MS);
                 None
             }

@@ -122,7 +122,8 @@ impl Download {
         }
     }
 
-    /// Handles `Answer::LargeLoaded`.
+    /// Takes in the chunk of an `Answer::LargeLoaded`, and converts it if necessary. A missing or
+    /// short chunk means that the file is unreadable.
     pub(super) fn on_loaded(
         &mut self,
         broker: &mut Broker<'_>,

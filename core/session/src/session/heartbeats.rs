@@ -33,6 +33,7 @@ impl Heartbeats {
     }
 
     pub(super) fn on_received(&mut self, now_ms: u64) {
+        // During the initial delay, `received_ms` lies in the future.
         self.received_ms = self.received_ms.max(now_ms);
     }
 

@@ -79,6 +79,8 @@ impl Login {
         let claim = packhorse_sasl::parse(mechanism, response.unwrap_or_default());
         let principal = match claim.map_err(|malformed| refusal(malformed.to_string()))? {
             Claim::Anonymous => Principal::Guest(None),
+            // Where guests are admitted, a name that no account or identity provider covers logs in
+            // as a guest.
             Claim::Password { user, password }
                 if access.admits_guest(&self.channel)
                     && access.user(&user).is_none()

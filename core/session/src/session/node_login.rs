@@ -34,7 +34,8 @@ impl NodeLogin {
     /// The name of the SASL mechanism.
     pub const MECHANISM: &str = "PACKHORSE-CLUSTER";
 
-    /// Returns `None` unless this broker is in a cluster.
+    /// Begins a login, as the side that `dials` or as the other. Returns `None` unless this broker
+    /// is in a cluster.
     pub(super) fn new(broker: &mut Broker<'_>, dials: bool) -> Option<NodeLogin> {
         let nonce = broker.nonce();
         let env = broker.env();
@@ -87,6 +88,7 @@ impl NodeLogin {
         )
     }
 
+    /// Returns the peer's introduction, if it is that of another broker in the same cluster.
     fn peer(&self) -> Result<&Introduction, Stall> {
         match &self.peer {
             None => Err(Stall::new(

@@ -54,6 +54,7 @@ impl PeerLogin {
         broker: &mut Broker<'_>,
         step: DialStep<'_>,
     ) -> Result<DialReply, Stall> {
+        // `node` is set during a login at a cluster node, and `None` during a bridge's.
         match (step, &mut self.node) {
             (DialStep::Mechanisms(DialPlan::Bridge(bridge), offered), _) => {
                 let started = Negotiator::start(
@@ -67,7 +68,8 @@ impl PeerLogin {
                 Ok(DialReply::Begin(mechanism, response))
             }
             (DialStep::Mechanisms(DialPlan::Node(..), offered), node) => {
-                let login = match NodeLogin::new(broker, true) {
+                let dials = true;
+                let login = match NodeLogin::new(broker, dials) {
                     Some(login) if offered.contains(&NodeLogin::MECHANISM) => login,
                     _ => {
                         let text = "the peer is in no cluster; start it with --cluster";
@@ -94,14 +96,7 @@ impl PeerLogin {
                     None => self.negotiator()?.finish(data).map_err(login_refused)?,
                 }
 
-                // Some brokers refuse a second connection with the same client id, even while the
-                // first is half-open.
-                let unique = u128::from_be_bytes(broker.nonce()) as u32;
-                let node = &broker.env().config.broker_name;
-                Ok(DialReply::Open(format!(
-                    "{}-bridge-{unique:08x}",
-                    &node[..node.floor_char_boundary(100)]
-                )))
+                Ok(DialReply::Open(unique_client_id(broker)))
             }
             (DialStep::Refused, Some(_)) => Err(NodeLogin::wrong_secret()),
             (DialStep::Refused, None) => Err(login_refused(
@@ -123,8 +118,9 @@ impl PeerLogin {
         broker: &mut Broker<'_>,
         introduction: &[u8],
     ) -> Result<LoginStep, Error> {
+        let dials = false;
         let mut login =
-            NodeLogin::new(broker, false).ok_or_else(|| refusal("this broker is in no cluster"))?;
+            NodeLogin::new(broker, dials).ok_or_else(|| refusal("this broker is in no cluster"))?;
         // Send the challenge even to a node that will be refused, such as one of another cluster.
         // It needs this node's introduction to tell its operator what is wrong.
         login.on_introduction(introduction);
@@ -148,6 +144,17 @@ impl PeerLogin {
             Some(own_proof.into()),
         ))
     }
+}
+
+/// Returns a new client id for a connection to another broker. Some brokers refuse a second
+/// connection with the same id, even while the first is half-open.
+fn unique_client_id(broker: &mut Broker<'_>) -> String {
+    let unique = u128::from_be_bytes(broker.nonce()) as u32;
+    let node = &broker.env().config.broker_name;
+    format!(
+        "{}-bridge-{unique:08x}",
+        &node[..node.floor_char_boundary(100)]
+    )
 }
 
 fn login_refused(why: impl std::fmt::Display) -> Stall {

@@ -189,6 +189,8 @@ impl Pump {
         result.unwrap_or(false)
     }
 
+    /// Sends a new delivery or keeps it pending, and renews the queue's credit. Returns whether the
+    /// pump is blocked.
     #[inline]
     fn on_deliver(
         &mut self,
@@ -203,7 +205,8 @@ impl Pump {
         }
 
         let is_blocked = self.is_blocked(sink);
-        if self.consumer.set_blocked(is_blocked) {
+        let has_changed = self.consumer.set_blocked(is_blocked);
+        if has_changed {
             self.consumer.pass_credit(broker, sink.window());
         } else {
             self.consumer.top_up_credit(broker, || sink.window());
@@ -275,6 +278,7 @@ impl Pump {
         mut message: Deliver,
         sink: &mut S,
     ) -> Result<(), Stopped> {
+        // The client may send a dead letter back, which must then not count as a duplicate.
         if message.dead_letter().is_some()
             && let Content::Body(place) = message.content
         {
@@ -399,6 +403,8 @@ impl Pump {
         self.continue_streaming(broker, txns, sink)
     }
 
+    /// Passes a chunk of the large message to the sink, or ends the delivery if the chunk cannot be
+    /// read or converted.
     fn on_large_loaded(
         &mut self,
         broker: &mut Broker<'_>,
@@ -472,8 +478,12 @@ impl Pump {
             && let Some(outline) = outline.take()
         {
             match sink.begin(broker, delivery, &outline) {
-                Ok(false) => *has_begun = true,
-                Ok(true) => return self.end_streaming(broker, txns, Ok(()), sink),
+                Ok(is_complete) => {
+                    if is_complete {
+                        return self.end_streaming(broker, txns, Ok(()), sink);
+                    }
+                    *has_begun = true;
+                }
                 Err(why) => return self.end_streaming(broker, txns, Err(why), sink),
             }
         }
@@ -516,7 +526,9 @@ impl Pump {
             .expect("a large message is being sent");
         download.release(broker);
 
-        if sent.is_ok() && delivery.id.is_none() {
+        // The queue keeps a pre-settled large message until it has been sent.
+        let is_pre_settled = delivery.id.is_none();
+        if sent.is_ok() && is_pre_settled {
             self.consumer
                 .end_with(broker, delivery.message.key, None, Outcome::Acknowledge);
         }
@@ -551,6 +563,8 @@ impl Pump {
         Ok(())
     }
 
+    /// Handles a delivery that the sink has not taken: dead-letters it, leaves it to other
+    /// consumers, or stops the pump.
     #[cold]
     fn refuse(
         &mut self,

@@ -16,6 +16,8 @@ pub struct SplitFrame {
 }
 
 impl SplitFrame {
+    /// Begins to split a frame, and deducts the body from the two lengths in it.
+    ///
     /// `front` is what precedes the body. It starts with the 32-bit length of the rest of the
     /// frame, and ends with a 32-bit length that includes the body. The caller has checked that the
     /// body lies within the frame.

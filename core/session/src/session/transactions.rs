@@ -82,7 +82,10 @@ impl Session {
     ) -> Result<(), Unfinished> {
         let ends = match &command {
             TxnCommand::Request(asker, request) => request.ends(&self.txns, asker.link),
-            TxnCommand::Stop(handle) => Some((*handle, true)),
+            TxnCommand::Stop(handle) => {
+                let fails = true;
+                Some((*handle, fails))
+            }
             TxnCommand::RollBackStopped(..) => None,
         };
         if let Some((handle, fails)) = ends {
