@@ -55,7 +55,7 @@ pub(crate) use rounds::{
     CopySource, CopyVerdict, Offer, Position, RoundContents, RoundCopy, RoundId, RoundMail,
     RoundMessage, Vote,
 };
-pub use rounds::{OnRefusal, RoutedSend, head_of_copy};
+pub use rounds::{OnRefusal, RoutedSend, UncheckedId, head_of_copy};
 pub use targets::TargetMail;
 pub(crate) use targets::{Fill, Report};
 pub use topics::{

@@ -149,6 +149,7 @@ impl QueueSet {
             topics,
             auto_delete,
             reservations,
+            unchecked_ids,
             ..
         } = self;
         Publisher {
@@ -158,6 +159,7 @@ impl QueueSet {
             topics,
             auto_delete,
             reservations,
+            unchecked_ids,
         }
     }
 
@@ -171,6 +173,7 @@ impl QueueSet {
             topics: &mut self.topics,
             auto_delete: &mut self.auto_delete,
             reservations: &mut self.reservations,
+            unchecked_ids: &mut self.unchecked_ids,
         };
         Copier {
             publisher,

@@ -6,7 +6,7 @@ use super::{
 use crate::error::Error;
 use bytes::Bytes;
 use packhorse_model::{
-    Content, DuplicateId, Head, HeadFlags, Identity, QueueId, Sequence, ShardId,
+    Content, DuplicateId, Head, HeadFlags, Identity, QueueId, QueueKind, Sequence, ShardId,
 };
 use std::sync::Arc;
 
@@ -117,6 +117,8 @@ pub struct RoutedSend {
     pub may_delay_confirm: bool,
     /// The id by which each target recognizes a resend.
     pub duplicate_id: Option<DuplicateId>,
+    /// Set in a cluster if `duplicate_id` is not the id that the message's content states.
+    pub unchecked_id: Option<UncheckedId>,
     /// Never [`Pacing::Credit`], because a link's credit does not follow the targets.
     pub pacing: Pacing,
     /// What the other targets do if one refuses.
@@ -163,6 +165,22 @@ impl RoutedSend {
             Some(tag) => Answer::Rejected { tag, error },
             None => Answer::Discarded(error),
         }
+    }
+}
+
+/// Says that a message is not checked under the duplicate id in its content. The home nodes of its
+/// targets must then ignore that id, or they could take the message for another one.
+#[derive(Clone, Copy, Debug)]
+pub struct UncheckedId {
+    /// The queue that the sender has addressed. There, equal stated ids do mean equal messages.
+    pub source: Option<QueueId>,
+}
+
+impl UncheckedId {
+    /// Returns whether this target must record that it has such a message.
+    pub fn concerns(self, target: QueueId) -> bool {
+        let can_have_home = target.kind() == QueueKind::Queue && !target.is_transient();
+        can_have_home && Some(target) != self.source
     }
 }
 

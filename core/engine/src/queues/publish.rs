@@ -8,6 +8,7 @@ use super::duplicates::IdBudget;
 use super::limits::{Rejection, check_limits, header_bytes};
 use super::overflow::blocks;
 use super::topics::{Topics, TopicsMut};
+use super::unchecked_ids::UncheckedIds;
 use super::{DISPATCH_RUN, forward};
 use crate::context::Context;
 use crate::mail::{
@@ -26,6 +27,7 @@ pub struct Publisher<'a> {
     pub(super) topics: &'a mut Topics,
     pub(super) auto_delete: &'a mut AutoDelete,
     pub(super) reservations: &'a mut Reservations,
+    pub(super) unchecked_ids: &'a mut UncheckedIds,
 }
 
 impl Publisher<'_> {
@@ -189,8 +191,8 @@ impl Publisher<'_> {
         Ok(())
     }
 
-    /// Runs all checks on the copy of a routed message. Nothing is stored or answered, because the
-    /// other targets have a say too.
+    /// Runs all checks on the copy of a routed message. The copy is not stored or answered yet,
+    /// because the other targets have a say too.
     pub(super) fn check_routed(
         &mut self,
         cx: &mut Context,
@@ -220,6 +222,12 @@ impl Publisher<'_> {
         }
         let is_excess = blocks(queue);
         self.check_without_credit(cx, slot, copy, is_excess)?;
+
+        if let Some(unchecked) = send.unchecked_id
+            && unchecked.concerns(id)
+        {
+            self.unchecked_ids.add_queue(&mut cx.storage, id);
+        }
 
         if is_excess {
             Ok(CopyVerdict::AcceptedAsExcess)

@@ -23,13 +23,13 @@ use packhorse_engine::error::{Error, ErrorKind};
 use packhorse_engine::mail::{
     AGENT, AgentMail, Answer, Body, ClientKey, CloseReason, Completion, LinkRef, LinksMail,
     Message, OnDuplicate, Pacing, Payload, Principal, ProducerSignal, QueuesMail, REGISTRY,
-    Request, STORE_OUTBOX, ServiceRequest, TxnHandle,
+    Request, STORE_OUTBOX, ServiceRequest, TxnHandle, UncheckedId,
 };
 use packhorse_engine::publish::LastRound;
 use packhorse_engine::topology::Route;
 use packhorse_model::{
     Address, ConnectionId, DuplicateId, Head, Identity, LargeId, Numbered, ProducerId, QueueId,
-    QueueKind, TxnId,
+    TxnId,
 };
 use packhorse_txn::{Cause, Part};
 use plan::Planner;
@@ -573,35 +573,27 @@ impl Broker<'_> {
         })
     }
 
-    /// In a cluster, tells the targets other than `source` if a message is not checked under the
-    /// duplicate id in its content. Their home nodes could otherwise take it for another message.
-    fn announce_unchecked_id(
-        &mut self,
-        targets: &[Route],
-        source: Option<QueueId>,
-        message: &Publish<'_>,
-    ) {
+    /// Returns whether this broker is in a cluster, and the message is not checked under the
+    /// duplicate id in its content.
+    fn has_unchecked_id(&self, message: &Publish<'_>) -> bool {
         if self.cx.network.cluster.is_none() {
-            return;
+            return false;
         }
 
-        let is_unchecked = match message.payload.bytes() {
+        match message.payload.bytes() {
             Some(content) => {
                 let stated = stored_duplicate_id(&message.head, content, content.len() as u64);
                 stated.is_some() && stated != message.duplicate_id()
             }
             // A file cannot be read here. If it states an id, the message has an identity.
             None => message.identity.is_some(),
-        };
-        if !is_unchecked {
-            return;
         }
+    }
 
-        for &Route { queue, .. } in targets {
-            let can_have_home = queue.kind() == QueueKind::Queue && !queue.is_transient();
-            if can_have_home && Some(queue) != source {
-                self.request(queue, Request::ExpectUncheckedId);
-            }
+    /// Tells a queue about the unchecked id of the message that is sent to it next.
+    fn announce_unchecked_id(&mut self, target: QueueId, unchecked: UncheckedId) {
+        if unchecked.concerns(target) {
+            self.request(target, Request::ExpectUncheckedId);
         }
     }
 
@@ -648,8 +640,8 @@ impl Broker<'_> {
         txns: &mut TxnWork,
         message: Publish<'_>,
     ) -> Published {
-        if from.is_brokers_own() {
-            self.announce_unchecked_id(&[route], None, &message);
+        if from.is_brokers_own() && self.has_unchecked_id(&message) {
+            self.announce_unchecked_id(route.queue, UncheckedId { source: None });
         }
 
         if !from.uses_credit {

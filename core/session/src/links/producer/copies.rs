@@ -9,7 +9,7 @@ use packhorse_engine::context::CREDIT_TAG;
 use packhorse_engine::error::{Error, ErrorKind};
 use packhorse_engine::mail::{
     LinkRef, OnRefusal, Payload, Principal, Receipt, Request, RoutedSend, STORE_OUTBOX, TxnHandle,
-    head_of_copy,
+    UncheckedId, head_of_copy,
 };
 use packhorse_engine::topology::Route;
 use packhorse_model::{Address, LargeId, QueueId};
@@ -87,18 +87,6 @@ impl Copies {
         txns: &mut TxnWork,
         message: &Publish<'_>,
     ) -> Published {
-        if from.is_brokers_own() {
-            broker.announce_unchecked_id(&self.routes, None, message);
-        } else if let Some(source) = &self.id_source {
-            // Within the source itself, equal stated ids do mean equal messages.
-            let source = broker
-                .topology
-                .directory()
-                .by_address(source)
-                .map(|queue| queue.id);
-            broker.announce_unchecked_id(&self.routes, source, message);
-        }
-
         let result = match message.txn {
             Some(handle) => self.stage(broker, from, txns, handle, message),
             None => {
@@ -128,6 +116,7 @@ impl Copies {
             confirm: message.confirm,
             may_delay_confirm: can_wait_for_targets(from),
             duplicate_id: message.duplicate_id(),
+            unchecked_id: self.unchecked_id(broker, from, message),
             pacing: message.pacing,
             on_refusal: self.on_refusal,
             delay_queue: self.delay_queue(broker),
@@ -152,6 +141,7 @@ impl Copies {
         message: &Publish<'_>,
     ) -> Published {
         let delay_queue = self.delay_queue(broker);
+        let unchecked_id = self.unchecked_id(broker, from, message);
         let now_ms = broker.cx.broker_ms();
         let length = message.payload.length();
 
@@ -166,6 +156,9 @@ impl Copies {
                 continue;
             }
 
+            if let Some(unchecked) = unchecked_id {
+                broker.announce_unchecked_id(route.queue, unchecked);
+            }
             let copy = Publish {
                 head: head_of_copy(message.head, route.queue, delay_queue, now_ms),
                 payload,
@@ -178,6 +171,29 @@ impl Copies {
             txns.fail_txn(broker, handle, Cause::OperationFailed);
         }
         result
+    }
+
+    /// Returns what the targets must know if the broker has replaced the message's duplicate id.
+    fn unchecked_id(
+        &self,
+        broker: &Broker<'_>,
+        from: &Producer,
+        message: &Publish<'_>,
+    ) -> Option<UncheckedId> {
+        let source = if from.is_brokers_own() {
+            None
+        } else {
+            Some(self.id_source.as_ref()?)
+        };
+        if !broker.has_unchecked_id(message) {
+            return None;
+        }
+
+        let directory = broker.topology.directory();
+        let source = source.and_then(|address| directory.by_address(address));
+        Some(UncheckedId {
+            source: source.map(|queue| queue.id),
+        })
     }
 
     /// Returns the queue of delayed messages, if the delay in the head is only for its copy.
