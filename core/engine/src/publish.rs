@@ -27,6 +27,7 @@ mod reservations;
 mod rounds;
 
 pub(crate) use body::SharedBody;
+pub(crate) use draft::send_to_targets;
 pub(crate) use outcome::Outcome;
 pub(crate) use record::{annotate, overlay_of};
 pub(crate) use reservations::{Reservation, Reservations, ReservedEntry, ReservedRound};

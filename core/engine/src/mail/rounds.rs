@@ -13,6 +13,8 @@ use std::sync::Arc;
 /// The steps of a round, in their order.
 #[derive(Debug)]
 pub enum RoundMail {
+    /// To the sequencing shard, for some rounds only: pass these offers on to their target shards.
+    Sequence(Vec<(ShardId, Offer)>),
     /// To a target shard: its share of the round.
     Offer(Box<Offer>),
     /// To the publishing shard: what the queues of the shard `from` have done with the offer.

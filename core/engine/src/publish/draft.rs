@@ -1,7 +1,8 @@
 //! Collects the messages of a round during a turn, and offers them to the target shards.
 
 use crate::mail::{
-    CopySource, Offer, Payload, RoundContents, RoundCopy, RoundId, RoundMail, RoundMessage,
+    CopySource, Offer, OnRefusal, Payload, RoundContents, RoundCopy, RoundId, RoundMail,
+    RoundMessage,
 };
 use crate::outbox::Outbox;
 use bytes::Bytes;
@@ -10,6 +11,18 @@ use std::sync::Arc;
 
 /// Estimated memory of a copy, with its vote and its operation in the record.
 const COPY_BYTES: u64 = 64;
+
+/// The shard that passes on the offers with [`OfferOrder::Total`].
+const SEQUENCER: ShardId = ShardId(0);
+
+/// The order in which target shards see the offers of different rounds.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum OfferOrder {
+    /// The offers go straight to the targets, so only those of one publishing shard keep their order.
+    PerPublisher,
+    /// The offers pass through one shard, so all targets see such rounds in the same order.
+    Total,
+}
 
 /// A round that has not been offered yet.
 #[derive(Debug)]
@@ -105,23 +118,41 @@ impl Draft {
         self.by_shard.entry(shard).or_default();
     }
 
+    /// Returns whether a message needs its duplicate id to be free in several queues at once.
+    ///
+    /// Such a round needs [`OfferOrder::Total`]. Otherwise two shards that publish the same id could
+    /// each claim it in some of the queues, and both messages would be abandoned.
+    pub(super) fn claims_ids_atomically(&self) -> bool {
+        self.messages.iter().any(|message| match &message.source {
+            CopySource::Producer(send) => {
+                send.duplicate_id.is_some() && send.on_refusal == OnRefusal::StoreNone
+            }
+            CopySource::Topic { .. } => false,
+        })
+    }
+
     /// Mails each shard its copies.
-    pub(super) fn offer(self, outbox: &mut Outbox) -> Offered {
+    pub(super) fn offer(self, outbox: &mut Outbox, order: OfferOrder) -> Offered {
         let bytes = self.bytes();
         let contents = Arc::new(RoundContents {
             bodies: self.bodies.into_boxed_slice().into(),
             messages: self.messages,
         });
 
-        let mut shards = Vec::new();
-        for (shard, copies) in self.by_shard {
+        let shards = Vec::from_iter(self.by_shard.keys().copied());
+        let offers = self.by_shard.into_iter().map(|(shard, copies)| {
             let offer = Offer {
                 round: self.id,
                 contents: contents.clone(),
                 copies,
             };
-            outbox.send(shard, RoundMail::Offer(Box::new(offer)).into());
-            shards.push(shard);
+            (shard, offer)
+        });
+        match order {
+            OfferOrder::PerPublisher => send_to_targets(outbox, offers),
+            OfferOrder::Total => {
+                outbox.send(SEQUENCER, RoundMail::Sequence(offers.collect()).into())
+            }
         }
 
         Offered {
@@ -132,5 +163,15 @@ impl Draft {
             copies: self.copies,
             bytes,
         }
+    }
+}
+
+/// Mails each offer of one round to its target shard.
+pub(crate) fn send_to_targets(
+    outbox: &mut Outbox,
+    offers: impl IntoIterator<Item = (ShardId, Offer)>,
+) {
+    for (shard, offer) in offers {
+        outbox.send(shard, RoundMail::Offer(Box::new(offer)).into());
     }
 }

@@ -3,7 +3,7 @@
 //! The copies of topics and the routed messages of one turn form separate rounds, because their
 //! records are in different batches.
 
-use super::draft::{Draft, Offered};
+use super::draft::{Draft, OfferOrder, Offered};
 use super::record::{Placeholders, write_routed};
 use super::{SharedBody, is_recorded};
 use crate::context::Context;
@@ -49,6 +49,7 @@ struct TopicRound {
 #[derive(Debug)]
 struct RoutedRound {
     offered: Offered,
+    order: OfferOrder,
     votes: Vec<Vote>,
 }
 
@@ -191,10 +192,20 @@ impl Rounds {
         self.last_begun > self.last_finished
     }
 
-    /// Returns whether this turn has routed messages that no queue has seen yet.
+    /// Returns whether there are routed messages whose offers may not have been mailed to their
+    /// targets yet.
     #[inline]
-    pub(crate) fn has_routed_draft(&self) -> bool {
-        self.routed_draft.is_some()
+    pub(crate) fn has_unoffered(&self) -> bool {
+        self.routed_draft.is_some() || self.awaits_sequencer()
+    }
+
+    /// Returns whether the latest offers may still be at the sequencing shard, so that offers that
+    /// went straight to the targets could overtake them.
+    #[inline]
+    fn awaits_sequencer(&self) -> bool {
+        self.voting
+            .back()
+            .is_some_and(|round| round.order == OfferOrder::Total)
     }
 
     /// Sends mail to all shards, behind the releases of all routed messages so far.
@@ -228,7 +239,7 @@ impl Rounds {
     pub(crate) fn send_offers(&mut self, cx: &mut Context) {
         if let Some(open) = self.topic_draft.take() {
             let round = TopicRound {
-                offered: open.draft.offer(&mut cx.outbox),
+                offered: open.draft.offer(&mut cx.outbox, OfferOrder::PerPublisher),
                 placeholders: open.placeholders,
             };
             self.topic_bytes += round.offered.bytes;
@@ -236,8 +247,14 @@ impl Rounds {
         }
 
         if let Some(draft) = self.routed_draft.take() {
+            let order = if self.awaits_sequencer() || draft.claims_ids_atomically() {
+                OfferOrder::Total
+            } else {
+                OfferOrder::PerPublisher
+            };
             let round = RoutedRound {
-                offered: draft.offer(&mut cx.outbox),
+                offered: draft.offer(&mut cx.outbox, order),
+                order,
                 votes: Vec::new(),
             };
             self.routed_bytes += round.offered.bytes;

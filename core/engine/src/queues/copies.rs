@@ -9,7 +9,7 @@ use crate::context::Context;
 use crate::mail::{
     Answer, Completion, CopyVerdict, Message, Payload, Receipt, RoundMail, RoutedSend,
 };
-use crate::publish::{LastRound, Outcome, SharedBody, annotate, overlay_of};
+use crate::publish::{LastRound, Outcome, SharedBody, annotate, overlay_of, send_to_targets};
 use crate::topology::Route;
 use bytes::Bytes;
 use packhorse_model::{EntryKey, Head, Identity, QueueId, QueueKind};
@@ -48,7 +48,7 @@ impl Copier<'_> {
 
         // Many clients open a new producer for every message, so a message also stays behind those
         // of other producers that have no position yet.
-        let could_overtake = rounds.is_unfinished(*last_round) || rounds.has_routed_draft();
+        let could_overtake = rounds.is_unfinished(*last_round) || rounds.has_unoffered();
 
         if are_all_local && !could_overtake {
             self.publish_locally(cx, targets, send, head, payload);
@@ -111,6 +111,7 @@ impl Copier<'_> {
     pub(super) fn on_mail(&mut self, cx: &mut Context, mail: RoundMail) {
         let publisher = &mut self.publisher;
         match mail {
+            RoundMail::Sequence(offers) => send_to_targets(&mut cx.outbox, offers),
             RoundMail::Offer(offer) => intake::reserve(publisher, cx, *offer),
             RoundMail::Votes { round, from, votes } => {
                 publisher.driver.rounds.on_votes(cx, round, from, votes)

@@ -84,6 +84,30 @@ fn a_crash_keeps_confirmed_messages_in_all_targets() {
     });
 }
 
+#[test]
+fn an_id_that_all_shards_send_at_once_is_stored_once() {
+    for_each_seed(|world, mut workload| {
+        let consumers = attach_consumers(world);
+        for _ in 0..5 {
+            let message = workload.add_message("d", 0);
+            let count = workload.senders.len();
+            let first = workload.dice.below(count);
+            for offset in 0..count {
+                workload.send(world, (first + offset) % count, message);
+                if workload.dice.one_in(4) {
+                    world.turn();
+                }
+            }
+            world.run();
+        }
+
+        let deliveries = drain(world, &consumers);
+        for target in workload.messages[0].targets() {
+            assert_eq!(deliveries[target], [0, 1, 2, 3, 4], "{target}");
+        }
+    });
+}
+
 fn for_each_seed(test: impl Fn(&mut World, Workload)) {
     for seed in 0..SEEDS {
         eprintln!("seed {seed}");
@@ -269,6 +293,19 @@ impl Workload {
             messages: Vec::new(),
             attempts: Vec::new(),
         }
+    }
+
+    /// Creates a persistent message with a duplicate id.
+    fn add_message(&mut self, address: &'static str, first_sender: usize) -> TestMessage {
+        let message = TestMessage {
+            number: self.messages.len() as u64,
+            address,
+            first_sender,
+            is_persistent: true,
+            has_duplicate_id: true,
+        };
+        self.messages.push(message);
+        message
     }
 
     fn step(&mut self, world: &mut World) {
