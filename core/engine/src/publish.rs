@@ -23,6 +23,7 @@ mod body;
 mod draft;
 mod outcome;
 mod record;
+mod refusing;
 mod reservations;
 mod rounds;
 

@@ -5,6 +5,7 @@
 
 use super::draft::{Draft, OfferOrder, Offered};
 use super::record::{Placeholders, write_routed};
+use super::refusing::RefusingTargets;
 use super::{SharedBody, is_recorded};
 use crate::context::Context;
 use crate::mail::{Body, CopySource, Due, Payload, RoundId, RoutedSend, Vote};
@@ -74,6 +75,7 @@ pub struct Rounds {
     routed_bytes: u64,
     /// The duplicate ids in all unfinished routed rounds.
     routed_ids: SortedSet<DuplicateId>,
+    refusing: RefusingTargets,
     /// The numbers of the latest routed round that has begun, and of the latest that has finished.
     last_begun: u64,
     last_finished: u64,
@@ -154,6 +156,11 @@ impl Rounds {
         // All unfinished rounds may end up in one batch.
         let bytes = self.routed_bytes + self.routed_draft.as_ref().map_or(0, Draft::bytes);
         bytes < cx.storage.full_batch_bytes() && cx.storage.can_store(bytes)
+    }
+
+    /// Returns whether a queue was full when this shard last offered it a copy.
+    pub fn is_refusing(&self, target: QueueId) -> bool {
+        self.refusing.contains(target)
     }
 
     /// Adds a routed message, which must have at least one target.
@@ -278,6 +285,10 @@ impl Rounds {
                 self.topic_rounds.remove(&id);
             }
             return;
+        }
+
+        for vote in &votes {
+            self.refusing.observe(vote);
         }
 
         let index = self

@@ -159,6 +159,8 @@ pub struct Producer {
     backlog: VecDeque<Backlogged>,
     backlog_bytes: u64,
     last_round: LastRound,
+    /// A [`ProducerSignal::Backlogged`] has been ordered for the backlog, and has not arrived.
+    awaits_retry: bool,
     uses_credit: bool,
     closed: bool,
 }
@@ -186,6 +188,7 @@ impl Producer {
             backlog: VecDeque::new(),
             backlog_bytes: 0,
             last_round: LastRound::default(),
+            awaits_retry: false,
             uses_credit: true,
             closed: false,
         }
@@ -250,6 +253,7 @@ impl Producer {
     /// Takes in a signal that a backlogged message has waited for.
     fn update_backlog(&mut self, signal: ProducerSignal) {
         match signal {
+            ProducerSignal::Backlogged => self.awaits_retry = false,
             ProducerSignal::LargeWritten { id, written } => {
                 if let Some(upload) = &mut self.upload {
                     upload.on_written(id, written);
@@ -417,10 +421,13 @@ impl Broker<'_> {
     /// overtake them, or because too many are on their way.
     fn awaits_earlier(&self, from: &Producer, plan: &Plan, message: &Publish<'_>) -> bool {
         match plan {
-            Plan::Copies(_) if message.txn.is_none() => !self
-                .queues
-                .rounds()
-                .accepts_routed(self.cx, message.duplicate_id()),
+            Plan::Copies(copies) if message.txn.is_none() => {
+                let rounds = self.queues.rounds();
+                if self.follows_round(from) && copies.expects_refusal(rounds) {
+                    return true;
+                }
+                !rounds.accepts_routed(self.cx, message.duplicate_id())
+            }
             Plan::Copies(_) | Plan::Direct(_) | Plan::Request(_) => self.follows_round(from),
             Plan::Import(_) | Plan::Served(_) => false,
         }
@@ -517,13 +524,7 @@ impl Broker<'_> {
             return None;
         }
         if self.awaits_earlier(from, &first.to, &first.message) {
-            let retry = LinksMail::Backlog {
-                link: from.link,
-                signal: ProducerSignal::Backlogged,
-            };
-            self.queues
-                .rounds_mut()
-                .send_when_stored(self.cx, Body::Links(retry));
+            self.retry_when_stored(from);
             return None;
         }
 
@@ -571,6 +572,22 @@ impl Broker<'_> {
             txn,
             result,
         })
+    }
+
+    /// Has the backlog resumed when this shard has stored the messages that are on their way.
+    fn retry_when_stored(&mut self, from: &mut Producer) {
+        if from.awaits_retry {
+            return;
+        }
+        from.awaits_retry = true;
+
+        let retry = LinksMail::Backlog {
+            link: from.link,
+            signal: ProducerSignal::Backlogged,
+        };
+        self.queues
+            .rounds_mut()
+            .send_when_stored(self.cx, Body::Links(retry));
     }
 
     /// Returns whether this broker is in a cluster, and the message is not checked under the
@@ -868,6 +885,9 @@ impl Broker<'_> {
                 producer.backlog.push_back(waiting);
             }
         }
+
+        // The closing connection may have dropped the signal.
+        producer.awaits_retry = false;
         self.publish_orphaned(producer);
     }
 

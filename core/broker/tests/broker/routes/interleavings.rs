@@ -108,6 +108,38 @@ fn an_id_that_all_shards_send_at_once_is_stored_once() {
     });
 }
 
+#[test]
+fn sends_that_one_target_refuses_do_not_fill_the_others() {
+    for sender in 0..2 * SHARDS {
+        with_shards(SHARDS as u16, |world| {
+            define_routes(world, 1);
+            reject_above(world, "c", 4);
+            let mut workload = Workload::connect(world, Dice(0));
+            let mut send = |world: &mut World, sender, address| {
+                let message = workload.add_message(address, sender);
+                workload.send(world, sender, message);
+                world.run();
+            };
+
+            // The first message fills one target of the rule, which refuses all later ones.
+            send(world, sender, "a");
+            send(world, sender, "a");
+            world.hold_store();
+            send(world, sender, EXCHANGE);
+            for _ in 0..10 {
+                send(world, sender, "a");
+            }
+            send(world, (sender + 2) % (2 * SHARDS), "c");
+            world.free_store();
+
+            workload.read_outcomes(world);
+            let outcomes = Vec::from_iter(workload.attempts.iter().map(|sent| sent.outcome));
+            assert_eq!(outcomes[1..13], [Outcome::Refused; 12]);
+            assert_eq!(outcomes[13], Outcome::Confirmed);
+        });
+    }
+}
+
 fn for_each_seed(test: impl Fn(&mut World, Workload)) {
     for seed in 0..SEEDS {
         eprintln!("seed {seed}");
@@ -131,18 +163,23 @@ fn define_routes(world: &mut World, max_messages: u64) {
     let exchange = "exchange fan fanout; bind fan b -; bind fan c -; bind fan e -";
     Rabbit::connect(world).expect(world, exchange, "");
 
-    let limit = Command::QueueChange {
-        name: LIMITED.into(),
+    for command in [rule("a + b c"), rule("d + c topic://t")] {
+        let reply = world.ask(command);
+        assert!(!matches!(reply, Reply::Refused(_)), "{reply:?}");
+    }
+    reject_above(world, LIMITED, max_messages);
+}
+
+fn reject_above(world: &mut World, queue: &str, max_messages: u64) {
+    let reply = world.ask(Command::QueueChange {
+        name: queue.into(),
         limits: QueueLimits {
             max_messages: Some(max_messages),
             max_bytes: None,
             on_full: OnFull::Reject,
         },
-    };
-    for command in [rule("a + b c"), rule("d + c topic://t"), limit] {
-        let reply = world.ask(command);
-        assert!(!matches!(reply, Reply::Refused(_)), "{reply:?}");
-    }
+    });
+    assert!(!matches!(reply, Reply::Refused(_)), "{reply:?}");
 }
 
 /// A message, which may be sent more than once if it has a duplicate id.

@@ -11,6 +11,7 @@ use packhorse_engine::mail::{
     LinkRef, OnRefusal, Payload, Principal, Receipt, Request, RoutedSend, STORE_OUTBOX, TxnHandle,
     UncheckedId, head_of_copy,
 };
+use packhorse_engine::publish::Rounds;
 use packhorse_engine::topology::Route;
 use packhorse_model::{Address, LargeId, QueueId};
 use packhorse_txn::Cause;
@@ -77,6 +78,15 @@ impl Copies {
         if let Some(target) = self.missing.front_mut() {
             target.recipient.on_created(error);
         }
+    }
+
+    /// Returns whether a full target will probably keep all others from storing the message.
+    pub(super) fn expects_refusal(&self, rounds: &Rounds) -> bool {
+        self.on_refusal == OnRefusal::StoreNone
+            && self
+                .routes
+                .iter()
+                .any(|route| route.limited && rounds.is_refusing(route.queue))
     }
 
     /// Publishes the message. All destinations must exist.
