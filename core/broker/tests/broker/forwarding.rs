@@ -257,3 +257,24 @@ fn concurrent_sends_of_one_id_to_a_single_target_are_all_confirmed() {
         drain(world, "out", "1");
     });
 }
+
+#[test]
+fn a_producer_follows_changes_of_rules_and_targets() {
+    each(|world| {
+        define(world, "q > a");
+        world.fill("q", 0..3);
+        define(world, "q + b");
+        world.fill("q", 3..6);
+        assert_eq!(numbers(world, "b"), [3, 4, 5]);
+
+        world.ask(Command::QueueDelete {
+            name: "b".into(),
+            force: true,
+            by: None,
+        });
+        world.fill("q", 6..9);
+
+        assert_eq!(numbers(world, "a"), Vec::from_iter(0..9));
+        assert_eq!(numbers(world, "b"), [6, 7, 8]);
+    });
+}

@@ -190,6 +190,7 @@ pub struct Rules {
     by_name: SortedMap<String, Rule>,
     from_queues: Bindings<RuleKey>,
     from_topics: Bindings<RuleKey>,
+    version: u64,
 }
 
 /// Names a rule in an index. The rules of an address apply in the order of their keys.
@@ -205,6 +206,12 @@ impl Rules {
         self.by_name.is_empty()
     }
 
+    /// Returns a number that changes whenever a rule does.
+    #[inline]
+    pub fn version(&self) -> u64 {
+        self.version
+    }
+
     pub fn get(&self, name: &str) -> Option<&Rule> {
         self.by_name.get(name)
     }
@@ -216,6 +223,8 @@ impl Rules {
     }
 
     pub(super) fn set(&mut self, name: &str, rule: Option<Rule>) {
+        self.version += 1;
+
         if let Some(old) = self.by_name.remove(name) {
             let pattern = Pattern::of_topic(old.from.name());
             self.index_mut(&old.from).remove(&pattern, old.key(name));

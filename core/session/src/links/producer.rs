@@ -8,6 +8,7 @@ mod copies;
 mod import;
 mod plan;
 mod routed;
+mod rule_cache;
 mod upload;
 
 pub(super) use plan::PlanBuffers;
@@ -396,7 +397,7 @@ impl Broker<'_> {
 
         // Most messages go straight to one existing queue.
         if let Addressee::One(Recipient::Found(route)) = to
-            && !self.topology.is_forwarded(route.queue)
+            && !self.is_forwarded(route.queue)
             && message.head.due_ms().is_none()
             && self.may_publish_now(from, &message)
             && !self.follows_round(from)

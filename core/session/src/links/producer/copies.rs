@@ -110,8 +110,8 @@ impl Copies {
             self.withhold_credit(broker, from);
         }
 
-        // The next message reuses the list. If the relay has none, an exchange has taken this one
-        // from it.
+        // The next message reuses the list's memory. Routing through an exchange takes the relay's
+        // list, and leaves one without memory in its place. Any other list belongs to the shard.
         match &mut from.relay {
             Some(relay) if relay.routes.capacity() == 0 => relay.routes = self.routes,
             _ => broker.links.plan_buffers.recycle(self.routes),

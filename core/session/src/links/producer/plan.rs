@@ -2,6 +2,7 @@
 
 use super::copies::{Copies, MissingTarget};
 use super::routed::delay_queue;
+use super::rule_cache::RuleCache;
 use super::{Plan, Producer, Publish};
 use crate::links::Broker;
 use crate::links::relay::{Addressee, Recipient};
@@ -11,8 +12,11 @@ use packhorse_content::schedule::Schedule;
 use packhorse_engine::error::{Error, ErrorKind};
 use packhorse_engine::mail::{OnRefusal, Pacing, Payload, STORE_OUTBOX};
 use packhorse_engine::topology::{Expansion, Route};
-use packhorse_model::{Address, DuplicateId, Identity, LargeId, QueueKind, is_system_queue};
-use std::cell::LazyCell;
+use packhorse_model::{
+    Address, DuplicateId, Identity, LargeId, QueueId, QueueKind, is_system_queue,
+};
+use std::cell::{Cell, LazyCell};
+use std::collections::VecDeque;
 use std::slice;
 
 /// Memory that the messages of a shard reuse while they are planned.
@@ -20,6 +24,7 @@ use std::slice;
 pub(in crate::links) struct PlanBuffers {
     expansion: Expansion,
     routes: Vec<Route>,
+    rule_cache: RuleCache,
 }
 
 impl PlanBuffers {
@@ -35,6 +40,13 @@ impl PlanBuffers {
 }
 
 impl Broker<'_> {
+    /// Returns whether a forwarding rule applies to a queue or topic.
+    #[inline]
+    pub(super) fn is_forwarded(&self, queue: QueueId) -> bool {
+        let cache = &self.links.plan_buffers.rule_cache;
+        cache.is_for(self.topology, queue) || self.topology.is_forwarded(queue)
+    }
+
     pub(super) fn address_of(&self, to: &Recipient) -> Option<Address> {
         match to {
             Recipient::Found(route) => self.topology.address_of(route.queue),
@@ -89,19 +101,54 @@ impl Planner<'_, '_, '_> {
                 let request = parse_request(self.broker, user, &address, self.message)?;
                 return Ok(Plan::Request(Some(Box::new(request))));
             }
-            Addressee::One(recipient) => match self.broker.address_of(&recipient) {
-                Some(address) if self.has_rules(&address) => {
-                    self.apply_rules(slice::from_ref(&address))?
-                }
-                _ => return Ok(self.plan_single(recipient)),
+            Addressee::One(recipient) => match self.forward(&recipient)? {
+                Some(copies) => copies,
+                None => return Ok(self.plan_single(recipient)),
             },
             Addressee::Routed(routes) if !self.is_any_forwarded(&routes) => {
                 Copies::new(routes, self.on_refusal_behind_exchange())
             }
-            Addressee::Several(addresses) => self.apply_rules(&addresses)?,
-            to => self.apply_rules(&self.broker.addresses_of(&to))?,
+            Addressee::Several(addresses) => self.apply_rules(&addresses, None)?,
+            to => self.apply_rules(&self.broker.addresses_of(&to), None)?,
         };
         self.finish(copies)
+    }
+
+    /// Applies the forwarding rules of a single destination. Returns `None` if it has none.
+    fn forward(&mut self, recipient: &Recipient) -> Result<Option<Copies>, Error> {
+        let Some(address) = self.broker.address_of(recipient) else {
+            return Ok(None);
+        };
+        let sources = slice::from_ref(&address);
+        let queue = match recipient {
+            Recipient::Found(route) => Some(route.queue),
+            _ => None,
+        };
+
+        if let Some(queue) = queue
+            && let Some(routes) = self.cached_routes(queue)
+        {
+            return Ok(Some(self.atomic_copies(sources, routes, VecDeque::new())));
+        }
+        if !self.has_rules(&address) {
+            return Ok(None);
+        }
+        self.apply_rules(sources, queue).map(Some)
+    }
+
+    fn cached_routes(&mut self, source: QueueId) -> Option<Vec<Route>> {
+        let topology = &*self.broker.topology;
+        let buffers = &mut self.broker.links.plan_buffers;
+        if !buffers.rule_cache.is_for(topology, source) {
+            return None;
+        }
+
+        let mut routes = buffers.take_routes();
+        if !buffers.rule_cache.append_routes(topology, &mut routes) {
+            buffers.recycle(routes);
+            return None;
+        }
+        Some(routes)
     }
 
     fn has_rules(&self, address: &Address) -> bool {
@@ -180,7 +227,13 @@ impl Planner<'_, '_, '_> {
     }
 
     /// Returns the destinations that keep the message after the forwarding rules have applied.
-    fn apply_rules(&mut self, sources: &[Address]) -> Result<Copies, Error> {
+    /// `cache_key` is the id of the only source, if later messages may reuse the result.
+    fn apply_rules(
+        &mut self,
+        sources: &[Address],
+        cache_key: Option<QueueId>,
+    ) -> Result<Copies, Error> {
+        let has_selectors = Cell::new(false);
         let mut expansion = std::mem::take(&mut self.broker.links.plan_buffers.expansion);
         let targets = {
             let message = &*self.message;
@@ -191,48 +244,74 @@ impl Planner<'_, '_, '_> {
             let rules = self.broker.topology.forwarding();
             rules.expand(
                 sources,
-                |selector| Some(selector.matches(&*fields)),
+                |selector| {
+                    has_selectors.set(true);
+                    Some(selector.matches(&*fields))
+                },
                 &mut expansion,
             )
         };
 
-        let copies = self.find_targets(sources, targets);
-        self.broker.links.plan_buffers.expansion = expansion;
-        copies
+        let copies = self.find_targets(sources, targets)?;
+
+        let buffers = &mut self.broker.links.plan_buffers;
+        buffers.expansion = expansion;
+        if let Some(source) = cache_key
+            && !has_selectors.get()
+            && copies.missing.is_empty()
+        {
+            buffers
+                .rule_cache
+                .set(self.broker.topology, source, &copies.routes);
+        }
+        Ok(copies)
     }
 
     /// Looks up the targets of a message that all of them store, or none. `sources` are the
     /// addresses that its sender has named.
     fn find_targets(&mut self, sources: &[Address], targets: &[Address]) -> Result<Copies, Error> {
-        self.message.identity =
-            self.producer
-                .identify_copies(self.broker, &sources[0], self.message);
-
-        // Nothing can overrule a single target, so duplicates may rely on its reserved copy.
-        let on_refusal = if targets.len() == 1 {
-            OnRefusal::StoreOthers
-        } else {
-            OnRefusal::StoreNone
-        };
-        let routes = self.broker.links.plan_buffers.take_routes();
-        let mut copies = Copies::new(routes, on_refusal);
-        if self.message.identity.is_some() {
-            copies.id_source = Some(sources[0].clone());
-        }
-        copies.is_delayed_by_exchange =
-            self.message.head.due_ms().is_some() && sources.contains(&delay_queue());
-
+        let mut routes = self.broker.links.plan_buffers.take_routes();
+        let mut missing = VecDeque::new();
         for address in targets {
             match self.broker.topology.resolve(address)? {
-                Some(route) => copies.routes.push(route),
-                None => copies.missing.push_back(MissingTarget {
+                Some(route) => routes.push(route),
+                None => missing.push_back(MissingTarget {
                     recipient: Recipient::Missing(address.clone()),
                     is_named: sources.contains(address)
                         && !is_system_queue(address.name().as_str()),
                 }),
             }
         }
-        Ok(copies)
+        Ok(self.atomic_copies(sources, routes, missing))
+    }
+
+    /// Plans copies that all targets store, or none, and derives their duplicate id.
+    fn atomic_copies(
+        &mut self,
+        sources: &[Address],
+        routes: Vec<Route>,
+        missing: VecDeque<MissingTarget>,
+    ) -> Copies {
+        self.message.identity =
+            self.producer
+                .identify_copies(self.broker, &sources[0], self.message);
+
+        // Nothing can overrule a single target, so duplicates may rely on its reserved copy.
+        let on_refusal = if routes.len() + missing.len() == 1 {
+            OnRefusal::StoreOthers
+        } else {
+            OnRefusal::StoreNone
+        };
+
+        let mut copies = Copies::new(routes, on_refusal);
+        copies.missing = missing;
+        if self.message.identity.is_some() {
+            copies.id_source = Some(sources[0].clone());
+        }
+        copies.is_delayed_by_exchange =
+            self.message.head.due_ms().is_some() && sources.contains(&delay_queue());
+
+        copies
     }
 
     fn finish(mut self, mut copies: Copies) -> Result<Plan, Error> {
