@@ -119,7 +119,7 @@ pub struct RoutedSend {
     pub may_delay_confirm: bool,
     /// The id by which each target recognizes a resend.
     pub duplicate_id: Option<DuplicateId>,
-    /// Set in a cluster if `duplicate_id` is not the id that the message's content states.
+    /// Set if `duplicate_id` is not the id that the message's content states.
     pub unchecked_id: Option<UncheckedId>,
     /// Never [`Pacing::Credit`], because a link's credit does not follow the targets.
     pub pacing: Pacing,

@@ -68,6 +68,18 @@ impl Publish<'_> {
         }
     }
 
+    /// Returns whether the content states a duplicate id other than the one that is checked.
+    fn has_unchecked_id(&self) -> bool {
+        match self.payload.bytes() {
+            Some(content) => {
+                let stated = stored_duplicate_id(&self.head, content, content.len() as u64);
+                stated.is_some() && stated != self.duplicate_id()
+            }
+            // A file cannot be read here. If it states an id, the message has an identity.
+            None => self.identity.is_some(),
+        }
+    }
+
     fn files(&self) -> Files {
         match self.txn {
             Some(_) => Files::PerCopy,
@@ -591,23 +603,6 @@ impl Broker<'_> {
             .send_when_stored(self.cx, Body::Links(retry));
     }
 
-    /// Returns whether this broker is in a cluster, and the message is not checked under the
-    /// duplicate id in its content.
-    fn has_unchecked_id(&self, message: &Publish<'_>) -> bool {
-        if self.cx.network.cluster.is_none() {
-            return false;
-        }
-
-        match message.payload.bytes() {
-            Some(content) => {
-                let stated = stored_duplicate_id(&message.head, content, content.len() as u64);
-                stated.is_some() && stated != message.duplicate_id()
-            }
-            // A file cannot be read here. If it states an id, the message has an identity.
-            None => message.identity.is_some(),
-        }
-    }
-
     /// Tells a queue about the unchecked id of the message that is sent to it next.
     fn announce_unchecked_id(&mut self, target: QueueId, unchecked: UncheckedId) {
         if unchecked.concerns(target) {
@@ -658,7 +653,7 @@ impl Broker<'_> {
         txns: &mut TxnWork,
         message: Publish<'_>,
     ) -> Published {
-        if from.is_brokers_own() && self.has_unchecked_id(&message) {
+        if from.is_brokers_own() && message.has_unchecked_id() {
             self.announce_unchecked_id(route.queue, UncheckedId { source: None });
         }
 

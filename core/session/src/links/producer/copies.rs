@@ -195,7 +195,7 @@ impl Copies {
         } else {
             Some(self.id_source.as_ref()?)
         };
-        if !broker.has_unchecked_id(message) {
+        if !message.has_unchecked_id() {
             return None;
         }
 
