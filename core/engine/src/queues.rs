@@ -246,7 +246,6 @@ impl QueueSet {
             driver: &mut self.driver,
             memory: &mut self.memory,
             id_budget: &mut self.id_budget,
-            unchecked_ids: &mut self.unchecked_ids,
             temporaries: &mut self.temporaries,
         }
     }
@@ -576,9 +575,9 @@ impl QueueSet {
         self.temporaries.reserve_alias(cx, alias, user);
     }
 
-    /// Returns whether distinct messages of a queue may state the same duplicate id.
-    pub fn has_unchecked_ids(&self, id: QueueId) -> bool {
-        self.unchecked_ids.contains(id)
+    /// Returns the queues in which distinct messages may state the same duplicate id.
+    pub fn unchecked_ids(&mut self) -> &mut UncheckedIds {
+        &mut self.unchecked_ids
     }
 
     /// Begins a purge, which ends with `CommandStep::Purged`.

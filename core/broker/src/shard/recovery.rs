@@ -82,6 +82,11 @@ impl Recovery {
         }
 
         if self.done {
+            let has_queues = self.queues > 0;
+            owners
+                .queues
+                .unchecked_ids()
+                .finish_recovery(&mut owners.cx, has_queues);
             finish_recovery(owners, connections);
         }
     }
@@ -108,7 +113,7 @@ fn restore_meta(owners: &mut Owners, meta: &Meta) {
         Some(MetaKind::CommitTime) => queues.recovery().recover_commit_time(cx, meta),
         Some(MetaKind::Publisher) => queues.topics_mut().recover_publisher(meta),
         Some(MetaKind::ForgottenIds) => queues.topics_mut().recover_forgotten_ids(meta),
-        Some(MetaKind::UncheckedIds) => queues.recovery().recover_unchecked_ids(cx, meta),
+        Some(MetaKind::UncheckedIds) => queues.unchecked_ids().recover(cx, meta),
         Some(MetaKind::Paused) => queues.operator(cx).recover_paused(meta),
         Some(MetaKind::Interests | MetaKind::Forwarder) => lanes.recover_topics(cx, queues, meta),
         Some(MetaKind::Loan) => lanes.recover_loan(cx, meta),

@@ -5,9 +5,7 @@ use super::duplicates::IdBudget;
 use super::memory::Memory;
 use super::paging::Paging;
 use super::temporary::Temporaries;
-use super::unchecked_ids::UncheckedIds;
 use crate::context::Context;
-use packhorse_lane::wire::Wire;
 use packhorse_model::QueueId;
 use packhorse_queue::suspects::CRASHES;
 use packhorse_queue::{Backoff, Input};
@@ -18,7 +16,6 @@ pub struct Recovery<'a> {
     pub(super) driver: &'a mut Driver,
     pub(super) memory: &'a mut Memory,
     pub(super) id_budget: &'a mut IdBudget,
-    pub(super) unchecked_ids: &'a mut UncheckedIds,
     pub(super) temporaries: &'a mut Temporaries,
 }
 
@@ -83,15 +80,6 @@ impl Recovery<'_> {
     /// Restores a user's reservation of a connection id from the store.
     pub fn recover_reserved_id(&mut self, meta: &Meta) {
         self.temporaries.recover_reserved_id(meta);
-    }
-
-    /// Restores the mark that distinct messages of a queue may state the same duplicate id.
-    pub fn recover_unchecked_ids(&mut self, cx: &Context, meta: &Meta) {
-        if let Ok(id) = QueueId::decode(&meta.key)
-            && cx.owns(id)
-        {
-            self.unchecked_ids.recover_queue(id);
-        }
     }
 
     /// Restores a redelivery delay, if its queue is on this shard.

@@ -3,21 +3,27 @@
 //! A rule's copy is checked under an id that depends on its source, and a row of the outbox is not
 //! checked at all. A queue's home node sees only the id in the content, and would drop distinct
 //! messages that share it. The lanes therefore exempt the messages of these queues from that check.
+//! They also exempt all messages that were stored by a version that did not mark queues.
 
+use crate::context::Context;
+use crate::mail::REGISTRY;
 use crate::storage::Storage;
 use packhorse_lane::wire::Wire;
-use packhorse_model::{QueueId, SortedSet};
-use packhorse_store::MetaKind;
+use packhorse_model::{Head, QueueId, SortedSet};
+use packhorse_store::{Meta, MetaKind};
 
 /// A stored set of this shard's queues. A queue leaves it only by its deletion.
 #[derive(Debug, Default)]
-pub(super) struct UncheckedIds {
+pub struct UncheckedIds {
     queues: SortedSet<QueueId>,
+    /// The broker time since which this store marks queues. It is stored under the empty key.
+    marked_since_ms: Option<u64>,
 }
 
 impl UncheckedIds {
-    pub(super) fn contains(&self, queue: QueueId) -> bool {
-        self.queues.contains(&queue)
+    /// Returns whether a different message of the queue may state the same id as this one.
+    pub fn covers(&self, queue: QueueId, head: &Head) -> bool {
+        self.queues.contains(&queue) || head.arrived_ms < self.marked_since_ms.unwrap_or(0)
     }
 
     pub(super) fn add_queue(&mut self, storage: &mut Storage, queue: QueueId) {
@@ -26,8 +32,31 @@ impl UncheckedIds {
         }
     }
 
-    pub(super) fn recover_queue(&mut self, queue: QueueId) {
-        self.queues.insert(queue);
+    /// Restores a stored value, unless it marks a queue of another shard.
+    pub fn recover(&mut self, cx: &Context, meta: &Meta) {
+        if meta.key.is_empty() {
+            let value = meta.value.as_deref().unwrap_or_default();
+            self.marked_since_ms = u64::decode(value).ok();
+        } else if let Ok(queue) = QueueId::decode(&meta.key)
+            && cx.owns(queue)
+        {
+            self.queues.insert(queue);
+        }
+    }
+
+    /// Begins the marking, unless the store has done so before. `has_queues` is false for a new store.
+    pub fn finish_recovery(&mut self, cx: &mut Context, has_queues: bool) {
+        if self.marked_since_ms.is_some() {
+            return;
+        }
+
+        // The clock resumes at the time of the last write, which may be that of a message.
+        let since_ms = if has_queues { cx.broker_ms() + 1 } else { 0 };
+        self.marked_since_ms = Some(since_ms);
+        if cx.shard() == REGISTRY {
+            cx.storage
+                .set_meta(MetaKind::UncheckedIds, Vec::new(), Some(since_ms.encode()));
+        }
     }
 
     pub(super) fn remove_queue(&mut self, storage: &mut Storage, queue: QueueId) {

@@ -9,7 +9,8 @@ use packhorse_amqp10::codec::{self, Discharge, ValueWriter};
 use packhorse_amqp10::message::Section;
 use packhorse_amqp10::transaction::Request;
 use packhorse_broker::{Command, NetworkCommand, Reply, SettingsCommand};
-use packhorse_model::PolicyPatch;
+use packhorse_model::{PolicyPatch, ShardId};
+use packhorse_store::{Batch, Meta, Op, Store};
 
 const EXCLUSIVE: &str = "q?consumer.exclusive=true";
 
@@ -531,6 +532,59 @@ fn the_home_keeps_messages_of_two_sources_that_state_the_same_id() {
             assert_eq!(mesh.consume(B, "q", 10_000), fresh([1, 2]));
         });
     }
+}
+
+/// Gives a single broker a backlog of two messages that state the same id, calls `meanwhile`, and
+/// checks that both reach a home on another node.
+fn check_backlog_with_equal_ids(meanwhile: impl Fn(&mut Mesh)) {
+    meshes(2, |mesh| {
+        mesh.execute(A, crate::forwarding::rule("in.* > q"));
+        for (number, source) in [(1, "in.1"), (2, "in.2")] {
+            send(mesh, A, source, [identified(number, "x")]);
+            mesh.pass(100);
+        }
+        meanwhile(mesh);
+
+        for node in [A, B] {
+            mesh.join(node, "main", "correct horse battery");
+            mesh.pass(15_000);
+        }
+        ask(mesh, A, crate::address_settings::change("q", "home=b"));
+        assert_eq!(mesh.consume(B, "q", 10_000), fresh([1, 2]));
+    });
+}
+
+/// Restarts node A with these stored values for the start of the marking and the mark of `q`.
+fn restart_with_marks(mesh: &mut Mesh, since: Option<&'static [u8]>, mark: Option<&'static [u8]>) {
+    let queue = mesh[A].queue("q").id.0.to_be_bytes().to_vec();
+    let mut batch = Batch::default();
+    for (key, value) in [(Vec::new(), since), (queue, mark)] {
+        batch.push(Op::Meta(Box::new(Meta {
+            kind: 37,
+            key: key.into(),
+            value: value.map(Into::into),
+        })));
+    }
+    mesh[A].memory.handle(ShardId(0)).submit(batch);
+    mesh.crash(A);
+}
+
+#[test]
+fn the_home_keeps_a_backlog_from_before_the_cluster() {
+    check_backlog_with_equal_ids(|_| {});
+}
+
+#[test]
+fn the_home_keeps_a_backlog_of_a_version_without_marks() {
+    check_backlog_with_equal_ids(|mesh| restart_with_marks(mesh, None, None));
+}
+
+#[test]
+fn the_first_stored_format_of_marks_still_opens() {
+    check_backlog_with_equal_ids(|mesh| restart_with_marks(mesh, Some(&[0; 8]), Some(&[1])));
+    check_backlog_with_equal_ids(|mesh| {
+        restart_with_marks(mesh, Some(&[1, 0, 0, 0, 0, 0, 0, 0]), None)
+    });
 }
 
 #[test]

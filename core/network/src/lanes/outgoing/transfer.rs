@@ -256,7 +256,7 @@ impl Outgoing {
         // An overlay, even an empty one, keeps the home node from dropping the message as a
         // duplicate.
         let mut overlay = message.overlay;
-        if env.queues.has_unchecked_ids(env.id) {
+        if env.queues.unchecked_ids().covers(env.id, &message.head) {
             overlay.get_or_insert_default();
         }
 
