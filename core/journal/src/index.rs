@@ -29,7 +29,7 @@ use crate::transactions::{ApplyError, Transactions};
 use crate::values::Values;
 use bytes::Bytes;
 use packhorse_model::{
-    Content, EntryKey, Head, LargeId, Map, Overlay, Planted, QueueId, QueueName, QueueSettings,
+    Content, EntryKey, Head, IdMap, LargeId, Overlay, Planted, QueueId, QueueName, QueueSettings,
     Resident, Seed, Sequence, SortedMap, SortedSet, planted,
 };
 use packhorse_store::{BLAME_MS, Blame, PASSED, RecoveredEntry, Redelivery, Runs};
@@ -332,7 +332,7 @@ impl Marks {
 /// so far.
 #[derive(Default)]
 pub(crate) struct Index {
-    queues: Map<QueueId, Box<QueueIndex>>,
+    queues: IdMap<QueueId, Box<QueueIndex>>,
     /// The settings of the newest queue. Most queues share them.
     recent_settings: Arc<QueueSettings>,
     /// The ids of all queues, for iteration in order.
@@ -389,7 +389,7 @@ impl Index {
     pub(crate) fn new(seed: u64) -> Index {
         Index {
             slice: SLICE_OPERATIONS,
-            queues: Seed::fixed(seed).map(),
+            queues: Seed::fixed(seed).id_map(),
             ..Index::default()
         }
     }

@@ -106,11 +106,17 @@ impl QueueId {
     /// The shard that owns this queue, of `shards` in all. A function of the id alone, so that the
     /// count of shards may change between two starts. Shard 0 owns all topics and forwarders, and
     /// so puts topic messages in one order.
+    #[inline]
     pub fn owner(self, shards: u16) -> ShardId {
+        // This saves a division per lookup on a broker with one shard.
+        if shards <= 1 {
+            return ShardId(0);
+        }
+
         match self.kind() {
             QueueKind::Topic | QueueKind::Forwarder => ShardId(0),
             QueueKind::Queue | QueueKind::Subscription => {
-                ShardId((self.serial() % u64::from(shards.max(1))) as u16)
+                ShardId((self.serial() % u64::from(shards)) as u16)
             }
         }
     }

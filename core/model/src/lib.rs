@@ -40,7 +40,7 @@ pub use content::{Content, ContentFormat, DeadLetter, Head, HeadFlags, Overlay, 
 pub use deadlines::MAX_DURATION_MS;
 pub use ids::{ConnectionId, EntryKey, LargeId, QueueId, QueueKind, Sequence, ShardId};
 pub use lane::{LaneId, LaneRole, Origin};
-pub use map::{Map, Seed};
+pub use map::{IdMap, Map, Seed};
 pub use outcome::Outcome;
 pub use pattern::{Pattern, PatternError};
 #[cfg(feature = "planted")]

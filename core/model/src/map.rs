@@ -1,7 +1,8 @@
-//! The one hash map of core: keyed, seeded by the node, so that a peer cannot choose colliding keys
-//! and a simulation repeats.
+//! The hash maps of the core. The node seeds them, so that a peer cannot choose colliding keys and
+//! a simulation repeats.
 
 use core::hash::{BuildHasher, Hash};
+use foldhash::quality::FixedState;
 use siphasher::sip::SipHasher13;
 use siphasher::sip128::{self, Hasher128};
 
@@ -26,6 +27,12 @@ impl Seed {
     pub fn map<K, V>(self) -> Map<K, V> {
         Map::with_hasher(self)
     }
+
+    /// An empty map for ids that the broker assigns.
+    pub fn id_map<K, V>(self) -> IdMap<K, V> {
+        // The faster hash may reveal its key, so that must not be the seed itself.
+        IdMap::with_hasher(FixedState::with_seed(self.hash_one("id map")))
+    }
 }
 
 impl BuildHasher for Seed {
@@ -39,3 +46,6 @@ impl BuildHasher for Seed {
 /// A hash map whose order is a function of the seed. Where order can be seen from outside, use an
 /// ordered map.
 pub type Map<K, V> = hashbrown::HashMap<K, V, Seed>;
+
+/// As [`Map`], with a faster and weaker hash. It is only for keys that no peer can choose.
+pub type IdMap<K, V> = hashbrown::HashMap<K, V, FixedState>;

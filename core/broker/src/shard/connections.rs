@@ -5,7 +5,7 @@ use crate::frontend::AnyFrontend;
 use packhorse_engine::idle::IdleSlots;
 use packhorse_engine::mail::{AGENT, LinkRef, STORE_OUTBOX};
 use packhorse_frontends::StoreOutbox;
-use packhorse_model::{ConnectionId, Map, Seed, ShardId, SortedSet};
+use packhorse_model::{ConnectionId, IdMap, Seed, ShardId, SortedSet};
 use packhorse_session::frontend::Report;
 use packhorse_session::links::{Broker, Event};
 use packhorse_session::services::Agent;
@@ -40,7 +40,8 @@ struct ConnectionSlot {
 pub(super) struct Connections {
     shard: ShardId,
     slots: slab::Slab<ConnectionSlot>,
-    by_id: Map<ConnectionId, usize>,
+    by_id: IdMap<ConnectionId, usize>,
+    seed: Seed,
     /// Connections to visit at the end of the turn.
     touched: Vec<usize>,
     /// Closed connections. They stay until the next turn, so that the shell can write their last
@@ -59,7 +60,8 @@ impl Connections {
         Connections {
             shard,
             slots: slab::Slab::new(),
-            by_id: seed.map(),
+            by_id: seed.id_map(),
+            seed,
             touched: Vec::new(),
             closed: Vec::new(),
             timers: SortedSet::new(),
@@ -85,7 +87,7 @@ impl Connections {
             generation: 0,
         };
 
-        let frontend = create(origin, self.by_id.hasher().hash_one(id));
+        let frontend = create(origin, self.seed.hash_one(id));
         self.slots.insert(ConnectionSlot {
             id,
             frontend,

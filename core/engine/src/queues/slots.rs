@@ -4,7 +4,7 @@
 //! A *slot* is the index of a queue in this table. It is reused after the queue's deletion, so
 //! whoever keeps state by slot must drop that state then.
 
-use packhorse_model::{Map, QueueId, Seed, SortedSet};
+use packhorse_model::{IdMap, QueueId, Seed, SortedSet};
 use packhorse_queue::Queue;
 use packhorse_store::Ticket;
 use std::ops::{Index, IndexMut};
@@ -21,7 +21,8 @@ struct QueueSlot {
 #[derive(Debug, Default)]
 pub(super) struct Slots {
     slots: slab::Slab<QueueSlot>,
-    by_id: Map<QueueId, usize>,
+    by_id: IdMap<QueueId, usize>,
+    seed: Seed,
     /// Queues to dispatch.
     ready: Vec<usize>,
     /// Queues that wait for a ticket.
@@ -33,7 +34,8 @@ pub(super) struct Slots {
 impl Slots {
     pub(super) fn new(seed: Seed) -> Slots {
         Slots {
-            by_id: seed.map(),
+            by_id: seed.id_map(),
+            seed,
             ..Slots::default()
         }
     }
@@ -63,7 +65,7 @@ impl Slots {
     }
 
     pub(super) fn insert(&mut self, mut queue: Queue) -> usize {
-        queue.set_seed(*self.by_id.hasher());
+        queue.set_seed(self.seed);
         let id = queue.id();
         let slot = self.slots.insert(QueueSlot {
             queue,

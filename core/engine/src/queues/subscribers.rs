@@ -12,7 +12,7 @@ use crate::mail::{
 use crate::storage::Due;
 use packhorse_content as content;
 use packhorse_model::{
-    Content, Map, Outcome, Overlay, QueueId, QueueKind, QueueType, Seed, SortedMap, SortedSet,
+    Content, IdMap, Outcome, Overlay, QueueId, QueueKind, QueueType, Seed, SortedMap, SortedSet,
 };
 use packhorse_queue::{
     self as queue, ConsumerId, ConsumerOptions, DeliveryKey, Input, Passive, Past, Queue,
@@ -40,7 +40,7 @@ struct Drain {
 #[derive(Debug, Default)]
 pub(super) struct Subscribers {
     last_id: u64,
-    by_id: Map<ConsumerId, Subscriber>,
+    by_id: IdMap<ConsumerId, Subscriber>,
     by_queue: SortedSet<(usize, ConsumerId)>,
     /// The drains that have not been answered.
     drains: SortedMap<ConsumerId, Drain>,
@@ -54,7 +54,7 @@ fn consumers_in(slot: usize) -> std::ops::Range<(usize, ConsumerId)> {
 impl Subscribers {
     pub(super) fn new(seed: Seed) -> Subscribers {
         Subscribers {
-            by_id: seed.map(),
+            by_id: seed.id_map(),
             ..Subscribers::default()
         }
     }

@@ -98,7 +98,7 @@ impl Storage {
 
     /// Returns the cache and store references of a body that was just added to the batch. Its cache
     /// buffer only gets a number now, and is filled when the batch is submitted.
-    #[inline]
+    #[inline(always)]
     fn in_batch(&mut self, body: Body) -> (Content, Option<Stored>) {
         let piece = body.piece as usize;
         if self.piece_buffers.len() <= piece {

@@ -2,7 +2,7 @@
 
 use crate::mail::QueueDefinition;
 use packhorse_model::{
-    Address, Host, Map, QueueId, QueueKind, QueueName, QueueSettings, Seed, ShardId, SortedMap,
+    Address, Host, IdMap, QueueId, QueueKind, QueueName, QueueSettings, Seed, ShardId, SortedMap,
 };
 use std::ops::Bound;
 use std::sync::Arc;
@@ -14,7 +14,7 @@ pub struct Directory {
     /// Topics have a namespace of their own.
     topics: SortedMap<QueueName, QueueId>,
     /// Boxed, because up to half of the table is vacant.
-    by_id: Map<QueueId, Box<QueueDefinition>>,
+    by_id: IdMap<QueueId, Box<QueueDefinition>>,
     /// The number of queues in each virtual host, by its prefix.
     counts: SortedMap<String, usize>,
     /// The settings of the newest queue. Most queues share them.
@@ -25,7 +25,7 @@ impl Directory {
     pub(super) fn new(shards: u16, seed: Seed) -> Directory {
         Directory {
             shards,
-            by_id: seed.map(),
+            by_id: seed.id_map(),
             ..Directory::default()
         }
     }
