@@ -29,7 +29,7 @@ pub enum XaQuery {
         max: u32,
     },
     Status(Token),
-    /// Fails the branch on whichever node has it. The answer comes when that is done.
+    /// Fails the branch on whichever node has it. The answer comes when it cannot commit.
     WorkDropped(Xid),
 }
 

@@ -190,7 +190,7 @@ impl Connection {
             return self.route(broker, message, None);
         };
         let Some(handle) = self.transactions.work_in(id, WorkKind::Send)? else {
-            return Ok(());
+            return self.discard_send();
         };
 
         let routed = self.route(broker, message, Some(handle));

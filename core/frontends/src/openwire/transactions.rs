@@ -306,6 +306,24 @@ impl Connection {
         }
     }
 
+    /// Returns the result of a send for which [`Transactions::work_in`] has just returned `None`.
+    ///
+    /// A client that waits for it learns that the branch lacks the message. Unlike a failed end,
+    /// this error reaches the application.
+    pub(super) fn discard_send(&self) -> Result<(), Error> {
+        if let Expects::Response(_) = self.replies.current
+            && let Some(name @ Name::Branch(xid)) = &self.transactions.latest
+            && let Some(association) = self.transactions.open.get(name)
+            && let State::Failed(_) = association.state
+        {
+            let text = format!(
+                "the message was not sent, because the start of branch {xid} failed; roll the transaction back"
+            );
+            return Err(Error::new(ErrorKind::RolledBack, text));
+        }
+        Ok(())
+    }
+
     /// Commits a local transaction, or with `fail` rolls it back.
     fn discharge(&mut self, broker: &mut Broker<'_>, name: &Name, fail: bool) -> Result<(), Error> {
         let association = self.transactions.open.remove(name);
@@ -383,14 +401,7 @@ impl Connection {
         failure: Box<TxnResponse>,
     ) {
         let expects = self.replies.take_over();
-
-        // A client that has failed over must not wait for the node that it has lost.
-        let is_owner_lost = self.client.has_reconnected
-            && matches!(
-                *failure,
-                TxnResponse::Xa(Reply::Code(Code::ResourceFailure))
-            );
-        if is_owner_lost || !leaves_branch_open(&failure) {
+        if !leaves_branch_open(&failure) {
             return self.on_ended(broker, &xid, expects, has_acks, *failure);
         }
 

@@ -1,6 +1,7 @@
 //! Reaches the transactions of other nodes through a shared database. This is the fallback for
 //! requests that the connected nodes cannot answer.
 
+use super::xa::is_checked_vote;
 use crate::links::{Branches, Broker, TxnRequest, TxnWork};
 use packhorse_access::Role;
 use packhorse_engine::command::{self, NetworkReply};
@@ -31,6 +32,13 @@ impl TxnWork {
         request: &TxnRequest,
     ) -> Option<Box<Forward>> {
         if !broker.cx.network.shares_database {
+            return None;
+        }
+
+        // The way through the database would skip the check for dropped work.
+        if let TxnRequest::Branch { verb, .. } = request
+            && is_checked_vote(&broker.cx.members, self.xa_mode, *verb)
+        {
             return None;
         }
 

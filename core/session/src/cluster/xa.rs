@@ -7,10 +7,13 @@
 //! branches, which runs on the registry.
 
 mod dropped_work;
+mod majority;
 mod search;
 mod serve;
 mod sightings;
 mod wire;
+
+pub(super) use majority::is_checked_vote;
 
 use crate::links::{Branches, Broker};
 use packhorse_access::Role;
@@ -22,6 +25,7 @@ use packhorse_engine::mail::{
 };
 use packhorse_lane::wire::Wire;
 use packhorse_model::{BrokerId, ConnectionId, SortedMap, SortedSet, Xid};
+use packhorse_txn::state::Verb;
 use packhorse_txn::{Input, Page, ReplyTo, Scan, SessionInput};
 use search::{Phase, Search, Step};
 use sightings::{STARTS_PER_ANNOUNCEMENT, Sightings, hash};
@@ -137,7 +141,7 @@ impl<'a> ClusterXa<'a> {
         }
     }
 
-    /// Runs a request here if this node has its branch. Otherwise begins a search, or queues the
+    /// Runs a request here if it needs no other node. Otherwise begins a search, or queues the
     /// request behind the branch's current search.
     fn submit(&mut self, request: XaRequest) {
         let ClusterXa { branches, state } = self;
@@ -145,8 +149,9 @@ impl<'a> ClusterXa<'a> {
         let mut known_here = None;
         let phase = match &request.query {
             XaQuery::WorkDropped(xid) => return self.report_dropped_work(xid.clone(), request),
-            XaQuery::Branch { xid, .. }
-                if branches.standing(xid) >= Standing::Open && !state.lines.contains_key(xid) =>
+            XaQuery::Branch { xid, verb, .. }
+                if branches.can_decide_alone(xid, *verb, request.mode)
+                    && !state.lines.contains_key(xid) =>
             {
                 return self.finish(request, Step::RunHere);
             }
@@ -219,20 +224,30 @@ impl<'a> ClusterXa<'a> {
             unresponsive,
             ..
         } = &mut *self.state;
-        let Some(search) = searches.get(&token) else {
+        let Some(search) = searches.get_mut(&token) else {
             return;
         };
         let step = search.next_step(cx, sightings, unresponsive);
         if let Step::Wait = step {
+            search.answer_report_early(cx, unresponsive);
             return;
         }
 
-        let Some(search) = searches.remove(&token) else {
+        let Some(mut search) = searches.remove(&token) else {
             return;
         };
         cx.set_timer(Service::Transactions, token, None);
         if let Step::Enter(phase) = step {
             return self.enter(search, phase);
+        }
+        if let Step::FailBranch { owner } = step {
+            if owner != cx.storage.broker_id() {
+                search.restart_to_fail_branch();
+                return self.enter(search, Phase::Survey);
+            }
+            if let XaQuery::Branch { xid, .. } = &search.request.query {
+                self.branches.fail_for(&search.request.user, xid.clone());
+            }
         }
 
         if let XaQuery::WorkDropped(xid) = &search.request.query {
@@ -348,6 +363,14 @@ impl<'a> ClusterXa<'a> {
 }
 
 impl Branches<'_> {
+    /// Returns whether this node has the branch, and may run the verb without asking the others.
+    fn can_decide_alone(&self, xid: &Xid, verb: Verb, mode: XaMode) -> bool {
+        match self.standing(xid) {
+            Standing::Open => !is_checked_vote(&self.cx.members, mode, verb),
+            standing => standing > Standing::Open,
+        }
+    }
+
     /// Runs a request as a broker outside a cluster would.
     fn run_here(&mut self, request: XaRequest) {
         let XaRequest {

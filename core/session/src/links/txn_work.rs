@@ -69,7 +69,7 @@ pub struct TxnWork {
     pub(crate) user: Principal,
     /// The connection's share of its user's limit.
     pub(super) permit: Option<Permit>,
-    pub(super) xa_mode: XaMode,
+    pub(crate) xa_mode: XaMode,
     client_name: Option<Arc<str>>,
     associations: SortedMap<TxnHandle, Association>,
     last_handle: u64,

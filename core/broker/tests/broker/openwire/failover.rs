@@ -1,5 +1,6 @@
 //! What a `failover:` client replays on a new socket.
 
+mod partitions;
 pub(super) mod roaming;
 
 use super::client::*;

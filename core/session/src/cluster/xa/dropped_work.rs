@@ -52,8 +52,8 @@ impl Searches {
 }
 
 impl Branches<'_> {
-    /// Fails a local branch whose work was dropped, provided that `user` could also roll it back.
-    pub(super) fn on_work_dropped(&mut self, to: ReplyTo, user: &Principal, xid: Xid) {
+    /// Fails a local branch, provided that `user` could also roll it back.
+    pub(super) fn fail_for(&mut self, user: &Principal, xid: Xid) {
         let is_allowed = match self.cx.access.role(user) {
             Some(Role::Admin) => true,
             Some(Role::Viewer) => false,
@@ -63,6 +63,10 @@ impl Branches<'_> {
             self.transactions
                 .submit(self.cx, self.queues, Input::WorkDropped { xid });
         }
+    }
+
+    pub(super) fn on_work_dropped(&mut self, to: ReplyTo, user: &Principal, xid: Xid) {
+        self.fail_for(user, xid);
         self.cx.outbox.answer_txn(TxnAnswer::Reply {
             to,
             reply: Reply::Code(Code::Ok),

@@ -1,6 +1,7 @@
 //! One request on its way through the other nodes: whom it asks, and what follows from their
 //! answers.
 
+use super::majority;
 use super::sightings::Sightings;
 use super::wire::{Client, Request, Response, Standing, VERBS, WireXid, rollback_code};
 use crate::links::txn_access::not_owner;
@@ -19,9 +20,6 @@ const WAIT_MS: u64 = 3_000;
 const START_TIMEOUT_MS: u64 = 1_000;
 /// The time limit for a request that waits for the other node's store.
 const RUN_TIMEOUT_MS: u64 = 10_000;
-/// How long a report of dropped work waits for the branch's owner, if branches have no timeout by
-/// default.
-const REPORT_WAIT_MS: u64 = 300_000;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Phase {
@@ -38,6 +36,10 @@ pub(super) enum Step {
     Wait,
     Enter(Phase),
     RunHere,
+    /// Makes the owner fail the branch, and then run the request.
+    FailBranch {
+        owner: BrokerId,
+    },
     Answer(TxnAnswer),
 }
 
@@ -60,6 +62,8 @@ pub(super) struct Search {
     answer: Option<String>,
     /// Work of the branch was dropped, so the survey makes its owner fail it.
     is_doomed: bool,
+    /// The report of dropped work has been answered, and continues only to reach the owner.
+    is_answered_early: bool,
 }
 
 impl Search {
@@ -77,6 +81,7 @@ impl Search {
             cursors: SortedMap::new(),
             answer: None,
             is_doomed,
+            is_answered_early: false,
         }
     }
 
@@ -95,6 +100,49 @@ impl Search {
         matches!(self.request.query, XaQuery::WorkDropped(_))
     }
 
+    fn is_checked_vote(&self, cx: &Context) -> bool {
+        matches!(self.request.query, XaQuery::Branch { verb, .. }
+            if majority::is_checked_vote(&cx.members, self.request.mode, verb))
+    }
+
+    fn lacks_majority(&self, cx: &Context) -> bool {
+        majority::is_required(&cx.members, self.request.mode)
+            && !majority::is_reached(&cx.members, self.answered.len())
+    }
+
+    /// Returns whether a node that has not answered may own the branch, or have dropped its work.
+    fn is_inconclusive(&self, cx: &Context) -> bool {
+        self.lacks_majority(cx) || self.missing(cx).any(|node| self.begun_at.contains(&node))
+    }
+
+    /// Prepares for a second survey, which makes the owner fail the branch.
+    pub(super) fn restart_to_fail_branch(&mut self) {
+        self.is_doomed = true;
+        self.found = SortedSet::new();
+    }
+
+    /// Answers a report of dropped work that has reached a majority, but not the owner. The branch
+    /// can no longer pass the check before its vote, so the client need not wait.
+    pub(super) fn answer_report_early(
+        &mut self,
+        cx: &mut Context,
+        unresponsive: &SortedSet<BrokerId>,
+    ) {
+        if self.reports_dropped_work()
+            && !self.is_answered_early
+            && majority::is_required(&cx.members, self.request.mode)
+            && majority::is_reached(&cx.members, self.answered.len())
+            && self.missing(cx).all(|node| unresponsive.contains(&node))
+        {
+            // The connection ignores the second answer, which follows when the report ends.
+            self.is_answered_early = true;
+            cx.outbox.answer_txn(TxnAnswer::Reply {
+                to: self.request.to,
+                reply: Reply::Code(Code::Ok),
+            });
+        }
+    }
+
     /// Records what a node knows of the branch, and which nodes it has seen begin the branch.
     pub(super) fn note(&mut self, node: BrokerId, standing: Standing, begun_at: Vec<BrokerId>) {
         if standing != Standing::Unknown {
@@ -108,7 +156,7 @@ impl Search {
         // unreachable owner has rolled the branch back by itself.
         let wait_ms = match cx.config.transactions.branch_timeout_ms {
             _ if !self.reports_dropped_work() => WAIT_MS,
-            0 => REPORT_WAIT_MS,
+            0 => u64::MAX,
             timeout_ms => timeout_ms,
         };
 
@@ -135,7 +183,7 @@ impl Search {
     /// Calls the nodes that have neither answered nor a call in progress.
     pub(super) fn ask(&mut self, cx: &mut Context, token: u64) {
         let left_ms = self.deadline_ms.saturating_sub(cx.now.mono_ms());
-        if left_ms == 0 {
+        if left_ms == 0 && !self.reports_dropped_work() {
             return;
         }
 
@@ -279,12 +327,13 @@ impl Search {
             return true;
         }
 
-        // A start is always retried. Other requests are not if the connection can fall back on a
-        // shared database, or if a node is too old to ever answer.
+        // Starts and checked votes are always retried. Other requests are not if the connection can
+        // fall back on a shared database, or if a node is too old to ever answer.
         let is_legacy =
             |node| cx.members.others[&node].is_legacy && cx.members.others[&node].path.is_some();
-        let retries =
-            self.begins() || !cx.network.shares_database && !self.missing(cx).any(is_legacy);
+        let retries = self.begins()
+            || self.is_checked_vote(cx)
+            || !cx.network.shares_database && !self.missing(cx).any(is_legacy);
         let is_paging = !self.cursors.is_empty();
         (retries || is_paging) && cx.now.mono_ms() < self.deadline_ms
     }
@@ -348,7 +397,7 @@ impl Search {
                 },
                 _,
             ) => {
-                if self.missing(cx).any(|node| self.begun_at.contains(&node)) {
+                if self.is_inconclusive(cx) {
                     if self.may_wait(cx) {
                         Step::Wait
                     } else {
@@ -362,6 +411,12 @@ impl Search {
                         sightings.predates_restart(cx, xid),
                     )
                 }
+            }
+            (Phase::Survey, ..)
+                if self.is_checked_vote(cx)
+                    && let Some(owner) = self.open_at() =>
+            {
+                self.next_vote_step(cx, owner)
             }
             (Phase::Survey, _, Some((Standing::Open | Standing::Closed, owner))) => {
                 Step::Enter(Phase::Run(owner))
@@ -394,6 +449,36 @@ impl Search {
         }
     }
 
+    /// Returns a node on which the branch can still take work.
+    fn open_at(&self) -> Option<BrokerId> {
+        let (_, node) = self
+            .found
+            .iter()
+            .find(|(standing, _)| *standing == Standing::Open)?;
+        Some(*node)
+    }
+
+    /// Decides whether an open branch may prepare or commit. In doubt it rolls back, which gives
+    /// the transaction manager a definite outcome.
+    fn next_vote_step(&self, cx: &Context, owner: BrokerId) -> Step {
+        let is_known_elsewhere = self.found.len() > 1;
+        if self.is_doomed || is_known_elsewhere {
+            return Step::FailBranch { owner };
+        }
+
+        if self.is_inconclusive(cx) {
+            if self.may_wait(cx) {
+                Step::Wait
+            } else {
+                Step::FailBranch { owner }
+            }
+        } else if owner == cx.storage.broker_id() {
+            Step::RunHere
+        } else {
+            Step::Enter(Phase::Run(owner))
+        }
+    }
+
     /// Decides the next step of a report of dropped work. The report ends when it has reached the
     /// branch's owner, or when no node can be the owner.
     fn next_report_step(&self, cx: &Context, awaits_responsive: bool) -> Step {
@@ -403,6 +488,11 @@ impl Search {
             .any(|(standing, _)| *standing >= Standing::Open);
         if is_owner_found {
             return self.code(Code::Ok);
+        }
+
+        // No deadline applies here, because the other nodes could begin the branch at any time.
+        if self.lacks_majority(cx) {
+            return Step::Wait;
         }
 
         let is_owner_missing = self.missing(cx).any(|node| self.begun_at.contains(&node));

@@ -36,6 +36,13 @@ impl ClusterXa<'_> {
                 begins,
             } => {
                 let standing = self.locate(caller, &client, &xid, begins);
+
+                // An answer would let the caller commit the branch, although its owner has yet to
+                // learn of the work that was dropped here.
+                if !begins && standing == Standing::Unknown && self.state.doomed.contains_key(&xid)
+                {
+                    return None;
+                }
                 Response::Located {
                     standing,
                     begun_at: self.state.sightings.nodes(&xid),

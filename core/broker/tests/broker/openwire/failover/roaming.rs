@@ -6,9 +6,9 @@ use crate::world::Mesh;
 use packhorse_openwire::TransactionOperation::{self, *};
 use packhorse_openwire::{Command, ConnectionInfo, Message, ProducerInfo, SessionId, SessionInfo};
 
-const STEPS: [TransactionOperation; 3] = [End, Prepare, CommitTwoPhase];
+pub(super) const STEPS: [TransactionOperation; 3] = [End, Prepare, CommitTwoPhase];
 
-fn call<'a>(
+pub(super) fn call<'a>(
     mesh: &mut Mesh,
     node: usize,
     jms: &mut Jms,
@@ -27,7 +27,12 @@ pub(in crate::openwire) fn connect_at(mesh: &mut Mesh, node: usize, name: &'stat
     log_in(mesh, node, name, false)
 }
 
-fn log_in(mesh: &mut Mesh, node: usize, name: &'static str, failover_reconnect: bool) -> Jms {
+pub(super) fn log_in(
+    mesh: &mut Mesh,
+    node: usize,
+    name: &'static str,
+    failover_reconnect: bool,
+) -> Jms {
     let mut jms = Jms::negotiated(&mut mesh[node], name);
     assert_eq!(
         call(
@@ -60,7 +65,7 @@ fn log_in(mesh: &mut Mesh, node: usize, name: &'static str, failover_reconnect: 
     jms
 }
 
-fn run(
+pub(super) fn run(
     mesh: &mut Mesh,
     node: usize,
     jms: &mut Jms,
@@ -189,7 +194,13 @@ fn one_scan_lists_more_branches_than_a_call_carries() {
 }
 
 /// Sends a message in a branch without waiting for the begin, as activemq-client does. Returns the end's command id.
-fn send_in_branch(mesh: &mut Mesh, node: usize, jms: &mut Jms, name: &str, number: i64) -> i32 {
+pub(super) fn send_in_branch(
+    mesh: &mut Mesh,
+    node: usize,
+    jms: &mut Jms,
+    name: &str,
+    number: i64,
+) -> i32 {
     jms.tell(&mut mesh[node], txn(Begin, branch(name)));
     jms.tell(
         &mut mesh[node],
@@ -202,7 +213,7 @@ fn send_in_branch(mesh: &mut Mesh, node: usize, jms: &mut Jms, name: &str, numbe
 }
 
 /// As [`send_in_branch`], and returns the result of the end, which Atomikos only logs.
-fn work(mesh: &mut Mesh, node: usize, jms: &mut Jms, name: &str, number: i64) -> String {
+pub(super) fn work(mesh: &mut Mesh, node: usize, jms: &mut Jms, name: &str, number: i64) -> String {
     let end = send_in_branch(mesh, node, jms, name, number);
     mesh.pass(10_000);
     jms.result(&mut mesh[node], end).into()
@@ -280,8 +291,9 @@ fn the_end_of_dropped_work_waits_until_the_cut_off_owner_knows() {
 
 #[test]
 fn a_client_that_has_failed_over_cannot_commit_the_rest_of_a_branch_after_a_partition() {
-    clusters(2, |mesh| {
-        let (mut first, mut second) = (connect_at(mesh, 0, "c"), log_in(mesh, 1, "d", true));
+    clusters(3, |mesh| {
+        let mut first = connect_at(mesh, 0, "ID:app-1-1-0:1");
+        let mut second = log_in(mesh, 1, "d", true);
         assert_eq!(work(mesh, 0, &mut first, "x", 1), OK);
         isolate(mesh, 0);
         assert_eq!(work(mesh, 1, &mut second, "x", 2), "xa -7");
@@ -291,7 +303,7 @@ fn a_client_that_has_failed_over_cannot_commit_the_rest_of_a_branch_after_a_part
         if result == "xa -7" {
             result = call(mesh, 1, &mut second, txn(CommitOnePhase, branch("x")));
         }
-        assert_eq!((&*result, mesh.depths("out")), ("xa 101", vec![0, 0]));
+        assert_eq!((&*result, mesh.depths("out")), ("xa 101", vec![0, 0, 0]));
     });
 }
 
