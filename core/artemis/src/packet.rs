@@ -72,10 +72,12 @@ records! {
     }
 }
 
+/// The kind of a [`Parameter`] whose value is a string.
+const STRING: u8 = 3;
+
 impl Connector {
     /// Returns a TCP connector.
     pub fn new(host: &str, port: u16, tls: bool) -> Connector {
-        const STRING: u8 = 3;
         let parameters = [
             ("host", host.into()),
             ("port", port.to_string()),
@@ -93,6 +95,17 @@ impl Connector {
                 .into(),
             parameters: parameters.into(),
         }
+    }
+
+    /// Limits how long the client tries to establish the TCP connection.
+    #[must_use]
+    pub fn with_connect_timeout(mut self, timeout_ms: u32) -> Connector {
+        self.parameters.push(Parameter {
+            name: "connect-timeout-millis".into(),
+            kind: STRING,
+            value: timeout_ms.to_string(),
+        });
+        self
     }
 }
 

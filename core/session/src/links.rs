@@ -68,8 +68,8 @@ use packhorse_engine::delivery_marker::DeliveryMarker;
 use packhorse_engine::error::Error;
 use packhorse_engine::io::{Effect, Level};
 use packhorse_engine::mail::{
-    AdvisoryDelivery, AgentMail, Answer, Body, ClientIdEvent, LinkRef, LinksMail, Pause, PeerEvent,
-    ProducerSignal, QueuesMail, REGISTRY, Request, TransactionsMail, TxnAnswer,
+    AdvisoryDelivery, AgentMail, Answer, Body, ClientIdEvent, LinkRef, LinksMail, Members, Pause,
+    PeerEvent, ProducerSignal, QueuesMail, REGISTRY, Request, TransactionsMail, TxnAnswer,
 };
 use packhorse_engine::options::NetworkOptions;
 use packhorse_engine::queues::QueueSet;
@@ -251,6 +251,8 @@ pub struct Environment<'a> {
     pub config: &'a Config,
     /// The settings of bridges and the cluster.
     pub network: &'a NetworkOptions,
+    /// The other nodes of the cluster.
+    pub members: &'a Members,
     /// The monotonic time.
     pub mono_ms: u64,
     /// The wall clock, in milliseconds since 1970.
@@ -359,6 +361,7 @@ impl<'a> Broker<'a> {
             incarnation: cx.incarnation,
             config: &cx.config,
             network: &cx.network,
+            members: &cx.members,
             mono_ms: cx.now.mono_ms(),
             wall_ms: cx.now.wall_ms,
             broker_ms: cx.broker_ms(),

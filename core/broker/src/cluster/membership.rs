@@ -175,6 +175,7 @@ impl Membership {
             });
             member.is_legacy = direct.is_legacy;
             member.is_synchronizing = is_synchronizing(session);
+            member.advertised = self.known.advertised.get(&direct.node).cloned();
         }
 
         others.remove(&cx.storage.broker_id());

@@ -8,6 +8,7 @@ mod branches;
 mod connections;
 mod consuming;
 mod duplicate_ids;
+mod failover;
 mod messages;
 mod permissions;
 mod producing;

@@ -1,6 +1,7 @@
 //! The members of a cluster, and the messages of the services that span its nodes.
 
 use super::{Body, Due, PeerEvent, SessionRef};
+use crate::options::HostPort;
 use bytes::Bytes;
 use packhorse_catalog::Kind;
 use packhorse_lane::wire::{ClusterFrame, Definition};
@@ -51,6 +52,8 @@ pub struct Member {
     pub is_legacy: bool,
     /// The node has connected, and the two nodes do not have each other's definitions in force yet.
     pub is_synchronizing: bool,
+    /// The node's entry in [`KnownNodes::advertised`].
+    pub advertised: Option<HostPort>,
 }
 
 /// The way to a node.
@@ -190,6 +193,8 @@ pub struct NodeSession {
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct KnownNodes {
     pub names: SortedMap<BrokerId, String>,
+    /// The addresses of the connected nodes that advertise a host.
+    pub advertised: SortedMap<BrokerId, HostPort>,
     /// A node may be about to connect.
     pub is_connecting: bool,
     pub has_joined: bool,

@@ -1,11 +1,10 @@
 //! The login, the client id, pings and the topology. Each new session repeats the credentials of
 //! its connection.
 
+use super::failover::Subscription;
 use super::shared::{Shared, Wait};
 use super::{DUPLICATE_METADATA, INCOMPATIBLE_VERSION, Stop, refuse};
-use packhorse_artemis::{
-    Connector, MIN_VERSION, NewSession, PING_CHANNEL, Packet, Topology, VERSION,
-};
+use packhorse_artemis::{MIN_VERSION, NewSession, PING_CHANNEL, Packet};
 use packhorse_engine::error::{Error, ErrorKind};
 use packhorse_engine::io::Level;
 use packhorse_engine::mail::Exclusivity;
@@ -44,8 +43,7 @@ pub(super) struct Login {
     is_encrypted: bool,
     /// The highest version that the client speaks.
     client_version: i32,
-    /// The topology that was last sent to the client.
-    topology: Option<Topology>,
+    topology: Option<Subscription>,
 }
 
 impl Login {
@@ -156,50 +154,16 @@ impl Login {
         shared.write(PING_CHANNEL, &Packet::Ping { ttl_ms });
     }
 
-    /// Answers a subscription to the topology. The answer names this node without an address, so
-    /// that the client keeps the address that it has dialed.
+    /// Answers a subscription to the topology.
     pub(super) fn on_subscribe(&mut self, broker: &Broker<'_>, shared: &mut Shared, version: i32) {
         self.client_version = version;
-        let node = format!("{:032x}", u128::from_be_bytes(broker.env().id.0));
-        let event = broker.env().wall_ms;
-        let version = version.min(VERSION);
-        let member = Topology {
-            node,
-            event,
-            is_last: true,
-            version,
-            ..Topology::default()
-        };
-        self.topology = Some(member.clone());
-        shared.write(PING_CHANNEL, &Packet::Topology { member });
+        self.topology = Some(Subscription::open(broker, shared, version));
     }
 
-    /// Tells a client that has logged in of the best address to fail over to, if that has changed.
+    /// Tells a client that has subscribed to the topology where to fail over.
     pub(super) fn announce_backup(&mut self, broker: &Broker<'_>, shared: &mut Shared) {
-        if !shared.session.peer.is_authenticated {
-            return;
-        }
-
-        let env = broker.env();
-        let mut servers = env.network.failover_servers.iter();
-        let Some(server) = servers.find(|server| server.tls == self.is_encrypted) else {
-            return;
-        };
-        let backup = Some(Connector::new(
-            &server.address.host,
-            server.address.port,
-            server.tls,
-        ));
-
-        if let Some(member) = &mut self.topology
-            && member.backup != backup
-        {
-            member.backup = backup;
-            member.event = env.wall_ms.max(member.event + 1);
-            let packet = Packet::Topology {
-                member: member.clone(),
-            };
-            shared.write(PING_CHANNEL, &packet);
+        if let Some(topology) = &mut self.topology {
+            topology.update(broker, shared, self.is_encrypted);
         }
     }
 

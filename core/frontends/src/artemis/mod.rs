@@ -9,6 +9,7 @@ mod channel;
 mod connection;
 mod consumers;
 mod destinations;
+mod failover;
 mod inspect;
 mod login;
 mod replies;

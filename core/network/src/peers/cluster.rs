@@ -5,9 +5,9 @@ use super::connection::{Connection, Stage};
 use super::{Peers, facts, host_port};
 use packhorse_engine::context::Context;
 use packhorse_engine::mail::DialPlan;
-use packhorse_engine::options::Cluster;
+use packhorse_engine::options::{Cluster, HostPort};
 use packhorse_lane::wire::{Control, Frame, Member};
-use packhorse_model::BrokerId;
+use packhorse_model::{BrokerId, SortedMap};
 use std::sync::Arc;
 
 impl Peers {
@@ -53,6 +53,22 @@ impl Peers {
             .iter()
             .filter(|(_, peer)| peer.cluster.as_ref() == Some(&cluster.name))
             .map(|(id, _)| *id)
+    }
+
+    /// Returns the addresses of the connected nodes that advertise a host.
+    pub(super) fn advertised_addresses(&self) -> SortedMap<BrokerId, HostPort> {
+        let mut addresses = SortedMap::new();
+        for connection in self.connections.values() {
+            if connection.stage == Stage::Up
+                && let Some(node) = connection.opened.member
+                && let Some(hello) = &connection.hello
+                && let Some(address @ (host, _)) = &hello.address
+                && !host.is_empty()
+            {
+                addresses.insert(node, host_port(address));
+            }
+        }
+        addresses
     }
 
     /// Tells all connected nodes about each other.

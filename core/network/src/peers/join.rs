@@ -136,6 +136,7 @@ impl Peers {
                 .known_members(cluster)
                 .map(|node| (node, self.known[&node].node.clone()))
                 .collect(),
+            advertised: self.advertised_addresses(),
             is_connecting,
             has_joined: self.join.state.routing == Routing::Open,
         });

@@ -195,7 +195,7 @@ pub(crate) struct Core {
     pub(crate) producer_credit: i64,
     pub(crate) pings: usize,
     /// The latest announcement of the broker.
-    pub(crate) topology: Option<Topology>,
+    pub(crate) topology: Vec<Topology>,
     /// The latest command that the broker has confirmed for a confirmation window.
     pub(crate) confirmed: Option<i32>,
     last_channel: i64,
@@ -250,7 +250,7 @@ impl Core {
             deliveries: Vec::new(),
             producer_credit: 0,
             pings: 0,
-            topology: None,
+            topology: Vec::new(),
             confirmed: None,
             last_channel: 9,
             last_consumer: 0,
@@ -725,7 +725,7 @@ impl Core {
     fn on_packet(&mut self, channel: i64, packet: Packet<'_>) {
         match packet {
             Packet::Ping { .. } => self.pings += 1,
-            Packet::Topology { member } => self.topology = Some(member),
+            Packet::Topology { member } => self.topology.push(member),
             Packet::Confirmed { command } => self.confirmed = Some(command),
             Packet::ProducerCredit { bytes, .. } => self.producer_credit += i64::from(bytes),
             Packet::ConsumerEnded { .. } => self.events.push("ended".into()),

@@ -109,7 +109,7 @@ fn a_newer_client_is_told_the_brokers_version_and_no_address() {
         );
         core.read(world);
 
-        let topology = core.topology.unwrap();
+        let topology = core.topology.pop().unwrap();
         assert_eq!(
             (topology.version, topology.primary, topology.is_last),
             (VERSION, None, true)

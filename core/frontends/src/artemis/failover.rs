@@ -1,0 +1,128 @@
+//! Tells a client where to fail over.
+//!
+//! The client's *topology* is a set of members, each with a primary and a backup address. The
+//! client spreads new connections over the primaries, which would bypass a balancer and split a
+//! pool of XA connections. So the primary of every member is the address that the client has
+//! dialed, and each other server is the backup of one member. The client dials a backup only when
+//! it cannot connect to the primary.
+
+use super::shared::Shared;
+use packhorse_artemis::{Connector, PING_CHANNEL, Packet, Topology, VERSION};
+use packhorse_engine::options::HostPort;
+use packhorse_session::links::Broker;
+
+/// How long a client tries to connect to a backup. With its default of a minute, a backup behind a
+/// firewall would keep it from returning to the primary.
+const CONNECT_TIMEOUT_MS: u32 = 2_000;
+
+/// A client's subscription to the topology.
+pub(super) struct Subscription {
+    version: i32,
+    /// The id of the latest event. The client ignores an update unless its id is higher.
+    event: i64,
+    /// The backups that were last announced, best first.
+    backups: Vec<HostPort>,
+    /// The number of members that the client knows. Member 0 has this node's id.
+    members: usize,
+}
+
+impl Subscription {
+    /// Answers a subscription with this node alone.
+    pub(super) fn open(broker: &Broker<'_>, shared: &mut Shared, version: i32) -> Subscription {
+        let mut subscription = Subscription {
+            version: version.min(VERSION),
+            event: 0,
+            backups: Vec::new(),
+            members: 1,
+        };
+        subscription.announce(broker, shared, 0, None);
+        subscription
+    }
+
+    /// Announces the backups to a client that has logged in, if they have changed.
+    pub(super) fn update(&mut self, broker: &Broker<'_>, shared: &mut Shared, is_encrypted: bool) {
+        let peer = &shared.session.peer;
+        if !peer.is_authenticated {
+            return;
+        }
+        let backups = backups_for(broker, &peer.address, is_encrypted);
+        if backups.is_empty() || backups == self.backups {
+            return;
+        }
+
+        // A client without `ha=true` never removes a member, so spare members repeat a backup.
+        self.members = self.members.max(backups.len());
+
+        // Member 0 comes last, because the client tries the latest backup first, and takes the
+        // latest id for that of its node.
+        for member in (0..self.members).rev() {
+            let HostPort { host, port } = &backups[member % backups.len()];
+            let backup =
+                Connector::new(host, *port, is_encrypted).with_connect_timeout(CONNECT_TIMEOUT_MS);
+            self.announce(broker, shared, member, None);
+            self.announce(broker, shared, member, Some(backup));
+        }
+        self.backups = backups;
+    }
+
+    /// Sets a member's backup or, without one, sets its primary to the address that was dialed.
+    fn announce(
+        &mut self,
+        broker: &Broker<'_>,
+        shared: &mut Shared,
+        member: usize,
+        backup: Option<Connector>,
+    ) {
+        let env = broker.env();
+        let id = u128::from_be_bytes(env.id.0);
+        let node = match member {
+            0 => format!("{id:032x}"),
+            _ => format!("{id:032x}-{member}"),
+        };
+
+        self.event = env.wall_ms.max(self.event + 1);
+        let member = Topology {
+            node,
+            event: self.event,
+            backup,
+            is_last: true,
+            version: self.version,
+            ..Topology::default()
+        };
+        shared.write(PING_CHANNEL, &Packet::Topology { member });
+    }
+}
+
+/// Returns the addresses that a client may fail over to, best first.
+fn backups_for(broker: &Broker<'_>, client: &str, is_encrypted: bool) -> Vec<HostPort> {
+    let env = broker.env();
+
+    // The list from a shared database also has the standbys.
+    if !env.network.failover_servers.is_empty() {
+        let servers = env.network.failover_servers.iter();
+        return servers
+            .filter(|server| server.tls == is_encrypted)
+            .map(|server| server.address.clone())
+            .collect();
+    }
+
+    match &env.network.cluster {
+        Some(cluster) if cluster.tls.is_some() == is_encrypted => env
+            .members
+            .others
+            .values()
+            .filter_map(|node| node.advertised.clone())
+            .filter(|address| is_in_scope(&address.host, client))
+            .collect(),
+        _ => Vec::new(),
+    }
+}
+
+/// Returns false for a loopback host and a remote client, which would dial its own machine.
+fn is_in_scope(host: &str, client: &str) -> bool {
+    let is_host_local = matches!(host, "localhost" | "::1") || host.starts_with("127.");
+    let is_client_local = ["127.", "[::1]", "[::ffff:127."]
+        .iter()
+        .any(|prefix| client.starts_with(prefix));
+    is_client_local || !is_host_local
+}
