@@ -21,8 +21,8 @@ pub const PRIVATE_DEAD_LETTER_QUEUE: &str = "amq.packhorse.private.DLQ";
 /// On a broker with users, the default expiry queue of temporary destinations.
 pub const PRIVATE_EXPIRY_QUEUE: &str = "amq.packhorse.private.Expiry";
 
-/// Returns whether a queue holds messages of temporary destinations, which a permission covers only
-/// if it names the queue.
+/// Returns whether a queue holds the dead letters or expired messages of temporary destinations. A
+/// permission covers such a queue only by its exact name.
 pub fn holds_private_letters(name: &str) -> bool {
     matches!(name, PRIVATE_DEAD_LETTER_QUEUE | PRIVATE_EXPIRY_QUEUE)
 }

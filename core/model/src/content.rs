@@ -74,12 +74,15 @@ impl Head {
         match priority {
             ..LEVELS => priority,
             _ if flags.has(HeadFlags::PRIORITY_SAID) => LEVELS - 1,
+            // `ignore_priority` has moved the value above the levels.
             _ => DEFAULT_LEVEL,
         }
     }
 
-    /// Puts the message on the default level, whatever its priority. It keeps that for
-    /// [`Head::shown_priority`], as a value above 9 without [`HeadFlags::PRIORITY_SAID`].
+    /// Puts the message on the default level, whatever its priority.
+    ///
+    /// Consumers must still see the original priority. So it is stored with 10 added and without
+    /// [`HeadFlags::PRIORITY_SAID`], which [`Head::stated_priority`] reverses.
     pub fn ignore_priority(&mut self) {
         if self.level() != DEFAULT_LEVEL {
             self.priority = self.priority.saturating_add(LEVELS);
@@ -87,8 +90,8 @@ impl Head {
         }
     }
 
-    /// Maps a priority from 0 to `max` to the levels. If they are too few, priorities from 7 on
-    /// share the highest three.
+    /// Maps a priority between 0 and `max` to one of the ten levels. If `max` is above 9, the
+    /// priorities from 7 to `max` are spread over the levels 7 to 9.
     pub fn scale_priority(&mut self, max: u32) {
         let priority = u32::from(self.stated_priority().unwrap_or(0)).min(max);
         let level = if priority > 7 && max > 9 {
@@ -123,6 +126,7 @@ impl Head {
         if self.flags.has(HeadFlags::PRIORITY_SAID) {
             Some(self.priority)
         } else {
+            // `ignore_priority` stores a stated priority with 10 added.
             self.priority.checked_sub(LEVELS)
         }
     }

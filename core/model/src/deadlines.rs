@@ -12,9 +12,12 @@ pub const MAX_DURATION_MS: u64 = 36_525 * 86_400_000;
 impl Head {
     /// Returns the time from which a delayed message may be delivered.
     pub fn due_ms(&self) -> Option<u64> {
-        self.flags
-            .has(HeadFlags::DELAYED)
-            .then(|| self.arrived_ms.saturating_add(1))
+        if self.flags.has(HeadFlags::DELAYED) {
+            // A delayed message counts as arriving in the last millisecond of its delay.
+            Some(self.arrived_ms.saturating_add(1))
+        } else {
+            None
+        }
     }
 
     /// Returns the time from which the message is expired.
@@ -61,7 +64,8 @@ impl Head {
     /// stays, because generated message ids contain it.
     pub fn restart_ttl(&mut self, start_ms: u64) {
         if let Some(at_ms) = self.expires_ms() {
-            self.expire_at(at_ms.saturating_add(start_ms.saturating_sub(self.arrived_ms)));
+            let postponed_by_ms = start_ms.saturating_sub(self.arrived_ms);
+            self.expire_at(at_ms.saturating_add(postponed_by_ms));
         }
     }
 
@@ -72,6 +76,8 @@ impl Head {
             return;
         }
 
+        // A delay moves the arrival, from which the time to live counts. So the expiry is set
+        // again.
         let expires_ms = self.expires_ms();
         self.arrived_ms += delay_ms.min(MAX_DURATION_MS);
         self.flags = self.flags.with(HeadFlags::DELAYED);

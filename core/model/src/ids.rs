@@ -94,6 +94,7 @@ impl QueueId {
     /// Returns whether the queue is a source or a target of a fan-out.
     #[inline]
     pub fn belongs_to_topics(self) -> bool {
+        // Only an ordinary queue without a virtual topic has no bits beyond its serial number.
         self.serial() != self.0
     }
 

@@ -49,8 +49,9 @@ pub struct Origin {
 
 impl Origin {
     /// Returns the node that has lent out the message with this route (`docs/formats/homes.md`).
-    /// Such a route begins with the node's id, and has one byte more than its header and its
-    /// visits.
+    ///
+    /// A route is a header followed by visits of a fixed size. One extra byte at the end marks a
+    /// loan, and the header then begins with the lender's id.
     pub fn lender(route: &[u8]) -> Option<BrokerId> {
         const HEADER_BYTES: usize = 29;
         const VISIT_BYTES: usize = 9;

@@ -31,6 +31,8 @@ impl Pattern {
     /// Parses a pattern.
     pub fn new(text: &str) -> Result<Pattern, PatternError> {
         let name = QueueName::new(text).map_err(PatternError::Name)?;
+
+        // Refuse ActiveMQ's `>`, globs such as `orders*`, and the regular expression `.*`.
         let is_foreign =
             |segment: &str| segment == ">" || segment.len() > 1 && segment.contains(['*', '#']);
         if text == ".*" || text.split('.').any(is_foreign) {
@@ -52,8 +54,9 @@ impl Pattern {
 
     /// Returns a text that [`Pattern::parse_list`] reads as exactly this pattern.
     pub fn spelling(&self) -> String {
-        if Pattern::parse_list(self.as_str()).is_ok_and(|list| list == core::slice::from_ref(self))
-        {
+        let parses_as_itself = Pattern::parse_list(self.as_str())
+            .is_ok_and(|list| list == core::slice::from_ref(self));
+        if parses_as_itself {
             return self.as_str().into();
         }
 
@@ -70,16 +73,14 @@ impl Pattern {
             text = &text[..text.len() - 2];
         }
 
-        match text
-            .strip_suffix('>')
-            .filter(|start| start.is_empty() || start.ends_with('.'))
+        if let Some(start) = text.strip_suffix('>')
+            && (start.is_empty() || start.ends_with('.'))
         {
-            Some(start) => Pattern(
-                QueueName::new(&alloc::format!("{start}#"))
-                    .expect("the name is no longer than before"),
-            ),
-            None => Pattern(topic.clone()),
+            let name = QueueName::new(&alloc::format!("{start}#"))
+                .expect("the name is no longer than before");
+            return Pattern(name);
         }
+        Pattern(topic.clone())
     }
 
     /// Returns whether the pattern matches more than its own text.
@@ -109,9 +110,12 @@ impl Pattern {
         self.matches_where(name, |_| true)
     }
 
-    /// Returns whether all that `address` stands for matches. It may be a name, the pattern of a
-    /// subscription, or the name of that subscription's queue, which continues with `::`.
+    /// Returns whether this pattern matches every name that `address` can stand for.
+    ///
+    /// `address` is a name, a subscription's pattern, or the name of a subscription's queue, which
+    /// is its pattern followed by `::` and more.
     pub fn covers(&self, address: &str) -> bool {
+        // A `#` in the address stands for many segments, so a `*` does not cover it.
         self.matches_where(address, |segment| {
             segment != "#" && !segment.starts_with("#::")
         })

@@ -67,7 +67,7 @@ pub struct Policy {
     /// A queue that drops or rejects counts neither unacknowledged messages nor headers against its
     /// limits.
     pub limit_ready_only: bool,
-    /// Follows from the queue's declaration, and is no setting.
+    /// The type from the queue's AMQP 0-9-1 declaration, if it has one. Operators cannot set it.
     pub queue_type: Option<QueueType>,
 }
 

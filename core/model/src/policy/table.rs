@@ -153,6 +153,7 @@ fn parse<T: core::str::FromStr>(text: &str) -> Option<T> {
     text.parse().ok()
 }
 
+/// Wraps a parser so that empty text unsets the setting. The outer `None` means invalid text.
 fn optional<T>(parse: fn(&str) -> Option<T>) -> impl Fn(&str) -> Option<Option<T>> {
     move |text| {
         if text.is_empty() {
@@ -167,6 +168,7 @@ fn millis(text: &str) -> Option<u64> {
     parse(text).filter(|millis| *millis <= MAX_DURATION_MS)
 }
 
+/// Parses a factor such as `1.5`, and rounds it to a whole percentage.
 fn percent(text: &str) -> Option<u32> {
     parse::<f64>(text)
         .filter(|factor| (1.0..=1000.0).contains(factor))
@@ -177,10 +179,12 @@ fn name(text: &str) -> Option<QueueName> {
     QueueName::new(text).ok()
 }
 
+/// Parses the name for an optional field that operators cannot unset.
 fn required_name(text: &str) -> Option<Option<QueueName>> {
     name(text).map(Some)
 }
 
+/// Parses the name of a property or node, which follows the rules for queue names.
 fn property(text: &str) -> Option<String> {
     name(text).map(|_| text.into())
 }

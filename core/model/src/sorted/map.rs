@@ -126,6 +126,7 @@ impl<K, V> SortedMap<K, V> {
         }
     }
 
+    /// Inserts an entry at a position, after splitting its chunk if that is full.
     #[inline(never)]
     fn insert_at(&mut self, (mut chunk, mut index): Position, key: K, value: V) -> &mut V {
         if self.chunks.is_empty() {
@@ -134,8 +135,8 @@ impl<K, V> SortedMap<K, V> {
             let capacity = (16 / Self::ENTRY_BYTES + 1).min(2);
             self.chunks.insert(0, Vec::with_capacity(capacity));
         } else if self.chunks[chunk].len() == Self::CHUNK {
-            // Ascending keys leave chunks nearly full. Some entries move, so that one removal does
-            // not undo the split.
+            // An insertion at the end suggests ascending keys, so leave the old chunk nearly full.
+            // A few entries still move, so that one removal does not undo the split.
             let kept = if index == Self::CHUNK {
                 Self::CHUNK / 8 * 7
             } else {
@@ -174,8 +175,8 @@ impl<K, V> SortedMap<K, V> {
         entry
     }
 
-    /// Appends the next chunk to `chunk` if the two are too small to stay apart, and then returns
-    /// its former length.
+    /// Merges the next chunk into `chunk` if either is empty or both are small. Returns the index
+    /// at which the appended entries begin, or `None` if nothing was merged.
     #[inline(never)]
     fn merge_with_next(&mut self, chunk: usize) -> Option<usize> {
         let first = self.chunks[chunk].len();
@@ -202,6 +203,7 @@ impl<K: Ord, V> SortedMap<K, V> {
             return ((0, 0), false);
         };
 
+        // Find the first chunk whose last key is not less than `key`, or else take the last chunk.
         let chunk =
             others.partition_point(|chunk| chunk[chunk.len() - 1].0.borrow().cmp(key).is_lt());
         match self.chunks[chunk].binary_search_by(|entry| entry.0.borrow().cmp(key)) {
@@ -313,14 +315,16 @@ impl<K: Ord, V> SortedMap<K, V> {
         let mut position = self.range((range.start_bound(), Bound::Unbounded)).front;
         iter::from_fn(move || {
             loop {
-                let (key, value) = self.chunks.get_mut(position.0)?.get_mut(position.1)?;
-                if !(Bound::Unbounded, range.end_bound()).contains(key) {
+                let (chunk, index) = position;
+                let (key, value) = self.chunks.get_mut(chunk)?.get_mut(index)?;
+                let is_past_end = !(Bound::Unbounded, range.end_bound()).contains(key);
+                if is_past_end {
                     return None;
                 }
                 if matches(key, value) {
                     return Some(self.remove_at(&mut position));
                 }
-                position = normalize(&self.chunks, (position.0, position.1 + 1));
+                position = normalize(&self.chunks, (chunk, index + 1));
             }
         })
     }
@@ -402,8 +406,10 @@ impl<'a, K, V> Iterator for Iter<'a, K, V> {
         if self.front == self.back {
             return None;
         }
-        let (key, value) = &self.chunks[self.front.0][self.front.1];
-        self.front = normalize(self.chunks, (self.front.0, self.front.1 + 1));
+
+        let (chunk, index) = self.front;
+        let (key, value) = &self.chunks[chunk][index];
+        self.front = normalize(self.chunks, (chunk, index + 1));
         Some((key, value))
     }
 }
@@ -415,7 +421,9 @@ impl<K, V> DoubleEndedIterator for Iter<'_, K, V> {
             (chunk, 0) => (chunk - 1, self.chunks[chunk - 1].len() - 1),
             (chunk, index) => (chunk, index - 1),
         };
-        let (key, value) = &self.chunks[self.back.0][self.back.1];
+
+        let (chunk, index) = self.back;
+        let (key, value) = &self.chunks[chunk][index];
         Some((key, value))
     }
 }

@@ -16,13 +16,15 @@ pub fn sort_by_key<T, K: Ord>(items: &mut [T], key: impl Fn(&T) -> K) {
     sort_by(items, |a, b| key(a).cmp(&key(b)));
 }
 
-/// Returns the index to swap with each position in turn.
+/// Returns the swaps that sort `len` items: in ascending order, swap each position `i` with
+/// `swaps[i]`. Returns no swaps if the items are sorted already.
 #[inline(never)]
 fn sorting_swaps(len: usize, compare: &dyn Fn(usize, usize) -> Ordering) -> Vec<usize> {
     if (1..len).all(|at| compare(at - 1, at).is_le()) {
         return Vec::new();
     }
 
+    // First find the original index of the item that belongs at each position.
     let mut swaps = Vec::from_iter(0..len);
     swaps.sort_by(|a, b| compare(*a, *b));
     for to in 0..len {
