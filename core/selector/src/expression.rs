@@ -5,7 +5,8 @@ use crate::value::{Comparison, Operator};
 use crate::{Field, Fields, Key, Value};
 use alloc::{boxed::Box, collections::BTreeSet, string::String, vec::Vec};
 
-/// A node of the syntax tree. Chains of operators are lists, so the nesting limit bounds the depth of the tree.
+/// A node of the syntax tree. Chains of operators are lists, so the nesting limit bounds the depth
+/// of the tree.
 #[derive(Clone, Debug)]
 pub(crate) enum Expression {
     Literal(Value<'static>),
@@ -30,7 +31,8 @@ pub(crate) enum Expression {
 }
 
 impl Expression {
-    /// Evaluates the expression as a condition. Null is unknown, and any other value that is not a boolean is false.
+    /// Evaluates the expression as a condition. Null is unknown, and any other value that is not a
+    /// boolean is false.
     pub(crate) fn truth(&self, message: &dyn Fields) -> Option<bool> {
         self.evaluate(message)
             .compare(Comparison::Equal, &Value::Bool(true))
@@ -87,7 +89,8 @@ impl Expression {
         truth.map_or(Value::Null, Value::Bool)
     }
 
-    /// Converts the properties that this expression uses as numbers or booleans. Returns whether there are any.
+    /// Marks the properties that this expression uses as numbers or booleans, so that their text is
+    /// parsed during evaluation. Returns whether there are any.
     pub(crate) fn convert_text(&mut self) -> bool {
         let may_be_text = |side: &Expression| {
             matches!(
@@ -103,6 +106,7 @@ impl Expression {
                 *self = Expression::Converted(core::mem::take(name));
                 return true;
             }
+            // `=` and `<>` can compare two texts, which must then stay texts.
             Expression::Compare(comparison, sides)
                 if !comparison.needs_order() && sides.iter().all(may_be_text) =>
             {
@@ -139,6 +143,7 @@ impl Expression {
             Expression::In(operand, set) if set.len() == 1 => {
                 Some((operand.field()?, Key::Text(set.first()?)))
             }
+            // Every term must be true, so use the equality that matches the fewest messages.
             Expression::And(terms) => terms
                 .iter()
                 .filter_map(Expression::equality)
@@ -156,7 +161,8 @@ impl Expression {
     }
 }
 
-/// Ranks an equality by how many messages it is likely to match. The lowest rank matches the fewest.
+/// Ranks an equality by how many messages it is likely to match. The lowest rank matches the
+/// fewest.
 fn selectivity_rank(field: Field<'_>, key: Key<'_>) -> u8 {
     match (field, key) {
         (Field::CorrelationId | Field::MessageId, _) => 0,
@@ -175,7 +181,8 @@ fn any_true(terms: impl IntoIterator<Item = Option<bool>>) -> Option<bool> {
     combine(true, terms)
 }
 
-/// Returns `decisive` as soon as a term has that value. Otherwise the result is unknown if any term is.
+/// Returns `decisive` as soon as a term has that value. Otherwise the result is unknown if any term
+/// is.
 fn combine(decisive: bool, terms: impl IntoIterator<Item = Option<bool>>) -> Option<bool> {
     let mut result = Some(!decisive);
     for term in terms {

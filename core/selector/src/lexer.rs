@@ -18,7 +18,8 @@ pub(crate) enum Token<'a> {
     Fixed(&'static str),
     Identifier(String),
     Text(String),
-    /// A numeric literal. The parser converts it, because its valid range depends on a preceding sign.
+    /// A numeric literal. The parser converts it, because its valid range depends on a preceding
+    /// sign.
     Number(&'a str),
     End,
 }
@@ -162,7 +163,8 @@ fn is_identifier_part(char: char) -> bool {
         || matches!(char, '_' | '$' | '¢'..='¥' | '\u{20a0}'..='\u{20c0}' | '\u{300}'..='\u{36f}')
 }
 
-/// Reads the quoted token that starts `text`. Returns its content, and its length in bytes including the quotes.
+/// Reads the quoted token that starts `text`. Returns its content, and its length in bytes
+/// including the quotes.
 ///
 /// A doubled quote stands for one quote character.
 fn unquote(text: &str, quote: char) -> Option<(String, usize)> {
@@ -209,7 +211,8 @@ fn skip_decimal(text: &str) -> &str {
     digits.trim_start_matches(|char: char| char.is_ascii_digit())
 }
 
-/// Converts a Java numeric literal, or returns `None` if it is malformed or out of range. `sign` is 1 or -1.
+/// Converts a Java numeric literal, or returns `None` if it is malformed or out of range. `sign` is
+/// 1 or -1.
 pub(crate) fn number(literal: &str, sign: i8) -> Option<Value<'static>> {
     let integer = literal.strip_suffix(['l', 'L']).unwrap_or(literal);
     if let Some(digits) = hex_digits(integer) {
@@ -237,7 +240,8 @@ pub(crate) fn number(literal: &str, sign: i8) -> Option<Value<'static>> {
     value.is_finite().then_some(Value::Double(value))
 }
 
-/// Converts a hexadecimal or octal literal. As in Java it may use all 64 bits, so `0xFFFFFFFFFFFFFFFF` is -1.
+/// Converts a hexadecimal or octal literal. As in Java it may use all 64 bits, so
+/// `0xFFFFFFFFFFFFFFFF` is -1.
 fn bit_pattern(digits: &str, radix: u32, sign: i8) -> Option<Value<'static>> {
     let bits = u64::from_str_radix(digits, radix).ok()?;
     Some(Value::Integer((bits as i64).wrapping_mul(sign.into())))

@@ -1,10 +1,11 @@
 //! JMS message selectors, independent of any message format.
 //!
-//! A [`Selector`] is parsed once and then evaluated, without allocating, against anything that implements [`Fields`].
-//! A message answers each [`Field`] with a [`Value`].
+//! A [`Selector`] is parsed once and then evaluated, without allocating, against anything that
+//! implements [`Fields`]. A message answers each [`Field`] with a [`Value`].
 //!
-//! Start at [`Selector::parse`]. `lexer` splits the text into tokens, `parser` builds the syntax tree, and `expression`
-//! evaluates it. `value` has the rules for comparison and arithmetic, and `like` those for patterns.
+//! Start at [`Selector::parse`]. `lexer` splits the text into tokens, `parser` builds the syntax
+//! tree, and `expression` evaluates it. `value` has the rules for comparison and arithmetic, and
+//! `like` those for patterns.
 #![no_std]
 
 extern crate alloc;
@@ -35,7 +36,8 @@ pub const MAX_PATTERN_CHARS: usize = 1024;
 
 /// Marks a selector that converts string properties, so that its text alone restores that behavior.
 ///
-/// The term is valid and always true, so a broker that does not know the marker can still parse the selector.
+/// The term is valid and always true, so a broker that does not know the marker can still parse the
+/// selector.
 const CONVERSION_MARKER: &str = " AND 'convert_string_expressions' <> ''";
 
 /// A parsed selector. Two selectors are equal if their texts are.
@@ -62,7 +64,8 @@ impl Selector {
         })
     }
 
-    /// As [`Selector::parse`], but a string property also compares as the number or boolean that it spells.
+    /// As [`Selector::parse`], but a string property also compares as the number or boolean that it
+    /// spells.
     ///
     /// # Errors
     /// As for [`Selector::parse`].
@@ -95,7 +98,8 @@ impl Selector {
 
     /// Returns a field and the [key](Value::key) that it has in every matching message.
     ///
-    /// An index can use this to find candidates, which must still be tested with [`Selector::matches`].
+    /// An index can use this to find candidates, which must still be tested with
+    /// [`Selector::matches`].
     pub fn equality(&self) -> Option<(Field<'_>, Key<'_>)> {
         self.condition.equality()
     }
@@ -109,7 +113,8 @@ impl PartialEq for Selector {
 
 impl Eq for Selector {}
 
-/// Checks that any input is either refused at a position inside it, or evaluates in agreement with its equality.
+/// Checks that any input is either refused at a position inside it, or evaluates in agreement with
+/// its equality.
 #[doc(hidden)]
 pub fn fuzz(data: &[u8]) {
     /// A message in which every field has the same value.

@@ -1,7 +1,8 @@
 //! `LIKE` patterns.
 //!
-//! The parts between the `%` signs have fixed lengths, so the leftmost match of each is always right and nothing is
-//! retried. The time is linear in the text, times the length of a part only if that part contains `_`.
+//! The parts between the `%` signs have fixed lengths, so the leftmost match of each is always
+//! right and nothing is retried. The time is linear in the text, times the length of a part only if
+//! that part contains `_`.
 
 use alloc::{string::String, vec, vec::Vec};
 
@@ -19,7 +20,7 @@ pub(crate) struct Pattern {
 struct Part(Vec<String>);
 
 impl Pattern {
-    /// `escape` is an ordinary character unless `%`, `_` or itself follows.
+    /// Parses a pattern. `escape` is an ordinary character unless `%`, `_` or itself follows.
     pub(crate) fn new(pattern: &str, escape: Option<char>) -> Pattern {
         let mut leading = vec![];
         let mut literals = vec![];
@@ -57,6 +58,7 @@ impl Pattern {
             return false;
         };
         let Some((first, middle)) = self.leading.split_first() else {
+            // The pattern has no `%`, so its only part must have matched the whole text.
             return text.is_empty();
         };
         let Some(text) = first.strip_from_start(text) else {

@@ -89,7 +89,8 @@ struct Parser<'a> {
 
 /// The grammar, from the lowest precedence to the highest.
 ///
-/// A `start` is the byte offset of an operand that is already parsed. A type error in that operand is reported there.
+/// A `start` is the byte offset of an operand that is already parsed. A type error in that operand
+/// is reported there.
 impl<'a> Parser<'a> {
     fn disjunction(&mut self) -> Parsed {
         self.logical("OR", Parser::conjunction, Expression::Or)
@@ -119,6 +120,7 @@ impl<'a> Parser<'a> {
         Ok(join(terms))
     }
 
+    /// Parses a comparison or a predicate, with any number of `NOT` before it.
     fn negation(&mut self) -> Parsed {
         if self.lexer.accept("NOT")? {
             let operand = self.typed(Type::Condition, |parser| parser.nested(Parser::negation))?;
@@ -133,8 +135,10 @@ impl<'a> Parser<'a> {
         }
     }
 
+    /// Parses the right side of a comparison whose left side and operator have been read.
     fn comparison(&mut self, start: usize, left: Expression, comparison: Comparison) -> Parsed {
-        // Only numbers are ordered. For `=` and `<>`, the right side must have the type of the left.
+        // Only numbers are ordered. For `=` and `<>`, the right side must have the type of the
+        // left.
         let common_type = if comparison.needs_order() {
             Some(Type::Number)
         } else {
@@ -263,6 +267,7 @@ impl<'a> Parser<'a> {
         Ok(Expression::Arithmetic(Box::new(first), rest))
     }
 
+    /// Parses a number or another operand, with any signs before it.
     fn signed(&mut self) -> Parsed {
         let sign = self.operator(&[("+", 1), ("-", -1)])?;
 
@@ -289,6 +294,7 @@ impl<'a> Parser<'a> {
         ))
     }
 
+    /// Parses an identifier, a string, a boolean or an expression in parentheses.
     fn primary(&mut self) -> Parsed {
         if self.lexer.accept("(")? {
             let inner = self.nested(Parser::disjunction)?;
@@ -329,7 +335,8 @@ impl<'a> Parser<'a> {
         Ok(None)
     }
 
-    /// Parses `rule` one level deeper. The limit on nesting bounds the recursion of parsing and evaluation.
+    /// Parses `rule` one level deeper. The limit on nesting bounds the recursion of parsing and
+    /// evaluation.
     fn nested(&mut self, rule: Rule<'a>) -> Parsed {
         self.depth += 1;
         if self.depth > MAX_DEPTH {
@@ -367,7 +374,8 @@ impl<'a> Parser<'a> {
 
 /// Adds the JMS spelling of each message id that lacks `ID:`.
 ///
-/// JMS clients put a prefix on such an id. Other clients show the id without that prefix, and select by what they show.
+/// JMS clients put a prefix on such an id. Other clients show the id without that prefix, and
+/// select by what they show.
 fn with_jms_ids(mut ids: BTreeSet<String>) -> BTreeSet<String> {
     let mut prefixed = ids
         .iter()

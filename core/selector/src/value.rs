@@ -22,7 +22,8 @@ pub enum Value<'a> {
     Other,
 }
 
-/// What a value is indexed by. Values that compare equal have the same key; different numbers may share one.
+/// What a value is indexed by. Values that compare equal have the same key; different numbers may
+/// share one.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub enum Key<'a> {
     /// A boolean.
@@ -48,7 +49,8 @@ impl Comparison {
         !matches!(self, Comparison::Equal | Comparison::NotEqual)
     }
 
-    /// Returns whether two operands in this order satisfy the comparison. `order` is `None` if an operand is NaN.
+    /// Returns whether two operands in this order satisfy the comparison. `order` is `None` if an
+    /// operand is NaN.
     fn holds(self, order: Option<Ordering>) -> bool {
         let Some(order) = order else {
             return self == Comparison::NotEqual;
@@ -106,7 +108,8 @@ enum Promoted {
 }
 
 impl Value<'_> {
-    /// Returns the key, unless the value equals nothing.
+    /// Returns the key by which an index finds this value. `Null` and `Other` equal no value, and
+    /// have no key.
     pub fn key(&self) -> Option<Key<'_>> {
         match self {
             Value::Bool(value) => Some(Key::Bool(*value)),
@@ -169,7 +172,8 @@ impl Value<'_> {
         })
     }
 
-    /// Returns `None` (unknown) if either side is null, and false if the types cannot be compared in this way.
+    /// Returns `None` (unknown) if either side is null, and false if the types cannot be compared
+    /// in this way.
     pub(crate) fn compare(&self, comparison: Comparison, other: &Value<'_>) -> Option<bool> {
         let order = match (self, other) {
             (Value::Null, _) | (_, Value::Null) => return None,
@@ -185,7 +189,8 @@ impl Value<'_> {
         Some(comparison.holds(order))
     }
 
-    /// Computes `self operator other`. The result is null if either side is not a number, or an integer is divided by zero.
+    /// Computes `self operator other`. The result is null if either side is not a number, or an
+    /// integer is divided by zero.
     pub(crate) fn apply(&self, operator: Operator, other: &Value<'_>) -> Value<'static> {
         match self.promote(other) {
             Some(Promoted::Integers(a, b)) => operator
