@@ -1,13 +1,16 @@
 //! The protocol that moves messages from a queue of one broker to a queue of another, exactly once.
 //!
-//! A *lane* has a [`Source`] and a [`Target`]. Each attach begins a higher *epoch*, in which messages are *numbered*
-//! from 0. The target stores them strictly in order, so one number, the *floor*, says which it has.
+//! A *lane* has a [`Source`] and a [`Target`]. Each attach begins a higher *epoch*, in which
+//! messages are *numbered* from 0. The target stores them strictly in order, so one number, the
+//! *floor*, says which it has.
 //!
-//! Both ends return [`Action`]s, and their host must keep one rule: **a frame is sent only when every record that was
-//! written before it is durable.** `docs/formats/lanes.md` describes the protocol.
+//! Both ends return [`Action`]s, and their host must keep one rule: **a frame is sent only when
+//! every record that was written before it is durable.** `docs/formats/lanes.md` describes the
+//! protocol.
 //!
-//! Start with [`Source`], then [`Target`]. [`wire`] has all frames between brokers, including those of sessions, topics
-//! and clusters. A [`Route`] keeps a message from circling, and a [`Lineage`] exposes a copied data directory.
+//! Start with [`Source`], then [`Target`]. [`wire`] has all frames between brokers, including those
+//! of sessions, topics and clusters. A [`Route`] keeps a message from circling, and a [`Lineage`]
+//! exposes a copied data directory.
 #![no_std]
 
 extern crate alloc;

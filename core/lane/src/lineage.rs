@@ -9,7 +9,8 @@ const MAX_INCARNATIONS: usize = 4096;
 wire_struct! {
     /// The random *incarnations* of a broker, one for each run in which it talked to a peer.
     ///
-    /// Two copies of a data directory draw different ones, so a peer that has seen one copy refuses the other.
+    /// Two copies of a data directory draw different ones, so a peer that has seen one copy refuses
+    /// the other.
     #[derive(Default)]
     pub struct Lineage {
         oldest_first: Vec<u64>,

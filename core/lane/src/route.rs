@@ -19,7 +19,8 @@ wire_struct! {
 
 impl From<BrokerId> for Tag {
     fn from(broker: BrokerId) -> Tag {
-        // Multiplying by an odd constant (2^64 divided by the golden ratio) keeps equal halves from canceling out.
+        // Multiplying by an odd constant (2^64 divided by the golden ratio) keeps equal halves from
+        // canceling out.
         let id = u128::from_be_bytes(broker.0);
         let high = (id >> 64) as u64;
         let low = id as u64;
@@ -50,7 +51,8 @@ wire_struct! {
 }
 
 impl Route {
-    /// The largest encoding of a route that [`Route::extend`] builds.
+    /// The largest encoding of a route that [`Route::extend`] builds: a header of 29 bytes, and 9
+    /// bytes per visit.
     pub const MAX_BYTES: usize = 29 + 9 * MAX_VISITS;
 
     /// Returns the route of a message that has never left.
@@ -73,11 +75,13 @@ impl Route {
         self.transfers
     }
 
-    /// Makes another queue the home, where the message regains its position. All distances stay as they are.
+    /// Makes another queue the home, where the message regains its position. All distances stay as
+    /// they are.
     pub fn rebase(&mut self, broker: BrokerId, queue: QueueId) {
         let former_home = core::mem::replace(&mut self.home_broker, broker);
         self.home_queue = queue;
 
+        // A home is not listed among the visits, so the former one must be added now.
         self.extend(former_home, 0);
         self.forgive_transfers();
     }
@@ -87,7 +91,8 @@ impl Route {
         self.transfers = self.transfers.min(1);
     }
 
-    /// Forgets the visits to the other nodes of `broker`'s cluster, which are all equally far from home.
+    /// Forgets the visits to the other nodes of `broker`'s cluster. They are recognized by having
+    /// the same distance from home as `broker`.
     pub fn forget_other_nodes(&mut self, broker: BrokerId) {
         let own_hops = self.hops_to(broker);
         self.visited
@@ -105,7 +110,8 @@ impl Route {
         }
     }
 
-    /// Adds a transfer to `broker`, which is `hops` from home unless the message has been there before.
+    /// Adds a transfer to `broker`, which is `hops` from home unless the message has been there
+    /// before.
     pub fn extend(&mut self, broker: BrokerId, hops: u8) {
         self.transfers = self.transfers.saturating_add(1);
         if self.hops_to(broker).is_some() {

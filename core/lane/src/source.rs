@@ -7,15 +7,16 @@ use alloc::vec::Vec;
 use core::ops::Range;
 use packhorse_model::{Planted, planted};
 
-/// A durable change at the source. Messages are named by epoch and number, never by their position in the queue: a
-/// message may have come home before its confirm arrives.
+/// A durable change at the source. Messages are named by epoch and number, never by their position
+/// in the queue: a message may have come home before its confirm arrives.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub enum SourceRecord {
     /// This epoch has begun, and must never be proposed again.
     Epoch(u64),
     /// The target has the messages with this epoch and these numbers, so they are deleted.
     Left(u64, Range<u64>),
-    /// The target will never store the messages with this epoch and these numbers, so they are available again.
+    /// The target will never store the messages with this epoch and these numbers, so they are
+    /// available again.
     Reclaim(u64, Range<u64>),
 }
 
@@ -35,20 +36,22 @@ pub enum Phase {
     Conflict(Conflict),
 }
 
-/// The sending end of a lane. An epoch issues numbers only after the one before is reconciled, so all moving messages
-/// belong to one epoch.
+/// The sending end of a lane. An epoch issues numbers only after the one before is reconciled, so
+/// all moving messages belong to one epoch.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Hash)]
 pub struct Source {
     phase: Phase,
     epoch: u64,
     /// The latest epoch that issued numbers, or 0.
     used: u64,
-    /// The numbers of epoch `used` that are neither confirmed nor reclaimed. The end is the count of all its numbers.
+    /// The numbers of epoch `used` that are neither confirmed nor reclaimed. The end is the count
+    /// of all its numbers.
     moving: Range<u64>,
 }
 
 impl Source {
-    /// Restores a source from its log: its highest epoch, and the unresolved numbers of the latest that issued any.
+    /// Restores a source from its log. `epoch` is its highest epoch, `used` is the latest that sent
+    /// messages, and `moving` has the numbers of those that are unresolved.
     pub fn recover(epoch: u64, used: u64, moving: Range<u64>) -> Source {
         Source {
             phase: Phase::Detached,
@@ -107,7 +110,8 @@ impl Source {
         }
     }
 
-    /// Issues the next `count` numbers. The host records which messages have them, and then sends those.
+    /// Issues the next `count` numbers. The host records which messages have them, and then sends
+    /// those.
     pub fn leave(&mut self, count: u64) -> Range<u64> {
         assert!(
             self.phase == Phase::Active && count > 0,
@@ -125,7 +129,8 @@ impl Source {
         first..self.moving.end
     }
 
-    /// Takes back numbers of the current epoch that were refused or never sent, and lets the target skip them.
+    /// Takes back numbers of the current epoch that were refused or never sent, and lets the target
+    /// skip them.
     pub fn withdraw(&self, numbers: Range<u64>, out: &mut Vec<SourceAction>) {
         out.push(Write(SourceRecord::Reclaim(self.epoch, numbers.clone())));
         out.push(Send(Request::Void {
@@ -135,7 +140,8 @@ impl Source {
         }));
     }
 
-    /// Takes a step towards [`Phase::Closed`]. If messages are moving, call it again after the answer.
+    /// Takes a step towards [`Phase::Closed`]. If messages are moving, call it again after the
+    /// answer.
     pub fn close(&mut self, out: &mut Vec<SourceAction>) {
         match self.phase {
             Phase::Closed | Phase::Conflict(_) => {}
@@ -167,14 +173,15 @@ impl Source {
             // The target drops everything behind a refused message too, which keeps the order.
             Response::Refuse { number, .. } if is_sending && self.moving.contains(&number) => {
                 self.delete_below(number, out);
-                let refused = self.take_below(u64::MAX);
+                let refused = self.take_all();
                 self.withdraw(refused, out);
             }
             _ => {}
         }
     }
 
-    /// Resolves all moving messages with the target's final `floor` of their epoch, and activates the lane.
+    /// Resolves all moving messages with the target's final `floor` of their epoch, and activates
+    /// the lane.
     fn reconcile(&mut self, floor: u64, out: &mut Vec<SourceAction>) {
         if !self.moving.is_empty() && !planted(Planted::ForwardTwice) {
             self.delete_below(floor, out);
@@ -182,7 +189,7 @@ impl Source {
 
         // The new epoch has fenced the old one, so the target will never store the rest.
         if !self.moving.is_empty() {
-            let not_stored = self.take_below(u64::MAX);
+            let not_stored = self.take_all();
             out.push(Write(SourceRecord::Reclaim(self.used, not_stored)));
         }
 
@@ -198,6 +205,11 @@ impl Source {
         if !stored.is_empty() {
             out.push(Write(SourceRecord::Left(self.used, stored)));
         }
+    }
+
+    /// Removes all numbers from the moving ones, and returns them.
+    fn take_all(&mut self) -> Range<u64> {
+        self.take_below(u64::MAX)
     }
 
     /// Removes the numbers below `number` from the moving ones, and returns them.

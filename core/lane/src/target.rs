@@ -35,7 +35,8 @@ enum Intake {
     Refused,
 }
 
-/// The receiving end of a lane. It must outlive its queue, as a *tomb*, for as long as [`Target::is_open`].
+/// The receiving end of a lane. While it [is open](Target::is_open), it must be kept even if its
+/// queue is deleted.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Hash)]
 pub struct Target {
     intake: Intake,
@@ -47,7 +48,8 @@ pub struct Target {
 }
 
 impl Target {
-    /// Restores a target from its log: its highest epoch, and the floors of the open ones in ascending order.
+    /// Restores a target from its log: its highest epoch, and the floors of the open ones in
+    /// ascending order.
     pub fn recover(epoch: u64, floors: Vec<(u64, u64)>) -> Target {
         let open_epochs = floors
             .into_iter()
@@ -75,7 +77,8 @@ impl Target {
         !self.open_epochs.is_empty()
     }
 
-    /// Returns whether this is the one message that may be stored or refused now. Any other must be dropped.
+    /// Returns whether this is the one message that may be stored or refused now. Any other must be
+    /// dropped.
     pub fn expects(&self, epoch: u64, number: u64) -> bool {
         let expected = OpenEpoch {
             epoch,
@@ -84,7 +87,8 @@ impl Target {
         self.intake == Intake::Open && self.open_epochs.last() == Some(&expected)
     }
 
-    /// Notes that the host has written the expected message, in one record with its epoch and number.
+    /// Notes that the host has written the expected message, in one record with its epoch and
+    /// number.
     pub fn arrive(&mut self) {
         self.raise_floor(self.floor().saturating_add(1));
     }
@@ -126,9 +130,10 @@ impl Target {
         }
     }
 
-    /// Detects from a proposal that either end has lost part of its log.
+    /// Checks that neither end has lost part of its log. The source proposes `epoch`, and says that
+    /// it last sent messages in the epoch `used`, where it `issued` that many numbers.
     fn check_proposal(&self, epoch: u64, used: u64, issued: u64) -> Result<(), Conflict> {
-        // A floor beyond the source's last number counts messages that the source has forgotten.
+        // The target has stored messages that the source does not remember sending.
         let is_beyond_source =
             |open: &OpenEpoch| open.floor > 0 && (open.epoch, open.floor) > (used, issued);
 
@@ -143,7 +148,8 @@ impl Target {
 
     /// Raises the floor past numbers that the source has taken back, and takes messages again.
     ///
-    /// No record is needed: the source has reclaimed these numbers durably, so an answer may count them or not.
+    /// No record is needed: the source has reclaimed these numbers durably, so an answer may count
+    /// them or not.
     fn skip_void(&mut self, epoch: u64, numbers: Range<u64>) {
         if self.intake != Intake::Detached && epoch == self.epoch && numbers.contains(&self.floor())
         {
@@ -152,7 +158,8 @@ impl Target {
         }
     }
 
-    /// Opens `epoch`, which makes the floor of `used` final, and answers with that floor.
+    /// Opens `epoch`, so that all earlier epochs take no more messages. Answers with the final
+    /// floor of `used`, the last epoch in which the source sent any.
     fn fence(&mut self, epoch: u64, used: u64, out: &mut Vec<TargetAction>) {
         // Only `used` can be in doubt, so the list stays short even if no `Close` ever arrives.
         self.close(used.saturating_sub(1), out);

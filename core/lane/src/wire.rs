@@ -1,4 +1,5 @@
-//! The frames that two brokers exchange. All lanes of a connection share one byte stream in each direction.
+//! The frames that two brokers exchange. All lanes of a connection share one byte stream in each
+//! direction.
 
 mod cluster;
 mod codec;
@@ -47,7 +48,8 @@ wire_enum! {
     pub enum Frame<'a> {
         /// For the broker as a whole.
         1 => Control(control: Control),
-        /// The sender has accepted the handshake. Frames for queues follow once both sides have said so.
+        /// The sender has accepted the handshake. Frames for queues follow once both sides have
+        /// said so.
         2 => Ready,
         /// Asks the peer to repeat its adverts for queues that did not exist here.
         3 => Refresh,
@@ -61,7 +63,8 @@ wire_enum! {
         7 => Topic(frame: TopicFrame),
         /// From a queue to its namesake on another node, since [`CATALOG_VERSION`].
         8 => Custody { source: QueueId, target: QueueId, report: CustodyReport },
-        /// From a queue's former home to the present one: duplicate ids with their ages in milliseconds, the oldest first.
+        /// From a queue's former home to the present one: duplicate ids with their ages in
+        /// milliseconds, the oldest first.
         9 => DuplicateIds { target: QueueId, ids: Vec<([u8; 16], u64)> },
     }
 }
@@ -72,9 +75,10 @@ impl<'a> Frame<'a> {
         self.write_stamped(None, out);
     }
 
-    /// Like [`Frame::write`], with the sender's monotonic time in milliseconds after the last field. Only `Ready` and
-    /// `Transfer` may have such a stamp.
+    /// Like [`Frame::write`], with the sender's monotonic time in milliseconds after the last
+    /// field. Only `Ready` and `Transfer` may have such a stamp.
     pub fn write_stamped(&self, stamp_ms: Option<u64>, out: &mut Vec<u8>) {
+        // Reserve space for the length, which is known only after encoding.
         let start = out.len();
         0u32.put(out);
         self.put(out);
@@ -86,7 +90,8 @@ impl<'a> Frame<'a> {
         out[start..start + LENGTH_BYTES].copy_from_slice(&length.to_be_bytes());
     }
 
-    /// Takes the next frame off a stream, and returns it with its bytes. `None` means that it is incomplete.
+    /// Takes the next frame off a stream, and returns it with its bytes. `None` means that it is
+    /// incomplete.
     pub fn read(stream: &mut &'a [u8]) -> Result<Option<(Frame<'a>, &'a [u8])>, Malformed> {
         let Ok(length) = u32::decode(stream) else {
             return Ok(None);
@@ -105,12 +110,14 @@ impl<'a> Frame<'a> {
     /// Returns the stamp in the bytes that [`Frame::read`] returned for a `Ready` or a `Transfer`.
     pub fn stamp_ms(bytes: &[u8]) -> Option<u64> {
         let mut rest = bytes.get(LENGTH_BYTES..)?;
+        // The stamp follows the frame's last field, so decode the frame to skip it.
         let _frame = Frame::get(&mut rest).ok()?;
         u64::get(&mut rest).ok()
     }
 }
 
-/// Fuzz target: every frame that decodes must survive a round trip, and must not panic either end of a lane.
+/// Fuzz target: every frame that decodes must survive a round trip, and must not panic either end
+/// of a lane.
 #[doc(hidden)]
 pub fn fuzz(mut stream: &[u8]) {
     let mut source = crate::Source::recover(1, 1, 0..9);

@@ -15,7 +15,8 @@ wire_enum! {
         2 => Call(call: Envelope),
         /// The response to a `Call`.
         3 => Response(response: Envelope),
-        /// Asks for the definitions after this position of the receiver's catalog, and for all later changes.
+        /// Asks for the definitions after this position of the receiver's catalog, and for all
+        /// later changes.
         4 => Subscribe { after: u64 },
         /// The definitions up to a position. The next page follows the receiver's `Stored`.
         5 => Page { definitions: Vec<Definition>, through: u64, is_last: bool },
@@ -51,7 +52,8 @@ wire_struct! {
         pub broker: BrokerId,
         /// Its current run.
         pub incarnation: u64,
-        /// The number of the sender's connection to this node. It changes when that connection is replaced.
+        /// The number of the sender's connection to this node. It changes when that connection is
+        /// replaced.
         pub connection: u64,
     }
 }
@@ -83,8 +85,9 @@ wire_struct! {
         pub name: String,
         /// A higher version replaces a lower one.
         pub version: u64,
-        /// The node that made the change and its value, which is `None` for a deletion. A definition that is older than
-        /// the catalog has one value for each node that had it, in the order of their ids.
+        /// The node that made the change and its value, which is `None` for a deletion. A
+        /// definition that is older than the catalog has one value for each node that had it, in
+        /// the order of their ids.
         pub values: Vec<(BrokerId, Option<Bytes>)>,
     }
 }

@@ -1,4 +1,5 @@
-//! The encoding of values: big-endian integers, and a 32-bit count before anything of variable length.
+//! The encoding of values: big-endian integers, and a 32-bit count before anything of variable
+//! length.
 
 use alloc::boxed::Box;
 use alloc::string::String;
@@ -94,7 +95,8 @@ macro_rules! wire_enum {
 
 /// Encodes a type as another one. A row is `TYPE as ENCODED: |value| encode, decode;`.
 ///
-/// In `encode`, `value` is a `&TYPE`. In `decode` it is an `ENCODED`, and `None` means that it is invalid.
+/// In `encode`, `value` is a `&TYPE`. In `decode` it is an `ENCODED`, and `None` means that it is
+/// invalid.
 macro_rules! wire_as {
     ($($type:ty as $inner:ty: |$value:ident| $to:expr, $from:expr;)*) => {$(
         impl<'a> Wire<'a> for $type {

@@ -1,4 +1,5 @@
-//! What the queues of one name on two nodes tell each other about their home and about lent messages.
+//! What the queues of one name on two nodes tell each other about their home and about lent
+//! messages.
 
 use crate::wire_struct;
 use alloc::vec::Vec;
@@ -16,7 +17,8 @@ wire_struct! {
         pub is_preferred: bool,
         /// The priority of the sender's exclusive consumer, in two's complement.
         pub exclusive: Option<u32>,
-        /// The sender's messages may have passed the home before, so their duplicate ids prove nothing.
+        /// The sender's messages may have passed the home before, so their duplicate ids prove
+        /// nothing.
         pub may_repeat: bool,
         /// The sender has a record of a loan to the receiver.
         pub lends: bool,

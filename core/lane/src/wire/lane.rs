@@ -36,7 +36,8 @@ wire_enum! {
     /// A step of the protocol that a [`crate::Source`] sends.
     #[derive(Copy, Hash, PartialOrd, Ord)]
     pub enum Request {
-        /// Begins `epoch`. The latest epoch with messages was `used`, and `issued` is the count of its numbers.
+        /// Begins `epoch`. The latest epoch with messages was `used`, and `issued` is the count of
+        /// its numbers.
         1 => Propose { epoch: u64, used: u64, issued: u64 },
         /// The numbers `from..to` are reclaimed, and the floor may pass them.
         2 => Void { epoch: u64, from: u64, to: u64 },

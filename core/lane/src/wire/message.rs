@@ -31,8 +31,11 @@ wire_struct! {
         pub epoch: u64,
         /// Its number in that epoch.
         pub number: u64,
-        /// Clocks differ, so `arrived_ms` holds the message's age, and `ttl_ms` the time that it has left.
-        /// A delayed message has the rest of its delay in `arrived_ms`, and its time to live counts from then.
+        /// The message's head, with relative times because clocks differ. `arrived_ms` is the
+        /// message's age, and `ttl_ms` is the time that it has left.
+        ///
+        /// A delayed message has the rest of its delay in `arrived_ms`, and its time to live counts
+        /// from then.
         pub head: Head,
         /// Earlier deliveries.
         pub deliveries: u32,

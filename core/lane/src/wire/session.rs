@@ -12,8 +12,8 @@ wire_enum! {
     pub enum Control {
         /// The first frame of each side.
         1 => Hello(hello: Box<Hello>),
-        /// Accepts the peer's `Hello`. The token stays the same until the sender abandons the peer, so a new one means
-        /// that all earlier lanes are forgotten.
+        /// Accepts the peer's `Hello`. The token stays the same until the sender abandons the peer,
+        /// so a new one means that all earlier lanes are forgotten.
         2 => Welcome { token: u64 },
         /// The nodes that the sender is connected to.
         3 => Members(members: Vec<Member>),
@@ -21,16 +21,19 @@ wire_enum! {
         4 => Ping,
         /// Answers a `Ping`.
         5 => Pong,
-        /// Between nodes of a cluster, from version 4 on: a hash for each static bridge that the sender pushes over.
+        /// Between nodes of a cluster, from version 4 on: a hash for each static bridge that the
+        /// sender pushes over.
         6 => Bridges(hashes: Vec<u64>),
         /// Between nodes of a cluster, from version 5 on.
         7 => Cluster(frame: Box<ClusterFrame>),
-        /// From a broker that joins a cluster, before its `Welcome` and from version 6 on: asks for the definitions
-        /// after this position of the receiver's catalog, which the sender does not merge.
+        /// From a broker that joins a cluster, before its `Welcome` and from version 6 on: asks for
+        /// the definitions after this position of the receiver's catalog, which the sender does not
+        /// merge.
         8 => Compare { after: u64 },
         /// Answers `Compare` with the definitions up to a position.
         9 => Definitions { definitions: Vec<Definition>, through: u64, is_last: bool },
-        /// Answers `Compare` if the sender is a new node, which has not joined either and has nothing to compare.
+        /// Answers `Compare` if the sender is a new node, which has not joined either and has
+        /// nothing to compare.
         10 => NothingToCompare,
     }
 }
@@ -46,7 +49,8 @@ wire_struct! {
         pub lineage: Lineage,
         /// Its name, for operators.
         pub node: String,
-        /// Ascends over the connections of one run, so that both sides agree on which is the newest.
+        /// Ascends over the connections of one run, so that both sides agree on which is the
+        /// newest.
         pub serial: u64,
         /// In a cluster, its host and port. An empty host means the one that it connects from.
         pub address: Option<(String, u16)>,
@@ -85,9 +89,11 @@ impl Terms {
         let name = queue.as_str();
         let is_cluster = self.bridge.is_none();
 
-        // A pattern matches only within its own virtual host. `#` is recognized by matching the empty name.
+        // A pattern matches only within its own virtual host, so `#` needs a check of its own. It
+        // is recognized by matching the empty name.
+        let includes_everything = || self.include.matches("");
         let is_included = self.include.matches(name)
-            || (is_cluster && !Host::of(name).is_default() && self.include.matches(""));
+            || (is_cluster && !Host::of(name).is_default() && includes_everything());
         if !is_included || self.exclude.matches(name) {
             return false;
         }
@@ -117,7 +123,8 @@ wire_struct! {
 }
 
 wire_struct! {
-    /// The whole state of a queue, for the peer's queue of the same name. It replaces the previous advert.
+    /// The whole state of a queue, for the peer's queue of the same name. It replaces the previous
+    /// advert.
     pub struct Advert {
         /// 0 for a queue. 1 for a topic, 2 for a temporary queue or topic.
         pub kind: u8,
@@ -138,9 +145,11 @@ wire_struct! {
     /// The supply and demand of a queue.
     #[derive(Default)]
     pub struct QueueState {
-        /// Messages that the queue would send, or has sent without a confirm. Apart from zero, this is an estimate.
+        /// Messages that the queue would send, or has sent without a confirm. Apart from zero, this
+        /// is an estimate.
         pub supply: u64,
-        /// The queue's node is being emptied, and the peer should take the messages even without demand.
+        /// The queue's node is being emptied, and the peer should take the messages even without
+        /// demand.
         pub evacuates: bool,
         /// The queue sends nothing because the bridge's user lacks a permission.
         pub withholds: bool,
@@ -148,7 +157,8 @@ wire_struct! {
         pub refusal: Option<LaneRefusal>,
         /// The brokers from the nearest consumer's to the sender. Empty if there is no consumer.
         pub demand: Vec<Tag>,
-        /// The selectors of the consumers, sorted, each with its credit. An empty list or selector means every message.
+        /// The selectors of the consumers, sorted, each with its credit. An empty list or selector
+        /// means every message.
         pub selectors: Vec<(String, u64)>,
     }
 }

@@ -15,20 +15,25 @@ wire_enum! {
         1 => Interests(interests: Vec<Interest>),
         /// For the forwarder of the named topic and this audience.
         2 => Advert { audience: Audience, advert: Advert },
-        /// Between nodes of a cluster: the durable subscription whose definition has this hash was removed.
+        /// Between nodes of a cluster: the durable subscription whose definition has this hash was
+        /// removed.
         3 => Unsubscribed { key: u64 },
         /// From a draining node: the definition of a durable subscription that must outlast it.
         4 => Handover(definition: Bytes),
-        /// Between nodes of a cluster: the sender's durable and shared subscriptions. It replaces the previous list.
+        /// Between nodes of a cluster: the sender's durable and shared subscriptions. It replaces
+        /// the previous list.
         5 => Named(subscriptions: Vec<NamedSubscription>),
-        /// Between nodes of a cluster, from version 4 on. The first one follows the sender's first lists.
+        /// Between nodes of a cluster, from version 4 on. The first one follows the sender's first
+        /// lists.
         6 => Standing(standing: Standing),
-        /// Between nodes of a cluster, from version 4 on: the durable interests that the sender knows of a third node.
+        /// Between nodes of a cluster, from version 4 on: the durable interests that the sender
+        /// knows of a third node.
         7 => Hearsay { node: BrokerId, interests: Vec<Interest> },
         /// Between nodes of a cluster, from version 4 on: the sender's queues of virtual topics.
         8 => VirtualQueues(names: Vec<QueueName>),
-        /// Between nodes of a cluster, from version 4 on: asks for `Synced` once the earlier frames are applied and
-        /// stored. With `relay`, the receiver's other peers must have stored what it passes on to them.
+        /// Between nodes of a cluster, from version 4 on: asks for `Synced` once the earlier frames
+        /// are applied and stored. With `relay`, the receiver's other peers must have stored what
+        /// it passes on to them.
         9 => Sync { relay: bool },
         /// Answers the `Sync` with the same flag.
         10 => Synced { relay: bool },
@@ -66,14 +71,16 @@ wire_struct! {
 }
 
 wire_enum! {
-    /// The subscriptions that one copy of a message travels to. A broker is named by the value of its [`crate::Tag`].
+    /// The subscriptions that one copy of a message travels to. A broker is named by the value of
+    /// its [`crate::Tag`].
     #[derive(Copy, PartialOrd, Ord)]
     pub enum Audience {
         /// All subscriptions of a broker.
         1 => Broker(broker: u64),
         /// The subscriptions of a cluster node that are neither durable nor shared.
         2 => Node(broker: u64),
-        /// A durable or shared subscription, on any node that has it, by the hashes of the cluster's name and its definition.
+        /// A durable or shared subscription, on any node that has it, by the hashes of the
+        /// cluster's name and its definition.
         3 => Subscription { cluster: u64, key: u64 },
     }
 }
