@@ -9,7 +9,7 @@ mod watch;
 
 pub use view::{Page, Stats, View};
 
-use crate::memory::Memory;
+use crate::memory::{Durability, OutcomeCache};
 use crate::state::{State, Verb};
 use crate::{
     Audit, Cause, Config, Control, Effect, Heuristic, Input, Limit, LostPart, NoWork, Part,
@@ -47,13 +47,14 @@ pub struct Home<P> {
     deadlines: SortedSet<(u64, TxnId)>,
     /// Transactions whose record is written but not yet durable, in ticket order.
     flushing: VecDeque<(Ticket, TxnId)>,
-    memory: Memory,
+    /// The outcomes of recently completed branches.
+    outcomes: OutcomeCache,
     /// The cursor of each control's open `recover` scan: the last xid returned.
     scans: SortedMap<Control, Option<Xid>>,
     /// Whether the disk is full.
-    full: bool,
+    is_disk_full: bool,
     /// Whether the store has failed.
-    failed: bool,
+    has_store_failed: bool,
     /// Number of heuristic decisions by operators since startup.
     heuristics: u64,
     watches: watch::Watches,
@@ -211,10 +212,10 @@ impl<P> Home<P> {
             active: SortedMap::new(),
             deadlines: SortedSet::new(),
             flushing: VecDeque::new(),
-            memory: Memory::new(config.memory_ms, config.memory_max),
+            outcomes: OutcomeCache::new(config.memory_ms, config.memory_max),
             scans: SortedMap::new(),
-            full: false,
-            failed: false,
+            is_disk_full: false,
+            has_store_failed: false,
             heuristics: 0,
             watches: watch::Watches::default(),
         }
@@ -235,12 +236,12 @@ impl<P> Home<P> {
 
     /// Handles one input and appends the resulting effects to `out`.
     pub fn handle(&mut self, input: Input<P>, turn: &Turn, out: &mut Vec<Effect<P>>) {
-        if self.failed {
+        if self.has_store_failed {
             refuse_all(&input, out);
             return;
         }
 
-        self.memory.expire(turn.broker_ms);
+        self.outcomes.expire(turn.broker_ms);
         self.time_out(turn, out);
 
         match input {
@@ -256,26 +257,7 @@ impl<P> Home<P> {
                 xid,
                 verb,
                 start,
-            } => match verb {
-                Verb::Start | Verb::Join | Verb::Resume if start.is_none() => {
-                    answer(to, crate::Code::Invalid, out)
-                }
-                Verb::OperatorCommit
-                | Verb::OperatorRollback
-                | Verb::OperatorForget
-                | Verb::Force
-                | Verb::Lose
-                | Verb::Timeout => answer(to, crate::Code::Invalid, out),
-                _ => {
-                    let request = BranchRequest::Xa {
-                        to: Some(to),
-                        control: to.control,
-                        verb,
-                        start,
-                    };
-                    self.run_request(xid, request, turn, out);
-                }
-            },
+            } => self.on_xa_verb(to, xid, verb, start, turn, out),
             Input::Recover { to, scan, max } => self.recover(to, scan, max, out),
             Input::Work(work) => self.work(work, out),
             Input::Failed { txn, cause } => self.record_failure(txn, cause),
@@ -290,7 +272,7 @@ impl<P> Home<P> {
                 }
             }
             Input::StoreFailed => self.fail(out),
-            Input::Space { full } => self.full = full,
+            Input::Space { full } => self.is_disk_full = full,
             Input::ControlLost { control } => self.on_lost(Lost::Control(control), turn, out),
             Input::ConnectionLost { connection } => {
                 self.on_lost(Lost::Connection(connection), turn, out);
@@ -322,6 +304,40 @@ impl<P> Home<P> {
         }
     }
 
+    /// Runs a client's XA verb. Refuses a start without parameters, and the verbs that only
+    /// operators or the broker may use.
+    #[inline]
+    fn on_xa_verb(
+        &mut self,
+        to: ReplyTo,
+        xid: Xid,
+        verb: Verb,
+        start: Option<Start>,
+        turn: &Turn,
+        out: &mut Vec<Effect<P>>,
+    ) {
+        match verb {
+            Verb::Start | Verb::Join | Verb::Resume if start.is_none() => {
+                answer(to, crate::Code::Invalid, out)
+            }
+            Verb::OperatorCommit
+            | Verb::OperatorRollback
+            | Verb::OperatorForget
+            | Verb::Force
+            | Verb::Lose
+            | Verb::Timeout => answer(to, crate::Code::Invalid, out),
+            _ => {
+                let request = BranchRequest::Xa {
+                    to: Some(to),
+                    control: to.control,
+                    verb,
+                    start,
+                };
+                self.run_request(xid, request, turn, out);
+            }
+        }
+    }
+
     /// Times out the transactions whose deadline has passed.
     fn time_out(&mut self, turn: &Turn, out: &mut Vec<Effect<P>>) {
         self.plant_timeout(turn, out);
@@ -341,8 +357,8 @@ impl<P> Home<P> {
         }
     }
 
-    /// Adds a transaction that `control` is associated with. Its timeout runs unless it is 0 or the
-    /// state is `Starting`.
+    /// Gives a new transaction its id, associates `control` with it, and sets its timeout. A
+    /// `timeout_ms` of 0 means none.
     fn open(&mut self, mut txn: Txn<P>, control: Control, timeout_ms: u64, turn: &Turn) -> TxnId {
         self.last_number += 1;
         let id = TxnId {
@@ -360,6 +376,7 @@ impl<P> Home<P> {
                 .mono_us
                 .saturating_add(timeout_ms.saturating_mul(1000));
             txn.deadline = Some(at);
+            // A starting branch gets its timer once its record is durable.
             if txn.state != State::Starting {
                 self.deadlines.insert((at, id));
             }
@@ -387,7 +404,7 @@ impl<P> Home<P> {
     #[must_use]
     pub fn takes(&mut self, work: &Work, mono_us: u64) -> bool {
         let has_due_timeout = self.deadlines.first().is_some_and(|(at, _)| *at <= mono_us);
-        !has_due_timeout && !self.failed && self.try_count_work(work)
+        !has_due_timeout && !self.has_store_failed && self.try_count_work(work)
     }
 
     /// Adds work to its transaction's part. Returns false, and changes nothing, if the work must be
@@ -492,12 +509,17 @@ impl<P> Home<P> {
         }
     }
 
+    /// Prevents a branch from committing, because some of its work was dropped. An unknown xid is
+    /// remembered as rolled back.
     fn record_dropped_work(&mut self, xid: Xid, turn: &Turn) {
         if let Some(&id) = self.branch_ids.get(&xid) {
             self.record_failure(id, Cause::Lost);
-        } else if self.memory.get(&xid, turn.broker_ms).is_none() && !self.memory.is_durable(&xid) {
+        } else if self.outcomes.get(&xid, turn.broker_ms).is_none()
+            && !self.outcomes.is_durable(&xid)
+        {
             let outcome = crate::Completed::RolledBack(Cause::Lost);
-            self.memory.put(xid, outcome, turn.broker_ms, false);
+            self.outcomes
+                .put(xid, outcome, turn.broker_ms, Durability::Volatile);
         }
     }
 
@@ -516,7 +538,7 @@ impl<P> Home<P> {
         txn.state = State::RollbackOnly;
         txn.cause = Some(cause);
         undo(id, txn, out);
-        self.watches.resolve(id, false);
+        self.watches.on_rolled_back(id);
         self.cancel_timeout(id);
     }
 
@@ -527,10 +549,12 @@ impl<P> Home<P> {
     }
 
     /// Removes a finished transaction and all references to it.
-    fn take(&mut self, id: TxnId) -> Option<Txn<P>> {
-        self.watches.resolve(id, false);
+    fn remove_txn(&mut self, id: TxnId) -> Option<Txn<P>> {
+        // A commit has reported its outcome by now, so a branch that is still watched was rolled
+        // back.
+        self.watches.on_rolled_back(id);
         self.cancel_timeout(id);
-        self.release(id);
+        self.detach_participants(id);
 
         let txn = self.txns.remove(&id)?;
         if let Some(xid) = &txn.xid {
@@ -540,7 +564,7 @@ impl<P> Home<P> {
     }
 
     /// Detaches all connections and controls from the transaction.
-    fn release(&mut self, id: TxnId) {
+    fn detach_participants(&mut self, id: TxnId) {
         let Some(txn) = self.txns.get_mut(&id) else {
             return;
         };
@@ -569,17 +593,15 @@ impl<P> Home<P> {
                 .controls
                 .iter()
                 .any(|association| lost.covers(&association.control));
-            match (&txn.xid, lost) {
+
+            if let Some(xid) = &txn.xid {
                 // Losing a control whose association has ended leaves the branch intact. Losing its
                 // connection does not.
-                (Some(_), Lost::Control(_)) if !associated => {}
-                (Some(xid), _) => {
-                    self.run_request(xid.clone(), BranchRequest::Lose(lost), turn, out)
+                if associated || matches!(lost, Lost::Connection(_)) {
+                    self.run_request(xid.clone(), BranchRequest::Lose(lost), turn, out);
                 }
-                (None, _) if associated && txn.state != State::Committing => {
-                    self.drop_local(id, out)
-                }
-                (None, _) => {}
+            } else if associated && txn.state != State::Committing {
+                self.drop_local(id, out);
             }
         }
     }
@@ -600,6 +622,7 @@ impl<P> Home<P> {
                     .is_none_or(|control| !lost.covers(&control))
             });
 
+            // Another control of the same connection may still be waiting.
             let mut joining = txn
                 .waiting
                 .iter()
@@ -613,7 +636,7 @@ impl<P> Home<P> {
     /// Handles a store failure: answers every waiting request with `InDoubt` and refuses all later
     /// ones.
     fn fail(&mut self, out: &mut Vec<Effect<P>>) {
-        self.failed = true;
+        self.has_store_failed = true;
         self.deadlines.clear();
 
         let all: Vec<TxnId> = self.txns.keys().copied().collect();
@@ -637,7 +660,9 @@ impl<P> Home<P> {
                 xid,
                 decision,
                 at_ms,
-            } => self.memory.put(xid, decision.into(), at_ms, true),
+            } => self
+                .outcomes
+                .put(xid, decision.into(), at_ms, Durability::Durable),
             Recovered::Branch(branch) => self.restore_branch(branch),
         }
     }
@@ -732,6 +757,11 @@ impl<P> Txn<P> {
             recovered: false,
             decided: None,
         }
+    }
+
+    /// Returns whether this is a local transaction rather than an XA branch.
+    fn is_local(&self) -> bool {
+        self.xid.is_none()
     }
 
     /// Returns whether the transaction can still either commit or roll back, and has no prepare or

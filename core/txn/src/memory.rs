@@ -33,11 +33,18 @@ impl From<Decision> for Completed {
     }
 }
 
+/// Whether the store remembers an outcome too.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Durability {
+    Durable,
+    Volatile,
+}
+
 #[derive(Clone, Copy, Debug)]
 struct Entry {
     outcome: Completed,
     at_ms: u64,
-    durable: bool,
+    durability: Durability,
     /// Distinguishes this entry from earlier entries for the same xid in the eviction order.
     stamp: u64,
 }
@@ -60,7 +67,7 @@ struct AgeQueue {
 
 /// The remembered outcomes, limited by age and by count.
 #[derive(Debug)]
-pub(crate) struct Memory {
+pub(crate) struct OutcomeCache {
     entries: SortedMap<Xid, Entry>,
     durable: AgeQueue,
     volatile: AgeQueue,
@@ -71,9 +78,9 @@ pub(crate) struct Memory {
     count_max: usize,
 }
 
-impl Memory {
-    pub(crate) fn new(keep_ms: u64, count_max: u32) -> Memory {
-        Memory {
+impl OutcomeCache {
+    pub(crate) fn new(keep_ms: u64, count_max: u32) -> OutcomeCache {
+        OutcomeCache {
             entries: SortedMap::new(),
             durable: AgeQueue::default(),
             volatile: AgeQueue::default(),
@@ -83,22 +90,21 @@ impl Memory {
         }
     }
 
-    fn age_queue(&mut self, durable: bool) -> &mut AgeQueue {
-        if durable {
-            &mut self.durable
-        } else {
-            &mut self.volatile
+    fn age_queue(&mut self, durability: Durability) -> &mut AgeQueue {
+        match durability {
+            Durability::Durable => &mut self.durable,
+            Durability::Volatile => &mut self.volatile,
         }
     }
 
     /// Remembers that a branch completed at broker time `at_ms`. Calls must be in time order,
     /// starting with recovered outcomes.
-    pub(crate) fn put(&mut self, xid: Xid, outcome: Completed, at_ms: u64, durable: bool) {
+    pub(crate) fn put(&mut self, xid: Xid, outcome: Completed, at_ms: u64, durability: Durability) {
         self.remove(&xid);
 
         self.stamp += 1;
         let stamp = self.stamp;
-        let queue = self.age_queue(durable);
+        let queue = self.age_queue(durability);
         queue.order.push_back(AgeItem {
             at_ms,
             stamp,
@@ -110,21 +116,21 @@ impl Memory {
             Entry {
                 outcome,
                 at_ms,
-                durable,
+                durability,
                 stamp,
             },
         );
 
         let count_max = self.count_max;
-        while self.age_queue(durable).count > count_max {
-            self.drop_oldest(durable);
+        while self.age_queue(durability).count > count_max {
+            self.drop_oldest(durability);
         }
 
         // Removed entries leave their items behind, so the order needs a bound of its own.
-        if self.age_queue(durable).order.len() > 2 * count_max + 16 {
-            let mut order = core::mem::take(&mut self.age_queue(durable).order);
+        if self.age_queue(durability).order.len() > 2 * count_max + 16 {
+            let mut order = core::mem::take(&mut self.age_queue(durability).order);
             order.retain(|item| self.is_current(item));
-            self.age_queue(durable).order = order;
+            self.age_queue(durability).order = order;
         }
     }
 
@@ -137,20 +143,26 @@ impl Memory {
 
     /// Drops the entries that have expired at `broker_ms`.
     pub(crate) fn expire(&mut self, broker_ms: u64) {
-        self.expire_older_than(self.keep_ms.saturating_mul(2), true, broker_ms);
-        self.expire_older_than(self.keep_ms, false, broker_ms);
+        // A crash can set the store's time back, so the store may keep an outcome longer than
+        // `keep_ms`.
+        self.expire_older_than(
+            self.keep_ms.saturating_mul(2),
+            Durability::Durable,
+            broker_ms,
+        );
+        self.expire_older_than(self.keep_ms, Durability::Volatile, broker_ms);
     }
 
-    fn expire_older_than(&mut self, keep_ms: u64, durable: bool, broker_ms: u64) {
-        while let Some(oldest) = self.age_queue(durable).order.front()
+    fn expire_older_than(&mut self, keep_ms: u64, durability: Durability, broker_ms: u64) {
+        while let Some(oldest) = self.age_queue(durability).order.front()
             && oldest.at_ms.saturating_add(keep_ms) <= broker_ms
         {
-            self.drop_oldest(durable);
+            self.drop_oldest(durability);
         }
     }
 
-    fn drop_oldest(&mut self, durable: bool) {
-        if let Some(oldest) = self.age_queue(durable).order.pop_front()
+    fn drop_oldest(&mut self, durability: Durability) {
+        if let Some(oldest) = self.age_queue(durability).order.pop_front()
             && self.is_current(&oldest)
         {
             self.remove(&oldest.xid);
@@ -169,12 +181,14 @@ impl Memory {
 
     /// Returns whether the store may still hold an outcome for `xid`.
     pub(crate) fn is_durable(&self, xid: &Xid) -> bool {
-        self.entries.get(xid).is_some_and(|entry| entry.durable)
+        self.entries
+            .get(xid)
+            .is_some_and(|entry| entry.durability == Durability::Durable)
     }
 
     pub(crate) fn remove(&mut self, xid: &Xid) {
         if let Some(entry) = self.entries.remove(xid) {
-            self.age_queue(entry.durable).count -= 1;
+            self.age_queue(entry.durability).count -= 1;
         }
     }
 

@@ -179,11 +179,7 @@ impl Sessions {
                 session,
                 counter,
             } => {
-                let state = self.touch(session, counter, broker_ms);
-                let is_allowed = counter >= state.fence
-                    && counter >= state.floor
-                    && !state.is_committed(counter);
-                let granted = is_allowed && state.in_flight.insert(counter);
+                let granted = self.touch(session, counter, broker_ms).admit(counter);
                 out.push(SessionEffect::Admitted { txn, granted });
             }
             SessionInput::Ended {
@@ -199,35 +195,7 @@ impl Sessions {
                 }
                 state.answer_queries(out);
             }
-            SessionInput::Status { to, token } if token.broker != self.config.broker => {
-                out.push(SessionEffect::Status {
-                    to,
-                    status: TxStatus::NotMine,
-                });
-            }
-            SessionInput::Status { to, token } => {
-                out.push(SessionEffect::CloseOthers {
-                    session: token.session,
-                    but: to,
-                });
-
-                let known = self.sessions.contains_key(&token.session);
-                let next = token.counter.saturating_add(1);
-                // An unknown session gets its floor above the queried number, so late commits up to
-                // that number are refused too.
-                let state = self.touch(token.session, next, broker_ms);
-                if !known {
-                    out.push(SessionEffect::Status {
-                        to,
-                        status: TxStatus::Expired,
-                    });
-                    return;
-                }
-
-                state.fence = state.fence.max(next);
-                state.status_queries.push((to, token.counter));
-                state.answer_queries(out);
-            }
+            SessionInput::Status { to, token } => self.query_status(to, token, broker_ms, out),
             SessionInput::Recovered {
                 session,
                 floor,
@@ -239,6 +207,46 @@ impl Sessions {
                 known.extend(runs);
             }
         }
+    }
+
+    /// Answers a query for a commit's outcome, once the session has no commit in flight. From now
+    /// on, commits up to that number are refused, so that the answer stays true.
+    fn query_status(
+        &mut self,
+        to: ReplyTo,
+        token: Token,
+        broker_ms: u64,
+        out: &mut Vec<SessionEffect>,
+    ) {
+        if token.broker != self.config.broker {
+            out.push(SessionEffect::Status {
+                to,
+                status: TxStatus::NotMine,
+            });
+            return;
+        }
+
+        out.push(SessionEffect::CloseOthers {
+            session: token.session,
+            but: to,
+        });
+
+        let known = self.sessions.contains_key(&token.session);
+        let next = token.counter.saturating_add(1);
+        // An unknown session gets its floor above the queried number, so late commits up to
+        // that number are refused too.
+        let state = self.touch(token.session, next, broker_ms);
+        if !known {
+            out.push(SessionEffect::Status {
+                to,
+                status: TxStatus::Expired,
+            });
+            return;
+        }
+
+        state.fence = state.fence.max(next);
+        state.status_queries.push((to, token.counter));
+        state.answer_queries(out);
     }
 
     /// Returns the number of known sessions.
@@ -289,6 +297,15 @@ impl Sessions {
 }
 
 impl Session {
+    /// Registers a commit as in flight. Returns false if its number is fenced, forgotten or already
+    /// used.
+    #[inline]
+    fn admit(&mut self, counter: u64) -> bool {
+        let is_allowed =
+            counter >= self.fence && counter >= self.floor && !self.is_committed(counter);
+        is_allowed && self.in_flight.insert(counter)
+    }
+
     fn is_busy(&self) -> bool {
         !self.in_flight.is_empty() || !self.status_queries.is_empty()
     }

@@ -303,6 +303,8 @@ pub fn transition(state: State, verb: Verb, facts: &Facts) -> Option<Step> {
             return None;
         }
 
+        // The branch does not exist. A verb that is repeated after a lost reply gets the remembered
+        // outcome.
         (S::None, V::Start) if facts.memory_durable => defer(S::Starting, Deed::Begin),
         (S::None, V::Start) => move_to(Code::Ok, S::Associated, Deed::Begin),
         (S::None, V::Prepare | V::CommitOnePhase)
@@ -319,6 +321,7 @@ pub fn transition(state: State, verb: Verb, facts: &Facts) -> Option<Step> {
         (S::None, V::Lose | V::Timeout) => stay(Code::Ok),
         (S::None, _) => stay(Code::NotThere),
 
+        // `start` on an existing branch.
         (_, V::Start) => stay(Code::Duplicate),
 
         (S::Associated | S::Idle, V::Join) => move_to(Code::Ok, S::Associated, Deed::Associate),
@@ -326,6 +329,7 @@ pub fn transition(state: State, verb: Verb, facts: &Facts) -> Option<Step> {
         (S::RollbackOnly, V::Join | V::Resume) => stay(rollback_cause.code()),
         (_, V::Join | V::Resume) => stay(Code::Protocol),
 
+        // `end`, in its three forms.
         (S::Associated | S::Suspended, V::End | V::Suspend | V::Fail)
             if facts.mine == Mine::None =>
         {
@@ -348,6 +352,7 @@ pub fn transition(state: State, verb: Verb, facts: &Facts) -> Option<Step> {
         }
         (_, V::End | V::Suspend | V::Fail) => stay(Code::Protocol),
 
+        // Completing a branch that is not prepared.
         (S::Idle | S::RollbackOnly, V::Prepare | V::CommitOnePhase)
             if let Some(cause) = facts.cause =>
         {
@@ -369,6 +374,7 @@ pub fn transition(state: State, verb: Verb, facts: &Facts) -> Option<Step> {
             complete(Code::Ok, Deed::Undo, Completed::RolledBack(rollback_cause))
         }
 
+        // Deciding a prepared branch.
         (S::Prepared, V::Prepare) => stay(Code::Ok),
         (S::Prepared, V::Commit) if facts.full => stay(Code::Retry),
         (S::Prepared, V::Commit | V::OperatorCommit) => {
@@ -377,6 +383,7 @@ pub fn transition(state: State, verb: Verb, facts: &Facts) -> Option<Step> {
         (S::Prepared, V::Rollback | V::OperatorRollback) => defer(S::Deciding, Deed::Write),
         (S::Prepared, V::Force) if facts.has_part => defer(S::Deciding, Deed::Write),
 
+        // A heuristic outcome is reported until it is forgotten.
         (
             S::HeuristicCommitted | S::HeuristicRolledBack | S::HeuristicMixed,
             V::Commit | V::Rollback | V::OperatorCommit | V::OperatorRollback,
@@ -390,6 +397,8 @@ pub fn transition(state: State, verb: Verb, facts: &Facts) -> Option<Step> {
         // with its queue, and its branch can then no longer commit.
         (_, V::Force) => stay(Code::NotThere),
 
+        // A loss or a timeout undoes an unprepared branch. After a loss, the branch stays only
+        // while others are associated with it.
         (S::Associated | S::Suspended | S::Idle, V::Lose) if has_others => {
             move_to(Code::Ok, S::RollbackOnly, Deed::Undo)
         }

@@ -4,6 +4,7 @@ use super::{
     Association, BranchRequest, Completion, Goal, Home, Lost, Page, Txn, answer, check_limit,
     send_reply, undo,
 };
+use crate::memory::Durability;
 use crate::state::{Deed, Facts, Mine, State, Step, Verb, transition};
 use crate::{
     Act, Audit, Cause, Code, Control, Effect, Limit, Purpose, Reply, ReplyTo, Scan, Start, Turn,
@@ -51,6 +52,29 @@ impl BranchRequest {
             } => Some(*control),
             _ => None,
         }
+    }
+
+    /// Returns the goal of a request whose record needs nothing from the queues.
+    fn goal_without_parts(&self) -> Goal {
+        if let BranchRequest::Operate { audit, .. } = self
+            && let Act::Force(queue) = audit.act
+        {
+            return Goal::Force(queue);
+        }
+
+        match self.verb() {
+            Verb::Forget | Verb::OperatorForget => Goal::Forget,
+            _ => Goal::DecideRollback,
+        }
+    }
+
+    /// Returns a new completion for `goal`, with this request's reply address and audit entry.
+    fn into_completion<P>(self, goal: Goal) -> Box<Completion<P>> {
+        let to = self.to();
+        Box::new(Completion {
+            audit: self.into_audit(),
+            ..Completion::new(goal, to)
+        })
     }
 
     fn into_audit(self) -> Option<Box<Audit>> {
@@ -144,6 +168,7 @@ impl<P> Home<P> {
             return Err(Reply::Code(Code::Protocol));
         }
 
+        // Only a branch that is new to the connection counts against its limit.
         let begins = id.is_none() && *verb == Verb::Start;
         let joins = id.is_some_and(|id| {
             *verb != Verb::Start && !self.owners.contains(&(control.connection, id))
@@ -215,10 +240,10 @@ impl<P> Home<P> {
         turn: &Turn,
     ) -> Facts {
         let Some(txn) = id.and_then(|id| self.txns.get(&id)) else {
-            let memory = self.memory.get(xid, turn.broker_ms);
+            let memory = self.outcomes.get(xid, turn.broker_ms);
             return Facts {
                 memory,
-                memory_durable: self.memory.is_durable(xid),
+                memory_durable: self.outcomes.is_durable(xid),
                 ..Facts::default()
             };
         };
@@ -244,7 +269,7 @@ impl<P> Home<P> {
             others_suspended: others().any(|other| !other.is_active),
             work: !txn.parts.is_empty(),
             cause: txn.cause,
-            full: self.full,
+            full: self.is_disk_full,
             has_part,
             ..Facts::default()
         }
@@ -282,16 +307,7 @@ impl<P> Home<P> {
             Deed::Nothing | Deed::Begin => {}
             Deed::Associate => {
                 if let BranchRequest::Xa { control, .. } = request {
-                    // The new association replaces the caller's existing one or, for a resume, the
-                    // suspended one.
-                    let replaced = association.map_or(control, |existing| existing.control);
-                    txn.controls.retain(|other| other.control != replaced);
-                    txn.controls.push(Association::active(control));
-                    if !txn.connections.contains(&control.connection) {
-                        txn.connections.push(control.connection);
-                        self.owners.insert((control.connection, id));
-                    }
-                    self.active.insert(control, id);
+                    self.associate(id, control, association);
                 }
                 send_reply(to, Reply::Started(id), out);
                 return;
@@ -308,12 +324,7 @@ impl<P> Home<P> {
                 }
                 if step.deed == Deed::Undo {
                     undo(id, txn, out);
-                    match verb {
-                        Verb::Fail => txn.cause = Some(Cause::WorkFailed),
-                        Verb::Lose => txn.cause = Some(Cause::Lost),
-                        Verb::Timeout => txn.cause = Some(Cause::Timeout),
-                        _ => {}
-                    }
+                    txn.cause = rollback_cause(verb).or(txn.cause);
                 }
             }
             Deed::Gather(purpose) => {
@@ -322,51 +333,62 @@ impl<P> Home<P> {
                     Purpose::Commit => Goal::Commit,
                     Purpose::Decide => Goal::DecideCommit,
                 };
-                txn.completion = Some(Box::new(Completion {
-                    audit: request.into_audit(),
-                    ..Completion::new(goal, to)
-                }));
+                txn.completion = Some(request.into_completion(goal));
                 self.cancel_timeout(id);
                 self.gather(id, purpose, turn, out);
                 return;
             }
             Deed::Write => {
-                let goal = match (verb, &request) {
-                    (Verb::Force, BranchRequest::Operate { audit, .. })
-                        if let Act::Force(queue) = audit.act =>
-                    {
-                        Goal::Force(queue)
-                    }
-                    (Verb::Forget | Verb::OperatorForget, _) => Goal::Forget,
-                    _ => Goal::DecideRollback,
-                };
-                txn.completion = Some(Box::new(Completion {
-                    audit: request.into_audit(),
-                    ..Completion::new(goal, to)
-                }));
+                let goal = request.goal_without_parts();
+                txn.completion = Some(request.into_completion(goal));
                 self.write(id, turn, out);
                 return;
             }
         }
 
+        self.finish_without_record(xid, id, verb, step, turn);
+        if let Some(code) = step.code {
+            send_reply(to, Reply::Code(code), out);
+        }
+    }
+
+    /// Associates `control` with a branch. This replaces the `existing` association, which is the
+    /// caller's own or the suspended one that it resumes.
+    fn associate(&mut self, id: TxnId, control: Control, existing: Option<Association>) {
+        let Some(txn) = self.txns.get_mut(&id) else {
+            return;
+        };
+
+        let replaced = existing.map_or(control, |existing| existing.control);
+        txn.controls.retain(|other| other.control != replaced);
+        txn.controls.push(Association::active(control));
+
+        if !txn.connections.contains(&control.connection) {
+            txn.connections.push(control.connection);
+            self.owners.insert((control.connection, id));
+        }
+        self.active.insert(control, id);
+    }
+
+    /// Reports the outcome of a step that needs no record, and removes the branch if the step has
+    /// ended it.
+    #[inline]
+    fn finish_without_record(&mut self, xid: Xid, id: TxnId, verb: Verb, step: Step, turn: &Turn) {
         if step.to == State::RollbackOnly {
-            self.watches.resolve(id, false);
+            self.watches.on_rolled_back(id);
             self.cancel_timeout(id);
         }
 
         if step.to == State::None {
-            // A branch without work completes here, with no record.
+            // Only a branch without work can succeed here. Any other was rolled back.
             let read_only = step.code == Some(Code::ReadOnly);
             let committed = verb == Verb::CommitOnePhase && step.code == Some(Code::Ok);
             self.watches.resolve(id, read_only || committed);
-            self.take(id);
+            self.remove_txn(id);
             if let Some(outcome) = step.remember {
-                self.memory.put(xid, outcome, turn.broker_ms, false);
+                self.outcomes
+                    .put(xid, outcome, turn.broker_ms, Durability::Volatile);
             }
-        }
-
-        if let Some(code) = step.code {
-            send_reply(to, Reply::Code(code), out);
         }
     }
 
@@ -391,6 +413,8 @@ impl<P> Home<P> {
             if step.to == State::Starting
                 && let Some(txn) = self.txns.get_mut(&id)
             {
+                // The xid was used before, so the store must forget its old outcome before the
+                // reply.
                 txn.completion = Some(Box::new(Completion::new(Goal::Start, to)));
                 self.write(id, turn, out);
             } else {
@@ -432,7 +456,7 @@ impl<P> Home<P> {
         let id = self.open(txn, control, timeout_ms, turn);
 
         self.active.insert(control, id);
-        self.memory.remove(&xid);
+        self.outcomes.remove(&xid);
         self.branch_ids.insert(xid, id);
         id
     }
@@ -493,5 +517,15 @@ impl<P> Home<P> {
             xids,
             more: found.next().is_some(),
         }
+    }
+}
+
+/// Returns the cause to report for a rollback that this verb brings about by itself.
+fn rollback_cause(verb: Verb) -> Option<Cause> {
+    match verb {
+        Verb::Fail => Some(Cause::WorkFailed),
+        Verb::Lose => Some(Cause::Lost),
+        Verb::Timeout => Some(Cause::Timeout),
+        _ => None,
     }
 }

@@ -6,7 +6,7 @@ use crate::{Cause, Effect, Purpose, Reply, ReplyTo, Turn};
 use alloc::boxed::Box;
 use alloc::sync::Arc;
 use alloc::vec::Vec;
-use packhorse_model::{Token, TxnId};
+use packhorse_model::{Token, TxnId, Xid};
 
 impl<P> Home<P> {
     /// Begins a local transaction.
@@ -58,26 +58,17 @@ impl<P> Home<P> {
             return;
         };
 
-        // For a branch, a discharge is an `end` without a reply, followed by the decision.
         if let Some(xid) = txn.xid.clone() {
             let verb = if fail {
                 Verb::Rollback
             } else {
                 Verb::CommitOnePhase
             };
-            let control = to.control;
-            for (to, verb) in [(None, Verb::End), (Some(to), verb)] {
-                let request = BranchRequest::Xa {
-                    to,
-                    control,
-                    verb,
-                    start: None,
-                };
-                self.run_request(xid.clone(), request, turn, out);
-            }
+            self.end_and_decide(to, xid, verb, turn, out);
             return;
         }
 
+        let can_commit = txn.cause.is_none();
         match txn.state {
             State::Associated if fail => {
                 self.drop_local(id, out);
@@ -86,9 +77,10 @@ impl<P> Home<P> {
                     reply: Reply::RolledBack(Cause::Asked),
                 });
             }
-            State::Associated if txn.cause.is_none() => {
+            State::Associated if can_commit => {
                 txn.state = State::Committing;
                 let mut completion = Completion::new(super::Goal::Commit, Some(to));
+                // A commit with a token also needs the admission of the client session table.
                 if let Some(Token {
                     session, counter, ..
                 }) = token
@@ -123,9 +115,30 @@ impl<P> Home<P> {
         }
     }
 
+    /// Discharges an XA branch: ends the caller's association, and then runs `decision`. Only the
+    /// decision gets a reply.
+    fn end_and_decide(
+        &mut self,
+        to: ReplyTo,
+        xid: Xid,
+        decision: Verb,
+        turn: &Turn,
+        out: &mut Vec<Effect<P>>,
+    ) {
+        let control = to.control;
+        let request = |to, verb| BranchRequest::Xa {
+            to,
+            control,
+            verb,
+            start: None,
+        };
+        self.run_request(xid.clone(), request(None, Verb::End), turn, out);
+        self.run_request(xid.clone(), request(Some(to), decision), turn, out);
+    }
+
     /// Rolls back a local transaction that is not being committed.
     pub(super) fn drop_local(&mut self, id: TxnId, out: &mut Vec<Effect<P>>) {
-        if let Some(mut txn) = self.take(id) {
+        if let Some(mut txn) = self.remove_txn(id) {
             undo(id, &mut txn, out);
         }
     }

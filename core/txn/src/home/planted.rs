@@ -5,7 +5,7 @@
 
 use super::{Effect, Home, Turn, apply};
 use crate::Cause;
-use crate::memory::Completed;
+use crate::memory::{Completed, Durability};
 use crate::state::State;
 use alloc::vec::Vec;
 use packhorse_model::{Planted, Resolution, Xid, planted};
@@ -17,11 +17,11 @@ impl<P> Home<P> {
         if planted(Planted::TimeOutPrepared)
             && let Some(xid) = self.drop_in_doubt(out)
         {
-            self.memory.put(
+            self.outcomes.put(
                 xid,
                 Completed::RolledBack(Cause::Timeout),
                 turn.broker_ms,
-                false,
+                Durability::Volatile,
             );
         }
     }
@@ -41,6 +41,6 @@ impl<P> Home<P> {
             .find(|(_, txn)| txn.state == State::Prepared)?;
         let id = *id;
         apply(id, txn.parts.clone(), Resolution::Rollback, out);
-        self.take(id)?.xid
+        self.remove_txn(id)?.xid
     }
 }

@@ -1,6 +1,7 @@
 //! The three steps of a decision: gather the parts, write one record, apply.
 
 use super::{BranchRequest, Completion, Goal, Home, Txn, apply, send_reply, undo};
+use crate::memory::Durability;
 use crate::state::State;
 use crate::{
     Act, Audit, Cause, Code, Completed, Decision, Effect, Gathered, Heuristic, LostPart, Purpose,
@@ -30,14 +31,14 @@ impl<P> Completion<P> {
 
     /// Returns the effect that reports the outcome to the client session table, if the commit has a
     /// token.
-    fn ended(&self, committed: bool) -> Option<Effect<P>> {
+    fn ended(&self, decision: Decision) -> Option<Effect<P>> {
         let Token {
             session, counter, ..
         } = self.token?;
         Some(Effect::Ended {
             counter,
             session,
-            committed,
+            committed: decision == Decision::Commit,
         })
     }
 }
@@ -102,6 +103,7 @@ impl<P> Home<P> {
             Gathered::Failed(cause) => {
                 txn.cause.get_or_insert(cause);
             }
+            // The commit of a prepared branch cannot fail, so it goes on without this part.
             Gathered::Gone if completion.goal == Goal::DecideCommit => {
                 txn.parts.remove(&queue);
                 let reason =
@@ -154,6 +156,7 @@ impl<P> Home<P> {
         let Some(txn) = self.txns.get_mut(&id) else {
             return;
         };
+        let is_local = txn.is_local();
         let Some(completion) = txn.completion.as_mut() else {
             return;
         };
@@ -169,15 +172,14 @@ impl<P> Home<P> {
         if matches!(completion.goal, Goal::Prepare | Goal::Commit)
             && let Some(cause) = txn.cause
         {
-            out.extend(completion.ended(false));
+            out.extend(completion.ended(Decision::Rollback));
             let to = completion.to;
             self.abort(id, to, cause, turn, out);
             return;
         }
 
         // A local commit needs no record if it has only non-persistent work and no token.
-        let nothing_to_keep =
-            txn.xid.is_none() && !completion.persistent && completion.token.is_none();
+        let nothing_to_keep = is_local && !completion.persistent && completion.token.is_none();
         if completion.goal == Goal::Commit && nothing_to_keep {
             completion.written = true;
             self.finish(id, turn, out);
@@ -195,19 +197,22 @@ impl<P> Home<P> {
         turn: &Turn,
         out: &mut Vec<Effect<P>>,
     ) {
-        let Some(mut txn) = self.take(id) else { return };
+        let Some(mut txn) = self.remove_txn(id) else {
+            return;
+        };
         undo(id, &mut txn, out);
 
-        let reply = if txn.xid.is_some() {
-            Reply::Code(cause.code())
-        } else {
+        let reply = if txn.is_local() {
             Reply::RolledBack(cause)
+        } else {
+            Reply::Code(cause.code())
         };
         send_reply(to, reply, out);
 
         if let Some(xid) = &txn.xid {
             let outcome = Completed::RolledBack(cause);
-            self.memory.put(xid.clone(), outcome, turn.broker_ms, false);
+            self.outcomes
+                .put(xid.clone(), outcome, turn.broker_ms, Durability::Volatile);
         }
         self.run_waiting(id, txn.xid, txn.waiting, turn, out);
     }
@@ -242,6 +247,7 @@ impl<P> Home<P> {
         let Completion {
             goal, to, audit, ..
         } = &*completion;
+        let by_operator = audit.is_some();
         let mut code = Code::Ok;
         match goal {
             Goal::Start => {
@@ -258,18 +264,16 @@ impl<P> Home<P> {
                 txn.wall_ms = turn.now.wall_ms;
                 txn.at_ms = turn.broker_ms;
                 apply(id, txn.parts.clone(), Resolution::Prepared, out);
-                self.release(id);
+                self.detach_participants(id);
             }
             Goal::Commit => {
                 apply(id, core::mem::take(&mut txn.parts), Resolution::Commit, out);
-                out.extend(completion.ended(true));
+                out.extend(completion.ended(Decision::Commit));
                 txn.state = State::None;
             }
-            Goal::DecideCommit => {
-                code = txn.apply_decision(id, Decision::Commit, audit.is_some(), out)
-            }
+            Goal::DecideCommit => code = txn.apply_decision(id, Decision::Commit, by_operator, out),
             Goal::DecideRollback => {
-                code = txn.apply_decision(id, Decision::Rollback, audit.is_some(), out)
+                code = txn.apply_decision(id, Decision::Rollback, by_operator, out)
             }
             Goal::Force(queue) => txn.roll_back_part(id, *queue, audit.as_deref(), out),
             Goal::Forget => txn.state = State::None,
@@ -302,18 +306,23 @@ impl<P> Home<P> {
             out.push(Effect::Audit(audit.clone()));
             txn.decided = Some(audit);
         }
-        if txn.state != State::Prepared {
-            self.watches
-                .resolve(id, matches!(goal, Goal::Commit | Goal::DecideCommit));
+
+        let is_decided = txn.state != State::Prepared;
+        if is_decided {
+            let committed = matches!(goal, Goal::Commit | Goal::DecideCommit);
+            self.watches.resolve(id, committed);
         }
 
+        // A branch stays while it is prepared, or until its heuristic outcome is forgotten.
         if txn.state != State::None {
             send_reply(to, Reply::Code(code), out);
             self.resume_waiting(id, turn, out);
             return;
         }
 
-        let Some(txn) = self.take(id) else { return };
+        let Some(txn) = self.remove_txn(id) else {
+            return;
+        };
         let decision = match goal {
             Goal::Commit | Goal::DecideCommit => Some(Decision::Commit),
             Goal::DecideRollback => Some(Decision::Rollback),
@@ -322,11 +331,15 @@ impl<P> Home<P> {
         if let Some(xid) = &txn.xid
             && let Some(decision) = decision
         {
-            self.memory
-                .put(xid.clone(), decision.into(), turn.broker_ms, true);
+            self.outcomes.put(
+                xid.clone(),
+                decision.into(),
+                turn.broker_ms,
+                Durability::Durable,
+            );
         }
 
-        let reply = if txn.xid.is_none() {
+        let reply = if txn.is_local() {
             Reply::Committed
         } else {
             Reply::Code(code)
@@ -355,6 +368,7 @@ impl<P> Home<P> {
         turn: &Turn,
         out: &mut Vec<Effect<P>>,
     ) {
+        // Requests wait only for branches, never for local transactions.
         let Some(xid) = xid else { return };
 
         for control in waiting.iter().filter_map(BranchRequest::joining_control) {
@@ -382,6 +396,7 @@ impl<P> Txn<P> {
         };
         apply(id, self.parts.clone(), resolution, out);
 
+        // A restart has lost the branch's non-persistent messages, which operators should know.
         if decision == Decision::Commit
             && self.recovered
             && self.volatile > 0
@@ -455,6 +470,7 @@ impl<P> Txn<P> {
         let parts = core::mem::take(&mut completion.parts);
 
         let Some(xid) = self.xid.clone() else {
+            // A local transaction writes a record only to commit.
             return Record::Commit {
                 txn,
                 parts,
@@ -465,6 +481,7 @@ impl<P> Txn<P> {
         };
 
         let (decision, mut outcome) = match completion.goal {
+            // A start writes a record only to delete the old outcome of a reused xid.
             Goal::Start | Goal::Forget => return Record::Forget { xid },
             Goal::Commit => {
                 return Record::Commit {
@@ -494,6 +511,7 @@ impl<P> Txn<P> {
             }
             Goal::DecideCommit => (Decision::Commit, Heuristic::Committed),
             Goal::DecideRollback => (Decision::Rollback, Heuristic::RolledBack),
+            // Forcing out the only part rolls back the whole branch.
             Goal::Force(_) if self.parts.len() == 1 => (Decision::Rollback, Heuristic::RolledBack),
             Goal::Force(queue) => (Decision::Rollback, Heuristic::PartRolledBack(queue)),
         };

@@ -87,7 +87,7 @@ impl<P> Home<P> {
         let from = after.map_or(Unbounded, Excluded);
         self.txns
             .range((from, Unbounded))
-            .filter(|(_, txn)| txn.xid.is_none())
+            .filter(|(_, txn)| txn.is_local())
             .map(|(id, txn)| txn.view(*id, broker_ms))
             .take(max)
             .collect()
@@ -104,7 +104,7 @@ impl<P> Home<P> {
     pub fn standing(&self, xid: &Xid, broker_ms: u64) -> (State, Option<Completed>) {
         match self.branch_ids.get(xid).and_then(|id| self.txns.get(id)) {
             Some(txn) => (txn.state, None),
-            None => (State::None, self.memory.get(xid, broker_ms)),
+            None => (State::None, self.outcomes.get(xid, broker_ms)),
         }
     }
 
@@ -119,7 +119,7 @@ impl<P> Home<P> {
     pub fn stats(&self, broker_ms: u64) -> Stats {
         let mut stats = Stats {
             heuristic_decisions: self.heuristics,
-            remembered: self.memory.len() as u64,
+            remembered: self.outcomes.len() as u64,
             branches: self.branch_ids.len() as u64,
             local: (self.txns.len() - self.branch_ids.len()) as u64,
             ..Stats::default()

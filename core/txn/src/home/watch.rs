@@ -21,6 +21,13 @@ impl Watches {
             self.outcomes.push((id, committed));
         }
     }
+
+    /// Records that a watched branch was rolled back, unless its outcome is recorded already.
+    #[inline]
+    pub(super) fn on_rolled_back(&mut self, id: TxnId) {
+        let committed = false;
+        self.resolve(id, committed);
+    }
 }
 
 impl<P> Home<P> {
