@@ -44,10 +44,13 @@ impl BacklogView<'_> {
         } else {
             length
         };
-        let usage = capacity.ready_and_staged();
         // The deductions below visit every transaction and consumer, so stop here if the message
         // fits without them.
-        capacity.backlog_refuses(usage, length)?;
+        let usage = capacity.ready_and_staged();
+        let fits = capacity.backlog_refuses(usage, length).is_none();
+        if fits {
+            return None;
+        }
 
         // A transaction has no effect on other producers before its commit.
         let uncommitted = if is_transacted {
@@ -55,6 +58,8 @@ impl BacklogView<'_> {
         } else {
             self.transactions.uncommitted()
         };
+
+        // Neither delayed messages nor those that consumers will take at once join the backlog.
         let soon_ready = usage.without(uncommitted + self.entries.counts().unflushed_delayed);
         let backlog = soon_ready.without(self.demand_for_new_message());
         capacity.backlog_refuses(backlog, length)

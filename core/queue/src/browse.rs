@@ -78,8 +78,8 @@ impl Browsers {
         self.all.get(&id).map_or(0, Browser::credit)
     }
 
-    /// Moves the browsers that wait for an unreadable entry past it. This is for an entry that a
-    /// consumer or lane has, which cannot be set aside as damaged and would block them.
+    /// Moves the browsers that wait for an unreadable entry past it. An entry that a consumer or
+    /// lane holds cannot be set aside as damaged, and would otherwise block them.
     pub(crate) fn skip(&mut self, level: u8, sequence: Sequence) {
         for browser in self.all.values_mut() {
             let position = &mut browser.from[usize::from(level)];
@@ -186,7 +186,7 @@ impl Browsing<'_, '_> {
             let (sequence, place) = match list.visible(from, below, steps, shows_unsettled) {
                 Some(Seen::Ready(sequence, place)) => (sequence, place),
                 // A staged entry hides the rest of its level, but not the lower levels.
-                Some(Seen::Waits | Seen::End) => continue,
+                Some(Seen::Pending | Seen::End) => continue,
                 Some(Seen::Paged(sequence)) => {
                     self.cx.entries.want_page(level, sequence);
                     return Next::Loading;
@@ -209,7 +209,9 @@ impl Browsing<'_, '_> {
 
             let mut is_match = true;
             if let Some(selector) = &browser.options.selector {
-                let (_, mut scan) = self.cx.entries.scan(self.contents, 0, steps);
+                // The body was found resident above, so the scan needs no bound.
+                let oldest_resident = 0;
+                let (_, mut scan) = self.cx.entries.scan(self.contents, oldest_resident, steps);
                 let Some(result) = scan.evaluate(selector, &slot) else {
                     return Next::Loading;
                 };

@@ -39,9 +39,9 @@ pub(crate) struct Consumer {
     /// The total number of deliveries made.
     delivered: u64,
     /// Credit that the consumer's link will pass on as soon as the present credit is used.
-    further: u32,
+    next_credit: u32,
     /// Credit that the consumer's link will pass on when it can send again.
-    blocked: u32,
+    blocked_credit: u32,
     /// The unsettled deliveries.
     pub(crate) chain: Chain,
     /// The consumer is in [`Consumers::ring`].
@@ -65,8 +65,8 @@ pub(crate) struct Leaving {
 }
 
 impl Leaving {
-    /// The departure of a lost consumer that no message can have caused. Only the oldest delivery
-    /// would use an attempt, so that one counts as requeued already.
+    /// How an evicted consumer leaves. Its deliveries return flagged as redelivered, but none
+    /// counts as a failed attempt.
     pub(crate) const EVICTED: Leaving = Leaving {
         lost: true,
         is_oldest_requeued: true,
@@ -81,6 +81,7 @@ impl Leaving {
 }
 
 impl Consumer {
+    /// Returns how many more deliveries the consumer allows.
     pub(crate) fn credit(&self) -> u64 {
         if self.leaving.is_some() {
             0
@@ -104,7 +105,7 @@ pub(crate) struct Consumers {
     departed: Vec<u32>,
     credit: u64,
     /// The sum of the credit that links have not passed on yet.
-    promised: u64,
+    withheld_credit: u64,
     /// The part of `credit` that belongs to consumers with `refuses_all`.
     refusing_credit: u64,
     /// The number of consumers that have `refused_below`.
@@ -121,7 +122,7 @@ impl Empty for Consumers {
         leaving: VecDeque::new(),
         departed: Vec::new(),
         credit: 0,
-        promised: 0,
+        withheld_credit: 0,
         refusing_credit: 0,
         with_refusals: 0,
         guests: None,
@@ -175,11 +176,11 @@ impl Consumers {
     fn change(&mut self, index: u32, change: impl FnOnce(&mut Consumer)) {
         let consumer = &mut self.all[index as usize];
         let before = consumer.credit();
-        self.promised -= consumer.promised();
+        self.withheld_credit -= consumer.withheld_credit();
 
         change(consumer);
 
-        self.promised += consumer.promised();
+        self.withheld_credit += consumer.withheld_credit();
         let after = consumer.credit();
         self.credit = self.credit - before + after;
         if consumer.refuses_all {
@@ -197,7 +198,7 @@ impl Consumers {
         if let Some(index) = self.index(id) {
             self.change(index, |consumer| {
                 consumer.limit = limit;
-                consumer.further = 0;
+                consumer.next_credit = 0;
             });
         }
     }
@@ -251,12 +252,12 @@ impl Consumers {
         self.change(index, |consumer| consumer.leaving = Some(leaving));
 
         let consumer = &self.all[index as usize];
-        let has_nothing_to_release =
-            consumer.chain.first == NONE && consumer.refused_below.is_none();
-        if has_nothing_to_release {
-            self.remove(index);
-        } else {
+        let has_deliveries = consumer.chain.first != NONE;
+        let has_refusals = consumer.refused_below.is_some();
+        if has_deliveries || has_refusals {
             self.leaving.push_back(index);
+        } else {
+            self.remove(index);
         }
     }
 
@@ -278,6 +279,8 @@ impl Consumers {
     /// Forgets a consumer that has left and holds nothing, in amortized constant time.
     fn remove(&mut self, index: u32) {
         self.departed.push(index);
+
+        // Cleaning the ring takes a full pass, so wait until up to half of it can be removed.
         if self.departed.len() * 2 >= self.ring.len() {
             for index in self.departed.drain(..) {
                 self.all.remove(index as usize);
@@ -328,7 +331,8 @@ impl Consumers {
             };
 
             let below = &mut below[usize::from(level)];
-            if (*below > sequence || consumer.refuses_all) && !excluded(consumer.id) {
+            let would_miss_entry = *below > sequence || consumer.refuses_all;
+            if would_miss_entry && !excluded(consumer.id) {
                 *below = sequence.min(*below);
                 if core::mem::take(&mut consumer.refuses_all) {
                     self.refusing_credit -= consumer.credit();

@@ -184,6 +184,7 @@ impl Counts {
         self.bodies
             .on_transition(transition.from, transition.to, length);
 
+        // Update the bytes when the entry joins or leaves the depth.
         if transition.from == State::Staged {
             self.staged_bytes -= length;
             if transition.to.in_depth() {
@@ -230,7 +231,7 @@ impl Counts {
         self.states.iter().sum()
     }
 
-    /// Returns how many entries since the start have stopped waiting for a consumer.
+    /// Returns how many entries since the start are neither ready nor scheduled any more.
     pub(crate) fn dequeued(&self) -> u64 {
         let waiting = self.of(State::Available) + self.of(State::Scheduled);
         (self.recovered + self.enqueued).saturating_sub(waiting)

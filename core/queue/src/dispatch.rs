@@ -108,10 +108,13 @@ impl<'a, 't> Dispatcher<'a, 't> {
 
             self.cx.entries.consumers_mut().rotate();
             has_delivered |= given > 0;
+
             // Skipping consumers is free until something is delivered. Otherwise a round over more
             // consumers than the budget would never finish, and the queue would ask for another
             // call forever.
-            work += u32::from(!has_delivered);
+            if !has_delivered {
+                work += 1;
+            }
             fruitless_turns = if given > 0 { 0 } else { fruitless_turns + 1 };
         }
         false
@@ -146,6 +149,7 @@ impl<'a, 't> Dispatcher<'a, 't> {
             return self.offer_entry(index, level, place);
         }
 
+        // Entries are ready, but none for this consumer, so it must have refused them.
         self.cx.entries.consumers_mut().set_refuses_all(index);
         Offer::Nothing
     }
@@ -160,10 +164,11 @@ impl<'a, 't> Dispatcher<'a, 't> {
     /// Offers a [guest](Guests) if it is a guest's turn, and otherwise the entry at `first`.
     #[cold]
     fn offer_interleaved(&mut self, index: u32, level: u8, first: Place) -> Offer {
-        let guest = Guests::choose(self.cx.entries, "", level, &mut |_, _| Verdict::Take);
+        let selector = "";
+        let guest = Guests::choose(self.cx.entries, selector, level, &mut |_, _| Verdict::Take);
         let offer = self.offer_entry(index, level, guest.unwrap_or(first));
         if offer == Offer::Given {
-            Guests::on_delivered(self.cx.entries, "", guest.is_some());
+            Guests::on_delivered(self.cx.entries, selector, guest.is_some());
         }
         offer
     }
@@ -196,34 +201,19 @@ impl<'a, 't> Dispatcher<'a, 't> {
             return Offer::Nothing;
         }
 
+        // The load and the dispatch mark are requested together, so that their waits overlap.
         if !is_resident {
             self.cx.entries.load(level, sequence, self.cx.out);
         }
 
-        let is_marked = if is_suspect {
+        if is_suspect {
             // A suspect's mark records the time of its delivery, so the body must be loaded first.
-            is_resident && self.suspects.try_release_suspect(&mut self.cx, &slot)
-        } else {
-            let is_marked = !is_persistent || self.marks.covers(sequence);
-            if !is_marked {
-                match self.marks.mark_single(&mut self.cx, index, &slot) {
-                    SingleMark::Ready => {
-                        give(&mut self.cx, index, level, place);
-                        return Offer::Given;
-                    }
-                    SingleMark::Pending => return Offer::Nothing,
-                    SingleMark::NotApplicable => {}
-                }
-
-                let is_in_batch = self.marks.mark(self.cx.entries, sequence, self.cx.turn);
-                if is_in_batch {
-                    self.cx.turn.batch.require_flush();
-                }
+            if !is_resident || !self.suspects.try_release_suspect(&mut self.cx, &slot) {
+                return Offer::Nothing;
             }
-            is_marked
-        };
-
-        if !is_resident || !is_marked {
+        } else if is_persistent && !self.marks.covers(sequence) {
+            return self.offer_unmarked(index, level, place, &slot);
+        } else if !is_resident {
             return Offer::Nothing;
         }
 
@@ -232,6 +222,7 @@ impl<'a, 't> Dispatcher<'a, 't> {
             self.suspects.begin_probation(&mut self.cx, &slot);
         }
 
+        // Prepare the following deliveries, so that they need not wait.
         self.cx
             .entries
             .load_ahead(level, sequence, self.cx.turn.oldest_resident, self.cx.out);
@@ -240,6 +231,28 @@ impl<'a, 't> Dispatcher<'a, 't> {
                 .mark_ahead(self.cx.entries, sequence, self.cx.turn);
         }
         Offer::Given
+    }
+
+    /// Offers a persistent entry whose range has no durable dispatch mark. Delivers the entry if it
+    /// has a mark of its own, and otherwise requests a mark.
+    #[inline(always)]
+    fn offer_unmarked(&mut self, index: u32, level: u8, place: Place, slot: &Slot) -> Offer {
+        match self.marks.mark_single(&mut self.cx, index, slot) {
+            SingleMark::Ready => {
+                give(&mut self.cx, index, level, place);
+                Offer::Given
+            }
+            SingleMark::Pending => Offer::Nothing,
+            SingleMark::NotApplicable => {
+                let is_in_batch = self
+                    .marks
+                    .mark(self.cx.entries, slot.sequence, self.cx.turn);
+                if is_in_batch {
+                    self.cx.turn.batch.require_flush();
+                }
+                Offer::Nothing
+            }
+        }
     }
 }
 

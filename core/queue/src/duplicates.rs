@@ -177,11 +177,13 @@ impl Duplicates {
         }
     }
 
+    /// Remembers a duplicate id, and writes it to the store.
     fn store_id(&mut self, queue: QueueId, id: DuplicateId, at_ms: u64, turn: &mut Turn<'_>) {
         let at_ms = self.ids.stamp(at_ms);
         self.ids.record(id, at_ms);
 
-        if self.ids.bounds().max > 0 {
+        let is_detection_enabled = self.ids.bounds().max > 0;
+        if is_detection_enabled {
             self.ids_stored_by = turn.ticket;
             turn.batch.push(Op::DuplicateId { queue, id, at_ms });
         }
@@ -207,13 +209,17 @@ impl Duplicates {
     /// Ends a claim, because its transaction is committed or rolled back.
     pub(crate) fn end_claim(&mut self, identity: &Identity, is_commit: bool, at_ms: u64) {
         self.claims.remove(&identity.key());
+        if !is_commit {
+            return;
+        }
+
+        // The committed message is in the queue, so a resend is now a duplicate.
         match identity {
-            Identity::Number(numbered) if is_commit => {
+            Identity::Number(numbered) => {
                 self.producers.expire(at_ms);
                 self.producers.record(numbered, at_ms);
             }
-            Identity::Id(id) if is_commit => self.ids.record(*id, self.ids.stamp(at_ms)),
-            _ => {}
+            Identity::Id(id) => self.ids.record(*id, self.ids.stamp(at_ms)),
         }
     }
 

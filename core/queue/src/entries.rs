@@ -184,7 +184,7 @@ pub struct Entries {
     pub(crate) capacity: Capacity,
     levels: Lazy<Levels>,
     /// One bit for each level that exists.
-    used: u16,
+    level_bits: u16,
     histories: Lazy<Histories>,
     rare: Lazy<Rare>,
     /// The sequence number of the next entry.
@@ -221,7 +221,7 @@ impl Entries {
             peer_credit: 0,
             capacity: Capacity::default(),
             levels: Lazy::default(),
-            used: 0,
+            level_bits: 0,
             histories: Lazy::default(),
             rare: Lazy::default(),
             next,
@@ -255,7 +255,8 @@ impl Entries {
         self.peer_credit
     }
 
-    /// Appends an entry that a consumer has just returned to a quorum queue's redelivery order.
+    /// Notes that a consumer has just returned an entry. A quorum queue redelivers entries in the
+    /// order of their returns, and other queues ignore this.
     pub(crate) fn record_return(&mut self, level: u8, place: Place) {
         if self.policy.queue_type != Some(QueueType::Quorum) {
             return;
@@ -271,6 +272,7 @@ impl Entries {
             level,
         };
 
+        // Take the order out, because `push` borrows all of the entries.
         let mut order = core::mem::take(&mut self.rare.return_order);
         order.push(self.reader(), key, self.counts().of(State::Available));
         self.rare.return_order = order;
@@ -282,6 +284,7 @@ impl Entries {
             return None;
         }
 
+        // Take the order out, because `first` borrows all of the entries.
         let mut order = core::mem::take(&mut self.rare.return_order);
         let first = order.first(self.reader());
         self.rare.return_order = order;
@@ -423,7 +426,7 @@ impl Entries {
     /// Returns the existing levels, from the lowest.
     #[inline]
     fn used_levels(&self) -> impl Iterator<Item = &Level> {
-        let mut left = self.used;
+        let mut left = self.level_bits;
         core::iter::from_fn(move || {
             let level = left.trailing_zeros() as usize;
             // Clear the lowest set bit.
@@ -432,10 +435,11 @@ impl Entries {
         })
     }
 
+    /// Returns a level, which is created if necessary.
     fn level_mut(&mut self, level: u8) -> &mut Level {
         let at = &mut self.levels[usize::from(level)];
         if at.is_none() {
-            self.used |= 1 << level;
+            self.level_bits |= 1 << level;
         }
         at.get_or_insert_default()
     }
@@ -468,7 +472,7 @@ impl Entries {
     /// Returns the level, place and state of the entry with this sequence number, unless it is
     /// gone.
     pub(crate) fn find_live(&self, sequence: Sequence) -> Option<(u8, Place, State)> {
-        for level in (0..10).filter(|level| self.used & (1 << level) != 0) {
+        for level in (0..10).filter(|level| self.level_bits & (1 << level) != 0) {
             let Some(place) = self.find(level, sequence) else {
                 continue;
             };
@@ -482,7 +486,7 @@ impl Entries {
 
     /// One bit for each level that exists.
     pub(crate) fn level_bits(&self) -> u16 {
-        self.used
+        self.level_bits
     }
 
     /// The lists that exist, from the lowest level.
@@ -623,9 +627,11 @@ impl Entries {
             let Some(level) = allocation else {
                 continue;
             };
-            if is_empty && level.loading.is_none() && !level.list.returns.has_cursors() {
+            let is_unused =
+                is_empty && level.loading.is_none() && !level.list.returns.has_cursors();
+            if is_unused {
                 *allocation = None;
-                self.used &= !(1 << index);
+                self.level_bits &= !(1 << index);
             } else {
                 level.list.shrink_to_fit();
                 level.staged.shrink_to_fit();
@@ -635,7 +641,7 @@ impl Entries {
         self.counts_mut().pack();
         self.histories.release_if(|histories| histories.len() == 0);
         self.rare.release_if(|rare| rare.is_unused(is_empty));
-        self.levels.release_if(|_| self.used == 0);
+        self.levels.release_if(|_| self.level_bits == 0);
     }
 
     /// Checks the lists, the histories and the counts. The caller passes the entries that have no

@@ -134,6 +134,8 @@ impl Histories {
 
         let chunk = self.chunks.len() - 1;
         self.chunks[chunk].push(fresh);
+
+        // Indexes start at 1, so the new history's index is the total number of histories.
         (chunk * CHUNK + self.chunks[chunk].len()) as u32
     }
 

@@ -86,6 +86,7 @@ impl IndexedEntries {
             .map(|list| list.from(from).filter(is_live).peekable())
             .collect();
 
+        // Each level is sorted, so merge them by always taking the lowest first entry.
         core::iter::from_fn(move || {
             let fronts = levels
                 .iter_mut()
@@ -373,6 +374,7 @@ impl IndexedEntries {
         event: Event,
         turn: &mut Turn<'_>,
     ) {
+        // `unstage_copy` and `release_copy` do nothing unless the entry is a reserved copy.
         if event == Event::Abandon {
             self.base.unstage_copy(level, sequence, turn);
         }
@@ -387,6 +389,7 @@ impl IndexedEntries {
             self.transition_or_panic(level, place, event, turn);
         }
 
+        // The entries that were staged behind a copy may be ready now.
         let durable = self.base.durable();
         self.release_staged(|ticket| ticket <= durable, turn);
     }
@@ -462,13 +465,13 @@ impl IndexedEntries {
 
     /// Returns whether consumers on other nodes get every ready message of a last-value queue, even
     /// a superseded one, because they were waiting before it arrived.
-    pub(crate) fn passes_values_to_peers(&self) -> bool {
-        self.base.peer_credit() > 0 && self.matching().passes_values()
+    pub(crate) fn sends_superseded_to_peers(&self) -> bool {
+        self.base.peer_credit() > 0 && self.matching().delivers_superseded()
     }
 
     /// Returns whether superseded messages must be removed before any message leaves.
     pub(crate) fn awaits_superseding(&self) -> bool {
-        self.matching().may_supersede() && !self.passes_values_to_peers()
+        self.matching().may_supersede() && !self.sends_superseded_to_peers()
     }
 
     /// Borrows the matcher, if there is one, with a reader of message fields that is limited to

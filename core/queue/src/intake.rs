@@ -27,7 +27,8 @@ impl Intake<'_, '_> {
         if slot.packed.state() == State::Available {
             self.entries.index_new(&slot, self.turn);
         }
-        if slot.packed.persistent() && slot.packed.head().due_ms().is_none() {
+        let is_delayed = slot.packed.head().due_ms().is_some();
+        if slot.packed.persistent() && !is_delayed {
             self.marks.on_stored(self.entries, slot.sequence, self.turn);
         }
         slot.sequence
@@ -47,7 +48,8 @@ impl Intake<'_, '_> {
         let sequence = entries.reserve(head, content, is_stored, deliveries, overlay, self.turn);
         entries.stage_copy(&head, sequence, content.length());
 
-        if head.persistent() && head.due_ms().is_none() {
+        let is_delayed = head.due_ms().is_some();
+        if head.persistent() && !is_delayed {
             self.marks.on_stored(self.entries, sequence, self.turn);
         }
         sequence
@@ -80,6 +82,8 @@ pub(crate) fn recover(
     relocations: &mut Lazy<Relocations>,
     mut entry: RecoveredEntry,
 ) {
+    // A committed transaction may have rejected the entry, which then still has to move to the
+    // dead-letter queue.
     let unsent_letter = match &mut entry.overlay {
         Some(overlay) if overlay.leaves() => overlay.dead_letter.take(),
         _ => None,

@@ -160,5 +160,7 @@ fn recover_moving(entries: &mut IndexedEntries, sequence: Sequence, turn: &mut T
         .find_live(sequence)
         .expect("a moving entry is recovered");
     entries.transition_or_panic(level, place, Event::Leave, turn);
-    leave::keep_delay(entries, level, place, was_delayed);
+    if was_delayed {
+        leave::keep_delay(entries, level, place);
+    }
 }

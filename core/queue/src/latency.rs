@@ -16,6 +16,7 @@ pub struct Histogram {
 impl Histogram {
     #[inline]
     fn record(&mut self, ms: u64) {
+        // The bucket is the logarithm to base 4, rounded up.
         let bucket = if ms <= 1 {
             0
         } else {

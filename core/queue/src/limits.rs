@@ -175,9 +175,13 @@ impl Capacity {
     /// Returns the limit that keeps a body of `length` bytes from joining a backlog.
     pub(crate) fn backlog_refuses(&self, backlog: Usage, length: u64) -> Option<Limit> {
         if !self.limits.overshoots {
-            self.limits
-                .exceeded_by((backlog.messages, backlog.bytes), length)
-        } else if backlog.messages > self.limits.messages {
+            return self
+                .limits
+                .exceeded_by((backlog.messages, backlog.bytes), length);
+        }
+
+        // A quorum queue accepts the message that takes it over a limit, and rejects the next.
+        if backlog.messages > self.limits.messages {
             Some(Limit::Messages)
         } else if backlog.bytes > self.limits.bytes {
             Some(Limit::Bytes)
@@ -392,6 +396,8 @@ impl Capacity {
         mean_bytes: u64,
         is_target_full: bool,
     ) -> Option<u64> {
+        // A queue that rejects or drops gives unlimited credit. The exception is a full queue that
+        // drops, while the dropped entries cannot leave.
         match self.limits.on_full {
             OnFull::Reject => return Some(u64::MAX),
             OnFull::DropOldest if is_target_full && self.full().is_some() => return None,

@@ -32,12 +32,19 @@ pub(crate) struct Place {
     slot: usize,
 }
 
+impl Place {
+    #[inline(always)]
+    fn start_of(chunk: usize) -> Place {
+        Place { chunk, slot: 0 }
+    }
+}
+
 /// What a browser or a lane's cursor finds next in a list.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Seen {
     Ready(Sequence, Place),
     /// The next entry is staged, or a commit in progress may still insert one here.
-    Waits,
+    Pending,
     /// The page at this position must be loaded first.
     Paged(Sequence),
     End,
@@ -131,7 +138,8 @@ impl List {
 
         let place = self.place_for(slot.sequence);
         if slot.packed.state() == State::Available {
-            self.add_ready(slot.sequence, false);
+            let is_restricted = false;
+            self.add_ready(slot.sequence, is_restricted);
         }
         self.chunks[place.chunk].slots.insert(place.slot, slot);
         place
@@ -160,7 +168,8 @@ impl List {
             .find(sequence)
             .expect("a resident entry is in its list");
         if self.slot(place).packed.state() == State::Available {
-            self.remove_ready(sequence, false);
+            let is_restricted = false;
+            self.remove_ready(sequence, is_restricted);
         }
         self.slot_mut(place).vacate();
         self.make_tombstone(place);
@@ -207,7 +216,7 @@ impl List {
             {
                 self.new_chunk(0);
             }
-            return Place { chunk: 0, slot: 0 };
+            return Place::start_of(0);
         };
 
         let slots = &mut self.chunks[chunk].slots;
@@ -232,13 +241,16 @@ impl List {
             {
                 self.new_chunk(chunk + 1);
             }
-            return Place {
-                chunk: chunk + 1,
-                slot: 0,
-            };
+            return Place::start_of(chunk + 1);
         }
 
         // Split at the insertion point, because the next insertion probably follows this one.
+        self.split_chunk(chunk, at);
+        self.place_for(sequence)
+    }
+
+    /// Moves the slots from index `at` on into a new chunk. Invalidates all places.
+    fn split_chunk(&mut self, chunk: usize, at: usize) {
         self.new_chunk(chunk + 1);
         let mut upper = core::mem::take(&mut self.chunks[chunk + 1].slots);
         upper.extend(self.chunks[chunk].slots.drain(at..));
@@ -248,7 +260,6 @@ impl List {
         // The two halves are too large to merge again, but each may merge with its other neighbor.
         self.merge_with_neighbor(chunk + 1, upper_len);
         self.merge_with_neighbor(chunk, at);
-        self.place_for(sequence)
     }
 
     pub(crate) fn shrink_to_fit(&mut self) {
@@ -272,6 +283,7 @@ impl List {
         }
     }
 
+    /// Inserts an empty chunk at index `at`, and reuses a spare allocation if there is one.
     fn new_chunk(&mut self, at: usize) {
         let slots = self.spare.pop().unwrap_or_else(|| {
             // The first chunk grows on demand, because most queues are short.
@@ -338,10 +350,7 @@ impl List {
                 return Some(barrier.map_or(Seen::End, Seen::Paged));
             };
             let Some(slot) = chunk.slots.get(place.slot) else {
-                place = Place {
-                    chunk: place.chunk + 1,
-                    slot: 0,
-                };
+                place = Place::start_of(place.chunk + 1);
                 continue;
             };
 
@@ -351,12 +360,12 @@ impl List {
                 return Some(Seen::Paged(barrier));
             }
             if slot.sequence >= below {
-                return Some(Seen::Waits);
+                return Some(Seen::Pending);
             }
 
             match slot.packed.state() {
                 State::Available => return Some(Seen::Ready(slot.sequence, place)),
-                State::Staged => return Some(Seen::Waits),
+                State::Staged => return Some(Seen::Pending),
                 _ if also_shown(slot) => return Some(Seen::Ready(slot.sequence, place)),
                 _ if *steps == 0 => return None,
                 _ => {
@@ -435,6 +444,7 @@ impl List {
             let was_indexed = set.remove(&sequence);
             debug_assert!(was_indexed, "a ready entry below the walk stands in a set");
         } else if sequence == self.fresh {
+            // The cursor was at this entry, and moves on to the next slot.
             self.fresh += 1;
             self.hint.slot += 1;
         }
@@ -449,6 +459,7 @@ impl List {
         from: &mut Sequence,
         mut allowed: impl FnMut(Sequence) -> bool,
     ) -> Option<(Sequence, Place)> {
+        // The ready entries behind the cursor are the oldest, so look there first.
         let returned = self.returned.first().copied();
         let mut restricted = None;
         if !self.restricted.is_empty() {
@@ -515,6 +526,7 @@ impl List {
             place = self.lower_bound(self.fresh);
         }
 
+        // The counts show that a ready entry lies ahead, so the walk cannot run off the end.
         loop {
             match self.chunks[place.chunk].slots.get(place.slot) {
                 Some(slot) if slot.packed.state() == State::Available => {
@@ -529,12 +541,7 @@ impl List {
                     return Some((slot.sequence, place));
                 }
                 Some(_) => place.slot += 1,
-                None => {
-                    place = Place {
-                        chunk: place.chunk + 1,
-                        slot: 0,
-                    }
-                }
+                None => place = Place::start_of(place.chunk + 1),
             }
         }
     }
@@ -606,10 +613,7 @@ impl List {
         };
         let slot = self.chunks[at].lower_bound(sequence);
         if slot == self.chunks[at].slots.len() {
-            Place {
-                chunk: at + 1,
-                slot: 0,
-            }
+            Place::start_of(at + 1)
         } else {
             Place { chunk: at, slot }
         }

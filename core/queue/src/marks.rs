@@ -133,9 +133,11 @@ impl Ranges {
         false
     }
 
-    /// Marks the range of `sequence` unless it has a mark, with further ranges for `upcoming` more
-    /// entries. Forgets the ranges below `floor`, which have no entries. Returns whether the mark
-    /// is in this turn's batch.
+    /// Writes a mark for the range of `sequence`, unless it has one. Returns whether the range's
+    /// mark is in this turn's batch.
+    ///
+    /// The mark also covers the ranges of the next `upcoming` entries. `floor` is a lower bound of
+    /// the queue's sequence numbers.
     fn write(
         &mut self,
         queue: QueueId,
@@ -152,6 +154,7 @@ impl Ranges {
             return false;
         }
 
+        // Forget the ranges that have no entries left.
         while let Some((_, &end)) = self.durable.first_key_value()
             && end <= floor / RANGE
         {
@@ -210,6 +213,7 @@ impl Ranges {
             let mut first = mark.ranges.start;
             let mut end = mark.ranges.end;
 
+            // Absorb every run that overlaps or touches the new one.
             while let Some((&other, &other_end)) = self.durable.range(..=end).next_back()
                 && other_end >= first
             {
@@ -277,7 +281,9 @@ impl Marks {
         sequence: Sequence,
         turn: &mut Turn<'_>,
     ) {
-        if entries.counts().of(State::Available) == 0 && entries.consumers().credit() > 0 {
+        let is_awaited =
+            entries.counts().of(State::Available) == 0 && entries.consumers().credit() > 0;
+        if is_awaited {
             self.mark_many(entries, sequence, 0, turn);
         }
     }

@@ -113,7 +113,8 @@ impl Matcher {
         }
     }
 
-    /// Makes all searches and the last-value index revisit a position.
+    /// Makes all searches and the last-value index revisit a position. `depth` is the number of
+    /// entries in the queue.
     pub(crate) fn recall(&mut self, level: u8, sequence: Sequence, depth: u64) {
         self.announce(Position::new(level, sequence), depth);
         if let Some(last_values) = &mut self.last_values {
@@ -121,9 +122,12 @@ impl Matcher {
         }
     }
 
+    /// Moves an entry that leaves memory into the compact, paged part of each index.
     pub(crate) fn on_paged_out(&mut self, slot: &Slot, window: Window) {
         let position = Position::new(slot.packed.level(), slot.sequence);
-        self.grouped -= u64::from(slot.packed.head().flags.has(HeadFlags::GROUPED));
+        if slot.packed.head().flags.has(HeadFlags::GROUPED) {
+            self.grouped -= 1;
+        }
         for index in self.searches.indexes_mut() {
             index.page_out(position, window);
         }
@@ -182,10 +186,10 @@ impl Matching {
     }
 
     /// Returns whether no ready entry is left for a consumer.
-    pub(crate) fn is_quiet_for(&self, id: ConsumerId) -> bool {
+    pub(crate) fn has_nothing_for(&self, id: ConsumerId) -> bool {
         self.matcher
             .as_ref()
-            .is_none_or(|matcher| matcher.is_quiet_for(id))
+            .is_none_or(|matcher| matcher.has_nothing_for(id))
     }
 
     fn owner_of(&self, group: &str) -> Option<Owner> {
@@ -222,7 +226,8 @@ impl Matching {
             || !exclusions.is_empty()
     }
 
-    /// Must be called whenever an entry has become available.
+    /// Tells the matcher that an entry has become ready. An entry of a group creates the matcher if
+    /// there is none.
     #[inline(always)]
     pub(crate) fn on_ready(
         &mut self,
@@ -237,7 +242,7 @@ impl Matching {
         }
     }
 
-    /// Must be called for each ready entry that is loaded.
+    /// Counts a ready entry that was loaded from its page, if it belongs to a group.
     pub(crate) fn on_paged_in(
         &mut self,
         entries: &Entries,
@@ -260,7 +265,9 @@ impl Matching {
         let depth = entries.counts().live_count();
         let matcher = self.require_matcher(entries, consumers);
         matcher.announce(position, depth);
-        matcher.grouped += u64::from(flags.has(HeadFlags::GROUPED));
+        if flags.has(HeadFlags::GROUPED) {
+            matcher.grouped += 1;
+        }
         if let Some(last_values) = &mut matcher.last_values {
             last_values.index.invalidate();
         }

@@ -310,12 +310,15 @@ impl Paging<'_> {
         }
     }
 
+    /// Adds the entries that recovery has left in the store, as one page per level. Neighboring
+    /// pages are merged up to `joined` entries.
     pub(crate) fn recover_page(&mut self, page: RecoveredPage, joined: u64, turn: &Turn<'_>) {
         for range in page.sequences {
             self.pager.paged.insert(range);
         }
 
         for mut summary in page.levels.into_iter().filter(|summary| summary.count > 0) {
+            // Drop the timers that have ended or do not apply here. `u64::MAX` means none.
             if !self.entries.runs_timers() || summary.last_due_ms <= turn.broker_ms {
                 summary.delayed = 0;
                 summary.first_due_ms = u64::MAX;
@@ -355,10 +358,11 @@ impl Paging<'_> {
     /// have at most `max_entries`.
     fn absorb_preceding(&mut self, summary: &mut Summary, max_entries: u64) {
         let pages = &self.entries.list(summary.level).pages;
+        let has_timer = summary.first_due_ms.min(summary.expires_ms) != u64::MAX;
         if let Some(before) = pages.before(summary.first)
             && before.summary.count + summary.count <= max_entries
             && before.timer().is_none()
-            && summary.first_due_ms.min(summary.expires_ms) == u64::MAX
+            && !has_timer
         {
             summary.merge(&self.take_page(summary.level, before.summary.last).summary);
         }

@@ -13,6 +13,15 @@ use crate::relocate::Relocations;
 use core::ops::ControlFlow;
 use packhorse_model::Sequence;
 
+/// When a dispatch that has stopped before its deliveries can continue.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Resume {
+    /// In the next turn, with a new budget.
+    AtOnce,
+    /// When a load or another queue's answer wakes the queue.
+    OnAnswer,
+}
+
 /// Runs timers, last values, operators' commands, overflow and browsers.
 pub(crate) struct PendingWork<'a, 't> {
     pub(crate) cx: Context<'a, 't>,
@@ -24,25 +33,29 @@ pub(crate) struct PendingWork<'a, 't> {
 }
 
 impl PendingWork<'_, '_> {
-    /// Does the work that must precede deliveries. With `trims_last`, overflow and new last values
-    /// are left to [`PendingWork::trim_backlog`].
+    /// Does the work that must precede deliveries. With `defers_trimming`, overflow and new last
+    /// values are left to [`PendingWork::trim_backlog`].
     ///
-    /// Breaks if consumers must wait, either for the rest of this work or for an answer that wakes
-    /// the queue. In both variants, the value says whether more can be done at once.
+    /// Breaks if consumers must wait for the rest of this work. Otherwise returns whether an
+    /// operator's move has paused to give them a turn.
     #[cold]
-    pub(crate) fn run(&mut self, work: &mut u32, trims_last: bool) -> ControlFlow<bool, bool> {
+    pub(crate) fn run(
+        &mut self,
+        work: &mut u32,
+        defers_trimming: bool,
+    ) -> ControlFlow<Resume, bool> {
         if !self.run_timers(work) {
-            return ControlFlow::Break(true);
+            return ControlFlow::Break(Resume::AtOnce);
         }
-        self.remove_superseded(trims_last)?;
+        self.remove_superseded(defers_trimming)?;
 
         let progress = self.run_commands(work);
         if progress == Progress::OutOfBudget {
-            return ControlFlow::Break(true);
+            return ControlFlow::Break(Resume::AtOnce);
         }
 
-        if !trims_last && !self.drop_overflow(0, work) {
-            return ControlFlow::Break(true);
+        if !defers_trimming && !self.drop_overflow(0, work) {
+            return ControlFlow::Break(Resume::AtOnce);
         }
         ControlFlow::Continue(progress == Progress::Yielded)
     }
@@ -62,15 +75,16 @@ impl PendingWork<'_, '_> {
         browsing.show_all(browsers)
     }
 
-    /// Applies expiry, last values and limits to the entries that deliveries have left, for which
-    /// consumers still have this `demand`. Returns whether more can be done at once.
+    /// Applies expiry, last values and limits to the entries that are still ready after the
+    /// deliveries. `demand` is what consumers would still take. Returns whether more can be done at
+    /// once.
     #[cold]
     pub(crate) fn trim_backlog(&mut self, demand: Demand, mut work: u32) -> bool {
         let cx = &mut self.cx;
-        if !cx
+        let has_started_all = cx
             .entries
-            .start_deferred_expiry(demand.total(), &mut work, cx.turn)
-        {
+            .start_deferred_expiry(demand.total(), &mut work, cx.turn);
+        if !has_started_all {
             return true;
         }
 
@@ -85,14 +99,14 @@ impl PendingWork<'_, '_> {
 
         let ready_before = cx.entries.counts().of(State::Available);
         // Superseded values stay while waiting consumers on other nodes can take all of them.
-        let keeps_values = cx.entries.passes_values_to_peers() && ready_before <= demand.blocked;
+        let keeps_values = cx.entries.sends_superseded_to_peers() && ready_before <= demand.blocked;
         if !keeps_values {
             let progress = supersede(cx, self.contents);
             let has_credit =
                 cx.entries.consumers().credit() > 0 || cx.entries.base.peer_credit() > 0;
             cx.entries
                 .matching_mut()
-                .set_passes_values(progress == Progress::Done && has_credit);
+                .set_delivers_superseded(progress == Progress::Done && has_credit);
             if progress != Progress::Done {
                 return progress == Progress::OutOfBudget;
             }
@@ -129,19 +143,21 @@ impl PendingWork<'_, '_> {
     }
 
     /// Removes superseded values, unless consumers were waiting before those arrived. Breaks if
-    /// that is unfinished, with whether it can continue at once.
-    fn remove_superseded(&mut self, trims_last: bool) -> ControlFlow<bool> {
+    /// that is unfinished.
+    fn remove_superseded(&mut self, defers_trimming: bool) -> ControlFlow<Resume> {
         let cx = &mut self.cx;
-        if trims_last && cx.entries.matching().passes_values() {
+        if defers_trimming && cx.entries.matching().delivers_superseded() {
             return ControlFlow::Continue(());
         }
 
-        cx.entries.matching_mut().set_passes_values(false);
+        cx.entries.matching_mut().set_delivers_superseded(false);
         match supersede(cx, self.contents) {
-            Progress::OutOfBudget => ControlFlow::Break(true),
-            Progress::Blocked => ControlFlow::Break(false),
+            Progress::OutOfBudget => ControlFlow::Break(Resume::AtOnce),
+            Progress::Blocked => ControlFlow::Break(Resume::OnAnswer),
             Progress::Done | Progress::Yielded => {
-                cx.entries.matching_mut().set_passes_values(trims_last);
+                cx.entries
+                    .matching_mut()
+                    .set_delivers_superseded(defers_trimming);
                 ControlFlow::Continue(())
             }
         }

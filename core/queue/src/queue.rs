@@ -216,6 +216,7 @@ impl Queue {
 
     /// Sets how many duplicate ids the queue remembers, and for how long.
     pub fn remember_ids(&mut self, bounds: IdBounds) {
+        // A mutable borrow allocates the duplicates' state, so compare first.
         if bounds != self.duplicates.ids.bounds() {
             self.duplicates.ids.set_bounds(bounds);
         }
@@ -416,14 +417,14 @@ impl Queue {
                 let cx = &mut Context::new(&mut self.entries, turn, out);
                 let cause = self.relocations.relocate(cx, key, to, stored);
                 if let Some(Cause::Move { token, .. }) = cause {
-                    self.commands.move_answered(token, true);
+                    self.commands.on_move_accepted(token);
                 }
                 return Answer::Settled(cause.is_some());
             }
             Input::RelocateFailed { key } => {
                 let cx = &mut Context::new(&mut self.entries, turn, out);
                 if let Some(token) = self.relocations.postpone(cx, key) {
-                    self.commands.move_answered(token, false);
+                    self.commands.on_move_refused(token);
                 }
             }
 
@@ -1051,9 +1052,8 @@ impl Queue {
     /// out of order, so they need a dispatch mark that flags them as redelivered. A mark flags
     /// their neighbors too, so none is written while the queue delivers nothing.
     pub fn prepare_removal(&mut self, sequences: &[Sequence], turn: &mut Turn<'_>) -> bool {
-        self.paused
-            || self.entries.consumers().len() == 0
-            || self.marks.prepare_removal(&self.entries, sequences, turn)
+        let delivers_nothing = self.paused || self.entries.consumers().len() == 0;
+        delivers_nothing || self.marks.prepare_removal(&self.entries, sequences, turn)
     }
 
     /// Deletes an entry, unless a consumer, a transaction, a lane or a move has it. Returns whether
@@ -1092,7 +1092,8 @@ impl Queue {
     /// Stops charging attempts for rollbacks, because the broker is about to end all open
     /// transactions.
     pub fn excuse_rollbacks(&mut self) {
-        if self.entries.consumers().len() > 0 || !self.transactions.is_empty() {
+        let may_roll_back = self.entries.consumers().len() > 0 || !self.transactions.is_empty();
+        if may_roll_back {
             self.transactions.excuse_rollbacks();
         }
     }
@@ -1588,9 +1589,12 @@ impl Queue {
     /// Returns the prepared transactions, which are in doubt. A transient queue reports none,
     /// because its parts are not stored.
     pub fn prepared(&self) -> impl Iterator<Item = TxnId> + '_ {
-        self.transactions
-            .prepared()
-            .filter(|_| !self.id().is_transient())
+        let prepared = if self.id().is_transient() {
+            None
+        } else {
+            Some(self.transactions.prepared())
+        };
+        prepared.into_iter().flatten()
     }
 
     /// Returns whether a transaction is in doubt here, so that the queue must not be deleted or

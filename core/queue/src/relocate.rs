@@ -179,6 +179,7 @@ impl Relocations {
         Some(pending)
     }
 
+    /// Returns the place of the entry that is being relocated under `key`, unless the key is stale.
     fn pending_place(&self, entries: &Entries, key: DeliveryKey) -> Option<Place> {
         let pending = self.pending.get(&(key.level, key.sequence))?;
         if pending.epoch != key.epoch {
@@ -284,6 +285,7 @@ impl Relocations {
         }
     }
 
+    /// Offers an entry whose relocation is pending to its target queue.
     fn offer_relocation(&self, cx: &mut Context<'_, '_>, level: u8, sequence: Sequence) {
         let pending = &self.pending[&(level, sequence)];
         let key = DeliveryKey {

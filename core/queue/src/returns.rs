@@ -9,7 +9,8 @@ use crate::input::DeliveryKey;
 use crate::list::Place;
 use alloc::collections::VecDeque;
 
-/// Outdated returns are removed when the list exceeds twice the ready entries by this number.
+/// How many returns the list may have, beyond twice the ready entries, before outdated ones are
+/// removed.
 const SLACK: u64 = 64;
 
 /// The deliveries that have returned, earliest first. One is outdated once its entry has been

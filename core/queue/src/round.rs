@@ -16,7 +16,7 @@ use crate::footprint::Lazy;
 use crate::marks::Marks;
 use crate::matching::Contents;
 use crate::operator::Commands;
-use crate::pending::PendingWork;
+use crate::pending::{PendingWork, Resume};
 use crate::relocate::Relocations;
 use crate::settle::Settlement;
 use crate::suspects::Suspects;
@@ -54,19 +54,19 @@ impl<'t> Round<'_, 't> {
         }
 
         // Waiting consumers get their messages before any is dropped or superseded.
-        let trims_last = *self.has_pending_work && self.backlog().may_have_demand();
+        let defers_trimming = *self.has_pending_work && self.backlog().may_have_demand();
 
         let mut has_more = false;
         if *self.has_pending_work || self.has_due_timer() {
-            match self.run_pending_work(&mut work, trims_last) {
+            match self.run_pending_work(&mut work, defers_trimming) {
                 ControlFlow::Continue(is_unfinished) => has_more = is_unfinished,
-                ControlFlow::Break(is_unfinished) => return is_unfinished,
+                ControlFlow::Break(resume) => return resume == Resume::AtOnce,
             }
         }
 
         has_more |= self.deliver(work);
 
-        if trims_last || self.cx.entries.timers().has_deferred() {
+        if defers_trimming || self.cx.entries.timers().has_deferred() {
             let demand = self.backlog().unserved_demand();
             has_more |= self.pending_work().trim_backlog(demand, work);
         }
@@ -93,21 +93,31 @@ impl<'t> Round<'_, 't> {
     }
 
     /// Carries out decided transactions, and then the [`PendingWork`]. Breaks if this round must
-    /// deliver nothing. In both variants, the value says whether more can be done at once.
+    /// deliver nothing. Otherwise returns whether more can be done at once.
     #[inline(always)]
-    fn run_pending_work(&mut self, work: &mut u32, trims_last: bool) -> ControlFlow<bool, bool> {
+    fn run_pending_work(
+        &mut self,
+        work: &mut u32,
+        defers_trimming: bool,
+    ) -> ControlFlow<Resume, bool> {
         if self.transactions.has_decided() && !self.parts().end_parts(work) {
-            return ControlFlow::Break(true);
+            return ControlFlow::Break(Resume::AtOnce);
         }
 
         let first_drawn = self.transactions.first_drawn();
         let mut pending = self.pending_work();
-        let has_yielded = pending.run(work, trims_last)?;
+        let has_yielded = pending.run(work, defers_trimming)?;
         let has_more_to_browse = pending.serve_browsers(first_drawn);
         *self.has_pending_work = self.activity().has_pending_work();
 
         if self.commands.has_unanswered_move() {
-            return ControlFlow::Break(has_more_to_browse);
+            // A refused entry returns to its position, and no delivery may overtake it.
+            let resume = if has_more_to_browse {
+                Resume::AtOnce
+            } else {
+                Resume::OnAnswer
+            };
+            return ControlFlow::Break(resume);
         }
         ControlFlow::Continue(has_more_to_browse || has_yielded)
     }

@@ -84,6 +84,7 @@ impl Settlement<'_, '_> {
         true
     }
 
+    /// Decides whether an outcome removes, requeues or dead-letters its entry.
     #[inline]
     fn verdict(&self, outcome: Outcome) -> Verdict {
         Verdict::Back(match outcome {
@@ -346,51 +347,56 @@ impl Settlement<'_, '_> {
 
     /// Requeues the deliveries of consumers that have left, oldest first. Returns false if `work`
     /// ran out.
-    ///
-    /// Only a lost consumer's oldest delivery counts as a failed attempt, because its application
-    /// was processing that one.
     pub(crate) fn return_abandoned(&mut self, work: &mut u32) -> bool {
         while let Some(index) = self.cx.entries.consumers().leaving() {
             loop {
-                let consumer = self.cx.entries.consumers().get(index);
-                let id = consumer.id;
-                let leaving = consumer.leaving.expect("it is leaving");
                 if *work == 0 {
                     return false;
                 }
 
-                // Once all deliveries are requeued, only the consumer's exclusions are left.
-                if consumer.chain.first == NONE {
-                    if !self.cx.entries.forget_exclusion(id) {
+                let consumer = self.cx.entries.consumers().get(index);
+                if consumer.chain.first != NONE {
+                    self.return_oldest(index);
+                } else {
+                    // Once all deliveries are requeued, only the consumer's exclusions are left.
+                    let had_exclusion = self.cx.entries.forget_exclusion(consumer.id);
+                    if !had_exclusion {
                         break;
                     }
-                    *work -= 1;
-                    continue;
                 }
                 *work -= 1;
-
-                let history = self.cx.entries.history(consumer.chain.first);
-                let key = DeliveryKey {
-                    sequence: history.sequence,
-                    epoch: history.epoch,
-                    level: history.level,
-                };
-                let event = if !leaving.lost {
-                    Event::ReturnUnseen
-                } else if leaving.is_oldest_requeued {
-                    Event::ReturnLost
-                } else {
-                    Event::ReturnSeen
-                };
-
-                let place = self
-                    .delivery(key)
-                    .expect("what a consumer holds is acquired");
-                self.return_delivery(key, place, Return::plain(event));
-                self.cx.entries.consumers_mut().on_oldest_returned(index);
             }
             self.cx.entries.consumers_mut().finish_leaving();
         }
         true
+    }
+
+    /// Requeues the oldest delivery of a consumer that has left.
+    ///
+    /// Only a lost consumer's oldest delivery counts as a failed attempt, because its application
+    /// was processing that one.
+    #[inline]
+    fn return_oldest(&mut self, index: u32) {
+        let consumer = self.cx.entries.consumers().get(index);
+        let leaving = consumer.leaving.expect("it is leaving");
+        let history = self.cx.entries.history(consumer.chain.first);
+        let key = DeliveryKey {
+            sequence: history.sequence,
+            epoch: history.epoch,
+            level: history.level,
+        };
+        let event = if !leaving.lost {
+            Event::ReturnUnseen
+        } else if leaving.is_oldest_requeued {
+            Event::ReturnLost
+        } else {
+            Event::ReturnSeen
+        };
+
+        let place = self
+            .delivery(key)
+            .expect("what a consumer holds is acquired");
+        self.return_delivery(key, place, Return::plain(event));
+        self.cx.entries.consumers_mut().on_oldest_returned(index);
     }
 }

@@ -39,7 +39,7 @@ impl Subscribers<'_> {
     #[inline]
     pub(crate) fn expect_credit(self, id: ConsumerId, further: u32) {
         if self.entries.consumers().len() > 0 {
-            self.entries.consumers_mut().set_further(id, further);
+            self.entries.consumers_mut().set_next_credit(id, further);
         }
         self.entries.expect_credit(id, further);
     }

@@ -243,11 +243,12 @@ impl Suspects {
         let history = cx.entries.history(slot.packed.history);
         let has_fresh_mark = history.doubt == Doubt::Marked
             && seconds(cx.turn).wrapping_sub(history.marked_s) <= FRESH_S;
-        if has_fresh_mark && (history.crashes == 0 || self.is_in_group(slot)) {
+        let was_blamed = history.crashes > 0;
+        if has_fresh_mark && (!was_blamed || self.is_in_group(slot)) {
             return true;
         }
 
-        if self.has_probation() || (history.crashes > 0 && self.is_marking_group(cx.entries)) {
+        if self.has_probation() || (was_blamed && self.is_marking_group(cx.entries)) {
             // A new mark must wait for the current probation, or for the group that is being
             // marked.
             return false;
@@ -268,10 +269,7 @@ impl Suspects {
         slots.any(|slot| slot.packed.has(Flag::Held) && slot.is_live())
     }
 
-    /// Marks the suspects from `from` on that can be delivered together, as far as there is credit.
-    ///
-    /// They must have the same record of crashes. There may be any number that were never blamed, a
-    /// [`GROUP`] that were blamed once, or one that was blamed more often.
+    /// Marks the next suspects from `from` on, and holds them until the mark is durable.
     fn mark_suspects(
         &mut self,
         entries: &mut IndexedEntries,
@@ -279,6 +277,38 @@ impl Suspects {
         from: Sequence,
         turn: &mut Turn<'_>,
     ) {
+        let (chosen, were_blamed) = self.choose_suspects(entries, level, from, turn);
+        if were_blamed {
+            self.group.clear();
+            self.group
+                .extend(chosen.iter().map(|(sequence, _)| (level, *sequence)));
+        }
+
+        for &(sequence, _) in &chosen {
+            let history = entries
+                .base
+                .slot_at(level, sequence)
+                .expect("a ready entry is in its list")
+                .packed
+                .history;
+            entries.history_mut(history).doubt = Doubt::Marked;
+            entries.base.hold(level, sequence, turn);
+        }
+        push_marks(entries.id(), &chosen, 0, turn);
+    }
+
+    /// Chooses the suspects from `from` on that can be delivered together, as far as there is
+    /// credit. Returns them with their time of delivery, and whether they were blamed before.
+    ///
+    /// They must have the same record of crashes. There may be any number that were never blamed, a
+    /// [`GROUP`] that were blamed once, or one that was blamed more often.
+    fn choose_suspects(
+        &self,
+        entries: &IndexedEntries,
+        level: u8,
+        from: Sequence,
+        turn: &Turn<'_>,
+    ) -> (Vec<(Sequence, u64)>, bool) {
         let window = entries.consumers().credit().clamp(1, WINDOW) as usize;
         let mut chosen = Vec::new();
         let mut chosen_record = None;
@@ -315,23 +345,8 @@ impl Suspects {
             chosen.push((slot.sequence, turn.broker_ms));
         }
 
-        if chosen_record.is_some_and(|record| record.crashes > 0) {
-            self.group.clear();
-            self.group
-                .extend(chosen.iter().map(|(sequence, _)| (level, *sequence)));
-        }
-
-        for &(sequence, _) in &chosen {
-            let history = entries
-                .base
-                .slot_at(level, sequence)
-                .expect("a ready entry is in its list")
-                .packed
-                .history;
-            entries.history_mut(history).doubt = Doubt::Marked;
-            entries.base.hold(level, sequence, turn);
-        }
-        push_marks(entries.id(), &chosen, 0, turn);
+        let were_blamed = chosen_record.is_some_and(|record| record.crashes > 0);
+        (chosen, were_blamed)
     }
 
     /// Notes the time at which a suspect's mark has become durable.
@@ -382,7 +397,9 @@ impl Suspects {
 /// their delivery times. `passed` is [`PASSED`] or 0.
 fn push_marks(queue: QueueId, suspects: &[(Sequence, u64)], passed: u64, turn: &mut Turn<'_>) {
     for run in suspects.chunk_by(|(before, _), (next, _)| before + 1 == *next) {
-        let at_ms = run.iter().fold(0, |latest, (_, at_ms)| latest.max(*at_ms)) | passed;
+        // The record keeps the flag in the top bit of its time.
+        let latest_ms = run.iter().fold(0, |latest, (_, at_ms)| latest.max(*at_ms));
+        let at_ms = latest_ms | passed;
         turn.batch.push(Op::ExactMark {
             queue,
             first: run[0].0,

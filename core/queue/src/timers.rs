@@ -139,6 +139,7 @@ impl Timers {
         Some((cursor.sequence, cursor.level))
     }
 
+    /// Notes the present broker time, and its offset from monotonic time.
     pub(crate) fn set_time(&mut self, turn: &Turn<'_>) {
         self.offset_ms = turn.now.mono_ms().wrapping_sub(turn.broker_ms) as i64;
         self.now_ms = turn.broker_ms;
@@ -191,11 +192,11 @@ impl Timers {
         place: Place,
         turn: &Turn<'_>,
     ) {
-        let expires = entries.policy().expiry.is_some();
+        let has_expiry_queue = entries.policy().expiry.is_some();
         let Slot { sequence, packed } = entries.slot_mut(level, place);
         packed.set_delayed(false);
 
-        if expires && let Some(at_ms) = packed.head().expires_ms() {
+        if has_expiry_queue && let Some(at_ms) = packed.head().expires_ms() {
             self.set_time(turn);
             self.expiring.insert(Timer::new(at_ms, *sequence, level));
         }
@@ -221,12 +222,14 @@ impl Timers {
         work: &mut u32,
         turn: &Turn<'_>,
     ) -> bool {
+        // Forget the leading entries that have been delivered or removed.
         while let Some(&(level, sequence)) = self.deferred.front()
             && find_ready(entries, level, sequence).is_none()
         {
             self.deferred.pop_front();
         }
 
+        // Consumers take the oldest entries, so start the timers from the newest on.
         while self.deferred.len() as u64 > awaited {
             if *work == 0 {
                 return false;
@@ -276,6 +279,7 @@ impl Timers {
             };
 
             entries.slot_mut(level, place).packed.restart_ttl(at_ms);
+            // Replace a running expiry timer by one for the new time.
             if let Some(old_ms) = head.expires_ms()
                 && self.expiring.remove(&Timer::new(old_ms, sequence, level))
             {
@@ -323,13 +327,7 @@ impl Timers {
     /// Returns how many bodies to load at `from`, up to `max`: the longest run that stays within
     /// [`MAX_READ_AMPLIFICATION`]. Entries that become due in random order would otherwise cost a
     /// full load each.
-    pub(crate) fn useful_load(
-        &self,
-        entries: &Entries,
-        level: u8,
-        from: Sequence,
-        max: u32,
-    ) -> u32 {
+    pub(crate) fn load_count(&self, entries: &Entries, level: u8, from: Sequence, max: u32) -> u32 {
         if !self.has_delayed() {
             return max;
         }
@@ -338,10 +336,10 @@ impl Timers {
         let mut needed = 0;
         let mut useful = 1;
         for (count, slot) in (1..=max).zip(live) {
-            if self
+            let is_needed_soon = self
                 .delay_end(slot)
-                .is_none_or(|due_ms| due_ms <= self.now_ms + LOAD_AHEAD_MS)
-            {
+                .is_none_or(|due_ms| due_ms <= self.now_ms + LOAD_AHEAD_MS);
+            if is_needed_soon {
                 needed += 1;
                 if count <= needed * MAX_READ_AMPLIFICATION {
                     useful = count;

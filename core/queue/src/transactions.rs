@@ -37,7 +37,7 @@ use packhorse_model::{
     Content, Head, Identity, Numbered, Outcome, Planted, Purpose, Recent, Resolution, Sequence,
     SortedMap, SortedSet, TxnId, planted,
 };
-use packhorse_store::{Numbers, Op, RecoveredOp, RecoveredWork, Ticket, TxnOp};
+use packhorse_store::{Numbers, Op, RecoveredOp, RecoveredWork, Redelivery, Ticket, TxnOp};
 use part::{GatherRequest, Part, PartSize, Remove};
 
 /// A message in a transaction's part, as operators see it.
@@ -116,6 +116,7 @@ impl Transactions {
             None => self.to_drop.contains_key(&txn),
         };
         if closed {
+            // These operations are dropped now, so they are no longer expected.
             self.expect_drops(txn, -(operations as i64));
             return None;
         }
@@ -172,6 +173,7 @@ impl Transactions {
             .sum()
     }
 
+    /// Lists a transaction's adds and then its removes: up to `max` items from index `from`.
     pub(crate) fn part(
         &self,
         entries: &Entries,
@@ -383,7 +385,7 @@ impl<'t> Parts<'_, 't> {
         };
 
         part.add(head, content);
-        let is_due = part.is_due(self.cx.turn.short);
+        let may_advance = part.may_advance(self.cx.turn.short);
         self.cx
             .entries
             .counts_mut()
@@ -398,7 +400,7 @@ impl<'t> Parts<'_, 't> {
                 .identify(identity, head.persistent());
         }
 
-        if is_due || identity.is_some() {
+        if may_advance || identity.is_some() {
             self.advance_part(txn);
         }
         true
@@ -477,6 +479,7 @@ impl<'t> Parts<'_, 't> {
             self.transactions.wait(txn, ticket);
         }
 
+        // The record counts this delivery as failed, which is what a rollback makes of it.
         let op = packed.persistent().then(|| TxnOp::Acknowledge {
             sequence,
             deliveries: history.deliveries.saturating_add(1),
@@ -506,7 +509,7 @@ impl<'t> Parts<'_, 't> {
     #[inline]
     fn advance_if_due(&mut self, txn: TxnId) {
         if let Some(part) = self.transactions.parts.get_mut(&txn)
-            && part.is_due(self.cx.turn.short)
+            && part.may_advance(self.cx.turn.short)
         {
             self.advance_part(txn);
         }
@@ -519,6 +522,7 @@ impl<'t> Parts<'_, 't> {
         }
     }
 
+    /// Counts a send whose message the queue already has, without adding the message.
     #[cold]
     pub(crate) fn stage_duplicate(&mut self, txn: TxnId, identity: &Identity, bytes: u64) {
         let Some(part) = self.transactions.open(txn, 1) else {
@@ -594,15 +598,7 @@ impl<'t> Parts<'_, 't> {
 
         let count = part.numbers_needed();
         if purpose != Purpose::Prepare && part.numbers.is_none() && count > 0 {
-            let (first, reservation) = self.cx.entries.base.draw(u64::from(count), self.cx.turn);
-            part.numbers = Some(Numbers { first, count });
-            self.transactions.drawn.insert(first);
-            // The transaction's record may be in another shard's batch, and must not be durable
-            // before the reservation of its sequence numbers.
-            if let Some(ticket) = reservation {
-                self.transactions.wait(txn, ticket);
-            }
-            self.restart_ttls(txn, Numbers { first, count });
+            self.assign_numbers(txn, count);
         }
 
         let part = self.transactions.part_of(txn);
@@ -622,6 +618,22 @@ impl<'t> Parts<'_, 't> {
         })));
     }
 
+    /// Assigns `count` sequence numbers to the messages of a part that is about to commit.
+    #[inline]
+    fn assign_numbers(&mut self, txn: TxnId, count: u32) {
+        let (first, reservation) = self.cx.entries.base.draw(u64::from(count), self.cx.turn);
+        let numbers = Numbers { first, count };
+        self.transactions.part_of(txn).numbers = Some(numbers);
+        self.transactions.drawn.insert(first);
+
+        // The transaction's record may be in another shard's batch, and must not be durable
+        // before the reservation of its sequence numbers.
+        if let Some(ticket) = reservation {
+            self.transactions.wait(txn, ticket);
+        }
+        self.restart_ttls(txn, numbers);
+    }
+
     /// Makes the time to live of a part's messages count from now, when it is about to commit.
     fn restart_ttls(&mut self, txn: TxnId, numbers: Numbers) {
         let at_ms = self.cx.turn.broker_ms;
@@ -632,6 +644,8 @@ impl<'t> Parts<'_, 't> {
             return;
         };
 
+        // Some messages are already stored with their old heads. The commit's time corrects those
+        // when they are read.
         let commit = Commit {
             first: numbers.first,
             end: numbers.first + u64::from(numbers.count),
@@ -694,8 +708,22 @@ impl<'t> Parts<'_, 't> {
             transactions.expect_drops(txn, operations as i64 - received as i64);
         }
 
-        let Some(mut part) = part else { return };
-        transactions.last_size = part.size();
+        if let Some(part) = part {
+            self.begin_ending(txn, part, resolution, buffers);
+        }
+    }
+
+    /// Releases the claims and waits of a decided part, and queues it for the next dispatch to
+    /// carry out.
+    #[inline]
+    fn begin_ending(
+        &mut self,
+        txn: TxnId,
+        mut part: Part,
+        resolution: Resolution,
+        buffers: &[u64],
+    ) {
+        self.transactions.last_size = part.size();
         let is_commit = resolution == Resolution::Commit;
         if is_commit {
             self.cx.entries.counts_mut().duplicates += part.duplicates.adds;
@@ -784,30 +812,41 @@ impl<'t> Parts<'_, 't> {
                 attempts,
                 redelivery,
             } => {
-                self.cx.entries.end_delay(sequence, self.cx.turn);
-                // The entry did not survive the restart, so there is nothing to acknowledge.
-                let Some((level, place, State::Available)) = self.cx.entries.find_live(sequence)
-                else {
-                    return;
-                };
-
-                let before = deliveries.saturating_sub(1);
-                let on_commit =
-                    redelivery.map(|record| Box::new(OnCommit::recovered(&record, before)));
-                self.transactions.part_of(txn).removes.push(Remove {
-                    level,
-                    sequence,
-                    on_commit,
-                    holder: None,
-                });
-
-                // The record includes this delivery, which the end of the transaction counts again.
-                let history = self.cx.entries.base.ensure_history(level, place);
-                history.deliveries = before;
-                history.attempts = attempts.saturating_sub(1);
-                self.cx.transition(level, place, Event::Remove);
+                self.recover_settlement(txn, sequence, deliveries, attempts, redelivery.as_deref())
             }
         }
+    }
+
+    /// Takes a recovered entry back into the branch in doubt that has settled it. The counts are
+    /// those in the branch's record.
+    fn recover_settlement(
+        &mut self,
+        txn: TxnId,
+        sequence: Sequence,
+        deliveries: u32,
+        attempts: u32,
+        redelivery: Option<&Redelivery>,
+    ) {
+        self.cx.entries.end_delay(sequence, self.cx.turn);
+        let Some((level, place, State::Available)) = self.cx.entries.find_live(sequence) else {
+            // The entry did not survive the restart, so there is nothing to acknowledge.
+            return;
+        };
+
+        let before = deliveries.saturating_sub(1);
+        let on_commit = redelivery.map(|record| Box::new(OnCommit::recovered(record, before)));
+        self.transactions.part_of(txn).removes.push(Remove {
+            level,
+            sequence,
+            on_commit,
+            holder: None,
+        });
+
+        // The record includes this delivery, which the end of the transaction counts again.
+        let history = self.cx.entries.base.ensure_history(level, place);
+        history.deliveries = before;
+        history.attempts = attempts.saturating_sub(1);
+        self.cx.transition(level, place, Event::Remove);
     }
 }
 
@@ -820,5 +859,6 @@ fn plant_released_remove(part: &mut Part) -> Option<Ending> {
     let mut released = Part::default();
     released.prepared = true;
     released.removes.extend(part.removes.pop());
-    Some(Ending::new(released, false))
+    let is_commit = false;
+    Some(Ending::new(released, is_commit))
 }

@@ -24,26 +24,26 @@ impl Demand {
 
 impl Consumer {
     /// Returns the credit that the client has issued, and that the link has not passed on yet.
-    pub(super) fn promised(&self) -> u64 {
+    pub(super) fn withheld_credit(&self) -> u64 {
         if self.leaving.is_some() {
             0
         } else {
-            u64::from(self.further) + u64::from(self.blocked)
+            u64::from(self.next_credit) + u64::from(self.blocked_credit)
         }
     }
 }
 
 impl Consumers {
-    pub(crate) fn set_further(&mut self, id: ConsumerId, further: u32) {
+    pub(crate) fn set_next_credit(&mut self, id: ConsumerId, credit: u32) {
         if let Some(index) = self.index(id) {
-            self.change(index, |consumer| consumer.further = further);
+            self.change(index, |consumer| consumer.next_credit = credit);
         }
     }
 
     pub(crate) fn set_blocked(&mut self, id: ConsumerId, credit: u32) {
         if let Some(index) = self.index(id) {
             self.change(index, |consumer| {
-                consumer.blocked = credit.min(MAX_BLOCKED_CREDIT as u32)
+                consumer.blocked_credit = credit.min(MAX_BLOCKED_CREDIT as u32)
             });
         }
     }
@@ -51,7 +51,7 @@ impl Consumers {
     /// Returns an upper bound of [`Consumers::demand`] in constant time.
     #[inline]
     pub(crate) fn max_demand(&self) -> u64 {
-        self.credit.saturating_add(self.promised)
+        self.credit.saturating_add(self.withheld_credit)
     }
 
     /// Returns the demand of the consumers that `includes` selects by id and index.
@@ -63,13 +63,19 @@ impl Consumers {
 
         for (id, index) in self.indexes() {
             let consumer = self.get(index);
-            if (consumer.credit() > 0 || consumer.promised() > 0) && includes(id, index) {
-                demand.active = demand
-                    .active
-                    .saturating_add(consumer.credit())
-                    .saturating_add(consumer.further.into());
-                demand.blocked += u64::from(consumer.blocked);
+            let wants_messages =
+                consumer.credit() > 0 || consumer.next_credit > 0 || consumer.blocked_credit > 0;
+            if !wants_messages || !includes(id, index) {
+                continue;
             }
+
+            // A link passes its next credit on without any action by the client, so that is active
+            // too.
+            demand.active = demand
+                .active
+                .saturating_add(consumer.credit())
+                .saturating_add(consumer.next_credit.into());
+            demand.blocked += u64::from(consumer.blocked_credit);
         }
         demand
     }

@@ -57,10 +57,9 @@ impl PackedCounts {
                 && *next == index
             {
                 let (value, rest) = rest.split_at(usize::from(*length));
-                *total = value
-                    .iter()
-                    .rev()
-                    .fold(0, |sum, byte| sum << 8 | u64::from(*byte));
+                let mut little_endian = [0; 8];
+                little_endian[..value.len()].copy_from_slice(value);
+                *total = u64::from_le_bytes(little_endian);
                 bytes = rest;
             }
         }

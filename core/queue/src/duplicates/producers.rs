@@ -82,9 +82,11 @@ impl Producers {
         (floor, is_new)
     }
 
+    /// Returns whether the queue has accepted a message with this number.
     pub(super) fn look_up(&mut self, numbered: &Numbered, now_ms: u64) -> Known {
         self.expire(now_ms);
         match self.known.get(&numbered.producer) {
+            // An unknown producer may have been forgotten, so only a first send is known to be new.
             None if numbered.fresh => Known::New,
             None => Known::Lost,
             Some(producer) if numbered.number < producer.floor => Known::Lost,
@@ -100,6 +102,7 @@ impl Producers {
             return None;
         }
 
+        // The producer exists, so the floor for a new one is not used.
         let producer = self.touch(numbered.producer, 0, now_ms);
         producer.raise_floor(numbered.lowest);
         producer.add(numbered.number);
@@ -158,6 +161,7 @@ impl Producers {
         self.evict_excess();
     }
 
+    /// Forgets the least recently used producers beyond [`KEPT_MAX`].
     fn evict_excess(&mut self) {
         while self.known.len() > KEPT_MAX {
             let Some((_, oldest)) = self.by_use.pop_first() else {
@@ -167,6 +171,7 @@ impl Producers {
         }
     }
 
+    /// Forgets the producers that have been idle for [`KEPT_MS`].
     pub(super) fn expire(&mut self, now_ms: u64) {
         while let Some(&(used_ms, id)) = self.by_use.first()
             && used_ms.saturating_add(KEPT_MS) <= now_ms

@@ -20,11 +20,11 @@ impl Entries {
         self.next += count;
 
         // Renew the reservation when half of it is used, so that entries rarely wait for it.
-        let is_reserved = match self.reserving {
+        let has_enough_reserved = match self.reserving {
             None => self.next + RESERVE / 2 < self.reserved,
             Some(pending) => self.next <= pending.up_to.get(),
         };
-        if !is_reserved {
+        if !has_enough_reserved {
             let up_to = self.reserved.max(self.next) + RESERVE;
             turn.batch.push(Op::Reserve {
                 queue: self.id,
@@ -92,20 +92,7 @@ impl Entries {
 
         let (sequence, reservation) = self.draw(1, turn);
         let level = head.level();
-        // A non-persistent entry does not overtake a persistent one that waits for its flush
-        // (invariant 4).
-        let last_staged = self
-            .level_mut(level)
-            .staged
-            .back()
-            .map(|(ticket, _)| *ticket);
-        let ready_after = if persistent {
-            Some(turn.ticket)
-        } else if last_staged == Some(RECORDED_ELSEWHERE) {
-            reservation.or(Some(NO_BATCH))
-        } else {
-            last_staged.max(reservation)
-        };
+        let ready_after = self.ticket_to_await(level, persistent, reservation, turn);
 
         let state = State::birth(ready_after.is_some());
         let mut slot = Slot {
@@ -129,6 +116,35 @@ impl Entries {
             level.staged.push_back((ticket, sequence));
         }
         slot
+    }
+
+    /// Returns the ticket that must be durable before a new entry is ready, or `None` if the entry
+    /// is ready at once. `reservation` is the ticket that its sequence number waits for.
+    #[inline(always)]
+    fn ticket_to_await(
+        &mut self,
+        level: u8,
+        is_persistent: bool,
+        reservation: Option<Ticket>,
+        turn: &Turn<'_>,
+    ) -> Option<Ticket> {
+        let last_staged = self
+            .level_mut(level)
+            .staged
+            .back()
+            .map(|(ticket, _)| *ticket);
+        if is_persistent {
+            return Some(turn.ticket);
+        }
+
+        // A non-persistent entry has no record to wait for, but must not overtake a staged one
+        // (invariant 4).
+        if last_staged == Some(RECORDED_ELSEWHERE) {
+            // That ticket never becomes durable. Being staged behind its entry keeps the order.
+            reservation.or(Some(NO_BATCH))
+        } else {
+            last_staged.max(reservation)
+        }
     }
 
     /// Adds a staged entry whose record another queue or shard writes, and returns its sequence
@@ -177,6 +193,8 @@ impl Entries {
 
         let overlay = overlay.filter(|overlay| **overlay != Overlay::default());
         self.init_history(&mut slot, deliveries, attempts, overlay);
+
+        // A suspect keeps its count of crashes in its history, so it needs one.
         if suspect.is_some() && slot.packed.history == NONE {
             slot.packed.history = self.histories.add(head.level(), key.sequence);
         }

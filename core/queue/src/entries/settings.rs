@@ -38,8 +38,14 @@ impl Entries {
     /// Otherwise it counts from the send, as in JMS, and also runs during a transaction or a flush.
     #[inline]
     pub(crate) fn ttl_starts_when_ready(&self, head: &Head) -> bool {
-        head.has_relative_ttl()
-            && (head.flags.has(HeadFlags::TTL_IMPLIED) || self.policy.queue_type.is_some())
+        let is_implied = head.flags.has(HeadFlags::TTL_IMPLIED);
+        head.has_relative_ttl() && (is_implied || self.has_rabbitmq_semantics())
+    }
+
+    /// Returns whether the queue was declared over AMQP 0-9-1, and so follows RabbitMQ's rules.
+    #[inline]
+    pub(crate) fn has_rabbitmq_semantics(&self) -> bool {
+        self.policy.queue_type.is_some()
     }
 
     /// Applies the queue's settings to a newly published message: the range of priorities, the

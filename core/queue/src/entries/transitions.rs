@@ -81,6 +81,9 @@ impl Entries {
             Record::Redeliver | Record::Decided => {
                 let history = self.histories.get_mut(history);
                 history.count(&transition);
+
+                // Hold the entry until its new counts are durable, so that a crash cannot lose them
+                // after the next delivery.
                 if stored && persistent && transition.record == Record::Redeliver {
                     slot.packed.set(Flag::Held, true);
                     self.rare.held.push_back(Hold {

@@ -3,6 +3,7 @@
 use super::{IndexedEntries, LOAD_BYTES, LOAD_COUNT};
 use crate::entry::State;
 use crate::input::{Effect, Turn};
+use crate::list::Place;
 use crate::paging::{Pager, Paging};
 use alloc::vec::Vec;
 use packhorse_model::Sequence;
@@ -132,7 +133,7 @@ impl IndexedEntries {
             count = resident;
         }
 
-        let count = self.timers.useful_load(&self.base, level, from, count);
+        let count = self.timers.load_count(&self.base, level, from, count);
         let load = Load {
             queue: self.base.id(),
             level,
@@ -178,24 +179,9 @@ impl IndexedEntries {
             pager.read_ahead(&mut self.base, level, from);
         }
 
-        // An unreadable entry is set aside. One that a consumer holds has been read before, and
-        // stays with it.
         let oldest_resident = turn.oldest_resident;
         let mut on_unreadable = |entries: &mut IndexedEntries, place| {
-            let slot = entries.slot(level, place);
-            match slot.packed.state() {
-                _ if slot.packed.resident(oldest_resident) => {}
-                State::Available => entries.set_aside(level, place, turn, out),
-                // A lane has requested this delayed entry, which must be ready to be set aside.
-                State::Scheduled
-                    if slot.sequence == from && entries.due_ms(level, from).is_some() =>
-                {
-                    entries.end_delay(from, turn);
-                    entries.set_aside(level, place, turn, out);
-                }
-                State::Acquired | State::Moving => skip(slot.sequence),
-                _ => {}
-            }
+            entries.on_unreadable(loaded.load, place, &mut skip, turn, out)
         };
 
         for body in &loaded.bodies {
@@ -222,6 +208,35 @@ impl IndexedEntries {
             && !self.base.volatile_pending()
         {
             on_unreadable(self, place);
+        }
+    }
+
+    /// Handles an entry whose body `load` could not read. A waiting entry is set aside as damaged.
+    /// One that a consumer or lane holds stays with it, and is passed to `skip`.
+    fn on_unreadable(
+        &mut self,
+        load: Load,
+        place: Place,
+        skip: &mut impl FnMut(Sequence),
+        turn: &mut Turn<'_>,
+        out: &mut Vec<Effect>,
+    ) {
+        let Load { level, from, .. } = load;
+        let slot = self.slot(level, place);
+        if slot.packed.resident(turn.oldest_resident) {
+            // The copy in memory can still be delivered.
+            return;
+        }
+
+        match slot.packed.state() {
+            State::Available => self.set_aside(level, place, turn, out),
+            // A lane has requested this delayed entry, which must be ready to be set aside.
+            State::Scheduled if slot.sequence == from && self.due_ms(level, from).is_some() => {
+                self.end_delay(from, turn);
+                self.set_aside(level, place, turn, out);
+            }
+            State::Acquired | State::Moving => skip(slot.sequence),
+            _ => {}
         }
     }
 

@@ -24,13 +24,13 @@ impl IndexedEntries {
         }
         self.base
             .first_returned()
-            .or_else(|| self.overtaken_in_turn())
+            .or_else(|| self.due_normal_priority())
     }
 
     /// Returns the oldest entry of normal priority, if this delivery is that priority's turn and
     /// the entry is older than the first of high priority.
     #[inline(never)]
-    fn overtaken_in_turn(&mut self) -> Option<(u8, Place)> {
+    fn due_normal_priority(&mut self) -> Option<(u8, Place)> {
         let high_list = self.base.try_list_mut(HIGH_LEVEL)?;
         let (high, _) = high_list.oldest_ready()?;
 
@@ -69,9 +69,8 @@ impl IndexedEntries {
     /// Returns the number of ready entries that may never use the consumers' credit. That is all of
     /// them if the consumers are selective or have refused every one, and otherwise 0.
     pub fn unwanted(&self) -> u64 {
-        if self.matching.is_selective(&self.exclusions)
-            || (self.consumers.credit() > 0 && !self.has_deliverable())
-        {
+        let are_all_refused = || self.consumers.credit() > 0 && !self.has_deliverable();
+        if self.matching.is_selective(&self.exclusions) || are_all_refused() {
             self.base.counts().of(State::Available)
         } else {
             0
@@ -138,7 +137,7 @@ impl IndexedEntries {
     /// oldest, but in a queue of AMQP 0-9-1 the next to be delivered, as in RabbitMQ. If it may be
     /// paged, asks for the page and returns `None`.
     pub(crate) fn next_to_drop(&mut self) -> Option<(u8, Place)> {
-        if self.base.policy().queue_type.is_none() {
+        if !self.base.has_rabbitmq_semantics() {
             return self.oldest_ready().map(|(level, _, place)| (level, place));
         }
         if let Some(preferred) = self.preferred_entry() {
@@ -162,14 +161,17 @@ impl IndexedEntries {
 
     /// The lowest number that may belong to a paged, ready entry, and its level.
     pub(crate) fn first_barrier(&self) -> Option<(Sequence, u8)> {
-        self.pager.if_allocated()?;
+        if !self.has_pager() {
+            return None;
+        }
+
         (0..10)
             .filter_map(|level| Some((self.base.reader().list(level)?.pages.barrier()?, level)))
             .min()
     }
 
-    /// Returns whether an entry is ready that some consumer with credit is not known to have
-    /// refused.
+    /// Returns whether a consumer with credit may find a ready entry. That is ruled out if none is
+    /// ready, or if all such consumers have refused every one.
     #[inline]
     pub(crate) fn has_deliverable(&self) -> bool {
         self.base.counts().of(State::Available) > 0
@@ -190,7 +192,7 @@ impl IndexedEntries {
     /// Returns whether no ready entry is left for a consumer.
     pub(crate) fn has_nothing_for(&self, id: ConsumerId, index: u32) -> bool {
         if self.is_matching() {
-            return self.matching.is_quiet_for(id);
+            return self.matching.has_nothing_for(id);
         }
 
         // Without matching, only a consumer's own refusals keep ready entries from it.

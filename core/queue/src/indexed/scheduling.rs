@@ -75,14 +75,18 @@ impl IndexedEntries {
             .find(level, sequence)
             .expect("a ready entry is in its list");
         let head = self.base.slot(level, place).packed.head();
-        if let Some(due_ms) = head.due_ms().filter(|due_ms| *due_ms > turn.broker_ms) {
+        if let Some(due_ms) = head.due_ms()
+            && due_ms > turn.broker_ms
+        {
             return self.schedule(Timer::new(due_ms, sequence, level), place, turn);
         }
         self.timers.watch_expiry(&mut self.base, level, place, turn);
     }
 
-    /// Starts the timers of a new entry. If its time to live counts from now and a consumer is
-    /// waiting for it, its expiry is deferred, so that even the shortest one allows a delivery.
+    /// Starts the timers of an entry that is ready for the first time.
+    ///
+    /// If a consumer is waiting for the entry, a time to live that starts now is not enforced yet.
+    /// Otherwise a very short one would expire the entry before its delivery.
     #[inline(never)]
     pub(super) fn start_first_timers(
         &mut self,

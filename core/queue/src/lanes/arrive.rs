@@ -6,14 +6,15 @@ use crate::entry::{Event, State};
 use crate::footprint::Lazy;
 use crate::indexed::IndexedEntries;
 use crate::input::{Enqueue, Turn};
+use crate::list::Place;
 use crate::marks::Marks;
 use crate::slot::{Flag, Packed, Slot};
 use alloc::vec::Vec;
 use packhorse_model::{EntryKey, LaneId, Origin, Sequence};
 use packhorse_store::{Handover, LaneOp, Op, Run};
 
-/// How much earlier than its own entry a returning message may seem to have arrived. Brokers'
-/// clocks differ in speed, so the time of arrival drifts on the way.
+/// How far a message's time of arrival may drift on a round trip to other brokers, whose clocks run
+/// at different speeds.
 const CLOCK_TOLERANCE_MS: u64 = 100;
 
 /// A message from a lane. The caller has checked that its number is the next one of the current
@@ -132,11 +133,35 @@ impl Arrivals<'_, '_> {
         })
     }
 
+    /// Returns whether a message that comes home can have had the position `sequence`, which the
+    /// peer has named. `occupant` is the entry that is there now.
+    fn is_plausible_home(
+        &self,
+        sequence: Sequence,
+        occupant: Option<(u8, Place, State)>,
+        message: &Enqueue,
+    ) -> bool {
+        if let Some((level, place, _)) = occupant {
+            let packed = &self.entries.slot(level, place).packed;
+            // After a restore from a backup, a newer message may have the same sequence number.
+            let is_newer =
+                message.head.arrived_ms.saturating_add(CLOCK_TOLERANCE_MS) < packed.arrived_ms;
+            let is_other_message = is_newer
+                || level != message.head.level()
+                || packed.length() != message.content.length()
+                || packed.persistent() != message.head.persistent();
+            if is_other_message {
+                return false;
+            }
+        }
+
+        let was_assigned = sequence < self.entries.base.next_sequence();
+        let may_belong_to_commit = self.first_drawn.is_some_and(|first| first <= sequence);
+        !self.entries.is_paged(sequence) && was_assigned && !may_belong_to_commit
+    }
+
     /// Frees the original position of a message that comes home, and returns where to store the
     /// message. Returns `None` for a duplicate of an entry that was reclaimed in doubt.
-    ///
-    /// `sequence` comes from the peer. If it cannot be right, the message goes to the tail and
-    /// replaces nothing.
     fn vacate_home(
         &mut self,
         sequence: Sequence,
@@ -144,20 +169,7 @@ impl Arrivals<'_, '_> {
         deliveries: &mut u32,
     ) -> Option<Position> {
         let occupant = self.entries.find_live(sequence);
-        let is_other_message = occupant.is_some_and(|(level, place, _)| {
-            let packed = &self.entries.slot(level, place).packed;
-            // After a restore from a backup, a newer message may have the same sequence number.
-            message.head.arrived_ms.saturating_add(CLOCK_TOLERANCE_MS) < packed.arrived_ms
-                || level != message.head.level()
-                || packed.length() != message.content.length()
-                || packed.persistent() != message.head.persistent()
-        });
-
-        if is_other_message
-            || self.entries.is_paged(sequence)
-            || sequence >= self.entries.base.next_sequence()
-            || self.first_drawn.is_some_and(|first| first <= sequence)
-        {
+        if !self.is_plausible_home(sequence, occupant, message) {
             return Some(Position::Tail);
         }
 
@@ -222,6 +234,7 @@ impl Arrivals<'_, '_> {
         };
         slot.packed.set(Flag::Stored, stored.is_some());
 
+        // Write the records of the message and of its history.
         match stored {
             Some(content) if head.persistent() && position != Position::Tail => {
                 self.turn.batch.push(Op::Reinsert {
@@ -261,6 +274,18 @@ impl Arrivals<'_, '_> {
             matcher.on_arrival(level, sequence, head.flags);
         }
 
+        self.insert_staged(position, slot);
+        if head.persistent() {
+            self.marks.on_stored(self.entries, sequence, self.turn);
+        }
+        sequence
+    }
+
+    /// Puts a staged entry in its list, where it waits until the turn's batch is durable.
+    #[inline]
+    fn insert_staged(&mut self, position: Position, slot: Slot) {
+        let level = slot.packed.level();
+        let sequence = slot.sequence;
         match position {
             Position::Tail => self.entries.base.ensure_list(level).push(slot),
             Position::Home(_) => self.entries.base.ensure_list(level).reinsert(slot),
@@ -273,12 +298,8 @@ impl Arrivals<'_, '_> {
         } else if position == Position::Tail {
             self.entries.base.stage(level, sequence, self.turn);
         } else {
+            // The list of staged entries is in sequence order, so an older position needs a hold.
             self.entries.base.hold(level, sequence, self.turn);
         }
-
-        if head.persistent() {
-            self.marks.on_stored(self.entries, sequence, self.turn);
-        }
-        sequence
     }
 }

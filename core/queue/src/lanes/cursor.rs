@@ -61,7 +61,7 @@ impl Returns {
 pub struct LaneCursor {
     levels: Vec<LevelCursor>,
     /// The peer's searches by selector were restarted for this cursor.
-    pub(crate) has_matched: bool,
+    pub(crate) has_restarted_searches: bool,
 }
 
 #[derive(Clone, Debug, Default)]
@@ -87,6 +87,7 @@ pub enum Backlog {
 }
 
 impl LaneCursor {
+    /// Returns the cursor of a level, which is created if necessary.
     fn level(&mut self, level: u8) -> &mut LevelCursor {
         if let Some(at) = self.levels.iter().position(|cursor| cursor.level == level) {
             return &mut self.levels[at];
@@ -107,6 +108,7 @@ impl LaneCursor {
         }
     }
 
+    /// Returns whether an `eligible` entry is ready.
     pub(crate) fn backlog(
         &mut self,
         entries: &mut IndexedEntries,
@@ -159,6 +161,7 @@ impl LaneCursor {
         cursor.catch_up(list);
 
         for _ in 0..SKIP_BUDGET / JUMP_BUDGET {
+            // Jump to the next entry that has an origin, and search a short way from there.
             let run = entries.base.origins().iter_from(cursor.from).next();
             let next_arrival = run.map_or(entries.base.next_sequence(), |run| run.first);
             cursor.from = cursor.from.max(next_arrival);
@@ -226,7 +229,9 @@ impl LevelCursor {
         let missed = (total - self.returns_seen) as usize;
         self.returns_seen = *total;
 
-        if missed > latest.len() || self.revisit.len() > tracking_limit(list.ready()) {
+        let is_too_far_behind =
+            missed > latest.len() || self.revisit.len() > tracking_limit(list.ready());
+        if is_too_far_behind {
             self.from = 0;
             self.revisit = SortedSet::new();
         } else if missed > 0 {
@@ -284,7 +289,7 @@ impl LevelCursor {
                     want(sequence);
                     return Err(Backlog::Ready);
                 }
-                Seen::Waits | Seen::End => return Err(Backlog::Empty),
+                Seen::Pending | Seen::End => return Err(Backlog::Empty),
             }
             *budget = budget.checked_sub(1).ok_or(Backlog::Searching)?;
         }

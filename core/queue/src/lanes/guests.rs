@@ -83,9 +83,11 @@ impl Guests {
         earlier.any(|(count, run)| count == MAX_PASSED || run.tag != guest.route)
     }
 
+    /// Treats the messages of `broker` as guests from now on.
     pub(crate) fn invite(&mut self, broker: BrokerId) {
         if !self.brokers.contains(&broker) {
             self.brokers.push(broker);
+            // The cursors have skipped this broker's messages, so they must start over.
             self.by_selector.clear();
         }
     }
@@ -159,7 +161,9 @@ impl Guests {
             let found = rotation
                 .cursor
                 .next_arrival(entries, level, &|origin| is_from(origin, &self.brokers));
-            rotation.missed += u64::from(found == Err(Backlog::Empty));
+            if found == Err(Backlog::Empty) {
+                rotation.missed += 1;
+            }
 
             let place = found.ok()?;
             let slot = *entries.slot(level, place);

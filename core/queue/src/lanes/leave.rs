@@ -231,6 +231,7 @@ impl Departures<'_, '_> {
         {
             let timers = self.cx.entries.timers();
             let Some((sequence, level)) = timers.delayed_below(Sequence::MAX, &mut cursor) else {
+                // No delayed entry is left in memory, but a page may have more.
                 self.cx.entries.want_page_below(Sequence::MAX);
                 break;
             };
@@ -253,24 +254,39 @@ impl Departures<'_, '_> {
                 break;
             }
 
-            // Only a ready entry can leave, so its delay ends here and travels on in its head.
-            self.cx.transition(level, place, Event::Due);
-            let one = Departure {
-                first_number: departure.first_number + departed.len() as u64,
+            let number = departure.first_number + departed.len() as u64;
+            let single = Departure {
+                first_number: number,
                 max_count: 1,
                 ..departure
             };
-            self.leave_each(one, &mut departed, |_, _, _| Ok((level, place)));
-            keep_delay(self.cx.entries, level, place, true);
-
-            let head = &mut departed.last_mut().expect("a resident entry leaves").head;
-            head.delay_by(due_ms.saturating_sub(head.arrived_ms + 1));
-            head.flags = head.flags.with(HeadFlags::DELAYED);
+            self.leave_before_due(single, level, place, due_ms, &mut departed);
             bytes += packed.length();
         }
         departed
     }
 
+    /// Hands over one resident, scheduled entry, and puts its due time in the head that is sent.
+    fn leave_before_due(
+        &mut self,
+        departure: Departure,
+        level: u8,
+        place: Place,
+        due_ms: u64,
+        departed: &mut Vec<Departed>,
+    ) {
+        // Only a ready entry can leave, so its delay must end first.
+        self.cx.transition(level, place, Event::Due);
+        self.leave_each(departure, departed, |_, _, _| Ok((level, place)));
+        keep_delay(self.cx.entries, level, place);
+
+        // A delayed head is due one millisecond after its time of arrival.
+        let head = &mut departed.last_mut().expect("a resident entry leaves").head;
+        head.delay_by(due_ms.saturating_sub(head.arrived_ms + 1));
+        head.flags = head.flags.with(HeadFlags::DELAYED);
+    }
+
+    /// Requests the bodies from the delayed entry `from` on, unless the level has a load in flight.
     fn load_delayed(&mut self, level: u8, from: Sequence) {
         if !self.cx.entries.base.is_loading(level) {
             let load = Load {
@@ -301,8 +317,6 @@ impl Departures<'_, '_> {
 }
 
 /// Makes a moving entry wait for its due time again if it is reclaimed.
-pub(super) fn keep_delay(entries: &mut IndexedEntries, level: u8, place: Place, was_delayed: bool) {
-    if was_delayed {
-        entries.slot_mut(level, place).packed.set_delayed(true);
-    }
+pub(super) fn keep_delay(entries: &mut IndexedEntries, level: u8, place: Place) {
+    entries.slot_mut(level, place).packed.set_delayed(true);
 }

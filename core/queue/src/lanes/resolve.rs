@@ -102,6 +102,7 @@ impl Lanes {
         for run in self.release(lane, epoch, numbers, cx.turn) {
             cx.turn.batch.require_flush();
             if run.tag == Handover::InDoubt {
+                // These entries were taken back earlier, so only their handovers are left.
                 in_doubt.push(run);
                 continue;
             }
@@ -126,6 +127,7 @@ impl Lanes {
                 lane,
                 LaneOp::Leave {
                     epoch,
+                    // No new numbers are issued, so the floor does not rise.
                     floor: 0,
                     handovers: in_doubt,
                 },
@@ -176,6 +178,7 @@ fn reclaim_entry(
 
     cx.transition(level, place, Event::Reclaim);
     if matches!(how, Reclaim::Refused(_) | Reclaim::Unreadable) {
+        // The entry must be ready before it can be dead-lettered or set aside.
         cx.entries.end_delay(sequence, cx.turn);
     }
 

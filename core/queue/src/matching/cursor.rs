@@ -25,6 +25,7 @@ impl Position {
             sequence >> SEQUENCE_BITS == 0,
             "a sequence number leaves room for the level"
         );
+        // The level is inverted and in the top bits, so that higher priorities sort first.
         Position(u64::from(9 - level) << SEQUENCE_BITS | sequence)
     }
 
@@ -134,32 +135,48 @@ impl Cursor {
         let returned = self.first_returned(scan)?;
 
         for level in (0..10).rev() {
-            let from = &mut self.from[usize::from(level)];
-            let end = log.end[usize::from(level)];
-            if let Some(list) = scan.entries.list(level)
-                && *from < end
-                && list.may_have_ready()
-            {
-                let barrier = list
-                    .pages
-                    .barrier_from(*from)
-                    .filter(|barrier| *barrier < end);
-                let limit = barrier.unwrap_or(end);
-                for slot in list.from(*from).take_while(|slot| slot.sequence < limit) {
-                    if slot.packed.state() == State::Available {
-                        return Ok(earlier(returned, Some(Position::new(level, slot.sequence))));
-                    }
-                    *from = slot.sequence + 1;
-                    scan.spend(1)?;
-                }
-
-                if let Some(barrier) = barrier {
-                    return Ok(earlier(returned, Some(Position::new(level, barrier))));
-                }
+            if let Some(sequence) = self.peek_level(level, log, scan)? {
+                return Ok(earlier(returned, Some(Position::new(level, sequence))));
             }
-            *from = end;
         }
         Ok(returned)
+    }
+
+    /// Advances the cursor of one level to its next ready entry, and returns that entry's sequence
+    /// number. If a page may have an earlier entry, returns the page's position instead.
+    #[inline(always)]
+    fn peek_level(
+        &mut self,
+        level: u8,
+        log: &ReadyLog,
+        scan: &mut Scan<'_>,
+    ) -> Result<Option<Sequence>, Pause> {
+        let from = &mut self.from[usize::from(level)];
+        let end = log.end[usize::from(level)];
+        if let Some(list) = scan.entries.list(level)
+            && *from < end
+            && list.may_have_ready()
+        {
+            let barrier = list
+                .pages
+                .barrier_from(*from)
+                .filter(|barrier| *barrier < end);
+            let limit = barrier.unwrap_or(end);
+            for slot in list.from(*from).take_while(|slot| slot.sequence < limit) {
+                if slot.packed.state() == State::Available {
+                    return Ok(Some(slot.sequence));
+                }
+                *from = slot.sequence + 1;
+                scan.spend(1)?;
+            }
+
+            if barrier.is_some() {
+                return Ok(barrier);
+            }
+        }
+
+        *from = end;
+        Ok(None)
     }
 
     /// Returns the next of the entries that an index finds through `probe`. This does not read the
@@ -188,6 +205,7 @@ impl Cursor {
         Ok(earlier(self.first_returned(scan)?, next))
     }
 
+    /// Returns the first position of a level that the cursor has not passed.
     fn start_of(&self, level: u8) -> Position {
         Position::new(level, self.from[usize::from(level)])
     }

@@ -115,6 +115,7 @@ impl Matcher {
                 return Ok(Some(found));
             }
 
+            // The entry is not for this taker, so move past it.
             self.groups.remove_pending(taker, position);
             let search = self.searches.get_mut(search);
             if next == Some(position) {
@@ -122,6 +123,9 @@ impl Matcher {
             }
             scan.spend(cost(search.selector.as_deref()))?;
         }
+
+        // Nothing may be taken while groups are being released, or it could overtake a parked
+        // entry.
         Err(Pause::Yield)
     }
 
@@ -131,7 +135,8 @@ impl Matcher {
         let Some(gate) = &self.gate else {
             return true;
         };
-        taker.peer().is_some() || gate.admits(scan.entries.origin(slot.sequence))
+        let is_peer = taker.peer().is_some();
+        is_peer || gate.admits(scan.entries.origin(slot.sequence))
     }
 
     /// Returns the entry with its group if it matches the search's selector.
@@ -186,12 +191,14 @@ impl Matcher {
             return Ok(true);
         };
         let Some(owner) = self.groups.owner(group) else {
+            // The group has no owner, so only a cluster's gate can keep `taker` from claiming it.
             return Ok(self.gate.as_ref().is_none_or(|gate| gate.may_claim(taker)));
         };
         if owner.includes(taker) {
             return Ok(true);
         }
 
+        // The entry must wait for its group's owner.
         if self.groups.parked() > scan.parking_limit() {
             // The owner may share this search, and would then never see the skipped entry.
             if self.searches.get_mut(search).is_shared {
@@ -211,7 +218,7 @@ impl Matcher {
     }
 
     /// Returns whether no ready entry is left for a consumer.
-    pub(super) fn is_quiet_for(&self, id: ConsumerId) -> bool {
+    pub(super) fn has_nothing_for(&self, id: ConsumerId) -> bool {
         if self.members.is_standby(id) {
             return true;
         }
@@ -269,20 +276,19 @@ impl Matching {
             let Member {
                 index,
                 search,
-                further,
+                next_credit,
                 ..
             } = *member;
 
             let consumer = consumers.get(index);
+            let has_refusals = consumer.refused_below.is_some();
             if consumer.credit() == 0 || members.is_standby(id) {
                 members.withdraw(index);
                 // More credit is about to arrive, so lower priorities must wait for it.
-                if further > 0 && !members.is_standby(id) {
+                if next_credit > 0 && !members.is_standby(id) {
                     members.stall(index);
                 }
-            } else if consumer.refused_below.is_some()
-                && let Some(own) = searches.unshare(search)
-            {
+            } else if has_refusals && let Some(own) = searches.unshare(search) {
                 // The consumer will pass entries that it has refused, which others must still see.
                 members.rotate(index, own);
             } else {
@@ -341,6 +347,7 @@ impl Dispatcher<'_, '_> {
         };
         let has_more = matcher.prepare(depth, &mut scan, self.cx.out);
 
+        // The deliveries get a scan budget of their own.
         steps = SCAN_STEPS;
         while self.cx.entries.counts().of(State::Available) > 0
             && !is_paused
@@ -406,8 +413,8 @@ impl Dispatcher<'_, '_> {
         Served::Passed
     }
 
-    /// Returns the entry that a quorum queue prefers, if nothing can keep it from a
-    /// consumer with this search.
+    /// Returns the entry that a quorum queue delivers out of order. Returns `None` if a refusal, a
+    /// group, a gate or the search's selector might keep that entry from the consumer.
     fn preferred_entry(&mut self, search: SearchId) -> Option<Found> {
         let entries = &mut *self.cx.entries;
         let (level, place) = entries.preferred_entry()?;
@@ -460,6 +467,7 @@ impl Dispatcher<'_, '_> {
                 Err(_) => return Verdict::Leave,
             };
 
+            // A guest in a group must go to the group's owner, and in the group's order.
             if let Some(membership) = found.membership {
                 let owner = matcher.groups.owner(membership.group);
                 if owner.is_some_and(|owner| owner != Owner::Consumer(id))
@@ -480,6 +488,7 @@ impl Dispatcher<'_, '_> {
         served
     }
 
+    /// Delivers a match. The consumer then owns its group, and moves to the back of the rotation.
     fn deliver_found(&mut self, found: Found, taker: Taker) -> Served {
         let Taker { id, index, search } = taker;
         let place = found.position.place_in(&self.cx.entries.base);

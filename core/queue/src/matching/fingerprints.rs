@@ -22,8 +22,8 @@ struct Block {
     keys: Vec<u32>,
 }
 
-/// Returns a fingerprint: bits of the value above the offset in the block. So the fingerprints of
-/// one value are adjacent, in queue order.
+/// Returns an entry's fingerprint. Its high bits come from the value, and its low bits are the
+/// offset in the block. So the fingerprints of one value sort together, in queue order.
 fn key(value: Digest, offset: u64) -> u32 {
     (value.0.wrapping_mul(SPAN) + offset) as u32
 }
@@ -82,7 +82,8 @@ impl Fingerprints {
         let (start, offset) = split(position);
         let block = self.blocks.entry(start).or_default();
 
-        let has_keys = if block.end == 0 {
+        let is_new_block = block.end == 0;
+        let has_keys = if is_new_block {
             self.keys < max_keys
         } else {
             !block.keys.is_empty()
@@ -119,6 +120,7 @@ impl Fingerprints {
         let offset = if *start == first { offset } else { 0 };
 
         let found = if block.keys.is_empty() {
+            // The block has no fingerprints, so every member is a candidate.
             block.members.first_from(offset)
         } else {
             let keys = &block.keys[lower_bound(&block.keys, key(value, offset))..];

@@ -108,6 +108,7 @@ impl Gate {
         })
     }
 
+    /// Returns whether the gate keeps any message or group from a consumer.
     pub(super) fn restricts(&self) -> bool {
         self.serving != Serving::All
             || self.only_from.is_some()
@@ -132,8 +133,13 @@ impl Gate {
             && (lender == self.only_from || lender == self.home)
     }
 
+    /// Returns whether `taker` may become the owner of a group that has none.
     pub(super) fn may_claim(&self, taker: Owner) -> bool {
-        self.claimant == Claimant::Anyone || taker.peer().map(Claimant::Peer) == Some(self.claimant)
+        match self.claimant {
+            Claimant::Anyone => true,
+            Claimant::Peer(peer) => taker.peer() == Some(peer),
+            Claimant::Nobody => false,
+        }
     }
 
     /// Returns whether an entry has passed another home, which makes it older than all that have

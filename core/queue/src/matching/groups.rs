@@ -123,12 +123,15 @@ impl Groups {
         self.parked.len() as u64
     }
 
+    /// Notes that a search has passed an entry of this group without parking it.
     pub(super) fn skip(&mut self, position: Position, group: Digest) {
         let group = self
             .all
             .get_mut(&group)
             .expect("a skipped message has an owner");
-        self.skipping += usize::from(group.skipped.is_none());
+        if group.skipped.is_none() {
+            self.skipping += 1;
+        }
         group.skipped = group.skipped.max(Some(position));
     }
 
@@ -140,6 +143,7 @@ impl Groups {
         self.all.get(&group).map(|group| group.owner)
     }
 
+    /// Returns one of the groups that `owner` has.
     fn first_of(&self, owner: Owner) -> Option<Digest> {
         self.by_owner
             .range((owner, (0, 0))..=(owner, (u64::MAX, u64::MAX)))
@@ -154,6 +158,7 @@ impl Groups {
             .map(|(_, position)| *position)
     }
 
+    /// Returns the first entry that is parked for a consumer, and that it has not examined.
     pub(super) fn first_pending(&self, id: ConsumerId) -> Option<Position> {
         self.pending
             .range((id, Position::FIRST)..(id, Position::LAST))
@@ -199,6 +204,7 @@ impl Groups {
         self.arrivals.insert(position, self.clock);
     }
 
+    /// Returns whether an entry arrived from another broker after its group got its present owner.
     pub(super) fn arrived_after_claim(&self, position: Position, group: Digest) -> bool {
         self.arrivals
             .get(&position)
@@ -237,6 +243,7 @@ impl Groups {
         self.touch(membership.group).latest = latest;
     }
 
+    /// Marks a group as the most recently used, and returns it.
     fn touch(&mut self, id: Digest) -> &mut Group {
         let group = self.all.get_mut(&id).expect("a group in use has an owner");
         self.clock += 1;
@@ -255,6 +262,7 @@ impl Groups {
             return;
         };
 
+        // Touch the group, so that the next call tries another one if this one must stay.
         let Group {
             latest, skipped, ..
         } = *self.touch(oldest);
@@ -267,14 +275,19 @@ impl Groups {
 
     /// Ends a group's ownership, and starts releasing its parked entries.
     pub(super) fn close(&mut self, id: Digest) {
-        if let Some(group) = self.all.remove(&id) {
-            self.by_owner.remove(&(group.owner, id));
-            self.by_use.remove(&group.used_at);
-            self.needs_restart |= group.skipped.is_some();
-            self.skipping -= usize::from(group.skipped.is_some());
-            if self.first_parked(id).is_some() {
-                self.closing.push(id);
-            }
+        let Some(group) = self.all.remove(&id) else {
+            return;
+        };
+        self.by_owner.remove(&(group.owner, id));
+        self.by_use.remove(&group.used_at);
+
+        // Skipped entries were not recorded, so only a restart of the searches finds them.
+        if group.skipped.is_some() {
+            self.needs_restart = true;
+            self.skipping -= 1;
+        }
+        if self.first_parked(id).is_some() {
+            self.closing.push(id);
         }
     }
 
@@ -285,11 +298,13 @@ impl Groups {
         }
     }
 
+    /// Returns whether a release of groups is unfinished. Nothing is dispatched until it ends.
     pub(super) fn is_releasing(&self) -> bool {
         !self.leaving.is_empty() || !self.closing.is_empty() || self.needs_restart
     }
 
-    /// Takes one step of releasing. Returns an entry that is no longer parked.
+    /// Takes one step in releasing groups: unparks one entry of a closed group, or else closes one
+    /// group of an owner that has left. Returns the entry if it has unparked one.
     pub(super) fn release(&mut self) -> Option<Position> {
         if let Some(&group) = self.closing.last() {
             if let Some(position) = self.first_parked(group) {
@@ -297,7 +312,11 @@ impl Groups {
                 return Some(position);
             }
             self.closing.pop();
-        } else if let Some(group) = self.first_of(*self.leaving.last()?) {
+            return None;
+        }
+
+        let owner = *self.leaving.last()?;
+        if let Some(group) = self.first_of(owner) {
             self.close(group);
         } else {
             self.leaving.pop();

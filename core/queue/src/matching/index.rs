@@ -9,7 +9,7 @@ use crate::indexed::{LOAD_BYTES, LOAD_COUNT};
 use crate::input::Effect;
 use crate::paging::Window;
 use alloc::vec::Vec;
-use packhorse_model::{SortedMap, SortedSet};
+use packhorse_model::{QueueId, SortedMap, SortedSet};
 use packhorse_selector::Fields;
 use packhorse_store::Load;
 
@@ -75,6 +75,7 @@ impl Index {
             .min_by_key(|probe| probe.position())
     }
 
+    /// Replaces the exact value of an entry that leaves memory by a fingerprint.
     pub(super) fn page_out(&mut self, position: Position, window: Window) {
         if let Some(value) = self.take(position) {
             self.paged
@@ -150,18 +151,8 @@ impl<V: ByValue> Index<V> {
                 }
             };
 
-            if matches!(value, Err(Pause::Body(_))) && self.loading.is_none() {
-                let level = position.level();
-                let from = position.sequence();
-                let load = Load {
-                    queue: scan.queue,
-                    level,
-                    from,
-                    count: LOAD_COUNT,
-                    bytes: LOAD_BYTES,
-                };
-                self.loading = Some(load);
-                out.push(Effect::Load(load));
+            if matches!(value, Err(Pause::Body(_))) {
+                self.request_bodies(scan.queue, position, out);
             }
 
             let value = value?;
@@ -172,6 +163,23 @@ impl<V: ByValue> Index<V> {
                 return Ok(Some((value, position)));
             }
         }
+    }
+
+    /// Requests the bodies from `position` on, unless the index has a load in flight.
+    fn request_bodies(&mut self, queue: QueueId, position: Position, out: &mut Vec<Effect>) {
+        if self.loading.is_some() {
+            return;
+        }
+
+        let load = Load {
+            queue,
+            level: position.level(),
+            from: position.sequence(),
+            count: LOAD_COUNT,
+            bytes: LOAD_BYTES,
+        };
+        self.loading = Some(load);
+        out.push(Effect::Load(load));
     }
 }
 

@@ -1,6 +1,7 @@
 //! Last-value queues: of the ready messages with the same key, only the newest stays.
 
 use super::cursor::Position;
+use super::gate::Gate;
 use super::index::{Index, Prefixes};
 use super::paged_keys::PagedKeys;
 use super::scan::{Contents, Pause, SCAN_STEPS, Scan};
@@ -22,7 +23,7 @@ pub(super) struct LastValues {
     paged: PagedKeys,
     /// Waiting consumers get every arriving message, even one that a later one supersedes. This is
     /// set only if no superseded message was ready when they began to wait.
-    passes_values: bool,
+    delivers_superseded: bool,
 }
 
 impl LastValues {
@@ -71,16 +72,16 @@ impl Matching {
     }
 
     /// Returns whether messages may be delivered before the superseded ones are removed.
-    pub(crate) fn passes_values(&self) -> bool {
+    pub(crate) fn delivers_superseded(&self) -> bool {
         self.last_values()
-            .is_some_and(|last_values| last_values.passes_values)
+            .is_some_and(|last_values| last_values.delivers_superseded)
     }
 
-    pub(crate) fn set_passes_values(&mut self, passes_values: bool) {
+    pub(crate) fn set_delivers_superseded(&mut self, delivers_superseded: bool) {
         if let Some(matcher) = self.matcher_mut()
             && let Some(last_values) = &mut matcher.last_values
         {
-            last_values.passes_values = passes_values;
+            last_values.delivers_superseded = delivers_superseded;
         }
     }
 
@@ -90,6 +91,7 @@ impl Matching {
             .is_some_and(|last_values| last_values.index.frontier().is_some())
     }
 
+    /// Rebuilds or removes the last-value index if the queue's key has changed.
     pub(super) fn configure_last_values(&mut self, entries: &Entries, consumers: &Consumers) {
         let applies = !entries.dead_letters()
             && matches!(
@@ -109,7 +111,7 @@ impl Matching {
                 key,
                 index,
                 paged: PagedKeys::default(),
-                passes_values: false,
+                delivers_superseded: false,
             });
         }
     }
@@ -123,7 +125,8 @@ impl Matching {
 pub(crate) fn supersede(cx: &mut Context<'_, '_>, contents: &mut dyn Contents) -> Progress {
     let mut steps = SCAN_STEPS;
     let seed = cx.entries.matching().seed();
-    let mut depth = Some(cx.entries.counts().live_count());
+    let depth = cx.entries.counts().live_count();
+    let mut has_collected = false;
 
     loop {
         let (matcher, mut scan) = cx
@@ -146,7 +149,8 @@ pub(crate) fn supersede(cx: &mut Context<'_, '_>, contents: &mut dyn Contents) -
         };
 
         // Stale keys are collected once per call.
-        if let Some(depth) = depth.take() {
+        if !has_collected {
+            has_collected = true;
             paged.collect(depth, |position| is_unchanged(&scan, position));
         }
 
@@ -164,43 +168,51 @@ pub(crate) fn supersede(cx: &mut Context<'_, '_>, contents: &mut dyn Contents) -
             Err(_) => return Progress::Blocked,
         };
 
-        let paged = paged
+        let paged_entry = paged
             .get(value)
             .filter(|(at, _)| *at != added && is_unchanged(&scan, *at));
-        let Some(other) = index.other_entry(value, added).or(paged.map(|(at, _)| at)) else {
+        let resident_entry = index.other_entry(value, added);
+        let Some(other) = resident_entry.or(paged_entry.map(|(at, _)| at)) else {
             continue;
         };
 
-        // In a cluster, an entry that has passed another home is the older one. Otherwise the
-        // sequence number decides.
-        let precedes = |at: Position| {
-            gate.as_ref()
-                .is_some_and(|gate| gate.precedes(scan.entries.origin(at.sequence())))
-        };
-        let age = |at: Position| (!precedes(at), at.sequence());
-        let older = if age(other) < age(added) {
-            other
-        } else {
-            added
-        };
-
-        if let Some((_, length)) = paged
-            && cx.entries.is_paged(older.sequence())
-        {
-            cx.entries.paging().restore_for_discard(
-                older.level(),
-                older.sequence(),
-                length,
-                cx.turn,
-            );
-        }
-        cx.entries.discard(
-            older.level(),
-            older.place_in(&cx.entries.base),
-            DiscardReason::Superseded,
-            cx.turn,
-        );
-        cx.entries.counts_mut().superseded += 1;
+        let older = older_of(other, added, gate.as_deref(), &scan);
+        let paged_length = paged_entry.map(|(_, length)| length);
+        discard_superseded(cx, older, paged_length);
     }
     Progress::Done
+}
+
+/// Returns the older of two entries. In a cluster, an entry that has passed another home node is
+/// older than one that has not. Otherwise the sequence number decides.
+#[inline]
+fn older_of(a: Position, b: Position, gate: Option<&Gate>, scan: &Scan<'_>) -> Position {
+    let precedes =
+        |at: Position| gate.is_some_and(|gate| gate.precedes(scan.entries.origin(at.sequence())));
+    match (precedes(a), precedes(b)) {
+        (true, false) => a,
+        (false, true) => b,
+        _ if a.sequence() < b.sequence() => a,
+        _ => b,
+    }
+}
+
+/// Discards a superseded entry. A paged one needs no load, because `paged_length` gives the length
+/// of its content.
+#[inline]
+fn discard_superseded(cx: &mut Context<'_, '_>, position: Position, paged_length: Option<u32>) {
+    let level = position.level();
+    let sequence = position.sequence();
+    if let Some(length) = paged_length
+        && cx.entries.is_paged(sequence)
+    {
+        cx.entries
+            .paging()
+            .restore_for_discard(level, sequence, length, cx.turn);
+    }
+
+    let place = position.place_in(&cx.entries.base);
+    cx.entries
+        .discard(level, place, DiscardReason::Superseded, cx.turn);
+    cx.entries.counts_mut().superseded += 1;
 }

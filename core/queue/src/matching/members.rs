@@ -30,7 +30,7 @@ pub(super) struct Member {
     pub(super) options: ConsumerOptions,
     pub(super) search: SearchId,
     /// Credit that will follow when the present credit is used.
-    pub(super) further: u32,
+    pub(super) next_credit: u32,
     rank: Rank,
 }
 
@@ -154,7 +154,7 @@ impl Members {
             index,
             options,
             search,
-            further: 0,
+            next_credit: 0,
             rank,
         };
 
@@ -177,6 +177,7 @@ impl Members {
         Some(member.search)
     }
 
+    /// Takes a consumer out of the line for the exclusive role.
     pub(super) fn set_passive(&mut self, id: ConsumerId, passive: Passive) {
         let Some(seniority) = self.get(id).map(Member::seniority) else {
             return;
@@ -237,16 +238,18 @@ impl Members {
         }
     }
 
-    pub(super) fn on_credit(&mut self, id: ConsumerId, further: u32) {
+    pub(super) fn on_credit(&mut self, id: ConsumerId, next_credit: u32) {
         if let Some(&index) = self.indexes.get(&id) {
-            self.at_mut(index).further = further;
+            self.at_mut(index).next_credit = next_credit;
             self.wake_at(index);
         }
     }
 
-    /// Returns the consumer whose turn it is, unless it must wait for a higher priority. That is
-    /// one that is stalled, or any while an index is incomplete and may still find a match for it.
+    /// Returns the consumer whose turn it is, or `None` if it must wait for a consumer with a
+    /// higher priority.
     pub(super) fn next(&self, is_indexing: bool) -> Option<(ConsumerId, &Member)> {
+        // An incomplete index may still find a match for the most senior consumer. Otherwise only
+        // stalled consumers are waited for.
         let awaited = if is_indexing
             && self.exclusive.is_none()
             && let Some(senior) = self.by_seniority.first()
@@ -292,6 +295,7 @@ impl Members {
         self.awake.remove(&rank);
     }
 
+    /// Makes a consumer, and all lower priorities, wait for a load or for its next credit.
     pub(super) fn stall(&mut self, index: u32) {
         self.sleep(index);
         self.stalled.insert(self.at(index).rank);
@@ -301,6 +305,7 @@ impl Members {
         self.awake.extend(core::mem::take(&mut self.stalled));
     }
 
+    /// Takes a consumer that waits for an index out of the rotation, until the next dispatch.
     pub(super) fn defer(&mut self, index: u32) {
         self.sleep(index);
         self.deferred.insert(self.at(index).rank);
@@ -335,6 +340,7 @@ impl Members {
     }
 }
 
+/// Returns the item at `index`, after extending the vector with defaults if it is too short.
 fn grow_to<T: Default>(items: &mut Vec<T>, index: usize) -> &mut T {
     if items.len() <= index {
         items.resize_with(index + 1, T::default);

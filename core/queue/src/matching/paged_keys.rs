@@ -52,8 +52,8 @@ impl PagedKeys {
         self.entries.len() as u64 * KEY_BYTES
     }
 
-    /// Removes one slice of stale keys. A pass begins when there are more than twice as many keys
-    /// as the queue has entries, which is `depth`.
+    /// Removes the stale keys among the next [`SLICE`] keys. A pass over all keys begins when they
+    /// outnumber the queue's `depth` by more than two to one.
     pub(super) fn collect(&mut self, depth: u64, is_current: impl Fn(Position) -> bool) {
         if depth == 0 {
             *self = PagedKeys::default();

@@ -49,11 +49,16 @@ impl Peer {
         self.awake.insert(search);
     }
 
+    /// Returns whether the peer has a consumer without a selector.
+    fn takes_any_message(&self) -> bool {
+        self.searches.contains_key("")
+    }
+
     /// Returns the selectors whose groups may have no consumer left.
     fn orphans(&self) -> impl Iterator<Item = &String> {
         self.claims
             .iter()
-            .filter(|text| !self.searches.contains_key("") && !self.searches.contains_key(*text))
+            .filter(|text| !self.takes_any_message() && !self.searches.contains_key(*text))
     }
 
     fn has_credit(&self, search: SearchId) -> bool {
@@ -86,16 +91,17 @@ impl<'a, F: FnMut(Sequence, u64, Option<&Origin>) -> bool> Merge<'a, F> {
     ) -> Option<Self> {
         let is_serving = entries.is_matching() && entries.counts().of(State::Available) > 0;
         let matcher = entries.matching_mut().matcher_mut()?;
-        if matcher.needs_wakeup
+        let awaits_dispatch = matcher.needs_wakeup
             || matcher.groups.is_releasing()
-            || (is_serving && matcher.members.any_awake())
-        {
+            || (is_serving && matcher.members.any_awake());
+        if awaits_dispatch {
             return None;
         }
 
         let peer = matcher.peers.get_mut(&id)?;
-        if !cursor.has_matched {
-            cursor.has_matched = true;
+        // A new cursor may have a new rule for eligibility, so the peer's searches start over.
+        if !cursor.has_restarted_searches {
+            cursor.has_restarted_searches = true;
             peer.awake.extend(peer.credit.keys().copied());
             for &search in &peer.awake {
                 matcher.searches.get_mut(search).cursor = Cursor::default();
@@ -128,17 +134,12 @@ impl<'a, F: FnMut(Sequence, u64, Option<&Origin>) -> bool> Merge<'a, F> {
         out: &mut Vec<Effect>,
     ) -> Result<(u8, Place), Backlog> {
         if let Some((found, search)) = self.found.take() {
-            let (matching, entries, _) = entries.split_matching();
-            matching.claim_for_peer(entries, found, self.peer, search);
-            let peer = matching.active().peer(self.peer);
-            *peer.sent.entry(search).or_default() += 1;
-            if peer.has_credit(search) {
-                self.heads.insert((found.position, search));
-            }
+            self.on_handed_over(entries, found, search);
         }
 
         let result = self.seek(entries);
         let matcher = entries.matching_mut().active();
+        // The search may have closed a group, or parked an entry for a local consumer.
         matcher.wants_dispatch |=
             matcher.groups.is_releasing() || (matcher.members.any_awake() && matcher.grouped > 0);
 
@@ -154,7 +155,22 @@ impl<'a, F: FnMut(Sequence, u64, Option<&Origin>) -> bool> Merge<'a, F> {
         }
     }
 
-    /// Advances the earliest search until its match precedes the lower bounds of all others.
+    /// Charges a search for an entry that has left, and gives the entry's group to the peer. The
+    /// search stays in the merge while it has credit.
+    #[inline]
+    fn on_handed_over(&mut self, entries: &mut IndexedEntries, found: Found, search: SearchId) {
+        let (matching, entries, _) = entries.split_matching();
+        matching.claim_for_peer(entries, found, self.peer, search);
+
+        let peer = matching.active().peer(self.peer);
+        *peer.sent.entry(search).or_default() += 1;
+        if peer.has_credit(search) {
+            self.heads.insert((found.position, search));
+        }
+    }
+
+    /// Returns the earliest match of all the peer's searches. It always advances the search with
+    /// the lowest bound, until one finds a match that no other can precede.
     fn seek(&mut self, entries: &mut IndexedEntries) -> Result<Option<Position>, Pause> {
         let (Some(matcher), mut scan) =
             entries.scan(self.contents, self.oldest_resident, &mut self.steps)
@@ -186,11 +202,11 @@ impl<'a, F: FnMut(Sequence, u64, Option<&Origin>) -> bool> Merge<'a, F> {
                 Err(pause) => return Err(pause),
             };
 
-            if self
+            let is_earliest = self
                 .heads
                 .first()
-                .is_none_or(|(other, _)| position <= *other)
-            {
+                .is_none_or(|(other, _)| position <= *other);
+            if is_earliest {
                 self.found = found?.map(|found| (found, search));
                 return Ok(Some(position));
             }
@@ -231,9 +247,11 @@ impl Matcher {
         let Some(origin) = scan.entries.origin(position.sequence()) else {
             return false;
         };
-        Origin::lender(&origin.route).is_none() && scan.contents.has_visited(&origin, peer)
+        let is_lent = Origin::lender(&origin.route).is_some();
+        !is_lent && scan.contents.has_visited(&origin, peer)
     }
 
+    /// Notes when an entry of a group has arrived from a peer, for [`Matcher::was_given_back`].
     pub(crate) fn on_arrival(&mut self, level: u8, sequence: Sequence, flags: HeadFlags) {
         if flags.has(HeadFlags::GROUPED) && !self.peers.is_empty() {
             self.groups.on_arrival(Position::new(level, sequence));
@@ -257,7 +275,8 @@ impl Matching {
 
         let mut demand = BTreeMap::new();
         for (_, member) in members.iter().filter(|(id, _)| !members.is_standby(*id)) {
-            let credit = entries.consumers().get(member.index).credit() + u64::from(member.further);
+            let credit =
+                entries.consumers().get(member.index).credit() + u64::from(member.next_credit);
             let needs_prefetch = prefetches
                 && (entries.counts().of(State::Available) == 0
                     || searches.is_complete(member.search));
@@ -284,7 +303,7 @@ impl Matching {
         };
 
         let peer = matcher.peers.entry(id).or_default();
-        let selector = if peer.searches.contains_key("") {
+        let selector = if peer.takes_any_message() {
             ""
         } else {
             text(matcher.searches.get_mut(search).selector.as_ref())
@@ -395,6 +414,8 @@ impl IndexedEntries {
             return;
         }
 
+        // Keep the search of each selector that is still wanted, and begin one for each new
+        // selector.
         let mut old_searches = core::mem::take(&mut peer.searches);
         peer.demand = demand.into();
         for (text, credit) in demand {

@@ -94,11 +94,10 @@ impl<'a> Scan<'a> {
     /// large message is being read.
     pub(crate) fn evaluate(&mut self, selector: &Selector, slot: &Slot) -> Option<bool> {
         let is_match = self.read(slot, |fields| matches(selector, fields)).ok()?;
-        // A browser's budget counts entries, and it has paid for this one. A long selector costs as
-        // much as further entries.
-        *self.steps = self
-            .steps
-            .saturating_sub(cost(Some(selector)) / READ_STEPS - 1);
+        // A browser's budget counts entries, and it has paid for one. A long selector counts as
+        // several.
+        let extra_entries = cost(Some(selector)) / READ_STEPS - 1;
+        *self.steps = self.steps.saturating_sub(extra_entries);
         Some(is_match)
     }
 
@@ -179,6 +178,7 @@ pub(super) fn cost(selector: Option<&Selector>) -> u32 {
 }
 
 pub(super) fn matches(selector: &Selector, fields: &dyn Fields) -> bool {
+    /// Gives the trait object the sized type that [`Selector::matches`] requires.
     struct Dynamic<'a>(&'a dyn Fields);
     impl Fields for Dynamic<'_> {
         fn get(&self, field: Field<'_>) -> Value<'_> {

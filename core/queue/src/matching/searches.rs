@@ -112,8 +112,8 @@ impl Searches {
         })
     }
 
-    /// Exchanges a shared search for a copy, whose user may pass entries that the others would
-    /// take.
+    /// Gives one user of a shared search a private copy, so that it can skip entries without hiding
+    /// them from the others. Returns `None` if the search is private already.
     pub(super) fn unshare(&mut self, id: SearchId) -> Option<SearchId> {
         if !self.all[id].is_shared {
             return None;
@@ -156,6 +156,7 @@ impl Searches {
         self.acquire(id)
     }
 
+    /// Adds one user to a search and to its index.
     fn acquire(&mut self, id: SearchId) -> SearchId {
         self.all[id].users += 1;
         if let Some((at, _)) = self.all[id].lookup {
@@ -239,6 +240,7 @@ impl Searches {
 
             *scan.steps = SCAN_STEPS;
             while let Ok(Some((value, position))) = index.advance(value_of, log, scan, out) {
+                // Show the newly indexed entry to the searches for its value.
                 for id in searches.get(value, 0) {
                     self.all[id].cursor.reconsider(position, log);
                     if core::mem::take(&mut self.all[id].is_exhausted) {

@@ -41,6 +41,7 @@ impl<T: Copy + Ord + 'static> SmallSet<T> {
     pub(super) fn insert(&mut self, value: T) {
         let first = self.first.get_or_insert(value);
         if *first != value {
+            // The smaller of the two stays inline.
             self.rest.insert(value.max(*first));
             *first = value.min(*first);
         }

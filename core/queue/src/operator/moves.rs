@@ -74,7 +74,9 @@ impl Commands {
         kind: MoveKind,
     ) {
         // All offers are made here, so the move selects no entries and only counts the answers.
-        self.begin_move(token, 0, 0, kind);
+        let below = 0;
+        let remaining = 0;
+        self.begin_move(token, below, remaining, kind);
 
         for &sequence in sequences {
             if let Some((level, place, State::Available)) = cx.entries.find_live(sequence) {
@@ -140,6 +142,7 @@ impl Commands {
                 continue;
             };
 
+            // After each window of offers, wait for the answers and then let consumers have a turn.
             if window == 0 {
                 if in_flight > 0 {
                     return Progress::Blocked;
@@ -177,14 +180,17 @@ impl Commands {
             .expect("it is under way")
     }
 
-    /// Counts the target's answer to an offer. A refusal ends the move.
-    pub(crate) fn move_answered(&mut self, token: u64, is_accepted: bool) {
+    /// Counts an entry that the target has accepted.
+    pub(crate) fn on_move_accepted(&mut self, token: u64) {
         let mover = self.mover(token);
         mover.in_flight -= 1;
-        if is_accepted {
-            mover.moved += 1;
-        } else {
-            mover.remaining = 0;
-        }
+        mover.moved += 1;
+    }
+
+    /// Ends a move because its target has refused an entry.
+    pub(crate) fn on_move_refused(&mut self, token: u64) {
+        let mover = self.mover(token);
+        mover.in_flight -= 1;
+        mover.remaining = 0;
     }
 }

@@ -122,6 +122,7 @@ impl Commands {
         self.purges.iter().map(|purge| (purge.token, purge.count))
     }
 
+    /// Returns how many entries a running purge has removed. With `stop`, it removes no more.
     pub(crate) fn purge_progress(&mut self, token: u64, stop: bool) -> Option<u64> {
         let purge = self.purges.iter_mut().find(|purge| purge.token == token)?;
         if stop {

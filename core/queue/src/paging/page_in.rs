@@ -39,12 +39,18 @@ impl Paging<'_> {
             self.pager.want(overdue.level, first);
         }
 
+        self.load_first_wanted(window)
+    }
+
+    /// Begins the load for the longest-waiting request whose position is still paged.
+    fn load_first_wanted(&mut self, window: Window) -> Option<(LoadEntries, Ticket)> {
         loop {
             let (level, sequence) = self.pager.wanted.pop_front()?;
             let Some(&page) = self.entries.list(level).pages.covering(sequence) else {
                 continue;
             };
 
+            // A load starts at the front of its page, and reads ahead of the wanted position.
             let Summary { first, last, .. } = page.summary;
             let count = (sequence - first + window.load_entries()).min(window.page_entries) as u32;
             let load = LoadEntries {
@@ -96,6 +102,8 @@ impl Paging<'_> {
             Some(last) if entries.len() >= load.count as usize => last.key.sequence,
             _ => load.last,
         };
+
+        // The store may also return entries that are resident or gone. Those are skipped.
         for entry in entries {
             if page.summary.count > 0 && self.pager.paged.remove(entry.key.sequence) {
                 self.restore(entry, &mut page.summary, turn);
@@ -190,29 +198,14 @@ impl Paging<'_> {
         let was_delayed = head
             .due_ms()
             .is_some_and(|due_ms| due_ms >= page.first_due_ms);
+        let counts_as_delayed = deduct_from_page(page, &entry, was_delayed);
 
-        // A recovered summary may count too many entries as delayed. Once all remaining entries
-        // count as delayed, each is deducted as such, so that both counts reach zero together.
-        let counts_as_delayed = page.delayed == page.count || (page.delayed > 0 && was_delayed);
-        page.delayed -= u64::from(counts_as_delayed);
-        page.count -= 1;
-        page.bytes = page.bytes.saturating_sub(entry.content.length());
-        if head.due_ms().is_none() {
-            page.arrived_ms = head.arrived_ms;
-        }
-
+        // The entry's delay may have ended while it was paged, so correct the count of its state.
         let is_delayed = self
             .timers
             .resume_delay(self.entries, sequence, &head, turn);
-        let state = |is_delayed| {
-            if is_delayed {
-                State::Scheduled
-            } else {
-                State::Available
-            }
-        };
-        let from = state(counts_as_delayed);
-        let to = state(is_delayed);
+        let from = waiting_state(counts_as_delayed);
+        let to = waiting_state(is_delayed);
         let counts = self.entries.counts_mut();
         counts.shift(from, to, 1);
         counts
@@ -220,7 +213,7 @@ impl Paging<'_> {
             .on_transition(from, to, entry.content.length());
 
         entry.suspect = None;
-        let mut packed = self.entries.unpack(entry, state(is_delayed)).packed;
+        let mut packed = self.entries.unpack(entry, to).packed;
         if is_delayed {
             packed.set_delayed(true);
         }
@@ -232,6 +225,7 @@ impl Paging<'_> {
             return;
         }
 
+        // The entry is ready. Cursors may have skipped it while it counted as delayed.
         self.matching
             .on_paged_in(self.entries, self.consumers, head.flags);
         if was_delayed || counts_as_delayed {
@@ -252,6 +246,8 @@ impl Paging<'_> {
     fn write_off(&mut self, page: &Summary) -> u64 {
         self.entries.on_missing(page);
 
+        // The set of paged entries covers all levels, so keep the numbers that another page may
+        // have.
         let mut from = 0;
         while let Some(sequence) = self.pager.first_from(from)
             && sequence <= page.last
@@ -272,6 +268,33 @@ impl Paging<'_> {
     }
 }
 
+/// Takes an entry out of its page's summary. Returns whether it was deducted as a delayed entry.
+#[inline]
+fn deduct_from_page(page: &mut Summary, entry: &RecoveredEntry, was_delayed: bool) -> bool {
+    // A recovered summary may count too many entries as delayed. Once all remaining entries
+    // count as delayed, each is deducted as such, so that both counts reach zero together.
+    let counts_as_delayed = page.delayed == page.count || (page.delayed > 0 && was_delayed);
+    if counts_as_delayed {
+        page.delayed -= 1;
+    }
+
+    page.count -= 1;
+    page.bytes = page.bytes.saturating_sub(entry.content.length());
+    if entry.head.due_ms().is_none() {
+        page.arrived_ms = entry.head.arrived_ms;
+    }
+    counts_as_delayed
+}
+
+#[inline]
+fn waiting_state(is_delayed: bool) -> State {
+    if is_delayed {
+        State::Scheduled
+    } else {
+        State::Available
+    }
+}
+
 impl Pager {
     /// Returns how many bodies to load at `from`, up to `max`, and keeps their entries in memory
     /// meanwhile. If the entry itself must be loaded first, asks for that and returns `None`.
@@ -289,6 +312,7 @@ impl Pager {
             return None;
         }
 
+        // The run of resident entries ends at the next page.
         let barrier = list.pages.barrier_from(from).unwrap_or(Sequence::MAX);
         let run = list.from(from).take_while(|slot| slot.sequence <= barrier);
         let max = max.min(self.load_entries.max(1) as u32);
@@ -305,12 +329,15 @@ impl Pager {
             return;
         };
         list.pages.touch(from..=from);
-        if let Some(barrier) = list.pages.barrier_from(from)
-            && list
-                .from(from)
-                .nth(self.load_entries as usize)
-                .is_none_or(|slot| slot.sequence >= barrier)
-        {
+
+        let Some(barrier) = list.pages.barrier_from(from) else {
+            return;
+        };
+        let is_within_one_load = list
+            .from(from)
+            .nth(self.load_entries as usize)
+            .is_none_or(|slot| slot.sequence >= barrier);
+        if is_within_one_load {
             self.want(level, barrier);
         }
     }

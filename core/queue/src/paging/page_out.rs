@@ -54,6 +54,7 @@ impl Paging<'_> {
             Some(sweep) if resident > 0 => sweep,
             _ if resident > kept.entries && is_worthwhile => Box::new(self.begin_sweep(window)),
             _ => {
+                // No sweep is due. Free the pager if nothing needs it.
                 self.pager.release_if(|pager| {
                     pager.count == 0 && pager.pins.is_empty() && resident <= window.entries
                 });
@@ -63,6 +64,7 @@ impl Paging<'_> {
 
         let level_has_more = self.sweep_slice(&mut sweep, window, is_in_use, turn);
         if !level_has_more {
+            // Continue at the next level that exists. After the last one, the sweep is complete.
             let higher_levels = self.entries.level_bits() >> (sweep.level + 1);
             if higher_levels == 0 {
                 return true;
@@ -86,6 +88,7 @@ impl Paging<'_> {
         }
     }
 
+    /// Starts a sweep at the lowest level, and decides which regions stay in memory.
     fn begin_sweep(&mut self, window: Window) -> Sweep {
         self.pager.unpageable = self.pager.resident(self.entries);
         let has_shrunk = self.pager.swept_for > window.entries;
@@ -130,7 +133,7 @@ impl Paging<'_> {
         turn: &mut Turn<'_>,
     ) -> bool {
         let list = self.entries.list(sweep.level);
-        let head = self
+        let kept_at_head = self
             .kept(window)
             .kept_per_region()
             .div_ceil(self.entries.level_bits().count_ones().into());
@@ -147,12 +150,14 @@ impl Paging<'_> {
             if next_recent <= slot.sequence {
                 next_recent = list.pages.recent_from(slot.sequence);
             }
-            if slot.packed.state() == State::Available && sweep.head < head {
+
+            let was_read_recently = slot.sequence >= next_recent;
+            if slot.packed.state() == State::Available && sweep.head < kept_at_head {
                 sweep.head += 1;
-            } else if slot.sequence < next_recent
+            } else if !was_read_recently
                 && self.may_page(slot)
                 && !is_in_use(self.entries, slot)
-                && !self.timers.is_near(slot, sweep.horizon, turn)
+                && !self.timers.keeps_resident(slot, sweep.horizon, turn)
             {
                 victims.push(*slot);
             }
@@ -182,12 +187,12 @@ impl Paging<'_> {
         // A redelivery can change a last-value key, and a group may have the entry parked.
         let must_stay_indexed =
             packed.history != NONE || packed.head().flags.has(HeadFlags::GROUPED);
-        let is_pageable =
-            !(packed.has(Flag::Large) || packed.has(Flag::Held) || packed.has(Flag::Restricted));
         if must_stay_indexed && self.matching.keeps_last_values() {
             return false;
         }
 
+        let is_pageable =
+            !(packed.has(Flag::Large) || packed.has(Flag::Held) || packed.has(Flag::Restricted));
         is_waiting
             && is_pageable
             && packed.has(Flag::Stored)
@@ -216,10 +221,13 @@ impl Paging<'_> {
 
         let pages = &self.entries.list(level).pages;
         let first = victims[0].sequence;
-        let below = |end| victims.partition_point(|slot| slot.sequence < end);
+        let count_below = |end| victims.partition_point(|slot| slot.sequence < end);
+
+        // Use the page that covers the first victim, or extend the page before it, or begin a new
+        // one.
         let (page, count) = match pages.covering(first) {
-            Some(page) if is_busy(page) => return below(page.summary.last + 1),
-            Some(page) => (Some(page), below(page.summary.last + 1)),
+            Some(page) if is_busy(page) => return count_below(page.summary.last + 1),
+            Some(page) => (Some(page), count_below(page.summary.last + 1)),
             None => {
                 // A page must not grow across a reader, which would have to load it.
                 let page = pages.before(first).filter(|page| {
@@ -232,7 +240,7 @@ impl Paging<'_> {
                     .map_or(Sequence::MAX, |next| next.summary.first);
                 let free = window.page_entries - page.map_or(0, |page| page.summary.count);
                 let end = next.min(pages.recent_from(first));
-                (page, below(end).min(free as usize))
+                (page, count_below(end).min(free as usize))
             }
         };
 

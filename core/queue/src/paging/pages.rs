@@ -23,6 +23,7 @@ pub(super) struct Page {
 }
 
 impl Page {
+    /// Returns the timer for the page's first delay or expiry, unless it has none or is overdue.
     pub(super) fn timer(&self) -> Option<Timer> {
         let at_ms = self.summary.first_due_ms.min(self.summary.expires_ms);
         if at_ms == u64::MAX || self.is_overdue {
@@ -66,6 +67,7 @@ impl Pages {
             .map(|last| self.by_last[last].summary.first.max(from))
     }
 
+    /// Returns whether this position may be a paged, ready entry.
     pub(crate) fn may_be_ready(&self, sequence: Sequence) -> bool {
         self.barrier_from(sequence) == Some(sequence)
     }
@@ -109,7 +111,9 @@ impl Pages {
             ..
         } = page.summary;
         self.by_last.insert(last, page);
-        if count > delayed || page.is_overdue {
+
+        let may_have_ready = count > delayed || page.is_overdue;
+        if may_have_ready {
             self.open.insert(last);
             self.barrier = Some(self.barrier.map_or(first, |barrier| barrier.min(first)));
         }
@@ -128,6 +132,7 @@ impl Pages {
 
     /// Notes that a range is being read, so that sweeps leave it in memory.
     pub(super) fn touch(&mut self, range: RangeInclusive<Sequence>) {
+        // If a known range includes the new one, move that to the front instead.
         let known = self
             .recent
             .iter()

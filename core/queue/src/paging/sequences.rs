@@ -32,8 +32,10 @@ impl Bitmap {
         self.0.iter().rev().all(|word| *word == 0)
     }
 
+    /// Returns the lowest offset in the set that is at least `from`.
     pub(crate) fn first_from(&self, from: u64) -> Option<u64> {
         (from / 64..SPAN / 64).find_map(|at| {
+            // Mask out the bits below `from`.
             let word = self.0[at as usize] & (u64::MAX << from.saturating_sub(at * 64));
             (word != 0).then(|| at * 64 + u64::from(word.trailing_zeros()))
         })
@@ -62,7 +64,9 @@ impl SequenceSet {
             self.range.clone()
         };
 
-        if self.bitmaps.is_empty() && old.end == new.start && new.end - old.start <= SPAN {
+        let stays_short_range =
+            self.bitmaps.is_empty() && old.end == new.start && new.end - old.start <= SPAN;
+        if stays_short_range {
             self.range = old.start..new.end;
         } else {
             self.expand();
@@ -76,6 +80,7 @@ impl SequenceSet {
         self.set_bits(range);
     }
 
+    /// Adds a range to the bitmaps, one word at a time.
     fn set_bits(&mut self, Range { mut start, end }: Range<Sequence>) {
         while start < end {
             let count = (end - start).min(64 - start % 64);

@@ -80,6 +80,7 @@ impl Target {
         Some(entry)
     }
 
+    /// Returns whether an entry of the backlog can become active now.
     fn can_activate(&self) -> bool {
         !self.backlog.is_empty() && self.active.len() < ACTIVE_MAX
     }
@@ -87,6 +88,7 @@ impl Target {
     /// The monotonic time of the next offer, in microseconds.
     pub(crate) fn next_deadline(&self) -> Option<u64> {
         if self.can_activate() {
+            // An entry of the backlog can be offered at once.
             Some(0)
         } else {
             self.timers.first().map(|(at_us, _)| *at_us)

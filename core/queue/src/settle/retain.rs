@@ -49,7 +49,9 @@ impl Settlement<'_, '_> {
             return;
         };
 
-        if self.cx.entries.base.dead_letters() || self.cx.entries.policy().expiry.is_none() {
+        let can_expire =
+            !self.cx.entries.base.dead_letters() && self.cx.entries.policy().expiry.is_some();
+        if !can_expire {
             let detail = String::from("the consumer found it expired");
             self.settle(key, Outcome::Reject { detail });
             return;

@@ -114,10 +114,12 @@ impl Timers {
     /// Deletes the stored delays along with the queue.
     pub(crate) fn delete_backoffs(&self, entries: &Entries, turn: &mut Turn<'_>) {
         for &sequence in self.backoffs.keys() {
-            if entries
+            // Only a persistent entry's back-off is stored. An entry that is not found may be
+            // paged.
+            let may_be_stored = entries
                 .find_live(sequence)
-                .is_none_or(|(level, place, _)| entries.slot(level, place).packed.persistent())
-            {
+                .is_none_or(|(level, place, _)| entries.slot(level, place).packed.persistent());
+            if may_be_stored {
                 turn.batch.push(record(entries.id(), sequence, None));
             }
         }

@@ -22,6 +22,8 @@ pub(crate) struct Commit {
 }
 
 impl Commit {
+    /// Decodes a stored commit. The key is the queue id and `first`, and the value is the other
+    /// three fields. Each number has eight bytes.
     pub(crate) fn decode(meta: &Meta) -> Option<Commit> {
         let first = u64::from_be_bytes(meta.key.get(8..)?.try_into().ok()?);
         let (&[end, at_ms, until_ms], []) = meta.value.as_ref()?.as_chunks::<8>() else {
@@ -45,6 +47,7 @@ fn encode(numbers: &[u64]) -> Bytes {
         .into()
 }
 
+/// Returns the operation that stores a commit, or with `None` deletes it.
 fn record(queue: QueueId, first: Sequence, value: Option<Bytes>) -> Op {
     Op::meta(MetaKind::CommitTime, encode(&[queue.0, first]), value)
 }

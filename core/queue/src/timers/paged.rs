@@ -7,8 +7,8 @@ use crate::input::Turn;
 use crate::slot::Slot;
 use packhorse_model::{Head, Sequence, SortedSet};
 
-/// The last timers whose entries a sweep keeps in memory. Without these entries, timers in random
-/// order would cost a page load each.
+/// Divides timers into near and far ones. Entries with a timer up to the horizon are not paged out,
+/// or else timers in random order would cost a page load each.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Horizon {
     delayed: Option<Timer>,
@@ -37,7 +37,7 @@ impl Timers {
     }
 
     /// Returns whether an entry must stay in memory because of its timer.
-    pub(crate) fn is_near(&self, slot: &Slot, horizon: Horizon, turn: &Turn<'_>) -> bool {
+    pub(crate) fn keeps_resident(&self, slot: &Slot, horizon: Horizon, turn: &Turn<'_>) -> bool {
         let (timers, horizon) = match slot.packed.state() {
             State::Scheduled => (&self.delayed, horizon.delayed),
             _ => (&self.expiring, horizon.expiring),
@@ -47,7 +47,8 @@ impl Timers {
         };
 
         if timers.contains(&timer) {
-            Some(timer) <= horizon || timer.at_ms <= turn.broker_ms
+            let is_within_horizon = horizon.is_some_and(|last| timer <= last);
+            is_within_horizon || timer.at_ms <= turn.broker_ms
         } else {
             // The entry's expiry may be deferred for a waiting consumer. Paging would forget that,
             // and the entry would expire when it is loaded.
@@ -59,7 +60,8 @@ impl Timers {
         self.backoffs.contains_key(&sequence)
     }
 
-    /// Removes an entry's timer. Returns its head with only the time that its page must watch.
+    /// Removes the timer of an entry that is being paged out. Returns a head for the page's
+    /// summary, which has a delay or a time to live only if that timer was running.
     pub(crate) fn suspend(&mut self, slot: &Slot) -> Head {
         let mut packed = slot.packed;
         let is_delayed = slot.packed.state() == State::Scheduled;

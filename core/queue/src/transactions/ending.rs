@@ -67,8 +67,17 @@ impl Ending {
         numbers.first + u64::from(add.index)
     }
 
+    /// Returns the position in the part's adds of the message with this sequence number.
+    fn find_add(&self, sequence: Sequence) -> Option<usize> {
+        let index = sequence.checked_sub(self.part.numbers?.first)?;
+        self.part
+            .adds
+            .binary_search_by_key(&index, |add| u64::from(add.index))
+            .ok()
+    }
+
     /// Returns whether a commit must wait for earlier entries to become durable, so that it does
-    /// not overtake them (G3).
+    /// not overtake them.
     fn must_wait(&self, entries: &Entries) -> bool {
         if !self.commit {
             return false;
@@ -99,18 +108,7 @@ impl Transactions {
         buffer: u64,
     ) -> Option<(Head, Resident)> {
         for ending in self.ending.iter_mut().filter(|ending| ending.commit) {
-            let Some(index) = ending
-                .part
-                .numbers
-                .and_then(|numbers| sequence.checked_sub(numbers.first))
-            else {
-                continue;
-            };
-            let Ok(at) = ending
-                .part
-                .adds
-                .binary_search_by_key(&index, |add| u64::from(add.index))
-            else {
+            let Some(at) = ending.find_add(sequence) else {
                 continue;
             };
 
@@ -119,7 +117,8 @@ impl Transactions {
                 return None;
             };
             let body = ending.part.locate(body);
-            if at < ending.done || packed.has(Flag::Stored) || body.buffer != buffer {
+            let is_in_list = at < ending.done;
+            if is_in_list || packed.has(Flag::Stored) || body.buffer != buffer {
                 return None;
             }
 
@@ -272,7 +271,8 @@ impl Parts<'_, '_> {
         self.cx.transition(level, place, event);
     }
 
-    /// Gives the entries of a rolled-back part back to their consumers, unless those have left.
+    /// Gives the entries of a rolled-back part back to the consumers that retain them. All other
+    /// entries stay in the part, and are requeued later.
     ///
     /// This is not sliced, because the client may settle the entries again as soon as the rollback
     /// is answered.

@@ -224,6 +224,7 @@ impl Part {
         }
     }
 
+    /// Adds a sent message. A persistent one also gets an operation for the transaction's record.
     pub(super) fn add(&mut self, head: Head, content: Content) {
         let index = self.next_index;
         let mut packed = Packed::new(head, content, State::Staged);
@@ -233,6 +234,7 @@ impl Part {
         self.added_bytes += content.length();
         self.next_index += 1;
 
+        // Note which piece has the body. Pieces fill in order, so only the last can be a repeat.
         let pieces = if persistent {
             &mut self.pieces
         } else {
@@ -291,7 +293,7 @@ impl Part {
         self.write(op);
     }
 
-    /// The message that was added last has this identity.
+    /// Records the identity of the message that was added last.
     pub(super) fn identify(&mut self, identity: Identity, persistent: bool) {
         self.identities.push(identity);
         if persistent {
@@ -311,6 +313,7 @@ impl Part {
         }
     }
 
+    /// Adds an operation to those that the part's next record will store.
     fn write(&mut self, op: TxnOp) {
         self.persistent = true;
         self.unwritten_bytes += OP_BYTES;
@@ -334,7 +337,7 @@ impl Part {
 
     /// Returns whether the part must be written ahead, or may be ready to gather.
     #[inline]
-    pub(super) fn is_due(&self, is_memory_short: bool) -> bool {
+    pub(super) fn may_advance(&self, is_memory_short: bool) -> bool {
         self.must_write_ahead(is_memory_short) || self.gather_request.is_some()
     }
 
@@ -365,6 +368,7 @@ impl Part {
         self.index_ahead = self.next_index;
 
         self.ahead.ops += ops.iter().filter(|op| op.counts()).count() as u64;
+        // The total of bytes counts only bodies, so the estimated overhead is deducted.
         let overhead_bytes = OP_BYTES * ops.len() as u64 + core::mem::take(&mut self.overlay_bytes);
         self.ahead.bytes += core::mem::take(&mut self.unwritten_bytes) - overhead_bytes;
         self.pieces.clear();
