@@ -175,11 +175,14 @@ impl Session {
         }
     }
 
+    /// Completes a rewind with the broker's answer. After a rollback request, the consumers get
+    /// their delivery counts from the answer. After a plain discharge, they restart.
     pub(super) fn on_rewind_answer(&mut self, cx: &mut Context, state: Option<&DeliveryState<'_>>) {
         let (Stage::Rewinding(Rewind::Requested(positions), _), Channel::Begun(id)) =
             (&self.stage, self.channel)
         else {
-            // A broker that refuses the discharge has already rolled the transaction back.
+            // The answer is to a plain discharge. Its outcome does not matter, because the
+            // transaction is rolled back even if the broker has refused the discharge.
             return self.restart_consumers(cx);
         };
         let result = state
