@@ -121,7 +121,10 @@ impl Shared {
         })
     }
 
-    /// Begins to open a link. The packet finds it in [`Shared::opened`] when it runs again.
+    /// Begins to open a link, and suspends the current packet. The packet finds the link in
+    /// [`Shared::opened`] when it runs again.
+    ///
+    /// Always returns a [`Stop`]. `T` only lets the caller return the result as its own.
     pub(super) fn begin_open<T>(
         &mut self,
         broker: &mut Broker<'_>,
@@ -130,6 +133,7 @@ impl Shared {
         client_id: Option<String>,
         spec: LinkSpec,
     ) -> Result<T, Stop> {
+        // If the packet is refused below, `drop_opened` undoes both of these changes.
         self.open_links += 1;
         self.opened = Some(Link::Opening(link));
         let limit = broker.env().config.max_links;
