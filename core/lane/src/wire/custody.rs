@@ -17,8 +17,8 @@ wire_struct! {
         pub is_preferred: bool,
         /// The priority of the sender's exclusive consumer, in two's complement.
         pub exclusive: Option<u32>,
-        /// The sender's messages may have passed the home before, so their duplicate ids prove
-        /// nothing.
+        /// The queue's home node may have seen the sender's messages before. It must not drop them
+        /// as duplicates just because it knows their ids.
         pub may_repeat: bool,
         /// The sender has a record of a loan to the receiver.
         pub lends: bool,
