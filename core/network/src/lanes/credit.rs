@@ -176,6 +176,8 @@ impl QueueLanes {
                 None
             };
 
+            // Without a limit, every lane gets its whole window. Otherwise the lane gets an equal
+            // share of what earlier lanes have left.
             let wanted = capacity.min(demand);
             let is_unlimited = wanted == u64::MAX;
             let window = u64::from(pairing.session.terms.window);

@@ -265,6 +265,8 @@ impl Forwarders {
             topology,
             queues,
         } = host;
+
+        // Divide the topic's audiences into those served here and those at other brokers.
         let mut ways = interests.ways(cx, topic, &|_| true);
         let mut local = local_audiences(cx, queues, topic, &ways);
         ways.retain(|audience, _| !local.contains(audience));
@@ -284,6 +286,9 @@ impl Forwarders {
         for (&audience, &id) in self.by_topic.get(topic).into_iter().flatten() {
             let forwarder = self.by_id.get_mut(&id).expect("the indexes agree");
             let way = ways.get(&audience);
+
+            // The topic feeds the forwarder of a remote audience. The forwarder of a local audience
+            // delivers to the subscriptions here.
             let selectors = way.and_then(parse_selectors).unwrap_or_default();
             let feeding_topic = if way.is_some() { source } else { None };
             queues.topics_mut().feed_forwarder(
@@ -298,6 +303,7 @@ impl Forwarders {
                 local.contains(&audience).then_some(audience),
             );
 
+            // Update the forwarder's role and next hop, and note what has changed.
             let Forwarder {
                 role: old_role,
                 next_hop: old_hop,

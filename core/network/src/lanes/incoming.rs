@@ -210,6 +210,7 @@ impl Incoming {
         via: Option<&Pairing>,
         outgoing: &[Outgoing],
     ) {
+        // A deliberate fault, which tests enable to prove that they detect it.
         if transfer.epoch < self.target.epoch() && planted(Planted::AcceptOldEpoch) {
             transfer.epoch = self.target.epoch();
             transfer.number = self.target.floor();
@@ -327,7 +328,8 @@ impl Incoming {
         }
     }
 
-    /// Returns why a message must be refused, if it must.
+    /// Returns why a message must be refused, if it must. The caller has put its size into
+    /// `last_bytes`.
     fn check(
         &self,
         env: &Env<'_>,
@@ -357,9 +359,9 @@ impl Incoming {
                     || queue.exceeds_ceiling(length).is_none()
                     || queue.free_for_backlog(length).is_some()
             };
-            !queue.limited()
-                || via.is_some_and(|via| via.restrictions.intake.ignores_limits())
-                || capacity_for_peers(queue, length) > 0 && is_below_ceiling()
+            let is_unlimited =
+                !queue.limited() || via.is_some_and(|via| via.restrictions.intake.ignores_limits());
+            is_unlimited || (capacity_for_peers(queue, length) > 0 && is_below_ceiling())
         });
         let is_allowed = via.is_some_and(|via| via.restrictions.intake != Intake::Closed)
             && transfer.number < self.granted;
@@ -419,6 +421,7 @@ impl Incoming {
             overlay,
         };
 
+        // A message that returns to this queue gets its old position back, if that is free.
         let occupant = self.occupant(env, home_sequence);
         let resumes_position = self.is_returning && occupant.is_none();
         // The occupant may be a copy that was reclaimed in doubt, and is delivered first.

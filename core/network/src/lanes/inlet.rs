@@ -97,7 +97,8 @@ impl Lanes {
         }
     }
 
-    /// Consumes the complete frames of `stream`, and handles each or passes it to its shard.
+    /// Consumes the complete frames of `stream`. Handles those that are for this shard, and
+    /// forwards the others in one mail per shard.
     fn split(
         &mut self,
         host: &mut Host<'_>,
@@ -113,6 +114,9 @@ impl Lanes {
                 topology,
                 queues,
             } = host;
+
+            // Time in transit shortens a message's time to live. Frames are forwarded as bytes, so
+            // a changed one must be encoded again.
             let is_modified = self.count_transit(cx, id, &mut frame, bytes);
             if is_modified {
                 rewritten.clear();
@@ -121,6 +125,7 @@ impl Lanes {
             }
 
             match (frame, &session) {
+                // Only `Control` and `Ready` may arrive before the handshake has made a session.
                 (Frame::Control(control), _) => cx
                     .outbox
                     .send(REGISTRY, Body::Peers(PeersMail::Control(id, control))),
@@ -133,6 +138,7 @@ impl Lanes {
                 (Frame::Refresh, _) => cx
                     .outbox
                     .send_to_all(|| Body::Lanes(LanesMail::Frames(id, bytes.to_vec()))),
+                // Topics are handled on the registry shard.
                 (Frame::Topic(frame), Some(from)) if cx.shard() == REGISTRY => {
                     self.on_topic_frame(host, from, frame)
                 }
@@ -140,11 +146,13 @@ impl Lanes {
                     .entry(REGISTRY)
                     .or_default()
                     .extend_from_slice(bytes),
+                // Any other frame is for one queue, and is handled on that queue's shard.
                 (frame, Some(session)) => match (local_queue(topology, &frame), frame) {
                     (Some(queue), _) if !cx.owns(queue) => forwarded
                         .entry(cx.outbox.owner(queue))
                         .or_default()
                         .extend_from_slice(bytes),
+                    // The registry looks up a temporary destination that this shard does not know.
                     (None, Frame::Advert(advert)) if advert.kind == replies::ADVERT_KIND => {
                         cx.outbox.send(
                             REGISTRY,
@@ -174,6 +182,7 @@ impl Lanes {
         frame: &mut Frame<'_>,
         bytes: &[u8],
     ) -> bool {
+        // Only heartbeats (`Ready`) and expiring messages carry a timestamp.
         let head = match frame {
             Frame::Ready => None,
             Frame::ToTarget {
@@ -209,6 +218,8 @@ impl Lanes {
         }
     }
 
+    /// Passes a frame to the lanes of its queue on this shard. An advert addresses its queue by
+    /// name, and `to` is the id that was found for it.
     fn on_frame(
         &mut self,
         host: &mut Host<'_>,

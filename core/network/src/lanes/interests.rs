@@ -253,6 +253,8 @@ impl Interests {
         let differing = before.difference(&after).chain(after.difference(&before));
         let mut changed =
             SortedSet::from_iter(differing.map(|(_, interest)| Pattern::of_topic(&interest.topic)));
+
+        // No topic can be routed while a node's subscriptions are untracked, so this affects all.
         if neighbor.is_node() && self.untracked.remove_nodes(&|node| node == neighbor.peer) {
             changed = SortedSet::from_iter([Pattern::any()]);
         }
@@ -277,6 +279,8 @@ impl Interests {
         from: GossipSource,
     ) -> bool {
         let neighbor = Neighbor::node(node);
+
+        // Keep only the durable interests that are new and have not come through this broker.
         let known = self
             .tables
             .get(&neighbor)
@@ -295,6 +299,7 @@ impl Interests {
             return false;
         }
 
+        // Merge them with the known ones, and check that the result stays within the limits.
         let table = self.tables.get(&neighbor);
         if let Some(table) = table {
             interests.extend_from_slice(&table.received.interests);

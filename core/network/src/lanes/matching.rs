@@ -131,13 +131,15 @@ impl QueueLanes {
         let has_groups = queue.has_groups();
         let known = Vec::from_iter(queue.peers());
         let now_ms = env.now_ms();
+
+        // The peers that remain in `former` after this loop lose their demand.
         let mut former = known.clone();
         for (at, pairing) in self.pairings.iter().enumerate() {
             let peer = pairing.session.peer();
             let has_selectors = !pairing.pushes() && !pairing.remote.selectors.is_empty();
             // A peer that gets no messages must not keep its groups, or they would wait forever.
             let takes_some =
-                pairing.pushes() || pairing.has_demand() && !self.is_bypassed(env, pairing);
+                pairing.pushes() || (pairing.has_demand() && !self.is_bypassed(env, pairing));
             if (has_groups || has_selectors)
                 && takes_some
                 && !pairing.evacuates
@@ -235,6 +237,8 @@ impl QueueLanes {
         let Some(queue) = env.queue() else {
             return false;
         };
+
+        // A local exclusive consumer comes first. Among peers, the oldest demand wins.
         let seniority =
             |pairing: &Pairing| (pairing.remote_demand_since_ms, pairing.session.peer());
         let is_ahead = |other: &Pairing| {

@@ -458,17 +458,21 @@ impl QueueLanes {
         }
     }
 
-    /// Decides what local consumers and other nodes may get, and reports that to the nodes.
+    /// Keeps the queue's messages in order across the cluster. Decides which of them the local
+    /// consumers and each other node may get, and puts that into effect.
     pub(super) fn update_ordering(&mut self, env: &mut Env<'_>) {
         let is_clustered = env.cx.network.cluster.is_some();
         let is_needed = |queue: &Queue| {
             Gate::of(queue).is_some()
                 || (is_clustered && (queue.has_groups() || needs_home(env.cx, queue)))
         };
-        if self.ordering.is_none() && !(env.queue().is_some_and(is_needed) && can_have_home(env)) {
+        let is_ordered =
+            self.ordering.is_some() || (env.queue().is_some_and(is_needed) && can_have_home(env));
+        if !is_ordered {
             return;
         }
 
+        // The steps below build a new gate in `visit`. A gate limits what local consumers get.
         let mut ordering = self.ordering.take().unwrap_or_default();
         let mut visit = Visit {
             env,
@@ -476,11 +480,13 @@ impl QueueLanes {
             gate: Gate::default(),
         };
         if visit.env.queue().is_none() {
-            // The queue was deleted: release all that waits for it, and drop the state.
+            // The queue was deleted. Stop tracking the messages lent to other nodes, send the held
+            // confirms, and resign if this node was the one that ordered the queue.
             let ends_all_loans = true;
             ordering.loans.update(&mut visit, ends_all_loans);
             ordering.update_confirms(&mut visit);
-            ordering.yield_to(&mut visit, None);
+            let successor = None;
+            ordering.yield_to(&mut visit, successor);
             return;
         }
 
@@ -489,6 +495,7 @@ impl QueueLanes {
         }
         ordering.update_confirms(&mut visit);
 
+        // Tell the other nodes, and give the queue its new gate if that has changed.
         let gate = visit.gate;
         for pairing in &mut self.pairings {
             pairing.send_report(env);

@@ -252,6 +252,7 @@ impl Outgoing {
         sequences
     }
 
+    /// Handles a frame from the lane's target. An attached lane listens only to its own session.
     pub(super) fn on_frame(&mut self, env: &mut Env<'_>, from: SessionRef, frame: ToSource) {
         let is_attached = matches!(self.source.phase(), Phase::Proposed | Phase::Active);
         if is_attached && self.session != Some(from) {

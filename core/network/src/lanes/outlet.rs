@@ -186,6 +186,8 @@ impl Outlets {
                 let frames = id.event(PeerEvent::Send(std::mem::take(&mut outlet.frames).into()));
                 let must_wait = std::mem::take(&mut outlet.needs_flush)
                     || cx.storage.durable() < outlet.held_until;
+
+                // `SendBeforeLeave` is a deliberate fault, which only tests enable.
                 if !must_wait
                     || std::mem::take(&mut outlet.has_transfers)
                         && planted(Planted::SendBeforeLeave)

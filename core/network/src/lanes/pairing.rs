@@ -264,6 +264,8 @@ impl Pairing {
             ..
         } = advert;
         let now_ms = env.now_ms();
+
+        // An answer to the latest question ends the wait. Any other advert restarts its timeout.
         if answer >= self.exchange.question {
             self.exchange.asked_ms = None;
         } else if let Some(asked_ms) = &mut self.exchange.asked_ms {
@@ -282,8 +284,9 @@ impl Pairing {
         }
 
         self.remote_exists = queue != NO_QUEUE && state.refusal != Some(LaneRefusal::Gone);
-        self.exchange.owes_answer |=
+        let is_new_question =
             question > 0 && (queue, question) != (self.remote_id, self.exchange.peer_question);
+        self.exchange.owes_answer |= is_new_question;
         self.remote_id = queue.max(self.remote_id);
         self.exchange.peer_question = question;
 
@@ -292,6 +295,8 @@ impl Pairing {
         if is_loop || is_too_far {
             state.demand = Vec::new();
         }
+
+        // Note when demand begins or ends. `has_demand` still refers to the previous advert.
         if !self.has_demand() {
             self.remote_demand_since_ms = now_ms;
         } else if state.demand.is_empty() {

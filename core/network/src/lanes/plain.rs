@@ -91,7 +91,8 @@ impl QueueLanes {
         let is_duplex = to_same_peer.clone().any(|other| other.terms.sends)
             && to_same_peer.clone().any(|other| other.terms.receives);
 
-        let pull = if pairing.refusal(env).is_some() || is_duplex && !has_consumers {
+        let pull_could_loop = is_duplex && !has_consumers;
+        let wanted_pull = if pairing.refusal(env).is_some() || pull_could_loop {
             0
         } else if is_duplex || terms.on_demand {
             let supplied = stats.ready.saturating_sub(demand.unwanted) + stats.staged;
@@ -105,14 +106,20 @@ impl QueueLanes {
         let Some(links) = &mut self.pairings[at].plain else {
             return;
         };
-        let yields = has_consumers && (is_duplex || terms.on_demand && terms.prefer_local);
-        let has_supply =
-            stats.ready > 0 || links.push.window > 0 || env.cx.network.cluster.is_some();
-        let pushes =
-            terms.sends && has_supply && !yields && !env.shared.outlets.is_ending(session.id);
+        let prefers_local = is_duplex || (terms.on_demand && terms.prefer_local);
+        let serves_locally = has_consumers && prefers_local;
+        let was_pushing = links.push.window > 0;
+
+        // In a cluster, the link opens even for an empty queue. Other nodes may have messages, and
+        // the link's demand is what draws them here.
+        let has_supply = stats.ready > 0 || was_pushing || env.cx.network.cluster.is_some();
+        let pushes = terms.sends
+            && has_supply
+            && !serves_locally
+            && !env.shared.outlets.is_ending(session.id);
 
         // A pushing link is itself a consumer of the queue, and its credit must not cause a pull.
-        let pull = if links.push.window > 0 { 0 } else { pull };
+        let pull = if was_pushing { 0 } else { wanted_pull };
         let push = if pushes { terms.window } else { 0 };
         links.set_windows(env, &session, name, push, pull);
     }

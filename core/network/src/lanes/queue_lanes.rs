@@ -406,6 +406,8 @@ impl QueueLanes {
         }
     }
 
+    /// Forgets the lanes to and from an abandoned peer, and takes back the unconfirmed messages.
+    /// Counts both in `abandonment`.
     pub(super) fn abandon(&mut self, env: &mut Env<'_>, abandonment: &mut Abandonment) {
         let Abandonment {
             peer,

@@ -192,6 +192,8 @@ impl ReplyPath {
             .get(&self.home)
             .is_some_and(|member| !member.is_legacy);
 
+        // The destination's own broker is always believed. Another peer is believed only if no
+        // route is left and that broker is outside the cluster.
         let says_gone = |pairing: &Pairing| match pairing.remote.refusal {
             Some(LaneRefusal::Gone) => is_home(pairing) || !has_way && !is_node,
             Some(LaneRefusal::NotFound) => is_home(pairing),
@@ -201,6 +203,8 @@ impl ReplyPath {
             return Some("the temporary destination no longer exists at its broker");
         }
 
+        // Ask the destination's broker if it is connected. Otherwise ask all peers, until one has a
+        // route.
         let is_neighbor = pairings.iter().any(is_home);
         for pairing in pairings {
             let is_worth_asking = if is_neighbor {

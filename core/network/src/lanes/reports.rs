@@ -141,6 +141,7 @@ impl Row {
         report
     }
 
+    /// Returns whether a fault holds up the lane. An idle lane counts only if it was refused.
     fn is_stalled(&self) -> bool {
         let LaneReport {
             stall,
@@ -305,6 +306,7 @@ impl Inspection<'_> {
         }
     }
 
+    /// Describes an incoming lane. Its backlog is what the peer has advertised as ready to send.
     fn incoming(&self, lane: &Incoming) -> Row {
         let peer = lane.id.peer;
         let peer_queue = lane.id.peer_queue;

@@ -160,12 +160,13 @@ impl QueueLanes {
     /// the newest.
     pub(super) fn route_to(&self, env: &Env<'_>, peer: BrokerId) -> Option<usize> {
         let cluster = env.cx.network.cluster.as_ref();
+        let is_user_queue = || {
+            env.queue()
+                .is_none_or(|queue| !packhorse_model::is_system_queue(queue.name().as_str()))
+        };
         let redistributes = env.id.kind() == packhorse_model::QueueKind::Subscription
             || self.is_temporary()
-            || cluster.is_some_and(|cluster| cluster.redistribute)
-                && env
-                    .queue()
-                    .is_none_or(|queue| !packhorse_model::is_system_queue(queue.name().as_str()));
+            || (cluster.is_some_and(|cluster| cluster.redistribute) && is_user_queue());
 
         let usable = self.pairings.iter().enumerate().filter(|(_, pairing)| {
             let session = &pairing.session;
@@ -232,6 +233,8 @@ impl QueueLanes {
         if lane.is_open() {
             return true;
         }
+
+        // A closed lane is remembered for as long as the peer's queue exists.
         let released = lane.released.take();
         released != Some(LaneRefusal::Gone) && !is_gone
     }
@@ -290,9 +293,12 @@ impl QueueLanes {
         self.outgoing[lane].attach(env, name);
     }
 
-    /// Sends a peer its share, in proportion to the credit of the lanes still to be served. Returns
-    /// whether it got any.
+    /// Sends the peer of the pairing at index `at` its share of the ready messages, and records how
+    /// many more it could get. Returns whether any were sent.
+    ///
+    /// `total_credit` is the credit of the lanes still to be served, and this lane's is deducted.
     fn offer(&mut self, env: &mut Env<'_>, at: usize, total_credit: &mut u64) -> bool {
+        // The messages that local consumers leave over are divided in proportion to credit.
         let lane = self.lane_of(&self.pairings[at]);
         let surplus = self.surplus(env, &self.pairings[at]);
         let credit = lane.map_or(0, |lane| self.outgoing[lane].credit());
@@ -304,11 +310,13 @@ impl QueueLanes {
 
         // Do not search the queue for a peer without demand. The search would scan all messages
         // that came from that peer again whenever a consumer leaves.
-        if surplus == 0 || !self.pairings[at].pushes() && !self.pairings[at].has_demand() {
+        let takes_messages = || self.pairings[at].pushes() || self.pairings[at].has_demand();
+        if surplus == 0 || !takes_messages() {
             self.pairings[at].backlog = surplus;
             return false;
         }
 
+        // Send the messages that the rules allow, except those that the peer has rejected.
         let idle_ms = self.idle_ms(env, &self.pairings[at]);
         let pairing = &mut self.pairings[at];
         let mut lane = lane.map(|lane| &mut self.outgoing[lane]);
@@ -359,6 +367,9 @@ impl QueueLanes {
                 env.revisit_at(at_ms);
             }
         }
+
+        // Visit again if more can be sent, or if earlier pairings have counted the sent messages in
+        // their backlog.
         if sent > 0 && (pairing.backlog > 0 || at > 0) {
             env.revisit();
         }
@@ -380,6 +391,8 @@ impl QueueLanes {
             return env.ready();
         }
 
+        // The peer gets what exceeds the local credit, once the local consumers have been behind
+        // for a while. Their credit does not count if they refuse all ready messages.
         let refuses = self.activity.refusing_ms.is_some();
         let local_credit = if refuses {
             0
@@ -511,6 +524,7 @@ fn has_successor(activity: &Activity, pairing: &Pairing) -> bool {
     activity.demand.consumers == 0 && has_left_before && pairing.is_node() && pairing.has_demand()
 }
 
+/// Returns whether the peer also gets messages whose delivery delay has not ended.
 fn takes_delayed(env: &Env<'_>, pairing: &Pairing) -> bool {
     (env.shared.draining || pairing.restrictions.send_policy.includes_delayed)
         && pairing.pushes()

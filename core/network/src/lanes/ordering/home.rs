@@ -355,6 +355,8 @@ impl Home {
         let Some(queue) = visit.env.queue() else {
             return false;
         };
+
+        // Sending begins once the successor agrees and no consumer elsewhere holds a message.
         let is_ready = visit.latest_report(successor).takes_over
             && !is_held_elsewhere(visit, loans, successor);
         let first_in_memory = queue.entries(0).find(|entry| entry.state != State::Damaged);
@@ -365,6 +367,7 @@ impl Home {
             .min();
         let pushes = is_ready && !(visit.env.shared.draining && visit.is_bridged());
 
+        // Meanwhile nobody else gets messages, and only lent ones that return are accepted.
         visit.gate.serving = Serving::Paused;
         for pairing in visit.nodes_mut() {
             let is_successor = pairing.session.peer() == successor;

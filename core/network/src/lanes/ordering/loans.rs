@@ -100,6 +100,7 @@ impl Loans {
     /// write to reopen it.
     pub(super) fn update(&mut self, visit: &mut Visit<'_, '_>, ends_all: bool) {
         self.0.retain(|&node, loan| {
+            // A loan closes when the node holds no lent message and none is on its way there.
             let is_empty = |to: &Pairing| {
                 to.has_reported(|report| !report.holds)
                     || matches!(
@@ -117,6 +118,7 @@ impl Loans {
                 loan.is_recovered = false;
             }
 
+            // Delete a loan that is no longer needed, and free the node's message groups.
             let is_in_use = visit.node(node).is_some_and(Pairing::has_demand)
                 && (!loan.is_exclusive || visit.latest_report(node).exclusive.is_some());
             let has_groups = visit
