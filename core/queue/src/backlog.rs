@@ -1,9 +1,9 @@
-//! Limits, last values and short times to live apply only to the *backlog*: the messages that no
-//! consumer waits for.
+//! A queue's *backlog* is the ready messages that no consumer waits for. Only these are subject to
+//! limits, to replacement in a last-value queue, and to expiry after a short time to live.
 //!
-//! A burst becomes ready at once, while its delivery takes several turns: it waits for dispatch
-//! marks, for bodies, and for links to renew their credit. So whatever removes ready entries holds
-//! back until the consumers have been served.
+//! A burst becomes ready at once, while its delivery takes several turns: the store must record the
+//! dispatch and load the bodies, and links must renew their credit. So these rules remove nothing
+//! until the consumers have been served.
 
 use crate::consumers::{Demand, MAX_BLOCKED_CREDIT};
 use crate::entry::State;

@@ -63,9 +63,9 @@ impl Timers {
             return None;
         }
 
-        // All users share a system queue. One more millisecond for each waiting retry keeps the
-        // retries below 1,000 a second, so that those for a full target cannot crowd out later
-        // messages.
+        // A system queue carries the messages of all users, so retries to one full destination must
+        // not crowd out the rest. Limit retries to 1,000 a second: if N messages are backing off,
+        // each waits N milliseconds longer.
         if is_system_queue(entries.name().as_str()) {
             delay_ms += self.backoffs.len() as u64;
         }
