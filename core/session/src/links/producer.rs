@@ -587,7 +587,8 @@ impl Broker<'_> {
         })
     }
 
-    /// Has the backlog resumed when this shard has stored the messages that are on their way.
+    /// Schedules another attempt to publish the producer's backlog. The attempt runs once this
+    /// shard has stored the messages that are on their way.
     fn retry_when_stored(&mut self, from: &mut Producer) {
         if from.awaits_retry {
             return;

@@ -158,12 +158,14 @@ impl Session {
         txn: Option<TxnHandle>,
     ) -> Identity {
         let identity = producer.scope(identity);
-        // A resent dead letter normally gets a new id, or it would be dropped as a duplicate and
-        // lost. Here a duplicate fails the transaction instead, which leaves the letter in its
-        // queue.
+
+        // If a duplicate fails its transaction, nothing is dropped silently, so the id can stay.
         if txn.is_some() && producer.transacted_duplicates == OnDuplicate::FailTransaction {
             return identity;
         }
+
+        // Otherwise duplicates are dropped. If the message is a dead letter that is being resent,
+        // it gets a new id, so that it is not lost as a duplicate of its original.
         broker.identify_letter(&self.txns, identity, txn.is_some())
     }
 
