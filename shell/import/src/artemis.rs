@@ -116,10 +116,12 @@ fn addresses(core: Element<'_>, out: &mut Output<'_>) {
         };
 
         for element in address.all("anycast/queue") {
-            queue(element, &name, false, out);
+            let is_multicast = false;
+            queue(element, &name, is_multicast, out);
         }
         for element in address.all("multicast/queue") {
-            queue(element, &name, true, out);
+            let is_multicast = true;
+            queue(element, &name, is_multicast, out);
         }
         if !address.all("multicast").is_empty() && !name.text.contains(['*', '#']) {
             out.destination("topic", &name, Table::new());
@@ -231,6 +233,7 @@ fn address_setting(AddressSetting { pattern, element }: &AddressSetting<'_>, out
     }
 }
 
+/// Translates a pattern's size limits, and what happens to new messages at those limits.
 fn size_limits(pattern: &str, hierarchy: &Hierarchy<'_>, out: &mut Output<'_>) {
     let policy = hierarchy
         .source_of("address-full-policy")
@@ -275,8 +278,10 @@ fn size_limit(text: &str) -> Result<toml::Value, &'static str> {
     }
 }
 
-/// Artemis deletes a queue in the second scan that finds its delay over, and never if it does not
-/// scan.
+/// Translates the automatic deletion of unused queues, if the pattern itself configures it.
+///
+/// Artemis deletes a queue in the second scan that finds its delay over, so one scan period is
+/// added to the delay. Without scans, it deletes nothing.
 fn auto_delete(
     pattern: &str,
     hierarchy: &Hierarchy<'_>,

@@ -73,6 +73,7 @@ fn broker_settings(broker: Element<'_>, out: &mut Output<'_>) {
 fn destinations(broker: Element<'_>, out: &mut Output<'_>) {
     for kind in ["queue", "topic"] {
         for destination in broker.all(&format!("destinations/{kind}")) {
+            // The name is not needed. Reading it keeps it from being reported as untranslated.
             destination.get("name");
             if let Some(name) = destination.require("physicalName") {
                 out.destination(kind, &name, Table::new());
@@ -81,6 +82,7 @@ fn destinations(broker: Element<'_>, out: &mut Output<'_>) {
     }
 }
 
+/// Translates the redelivery and timestamp plugins into address rules.
 fn plugins(broker: Element<'_>, out: &mut Output<'_>) {
     for map in broker.all("plugins/redeliveryPlugin/redeliveryPolicyMap/redeliveryPolicyMap") {
         // Without a policy, a message that the client gives up is dead-lettered at once.
@@ -99,6 +101,9 @@ fn plugins(broker: Element<'_>, out: &mut Output<'_>) {
                 .entry(entry.pattern.clone())
                 .or_default()
                 .extend(settings.clone());
+
+            // An address rule also matches topics. Unless the entry is meant for them too, a rule
+            // for topics overrides it.
             if entry.is_default && !has_topic_entries {
                 for_topics = settings;
             } else {
@@ -115,7 +120,9 @@ fn plugins(broker: Element<'_>, out: &mut Output<'_>) {
     }
 }
 
+/// Translates a `<transportConnector>` into a listener, and reports its options as omitted.
 fn listener(connector: Element<'_>, out: &mut Output<'_>) {
+    // The name is not needed. Reading it keeps it from being reported as untranslated.
     connector.get("name");
     let Some(url) = connector.require("uri") else {
         return;
@@ -171,6 +178,7 @@ fn entries<'a>(map: Element<'a>, list: &str, name: &str) -> Vec<Entry<'a>> {
     entries
 }
 
+/// Translates the destination policies for queues into address rules.
 fn policies(broker: Element<'_>, out: &mut Output<'_>) {
     let purge_period_ms = broker.number("schedulePeriodForDestinationPurge", 0);
     let has_topic_entries = broker
@@ -206,6 +214,8 @@ fn policies(broker: Element<'_>, out: &mut Output<'_>) {
         }
         policy(entry, purge_period_ms, out);
 
+        // An address rule also matches topics. An entry that is meant only for queues must not make
+        // them discard expired messages.
         let discards = out
             .rules
             .get(&entry.pattern)
@@ -219,6 +229,7 @@ fn policies(broker: Element<'_>, out: &mut Output<'_>) {
         }
     }
 
+    // If any rule departs from a default, the others spell it out, so that they inherit nothing.
     for (key, default) in defaults {
         if out
             .rules
@@ -315,6 +326,8 @@ fn deletion_delay_ms(entry: Element<'_>, purge_period_ms: Option<i64>) -> Option
     Some(purges.saturating_mul(period_ms))
 }
 
+/// Translates subscription recovery policies into the number of messages that a topic retains. A
+/// policy's `maximumSize` overrides the default for its kind.
 fn retention(broker: Element<'_>, out: &mut Output<'_>) {
     let entries = ["defaultEntry", "policyEntries"]
         .map(|list| broker.all(&format!("destinationPolicy/policyMap/{list}/policyEntry")));
@@ -337,6 +350,7 @@ fn retention(broker: Element<'_>, out: &mut Output<'_>) {
     }
 }
 
+/// Makes `queue` the destination of a pattern's dead letters and expired messages.
 fn dead_letters(strategy: Element<'_>, pattern: &str, queue: String, out: &mut Output<'_>) {
     strategy.expect("processNonPersistent", "true");
     let negated: Convert = |text| Ok(Value::from(flag(text)? == Value::from(false)));
@@ -376,7 +390,8 @@ fn redelivery(policy: Element<'_>, out: &Output<'_>) -> Table {
         _ => i64::MAX,
     };
 
-    // An unusable number of attempts stands for no limit.
+    // This is the fallback for a `maximumRedeliveries` that is unusable (0, no limit) or absent
+    // (the first delivery and Classic's six redeliveries). A usable one replaces it below.
     let max_deliveries = if policy.has("maximumRedeliveries") {
         0
     } else {

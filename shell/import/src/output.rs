@@ -103,7 +103,8 @@ impl<'a> Output<'a> {
         }
     }
 
-    /// Converts a value, and checks it after the lines in `context`.
+    /// Converts an item, and returns the value if the broker accepts it for `key` in the TOML table
+    /// that `context` opens. Otherwise reports the item as omitted.
     fn checked(
         &self,
         context: &str,
@@ -140,6 +141,7 @@ impl<'a> Output<'a> {
         }
     }
 
+    /// Appends the address of `url` to a section's `listen`, if the broker accepts the longer list.
     pub(crate) fn listen(&mut self, section: &'static str, url: &Item<'_>) {
         let mut addresses = self
             .sections
@@ -168,7 +170,8 @@ impl<'a> Output<'a> {
         Some((key.into(), value))
     }
 
-    /// Returns whether a pattern has a counterpart. Otherwise its element is listed.
+    /// Returns whether all comma-separated patterns are valid. If not, reports `element` as
+    /// omitted.
     pub(crate) fn accepts_pattern(element: Element<'_>, pattern: &str) -> bool {
         for part in pattern.split(',') {
             if let Err(why) = Pattern::new(part.trim()) {

@@ -140,6 +140,8 @@ impl Translator<'_> {
         self.result.omissions.push(format!("{what}: {why}"));
     }
 
+    /// Renders the non-null `fields` as a TOML table `[[kind]]`. Fails if the broker would refuse
+    /// it.
     fn checked_table(&self, kind: &str, fields: &Value) -> Result<String, String> {
         let given = object(fields)
             .into_iter()
@@ -185,6 +187,8 @@ impl Translator<'_> {
         }
     }
 
+    /// Defines every virtual host that the file declares or mentions. A host's limits come from its
+    /// own entry, or else from a `vhost-limits` parameter.
     fn hosts(&mut self, root: &Value) {
         let named = ["queues", "exchanges", "bindings", "permissions"]
             .iter()
@@ -238,6 +242,7 @@ impl Translator<'_> {
         }
     }
 
+    /// Defines a queue with its own arguments and those that its policies add.
     fn queue(&mut self, queue: &Value, policies: &Policies<'_>) {
         if self.leaves_host("queue", queue) {
             return;
@@ -288,6 +293,7 @@ impl Translator<'_> {
         self.define("queue", name, &what, &fields);
     }
 
+    /// Defines an exchange, unless it is the default one or has a reserved `amq.` name.
     fn exchange(&mut self, exchange: &Value) {
         let arguments = &exchange["arguments"];
         let delayed = exchange["type"] == "x-delayed-message";

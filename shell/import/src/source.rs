@@ -69,6 +69,7 @@ impl<'a> Source<'a> {
         }
     }
 
+    /// Wraps a node and marks it as read. The empty attribute name stands for the element itself.
     pub(crate) fn element(&'a self, node: Node<'a, 'a>) -> Element<'a> {
         self.read.borrow_mut().insert((node.id().get(), ""));
         Element { source: self, node }
@@ -81,6 +82,8 @@ impl<'a> Source<'a> {
         while let Some(node) = nodes.pop() {
             let id = node.id().get();
             let element = Element { source: self, node };
+
+            // `read` holds pairs of node id and attribute name, with "" for the element itself.
             if !read.contains(&(id, "")) {
                 element.omit(reasons::of(element.name()));
             } else if !self.omitted_whole.borrow().contains(&id) {
@@ -171,6 +174,7 @@ impl<'a> Element<'a> {
         })
     }
 
+    /// Returns a value with its placeholders expanded, or reports it as omitted if that fails.
     fn item(self, name: &str, text: &str) -> Option<Item<'a>> {
         match self.source.expand(text.trim()) {
             Ok(text) => Some(Item {
@@ -191,7 +195,8 @@ impl<'a> Element<'a> {
         self.item("", &text)
     }
 
-    /// Returns an attribute, or else the text of a child.
+    /// Returns an attribute, or else the text of a child. Marks it as read, so that it is not
+    /// reported as omitted.
     pub(crate) fn get(self, name: &'static str) -> Option<Item<'a>> {
         self.source
             .read

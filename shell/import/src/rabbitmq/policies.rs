@@ -43,6 +43,8 @@ struct NamePattern {
 }
 
 impl NamePattern {
+    /// Compiles an expression. The regex engine has no lookahead, so a simple leading `^(?!...)`
+    /// becomes a second expression, which a name must not match.
     fn new(expression: &str) -> Result<NamePattern, regex_lite::Error> {
         let lookahead = expression
             .strip_prefix("^(?!")
@@ -82,7 +84,8 @@ struct Policy<'v> {
 }
 
 impl<'v> Policy<'v> {
-    /// `item` has the name and the host, and `body` the rest.
+    /// Parses a policy, and reports the parts that are not fully translated. `item` has its name
+    /// and virtual host, and `body` the rest.
     fn read(
         translator: &mut Translator<'_>,
         kind: &str,

@@ -79,6 +79,8 @@ pub(super) fn translate(translator: &mut Translator<'_>, root: &Value, user: &Va
     translator.define("user", name.into(), &what, &fields);
 }
 
+/// Translates a user's permission in one virtual host into grants. Each of its three regular
+/// expressions becomes an equivalent pattern, or else the matching names in this file.
 fn grants(translator: &mut Translator<'_>, root: &Value, permission: &Value) -> Vec<Value> {
     let prefix = host_prefix(host(permission));
     let mut grants = Vec::new();
@@ -96,6 +98,7 @@ fn grants(translator: &mut Translator<'_>, root: &Value, permission: &Value) -> 
             host(permission)
         );
 
+        // Leave out the exchanges on which a topic permission allows only some routing keys.
         let is_limited = |topic: &&Value| {
             topic[field]
                 .as_str()
@@ -179,7 +182,8 @@ fn defined_names(translator: &Translator<'_>, prefix: &str) -> Vec<String> {
     names
 }
 
-/// Returns the pattern that matches the same names, if the expression has a usual form.
+/// Converts a regular expression into a pattern that matches the same names. Three forms are known:
+/// `.*` becomes `#`, `^a\.b$` becomes `a.b`, and `^a\..*` becomes `a.*.#`.
 fn exact_pattern(expression: &str) -> Option<String> {
     let open = [".*$", ".*", ".+$", ".+"]
         .iter()
