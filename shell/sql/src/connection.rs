@@ -158,6 +158,8 @@ impl Connection {
         }
     }
 
+    /// Makes one attempt at `sql`, with `next` pipelined behind it. Returns the rows of `sql`, and
+    /// the row of `next` if that has succeeded.
     async fn query_once(
         &mut self,
         sql: &str,

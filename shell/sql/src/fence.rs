@@ -84,9 +84,11 @@ impl Fence {
         self.failures
     }
 
-    /// Makes the first attempt at the next block in the open transaction of `connection`. Returns
-    /// the previous connection.
+    /// Switches to `connection`, whose open transaction has the first rows of the next block. The
+    /// next commit completes that transaction. Returns the previous connection.
     pub(crate) fn adopt(&mut self, connection: Connection) -> Connection {
+        // If an earlier block were unfinished, `commit_once` would first settle it by committing an
+        // empty block on this connection.
         assert!(
             !self.lease.has_open_block(),
             "an empty block would commit the transaction"
@@ -117,6 +119,8 @@ impl Fence {
         self.retry_until_durable(send, on_full).await
     }
 
+    /// Repeats `send` until its block is durable or an error ends the lease. Calls `on_full` with
+    /// `true` when the database's disk fills, and with `false` once the block is stored.
     async fn retry_until_durable(
         &mut self,
         send: impl AsyncFn(&mut Fence, i64) -> Result<(), Error>,

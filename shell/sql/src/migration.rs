@@ -115,6 +115,7 @@ impl OfflineNode {
             (&id, Type::UUID),
         ];
 
+        // The fence binds `$1` to `$3` itself, so `params` start at `$4`.
         let sql = "SELECT packhorse.record_migration($1, $2, $3, $4, $5, $6)";
         block_on(Fence::new(&self.lease).commit(sql, &params, |_| {}))
     }

@@ -22,7 +22,8 @@ use uuid::Uuid;
 const MIN_MISSES: u32 = 3;
 const PROBE_TIMEOUT: Duration = Duration::from_millis(250);
 
-/// Returns the id for a new claim.
+/// Returns a random id for a new claim. On a direct connection it begins with this process's tag,
+/// by which a standby finds the holder's database sessions.
 pub(super) fn holder_id(connection: &Connection) -> Uuid {
     let random = Uuid::new_v4();
     let (first, second, third, rest) = random.as_fields();

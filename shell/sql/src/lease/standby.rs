@@ -300,6 +300,7 @@ impl Candidate {
             return self.claim(&node).await;
         }
 
+        // The lease has not run out, but a holder whose database sessions have ended may be dead.
         let from = Viewpoint {
             holder,
             server_started: node.get("server_started"),
@@ -351,6 +352,8 @@ impl Candidate {
             return Err(rewind::refusal(loss));
         }
 
+        // If the last stored block is below one that was seen confirmed, the database has lost
+        // data.
         let number = |column| node.get::<_, Option<i64>>(column).unwrap_or(0);
         self.seen = self.seen.max(HighWaterMark {
             rewind_accepted: node.get("rewind_accepted"),

@@ -74,6 +74,8 @@ fn verified_content(row: &Row) -> Option<&[u8]> {
     Some(bytes)
 }
 
+/// Reads message contents of one priority `level`, or of all. With `txn`, reads those that this
+/// prepared branch adds.
 async fn read_bodies(
     reader: &mut Reader,
     load: Load,
@@ -89,6 +91,7 @@ async fn read_bodies(
         (&txn.map(|txn| txn.to_bytes().to_vec()), Type::BYTEA),
     ];
 
+    // The reader binds `$1` to the node, and `params` from `$4` on.
     let sql = "SELECT * FROM packhorse.load($1, $4, $5, $6, $7, $8, $9)";
     reader.query(sql, &params).await
 }
@@ -127,6 +130,7 @@ async fn read_large(reader: &mut Reader, load: LoadLarge) -> Result<Option<Bytes
         (&(from + i64::from(load.length)), Type::INT8),
     ];
 
+    // The reader binds `$1` to the node, and `params` from `$4` on.
     let sql = "SELECT * FROM packhorse.load_chunks($1, $4, $5, $6)";
     let chunks = reader.query(sql, &params).await?;
     Ok(join_chunks(&chunks, from, load.length as usize))

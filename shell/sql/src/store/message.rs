@@ -80,7 +80,8 @@ impl Message {
         }
     }
 
-    /// Takes a row of `packhorse.scan` or `packhorse.scan_range`.
+    /// Parses a row of `packhorse.scan` or `packhorse.scan_range`. Its columns are the queue, the
+    /// sequence number, the head, the length, and the details as JSON.
     pub(super) fn parse(row: &Row) -> Result<Message, Error> {
         let key = Message::key_of(row);
         let head = Head::decode(row.get(2))
@@ -120,6 +121,7 @@ impl Message {
             (&i64::from(count), Type::INT8),
         ];
 
+        // The reader binds `$1` to the node, and `params` from `$4` on.
         let sql = "SELECT * FROM packhorse.scan_range($1, $4, $5, $6, $7, $8)";
         let rows = reader.query(sql, &params).await?;
         rows.iter().map(Message::parse).collect()
@@ -159,7 +161,8 @@ impl Message {
         Some(Run::single(sequence, origin_sequence, route.clone()))
     }
 
-    /// Applies a restart. Returns the change to the row, if any.
+    /// Updates the message's delivery count and its blame for crashes after a restart. `marked`
+    /// says that it may have been delivered. Returns the change to its row, if any.
     pub(super) fn restart(&mut self, marked: bool, crashed_ms: Option<u64>) -> Option<Change> {
         let row = &self.details;
         let Restarted { deliveries, blame } = if self.is_withheld() {

@@ -91,6 +91,7 @@ impl Settlement {
             .chunks(STEP_ROWS)
             .map(|refused| serde_json::json!({ "taken": [], "refused": refused }));
         for part in taken.chain(refused) {
+            // `$1` is taken: the transaction always binds it to the node.
             let sql = "SELECT packhorse.settle_outbox($2::jsonb)";
             transaction
                 .query(sql, &[(&json(&part).get(), Type::TEXT)])
@@ -244,10 +245,13 @@ impl Poller<'_> {
     async fn poll(&mut self) -> Result<Instant, Error> {
         let started = Instant::now();
         let after = std::mem::take(&mut self.last_address);
+
+        // The reader binds `$1` to the node, and `params` from `$4` on.
         let sql = "SELECT packhorse.outbox_addresses($1, $4, $5)";
         let params: [Param<'_>; _] = [(&after, Type::TEXT), (&ADDRESSES_PER_POLL, Type::INT4)];
         let rows = self.query(sql, &params).await?;
         let Some(addresses) = rows[0].get::<_, Option<Vec<&str>>>(0) else {
+            // This node is not the one that reads the outbox.
             return Ok(Instant::now() + MAX_POLL_INTERVAL);
         };
 
@@ -266,6 +270,7 @@ impl Poller<'_> {
         Ok(Instant::now() + pause)
     }
 
+    /// Carries out the broker's request about the outbox rows of `address`.
     async fn handle(&mut self, address: Arc<str>, request: OutboxRequest) -> Result<(), Error> {
         let refusal = |id, error: String| Refusal {
             address: address.to_string(),
@@ -279,6 +284,7 @@ impl Poller<'_> {
                 return self.fetch(address, count, Some(&topic)).await;
             }
             OutboxRequest::LookUp(name) => return self.look_up(address, &name).await,
+            // The fetched rows are deleted, except the failed ones. The address stays on offer.
             OutboxRequest::Finish(failed) => Finished {
                 confirmed: self
                     .offered
@@ -290,6 +296,7 @@ impl Poller<'_> {
                     .filter_map(|(row, error)| Some(refusal(Some(row), error?)))
                     .collect(),
             },
+            // The offer ends and its rows stay. An error refuses all rows of the address.
             OutboxRequest::Close(error) => Finished {
                 confirmed: Vec::new(),
                 unused: self.offered.remove(&address).unwrap_or_default(),
@@ -332,6 +339,7 @@ impl Poller<'_> {
             sleep(POLL_INTERVAL).await;
         }
 
+        // The reader binds `$1` to the node, and the given parameters from `$4` on.
         let sql = "SELECT * FROM packhorse.read_outbox($1, $4, $5)";
         let count = i64::from(count.min(ROWS_PER_FETCH));
         let rows = self

@@ -75,6 +75,8 @@ impl Pages {
         reader: &mut Reader,
         is_usable: impl Fn(QueueId, RangeInclusive<Sequence>) -> bool,
     ) -> Result<Vec<PageSummary>, Error> {
+        // The reader binds `$1` to the node, `$2` to this lease's holder, and the given parameters
+        // from `$4` on.
         let sql = "SELECT 1 FROM packhorse.paged_run WHERE node = $1 AND span = $4 \
                    AND run = (SELECT max(run) FROM packhorse.run WHERE node = $1 AND holder <> $2)";
         // Summaries are current only if the previous run maintained them, with the same span.

@@ -65,6 +65,7 @@ impl Reader {
     ) -> Result<u64, Error> {
         let mut version = 0i64;
         loop {
+            // `query` binds `$1` to the node, and `params` from `$4` on.
             let sql = "SELECT * FROM packhorse.read_rows($1, $4, $5, $6)";
             let params: [Param<'_>; _] = [
                 (&table, Type::TEXT),

@@ -106,6 +106,7 @@ impl Recovery {
         &mut self.shards[usize::from(shard.0)]
     }
 
+    /// Queues an entry for its shard, in the compact form if that loses nothing.
     pub(super) fn push_entry(&mut self, entry: RecoveredEntry) {
         self.messages += 1;
 

@@ -101,6 +101,8 @@ impl<'a> Writer<'a> {
         out: &mut Recovery,
     ) -> Result<Writer<'a>, Error> {
         let Tasks { lease, options, .. } = tasks;
+
+        // The reader binds `$1` to the node, and `$3` to the last confirmed block.
         let sql = "SELECT broker_ms, next_queue FROM packhorse.tip WHERE node = $1 AND block >= $3";
         let tip = reader.query(sql, &[]).await?.remove(0);
         let last_ms: i64 = tip.get(0);
@@ -290,6 +292,9 @@ impl<'a> Writer<'a> {
         let writes = if fence.allows_overlap() { writes } else { None };
         let failures = fence.failures();
         let mut status = self.status;
+
+        // Two tasks run side by side: `commit` stores this block, and `ahead` builds the next one
+        // until `in_flight` is dropped.
         let (in_flight, committed) = oneshot::channel();
 
         let commit = async {
@@ -322,6 +327,7 @@ impl<'a> Writer<'a> {
         };
         tokio::try_join!(biased; commit, ahead)?;
 
+        // After a failed attempt, the second connection may lead to a server that was replaced.
         if fence.failures() > failures {
             self.overlap.abandon();
         }

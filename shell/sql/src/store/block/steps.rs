@@ -193,6 +193,7 @@ struct Steps<'a, 'b> {
 }
 
 impl Steps<'_, '_> {
+    /// Runs `sql` with the node as `$1`, and `value` in JSON as `$2`.
     async fn send_json(
         &mut self,
         sql: &str,
@@ -269,6 +270,8 @@ impl Steps<'_, '_> {
         Ok(spans)
     }
 
+    /// Applies changes to messages. Splits the large changes, and then packs the parts into
+    /// statements of at most [`STEP_ROWS`] rows.
     async fn change_refs(&mut self, changes: &[SpanChange]) -> Result<(), Error> {
         let mut small = Vec::new();
         for SpanChange { span, change } in changes {
@@ -364,6 +367,7 @@ impl Steps<'_, '_> {
     }
 
     async fn release_bodies(&mut self) -> Result<(), Error> {
+        // The transaction binds `$1` to the node.
         let sql = "SELECT packhorse.release_bodies($1, $2)";
         for ids in self.released.chunks(STEP_ROWS) {
             self.transaction

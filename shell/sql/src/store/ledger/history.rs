@@ -196,6 +196,8 @@ impl History {
         self.duplicates.truncate(self.bounds.ids_max);
     }
 
+    /// Remembers that a client session has committed the transaction `token`, so that a retry is
+    /// recognized.
     pub(super) fn record_commit(&mut self, token: Token, at_ms: u64) {
         self.expire_outcomes(at_ms);
 

@@ -62,12 +62,14 @@ struct Epoch {
 }
 
 impl Epoch {
+    /// Records that a run of messages was sent, replacing any run with the same lane numbers.
     fn hand_over(&mut self, run: HandoverRun, states: &mut Runs<char>) {
         self.release(run.keys(), states);
         set_state(states, &run, STATE_MOVING);
         self.handovers.0.insert(run);
     }
 
+    /// Forgets the sent messages with these lane numbers, and marks them as no longer moving.
     fn release(&mut self, numbers: Range<u64>, states: &mut Runs<char>) {
         while let Some(run) = self.handovers.0.take_first(numbers.clone()) {
             set_state(states, &run, STATE_AT_REST);
@@ -189,6 +191,7 @@ impl Lanes {
             }),
             LaneOp::Release { epoch, numbers } => {
                 self.lanes.update(&id, |lane| {
+                    // A floor of 0 raises nothing, and only looks the epoch up.
                     lane.raise_floor(epoch, 0).release(numbers, states)
                 });
             }

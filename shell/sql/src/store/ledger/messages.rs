@@ -42,6 +42,8 @@ fn start_of_queue(queue: u64) -> EntryKey {
 }
 
 impl Ledger {
+    /// Recovers all messages into `out`: whole pages from their stored summaries, and the rest row
+    /// by row. A summary is not used if one of its messages may have been delivered.
     pub(super) async fn recover_messages(
         &mut self,
         reader: &mut Reader,
@@ -106,6 +108,8 @@ impl Ledger {
                 (&(next.sequence as i64), Type::INT8),
                 (&count, Type::INT8),
             ];
+
+            // The reader binds `$1` to the node, and `params` from `$4` on.
             let rows = reader
                 .query("SELECT * FROM packhorse.scan($1, $4, $5, $6)", &params)
                 .await?;

@@ -168,6 +168,8 @@ impl Queues {
         self.queues.remove(&id).is_some()
     }
 
+    /// Records that `count` messages from `first` on may have been delivered. If that makes too
+    /// many ranges, joins the two lowest.
     pub(super) fn mark(&mut self, id: QueueId, first: Sequence, count: u32) {
         if count == 0 || !self.contains(id) {
             return;

@@ -128,6 +128,7 @@ impl Ledger {
 
 /// Returns the ids of the node's large bodies.
 async fn large_bodies(reader: &mut Reader) -> Result<Vec<i64>, Error> {
+    // The reader binds `$1` (the node) to `$3` itself, so the parameters below are `$4` and `$5`.
     let sql = "SELECT id FROM packhorse.body WHERE id > $4 AND node = $1 ORDER BY id LIMIT $5";
     let mut ids: Vec<i64> = Vec::new();
     loop {
