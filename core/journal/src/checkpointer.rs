@@ -188,8 +188,9 @@ pub(crate) struct Checkpointer {
 }
 
 impl Checkpointer {
-    /// `newest` is the checkpoint that recovery began with, and `bytes` is the size of the segments
-    /// after it.
+    /// Creates the schedule after a start. `newest` is the checkpoint that recovery began with, and
+    /// `bytes` is the size of the segments after it. `exist` and `preallocated` describe the two
+    /// checkpoint files.
     pub(crate) fn new(
         rules: Checkpoints,
         seed: u64,
@@ -273,6 +274,7 @@ impl Checkpointer {
     }
 
     fn found_disk_full(&self) -> bool {
+        // Only a full disk sets a time for the retry.
         self.not_before_us > 0
     }
 
@@ -282,9 +284,10 @@ impl Checkpointer {
         self.requested = true;
     }
 
-    /// Returns whether a checkpoint should begin because flushes wait for space. It can free
-    /// segments in two ways: it records changes, or it makes the newest checkpoint the older one,
-    /// which needs fewer `segments` than its predecessor.
+    /// Returns whether a checkpoint could free segments for flushes that wait for space.
+    ///
+    /// That can hold even if nothing has changed. A segment that the newest checkpoint does not
+    /// need may still be kept for the older one, which the next checkpoint replaces.
     pub(crate) fn is_due_for_space(
         &self,
         now_us: u64,

@@ -11,8 +11,9 @@ mod cold;
 mod step;
 mod victims;
 
-use crate::index::{Cursor, Index, Pinned};
+use crate::index::{Cursor, Index, Pinned, Reference};
 use crate::io::{DiskOp, IoDone, IoResult};
+use crate::page::Page;
 use packhorse_model::SortedSet;
 use std::collections::VecDeque;
 use step::{Admission, Copies, Step};
@@ -132,8 +133,9 @@ impl Pass {
         Next::Moved
     }
 
-    /// Adds what the search finds to the step. Returns what the caller must do before that can
-    /// continue, or `None` once the step is full or the search has ended.
+    /// Fills the step with the bodies and pages that still use the segments being compacted.
+    /// Returns `None` once the step is full or the search has ended. Otherwise the caller must
+    /// first yield or read a page, as the result says.
     fn gather(&mut self, index: &Index) -> Option<Next> {
         if self.pending.is_empty() && self.step.is_open() {
             self.pending.extend(index.find_pinned(
@@ -147,34 +149,52 @@ impl Pass {
             match self.pending.front() {
                 None if self.cursor.is_done() => self.step.close(),
                 None => return Some(Next::Yield),
-                Some(Pinned::Body(reference)) => {
-                    let segment = reference.entry.place.segment;
-                    if index.live_in(segment) > 0 {
-                        match self.step.add_reference(*reference, &self.copies) {
-                            Admission::Added => {}
-                            Admission::Full => break,
-                            Admission::TooLarge => {
-                                self.stuck.insert(segment);
-                            }
-                        }
+                Some(&Pinned::Body(reference)) => self.gather_body(reference, index),
+                Some(&Pinned::Page { queue, key, .. }) => {
+                    if let Some(read) = self.gather_page(index.page(queue, key), index) {
+                        return Some(Next::Io(read));
                     }
-                    self.pending.pop_front();
                 }
-                Some(&Pinned::Page { queue, key, .. }) => match index.page(queue, key) {
-                    Some(page) if page.pins().any(|used| self.victims.contains(&used.segment)) => {
-                        let read = self.step.read_page(page)?;
-                        // A page that is not durable yet can only be read from the cache.
-                        let Some(bytes) = index.pager.cached(page.extent.place) else {
-                            return Some(Next::Io(read));
-                        };
-                        self.on_page(bytes, index);
-                    }
-                    _ => {
-                        self.pending.pop_front();
-                    }
-                },
             }
         }
+        None
+    }
+
+    /// Moves the body at the front of `pending` to the step. If the step is full, it closes, and
+    /// the body stays pending for the next one.
+    fn gather_body(&mut self, reference: Reference, index: &Index) {
+        let segment = reference.entry.place.segment;
+        let is_segment_in_use = index.live_in(segment) > 0;
+        if is_segment_in_use {
+            match self.step.add_reference(reference, &self.copies) {
+                Admission::Added => {}
+                Admission::Full => return,
+                Admission::TooLarge => {
+                    self.stuck.insert(segment);
+                }
+            }
+        }
+        self.pending.pop_front();
+    }
+
+    /// Moves the page at the front of `pending` to the step, or returns the read that must come
+    /// first. A page that is gone, or no longer uses a segment being compacted, is skipped.
+    fn gather_page(&mut self, page: Option<&Page>, index: &Index) -> Option<DiskOp> {
+        let uses_victim =
+            |page: &&Page| page.pins().any(|used| self.victims.contains(&used.segment));
+        let Some(page) = page.filter(uses_victim) else {
+            self.pending.pop_front();
+            return None;
+        };
+
+        // A full step closes and returns no read. The page then stays pending for the next step.
+        let read = self.step.read_page(page)?;
+
+        // Prefer the cache, because a page that is not durable yet cannot be read from the disk.
+        let Some(bytes) = index.pager.cached(page.extent.place) else {
+            return Some(read);
+        };
+        self.take_pending_page(bytes, index);
         None
     }
 
@@ -183,7 +203,7 @@ impl Pass {
         let bytes = result.ok().and_then(IoDone::into_bytes).unwrap_or_default();
         // A step reads pages while it is being filled, and bodies once it is closed.
         let failed = if self.step.is_open() {
-            self.on_page(&bytes, index)
+            self.take_pending_page(&bytes, index)
         } else {
             self.step.on_bodies(&bytes)
         };
@@ -198,11 +218,13 @@ impl Pass {
         }
     }
 
-    /// Adds the page at the front to the step. Returns its segment if it is damaged.
-    fn on_page(&mut self, bytes: &[u8], index: &Index) -> Vec<u32> {
+    /// Takes the page at the front of `pending`, whose content is `bytes`, and adds it to the step.
+    /// What does not fit becomes pending again. Returns the page's segment if the page is damaged.
+    fn take_pending_page(&mut self, bytes: &[u8], index: &Index) -> Vec<u32> {
         let Some(Pinned::Page { queue, key, from }) = self.pending.pop_front() else {
             unreachable!("a page was read")
         };
+        // Skip a page that was removed or replaced during the read.
         let Some(page) = index
             .page(queue, key)
             .filter(|page| self.step.has_read(page))

@@ -121,6 +121,7 @@ impl Fold {
         Ok(())
     }
 
+    /// Applies one record to the index, after the preparation that only a replay needs.
     fn replay(
         &mut self,
         record: Record<'_>,
@@ -130,7 +131,8 @@ impl Fold {
         match record {
             Record::Enqueue { volatile: true, .. } => return Ok(()),
             Record::Start { jump, before } => return self.restart(before, jump, read),
-            // The index cannot read pages, so look up a paged source for it first.
+            // The entry that is moved may be in a page, which the index cannot read. Look up its
+            // body here, hand that to the index, and remove the entry from the page.
             Record::Relocate { from, .. } => {
                 if let Some(stored) = self.paged_bodies.find(&self.index, from, read)? {
                     self.index.record_source(from, stored);

@@ -138,6 +138,8 @@ impl Entry {
         self.place.segment == LARGE
     }
 
+    /// Returns where the entry's content is. For a large message, the entry's `note` names the
+    /// file.
     pub(crate) fn stored(&self, note: Option<&Note>) -> Stored {
         match note.and_then(|note| note.large) {
             Some((id, length)) => Stored::Large { id, length },
@@ -686,7 +688,8 @@ impl Index {
         self.slice
     }
 
-    /// Removes the entries of these inclusive ranges.
+    /// Removes the entries of these inclusive ranges from pages and from memory, and releases their
+    /// content. Appends to `unlinks` the files of large messages that lose their last reference.
     #[inline(always)]
     fn acknowledge(
         &mut self,
@@ -791,6 +794,8 @@ impl Index {
         mut note: Note,
         unlinks: &mut Vec<LargeId>,
     ) {
+        // In a replay, the content may be recorded separately, because the queue can lack the entry
+        // or hold a later one under its key.
         let recorded = self
             .recorded_sources
             .remove(&from)
@@ -806,6 +811,7 @@ impl Index {
         };
         note.large = old_note.and_then(|note| note.large);
 
+        // A running checkpoint must keep the old location, so that this move can be replayed.
         if let Some(moved) = &mut self.moved
             && !entry.is_volatile()
         {

@@ -133,6 +133,7 @@ impl LargeFiles {
 
     /// Returns the next disk operation, if any.
     pub(crate) fn next_io(&mut self, store: &[u8; 16], now_us: u64) -> Option<(LargeId, DiskOp)> {
+        // Files that found the disk full become ready again when their retry is due.
         if self.waiting_for_space > 0 {
             let due = |file: &File| file.retry_at_us().is_some_and(|at_us| at_us <= now_us);
             self.ready.extend(
@@ -230,6 +231,8 @@ impl LargeFiles {
         }
 
         let shard = file.shard;
+        // An aborted file is forgotten once it is deleted. Until then it counts as open, so that
+        // its next operation is the deletion.
         if file.aborted {
             if matches!(running, DiskOp::Unlink { .. }) {
                 self.files.remove(&id);

@@ -68,6 +68,7 @@ impl Line {
     fn insert_inside(&mut self, item: Entry) {
         let at = self.position(item.sequence);
         let next = &mut self.items[at];
+        // Overwrite a dead item, or one with the same sequence, without shifting anything.
         if !next.is_live() || next.sequence == item.sequence {
             self.dead -= usize::from(!next.is_live());
             *next = item;
@@ -100,6 +101,7 @@ impl Line {
             following.push(next);
         }
 
+        // Put the items back behind the new one, and undo the rotation.
         for next in following.into_iter().rev() {
             self.items.push_front(next);
         }

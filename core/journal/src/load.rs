@@ -64,6 +64,8 @@ impl LoadJob {
         let mut reads: Vec<Read> = Vec::new();
         for entry in entries.iter().filter(|entry| entry.length > 0) {
             let (from, to) = span(entry);
+            // Extend the previous read if this body follows it closely and the read stays small
+            // enough.
             if let Some(Read { place, length, .. }) = reads.last_mut() {
                 let end = u64::from(place.offset) + u64::from(*length);
                 let total = to.saturating_sub(u64::from(place.offset));
@@ -170,6 +172,7 @@ impl LoadJob {
     }
 }
 
+/// Returns the offsets at which an entry's body begins and ends in its segment.
 fn span(entry: &Entry) -> (u64, u64) {
     let from = u64::from(entry.place.offset);
     (from, from + u64::from(entry.length))

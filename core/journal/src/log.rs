@@ -299,6 +299,7 @@ impl Log {
             return;
         }
 
+        // Any operation other than a flush or a read ran on the side lane, which may now continue.
         self.side_due |= !matches!(work, Work::Block { .. } | Work::Read(_));
         if is_no_space(&result) {
             self.space.measure_soon();
@@ -614,6 +615,7 @@ impl Log {
 
 /// The read lane.
 impl Log {
+    /// Passes the result of a read to whatever waits for it.
     fn on_read(&mut self, read: Read, result: IoResult, now_us: u64) -> Result<(), IoError> {
         if let Purpose::Page { .. } = read.purpose {
             self.review_soon(now_us);
@@ -820,6 +822,8 @@ impl Log {
         outcome
     }
 
+    /// Takes the result of an operation on a large message's file, and tells the shards of its
+    /// progress or of a full disk.
     fn on_large_io(
         &mut self,
         file: LargeId,
@@ -1155,9 +1159,8 @@ impl Log {
     /// last block and the checkpoint must be written too.
     pub fn settled(&self) -> bool {
         let is_closed = self.writer.is_closed() && !self.checkpoints.delays_shutdown();
-        is_closed
-            || (!self.writer.is_closing() && self.writer.is_drained())
-            || self.failed.is_some()
+        let is_open_and_drained = !self.writer.is_closing() && self.writer.is_drained();
+        is_closed || is_open_and_drained || self.failed.is_some()
     }
 
     /// Returns whether all batches, loads and operations on large messages are complete, or the log

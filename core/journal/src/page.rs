@@ -269,6 +269,8 @@ impl Page {
         }
     }
 
+    /// Records an entry's state after it has returned from a delivery. Its earlier overlay stays
+    /// unless there is a new one.
     fn redeliver(&mut self, sequence: Sequence, mut redelivery: Redelivery) {
         let returns = &mut self.changes.get_or_insert_default().returns;
         let earlier_overlay = returns
@@ -355,6 +357,8 @@ impl Outline {
 }
 
 impl Changes {
+    /// Brings a decoded entry up to date with the interrupted deliveries and the returns since its
+    /// page was written.
     fn apply(&self, paged: &mut Paged) {
         let sequence = paged.entry.sequence;
         if self

@@ -319,6 +319,8 @@ fn is_last_record_dropped(ops: &[Op]) -> bool {
     ops.len() > 1 && ops.last().is_some_and(message) && planted(Planted::DropLastRecord)
 }
 
+/// Encodes one operation as a record. Appends to `large` the large messages that it refers to,
+/// except that of an Enqueue, which the caller collects.
 fn put_op(out: &mut Vec<u8>, op: &Op, bodies: &Content<'_>, large: &mut Vec<LargeId>) {
     match op {
         Op::Enqueue {

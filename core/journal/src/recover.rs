@@ -533,6 +533,7 @@ struct Disk<'a> {
 }
 
 impl Disk<'_> {
+    /// Runs an operation. A read or write of a misnamed segment goes to the file's actual name.
     fn run(&mut self, mut op: DiskOp) -> Result<IoDone, JournalError> {
         if let DiskOp::Read { name, .. } | DiskOp::Write { name, .. } = &mut op {
             *name = *self.misnamed.get(name).unwrap_or(name);
@@ -560,6 +561,7 @@ impl Disk<'_> {
         .ok()
     }
 
+    /// Durably renames each misnamed segment to the name that its header states.
     fn restore_names(&mut self) -> Result<(), JournalError> {
         for (to, from) in std::mem::take(&mut self.misnamed) {
             self.run(DiskOp::Rename { from, to })?;
@@ -610,6 +612,7 @@ fn find_store(
             .map_err(|found| JournalError::other_format(FileName::Store, found));
     }
 
+    // Without STORE, only the leftover of an interrupted creation may exist.
     let remains = [disk.list(Dir::Journal)?, disk.list(Dir::Large)?, root].concat();
     if let Some((name, _)) = remains
         .iter()

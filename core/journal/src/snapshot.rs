@@ -98,6 +98,8 @@ impl Snapshot {
     }
 }
 
+/// Reads and verifies checkpoint `number`. The header is checked again with the content, because
+/// the running log may overwrite the file between the two reads.
 fn read_checkpoint(disk: &mut dyn BlockingDisk, slot: Slot, number: u64) -> Result<Bytes, IoError> {
     let name = FileName::Checkpoint(slot);
     let unusable = || {

@@ -352,6 +352,7 @@ impl Supply {
             self.knows_free_space() && !self.pool.is_empty() && bytes <= self.max_block_bytes();
         let due = match &self.next {
             Next::Idle => true,
+            // After a full disk, wait for the cleanup, and then for a spare file or the retry time.
             Next::Full { job, retry_at_us } => {
                 job.steps.is_empty() && !job.running && (spare_fits || *retry_at_us <= now_us)
             }
@@ -412,6 +413,8 @@ impl Supply {
         self.reserve.is_some()
     }
 
+    /// Returns whether a spare file should be pre-written. If free space is known, the reserve has
+    /// already allocated such files. Otherwise pre-writing creates the missing ones itself.
     fn has_spare_to_fill(&self) -> bool {
         if self.knows_free_space() {
             !self.unwritten.is_empty()
@@ -510,6 +513,7 @@ impl Supply {
         }
     }
 
+    /// Takes the result of a step that prepares the next segment, or cleans up a failed attempt.
     fn on_next_segment_io(&mut self, result: IoResult, now_us: u64) -> Result<(), IoError> {
         match &mut self.next {
             Next::Making {
@@ -571,6 +575,8 @@ impl Supply {
         };
     }
 
+    /// Takes the result of a step that pre-writes a spare file. A complete file is renamed into the
+    /// pool, and one that found the disk full is deleted.
     fn on_fill_io(&mut self, result: IoResult, now_us: u64) -> Result<(), IoError> {
         if result
             .as_ref()

@@ -30,6 +30,7 @@ impl Tally {
         self.add_sized(segment, bodies, 0);
     }
 
+    /// Adds to a segment's counts, and first extends the deque at either end to reach that segment.
     #[inline]
     pub(crate) fn add_sized(&mut self, segment: u32, bodies: u64, bytes: u64) {
         if bodies == 0 || self.is_disabled {

@@ -31,7 +31,7 @@ pub(crate) type IdKey = (QueueId, DuplicateId);
 pub(crate) enum ApplyError {
     /// This version cannot decode it.
     Malformed,
-    /// It depends on something that is missing. The text says what.
+    /// It depends on something that is missing, or contradicts earlier records. The text says how.
     Missing(String),
     /// An index page that it needs cannot be read.
     Page {
@@ -133,6 +133,7 @@ pub(crate) struct Part {
 }
 
 impl Part {
+    /// Appends the operations of one record, and updates the summary in `numbered` and `returned`.
     pub(crate) fn push(&mut self, works: Vec<StoredWork>) {
         if works.is_empty() {
             return;
@@ -176,7 +177,7 @@ pub(crate) struct Open {
 
 impl Open {
     pub(crate) fn push(&mut self, works: Vec<StoredWork>) {
-        self.ops += works.iter().filter(|work| work.counts()).count() as u64;
+        self.ops += works.iter().filter(|work| work.adds_or_removes()).count() as u64;
         self.part.push(works);
     }
 }
@@ -298,8 +299,10 @@ impl Transactions {
         self.branches.insert(txn, branch);
     }
 
-    /// Applies a commit record. Returns its parts, and the parts written ahead that it does not
-    /// refer to.
+    /// Applies a commit record, and remembers its outcome so that a repeated commit is recognized.
+    ///
+    /// Returns two lists: the operations to commit in each queue, and those to discard because they
+    /// were written ahead in a queue that the record does not list.
     pub(crate) fn commit(
         &mut self,
         commit: Commit,
@@ -333,12 +336,15 @@ impl Transactions {
         Ok((committed, self.take_unreferenced(txn)))
     }
 
-    /// Applies a prepare record whose batch has its content at `batch`. Returns the parts written
-    /// ahead that it does not refer to.
+    /// Applies a prepare record: stores the transaction as an in-doubt branch, with its operations
+    /// in each queue that still exists. Body offsets in the record are relative to `content_start`.
+    ///
+    /// Returns the operations that were written ahead in queues which the record does not list. The
+    /// caller discards them.
     pub(crate) fn prepare(
         &mut self,
         prepare: Prepare,
-        batch: Place,
+        content_start: Place,
         exists: impl Fn(QueueId) -> bool,
     ) -> Result<Vec<EndedPart>, ApplyError> {
         let Prepare {
@@ -349,26 +355,25 @@ impl Transactions {
             wall_ms,
             at_ms,
         } = prepare;
+        // An XID is reused only after its branch ends, so a duplicate means a missing decision.
         if let Some(before) = self.by_xid.get(&xid) {
             return Err(ApplyError::Missing(format!(
                 "branch {xid} is already prepared as transaction {before}"
             )));
         }
 
+        // In each queue, join the operations written ahead with those in this record.
         let mut volatile = 0;
         let mut kept = SortedMap::new();
         for mut recorded in parts {
             let queue_exists = exists(recorded.queue);
             let mut part = self.take_written_ahead(txn, &recorded, "prepare", queue_exists)?;
 
-            // The totals include operations on non-persistent messages, which are not stored.
-            let total = recorded.figures.adds + recorded.figures.removes;
-            let inline = recorded.works.iter().filter(|work| work.counts()).count() as u64;
-            volatile += total.saturating_sub(recorded.ahead.ops + inline);
+            volatile += non_persistent_operations(&recorded);
 
             part.push(resolve_locations(
                 std::mem::take(&mut recorded.works),
-                batch,
+                content_start,
             )?);
             if queue_exists && !part.is_empty() {
                 kept.insert(recorded.queue, part);
@@ -705,6 +710,21 @@ impl Transactions {
     }
 }
 
+/// Counts a prepared part's sends and acknowledgements of non-persistent messages. They are not
+/// stored, so their number is the part's total less the stored operations.
+fn non_persistent_operations(part: &Recorded) -> u64 {
+    let total = part.figures.adds + part.figures.removes;
+    let in_earlier_records = part.ahead.ops;
+    let in_this_record = part
+        .works
+        .iter()
+        .filter(|work| work.adds_or_removes())
+        .count() as u64;
+    total.saturating_sub(in_earlier_records + in_this_record)
+}
+
+/// Marks each part of a decided branch for commit or rollback. `numbers` gives, for each queue, the
+/// sequences that a commit assigns to the added messages.
 fn ended_parts(
     parts: SortedMap<QueueId, Part>,
     commit: bool,

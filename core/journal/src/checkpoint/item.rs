@@ -283,6 +283,7 @@ pub(super) fn put_note(out: &mut Vec<u8>, note: &Note) {
     }
 }
 
+/// Returns the flags byte of an item, which tells the decoder which optional fields follow.
 pub(super) fn flags(stored: Option<&Stored>, note: Option<&Note>) -> u8 {
     let large = matches!(stored, Some(Stored::Large { .. }));
     let overlay = note.is_some_and(|note| note.overlay.is_some());

@@ -44,6 +44,7 @@ pub(super) fn put_lane_items(out: &mut Vec<u8>, lane: RecoveredLane) {
         );
     }
 
+    // Only `Open` sets the current epoch, so a closed one is opened and closed again.
     if is_closed {
         put_lane(
             out,

@@ -259,6 +259,7 @@ impl TransactionWriter {
         true
     }
 
+    /// Queues a transaction's operations in one queue, to be written before the next item.
     fn defer_lists(
         &mut self,
         txn: TxnId,

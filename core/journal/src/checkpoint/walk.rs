@@ -146,6 +146,7 @@ impl Walk {
         self.moved(index, out);
     }
 
+    /// Writes a queue's definition and dispatch marks, and moves the cursor on to its pages.
     fn write_queue(&mut self, index: &mut Index, id: QueueId, out: &mut Vec<u8>) {
         let queue = index.queue(id).expect("ids are those of queues");
         queue.normalize_marks();
@@ -253,6 +254,8 @@ impl Walk {
         put_entries(out, id, &encoder);
     }
 
+    /// Writes one item with the origins of entries that came from other brokers. Moves the cursor
+    /// on to the next queue, unless more origins remain.
     fn write_origins(
         &mut self,
         index: &mut Index,

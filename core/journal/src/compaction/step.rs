@@ -86,6 +86,8 @@ impl Step {
         self.entries == 0
     }
 
+    /// Sets the space left in the current cold segment, and the space that a new one would have.
+    /// The headers of the block and its batch are deducted from both.
     pub(super) fn set_capacity(&mut self, capacity: u64, segment_capacity: u64) {
         let usable = |capacity: u64| (capacity as usize).saturating_sub(HEADER + BATCH_BYTES);
         self.capacity = usable(capacity);
@@ -123,6 +125,7 @@ impl Step {
         }
     }
 
+    /// Adds an entry that is in memory, if its body fits. Closes the step when that is full.
     pub(super) fn add_reference(&mut self, reference: Reference, copies: &Copies) -> Admission {
         let cost = self.cost(&reference.entry, copies);
         let admission = self.admit(cost, cost);
@@ -156,8 +159,11 @@ impl Step {
         self.page_read == Some(page.extent)
     }
 
-    /// Adds a page with the bodies that are `wanted` by sequence and segment. With
-    /// [`Admission::Full`], the bodies from the returned sequence on are left for a later step.
+    /// Adds a page, and as many of its `wanted` bodies as fit. `wanted` gets an entry's sequence
+    /// and the segment of its body.
+    ///
+    /// The returned sequence matters only with [`Admission::Full`]: it is where a later step must
+    /// continue with this page.
     pub(super) fn add_page(
         &mut self,
         queue: QueueId,
@@ -257,7 +263,9 @@ impl Step {
         failed
     }
 
-    /// Returns the write of the step's block, once, and adds its bodies to `copies`.
+    /// Encodes the verified bodies and the pages as one block, and records the bodies' new places
+    /// in `copies`. Returns the block's write, or `None` if it was returned before or would be
+    /// empty.
     pub(super) fn write(&mut self, cold: &mut ColdSegment, copies: &mut Copies) -> Option<DiskOp> {
         if self.is_written {
             return None;

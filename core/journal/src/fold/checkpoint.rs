@@ -66,6 +66,7 @@ impl Fold {
         Ok(held)
     }
 
+    /// Restores one item of a checkpoint. An item that describes a segment is appended to `held`.
     fn load_item(&mut self, item: Item<'_>, held: &mut Vec<HeldSegment>) -> Result<(), Malformed> {
         let index = &mut self.index;
         match item {

@@ -43,6 +43,7 @@ impl Fold {
         let total = self.entry_count();
         let next_queue = self.index.next_queue();
 
+        // Every shard learns of all queues.
         let queues = self
             .index
             .queues()
@@ -93,8 +94,9 @@ impl Fold {
         (recovered, total)
     }
 
-    /// Moves a queue into the live index, and appends what its shard recovers besides the pages on
-    /// disk.
+    /// Moves a queue into the live index, and appends its entries to `out` for the queue's shard.
+    /// If summaries are enabled and more than `max_listed` entries are in memory, ordinary entries
+    /// are reported in page-sized summaries instead of one by one.
     fn finish_queue(
         &mut self,
         id: QueueId,
@@ -136,6 +138,7 @@ impl Fold {
                 queue.held.contains(&entry.sequence) || moving.contains(&entry.sequence);
 
             if summarize && is_pageable && !is_special {
+                // Continue the last summary unless it is full.
                 let open = summaries.pop_if(|page| page.count() < rules.page_entries as u64);
                 let mut page = open.unwrap_or_else(|| RecoveredPage::new(id));
                 page.push(entry.sequence, &entry.head, entry.length.into());
@@ -173,6 +176,7 @@ impl Fold {
             live.extend(queue.pages.iter().flat_map(|page| page.members.ranges()));
             live.sort_unstable();
 
+            // Remove the origins before, between and after the ranges of live sequences.
             let mut gap_start = 0;
             for (first, last) in live {
                 if gap_start < first {

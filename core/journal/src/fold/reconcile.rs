@@ -237,6 +237,8 @@ impl Fold {
     /// Leaves each entry to the latest branch that removes it. An earlier branch with the same
     /// entry must have been rolled back in a gap.
     fn drop_repeated_removals(&mut self) {
+        // Branches are visited latest first. A removal stays only if it is the first to claim its
+        // entry in this set.
         let mut held = SortedSet::new();
         for txn in self.branch_ids().iter().rev() {
             let Some(branch) = self.index.transactions.branches.get_mut(txn) else {
@@ -260,6 +262,8 @@ impl Fold {
 
     /// Ends the handovers of entries that are gone, held by a branch, or handed over again later.
     pub(crate) fn release_stale_handovers(&mut self) {
+        // Each lane is visited newest first, so an entry that is already in this set has another
+        // handover, which stays.
         let mut moving = SortedSet::new();
         for lane in self.index.lanes.iter_after(None).collect::<Vec<_>>() {
             for open in lane.open.iter().rev() {

@@ -28,7 +28,7 @@ pub(crate) struct Tolerance {
 }
 
 impl Tolerance {
-    /// `fold` holds the checkpoint, or nothing.
+    /// Starts tracking gaps from the state in `fold`, which holds the checkpoint or nothing.
     pub(crate) fn new(fold: &Fold) -> Tolerance {
         let checkpointed = fold.index.queues().filter_map(|(id, queue)| {
             let paged = queue.pages.iter().map(|page| page.members.last());
@@ -223,6 +223,8 @@ impl Fold {
         Ok(())
     }
 
+    /// Creates a queue under a substitute name if the record of its creation is lost. Transient and
+    /// deleted queues are left out.
     fn define_if_missing(
         &mut self,
         id: QueueId,
@@ -243,7 +245,8 @@ impl Fold {
         Ok(())
     }
 
-    /// Prepares for a record that adds messages to a queue.
+    /// Prepares for a record that adds messages to a queue: creates the queue if a gap has
+    /// swallowed its definition, and notes the sequences in `numbers` as used.
     fn admit(
         &mut self,
         id: QueueId,

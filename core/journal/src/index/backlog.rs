@@ -43,6 +43,7 @@ impl Index {
 
     /// Queues operations after those that are already pending.
     pub(super) fn defer(&mut self, queue: QueueId, part: Part, resolution: Resolution) {
+        // Reserve the commit's sequences now, although its entries are added later.
         if let Resolution::Commit {
             numbers: Some(Numbers { first, count }),
             ..
@@ -176,6 +177,7 @@ impl Index {
         })
     }
 
+    /// Applies the outcome of a transaction to some of its operations in one queue.
     fn apply_works(
         &mut self,
         id: QueueId,

@@ -220,6 +220,8 @@ impl Index {
         }
     }
 
+    /// Searches a queue's entries in memory for bodies in the slice's segments. Returns where the
+    /// search continues.
     fn search_entries(&self, queue: QueueId, from: Sequence, slice: &mut Slice<'_>) -> Cursor {
         let Some(index) = self.queues.get(&queue) else {
             return Cursor::Pages { queue, after: None };
@@ -245,6 +247,8 @@ impl Index {
         Cursor::Pages { queue, after: None }
     }
 
+    /// Searches a queue for pages that use the slice's segments. Returns where the search
+    /// continues.
     fn search_pages(
         &self,
         queue: QueueId,
@@ -334,6 +338,7 @@ impl Index {
         }
     }
 
+    /// Finds an operation of a transaction, whether that is prepared or still open.
     fn work_mut(
         &mut self,
         txn: TxnId,

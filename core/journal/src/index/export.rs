@@ -6,7 +6,8 @@ use packhorse_model::TxnId;
 use packhorse_store::Load;
 
 impl Index {
-    /// See [`crate::Log::export`].
+    /// Returns the bodies that the prepared branch `txn` adds to a queue, within the limits of
+    /// `load`. They have no sequences yet, so their indexes in the branch stand in.
     pub(crate) fn export(&self, load: &Load, txn: TxnId) -> Vec<Entry> {
         let part = self
             .transactions

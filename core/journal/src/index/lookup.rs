@@ -70,6 +70,7 @@ impl Lookup {
         }
     }
 
+    /// Returns whether an entry has the requested priority level, and suits the kind of request.
     fn accepts(&self, queue: &QueueIndex, entry: &Entry) -> bool {
         self.level.is_none_or(|level| level == entry.head.level())
             && match self.request {
@@ -79,7 +80,8 @@ impl Lookup {
             }
     }
 
-    /// The end of the step that begins at `from`, and the pages that it needs.
+    /// Plans the step of the search that begins at `from`. Returns its last sequence and the pages
+    /// that it needs.
     fn plan<'a>(&self, queue: &'a QueueIndex, from: Sequence) -> (Sequence, Vec<&'a Page>) {
         let mut pages: Vec<&Page> = queue
             .pages
@@ -94,6 +96,7 @@ impl Lookup {
         let last = match first_paged {
             // Stop before the first page, because the entries in memory may already be enough.
             Some(next) if next > from => next - 1,
+            // Stop where the first of these pages ends, because its successor is not in the list.
             _ => pages
                 .iter()
                 .map(|page| page.members.last())

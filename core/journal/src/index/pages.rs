@@ -139,8 +139,8 @@ impl Pager {
         }
     }
 
-    /// Returns whether the replay has grown enough to justify a checkpoint, and at least by
-    /// `min_entries`.
+    /// Returns whether a checkpoint pays off: the replay that it saves must exceed both
+    /// `min_entries` and half the cost of writing it. All costs are counted in entries.
     pub(crate) fn wants_checkpoint(&self, min_entries: u64) -> bool {
         let index_size = self.resident + self.pages * DIRECTORY_COST;
         let checkpoint_cost = index_size.max(self.rules.resident_entries);
@@ -252,6 +252,7 @@ impl Index {
     /// Returns whether so many entries are in memory that pages should not wait for other work.
     pub(crate) fn is_overfull(&self) -> bool {
         let pager = &self.pager;
+        // Memory is a third above its target, and queues are still waiting to be paged.
         pager.resident - pager.resident / 4 > pager.rules.resident_entries
             && pager.lagging
             && self.can_page()
@@ -277,6 +278,7 @@ impl Index {
                 continue;
             };
 
+            // A queue that is too short becomes a candidate again after some more entries.
             let resident = queue.resident();
             let threshold = self.pager.threshold(queue);
             if resident < threshold {
@@ -291,12 +293,15 @@ impl Index {
                 continue;
             }
 
+            // The queue stays a candidate, because it may fill another page.
             self.pager.candidates.push_back(id);
             let bytes = queue.encode(&mut entries, max_bytes);
             let Some(rest) = free_bytes.checked_sub(bytes.len() + PAGE_BYTES) else {
                 break;
             };
 
+            // Take the entries out of memory. `place_pages` later gives the page its place, and
+            // counts its bodies as live again.
             let extent = Extent {
                 place: Place::default(),
                 length: bytes.len() as u32,

@@ -24,6 +24,7 @@ impl Index {
                     from,
                     last,
                 } => {
+                    // The queue's pages come next, unless more entries are found to remain below.
                     *stage = Stage::Pages {
                         queue: id,
                         after: None,
@@ -57,6 +58,7 @@ impl Index {
                     after,
                     last,
                 } => {
+                    // The next queue follows, unless this one has another page.
                     *stage = Stage::After(id);
                     let Some((key, page)) = self
                         .queues
@@ -83,6 +85,7 @@ impl Index {
                     let mut parts = branches.flat_map(|(txn, branch)| {
                         branch.parts.iter().map(|(id, part)| ((*txn, *id), part))
                     });
+                    // Branches come last, so the pass ends when they have no further part.
                     let (key, part) = parts.find(|(key, _)| after < Some(*key))?;
                     *stage = Stage::Branches(Some(key));
                     let (txn, queue) = key;
@@ -93,6 +96,7 @@ impl Index {
         Some(None)
     }
 
+    /// Returns the stage that begins the next queue, or the branches after the last queue.
     fn scrub_queue_after(&self, before: Option<QueueId>) -> Stage {
         if let Some(id) = self.queue_after(before)
             && let Some(queue) = self.queues.get(&id)

@@ -56,6 +56,8 @@ impl Index {
                 ended
             }
             TxnRecord::Prepare(prepare) => {
+                // Count the added content as live. For a deleted queue it is released at once,
+                // which deletes the files of large messages that nothing else uses.
                 for part in &prepare.parts {
                     let works = part
                         .works
@@ -74,6 +76,7 @@ impl Index {
                     .prepare(prepare, batch, |id| self.queues.contains_key(&id))?;
                 self.defer_ended(ended);
 
+                // Hold the entries that the branch acknowledges, until it is decided.
                 let parts = self
                     .transactions
                     .branches

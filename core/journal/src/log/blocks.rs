@@ -305,7 +305,9 @@ impl Writer {
     pub(super) fn next_deadline(&self, lazy_us: u64) -> Option<u64> {
         match (self.running_flushes(), self.waiting.front()) {
             (Flushes::None, Some(first)) => Some(first.at_us + lazy_us),
+            // An idle log ends with an empty block, which proves that the last batch was confirmed.
             (Flushes::None, None) if !self.ends_without_batch => Some(self.last_flush_us + IDLE_US),
+            // A client waits behind an unusually slow flush, so a second one begins beside it.
             (Flushes::One { started_us }, Some(_)) if self.waiting_urgent > 0 => {
                 Some(started_us + OVERLAP_AGE * self.usual_flush_us)
             }
@@ -380,6 +382,7 @@ impl Writer {
         let mut pieces = Vec::with_capacity(2 + plan.batches);
         pieces.push(Bytes::new());
 
+        // Move the batches into the block, and keep each shard's last ticket for the confirm.
         let mut tickets: Vec<(u16, Ticket)> = Vec::new();
         for waiting in self.waiting.drain(..plan.batches) {
             head.extend_from_slice(&waiting.batch.meta);

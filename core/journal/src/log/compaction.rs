@@ -134,7 +134,8 @@ impl Compactor {
         Some(self.not_before_us)
     }
 
-    /// Begins a pass if one is worthwhile. Returns whether a later review may decide otherwise.
+    /// Begins a pass of compaction if enough space is wasted. Returns true only if it began none
+    /// but should be called again, because segments are still emptying.
     pub(super) fn plan(
         &mut self,
         cx: &CompactionContext<'_>,
@@ -274,6 +275,7 @@ impl Compactor {
     pub(super) fn pause(&mut self, reclaimer: &Reclaimer, is_space_tight: bool, now_us: u64) {
         let write_us = std::mem::take(&mut self.write_us);
         let review_us = reclaimer.review_us();
+        // The log is busy if it took a batch during the write, or within one interval before it.
         let is_busy = reclaimer.last_batch_us() + review_us + write_us > now_us;
 
         self.not_before_us += if is_busy && !is_space_tight {

@@ -54,6 +54,7 @@ impl Loads {
             return;
         }
 
+        // Skip entries whose acknowledgement is submitted but has not reached the index yet.
         let acknowledged = cx.writer.waiting_acknowledgements(queue);
         let is_acknowledged = |sequence| {
             acknowledged
@@ -112,6 +113,7 @@ impl Loads {
         });
     }
 
+    /// Queues the reads of these entries' bodies. Answers the load at once if it needs no read.
     pub(super) fn read_bodies(
         &mut self,
         shard: u16,

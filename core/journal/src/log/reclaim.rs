@@ -249,7 +249,8 @@ impl Reclaimer {
         self.older.as_ref().map(|older| older.block)
     }
 
-    /// Returns whether a start from one of the two checkpoints may read this segment.
+    /// Returns whether a start from one of the two checkpoints may read this segment. A checkpoint
+    /// that is not known counts as needing every segment.
     fn is_checkpointed(&self, id: u32, checkpoints: &Checkpointer) -> bool {
         // The newest can name a cold segment that was still empty for the older one.
         [self.older.as_ref(), checkpoints.newest()]

@@ -34,7 +34,8 @@ pub(super) struct Shards {
 }
 
 impl Shards {
-    /// `pages` is `None` if `recovered` lists every entry.
+    /// Creates each shard's mailbox with its recovered state, and hands each page to the shard that
+    /// owns its queue. `pages` is `None` if `recovered` lists every entry.
     pub(super) fn new(recovered: Vec<Vec<Recovered>>, pages: Option<Vec<Outline>>) -> Shards {
         let mut shards: Vec<Shard> = recovered
             .into_iter()

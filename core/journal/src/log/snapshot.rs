@@ -45,6 +45,7 @@ impl Retention {
             if !self.must_keep(FileName::Large(id.0), needs_space) {
                 return Some(id);
             }
+            // The file is pinned, so both the snapshot and its list of deferred deletions exist.
             self.pins.as_mut()?.removals.as_mut()?.push(id);
         }
     }

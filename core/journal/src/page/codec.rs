@@ -52,6 +52,7 @@ impl Default for Encoder<'_> {
 }
 
 impl<'a> Encoder<'a> {
+    /// Appends an entry, encoded as its difference from the previous one.
     pub(crate) fn push(&mut self, entry: &Entry, note: Option<&'a Note>) {
         let entry = entry.without_flags();
         let previous = std::mem::replace(&mut self.previous, entry);
@@ -130,6 +131,8 @@ pub(crate) fn decode(
 ) -> Result<Vec<Paged>, Malformed> {
     let mut reader = Reader::new(bytes);
     let mut entries = Vec::new();
+    // Each entry is stored as a difference, so these two carry over from one to the next, even
+    // across entries that are not wanted.
     let mut entry = ORIGIN;
     let mut overlay = Overlay::default();
 

@@ -112,11 +112,11 @@ impl Pages {
                 let mut pages = pages
                     .range(first..)
                     .take_while(|(_, page)| page.members.first() <= last);
-                let (&last, page) = pages.find(|(_, page)| {
+                let (&end, page) = pages.find(|(_, page)| {
                     level.is_none_or(|level| page.has_level(level))
                         && page.members.intersects(first, last)
                 })?;
-                Some((PageKey { layer, last }, &**page))
+                Some((PageKey { layer, last: end }, &**page))
             })
     }
 

@@ -34,6 +34,8 @@ impl Members {
         Members::from_words(words)
     }
 
+    /// Builds the set from a sparse bitmap: pairs of `sequence / 64` and the bits of that word,
+    /// ascending. The bitmap is dropped if the members form a single range.
     fn from_words(mut words: Vec<(u64, u64)>) -> Members {
         words.retain(|(_, bits)| *bits != 0);
         let Some(&(word, bits)) = words.first() else {

@@ -73,7 +73,7 @@ pub(crate) enum Work<C> {
 
 impl<C: Copy> Work<C> {
     /// Returns whether the operation adds or removes a message.
-    pub(crate) fn counts(&self) -> bool {
+    pub(crate) fn adds_or_removes(&self) -> bool {
         !matches!(self, Work::Number { .. } | Work::DuplicateId(_))
     }
 
@@ -418,6 +418,8 @@ pub(crate) fn read_id(reader: &mut Reader<'_>) -> Result<[u8; 16], Malformed> {
     reader.take(16)?.try_into().map_err(|_| Malformed)
 }
 
+/// Encodes a transaction's work in one queue: the queue, flags for the optional fields, those
+/// fields, and the operations. Only a prepare has the totals in `figures`.
 fn put_part(
     out: &mut Vec<u8>,
     queue: QueueId,
@@ -510,6 +512,7 @@ fn read_numbers(reader: &mut Reader<'_>) -> Result<Numbers, Malformed> {
     })
 }
 
+/// Encodes, for each queue, the range of sequences that a commit gives to its added messages.
 fn put_numbers_of(out: &mut Vec<u8>, numbers: &[(QueueId, Numbers)]) {
     put_u32(out, numbers.len() as u32);
     for (queue, numbers) in numbers {

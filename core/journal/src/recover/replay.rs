@@ -202,6 +202,7 @@ impl CheckpointFiles {
             }
         }
 
+        // Try the newest checkpoint first, and fall back to the older one if it is damaged.
         sort_by_key(&mut headers, |(header, ..)| {
             std::cmp::Reverse(header.number)
         });
@@ -240,6 +241,7 @@ impl CheckpointFiles {
 
     /// Fails if freed segments require a checkpoint that is missing.
     fn check_coverage(&self, files: &Files, newest: Option<&Summary>) -> Result<(), JournalError> {
+        // The block up to which a checkpoint must replace the log. It is 1 if no segment was freed.
         let covers = files.covers();
         let first = files.segments.first().map(|segment| &segment.header);
         let lost = match newest {
@@ -286,8 +288,11 @@ fn read_all(
     Ok(bytes)
 }
 
-/// Checks a segment that the checkpoint needs, and finds the entries that it lists there. All
-/// covered blocks of the segment must be readable.
+/// Checks that a segment which the checkpoint needs is present and matches it.
+///
+/// The blocks that the checkpoint covers are read too, with `always_read` or if the file is
+/// truncated. They are also read if the checkpoint lists entries by sequence only, as old formats
+/// do. Those entries are then added to `fold`.
 fn check_held_segment(
     disk: &mut Disk<'_>,
     segments: &[FoundSegment],

@@ -123,8 +123,8 @@ pub(super) struct SegmentEnd {
 }
 
 impl<'a, 'd> Scan<'a, 'd> {
-    /// `fold` holds the state before the first block. Without a `checkpoint`, the scan begins with
-    /// the first block of the log.
+    /// Starts a scan after `checkpoint`, or at the first block of the log if there is none. `fold`
+    /// holds the state at that point.
     pub(super) fn new(
         disk: &'a mut Disk<'d>,
         segments: &'a [FoundSegment],
@@ -179,7 +179,8 @@ impl<'a, 'd> Scan<'a, 'd> {
         }
     }
 
-    /// Continues reading blocks at `stop`.
+    /// Reads consecutive blocks, from the position in `self.stop` through all later segments, and
+    /// records where each segment's blocks end.
     pub(super) fn read(&mut self) -> Result<(), JournalError> {
         let (from, from_offset) = self.stop;
         self.end.ends.truncate(from);
@@ -208,7 +209,8 @@ impl<'a, 'd> Scan<'a, 'd> {
         Ok(())
     }
 
-    /// The first block number that a later start's cut has voided in this segment.
+    /// Returns the first block number that is void in the segment at position `at`, because a later
+    /// start continued the log from that number in a new segment.
     pub(super) fn limit(&self, at: usize) -> u64 {
         self.segments[at + 1..]
             .iter()

@@ -90,31 +90,30 @@ pub(super) fn check_large_files(
     let mut problems = Vec::new();
     for (id, length) in fold.large() {
         let name = FileName::Large(id.0);
-        let expected = large::file_bytes(length);
-        let header = if sizes.contains_key(&name) {
-            match disk.read(name, 0, large::HEADER as u32) {
-                Ok(bytes) => Some(bytes),
-                Err(error) if is_strict => return Err(error),
-                Err(_) => None,
-            }
-        } else {
-            None
-        };
-
-        let Some((size, header)) = sizes.get(&name).zip(header) else {
+        let Some(&size) = sizes.get(&name) else {
             if is_strict {
                 problems.push(format!("{name} is missing"));
             }
             continue;
         };
-        let problem = match LargeHeader::of(&header, id, &store) {
-            LargeHeader::Foreign => format!("{name} belongs to another store and must be removed"),
-            _ if !is_strict => continue,
-            _ if *size < expected => format!("{name} has {size} of {expected} bytes"),
-            LargeHeader::Intact => continue,
-            LargeHeader::Damaged => format!("{name} has a damaged header"),
+        let header = match disk.read(name, 0, large::HEADER as u32) {
+            Ok(bytes) => LargeHeader::of(&bytes, id, &store),
+            Err(error) if is_strict => return Err(error),
+            Err(_) => continue,
         };
-        problems.push(problem);
+
+        if header == LargeHeader::Foreign {
+            problems.push(format!(
+                "{name} belongs to another store and must be removed"
+            ));
+        } else if is_strict {
+            let expected = large::file_bytes(length);
+            if size < expected {
+                problems.push(format!("{name} has {size} of {expected} bytes"));
+            } else if header == LargeHeader::Damaged {
+                problems.push(format!("{name} has a damaged header"));
+            }
+        }
     }
 
     let count = problems.len();

@@ -59,6 +59,8 @@ impl Blocks {
         None
     }
 
+    /// Reads part of the segment through a read-ahead buffer. The result is short at the file's
+    /// end.
     fn read(&mut self, source: &mut Source<'_>, offset: u64, length: u32) -> Bytes {
         let length = u64::from(length).min(self.file.size.saturating_sub(offset));
         if offset < self.window_start
@@ -73,6 +75,8 @@ impl Blocks {
             .slice(from..self.window.len().min(from + length as usize))
     }
 
+    /// Reads the block at `offset`, and corrects at most one flipped bit in its header or metadata.
+    /// A block with an intact header is returned even if its metadata is lost.
     fn block_at(&mut self, source: &mut Source<'_>, offset: u64) -> Option<Block> {
         let mut head: [u8; HEADER] = self.read(source, offset, HEADER as u32)[..]
             .try_into()

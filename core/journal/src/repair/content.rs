@@ -160,6 +160,8 @@ pub(crate) enum LargeHeader {
 }
 
 impl LargeHeader {
+    /// Classifies a file's header. It counts as foreign only if its checksum is valid, because a
+    /// different store id could otherwise be damage.
     pub(crate) fn of(bytes: &[u8], id: LargeId, store: &[u8; 16]) -> LargeHeader {
         const STORE: std::ops::Range<usize> = 16..32;
         const CHECKSUMMED_BYTES: usize = 40;

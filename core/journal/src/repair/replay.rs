@@ -46,6 +46,8 @@ pub(super) fn replay(
     replay_once(source, layout, findings, ColdCopies::Apply)
 }
 
+/// Loads the checkpoint, if one is usable, and applies every readable block after it. Each break in
+/// the chain of blocks is added to `findings` as a gap.
 fn replay_once(
     source: &mut Source<'_>,
     layout: &Layout,

@@ -41,6 +41,7 @@ impl<'a> Source<'a> {
         bytes
     }
 
+    /// Reads part of a file as it would be if the absorbed writes had reached the disk.
     fn read_with_writes(&mut self, name: FileName, offset: u64, length: u32) -> Bytes {
         let mut bytes = self.read(name, offset, length);
         for (file, write_offset, written) in &self.writes {

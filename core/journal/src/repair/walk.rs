@@ -115,8 +115,10 @@ impl Walk<'_, '_> {
     /// entries that share a body follow each other.
     fn entries(&mut self, queues: &[QueueId]) -> Result<(), JournalError> {
         let limit = (READ_AHEAD_ENTRIES / queues.len().max(1)).clamp(16, BATCH_ENTRIES);
+        // For each queue: the entries read ahead, and the sequence at which reading continues.
         let mut cursors: Vec<(VecDeque<Paged>, Option<Sequence>)> =
             vec![(VecDeque::new(), Some(0)); queues.len()];
+        // The queue whose next body lies first goes next. A queue's first turn only reads ahead.
         let mut order: BinaryHeap<_> = (0..queues.len())
             .map(|position| Reverse((Place::default(), position)))
             .collect();

@@ -146,9 +146,10 @@ impl Original {
     }
 }
 
-/// A fixture's segments and checkpoints come from two runs of one history. From format 2 on, the
-/// first checkpoint delays the rest of its run, so the second one covers blocks with other times
-/// and CRCs. It is left out, because a block that continued its chain would not continue the log's.
+/// Returns a disk with the fixture of format `index + 1`.
+///
+/// From format 2 on, the second checkpoint is left out. It was recorded in a separate run, whose
+/// blocks have other times and checksums than those in the fixture's segments.
 fn fixture(index: usize, seed: u64) -> SimDisk {
     let mut disk = plant(FIXTURES[index], seed);
     if index > 0 {
@@ -157,6 +158,7 @@ fn fixture(index: usize, seed: u64) -> SimDisk {
     disk
 }
 
+/// Opens the store once, which writes its `HEAD` file.
 fn with_head(mut disk: SimDisk) -> SimDisk {
     crate::recover_with(
         &mut disk,
@@ -206,6 +208,8 @@ fn ensure(holds: bool, error: impl FnOnce() -> String) -> Result<(), String> {
     if holds { Ok(()) } else { Err(error()) }
 }
 
+/// Runs recovery, verify and salvage on a damaged disk. Checks that they agree with each other, and
+/// that the salvaged store differs from `expected` only as reported.
 fn check(
     expected: &Contents,
     history: &History,
@@ -273,6 +277,8 @@ fn check_start(
         Ok(found) => found,
     };
 
+    // A body that is reported as damaged is no silent loss. Fill in the expected one, so that the
+    // comparison finds only other differences.
     let mut is_reported = false;
     for (key, (_, content)) in found
         .messages
@@ -298,6 +304,7 @@ fn check_start(
     Ok(is_reported)
 }
 
+/// Describes the first message that differs, or else the other state that does.
 fn difference(expected: &Contents, found: &Contents) -> String {
     let mut keys = expected.messages.keys().chain(found.messages.keys());
     if let Some(key) = keys.find(|key| expected.messages.get(key) != found.messages.get(key)) {
@@ -318,6 +325,8 @@ fn difference(expected: &Contents, found: &Contents) -> String {
     )
 }
 
+/// Checks that `findings` account for the differences between the salvaged store and the undamaged
+/// one. A message's key is its branch's XID, if it has one, and its entry key.
 fn check_salvaged(
     expected: &Contents,
     history: &History,
@@ -342,6 +351,8 @@ fn check_salvaged(
             .any(|range| Some(&range.queue) == expected.names.get(&key.queue) && is_in(range))
     };
 
+    // A saved message may differ only after a gap or in a rebuilt page. It must then count as
+    // delivered, unless a branch adds it.
     let has_gaps = !findings.gaps.is_empty();
     for (key, (entry, content)) in &saved.messages {
         let before = expected.messages.get(key);
@@ -398,6 +409,7 @@ fn check_salvaged(
         });
     }
 
+    // Without gaps, each message is either saved or listed as lost, and never both.
     for key in expected.messages.keys() {
         let is_saved = saved.messages.contains_key(key);
         ensure(is_saved != is_listed(&findings.lost, key), || {

@@ -48,6 +48,8 @@ pub struct Tally {
 }
 
 impl Tally {
+    /// Counts a disk operation. A checkpoint is recognized by the write of its header, and a
+    /// recycled segment by its rename.
     fn count_op(&mut self, op: &DiskOp) {
         self.disk_ops += 1;
         match op {
@@ -111,6 +113,7 @@ pub fn crash_everywhere_on(
         }
     };
 
+    // Give the store a history of short runs, each of which is killed.
     for earlier_run in 0..workload.earlier {
         for turn in 0..EARLIER_TURNS {
             (workload.turn)(&mut player, turn);
@@ -135,6 +138,8 @@ pub fn crash_everywhere_on(
         };
     }
 
+    // Run a few steps after each turn, and run until quiet after the last. Each crash hits a copy
+    // of the disk, so the workload itself continues.
     for turn in 0..workload.turns {
         (workload.turn)(&mut player, turn);
         let steps = player.below(6) + 1;
@@ -166,6 +171,7 @@ pub fn crash_everywhere_on(
     }
 
     tally.compacted = player.sim.compaction().segments;
+    // `states` holds the initial state, and one more for each batch.
     if player.confirmed + 1 != player.states.len() {
         tally.failures.push(format!(
             "{} seed {seed}: not all batches became durable",
@@ -193,6 +199,7 @@ struct Point<'a> {
 }
 
 impl Point<'_> {
+    /// Crashes copies of the disk before, during and after `op`, and checks the recovery of each.
     fn crash(&self, disk: &SimDisk, id: IoId, op: &DiskOp, tally: &mut Tally) {
         let mut rng = Rng::new(self.seed ^ self.n.wrapping_mul(0x1234_5678_9abc_def1));
         let variants = [When::Before, When::During, When::After].map(|when| {
@@ -276,6 +283,7 @@ impl Case<'_> {
         Ok(())
     }
 
+    /// Checks that a crashed disk recovers every confirmed batch, and that the store stays usable.
     fn check(&mut self, crashed: SimDisk) -> Result<(), String> {
         let workload = self.point.workload;
         // In one case in ten, also cut the power at each disk operation of the recovery.
@@ -321,8 +329,11 @@ impl Case<'_> {
             .map_err(|error| format!("after the branches in doubt were decided: {error}"))
     }
 
-    /// Recovers the store, and finds the prefix of batches that it matches after one to `starts`
-    /// restarts.
+    /// Recovers the store, and checks that it equals the model after some prefix of the batches
+    /// that includes the `confirmed` ones. `states[n]` is the model after `n` batches.
+    ///
+    /// Each state is tried with one to `starts` restarts applied, because an interrupted recovery
+    /// may have counted as one.
     fn recover_among(
         &mut self,
         crashed: SimDisk,
@@ -565,6 +576,7 @@ impl Player {
         self.read_back_large_messages(&state)
     }
 
+    /// Loads each queue at the priority levels that workloads use, and compares it with the model.
     fn read_back_bodies(&mut self, state: &Model) -> Result<(), String> {
         for queue in state.queues() {
             for level in [0, 4, 9] {
@@ -619,6 +631,8 @@ impl Player {
         Ok(())
     }
 
+    /// Compares each large message with the model. Asking for one extra byte reveals excess
+    /// content.
     fn read_back_large_messages(&mut self, state: &Model) -> Result<(), String> {
         for entry in state.entries.values() {
             let Payload::Large(id, length) = entry.content else {

@@ -420,6 +420,7 @@ impl SimDisk {
             slowed_by: None,
         };
 
+        // Count down the matching operations. The last one becomes the point of the power cut.
         if let Some((fits, left, when)) = &mut self.crash_on
             && fits(&op)
         {
@@ -430,6 +431,7 @@ impl SimDisk {
             }
         }
 
+        // From the power cut on, every operation fails. The one that it hits may still take effect.
         if let Some((at, when)) = self.crash_at
             && self.ops >= at
         {
@@ -462,6 +464,7 @@ impl SimDisk {
             return (running, 0);
         }
 
+        // Apply the faults that select operations by kind instead of by number.
         let mut stalled = 0;
         match self.troubles.strike(&op) {
             Some(Failure::Slow(trouble, delay_us)) => {
@@ -549,6 +552,7 @@ impl SimDisk {
             return;
         };
 
+        // A sync covers its file's writes up to a number. Find the highest among the other syncs.
         let others = self
             .running
             .values()
@@ -745,6 +749,7 @@ impl SimDisk {
             };
         }
 
+        // Decide which unsynced directory changes survive, and then what each file still holds.
         let mut names = self.synced_names.clone();
         for (_, op) in &self.name_ops {
             let kept = mode != CrashMode::Lose && rng.next().is_multiple_of(2);

@@ -292,6 +292,8 @@ impl Model {
         }
     }
 
+    /// Raises a producer's floor, adds the number of a `stored` message, and forgets the numbers
+    /// below the floor. Only a record without a number can register a new producer.
     fn record_producer(
         &mut self,
         queue: QueueId,
@@ -340,6 +342,9 @@ impl Model {
             let marked = marks
                 .iter()
                 .any(|&(first, last)| (first..=last).contains(&key.sequence));
+            // A suspect that was dispatched in this run is blamed for the crash, unless it had
+            // passed its probation. Other suspects lose their blame, and any other marked entry
+            // becomes one.
             match &mut entry.suspect {
                 Some(Suspect {
                     crashes,
@@ -399,6 +404,8 @@ impl Model {
             .collect()
     }
 
+    /// Compares the recovered producers and duplicate ids with the model, and describes the first
+    /// difference.
     fn producers_differ(&self, recovered: &[Vec<Recovered>]) -> Option<String> {
         let mut found = BTreeMap::new();
         let mut ids = BTreeMap::new();

@@ -65,6 +65,7 @@ pub fn crash_upgrades(seed: u64) -> Tally {
     tally
 }
 
+/// Returns a disk with a fixture's files. Segments are padded with zeros to their full size.
 pub(super) fn plant(files: &[(&str, &[u8])], seed: u64) -> SimDisk {
     let mut disk = SimDisk::new(seed);
     for (base, bytes) in files {
@@ -111,6 +112,7 @@ fn upgrade(disk: SimDisk, seed: u64) -> SimDisk {
         Err((_, disk)) => return *disk,
     };
 
+    // Submit batches without effect, only to make checkpoints due.
     for round in 1..=2 {
         sim.advance(round * 100_000);
         let mut batch = Batch::default();

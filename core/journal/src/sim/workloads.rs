@@ -241,6 +241,7 @@ fn queue_of(player: &mut Player, batch: &mut Batch, shard: u16, shards: u16) -> 
     }
 }
 
+/// Adds to `batch` the creation of a queue, with the next unused id that `shard` owns.
 fn create(player: &mut Player, batch: &mut Batch, shard: u16, shards: u16) -> QueueId {
     let first = player.state().next_queue().max(1);
     let id = (first..)
@@ -257,6 +258,7 @@ fn create(player: &mut Player, batch: &mut Batch, shard: u16, shards: u16) -> Qu
     id
 }
 
+/// Adds to `batch` a message of `bytes` bytes with a random priority.
 fn enqueue(player: &mut Player, batch: &mut Batch, queue: QueueId, bytes: usize, volatile: bool) {
     let sequence = player.draw_sequence(queue);
     let body: Vec<u8> = (0..bytes)
@@ -289,6 +291,7 @@ fn some_entry(player: &mut Player, queue: QueueId) -> Option<EntryKey> {
     Some(EntryKey { queue, sequence })
 }
 
+/// Sends one small message per turn, and acknowledges one in every third turn.
 fn small_confirms(player: &mut Player, turn: u64) {
     let mut batch = Batch::default();
     let queue = queue_of(player, &mut batch, 0, 1);
@@ -302,6 +305,7 @@ fn small_confirms(player: &mut Player, turn: u64) {
     player.submit(0, batch);
 }
 
+/// Submits several batches from each of three shards, so that they share blocks.
 fn group_commit(player: &mut Player, _turn: u64) {
     for shard in 0..3 {
         for _ in 0..player.below(4) {
@@ -360,6 +364,7 @@ fn numbered(player: &mut Player, turn: u64) {
     player.submit(shard, batch);
 }
 
+/// Enqueues the large messages whose files have become durable, and writes or aborts another.
 fn large_messages(player: &mut Player, turn: u64) {
     let shard = (turn % 2) as u16;
     let mut batch = Batch::default();
@@ -393,6 +398,7 @@ fn large_messages(player: &mut Player, turn: u64) {
     player.large(shard, length, abort);
 }
 
+/// Creates, fills, reconfigures and deletes queues.
 fn queues_come_and_go(player: &mut Player, turn: u64) {
     let shard = (turn % 2) as u16;
     let mut batch = Batch::default();
@@ -443,6 +449,7 @@ fn letter(sequence: Sequence) -> Box<Overlay> {
     })
 }
 
+/// Adds to `batch` the move of an entry to the queue `to`, as a dead letter.
 fn relocate(player: &mut Player, batch: &mut Batch, from: EntryKey, to: QueueId) {
     let to = EntryKey {
         queue: to,
@@ -460,6 +467,7 @@ fn relocate(player: &mut Player, batch: &mut Batch, from: EntryKey, to: QueueId)
     });
 }
 
+/// Sends messages on both shards, and moves one to a queue of the other shard.
 fn relocations(player: &mut Player, turn: u64) {
     for shard in 0..2 {
         let mut batch = Batch::default();
@@ -481,6 +489,7 @@ fn relocations(player: &mut Player, turn: u64) {
     player.submit(from_shard, batch);
 }
 
+/// Sends messages that fill a segment every few turns.
 fn segment_changes(player: &mut Player, turn: u64) {
     let mut batch = Batch::default();
     let queue = queue_of(player, &mut batch, 0, 1);
@@ -662,6 +671,7 @@ fn suspects(player: &mut Player, turn: u64) {
     }
 }
 
+/// Requests bodies from every queue while batches are still being flushed.
 fn loads_during_flushes(player: &mut Player, turn: u64) {
     group_of_two(player);
     let ids: Vec<QueueId> = player.state().queues().collect();
@@ -684,6 +694,7 @@ fn loads_during_flushes(player: &mut Player, turn: u64) {
     }
 }
 
+/// Submits a batch on each of two shards, with four messages and at most one acknowledgement.
 fn group_of_two(player: &mut Player) {
     for shard in 0..2 {
         let mut batch = Batch::default();
@@ -698,6 +709,7 @@ fn group_of_two(player: &mut Player) {
     }
 }
 
+/// Submits mostly batches that no client waits for: dispatch marks, returns and acknowledgements.
 fn lazy_acknowledgements(player: &mut Player, turn: u64) {
     let mut batch = Batch::default();
     let queue = queue_of(player, &mut batch, 0, 1);
@@ -741,6 +753,7 @@ fn lazy_acknowledgements(player: &mut Player, turn: u64) {
     player.submit(0, batch);
 }
 
+/// Submits so many bytes at once that flushes overlap, and acknowledges the oldest messages.
 fn big_blocks(player: &mut Player, _turn: u64) {
     for _ in 0..6 {
         let mut batch = Batch::default();
@@ -760,6 +773,7 @@ fn big_blocks(player: &mut Player, _turn: u64) {
     player.submit(0, batch);
 }
 
+/// Mixes random operations on three shards with large messages and loads.
 fn everything(player: &mut Player, turn: u64) {
     for shard in 0..3 {
         for _ in 0..player.below(3) {

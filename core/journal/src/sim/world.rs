@@ -277,12 +277,16 @@ impl World {
         deadlines.chain(self.disk.next_completion()).min()
     }
 
+    /// Returns whether the event at `at_us` is the periodic review of segments, with no disk
+    /// completion or index work beside it.
     fn is_only_a_review(&self, at_us: u64) -> bool {
         self.log.next_review_us() == Some(at_us)
             && self.disk.next_completion() != Some(at_us)
             && !self.log.is_behind()
     }
 
+    /// Advances both clocks, and completes the disk operations that are due. Like the real driver,
+    /// it writes `HEAD` whenever more of the log has become durable.
     fn step_to(&mut self, at_us: u64) {
         let passed_ms = at_us / 1000 - self.now.mono_us / 1000;
         self.now = Now {

@@ -38,6 +38,8 @@ impl Supply {
     /// the next segment, less what is needed to replace missing spares.
     pub(crate) fn bytes_beyond_reserve(&self) -> u64 {
         let missing = self.missing_spares() * self.segment_bytes;
+        // The volume's free space does not count while a missing spare is refused, as under a
+        // quota.
         let free_bytes = match &self.reserve {
             Some(reserve) if !reserve.refused || missing == 0 => reserve.free_bytes,
             _ => 0,

@@ -35,6 +35,7 @@ impl Completed {
                 order,
             },
         );
+        // Forget the oldest outcomes, whatever their age, until the limit on their number holds.
         while self.outcomes.len() > remember.branches_max as usize && self.drop_oldest(|_| true) {}
     }
 

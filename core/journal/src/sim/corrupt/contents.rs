@@ -41,6 +41,7 @@ pub(super) fn options(seed: u64) -> Options {
 }
 
 impl Contents {
+    /// Opens the store, and collects its recovered state with the content of every message.
     pub(super) fn read(
         mut disk: SimDisk,
         verify_large_files: bool,
@@ -134,6 +135,7 @@ impl Contents {
     }
 }
 
+/// Loads a message's content, or returns `None` if it is damaged. `txn` is the branch that adds it.
 fn load(
     driver: &mut Driver<'_>,
     txn: Option<TxnId>,

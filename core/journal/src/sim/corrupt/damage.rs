@@ -35,6 +35,7 @@ pub(super) fn inflict(disk: &mut SimDisk, other: &SimDisk, kind: &str, rng: &mut
     inflict_once(disk, other, kind, rng, None)
 }
 
+/// Picks a random file that is `wanted` and not empty.
 fn pick(disk: &SimDisk, rng: &mut Rng, wanted: impl Fn(FileName) -> bool) -> Option<FileName> {
     // Favor checkpoints and segments, because recovery depends on them.
     let weight = |name| {
@@ -53,6 +54,7 @@ fn pick(disk: &SimDisk, rng: &mut Rng, wanted: impl Fn(FileName) -> bool) -> Opt
     names.get(rng.next() as usize % names.len().max(1)).copied()
 }
 
+/// Damages one random file other than `spared`, and describes how.
 fn inflict_once(
     disk: &mut SimDisk,
     other: &SimDisk,
@@ -76,6 +78,7 @@ fn inflict_once(
     } else {
         (start + rng.next() as usize % 600) % bytes.len()
     };
+    // Choose a range of whole sectors or pages around that position.
     let size = [512, 512, 4096, 4096, 12_288][rng.next() as usize % 5];
     let block = at / size.min(4096) * size.min(4096);
     let block = block..bytes.len().min(block + size);
@@ -103,6 +106,8 @@ fn inflict_once(
             return format!("{name} removed");
         }
         _ => {
+            // The kind is "swapped". Mode 0 takes the other store's file, if it has one. Mode 1
+            // copies another file of this store, and modes 2 and 3 exchange the two files.
             let mode = rng.next() % 4;
             let is_alike = !rng.next().is_multiple_of(4);
             let is_partner = |file: FileName| {

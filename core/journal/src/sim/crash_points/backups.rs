@@ -73,6 +73,7 @@ impl Backup {
 pub fn back_up_under_load(seed: u64) -> Tally {
     let mut tally = Tally::default();
     let mut rng = Rng::new(seed);
+    // Odd numbers select each listed workload, and even ones the mixed and compacting ones.
     for n in (1..2 * workloads().len() as u64)
         .step_by(2)
         .chain([0, 2, 4, 6, 10])
@@ -92,6 +93,8 @@ pub fn back_up_under_load(seed: u64) -> Tally {
                 finished.extend(running.take());
             }
 
+            // Check each scrub step 40 steps late, so that its files may have been recycled
+            // meanwhile.
             let step = player.sim.with_log(|log| log.next_scrub_step(&mut cursor));
             match step {
                 Some(step) => scrubbing.push_back(step),
@@ -121,6 +124,7 @@ pub fn back_up_under_load(seed: u64) -> Tally {
                 .map(|damage| format!("{} seed {seed}: the scrub found {damage:?}", workload.name)),
         );
 
+        // Each backup must verify cleanly, and recover like a crashed disk.
         for Backup {
             mut target,
             confirmed,

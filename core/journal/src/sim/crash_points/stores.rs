@@ -37,6 +37,7 @@ pub(in crate::sim) fn workload(n: u64) -> Workload {
     }
 }
 
+/// Runs one turn of several workloads in rotation.
 fn mixed(player: &mut Player, turn: u64) {
     const PARTS: [&str; 6] = [
         "paging",
@@ -120,6 +121,7 @@ pub(in crate::sim) fn store(
     (disk, history, is_compacted)
 }
 
+/// Adds to `history` every body that an entry has had during the player's run.
 fn record(history: &mut History, player: &Player) {
     for (key, entry) in player.states.iter().flat_map(|state| &state.entries) {
         if let Payload::Bytes(bytes) = &entry.content {

@@ -6,6 +6,7 @@ use packhorse_model::{EntryKey, LaneId, Origin};
 use packhorse_store::{LaneOp, OriginRun, Recovered};
 use std::collections::BTreeMap;
 
+/// Lists each local sequence of a run with the origin of its message.
 fn expand(run: &OriginRun) -> impl Iterator<Item = (u64, Origin)> {
     run.keys().map(|sequence| {
         (
@@ -31,6 +32,8 @@ impl Model {
         }
     }
 
+    /// Compares the recovered lanes, origins and keyed values with the model, and describes any
+    /// difference. Every shard recovers all values, so they are expected once per shard.
     pub(super) fn lanes_differ(&self, recovered: &[Vec<Recovered>]) -> Option<String> {
         let mut lanes = Vec::new();
         let mut origins = BTreeMap::new();

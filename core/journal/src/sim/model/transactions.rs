@@ -206,6 +206,8 @@ impl Model {
         }
     }
 
+    /// Returns all of a transaction's operations in a queue: those written ahead, which are taken
+    /// out of the model, followed by those in `part`.
     fn take_all_ops(
         &mut self,
         txn: TxnId,
@@ -227,6 +229,8 @@ impl Model {
         whole
     }
 
+    /// Commits a transaction's operations in one queue. Added messages get the sequences in
+    /// `numbers`.
     fn commit_part(
         &mut self,
         queue: QueueId,
@@ -267,6 +271,8 @@ impl Model {
         }
     }
 
+    /// Commits or rolls back a branch in each of its queues. A rollback releases the entries that
+    /// the branch had acknowledged.
     fn end_parts(
         &mut self,
         parts: BTreeMap<QueueId, Vec<Work>>,
@@ -466,6 +472,7 @@ pub(crate) fn messages(works: &[Work]) -> u64 {
         .count() as u64
 }
 
+/// Totals the messages that these operations add and remove, and the bytes that they add.
 fn counted(works: &[Work]) -> Figures {
     let mut figures = Figures::default();
     for work in works {

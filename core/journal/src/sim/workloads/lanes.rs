@@ -7,6 +7,8 @@ use bytes::Bytes;
 use packhorse_model::{BrokerId, EntryKey, LaneId, LaneRole, QueueId};
 use packhorse_store::{Batch, Handover, LaneOp, Meta, Op, Run, Stored};
 
+/// Receives a message over a lane, and begins or ends the handover of a random entry. Every eighth
+/// turn begins a new epoch, and only the last two epochs stay open.
 pub(super) fn turn(player: &mut Player, turn: u64) {
     let shard = (turn % 2) as u16;
     let epoch = 2 + turn / 8;
@@ -73,7 +75,8 @@ pub(super) fn turn(player: &mut Player, turn: u64) {
     player.submit(shard, batch);
 }
 
-/// Begins or ends the handover of an entry, which uses its sequence number as its number.
+/// Randomly begins or ends the handover of an entry to the peer. After the end, the message usually
+/// comes back. The entry's sequence also serves as its number on the lane.
 fn hand_over(player: &mut Player, batch: &mut Batch, lane: LaneId, epoch: u64, entry: EntryKey) {
     let EntryKey { queue, sequence } = entry;
     if player.below(2) == 0 {

@@ -4,6 +4,7 @@ use super::{create, enqueue, letter, queue_of, relocate, some_entry};
 use crate::sim::Player;
 use packhorse_store::{Batch, Load, Op};
 
+/// Grows one of three queues, and applies three random operations to its entries.
 pub(super) fn turn(player: &mut Player, _turn: u64) {
     let mut batch = Batch::default();
     let is_new = player.state().queues().count() < 3;

@@ -123,7 +123,7 @@ fn removed(works: &[Work]) -> impl Iterator<Item = Sequence> + '_ {
 }
 
 /// Returns how many sequence numbers the added messages need.
-fn indexes(works: &[Work]) -> u32 {
+fn sequences_needed(works: &[Work]) -> u32 {
     let indexes = works.iter().filter_map(|work| match work {
         Work::Add(index, ..) => Some(index + 1),
         Work::Remove(..) | Work::Number(..) | Work::Id(_) => None,
@@ -224,7 +224,7 @@ fn write_ahead(player: &mut Player, txn: TxnId, queue: QueueId, step: Step) {
         .cloned()
         .unwrap_or_default();
     let mut batch = Batch::default();
-    let ops = ops(player, &mut batch, queue, indexes(&earlier), step);
+    let ops = ops(player, &mut batch, queue, sequences_needed(&earlier), step);
     batch.push(Op::TxOps(Box::new(TxOps {
         txn,
         queue,
@@ -234,8 +234,9 @@ fn write_ahead(player: &mut Player, txn: TxnId, queue: QueueId, step: Step) {
     player.submit(queue.owner(SHARDS).0, batch);
 }
 
-/// Builds the parts of a commit or prepare: what was written ahead, plus new operations in the
-/// queues `more`. Their bodies go into `batch`.
+/// Builds a transaction's part for each of its queues, with the part's totals. A part refers to
+/// what was written ahead. In the queues `more`, it also gets the new operations of `step`, whose
+/// bodies go into `batch`. Sequence numbers are allocated only for a `commit`, not for a prepare.
 fn parts(
     player: &mut Player,
     batch: &mut Batch,
@@ -258,7 +259,7 @@ fn parts(
         let ops_ahead = messages(&before);
         let bytes = bytes.sum();
         let ops = if more.contains(&queue) {
-            ops(player, batch, queue, indexes(&before), step)
+            ops(player, batch, queue, sequences_needed(&before), step)
         } else {
             Vec::new()
         };
@@ -268,9 +269,9 @@ fn parts(
             .iter()
             .filter(|op| matches!(op, TxnOp::Enqueue { .. }))
             .count() as u32;
-        let count = indexes(&before) + added + u32::from(player.below(4) == 0);
+        let count = sequences_needed(&before) + added + u32::from(player.below(4) == 0);
         let numbers = if commit && count > 0 {
-            Some(numbers(player, queue, count))
+            Some(draw_sequences(player, queue, count))
         } else {
             None
         };
@@ -301,7 +302,8 @@ fn parts(
     written
 }
 
-fn numbers(player: &mut Player, queue: QueueId, count: u32) -> Numbers {
+/// Allocates `count` consecutive sequence numbers in a queue.
+fn draw_sequences(player: &mut Player, queue: QueueId, count: u32) -> Numbers {
     let first = player.draw_sequence(queue);
     for _ in 1..count {
         player.draw_sequence(queue);
@@ -309,6 +311,8 @@ fn numbers(player: &mut Player, queue: QueueId, count: u32) -> Numbers {
     Numbers { first, count }
 }
 
+/// Commits a transaction after one last `step` in the queues `more`. Some commits carry a client's
+/// token or an XID.
 fn commit(player: &mut Player, txn: TxnId, more: &[QueueId], step: Step, turn: u64) {
     let mut batch = Batch::default();
     let parts = parts(player, &mut batch, txn, more, step, true);
@@ -340,6 +344,7 @@ fn xid(txn: TxnId) -> Xid {
     Xid::new(1, &txn.to_bytes(), b"branch").expect("a valid name")
 }
 
+/// Prepares a transaction after one last `step` in the queues `more`.
 fn prepare(player: &mut Player, txn: TxnId, more: &[QueueId], step: Step, turn: u64) {
     let mut batch = Batch::default();
     let parts = parts(player, &mut batch, txn, more, step, false);
@@ -390,23 +395,26 @@ pub(super) fn in_doubt(player: &mut Player) -> Option<(Xid, Branch)> {
     Some(all.swap_remove(player.below(all.len() as u64) as usize))
 }
 
-fn numbers_of(
+/// Allocates sequence numbers for the messages that a branch adds: one range in each queue that
+/// gets any.
+fn draw_commit_sequences(
     player: &mut Player,
     parts: &BTreeMap<QueueId, Vec<Work>>,
 ) -> Vec<(QueueId, Numbers)> {
     let needed = parts
         .iter()
-        .map(|(queue, works)| (*queue, indexes(works)))
+        .map(|(queue, works)| (*queue, sequences_needed(works)))
         .filter(|(_, count)| *count > 0);
     needed
-        .map(|(queue, count)| (queue, numbers(player, queue, count)))
+        .map(|(queue, count)| (queue, draw_sequences(player, queue, count)))
         .collect()
 }
 
+/// Commits or rolls back an in-doubt branch, as its transaction manager would.
 pub(super) fn decide(player: &mut Player, xid: Xid, branch: &Branch, commit: bool, turn: u64) {
     let mut batch = Batch::default();
     let numbers = if commit {
-        numbers_of(player, &branch.parts)
+        draw_commit_sequences(player, &branch.parts)
     } else {
         Vec::new()
     };
@@ -756,7 +764,7 @@ fn operators_decide(player: &mut Player, turn: u64) {
             _ => (HeuristicOutcome::RolledBack, false),
         };
         let numbers = if commit {
-            numbers_of(player, &branch.parts)
+            draw_commit_sequences(player, &branch.parts)
         } else {
             Vec::new()
         };
@@ -779,6 +787,7 @@ fn operators_decide(player: &mut Player, turn: u64) {
         player.submit(0, batch);
     }
 
+    // Now and then, forget a branch that an operator has decided, or else a completed one.
     let known = &player.state().transactions;
     let decided = known
         .branches
