@@ -522,7 +522,7 @@ impl Supply {
                 job,
             } => {
                 job.running = false;
-                // The last two steps are syncs, and a failed sync ends the log.
+                // A failure of either of the last two steps, which both sync, ends the log.
                 let can_abandon = job.steps.len() >= 2;
                 match result {
                     Ok(_) if job.steps.is_empty() => self.next = Next::Ready(*segment),
