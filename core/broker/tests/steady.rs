@@ -468,7 +468,8 @@ fn hundred_turns(world: &mut World, messages: u64) -> [u64; 2] {
     for _ in 0..40_000 / messages {
         world.flow(messages);
     }
-    let (before, acknowledged) = ([SHARD, STORE].map(allocations), world.acknowledged);
+    let before = [SHARD, STORE].map(allocations);
+    let acknowledged = world.acknowledged;
     for _ in 0..100 {
         world.flow(messages);
     }

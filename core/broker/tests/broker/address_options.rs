@@ -67,7 +67,8 @@ fn options_apply_and_are_not_part_of_the_name() {
 fn no_client_or_command_creates_a_name_with_options() {
     each(|world| {
         world.declare("what?");
-        let (amqp, stomp) = (world.client("c"), world.stomp(""));
+        let amqp = world.client("c");
+        let stomp = world.stomp("");
         for (address, text) in [
             ("q?color=red", "\"color=red\" is unknown"),
             ("/queues/q%3Fa=1", "address options"),
@@ -137,7 +138,8 @@ fn an_existing_queue_with_options_in_its_name_stays_reachable() {
 #[test]
 fn the_names_of_services_never_become_destinations() {
     each(|world| {
-        let (amqp, stomp) = (world.client("c"), world.stomp(""));
+        let amqp = world.client("c");
+        let stomp = world.stomp("");
         for name in SERVICES {
             for address in [
                 name.into(),

@@ -31,10 +31,8 @@ fn a_queue_is_created_once_and_the_answer_waits_for_its_record() {
             patch: patch.clone(),
         };
         let last = usize::from(world.kind.shards) - 1;
-        let (a, b) = (
-            world.command(0, put.clone()),
-            world.command(last, put.clone()),
-        );
+        let a = world.command(0, put.clone());
+        let b = world.command(last, put.clone());
         world.run();
         assert!(world.reply(a).is_none() && world.reply(b).is_none());
         world.flush();
@@ -68,7 +66,8 @@ fn creations_under_way_with_other_settings_conflict() {
                 ..QueuePatch::default()
             },
         };
-        let (a, b) = (world.command(0, put(3)), world.command(0, put(4)));
+        let a = world.command(0, put(3));
+        let b = world.command(0, put(4));
         world.run();
         world.free_store();
         assert!(matches!(
@@ -218,9 +217,11 @@ fn a_queue_in_use_is_deleted_only_by_force() {
 fn deleting_ends_the_links_and_waits_for_its_record() {
     each(|world| {
         let c = world.client("c");
-        let (s, r) = (world[c].sender("q"), world[c].receiver("q", 5));
+        let s = world[c].sender("q");
+        let r = world[c].receiver("q", 5);
         let d = world.client("d");
-        let (t, u) = (world[d].sender("q"), world[d].receiver("q", 5));
+        let t = world[d].sender("q");
+        let u = world[d].receiver("q", 5);
         world.run();
         for n in 0..4 {
             world[c].send(s, number(n));
@@ -322,7 +323,8 @@ fn deleting_while_messages_and_attaches_are_under_way_answers_everybody() {
 fn counters_right_after_each_step() {
     each(|world| {
         let c = world.client("c");
-        let (s, r) = (world[c].sender("q"), world[c].receiver("q", 3));
+        let s = world[c].sender("q");
+        let r = world[c].receiver("q", 3);
         world.run();
         for n in 0..5 {
             world[c].send(s, number(n));

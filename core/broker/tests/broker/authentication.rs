@@ -97,7 +97,8 @@ fn guests_can_be_allowed_on_loopback_but_cannot_take_a_users_name() {
         world.set_access(Some(users(&[("ann", "")])), policy);
         world.fill("q", [1]);
         world.client_as(0, "c", Some("anybody"));
-        let (local, remote) = (world.peer(), world.remote_peer(Security::tls(None)));
+        let local = world.peer();
+        let remote = world.remote_peer(Security::tls(None));
         assert_eq!(
             log_in(world, local, "PLAIN", b"\0ann\0guess"),
             "PLAIN ANONYMOUS, outcome auth"
@@ -112,7 +113,8 @@ fn guests_can_be_allowed_on_loopback_but_cannot_take_a_users_name() {
 #[test]
 fn the_first_user_ends_guests_and_the_last_removal_does_not_bring_them_back() {
     each(|world| {
-        let (early, guest) = (world.peer(), world.client_as(1, "c", Some("ann")));
+        let early = world.peer();
+        let guest = world.client_as(1, "c", Some("ann"));
         world.set_users(users(&[("ann", "")]));
         assert_eq!(world[guest].closed.as_deref(), Some(DENIED));
         world.set_users(users(&[]));

@@ -181,7 +181,8 @@ fn rates(world: &mut World) -> Option<(u64, u64)> {
 fn rates_are_known_while_consumers_work_steadily_on_a_backlog() {
     each(|world| {
         let c = world.client("c");
-        let (s, r) = (world[c].sender("q"), world[c].receiver("q", 1_000));
+        let s = world[c].sender("q");
+        let r = world[c].receiver("q", 1_000);
         for step in 0..50 {
             (0..3).for_each(|n| _ = world[c].send(s, number(step * 3 + n)));
             world.run();

@@ -191,7 +191,8 @@ fn time_does_nothing_to_what_is_prepared() {
 /// Fault scenario FS-26.
 #[test]
 fn a_prepare_whose_answer_is_missing_was_written_or_never_was() {
-    let (never, written) = (std::cell::Cell::new(0), std::cell::Cell::new(0));
+    let never = std::cell::Cell::new(0);
+    let written = std::cell::Cell::new(0);
     each(|world| {
         for seed in 0..12 {
             let w = worked(world);
@@ -231,7 +232,8 @@ fn a_prepare_whose_answer_is_missing_was_written_or_never_was() {
 /// Fault scenario FS-28.
 #[test]
 fn a_decision_whose_answer_is_missing_is_asked_for_again() {
-    let (open, decided) = (std::cell::Cell::new(0), std::cell::Cell::new(0));
+    let open = std::cell::Cell::new(0);
+    let decided = std::cell::Cell::new(0);
     each(|world| {
         for seed in 0..12 {
             let w = prepared(world);
@@ -332,10 +334,8 @@ fn two_branches_in_one_queue() {
         let x = worker(world, "x", 4);
         let second = world[x.c].controller(0, "second");
         world.run();
-        let (one, two) = (
-            begin(world, x.c, x.control, X),
-            begin(world, x.c, second, b"Y"),
-        );
+        let one = begin(world, x.c, x.control, X);
+        let two = begin(world, x.c, second, b"Y");
         for at in 0..4 {
             world[x.c].decide_in(
                 if at % 2 == 0 { &one } else { &two },

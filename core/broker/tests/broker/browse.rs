@@ -151,7 +151,8 @@ fn credit_bounds_a_browser_and_its_place_outlives_what_stood_there() {
 fn a_browser_shows_no_message_that_is_not_durable_but_those_that_a_consumer_holds() {
     each(|world| {
         let c = world.client("c");
-        let (s, r) = (world[c].sender("q"), world[c].receiver("q", 1));
+        let s = world[c].sender("q");
+        let r = world[c].receiver("q", 1);
         let b = world[c].browser("q", 10);
         world.run();
         world[c].send(s, number(0));

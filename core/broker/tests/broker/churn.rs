@@ -82,8 +82,8 @@ fn unsettled_deliveries_of_a_branch_end_whoever_decides_it() {
     for decider in ["commit", "rollback", "one phase", "operator", "timeout"] {
         each(|world| {
             world.fill("q", 0..2);
-            let ((c, control), (other, other_control)) =
-                (controlled(world, "worker"), controlled(world, "manager"));
+            let (c, control) = controlled(world, "worker");
+            let (other, other_control) = controlled(world, "manager");
             let r = world[c].receiver("q", 2);
             assert_eq!(start(world, c, control, b"x", flags::NONE), "declared");
             let txn = world[c].links[control].declared[0].clone();

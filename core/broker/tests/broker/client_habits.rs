@@ -66,7 +66,8 @@ fn a_configured_open_timeout_replaces_the_login_timeout() {
 #[test]
 fn a_peer_that_skips_or_abandons_the_login_times_out() {
     each(|world| {
-        let (bare, challenged) = (world.peer(), world.peer());
+        let bare = world.peer();
+        let challenged = world.peer();
         world[bare].raw(&PROTOCOL_HEADER);
         world[challenged].login("PLAIN", None);
         world.run();
@@ -102,7 +103,8 @@ fn plain_without_an_initial_response_is_challenged_once() {
 fn a_footer_before_the_body_is_passed_on_unchanged() {
     each(|world| {
         let c = world.client("c");
-        let (s, r) = (world[c].sender("q"), world[c].receiver("q", 10));
+        let s = world[c].sender("q");
+        let r = world[c].receiver("q", 10);
         let dead = world[c].receiver("DLQ", 10);
         for (at, length) in [2, 1_100_000].into_iter().enumerate() {
             let mut message =

@@ -132,8 +132,11 @@ fn pre_settled_messages_get_no_answer_and_are_there() {
 #[test]
 fn order_holds_per_producer() {
     each(|world| {
-        let (a, b, c) = (world.client("a"), world.client("b"), world.client("c"));
-        let (sa, sb) = (world[a].sender("q"), world[b].sender("q"));
+        let a = world.client("a");
+        let b = world.client("b");
+        let c = world.client("c");
+        let sa = world[a].sender("q");
+        let sb = world[b].sender("q");
         world.run();
         for n in 0..300 {
             let durable = n % 3 != 0;

@@ -180,7 +180,8 @@ fn the_answer_has_what_holds_and_no_more() {
 fn a_transaction_without_work_is_committed_or_rolled_back() {
     each(|world| {
         let (c, control) = controlled(world, "c");
-        let (one, two) = (declare(world, c, control), declare(world, c, control));
+        let one = declare(world, c, control);
+        let two = declare(world, c, control);
         assert_ne!(one, two);
         assert_eq!(discharge(world, c, control, &one, false), "accepted");
         assert_eq!(discharge(world, c, control, &two, true), "accepted");
@@ -237,7 +238,8 @@ fn another_link_of_the_connection_may_end_it() {
 fn bodies_that_ask_for_nothing_are_refused_by_name_and_cost_nobody_else() {
     each(|world| {
         let (c, control) = controlled(world, "c");
-        let (other, s) = (world.client("other"), 0);
+        let other = world.client("other");
+        let s = 0;
         world[other].sender("q");
         let value = |put: &dyn Fn(&mut Vec<u8>)| {
             let mut out = Vec::new();
@@ -475,12 +477,11 @@ fn a_producer_may_be_called_as_a_coordinators_link_and_links_of_that_name_do_not
         // A library that names its link by what it is for, in many connections of one container.
         let a = world.client("same");
         let b = world.client("same");
-        let (x, y) = (
-            world[a].controller(0, "txn-ctrl"),
-            world[b].controller(0, "txn-ctrl"),
-        );
+        let x = world[a].controller(0, "txn-ctrl");
+        let y = world[b].controller(0, "txn-ctrl");
         world.run();
-        let (one, two) = (declare(world, a, x), declare(world, b, y));
+        let one = declare(world, a, x);
+        let two = declare(world, b, y);
         assert_eq!(discharge(world, a, x, &one, false), "accepted");
         assert_eq!(discharge(world, b, y, &two, false), "accepted");
         let target = Target {

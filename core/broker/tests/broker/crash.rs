@@ -46,7 +46,8 @@ fn every_confirmed_message_survives_and_the_rest_is_a_prefix() {
 fn acknowledged_ones_are_gone_and_only_they() {
     each(|world| {
         let c = world.client("c");
-        let (s, r) = (world[c].sender("q"), world[c].receiver("q", 100));
+        let s = world[c].sender("q");
+        let r = world[c].receiver("q", 100);
         world.run();
         for n in 0..20 {
             world[c].send(s, number(n));
@@ -104,7 +105,8 @@ fn what_may_have_been_delivered_is_flagged_and_nothing_else() {
 fn counts_and_annotations_survive() {
     each(|world| {
         let c = world.client("c");
-        let (s, r) = (world[c].sender("q"), world[c].receiver("q", 1));
+        let s = world[c].sender("q");
+        let r = world[c].receiver("q", 1);
         world.run();
         world[c].send(s, number(1));
         world.run();
@@ -169,7 +171,8 @@ fn ids_of_queues_and_numbers_of_entries_are_not_used_again() {
         let mut last = 0;
         for round in 0..3 {
             let c = world.client("c");
-            let (s, r) = (world[c].sender("q"), world[c].receiver("q", 1));
+            let s = world[c].sender("q");
+            let r = world[c].receiver("q", 1);
             world.run();
             world[c].send(s, number(round));
             world.run();

@@ -176,7 +176,8 @@ fn a_dead_letter_is_never_in_two_places_nor_in_none_over_a_crash() {
             world.crash(seed);
             world.free_store();
             let c = world.client("reader");
-            let (q, d) = (world[c].receiver("q", 100), world[c].receiver("DLQ", 100));
+            let q = world[c].receiver("q", 100);
+            let d = world[c].receiver("DLQ", 100);
             world.run();
             let mut all = [world[c].numbers(q), world[c].numbers(d)].concat();
             all.sort_unstable();
@@ -356,7 +357,8 @@ fn a_message_that_is_rejected_just_before_its_temporary_queue_ends_arrives() {
         for round in 1..=3 {
             let c = world.client("c");
             let (_, address) = crate::temporary::create(world, c, crate::temporary::QUEUE);
-            let (sender, receiver) = (world[c].sender(&address), world[c].receiver(&address, 1));
+            let sender = world[c].sender(&address);
+            let receiver = world[c].receiver(&address, 1);
             world.run();
             world[c].send(sender, number(round));
             world.run();

@@ -34,10 +34,8 @@ fn discards(world: &mut World) -> Vec<(DiscardReason, u64)> {
 fn assert_discarded(world: &mut World, name: &str, reason: DiscardReason, count: u64) {
     assert_eq!(discards(world), [(reason, count)]);
     world.pass(10_000);
-    let (name, reason) = (
-        format!("\"{name}"),
-        format!("): reason {}: ", reason.as_str()),
-    );
+    let name = format!("\"{name}");
+    let reason = format!("): reason {}: ", reason.as_str());
     let lines = world
         .logs
         .iter()
@@ -160,7 +158,8 @@ fn an_interrupted_purge_reports_what_it_removed() {
 fn deleted_messages_are_counted() {
     each(|world| {
         world.fill("q", 0..3);
-        let (queue, sequences) = (world.queue("q").id, vec![1, 3, 9]);
+        let queue = world.queue("q").id;
+        let sequences = vec![1, 3, 9];
         let command = MessageCommand::Remove {
             queue,
             sequences,
@@ -240,7 +239,8 @@ fn a_subscription_that_waits_for_a_transaction_keeps_the_reason_of_its_end() {
     each(|world| {
         with_backlog(world);
         let (c, control) = controlled(world, "a");
-        let (link, txn) = (DURABLE.attach(world, c, 1), declare(world, c, control));
+        let link = DURABLE.attach(world, c, 1);
+        let txn = declare(world, c, control);
         world[c].decide_in(&txn, link, 0, Some(Outcome::Accepted), true);
         world.run();
         world.ask(Command::Topics(TopicCommand::Delete {
@@ -283,7 +283,8 @@ fn messages_without_a_matching_subscription_are_counted() {
         }
         .take(world, "a");
         let (c, control) = controlled(world, "c");
-        let (link, txn) = (world[c].sender(TOPIC), declare(world, c, control));
+        let link = world[c].sender(TOPIC);
+        let txn = declare(world, c, control);
         world[c].send_in(&txn, link, number(20), false);
         world.run();
         discharge(world, c, control, &txn, false);
@@ -375,7 +376,8 @@ fn messages_that_a_damaged_store_lacks_are_counted() {
         |config| config.memory_bytes = 4 << 10,
         |world| {
             world.fill("q", 0..100);
-            let (queue, mut batch) = (world.queue("q").id, Batch::default());
+            let queue = world.queue("q").id;
+            let mut batch = Batch::default();
             batch.acknowledge(queue, 51);
             // The other shard is idle, so it does not notice that its ticket was used.
             world

@@ -81,7 +81,8 @@ fn a_late_accept_of_a_rolled_back_acquisition_acknowledges_nothing() {
 fn assert_refused_acknowledgements_return(world: &mut World, settled: bool) {
     let (c, control) = controlled(world, "c");
     for round in 0..16 {
-        let (queue, xid) = (format!("q{}", round % 4), [round]);
+        let queue = format!("q{}", round % 4);
+        let xid = [round];
         let r = received(world, c, &queue, 1..=6, 6);
         assert_eq!(start(world, c, control, &xid, flags::NONE), "declared");
         let txn = world[c].links[control]

@@ -78,7 +78,8 @@ fn what_a_client_ends_with_an_error_returns_what_it_holds_as_seen() {
         each(|world| {
             let c = holding(world, 2);
             let client = &mut world[c];
-            let (link, session) = (client.links[1].id, client.sessions[0]);
+            let link = client.links[1].id;
+            let session = client.sessions[0];
             match how {
                 0 => client.engine.detach(link, true, Some(&error)).unwrap(),
                 1 => client.engine.end(session, Some(&error)).unwrap(),

@@ -10,10 +10,8 @@ use packhorse_broker::{
 /// Defines `FROM + TO...`, which copies, or `FROM > TO...`, which redirects. ` if SELECTOR` may follow.
 pub(crate) fn rule(text: &str) -> Command {
     let (route, selector) = text.split_once(" if ").unwrap_or((text, ""));
-    let (words, mut rule) = (
-        Vec::from_iter(route.split(' ').map(String::from)),
-        ForwardingRule::default(),
-    );
+    let words = Vec::from_iter(route.split(' ').map(String::from));
+    let mut rule = ForwardingRule::default();
     (rule.name, rule.selector) = (
         format!("to-{}", words[2].replace("://", "-")),
         Some(selector.into()),
@@ -61,7 +59,8 @@ fn rules_copy_redirect_chain_and_survive_a_restart() {
             define(world, text);
         }
         world.restart();
-        let (c, subscriber) = (world.stomp(""), world.stomp(""));
+        let c = world.stomp("");
+        let subscriber = world.stomp("");
         subscriber.expect(world, "SUBSCRIBE id:0 destination:/topic/t", "");
         c.expect(
             world,
@@ -182,7 +181,8 @@ fn a_full_destination_delays_or_refuses_the_send() {
             (OnFull::Block, "RECEIPT 1", "RECEIPT 1", "1, 2, 3"),
             (OnFull::Reject, "RECEIPT 1, ERROR 1", "", "1, 2"),
         ] {
-            let (source, full) = (&format!("to-{on_full:?}"), on_full.as_str());
+            let source = &format!("to-{on_full:?}");
+            let full = on_full.as_str();
             limit(world, full, on_full);
             define(world, &format!("{source} + {full}"));
             let c = world.stomp("");

@@ -183,7 +183,8 @@ fn live(world: &mut World, p: P, bytes: &[u8], waits: [usize; 2]) {
 /// A good client comes and goes, and takes what is there.
 fn still_serves(world: &mut World) {
     let c = world.client("good");
-    let (s, r) = (world[c].sender("good"), world[c].receiver("good", 5));
+    let s = world[c].sender("good");
+    let r = world[c].receiver("good", 5);
     world.run();
     world[c].send(s, number(7));
     world.run();

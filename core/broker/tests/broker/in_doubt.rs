@@ -136,7 +136,8 @@ fn the_manager_hears_what_an_operator_decided_until_it_forgets() {
             assert_eq!(forget(world, c, control, b"x"), "xa 0");
             assert_eq!(recover(world, c, control), [[0u8; 0]; 0]);
             assert_eq!(list(world, &[], 9), TxPage::default());
-            let (a, b) = (world.take("a"), world.take("b"));
+            let a = world.take("a");
+            let b = world.take("b");
             if act == TxAct::Commit {
                 assert_eq!((a, b), (vec![], vec![(7, 0)]));
             } else {

@@ -269,7 +269,8 @@ fn a_part_that_was_read_for_an_earlier_link_does_not_come_into_a_message_of_the_
         world.memory.hold_parts(false);
         world.run();
         assert_eq!(world[c].numbers(second), [2]);
-        let (got, sent) = (&world[c].links[second].got[0].bytes, big(2));
+        let got = &world[c].links[second].got[0].bytes;
+        let sent = big(2);
         assert!(
             got.len() >= sent.len() - 100 && sent.ends_with(&got[100..]),
             "what was sent is what came"

@@ -40,7 +40,8 @@ fn attach(world: &mut World, count: u64) -> Vec<(C, usize)> {
 
 pub(crate) fn assert_within_ceiling(world: &mut World, name: &str) {
     let queue = world.queue(name);
-    let (limits, counters) = (queue.settings.limits, queue.counters);
+    let limits = queue.settings.limits;
+    let counters = queue.counters;
     assert!(
         limits
             .max_messages

@@ -90,7 +90,8 @@ fn attach(
     properties: Option<Map<'_>>,
     credit: u32,
 ) -> usize {
-    let (mut filter, name) = (Vec::new(), format!("r{}", world[c].links.len()));
+    let mut filter = Vec::new();
+    let name = format!("r{}", world[c].links.len());
     ValueWriter::map(&mut filter, |map| {
         codec::put_symbol(map.next(), "jms-selector");
         let value = map.next();

@@ -243,7 +243,8 @@ fn a_purely_volatile_flow_needs_no_store() {
     each(|world| {
         world.declare("q");
         let c = world.client("c");
-        let (s, r) = (world[c].sender("q"), world[c].receiver("q", 1000));
+        let s = world[c].sender("q");
+        let r = world[c].receiver("q", 1000);
         world.run();
         world.hold_store();
         for n in 0..500 {
@@ -264,7 +265,8 @@ fn a_dead_letter_spilled_while_its_queue_is_being_created() {
     each_with(tight, |world| {
         world.declare("q");
         let c = world.client("c");
-        let (s, r) = (world[c].sender("q"), world[c].receiver("q", 5));
+        let s = world[c].sender("q");
+        let r = world[c].receiver("q", 5);
         world.run();
         for n in 0..5 {
             world[c].send(s, Msg::new(n).length(4_000).durable(false).bytes());
@@ -298,7 +300,8 @@ fn a_dead_letter_spilled_while_its_queue_is_being_created() {
 /// Passes 16 MB through the queue `busy`, and calls `meanwhile` after each megabyte.
 fn pass_traffic(world: &mut World, durable: bool, mut meanwhile: impl FnMut(&mut World, u64)) {
     let c = world.client("busy");
-    let (s, r) = (world[c].sender("busy"), world[c].receiver("busy", 1_000));
+    let s = world[c].sender("busy");
+    let r = world[c].receiver("busy", 1_000);
     for round in 0..16 {
         for n in 0..20 {
             world[c].send(s, Msg::new(n).length(50_000).durable(durable).bytes());

@@ -204,7 +204,8 @@ fn a_move_into_the_dead_letter_queue_ends_the_time_to_live() {
             world.ask(move_some("q", "to", 1)),
             Reply::Moved { messages: 1 }
         );
-        let (d, t) = (world[c].receiver("DLQ", 1), world[c].receiver("to", 1));
+        let d = world[c].receiver("DLQ", 1);
+        let t = world[c].receiver("to", 1);
         world.run();
         assert_eq!(world[c].links[d].got[0].header().ttl, None);
         assert!(world[c].links[t].got[0].header().ttl.is_some());
@@ -339,8 +340,10 @@ fn a_moved_message_is_never_in_two_places_nor_in_none_over_a_crash() {
             let _ = id;
             world.crash(seed);
             world.free_store();
-            let (left, moved) = (world.take("q"), world.take("to"));
-            let (left, moved) = (numbers(&left), numbers(&moved));
+            let left = world.take("q");
+            let moved = world.take("to");
+            let left = numbers(&left);
+            let moved = numbers(&moved);
             assert_eq!(
                 moved,
                 (0..moved.len() as u64).collect::<Vec<_>>(),

@@ -244,7 +244,8 @@ fn large_and_volatile_messages_have_numbers_too() {
         let mut confirmed = world[c].confirmed(s);
         confirmed.sort_unstable();
         assert_eq!(confirmed, [0, 1, 2, 3]);
-        let (files, counts) = (world.memory.large_files(), world.counts("q"));
+        let files = world.memory.large_files();
+        let counts = world.counts("q");
         assert_eq!((files, counts.0), (1, 2));
         // A crash loses what is not persistent, and its number.
         world.crash(1);

@@ -145,7 +145,9 @@ fn revocation_fails_an_idle_branch_but_not_a_prepared_one() {
 fn a_commit_token_cannot_be_fenced_or_read_by_another_user() {
     each(|world| {
         world.set_users(users(USERS));
-        let (broker, session, counter) = (world.memory.handle(ShardId(0)).broker().0, [7; 16], 0);
+        let broker = world.memory.handle(ShardId(0)).broker().0;
+        let session = [7; 16];
+        let counter = 0;
         let status = |world: &mut World, user| {
             let (c, control) = connect(world, user);
             ask(
@@ -161,7 +163,8 @@ fn a_commit_token_cannot_be_fenced_or_read_by_another_user() {
             .to_lowercase()
         };
         let (c, control) = connect(world, "ann");
-        let (s, txn) = (world[c].sender("q"), declare(world, c, control));
+        let s = world[c].sender("q");
+        let txn = declare(world, c, control);
         world[c].send_in(&txn, s, number(1), false);
         assert!(status(world, "bob").contains("expired"));
         assert_eq!(

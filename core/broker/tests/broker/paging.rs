@@ -79,7 +79,8 @@ fn a_start_loads_nothing_and_readers_see_priority_order() {
 fn transactional_and_non_persistent_backlogs_are_paged() {
     deep(|world| {
         let (c, control) = controlled(world, "c");
-        let (s, txn) = (world[c].sender("q"), declare(world, c, control));
+        let s = world[c].sender("q");
+        let txn = declare(world, c, control);
         (0..DEPTH).for_each(|n| _ = world[c].send_in(&txn, s, number(n), false));
         world.run();
         assert_eq!(discharge(world, c, control, &txn, false), "accepted");
@@ -158,7 +159,9 @@ fn delays_and_expiry_in_any_order_end_on_time() {
 fn operators_reach_every_message() {
     deep(|world| {
         world.fill("q", 0..DEPTH);
-        let (mut scan, mut listed, mut next) = (Scan::default(), Vec::new(), Some(0));
+        let mut scan = Scan::default();
+        let mut listed = Vec::new();
+        let mut next = Some(0);
         while let Some(from) = next {
             (scan.from, scan.content_bytes) = (from, 100);
             let MessageReply::Slice(slice) = ask(world, "q", MessageCommand::Scan(scan.clone()))
@@ -258,7 +261,8 @@ fn entries_that_the_store_has_lost_are_reported_and_block_nothing() {
     deep(|world| {
         world.fill("q", 0..100);
         // The other shard is idle from here on, so it does not notice that its ticket was used.
-        let (queue, mut batch) = (world.queue("q").id, Batch::default());
+        let queue = world.queue("q").id;
+        let mut batch = Batch::default();
         batch.acknowledge(queue, 51);
         world
             .memory
@@ -300,7 +304,9 @@ fn a_purge_or_move_is_answered_when_its_temporary_queue_ends() {
 fn paged_last_values_are_superseded_between_reads_returns_and_restarts() {
     deep(|world| {
         configure(world, "last_value_key", "x");
-        let (mut latest, mut next, mut state) = (std::collections::BTreeMap::new(), 0, 7_u64);
+        let mut latest = std::collections::BTreeMap::new();
+        let mut next = 0;
+        let mut state = 7_u64;
         for round in 0..12 {
             let messages = Vec::from_iter((next..next + DEPTH / 3).map(|n| {
                 state = state

@@ -105,7 +105,8 @@ fn each_role_and_right_against_each_operation() {
         each(|world| {
             world.declare("a.q");
             world.set_users(users(&[("u", definition)]));
-            let ((c, control), q) = (connect(world, "u"), "queue://a.q");
+            let (c, control) = connect(world, "u");
+            let q = "queue://a.q";
             let links = [
                 world[c].sender(q),
                 world[c].receiver(q, 1),
@@ -183,7 +184,8 @@ fn revoking_a_right_ends_only_its_links_and_returns_their_messages() {
         world.fill("q", [1]);
         world.set_users(users(&[("ann", ""), ("bob", "")]));
         let (ann, _) = connect(world, "ann");
-        let (s, r) = (world[ann].sender("q"), world[ann].receiver("q", 1));
+        let s = world[ann].sender("q");
+        let r = world[ann].receiver("q", 1);
         let (bob, _) = connect(world, "bob");
         let successor = world[bob].receiver("q", 1);
         world.set_users(users(&[("ann", "q=send"), ("bob", "")]));
@@ -217,7 +219,8 @@ fn revoking_a_right_fails_the_open_transactions_that_used_it() {
         world.set_users(users(&[("ann", "")]));
         let (c, control) = connect(world, "ann");
         let [revoked, kept] = ["revoked", "kept"].map(|queue| {
-            let (s, txn) = (world[c].sender(queue), declare(world, c, control));
+            let s = world[c].sender(queue);
+            let txn = declare(world, c, control);
             world[c].send_in(&txn, s, number(1), false);
             world.run();
             world[c].detach(s, true);
@@ -280,7 +283,8 @@ fn a_dead_letter_target_needs_the_right_to_send_to_it() {
         world.set_users(users(&[("ann", "q=all target=send")]));
         assert_eq!(run_as(world, "ann", put("q", Some("target"))), "done");
         let (c, _) = connect(world, "ann");
-        let (s, r) = (world[c].sender("q"), world[c].receiver("q", 2));
+        let s = world[c].sender("q");
+        let r = world[c].receiver("q", 2);
         for (at, permissions) in ["q=all target=send", "q=all"].into_iter().enumerate() {
             world.set_users(users(&[("ann", permissions)]));
             world[c].send(s, number(1));
@@ -357,7 +361,8 @@ fn the_queue_limit_counts_existing_queues_of_one_user() {
             links.map(|link| state(world, ann, link)),
             ["open", "open", LIMIT]
         );
-        let (_, of_bob) = (world[ann].sender("shared"), world[bob].sender("shared"));
+        world[ann].sender("shared");
+        let of_bob = world[bob].sender("shared");
         assert_eq!(state(world, bob, of_bob), "open");
         assert_eq!(
             run_as(

@@ -152,7 +152,8 @@ fn held_messages_are_rejected_by_number_by_age_and_at_the_close() {
 fn a_relay_does_not_starve_a_producer_with_an_address() {
     each(|world| {
         let (c, s) = filled(world);
-        let (named, r) = (world[c].sender("full"), world[c].receiver("full", 100));
+        let named = world[c].sender("full");
+        let r = world[c].receiver("full", 100);
         world[c].send(named, number(100));
         for n in 1..12 {
             send(world, c, s, to("full", n));
@@ -207,7 +208,8 @@ fn a_commit_waits_for_new_queues_and_fails_if_one_is_refused() {
         options.max_queues = 2;
         world.set_options(&options);
         let c = world.client("c");
-        let (s, control) = (relay(world, c), world[c].controller(0, "control"));
+        let s = relay(world, c);
+        let control = world[c].controller(0, "control");
         for (queues, result) in [
             (["a", "b"], "accepted"),
             (["a", "c"], "rejected amqp:transaction:rollback"),
@@ -230,7 +232,8 @@ fn the_rejection_of_a_transactional_send_is_a_transactional_state() {
         world.set_options(&options);
         world.declare("only");
         let c = world.client("c");
-        let (s, control) = (relay(world, c), world[c].controller(0, "control"));
+        let s = relay(world, c);
+        let control = world[c].controller(0, "control");
         for (address, condition) in [
             ("amq.topic/x", "not-implemented"),
             ("second", "resource-limit-exceeded"),

@@ -163,7 +163,8 @@ fn a_removal_skips_held_messages_whose_age_counts_from_the_delivery() {
 fn a_paused_queue_serves_producers_and_browsers_but_no_consumer() {
     each(|world| {
         let c = world.client("c");
-        let (r, b) = (world[c].receiver("q", 10), world[c].browser("q", 10));
+        let r = world[c].receiver("q", 10);
+        let b = world[c].browser("q", 10);
         world.run();
         world.ask(on("q", MessageCommand::Pause(true)));
         world.fill("q", [1, 2]);

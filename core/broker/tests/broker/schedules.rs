@@ -161,10 +161,8 @@ fn a_revoked_right_ends_the_requests_of_an_open_connection() {
             "ann",
             &format!("ActiveMQ.#=send q=browse,manage {REPLIES}"),
         )]));
-        let (ann, browse) = (
-            world.stomp("login:ann passcode:secret"),
-            format!("{ACTION}:BROWSE reply-to:r"),
-        );
+        let ann = world.stomp("login:ann passcode:secret");
+        let browse = format!("{ACTION}:BROWSE reply-to:r");
         ann.expect(
             world,
             &format!("SUBSCRIBE id:0 destination:r; {browse}"),

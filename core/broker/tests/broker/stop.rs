@@ -10,7 +10,8 @@ use packhorse_broker::{Command, Reply};
 fn peers_are_told_and_everything_is_durable_first() {
     each(|world| {
         let c = world.client("c");
-        let (s, r) = (world[c].sender("q"), world[c].receiver("q", 10));
+        let s = world[c].sender("q");
+        let r = world[c].receiver("q", 10);
         let d = world.client("d");
         world.run();
         world[c].send(s, number(1));
@@ -112,14 +113,16 @@ fn what_is_open_is_rolled_back_and_what_is_prepared_stays() {
     each(|world| {
         world.fill("q", 0..5);
         let (c, control) = controlled(world, "c");
-        let (s, r) = (world[c].sender("q"), world[c].receiver("q", 2));
+        let s = world[c].sender("q");
+        let r = world[c].receiver("q", 2);
         world.run();
         let local = declare(world, c, control);
         world[c].decide_in(&local, r, 0, Some(Outcome::Accepted), true);
         world[c].send_in(&local, s, number(10), false);
         world.run();
         let (d, control) = controlled(world, "d");
-        let (s, r) = (world[d].sender("q"), world[d].receiver("q", 1));
+        let s = world[d].sender("q");
+        let r = world[d].receiver("q", 1);
         world.run();
         assert_eq!(start(world, d, control, b"X", flags::NONE), "declared");
         let branch = world[d].links[control].declared.last().unwrap().clone();

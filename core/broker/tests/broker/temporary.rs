@@ -12,7 +12,8 @@ pub(crate) const TOPIC: &str = "temporary-topic";
 
 pub(crate) fn attach_target(world: &mut World, c: C, target: Target<'_>) -> usize {
     let name = format!("t{}", world[c].links.len());
-    let (source, target) = (Some(Source::default()), Some(target.into()));
+    let source = Some(Source::default());
+    let target = Some(target.into());
     world[c].attach(
         0,
         &Attach {
@@ -46,7 +47,8 @@ fn the_whole_life_of_a_temporary_destination_writes_nothing() {
         each_with(
             |config| config.auto_create = false,
             |world| {
-                let (owner, (other, control)) = (world.client("owner"), controlled(world, "other"));
+                let owner = world.client("owner");
+                let (other, control) = controlled(world, "other");
                 let batches = world.memory.submitted();
                 let (creator, address) = create(world, owner, kind);
                 assert!(
@@ -58,10 +60,8 @@ fn the_whole_life_of_a_temporary_destination_writes_nothing() {
                 assert!(
                     matches!(totals, Reply::Topics(TopicReply::Totals(totals)) if totals.temporary_destinations == 1)
                 );
-                let (r, s) = (
-                    world[owner].receiver(&address, 10),
-                    world[other].sender(&address),
-                );
+                let r = world[owner].receiver(&address, 10);
+                let s = world[other].sender(&address);
                 world.run();
                 world[other].send(s, Msg::new(1).durable(true).bytes());
                 let txn = declare(world, other, control);
@@ -91,7 +91,8 @@ fn the_whole_life_of_a_temporary_destination_writes_nothing() {
 #[test]
 fn a_dynamic_source_is_private_and_ends_with_its_connection() {
     each(|world| {
-        let (owner, other) = (world.client("owner"), world.client("other"));
+        let owner = world.client("owner");
+        let other = world.client("other");
         let source = Some(Source {
             dynamic: true,
             ..Source::default()
@@ -155,7 +156,8 @@ fn bodies_beyond_memory_are_stored_until_the_next_start() {
 #[test]
 fn a_transaction_survives_the_end_of_its_reply_queue() {
     each(|world| {
-        let (owner, (c, control)) = (world.client("owner"), controlled(world, "service"));
+        let owner = world.client("owner");
+        let (c, control) = controlled(world, "service");
         let (creator, address) = create(world, owner, QUEUE);
         let senders = [world[c].sender(&address), world[c].sender("q")];
         let txn = declare(world, c, control);
@@ -218,10 +220,8 @@ fn replies_need_no_permission_but_roles_and_limits_apply() {
         let [client, service, eve] =
             ["client", "service", "eve"].map(|user| connect(world, user).0);
         let (creator, address) = create(world, client, QUEUE);
-        let (r, s) = (
-            world[client].receiver(&address, 1),
-            world[service].sender(&address),
-        );
+        let r = world[client].receiver(&address, 1);
+        let s = world[service].sender(&address);
         world[service].send(s, number(1));
         for link in [world[eve].sender(&address), create(world, eve, QUEUE).0] {
             assert_eq!(state(world, eve, link), DENIED);

@@ -68,7 +68,8 @@ fn the_reply_echoes_the_peers_terminus() {
 #[test]
 fn an_echo_that_exceeds_the_peers_frame_size_is_left_out() {
     each(|world| {
-        let (c, long) = (world.narrow_client("c", 100, 512), "x".repeat(600));
+        let c = world.narrow_client("c", 100, 512);
+        let long = "x".repeat(600);
         let link = attach(world, c, Role::Sender, source(&long), target("q"));
         assert!(world[c].links[link].answer.contains("source: None"));
     });

@@ -189,7 +189,8 @@ fn delayed_messages_arrive_on_time_and_hold_back_no_others() {
                 codec::put_timestamp(out, wall_ms)
             })
         };
-        let (c, now) = (world.client("c"), world.now.wall_ms);
+        let c = world.client("c");
+        let now = world.now.wall_ms;
         let r = world[c].receiver("q", 9);
         let never = [delayed(6, i64::MAX), delayed(7, 900).ttl(150)];
         let others = [
@@ -240,7 +241,8 @@ fn all_times_survive_clock_steps_and_crashes() {
     for step_ms in [1_000, -3_600_000, 3_650 * DAY_MS, -3_650 * DAY_MS] {
         each(|world| {
             declare(world, "q", "redelivery_delay_ms=5000");
-            let (c, now) = (world.client("c"), world.now.wall_ms);
+            let c = world.client("c");
+            let now = world.now.wall_ms;
             let r = received(world, c, "q", [1], 1);
             world[c].modify(r, 0, true, false, &[]);
             send(
@@ -310,7 +312,8 @@ fn a_backoff_leaves_nothing_in_the_store_however_it_ends() {
         });
         world.pass(100);
         assert_eq!(take(world, "Expiry"), [1]);
-        let (mut store, mut found) = (world.memory.restart(1).handle(ShardId(0)), Vec::new());
+        let mut store = world.memory.restart(1).handle(ShardId(0));
+        let mut found = Vec::new();
         while store.recover(100, &mut found) {}
         found.retain(|item| matches!(item, Recovered::Meta(meta) if (40..48).contains(&meta.kind)));
         assert_eq!(
@@ -327,7 +330,8 @@ fn time_runs_during_a_prepared_branch_and_takes_effect_at_its_end() {
         each(|world| {
             send(world, "q", [Msg::new(1).ttl(100)]);
             let (c, control) = controlled(world, "c");
-            let (r, s) = (world[c].receiver("q", 1), world[c].sender("q"));
+            let r = world[c].receiver("q", 1);
+            let s = world[c].sender("q");
             world.run();
             txn::start(world, c, control, b"g", flags::NONE);
             let id = world[c].links[control].declared[0].clone();
@@ -369,7 +373,8 @@ fn each_subscription_delays_and_expires_its_own_copy() {
             DURABLE.take(world, "away");
             let (listener, r) = PLAIN.listen(world, "present");
             let (c, control) = controlled(world, "c");
-            let (s, id) = (world[c].sender(TOPIC), txn::declare(world, c, control));
+            let s = world[c].sender(TOPIC);
+            let id = txn::declare(world, c, control);
             for message in [delayed(1, 200).ttl(300), Msg::new(2), Msg::new(3).ttl(50)]
                 .map(|message| message.bytes())
             {
@@ -409,8 +414,8 @@ fn a_link_that_desires_delayed_delivery_is_offered_it() {
             }
             .into(),
         );
-        let (c, desired_capabilities) =
-            (world.client("c"), codec::Symbols::one("DELAYED_DELIVERY"));
+        let c = world.client("c");
+        let desired_capabilities = codec::Symbols::one("DELAYED_DELIVERY");
         let attach = codec::Attach {
             name: "s",
             role: codec::Role::Sender,

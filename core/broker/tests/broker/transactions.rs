@@ -48,7 +48,8 @@ fn sends_and_acknowledgements_in_several_queues_happen_together() {
             world.declare(queue);
         }
         let r = received(world, c, "a", 1..=3, 2);
-        let (b, d) = (world[c].sender("b"), world[c].sender("d"));
+        let b = world[c].sender("b");
+        let d = world[c].sender("d");
         world.run();
         let txn = declare(world, c, control);
         let tokens = [10, 11].map(|n| world[c].send_in(&txn, b, number(n), false));
@@ -91,7 +92,8 @@ fn nothing_is_accepted_or_seen_before_the_commit_is_durable() {
     each(|world| {
         let (c, control) = controlled(world, "c");
         let r = received(world, c, "a", [1], 1);
-        let (b, watch) = (world[c].sender("b"), world.client("watch"));
+        let b = world[c].sender("b");
+        let watch = world.client("watch");
         let seen = world[watch].receiver("b", 10);
         world.run();
         let txn = declare(world, c, control);
@@ -135,7 +137,8 @@ fn several_at_once_over_links_and_sessions_do_not_mix() {
         world.run();
         let txns: Vec<Vec<u8>> = (0..3).map(|_| declare(world, c, control)).collect();
         for n in 0..9 {
-            let (txn, link) = (&txns[n as usize % 3], if n % 2 == 0 { one } else { two });
+            let txn = &txns[n as usize % 3];
+            let link = if n % 2 == 0 { one } else { two };
             world[c].send_in(txn, link, number(n), n % 4 == 0);
         }
         let plain = world[c].send(one, number(100));
@@ -438,7 +441,8 @@ fn a_full_queue_or_one_that_goes_is_told_at_the_end() {
             },
         );
         world.declare("gone");
-        let (small, gone) = (world[c].sender("small"), world[c].sender("gone"));
+        let small = world[c].sender("small");
+        let gone = world[c].sender("gone");
         world.run();
         let txn = declare(world, c, control);
         // Credit for more than fits is not given, so that only one that is not asked for can be too many.
@@ -753,7 +757,8 @@ fn what_was_answered_is_there_after_a_crash_and_nothing_else() {
         let r = received(world, c, "a", 1..=4, 4);
         let s = world[c].sender("b");
         world.run();
-        let (one, two) = (declare(world, c, control), declare(world, c, control));
+        let one = declare(world, c, control);
+        let two = declare(world, c, control);
         for (n, txn) in [(0, &one), (1, &two)] {
             world[c].send_in(txn, s, number(10 + n), false);
             world[c].decide_in(txn, r, n as usize, ACCEPTED, true);
@@ -775,7 +780,8 @@ fn what_became_of_a_commit_whose_reply_was_lost() {
         let (c, control) = controlled(world, "c");
         let s = world[c].sender("q");
         world.run();
-        let (one, two) = (declare(world, c, control), declare(world, c, control));
+        let one = declare(world, c, control);
+        let two = declare(world, c, control);
         world[c].send_in(&one, s, number(1), false);
         world[c].send_in(&two, s, number(2), false);
         world.run();

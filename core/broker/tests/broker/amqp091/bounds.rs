@@ -24,7 +24,8 @@ const BOUNDS: [&str; 5] = [
 fn a_waiting_consumer_gets_all_of_a_commit() {
     for arguments in BOUNDS {
         each(|world| {
-            let (mut consumer, mut producer) = (Rabbit::connect(world), Rabbit::connect(world));
+            let mut consumer = Rabbit::connect(world);
+            let mut producer = Rabbit::connect(world);
             consumer.expect(world, &format!("queue q {arguments}; consume q"), "");
 
             // This is more than a queue dispatches ahead of a link.
@@ -42,7 +43,8 @@ fn a_waiting_consumer_gets_all_of_a_commit() {
 fn a_waiting_consumer_gets_all_messages_of_one_flush() {
     for arguments in BOUNDS {
         each(|world| {
-            let (mut consumer, mut producer) = (Rabbit::connect(world), Rabbit::connect(world));
+            let mut consumer = Rabbit::connect(world);
+            let mut producer = Rabbit::connect(world);
             consumer.expect(world, &format!("queue q {arguments}; consume q"), "");
 
             world.hold_store();
@@ -57,7 +59,8 @@ fn a_waiting_consumer_gets_all_messages_of_one_flush() {
 #[test]
 fn a_waiting_consumer_gets_a_burst_of_dead_letters() {
     each(|world| {
-        let (mut consumer, mut worker) = (Rabbit::connect(world), Rabbit::connect(world));
+        let mut consumer = Rabbit::connect(world);
+        let mut worker = Rabbit::connect(world);
         consumer.expect(world, "queue dead x-max-length=2; consume dead", "");
         worker.expect(
             world,
@@ -83,7 +86,8 @@ fn a_waiting_consumer_gets_a_burst_of_dead_letters() {
 #[test]
 fn the_oldest_messages_go_to_the_consumer_before_any_is_dropped() {
     each(|world| {
-        let (mut consumer, mut producer) = (Rabbit::connect(world), Rabbit::connect(world));
+        let mut consumer = Rabbit::connect(world);
+        let mut producer = Rabbit::connect(world);
         consumer.expect(world, "queue q x-max-length=3; qos 2; consume q", "");
 
         producer.expect(
@@ -100,7 +104,8 @@ fn the_oldest_messages_go_to_the_consumer_before_any_is_dropped() {
 fn messages_wait_for_a_consumer_that_is_still_being_sent_earlier_ones() {
     for body in ["400000", "1500000"] {
         each(|world| {
-            let (mut consumer, mut producer) = (Rabbit::connect(world), Rabbit::connect(world));
+            let mut consumer = Rabbit::connect(world);
+            let mut producer = Rabbit::connect(world);
             consumer.expect(world, "queue q x-max-length=1; consume q", "");
 
             world.pipes[consumer.pipe].room = 0;
@@ -115,7 +120,8 @@ fn messages_wait_for_a_consumer_that_is_still_being_sent_earlier_ones() {
 #[test]
 fn a_consumer_that_reads_nothing_lifts_the_limit_only_so_far() {
     each(|world| {
-        let (mut consumer, mut producer) = (Rabbit::connect(world), Rabbit::connect(world));
+        let mut consumer = Rabbit::connect(world);
+        let mut producer = Rabbit::connect(world);
         consumer.expect(world, "queue q x-max-length=5; consume q", "");
         world.pipes[consumer.pipe].room = 0;
         producer.expect(world, "send - q 1500000", "");
@@ -133,7 +139,8 @@ fn a_consumer_that_reads_nothing_lifts_the_limit_only_so_far() {
 fn a_consumer_that_cannot_get_the_messages_does_not_lift_the_limit() {
     for (overflow, kept) in [("drop-head", "d e"), ("reject-publish", "b c")] {
         each(|world| {
-            let (mut active, mut standby) = (Rabbit::connect(world), Rabbit::connect(world));
+            let mut active = Rabbit::connect(world);
+            let mut standby = Rabbit::connect(world);
             let arguments =
                 format!("x-max-length=2 x-overflow={overflow} x-single-active-consumer=true");
             active.expect(world, &format!("queue q {arguments}; qos 1; consume q"), "");
@@ -196,7 +203,8 @@ fn delayed_messages_are_no_backlog() {
 #[test]
 fn uncommitted_messages_do_not_keep_others_out() {
     each(|world| {
-        let (mut transacted, mut c) = (Rabbit::connect(world), Rabbit::connect(world));
+        let mut transacted = Rabbit::connect(world);
+        let mut c = Rabbit::connect(world);
         transacted.expect(
             world,
             "queue q x-max-length=2 x-overflow=reject-publish; transacted; send - q a b",

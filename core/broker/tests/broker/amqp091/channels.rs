@@ -28,7 +28,8 @@ fn a_confirm_follows_the_flush_of_every_copy() {
 #[test]
 fn a_full_queue_withholds_only_its_own_confirms() {
     each(|world| {
-        let (mut c, mut other) = (Rabbit::connect(world), Rabbit::connect(world));
+        let mut c = Rabbit::connect(world);
+        let mut other = Rabbit::connect(world);
         limit(world, "full", OnFull::Block);
         c.expect(
             world,
@@ -131,7 +132,8 @@ fn a_transaction_spans_queues_and_a_rollback_keeps_the_deliveries() {
 #[test]
 fn direct_replies_reach_the_requester() {
     each(|world| {
-        let (mut c, mut other) = (Rabbit::connect(world), Rabbit::connect(world));
+        let mut c = Rabbit::connect(world);
+        let mut other = Rabbit::connect(world);
         other.expect(world, "queue q; consume q +no-ack", "");
         c.expect(
             world,

@@ -37,10 +37,8 @@ impl Rabbit {
             reply_to: String::new(),
             key: String::new(),
         };
-        let (out, response) = (
-            &mut world.pipes[pipe].to_broker,
-            format!("\0{user}\0secret"),
-        );
+        let out = &mut world.pipes[pipe].to_broker;
+        let response = format!("\0{user}\0secret");
         let capabilities = Table::encode([("consumer_cancel_notify", Value::Bool(true))]);
         let properties = Table::encode([("capabilities", Value::Table(Table(&capabilities)))]);
         out.extend(PROTOCOL_HEADER);
@@ -78,11 +76,9 @@ impl Rabbit {
     pub(crate) fn exchange(&mut self, world: &mut World, commands: &str) -> String {
         self.write(world, commands);
         world.run();
-        let (bytes, mut events, mut length) = (
-            std::mem::take(&mut world.pipes[self.pipe].from_broker),
-            String::new(),
-            (0, 0),
-        );
+        let bytes = std::mem::take(&mut world.pipes[self.pipe].from_broker);
+        let mut events = String::new();
+        let mut length = (0, 0);
         let mut input = &bytes[..];
         while let Some((_, frame)) = Frame::decode(&mut input, FRAME_BYTES).unwrap() {
             events += &match frame {
@@ -177,13 +173,11 @@ fn encode(command: &str, out: &mut Vec<u8>) {
         .split_whitespace()
         .filter(|word| !word.contains(['+', '=']))
         .map(|word| if word == "-" { "" } else { word });
-    let (arguments, no_wait, no_ack, exclusive, auto_delete) = (
-        Table(&table),
-        true,
-        has("no-ack"),
-        has("exclusive"),
-        has("auto-delete"),
-    );
+    let arguments = Table(&table);
+    let no_wait = true;
+    let no_ack = has("no-ack");
+    let exclusive = has("exclusive");
+    let auto_delete = has("auto-delete");
     let method = match words.collect::<Vec<_>>()[..] {
         ["open"] => Method::ChannelOpen,
         ["close"] => Method::ChannelClose {

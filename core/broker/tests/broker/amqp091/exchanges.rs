@@ -112,10 +112,8 @@ fn no_route_bypasses_a_permission() {
             ("ann", "a.#=send,receive,create"),
             ("root", "admin"),
         ]));
-        let (mut root, mut ann) = (
-            Rabbit::connect_as(world, "root"),
-            Rabbit::connect_as(world, "ann"),
-        );
+        let mut root = Rabbit::connect_as(world, "root");
+        let mut ann = Rabbit::connect_as(world, "ann");
         root.expect(
             world,
             "queue secret; exchange private fanout; queue a.shared",
@@ -153,7 +151,8 @@ fn no_route_bypasses_a_permission() {
 #[test]
 fn a_stomp_subscription_is_bound_while_it_lasts() {
     each(|world| {
-        let (mut c, stomp) = (Rabbit::connect(world), world.stomp(""));
+        let mut c = Rabbit::connect(world);
+        let stomp = world.stomp("");
         stomp.expect_refusal(
             world,
             "SUBSCRIBE id:0 destination:/exchange/none",

@@ -158,7 +158,8 @@ fn a_waiting_consumer_gets_a_message_however_long_the_flush_takes() {
         ("x-queue-type=quorum", "expiration=5"),
     ] {
         each(|world| {
-            let (mut consumer, mut producer) = (Rabbit::connect(world), Rabbit::connect(world));
+            let mut consumer = Rabbit::connect(world);
+            let mut producer = Rabbit::connect(world);
             consumer.expect(world, &format!("queue q {queue}; qos 300; consume q"), "");
 
             world.hold_store();

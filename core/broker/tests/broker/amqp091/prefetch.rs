@@ -12,7 +12,8 @@ fn a_full_channel_leaves_the_messages_of_its_other_queues_to_other_workers() {
         "consume a; consume b; qos 1 +global",
     ] {
         each(|world| {
-            let (mut busy, mut idle) = (Rabbit::connect(world), Rabbit::connect(world));
+            let mut busy = Rabbit::connect(world);
+            let mut idle = Rabbit::connect(world);
             busy.expect(world, &format!("queue a; queue b; {start}"), "");
             idle.expect(world, "send - a a", "");
             busy.expect(world, "", "a");
@@ -62,7 +63,8 @@ fn the_queues_of_a_channel_take_turns_and_keep_their_order() {
 #[test]
 fn a_turn_passes_on_when_another_worker_has_emptied_the_queue() {
     each(|world| {
-        let (mut c, mut other) = (Rabbit::connect(world), Rabbit::connect(world));
+        let mut c = Rabbit::connect(world);
+        let mut other = Rabbit::connect(world);
         c.expect(
             world,
             "queue a; queue b; qos 1 +global; consume a; consume b; send - a a b",

@@ -12,7 +12,8 @@ use packhorse_broker::Lost;
 #[test]
 fn an_exclusive_queue_ends_with_its_connection_or_the_process() {
     each(|world| {
-        let (mut c, mut other) = (Rabbit::connect(world), Rabbit::connect(world));
+        let mut c = Rabbit::connect(world);
+        let mut other = Rabbit::connect(world);
         c.expect(world, "queue a +exclusive; send - a x; get a", "x");
         c.expect(world, "reject 1", "");
         other.expect(world, "queue b +exclusive; consume a", "405");
@@ -31,7 +32,8 @@ fn an_exclusive_queue_ends_with_its_connection_or_the_process() {
 #[test]
 fn an_auto_delete_queue_ends_with_its_last_consumer() {
     each(|world| {
-        let (mut c, mut other) = (Rabbit::connect(world), Rabbit::connect(world));
+        let mut c = Rabbit::connect(world);
+        let mut other = Rabbit::connect(world);
         c.expect(
             world,
             "queue q +auto-delete; send - q x; get q +no-ack",

@@ -46,7 +46,9 @@ struct Manager {
 }
 
 fn request<'a>(verb: &str, name: &'a str) -> Request<'a> {
-    let (format_id, global_id, branch_qualifier) = (1, name.as_bytes(), &b"b"[..]);
+    let format_id = 1;
+    let global_id = name.as_bytes();
+    let branch_qualifier = &b"b"[..];
     let start = |flags| {
         Request::Start(XaStart {
             format_id,
@@ -353,7 +355,9 @@ fn the_owning_node_applies_the_rules_of_ownership() {
 #[test]
 fn the_status_of_a_commit_comes_from_its_node() {
     clusters(3, |mesh| {
-        let ([a, b, _], broker, session) = (managers(mesh), [1; 16], [7; 16]);
+        let [a, b, _] = managers(mesh);
+        let broker = [1; 16];
+        let session = [7; 16];
         let txn = declare(&mut mesh[A], a.c, a.control);
         assert_eq!(
             a.ask(

@@ -133,7 +133,8 @@ fn text_passes_between_core_and_stomp() {
 fn bytes_and_priorities_pass_between_core_and_amqp() {
     each(|world| {
         let c = world.client("amqp");
-        let (sender, receiver) = (world[c].sender("in"), world[c].receiver("out", 1));
+        let sender = world[c].sender("in");
+        let receiver = world[c].receiver("out", 1);
         world.run();
         world[c].send(
             sender,

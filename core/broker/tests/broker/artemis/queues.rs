@@ -84,7 +84,8 @@ fn a_query_describes_a_subscription_as_a_multicast_queue_of_its_topic() {
 fn a_query_creates_nothing() {
     each(|world| {
         let mut core = Core::connect(world);
-        let (queue, address) = (core.query_queue(world, "q"), core.query_address(world, "q"));
+        let queue = core.query_queue(world, "q");
+        let address = core.query_address(world, "q");
         assert!(!queue.exists && !address.exists);
         assert!(queue.auto_create && address.auto_create);
         assert!(!world.exists("q"));

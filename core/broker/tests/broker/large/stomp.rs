@@ -6,7 +6,8 @@ use packhorse_broker::Lost;
 
 #[test]
 fn senders_that_stop_within_a_text_have_it_on_disk_and_delay_nobody() {
-    let (long, short) = ("aé€😀".repeat(600_000), "x".repeat(3 << 20));
+    let long = "aé€😀".repeat(600_000);
+    let short = "x".repeat(3 << 20);
     each_with(SMALL_MEMORY, |world| {
         let [first, second, third] = [(); 3].map(|()| world.stomp(""));
         let [rest, _] = [first, second].map(|client| {

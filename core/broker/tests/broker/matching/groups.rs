@@ -37,7 +37,8 @@ fn a_group_moves_whole_and_in_order_when_its_owner_dies_also_after_a_restart() {
     each(|world| {
         send(world, (0..400).map(|n| grouped(n, "a")));
         world.restart();
-        let (owner, others) = (world.client("owner"), world.client("others"));
+        let owner = world.client("owner");
+        let others = world.client("others");
         select(world, owner, "", 100);
         let links = [1000; 2].map(|credit| select(world, others, "", credit));
         assert_eq!(links.map(|link| world[others].numbers(link).len()), [0, 0]);

@@ -15,7 +15,8 @@ fn take(world: &mut World) -> Vec<u64> {
 #[test]
 fn only_the_newest_message_of_each_key_stays_through_a_crash() {
     // These two are the same as a `float`.
-    let (a, b) = (1 << 40, (1 << 40) + 1);
+    let a = 1 << 40;
+    let b = (1 << 40) + 1;
     each(|world| {
         configure(world, "last_value_key", "x");
         send(

@@ -62,35 +62,27 @@ impl Model {
     }
 
     fn may_take(&self, link: usize, message: &Message) -> bool {
-        let (consumer, owner) = (
-            &self.consumers[&link],
-            message.group.and_then(|group| self.owners.get(&group)),
-        );
+        let consumer = &self.consumers[&link];
+        let owner = message.group.and_then(|group| self.owners.get(&group));
         (consumer.matches)(message)
             && !consumer.refused.contains(message)
             && owner.is_none_or(|owner| *owner == link)
     }
 
     fn send(&mut self, world: &mut World) {
-        let (count, priority) = (
-            if self.below(12) == 0 { 150 } else { 3 },
-            4 + self.below(2) as u8,
-        );
+        let count = if self.below(12) == 0 { 150 } else { 3 };
+        let priority = 4 + self.below(2) as u8;
         let messages = (0..count).map(|_| {
-            let (number, x, group) = (
-                self.sent.len() as u64,
-                self.below(4),
-                Some(self.below(8)).filter(|g| *g < 4),
-            );
-            let (message, name) = (
-                Message {
-                    priority: Reverse(priority),
-                    number,
-                    x,
-                    group,
-                },
-                group.map(|g| g.to_string()),
-            );
+            let number = self.sent.len() as u64;
+            let x = self.below(4);
+            let group = Some(self.below(8)).filter(|g| *g < 4);
+            let message = Message {
+                priority: Reverse(priority),
+                number,
+                x,
+                group,
+            };
+            let name = group.map(|g| g.to_string());
             self.sent.push(message);
             self.ready.insert(message);
             let properties = Properties {
@@ -105,12 +97,10 @@ impl Model {
     }
 
     fn subscribe(&mut self, world: &mut World, c: C) {
-        let ((selector, matches), priority) =
-            (SELECTORS[self.below(10) as usize], self.below(4) / 3);
-        let (address, credit) = (
-            format!("q?consumer-priority={priority}"),
-            self.below(9) as u32,
-        );
+        let (selector, matches) = SELECTORS[self.below(10) as usize];
+        let priority = self.below(4) / 3;
+        let address = format!("q?consumer-priority={priority}");
+        let credit = self.below(9) as u32;
         let link = attach(
             world,
             c,
@@ -136,11 +126,9 @@ impl Model {
     }
 
     fn step(&mut self, world: &mut World, c: C) {
-        let (action, at, amount) = (
-            self.below(9),
-            self.below(7) as usize,
-            self.below(10).pow(2) as u32,
-        );
+        let action = self.below(9);
+        let at = self.below(7) as usize;
+        let amount = self.below(10).pow(2) as u32;
         let Some((&link, consumer)) = self.consumers.iter_mut().nth(at) else {
             return self.subscribe(world, c);
         };
@@ -237,13 +225,11 @@ fn every_consumer_with_credit_gets_the_first_message_that_it_may_have() {
         each_with(
             |config| config.memory_bytes = memory_bytes,
             |world| {
-                let (c, mut model) = (
-                    world.client("c"),
-                    Model {
-                        random: seed.replace(seed.get() + 1),
-                        ..Model::default()
-                    },
-                );
+                let c = world.client("c");
+                let mut model = Model {
+                    random: seed.replace(seed.get() + 1),
+                    ..Model::default()
+                };
                 for _ in 0..300 {
                     model.step(world, c);
                     // A turn that only loads bodies looks idle to the world.

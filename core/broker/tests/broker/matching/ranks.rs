@@ -23,16 +23,15 @@ fn receiver(world: &mut World, c: C, address: &str, credit: u32) -> usize {
 fn a_lower_priority_gets_only_what_exceeds_the_credit_of_the_higher() {
     for property in ["priority", "rabbitmq:priority"] {
         each(|world| {
-            let (c, mut encoded) = (world.client("c"), Vec::new());
+            let c = world.client("c");
+            let mut encoded = Vec::new();
             ValueWriter::map(&mut encoded, |map| {
                 codec::put_symbol(map.next(), property);
                 codec::put_uint(map.next(), 5);
             });
             let properties = Map::from_encoded(&encoded, &Limits::default()).ok();
-            let (low, middle) = (
-                receiver(world, c, "q?consumer-priority=-1", 99),
-                receiver(world, c, "q", 10),
-            );
+            let low = receiver(world, c, "q?consumer-priority=-1", 99);
+            let middle = receiver(world, c, "q", 10);
             // More credit than a link passes to its queue at once.
             let high = attach(
                 world,

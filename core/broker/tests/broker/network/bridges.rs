@@ -414,7 +414,8 @@ fn pages_list_every_lane_once() {
     meshes(2, |mesh| {
         mesh.bridge(A, B, |bridge| bridge.direction = BridgeDirection::Both);
         (0..24).for_each(|n| mesh[n % 2].fill(&format!("q{}", n / 2), 0..1));
-        let (mut filter, mut listed) = (LaneFilter::default(), Vec::new());
+        let mut filter = LaneFilter::default();
+        let mut listed = Vec::new();
         filter.limit = Some(5);
         for page in 0..5 {
             let Ok(NetworkReply::Lanes { lanes, more }) =

@@ -126,7 +126,8 @@ fn shares_follow_credit_and_local_consumers_come_first() {
 fn a_browser_or_a_consumer_without_credit_draws_nothing() {
     clusters(|mesh| {
         mesh[A].fill("q", 0..5);
-        let (browser, idle) = (mesh[B].client("browser"), mesh[C].client("idle"));
+        let browser = mesh[B].client("browser");
+        let idle = mesh[C].client("idle");
         let b = mesh[B][browser].browser("q", 1_000);
         mesh[C][idle].receiver("q", 0);
         mesh.pass(5_000);

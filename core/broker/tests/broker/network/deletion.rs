@@ -94,7 +94,9 @@ fn the_bindings_of_a_deleted_queue_do_not_return_with_its_successor() {
 fn a_deletion_that_one_node_must_refuse_changes_nothing_on_the_others() {
     clusters(|mesh| {
         run(mesh, A, "queue q; bind amq.direct q k; send - q x");
-        let (format_id, global_id, branch_qualifier) = (1, &b"g"[..], &b"b"[..]);
+        let format_id = 1;
+        let global_id = &b"g"[..];
+        let branch_qualifier = &b"b"[..];
         let (c, control) = controlled(&mut mesh[B], "manager");
         let ask = |mesh: &mut Mesh, request| {
             mesh[B][c].request(control, &request);

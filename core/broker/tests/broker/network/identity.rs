@@ -198,10 +198,8 @@ fn a_replaced_peer_is_no_stall_and_is_abandoned_by_its_id() {
 
 #[test]
 fn only_the_known_broker_can_change_its_login() {
-    let (mut accounts, verifier) = (
-        users(&[("ann", ""), ("bob", "")]),
-        Verifier::new("secret", [1; 16]),
-    );
+    let mut accounts = users(&[("ann", ""), ("bob", "")]);
+    let verifier = Verifier::new("secret", [1; 16]);
     for name in ["ann", "bob"] {
         accounts
             .get_mut(name)

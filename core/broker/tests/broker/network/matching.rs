@@ -68,10 +68,8 @@ fn sent(mesh: &mut Mesh, node: usize) -> u64 {
 #[test]
 fn each_broker_gets_the_messages_that_its_consumer_selects() {
     networks(|mesh| {
-        let (local, remote) = (
-            Consumer::new(mesh, A, "x = 1", 500),
-            Consumer::new(mesh, B, "x = 2", 500),
-        );
+        let local = Consumer::new(mesh, A, "x = 1", 500);
+        let remote = Consumer::new(mesh, B, "x = 2", 500);
         send(&mut mesh[A], (0..200).map(|n| tagged(n, 1 + n % 2)));
         assert_eq!(
             local.numbers(mesh),
@@ -162,10 +160,8 @@ fn a_group_returns_in_order_when_its_remote_owner_dies() {
 #[test]
 fn a_group_that_a_peer_gives_back_does_not_circle() {
     networks(|mesh| {
-        let (owner, _other) = (
-            Consumer::new(mesh, B, "", 10),
-            Consumer::new(mesh, B, "x = 9", 1),
-        );
+        let owner = Consumer::new(mesh, B, "", 10);
+        let _other = Consumer::new(mesh, B, "x = 9", 1);
         send(&mut mesh[A], (0..5).map(|n| grouped(n, "g")));
         mesh.pass(500);
         let local = Consumer::new(mesh, A, "", 100);
@@ -181,10 +177,8 @@ fn a_group_that_a_peer_gives_back_does_not_circle() {
 #[test]
 fn a_group_leaves_a_peer_whose_remaining_consumers_do_not_select_it() {
     networks(|mesh| {
-        let (owner, _other) = (
-            Consumer::new(mesh, B, "", 10),
-            Consumer::new(mesh, B, "x = 9", 1),
-        );
+        let owner = Consumer::new(mesh, B, "", 10);
+        let _other = Consumer::new(mesh, B, "x = 9", 1);
         send(&mut mesh[A], [grouped(0, "g")]);
         mesh.pass(500);
         mesh[B][owner.c].accept(owner.link, 0);
@@ -239,10 +233,8 @@ fn a_group_leaves_a_peer_when_an_exclusive_consumer_takes_over() {
 #[test]
 fn credit_is_counted_per_selector() {
     networks(|mesh| {
-        let (slow, _idle) = (
-            Consumer::new(mesh, B, "x = 1", 2),
-            Consumer::new(mesh, B, "x = 2", 1000),
-        );
+        let slow = Consumer::new(mesh, B, "x = 1", 2);
+        let _idle = Consumer::new(mesh, B, "x = 2", 1000);
         send(&mut mesh[A], (0..100).map(|n| tagged(n, 1)));
         mesh.pass(5_000);
         assert_eq!(slow.numbers(mesh), [0, 1]);

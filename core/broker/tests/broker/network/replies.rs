@@ -144,10 +144,8 @@ fn a_thousand_short_lived_requesters_two_hops_away_leave_nothing_behind() {
         |mesh| {
             chain(mesh, 3);
             let service = mesh[C].client("service");
-            let (requests, s) = (
-                mesh[C][service].receiver("rpc", 1_000),
-                relay(&mut mesh[C], service),
-            );
+            let requests = mesh[C][service].receiver("rpc", 1_000);
+            let s = relay(&mut mesh[C], service);
             for wave in (0..1_000).step_by(50) {
                 let clients: Vec<_> = (wave..)
                     .zip(request(&mut mesh[A], wave..wave + 50))
@@ -210,11 +208,9 @@ fn request(world: &mut World, numbers: std::ops::Range<u64>) -> Vec<(world::C, u
     }
     world.run();
     let send = |(c, n): (world::C, u64)| {
-        let (address, s, mut properties) = (
-            world[c].links[0].address.clone(),
-            world[c].sender("rpc"),
-            Vec::new(),
-        );
+        let address = world[c].links[0].address.clone();
+        let s = world[c].sender("rpc");
+        let mut properties = Vec::new();
         Properties {
             reply_to: Some(&address),
             ..Properties::default()

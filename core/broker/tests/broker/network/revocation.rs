@@ -66,7 +66,8 @@ fn check_restore(revoker: usize, restarts: bool, meanwhile: impl Fn(&mut Mesh, &
             ];
 
             // In the name of its record, this grant looks like a token.
-            let (pattern, right) = ("token:q".parse().unwrap(), "receive".parse().unwrap());
+            let pattern = "token:q".parse().unwrap();
+            let right = "receive".parse().unwrap();
             edit(mesh, &mut files, A, |users| {
                 ["stolen", "kept"]
                     .into_iter()
@@ -77,7 +78,8 @@ fn check_restore(revoker: usize, restarts: bool, meanwhile: impl Fn(&mut Mesh, &
                     .grant(Clone::clone(&pattern), right)
                     .unwrap();
             });
-            let (backup, backup_file) = (mesh.snapshot(B, B), files[B].clone());
+            let backup = mesh.snapshot(B, B);
+            let backup_file = files[B].clone();
             if restarts {
                 mesh.crash(B);
                 mesh.pass(5_000);

@@ -261,16 +261,14 @@ fn the_queue_of_a_virtual_topic_gets_one_copy_from_every_node() {
 
 #[test]
 fn a_definition_that_changes_on_another_node_replaces_the_old_one() {
-    let (old, new) = (
-        Sub {
-            selector: URGENT,
-            ..DURABLE
-        },
-        Sub {
-            selector: Some("JMSPriority < 5"),
-            ..DURABLE
-        },
-    );
+    let old = Sub {
+        selector: URGENT,
+        ..DURABLE
+    };
+    let new = Sub {
+        selector: Some("JMSPriority < 5"),
+        ..DURABLE
+    };
     for is_reachable in [true, false] {
         meshes(3, |mesh| {
             cluster(mesh);
@@ -310,11 +308,10 @@ fn a_consumer_on_another_node_keeps_a_shared_subscription_and_its_messages() {
     ] {
         meshes(3, |mesh| {
             cluster(mesh);
-            let (near, far) = (mesh[A].client("near"), mesh[B].client("far"));
-            let (local, remote) = (
-                sub.attach(&mut mesh[A], near, 0),
-                sub.attach(&mut mesh[B], far, 0),
-            );
+            let near = mesh[A].client("near");
+            let far = mesh[B].client("far");
+            let local = sub.attach(&mut mesh[A], near, 0);
+            let remote = sub.attach(&mut mesh[B], far, 0);
             send(mesh, A, 0..3);
             mesh[A][near].detach(local, true);
             mesh.pass(10);

@@ -68,10 +68,8 @@ fn a_user_hears_nothing_about_hidden_destinations() {
             password: Some(Secret("secret".into())),
             ..login("c")
         };
-        let (mut ann, root) = (
-            Jms::connect_with(world, "c", info),
-            world.stomp("login:root passcode:secret"),
-        );
+        let mut ann = Jms::connect_with(world, "c", info);
+        let root = world.stomp("login:root passcode:secret");
         ann.ok(
             world,
             consume(

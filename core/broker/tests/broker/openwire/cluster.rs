@@ -78,7 +78,8 @@ impl Client {
             node,
             jms: Jms::negotiated(&mut mesh[node], name),
         };
-        let (user_name, password) = (user.map(Into::into), user.map(|_| Secret("secret".into())));
+        let user_name = user.map(Into::into);
+        let password = user.map(|_| Secret("secret".into()));
         client.ok(
             mesh,
             ConnectionInfo {

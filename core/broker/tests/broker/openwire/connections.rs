@@ -56,8 +56,8 @@ fn heartbeats_follow_the_lower_inactivity_duration() {
             max_inactivity_duration: 3000,
             ..WireFormatInfo::default()
         };
-        let (mut jms, mut unmonitored) =
-            (Jms::dial(world, "c", format), Jms::negotiated(world, "d"));
+        let mut jms = Jms::dial(world, "c", format);
+        let mut unmonitored = Jms::negotiated(world, "d");
         for _ in 0..10 {
             jms.tell(world, Command::KeepAliveInfo);
             world.run();
@@ -106,7 +106,8 @@ fn every_request_is_answered() {
 #[test]
 fn a_client_id_has_one_connection_and_a_socket_can_log_in_again() {
     each(|world| {
-        let (mut first, mut second) = (Jms::connect(world, "a"), Jms::negotiated(world, "b"));
+        let mut first = Jms::connect(world, "a");
+        let mut second = Jms::negotiated(world, "b");
         let rival = ConnectionInfo {
             client_id: Some("a".into()),
             ..login("b")
@@ -282,7 +283,8 @@ fn commands_in_any_order_are_all_answered_and_leave_nothing_behind() {
     ];
     for seed in 1..=4u64 {
         each(|world| {
-            let (mut jms, mut state) = (Jms::connect(world, "c"), seed);
+            let mut jms = Jms::connect(world, "c");
+            let mut state = seed;
             let mut draw = |below: i64| {
                 state = state
                     .wrapping_mul(6_364_136_223_846_793_005)
@@ -291,7 +293,8 @@ fn commands_in_any_order_are_all_answered_and_leave_nothing_behind() {
             };
             let mut requests = Vec::new();
             for _ in 0..400 {
-                let (name, consumer_id) = (NAMES[draw(8) as usize], consumer(draw(3)));
+                let name = NAMES[draw(8) as usize];
+                let consumer_id = consumer(draw(3));
                 let transaction_id = [None, local(1), branch("x")][draw(3) as usize];
                 let command: Command<'_> = match draw(16) {
                     0..3 => Message {
@@ -374,7 +377,8 @@ fn operators_see_and_close_connections_and_consumers() {
                 ClientCommand::List(kind, ClientFilter::default()),
             )
         });
-        let (connection, link) = (&connections[0].connection, links[1].link.as_ref().unwrap());
+        let connection = &connections[0].connection;
+        let link = links[1].link.as_ref().unwrap();
         assert_eq!(
             (
                 connection.protocol,

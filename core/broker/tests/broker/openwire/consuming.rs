@@ -380,7 +380,8 @@ fn selectors_priorities_and_exclusivity_choose_the_consumer() {
         ),
     ] {
         each(|world| {
-            let (mut plain, mut special) = (consuming(world, 0, 9), Jms::connect(world, "d"));
+            let mut plain = consuming(world, 0, 9);
+            let mut special = Jms::connect(world, "d");
             special.ok(world, info);
             for (number, kind) in [(1, "a"), (2, "b"), (3, "a")] {
                 plain.ok(

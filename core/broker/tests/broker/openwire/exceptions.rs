@@ -24,7 +24,8 @@ fn a_duplicate_client_id_is_reported_in_the_package_of_the_client() {
                 provider_version: Some(version.into()),
                 ..Default::default()
             };
-            let (mut rival, mut info) = (Jms::dial(world, "rival", format), login("rival"));
+            let mut rival = Jms::dial(world, "rival", format);
+            let mut info = login("rival");
             info.client_id = Some("holder".into());
             let command = rival.request(world, info);
             world.run();

@@ -12,13 +12,11 @@ fn connect(world: &mut World, name: &'static str, user: &str) -> Jms {
         password: Some(Secret("secret".into())),
         ..login(name)
     };
-    let (mut jms, consumer_id) = (
-        Jms::connect_with(world, name, info),
-        ConsumerId {
-            session_id: -1,
-            ..consumer(1)
-        },
-    );
+    let mut jms = Jms::connect_with(world, name, info);
+    let consumer_id = ConsumerId {
+        session_id: -1,
+        ..consumer(1)
+    };
     let topics = "topic://ActiveMQ.Advisory.TempQueue,ActiveMQ.Advisory.TempTopic";
     jms.ok(
         world,
@@ -35,8 +33,8 @@ fn advisories_omit_the_destinations_of_other_users_who_can_still_reply() {
     for (name, scheme) in [("temp-queue://c:1", ""), ("temp-topic://c:1", "topic://")] {
         each(|world| {
             world.set_users(users(&[("ann", ""), ("service", ""), ("root", "admin")]));
-            let (mut owner, mut service) =
-                (connect(world, "c", "ann"), connect(world, "s", "service"));
+            let mut owner = connect(world, "c", "ann");
+            let mut service = connect(world, "s", "service");
             let operation = DestinationOperation::Add;
             owner.ok(
                 world,
@@ -111,8 +109,8 @@ fn another_user_who_knows_the_name_can_neither_read_nor_delete_a_temporary_desti
                 ("ann", ""),
                 ("service", "#=send,receive,browse,create,delete"),
             ]));
-            let (mut owner, mut service) =
-                (connect(world, "c", "ann"), connect(world, "s", "service"));
+            let mut owner = connect(world, "c", "ann");
+            let mut service = connect(world, "s", "service");
             owner.ok(world, change(name, DestinationOperation::Add));
             service.ok(world, consume("requests", 1));
             owner.ok(
@@ -202,7 +200,8 @@ fn a_start_of_another_users_branch_is_denied_in_every_state() {
     use TransactionOperation::{Begin, End, Prepare};
     each(|world| {
         world.set_users(users(&[("ann", ""), ("eve", "other=send")]));
-        let (mut owner, mut other) = (connect(world, "c", "ann"), connect(world, "s", "eve"));
+        let mut owner = connect(world, "c", "ann");
+        let mut other = connect(world, "s", "eve");
         owner.ok(world, txn(Begin, branch("x")));
         owner.ok(
             world,
@@ -227,7 +226,8 @@ fn advisories_report_the_queues_and_topics_that_a_user_may_see() {
     use DestinationOperation::{Add, Remove};
     each(|world| {
         world.set_users(users(&[("ann", "a.#=send"), ("root", "admin")]));
-        let (mut root, mut ann) = (connect(world, "r", "root"), connect(world, "c", "ann"));
+        let mut root = connect(world, "r", "root");
+        let mut ann = connect(world, "c", "ann");
         for name in ["a.old", "hidden", "topic://a.old"] {
             root.ok(world, change(name, Add));
         }

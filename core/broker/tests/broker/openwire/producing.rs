@@ -74,10 +74,8 @@ fn a_full_queue_withholds_its_answers_and_blocks_nothing_else() {
                 ..message("small", 4)
             },
         );
-        let (send, composite) = (
-            jms.request(world, message("small", 5)),
-            jms.request(world, message("small,other", 6)),
-        );
+        let send = jms.request(world, message("small", 5));
+        let composite = jms.request(world, message("small,other", 6));
         jms.tell(world, txn(Begin, local(1)));
         jms.tell(
             world,
@@ -142,7 +140,8 @@ fn asynchronous_sends_are_not_read_faster_than_they_are_stored() {
     in_one(
         |config| config.memory_bytes = 16 << 20,
         |world| {
-            let (mut jms, content) = (Jms::connect(world, "c"), vec![0; 64 << 10]);
+            let mut jms = Jms::connect(world, "c");
+            let content = vec![0; 64 << 10];
             for queue in ["a", "b"] {
                 world.declare(queue);
                 world.hold_store();
@@ -265,7 +264,8 @@ fn an_oversized_message_is_skipped_and_fails_its_transaction() {
     each_with(
         |config| config.max_message_bytes = 10_000,
         |world| {
-            let (mut jms, content) = (Jms::connect(world, "c"), vec![0; 300_000]);
+            let mut jms = Jms::connect(world, "c");
+            let content = vec![0; 300_000];
             assert_eq!(
                 jms.call(
                     world,
@@ -414,7 +414,8 @@ fn a_network_connector_forwards_once_per_queue_and_not_in_duplex() {
 #[test]
 fn a_producer_whose_replay_failed_gets_its_window_back() {
     each(|world| {
-        let (mut jms, name) = (super::failover::reconnect(world), "temp-queue://other:1");
+        let mut jms = super::failover::reconnect(world);
+        let name = "temp-queue://other:1";
         assert_eq!(jms.call(world, windowed(name)), NO_DESTINATION);
         jms.tell(
             world,

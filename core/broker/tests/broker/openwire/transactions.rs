@@ -121,13 +121,11 @@ fn a_timeout_or_an_operator_closes_the_connection_that_holds_the_copies() {
             world.run();
             world.pass(300_000);
             assert_eq!(jms.is_closed(world), !steps.contains(&Prepare));
-            let (xid, by) = (
-                Xid::new(1, b"x", b"b").unwrap(),
-                By {
-                    who: "ann".into(),
-                    reason: "stuck".into(),
-                },
-            );
+            let xid = Xid::new(1, b"x", b"b").unwrap();
+            let by = By {
+                who: "ann".into(),
+                reason: "stuck".into(),
+            };
             world.ask(broker::Command::TxDecide {
                 xid,
                 act: TxAct::Rollback,
@@ -236,7 +234,8 @@ fn only_a_branch_without_work_votes_read_only() {
 #[test]
 fn a_begin_joins_an_open_branch_and_its_failure_shows_at_the_end() {
     each(|world| {
-        let (mut first, mut second) = (consuming(world, 1, 9), Jms::connect(world, "d"));
+        let mut first = consuming(world, 1, 9);
+        let mut second = Jms::connect(world, "d");
         work(world, &mut first, branch("x"));
         second.ok(world, txn(Begin, branch("x")));
         second.ok(world, txn(Begin, branch("x")));
@@ -275,7 +274,8 @@ fn a_begin_joins_an_open_branch_and_its_failure_shows_at_the_end() {
 #[test]
 fn a_begin_does_not_restart_a_branch_that_a_lost_connection_has_rolled_back() {
     each(|world| {
-        let (mut first, mut second) = (consuming(world, 1, 9), Jms::connect(world, "d"));
+        let mut first = consuming(world, 1, 9);
+        let mut second = Jms::connect(world, "d");
         first.ok(world, txn(Begin, branch("x")));
         first.ok(
             world,

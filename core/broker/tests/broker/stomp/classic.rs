@@ -7,7 +7,8 @@ use crate::world::{Received, each};
 #[test]
 fn wildcards_and_lists_cover_present_and_later_queues() {
     each(|world| {
-        let (producer, c) = (world.stomp(""), world.stomp(""));
+        let producer = world.stomp("");
+        let c = world.stomp("");
         producer.expect(
             world,
             "SEND destination:/queue/a.1,/queue/other receipt:1|1",
@@ -64,10 +65,8 @@ fn a_selector_compares_headers_as_numbers() {
 #[test]
 fn a_map_passes_as_json() {
     each(|world| {
-        let (c, map) = (
-            world.stomp(""),
-            r#"{"map":{"entry":[{"string":["a","b"]},{"string":"i","int":5}]}}"#,
-        );
+        let c = world.stomp("");
+        let map = r#"{"map":{"entry":[{"string":["a","b"]},{"string":"i","int":5}]}}"#;
         c.expect(
             world,
             "SUBSCRIBE id:0 destination:q transformation:jms-map-json",
@@ -123,7 +122,8 @@ fn statistics_describe_each_matching_queue() {
 fn a_retroactive_subscriber_first_gets_the_latest_messages() {
     each(|world| {
         set_rules(world, &[("t", "retroactive_messages=2")]);
-        let (c, ordinary) = (world.stomp(""), world.stomp(""));
+        let c = world.stomp("");
+        let ordinary = world.stomp("");
         c.expect(world, &sends("destination:/topic/t", "123"), "");
         c.expect(
             world,

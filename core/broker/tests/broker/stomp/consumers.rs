@@ -43,7 +43,8 @@ fn acknowledgements_follow_the_mode_and_the_version() {
 #[test]
 fn an_unsent_delivery_of_a_lost_subscriber_returns_flagged() {
     each(|world| {
-        let (c, producer) = (world.stomp(""), world.stomp(""));
+        let c = world.stomp("");
+        let producer = world.stomp("");
         c.expect(
             world,
             "SUBSCRIBE id:0 destination:a ack:client; SUBSCRIBE id:1 destination:b ack:client",

@@ -19,7 +19,8 @@ fn headers_survive_and_map_to_amqp() {
         let r = world[c].browser("q", 1);
         world.run();
         let view = world[c].links[r].got[0].view();
-        let (header, properties) = (view.header(), view.properties());
+        let header = view.header();
+        let properties = view.properties();
         assert_eq!(
             (header.durable, header.priority, view.layout().body_kind()),
             (None, Some(7), Some(Section::Value))
@@ -114,7 +115,8 @@ fn delays_expiry_and_duplicate_ids_apply() {
 #[test]
 fn large_messages_reach_a_slow_reader_whole_and_in_order() {
     let body = "0123456789é".repeat(100_000);
-    let (mut sections, mut sequence) = (Vec::new(), Vec::new());
+    let mut sections = Vec::new();
+    let mut sequence = Vec::new();
     body.as_bytes()
         .chunks(500_000)
         .for_each(|chunk| write_data(&mut sections, chunk));

@@ -88,7 +88,8 @@ fn the_body_of_a_failed_send_is_skipped() {
     in_one(
         |_| {},
         |world| {
-            let (c, large) = (world.stomp(""), "x".repeat(2 << 20));
+            let c = world.stomp("");
+            let large = "x".repeat(2 << 20);
             for (headers, body) in [
                 ("destination:/topic/*", "small"),
                 ("destination:q transaction:none", &large),
@@ -109,7 +110,8 @@ fn the_body_of_a_failed_send_is_skipped() {
 #[test]
 fn a_refused_creation_can_be_repeated() {
     each(|world| {
-        let (c, mut options) = (world.stomp(""), Options::default());
+        let c = world.stomp("");
+        let mut options = Options::default();
         options.max_queues = 1;
         world.set_options(&options);
         world.declare("first");

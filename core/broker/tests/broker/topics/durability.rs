@@ -109,14 +109,12 @@ fn a_repeated_publish_is_recognized_after_a_crash() {
 fn a_transaction_reaches_the_subscriptions_that_exist_at_its_commit() {
     each(|world| {
         let (c, control) = controlled(world, "publisher");
-        let (s, own) = (
-            world[c].sender(TOPIC),
-            Sub {
-                no_local: true,
-                ..PLAIN
-            }
-            .attach(world, c, 10),
-        );
+        let s = world[c].sender(TOPIC);
+        let own = Sub {
+            no_local: true,
+            ..PLAIN
+        }
+        .attach(world, c, 10);
         for fails in [true, false] {
             let (leaving, link) = DURABLE.listen(world, "leaving");
             let txn = declare(world, c, control);
@@ -140,7 +138,8 @@ fn a_transaction_reaches_the_subscriptions_that_exist_at_its_commit() {
 fn a_drain_after_a_commit_waits_for_the_copies() {
     each(|world| {
         let (c, control) = controlled(world, "a");
-        let (s, link) = (world[c].sender(TOPIC), DURABLE.attach(world, c, 0));
+        let s = world[c].sender(TOPIC);
+        let link = DURABLE.attach(world, c, 0);
         let txn = declare(world, c, control);
         world[c].send_in(&txn, s, number(1), false);
         world.run();
@@ -169,7 +168,8 @@ fn a_prepared_branch_outlasts_crashes_and_the_subscription_that_it_consumed_from
             ..DURABLE
         };
         let (c, control) = controlled(world, "x");
-        let (s, link) = (world[c].sender(TOPIC), DURABLE.attach(world, c, 1));
+        let s = world[c].sender(TOPIC);
+        let link = DURABLE.attach(world, c, 1);
         world.fill(TOPIC, [0]);
         own.take(world, "x");
         DURABLE.take(world, "a");

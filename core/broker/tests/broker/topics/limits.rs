@@ -6,7 +6,8 @@ use packhorse_broker::{Command, Options, Reply};
 use packhorse_model::{AddressRule, PolicyPatch};
 
 fn limit(world: &mut World, full: &str) {
-    let (mut options, mut settings) = (Options::default(), PolicyPatch::default());
+    let mut options = Options::default();
+    let mut settings = PolicyPatch::default();
     settings
         .set("max_messages", "3")
         .and(settings.set("full", full))

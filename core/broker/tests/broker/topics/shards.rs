@@ -251,7 +251,8 @@ fn deleting_one_subscription_in_any_turn_leaves_a_large_message_to_the_others() 
 #[test]
 fn the_registry_knows_the_backlog_of_every_shard_right_after_a_start() {
     four_shards(|world| {
-        let (mut options, mut settings) = (Options::default(), PolicyPatch::default());
+        let mut options = Options::default();
+        let mut settings = PolicyPatch::default();
         settings
             .set("max_messages", "3")
             .and(settings.set("full", "block"))

@@ -364,7 +364,8 @@ impl Client {
         settled: bool,
         format: u32,
     ) -> u64 {
-        let (txn, tag) = (Vec::new(), Vec::new());
+        let txn = Vec::new();
+        let tag = Vec::new();
         self.put_out(
             link,
             Out {
@@ -382,7 +383,8 @@ impl Client {
 
     /// Attaches a sender that numbers its messages, in the first session.
     pub(crate) fn numbered_sender(&mut self, address: &str, opening: Opening) -> usize {
-        let (name, properties) = (format!("n{}", self.links.len()), opening.encoded());
+        let name = format!("n{}", self.links.len());
+        let properties = opening.encoded();
         let attach = Attach {
             name: &name,
             role: Role::Sender,
@@ -431,7 +433,8 @@ impl Client {
         bytes: Vec<u8>,
         settled: bool,
     ) -> u64 {
-        let (txn, tag) = (txn.into(), Vec::new());
+        let txn = txn.into();
+        let tag = Vec::new();
         self.put_out(
             link,
             Out {
@@ -710,7 +713,9 @@ impl Client {
                 outcome: None,
             });
             let state = (!out.txn.is_empty()).then_some(&state);
-            let (token, settled, format) = (out.token, out.settled, out.format);
+            let token = out.token;
+            let settled = out.settled;
+            let format = out.format;
             let tag = (!out.tag.is_empty()).then_some(&out.tag[..]);
             let params = SendParams {
                 token,

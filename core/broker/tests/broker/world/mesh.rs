@@ -174,7 +174,8 @@ impl Mesh {
 
     /// Lets time pass, and returns how often a timer woke a node.
     pub(crate) fn pass(&mut self, ms: u64) -> usize {
-        let (mut left_us, mut wakeups) = (ms * 1000, 0);
+        let mut left_us = ms * 1000;
+        let mut wakeups = 0;
         self.run();
         while left_us > 0 {
             let waits = self

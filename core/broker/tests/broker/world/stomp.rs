@@ -71,12 +71,10 @@ impl Stomp {
         self.write(world, frames);
         world.run();
         let bytes = std::mem::take(&mut world.pipes[self.pipe].from_broker);
-        let (mut input, mut decoder, mut next, mut all) = (
-            &bytes[..],
-            Decoder::default(),
-            Received::default(),
-            Vec::new(),
-        );
+        let mut input = &bytes[..];
+        let mut decoder = Decoder::default();
+        let mut next = Received::default();
+        let mut all = Vec::new();
         decoder.version = Version::V1_2;
         while let Some(event) = decoder.next(&mut input, &mut next.frame).unwrap() {
             match event {

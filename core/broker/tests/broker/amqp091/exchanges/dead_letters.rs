@@ -267,7 +267,8 @@ fn a_message_that_a_client_publishes_again_begins_a_new_history() {
         // A client of AMQP 1.0 also sends the broker's annotations back.
         world.pass(100);
         let other = world.client("other");
-        let (receiver, sender) = (world[other].receiver("target", 1), world[other].sender("a"));
+        let receiver = world[other].receiver("target", 1);
+        let sender = world[other].sender("a");
         world.run();
         let message = world[other].links[receiver].got[0].bytes.clone();
         world[other].accept(receiver, 0);

@@ -190,7 +190,8 @@ fn a_browser_waits_for_an_unreachable_node_and_then_fails() {
         [A, B]
             .into_iter()
             .for_each(|node| send(mesh, node, [Msg::new(node as u64)]));
-        let (mut client, (c, b)) = (Client::connect(mesh, B, "b", None), open(mesh, C, 0));
+        let mut client = Client::connect(mesh, B, "b", None);
+        let (c, b) = open(mesh, C, 0);
         isolate(mesh, A);
         let id = client.request(mesh, browser("", 100));
         mesh[C][c].credit(b, 10);
@@ -255,7 +256,8 @@ fn a_message_that_passes_a_home_is_seen_once() {
         mesh[A].command(0, packhorse_broker::Command::Settings(declare));
         mesh.pass(3_000);
         send(mesh, B, (0..3).map(Msg::new));
-        let (browser, consumer) = (open(mesh, B, 100), amqp(mesh, C, "consumer"));
+        let browser = open(mesh, B, 100);
+        let consumer = amqp(mesh, C, "consumer");
         assert_eq!(mesh.depths("q"), [3, 0, 0]);
         mesh[C][consumer].receiver("q", 100);
         mesh.pass(3_000);

@@ -62,10 +62,8 @@ fn ask(mesh: &mut Mesh, from: &mut Client, service: &mut Client, reply_to: &str)
 fn a_chosen_name_is_announced_before_it_is_confirmed_and_works_until_it_is_deleted() {
     for name in [NAME, TOPIC_NAME] {
         clusters(|mesh| {
-            let (mut owner, mut other) = (
-                Client::connect(mesh, A, OWNER, None),
-                Client::connect(mesh, B, "b", None),
-            );
+            let mut owner = Client::connect(mesh, A, OWNER, None);
+            let mut other = Client::connect(mesh, B, "b", None);
             let announce = |mesh: &mut Mesh, owner: &mut Client, other: &mut Client, operation| {
                 mesh.muted.push(B);
                 let id = owner.request(mesh, change(name, operation));
@@ -121,16 +119,16 @@ fn a_chosen_name_is_announced_before_it_is_confirmed_and_works_until_it_is_delet
 fn a_destination_of_an_amqp_client_serves_all_protocols() {
     for (kind, scheme) in [(QUEUE, "temp-queue"), (TOPIC, "temp-topic")] {
         clusters(|mesh| {
-            let (owner, other) = (amqp(mesh, A, "owner"), amqp(mesh, B, "other"));
+            let owner = amqp(mesh, A, "owner");
+            let other = amqp(mesh, B, "other");
             let (link, _) = create(&mut mesh[A], owner, kind);
-            let (mut jms, stomp) = (Client::connect(mesh, C, "c", None), mesh[B].stomp(""));
+            let mut jms = Client::connect(mesh, C, "c", None);
+            let stomp = mesh[B].stomp("");
             let address = mesh[A][owner].links[link].address.clone();
             let r = mesh[A][owner].receiver(&address, 10);
             assert_eq!(jms.events(mesh), format!("Add:{scheme}://{address}"));
-            let (thief, s) = (
-                mesh[B][other].receiver(&address, 1),
-                mesh[B][other].sender(&address),
-            );
+            let thief = mesh[B][other].receiver(&address, 1);
+            let s = mesh[B][other].sender(&address);
             mesh[B][other].send(s, Msg::new(1).bytes());
             stomp.write(
                 &mut mesh[B],
@@ -161,10 +159,8 @@ fn a_destination_of_an_amqp_client_serves_all_protocols() {
 fn replies_go_round_a_broken_link() {
     clusters(|mesh| {
         break_link(mesh);
-        let (mut owner, mut other) = (
-            requester(mesh, A, NAME, None),
-            Client::connect(mesh, C, "c", None),
-        );
+        let mut owner = requester(mesh, A, NAME, None);
+        let mut other = Client::connect(mesh, C, "c", None);
         other.ok(mesh, message(NAME, 1));
         mesh.pass(2_000);
         assert_eq!(owner.events(mesh), "1");
@@ -176,10 +172,8 @@ fn replies_go_round_a_broken_link() {
 #[test]
 fn a_partition_holds_replies_and_denies_no_destination() {
     clusters(|mesh| {
-        let (mut owner, mut other) = (
-            requester(mesh, A, NAME, None),
-            Client::connect(mesh, B, "b", None),
-        );
+        let mut owner = requester(mesh, A, NAME, None);
+        let mut other = Client::connect(mesh, B, "b", None);
         isolate(mesh, A);
         other.ok(mesh, message(NAME, 1));
         mesh.pass(45_000);
@@ -216,10 +210,8 @@ fn a_partition_holds_replies_and_denies_no_destination() {
 #[test]
 fn a_node_that_has_not_got_the_announcement_asks() {
     clusters(|mesh| {
-        let (mut owner, mut other) = (
-            Client::connect(mesh, A, OWNER, None),
-            Client::connect(mesh, B, "b", None),
-        );
+        let mut owner = Client::connect(mesh, A, OWNER, None);
+        let mut other = Client::connect(mesh, B, "b", None);
         mesh.muted.push(A);
         let id = owner.request(mesh, change(TOPIC_NAME, Add));
         mesh.pass(2_000);
@@ -244,10 +236,8 @@ fn set_users(mesh: &mut Mesh) {
 fn another_user_can_reply_but_neither_see_nor_take_the_destination() {
     clusters(|mesh| {
         set_users(mesh);
-        let (mut owner, mut eve) = (
-            requester(mesh, A, NAME, Some("ann")),
-            Client::connect(mesh, B, "b", Some("eve")),
-        );
+        let mut owner = requester(mesh, A, NAME, Some("ann"));
+        let mut eve = Client::connect(mesh, B, "b", Some("eve"));
         for (id, user) in [("c", "ann"), ("d", "root")] {
             assert_eq!(
                 Client::connect(mesh, C, id, Some(user)).events(mesh),
@@ -281,10 +271,8 @@ fn another_user_can_reply_but_neither_see_nor_take_the_destination() {
 fn replies_follow_a_client_that_fails_over() {
     clusters(|mesh| {
         set_users(mesh);
-        let (mut owner, mut eve) = (
-            requester(mesh, A, NAME, Some("ann")),
-            Client::connect(mesh, B, "b", Some("eve")),
-        );
+        let mut owner = requester(mesh, A, NAME, Some("ann"));
+        let mut eve = Client::connect(mesh, B, "b", Some("eve"));
         let address = ask(mesh, &mut owner, &mut eve, NAME);
         eve.ok(mesh, sender(&address));
         isolate(mesh, A);

@@ -227,7 +227,8 @@ fn delivery_mode(is_persistent: bool) -> Option<String> {
 }
 
 fn seen_over_amqp(view: &MessageView<'_>) -> Seen {
-    let (header, fields) = (view.header(), view.properties());
+    let header = view.header();
+    let fields = view.properties();
     let id = |id| {
         if let MessageId::String(id) = id {
             text(id)
@@ -362,10 +363,8 @@ type Reader = Box<dyn FnOnce(&mut World) -> Vec<Seen>>;
 fn subscribe(world: &mut World, via: Via, from: &str, browses: bool, selector: &str) -> Reader {
     let reader: Reader = match via {
         Via::Amqp => {
-            let (client, mut filter) = (
-                world.client(&format!("reader-{}", world.pipes.len())),
-                Vec::new(),
-            );
+            let client = world.client(&format!("reader-{}", world.pipes.len()));
+            let mut filter = Vec::new();
             ValueWriter::map(&mut filter, |map| {
                 codec::put_symbol(map.next(), "jms-selector");
                 let value = map.next();
@@ -564,7 +563,8 @@ fn absent_headers_have_the_same_defaults_and_redeliveries_the_same_count() {
         check_browsers(world, "q", &[("JMSTimestamp", &timestamp)], from);
         let selector = "JMSDestination = 'queue://q' AND JMSDeliveryTime = JMSTimestamp";
         for (earlier, to) in ALL.into_iter().enumerate() {
-            let (count, flag) = ((earlier + 1).to_string(), (earlier > 0).to_string());
+            let count = (earlier + 1).to_string();
+            let flag = (earlier > 0).to_string();
             let expected = [("JMSXDeliveryCount", &*count), ("JMSRedelivered", &*flag)];
             check_browsers(world, "q", &expected, from);
             check(
@@ -820,7 +820,8 @@ fn a_scheduled_delay_applies_once_unless_it_asks_for_repetition() {
         "AMQ_SCHEDULED_REPEAT",
         "AMQ_SCHEDULED_CRON",
     ];
-    let (zero, five) = (Primitive::Int(0), Primitive::Long(5));
+    let zero = Primitive::Int(0);
+    let five = Primitive::Long(5);
     let cases: [(&[_], _); 6] = [
         (&[], true),
         (&[(repeat, zero)], true),
@@ -838,10 +839,8 @@ fn a_scheduled_delay_applies_once_unless_it_asks_for_repetition() {
     ];
     for_each_sender(|world, from| {
         for (number, (others, is_accepted)) in cases.into_iter().enumerate() {
-            let (to, properties) = (
-                &format!("q{number}"),
-                &[&[("AMQ_SCHEDULED_DELAY", Primitive::Long(2500))], others].concat(),
-            );
+            let to = &format!("q{number}");
+            let properties = &[&[("AMQ_SCHEDULED_DELAY", Primitive::Long(2500))], others].concat();
             assert_eq!(
                 send(
                     world,
@@ -937,17 +936,16 @@ fn a_jms_client_over_amqp_gets_a_reply_topic_without_a_prefix() {
                 ..Sent::default()
             }
         ));
-        let (capabilities, default_outcome) = (Symbols::one("queue"), Some(Outcome::Released));
+        let capabilities = Symbols::one("queue");
+        let default_outcome = Some(Outcome::Released);
         let source = Some(Source {
             address: Some("q"),
             capabilities,
             default_outcome,
             ..Source::default()
         });
-        let (client, target) = (
-            world.client("jms"),
-            Some(AttachTarget::Target(Target::default())),
-        );
+        let client = world.client("jms");
+        let target = Some(AttachTarget::Target(Target::default()));
         let link = world[client].attach(
             0,
             &Attach {

@@ -24,7 +24,8 @@ fn body(length: usize) -> Vec<u8> {
 fn send(world: &mut World, via: Via, to: &str, body: &[u8]) {
     match via {
         Via::Amqp => {
-            let (client, mut bytes) = (world.client("sender"), Vec::new());
+            let client = world.client("sender");
+            let mut bytes = Vec::new();
             let link = world[client].sender(to);
             world.run();
             write_data(&mut bytes, body);
@@ -33,7 +34,8 @@ fn send(world: &mut World, via: Via, to: &str, body: &[u8]) {
             world[client].close();
         }
         Via::OpenWire | Via::Compressed => {
-            let (mut jms, compressed) = (Jms::connect(world, "sender"), via == Via::Compressed);
+            let mut jms = Jms::connect(world, "sender");
+            let compressed = via == Via::Compressed;
             let mut deflated = (body.len() as u32).to_be_bytes().to_vec();
             if compressed {
                 deflated.extend(miniz_oxide::deflate::compress_to_vec_zlib(body, 1));
@@ -50,7 +52,8 @@ fn send(world: &mut World, via: Via, to: &str, body: &[u8]) {
             jms.close(world);
         }
         Via::Stomp => {
-            let (stomp, length) = (world.stomp(""), body.len());
+            let stomp = world.stomp("");
+            let length = body.len();
             let head = format!("SEND\ndestination:{to}\ncontent-length:{length}\n\n");
             world.pipes[stomp.pipe]
                 .to_broker
@@ -301,7 +304,8 @@ fn a_browser_gets_all_of_a_message_that_is_consumed_meanwhile() {
 
 #[test]
 fn senders_that_stop_within_a_frame_have_it_on_disk_and_delay_nobody() {
-    let (long, short) = (body(6 << 20), body(3 << 20));
+    let long = body(6 << 20);
+    let short = body(3 << 20);
     each_with(SMALL_MEMORY, |world| {
         let stalled = ["first", "second"].map(|name| {
             let mut jms = Jms::connect(world, name);
@@ -338,7 +342,8 @@ fn senders_that_stop_within_a_frame_have_it_on_disk_and_delay_nobody() {
 
 #[test]
 fn the_properties_behind_a_large_body_apply_in_a_transaction_with_several_destinations() {
-    let (body, mut properties) = (body(2 << 20), Vec::new());
+    let body = body(2 << 20);
+    let mut properties = Vec::new();
     MapWriter::new(&mut properties).put("size", Primitive::Int(2));
     each(|world| {
         let mut jms = Jms::connect(world, "sender");

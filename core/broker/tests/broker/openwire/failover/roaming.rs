@@ -92,8 +92,8 @@ pub(super) fn run(
 #[test]
 fn a_client_id_moves_when_its_holder_has_closed() {
     clusters(2, |mesh| {
-        let (mut holder, mut rival) =
-            (connect_at(mesh, 0, "c"), Jms::negotiated(&mut mesh[1], "d"));
+        let mut holder = connect_at(mesh, 0, "c");
+        let mut rival = Jms::negotiated(&mut mesh[1], "d");
         let info = || ConnectionInfo {
             client_id: Some("c".into()),
             ..login("d")
@@ -150,7 +150,8 @@ fn a_replay_fails_while_the_owner_is_down_and_a_new_branch_does_not() {
 #[test]
 fn a_join_begins_no_second_branch_even_after_the_owner_has_lost_the_first() {
     clusters(2, |mesh| {
-        let (mut first, mut second) = (connect_at(mesh, 0, "c"), connect_at(mesh, 1, "d"));
+        let mut first = connect_at(mesh, 0, "c");
+        let mut second = connect_at(mesh, 1, "d");
         run(mesh, 0, &mut first, "x", &[End]);
         assert_eq!(call(mesh, 1, &mut second, txn(Begin, branch("x"))), "xa -6");
         mesh.crash(0);
@@ -244,7 +245,8 @@ fn work_that_another_node_drops_rolls_the_whole_branch_back() {
 #[test]
 fn dropped_work_rolls_a_branch_back_even_if_its_connection_is_lost_before_the_end() {
     clusters(2, |mesh| {
-        let (mut first, mut second) = (connect_at(mesh, 0, "c"), connect_at(mesh, 1, "d"));
+        let mut first = connect_at(mesh, 0, "c");
+        let mut second = connect_at(mesh, 1, "d");
         run(mesh, 0, &mut first, "x", &[]);
 
         second.tell(&mut mesh[1], txn(Begin, branch("x")));
@@ -270,7 +272,8 @@ fn dropped_work_rolls_a_branch_back_even_if_its_connection_is_lost_before_the_en
 #[test]
 fn the_end_of_dropped_work_waits_until_the_cut_off_owner_knows() {
     clusters(2, |mesh| {
-        let (mut first, mut second) = (connect_at(mesh, 0, "c"), connect_at(mesh, 1, "d"));
+        let mut first = connect_at(mesh, 0, "c");
+        let mut second = connect_at(mesh, 1, "d");
         assert_eq!(work(mesh, 0, &mut first, "x", 1), OK);
         isolate(mesh, 0);
 
@@ -326,7 +329,8 @@ fn work_that_a_limit_drops_rolls_the_whole_branch_back() {
                     (0..2).for_each(|node| mesh.join(node, "main", "secret"));
                     mesh.pass(5_000);
                 }
-                let (mut free, mut busy) = (connect_at(mesh, 0, "c"), connect_at(mesh, node, "d"));
+                let mut free = connect_at(mesh, 0, "c");
+                let mut busy = connect_at(mesh, node, "d");
                 for number in 0..open {
                     busy.tell(&mut mesh[node], txn(Begin, branch(&number.to_string())));
                 }
