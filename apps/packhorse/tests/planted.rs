@@ -36,7 +36,9 @@ fn an_ordinary_build_has_no_planted_fault() {
     for said in versions() {
         assert_eq!(said, format!("packhorse {}\n", env!("CARGO_PKG_VERSION")));
     }
-    // The names are in a build that can do it (`a_build_for_tests_has_all_names`), so their absence says something.
+
+    // The names are in a build that can do it (`a_build_for_tests_has_all_names`), so their absence
+    // says something.
     let binary = std::fs::read(BIN).unwrap();
     for name in [
         &b"drop-last-record"[..],
@@ -50,6 +52,7 @@ fn an_ordinary_build_has_no_planted_fault() {
             String::from_utf8_lossy(name)
         );
     }
+
     // And nobody can choose one.
     let dir = tempfile::tempdir().unwrap();
     let mut command = serve(dir.path(), &[]);
