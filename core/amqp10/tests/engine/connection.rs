@@ -126,6 +126,7 @@ fn a_failed_login_is_reported_in_sasl_and_ends_the_connection() {
 #[test]
 fn nothing_behind_the_login_is_read_before_it_is_decided() {
     let mut rig = Rig::raw_server(config());
+
     rig.feed(
         &[
             &SASL_PROTOCOL_HEADER[..],
@@ -139,15 +140,19 @@ fn nothing_behind_the_login_is_read_before_it_is_decided() {
     rig.out();
     assert_eq!(rig.seen().len(), 1);
     assert!(!rig.conn.wants_read());
+
     rig.feed(&[]);
     assert_eq!(rig.seen(), [""; 0]);
+
     rig.conn.sasl_outcome(SaslCode::Ok, None).unwrap();
     assert!(rig.conn.wants_read());
+
     rig.answer = false;
     rig.feed(&[]);
     assert_eq!(rig.seen(), ["opened(peer)"]);
     assert_eq!(rig.out(), ["outcome(Ok)", "AMQP"]);
     assert!(!rig.conn.wants_read());
+
     rig.conn
         .open(
             &Open {
@@ -238,6 +243,7 @@ fn our_open_fits_in_512_bytes() {
     });
     rig.answer = false;
     rig.feed(&[&PROTOCOL_HEADER[..], &open()].concat());
+
     let long = "x".repeat(600);
     assert_eq!(
         rig.conn.open(
@@ -249,6 +255,7 @@ fn our_open_fits_in_512_bytes() {
         ),
         Err(Misuse::FrameTooSmall)
     );
+
     rig.conn
         .open(
             &Open {
@@ -296,6 +303,7 @@ fn bad_sizes_and_offsets_are_caught_before_anything_is_held() {
         );
         assert_eq!(out, ["close(amqp:connection:framing-error)"]);
     }
+
     let mut rig = Rig::server();
     rig.feed(&[0xff, 0xff, 0xff, 0xff]);
     assert_eq!(rig.out(), ["close(amqp:connection:framing-error)"]);
@@ -304,8 +312,10 @@ fn bad_sizes_and_offsets_are_caught_before_anything_is_held() {
         !rig.conn.wants_close(),
         "the peer shall read our close first"
     );
+
     rig.feed(&[7; 10_000]);
     assert_eq!(rig.held(), 0);
+
     rig.now = rig.conn.next_deadline().unwrap();
     rig.conn.on_tick(rig.now).unwrap();
     assert!(rig.conn.wants_close());
@@ -391,6 +401,7 @@ fn a_max_frame_size_below_512_is_a_clean_close() {
             allow_bare: true,
             ..config()
         });
+
         rig.feed(
             &[
                 &PROTOCOL_HEADER[..],
@@ -409,9 +420,11 @@ fn a_max_frame_size_below_512_is_a_clean_close() {
             rig.out(),
             ["AMQP", "open", "close(amqp:connection:framing-error)"]
         );
+
         rig.feed(&perform(0, Close::default()));
         assert!(rig.conn.wants_close());
     }
+
     Rig::server_with(
         config(),
         Open {
@@ -441,6 +454,7 @@ fn max_frame_size_counts_per_direction() {
     rig.send(receiver("out", 1));
     rig.send(link_flow(1, 0, 10));
     rig.out();
+
     rig.transfer(first(0, 0), &"x".repeat(950));
     assert!(
         rig.seen()
@@ -448,6 +462,7 @@ fn max_frame_size_counts_per_direction() {
             .unwrap()
             .starts_with("transfer(0 first last")
     );
+
     rig.conn
         .send(
             rig.links[1],
@@ -462,6 +477,7 @@ fn max_frame_size_counts_per_direction() {
         assert!(size <= 600);
         rest = &rest[size..];
     }
+
     rig.transfer(first(0, 1), &"x".repeat(1000));
     assert_eq!(rig.out(), ["close(amqp:connection:framing-error)"]);
 }
@@ -528,16 +544,20 @@ fn they_expire_at_twice_our_idle_timeout_unless_we_do_not_read() {
         },
     );
     assert_eq!(rig.conn.next_deadline(), Some(6_000));
+
     rig.now = 5_000;
     rig.feed(&frame(9, |_| {}));
     rig.now = 10_999;
     rig.conn.on_tick(rig.now).unwrap();
+
     rig.conn.set_reading(false, rig.now);
     rig.now = 50_000;
     assert_eq!(rig.conn.next_deadline(), None);
     rig.conn.on_tick(rig.now).unwrap();
+
     rig.conn.set_reading(true, rig.now);
     assert_eq!(rig.conn.next_deadline(), Some(56_000));
+
     rig.now = 56_000;
     let fault = rig.conn.on_tick(rig.now).unwrap_err();
     assert_eq!(fault.condition, "amqp:resource-limit-exceeded");
@@ -566,6 +586,7 @@ fn an_idle_time_below_a_second_is_not_allowed_and_0_is_none() {
         .concat(),
     );
     assert_eq!(rig.out(), ["AMQP", "open", "close(amqp:not-allowed)"]);
+
     let rig = Rig::server_with(
         config(),
         Open {
@@ -617,6 +638,7 @@ fn after_our_close_nothing_is_sent_and_what_comes_is_dropped() {
     rig.send(sender("in", 0));
     rig.out();
     rig.seen();
+
     let error = Error {
         condition: "amqp:connection:forced",
         ..Error::default()
@@ -628,10 +650,12 @@ fn after_our_close_nothing_is_sent_and_what_comes_is_dropped() {
         ..link_flow(0, 0, 1)
     });
     rig.feed(&frame(0, |out| out.push(0xff)));
+
     assert_eq!(rig.conn.grant(rig.links[0], 5), Err(Misuse::NotOpen));
     assert_eq!(rig.conn.close(None, 0), Err(Misuse::WrongState));
     assert_eq!(rig.out(), ["close(amqp:connection:forced)"]);
     assert!(!rig.conn.wants_close());
+
     rig.send(Close::default());
     assert_eq!(rig.seen(), ["closed(- answered)"]);
     assert!(rig.conn.wants_close());
@@ -704,6 +728,7 @@ fn a_client_may_pipeline_the_handshake() {
         ..ClientConfig::default()
     });
     assert_eq!(rig.conn.open(&Open::default(), 0), Err(Misuse::WrongState));
+
     rig.conn.sasl_init("ANONYMOUS", None, None).unwrap();
     rig.conn
         .open(
@@ -727,6 +752,7 @@ fn a_client_may_pipeline_the_handshake() {
             "attach(r Receiver)"
         ]
     );
+
     rig.feed(&SASL_PROTOCOL_HEADER);
     rig.feed(&sasl_frame(|out| {
         SaslMechanisms {
@@ -755,6 +781,7 @@ fn a_client_may_pipeline_the_handshake() {
         ]
         .concat(),
     );
+
     assert_eq!(
         rig.seen(),
         [
@@ -772,6 +799,7 @@ fn a_client_logs_in_step_by_step_and_reports_a_refusal() {
         container_id: "c".into(),
         ..ClientConfig::default()
     });
+
     rig.feed(&SASL_PROTOCOL_HEADER);
     rig.feed(&sasl_frame(|out| {
         SaslMechanisms {
@@ -780,12 +808,14 @@ fn a_client_logs_in_step_by_step_and_reports_a_refusal() {
         .encode(out)
     }));
     assert_eq!(rig.seen(), ["mechanisms(A B)"]);
+
     rig.conn.sasl_init("A", None, None).unwrap();
     rig.feed(&sasl_frame(|out| {
         SaslChallenge { challenge: b"c" }.encode(out)
     }));
     assert_eq!(rig.seen(), ["challenge([99])"]);
     rig.conn.sasl_response(b"r").unwrap();
+
     rig.feed(&sasl_frame(|out| {
         SaslOutcome {
             code: SaslCode::Auth,

@@ -11,6 +11,7 @@ fn replay(name: &'static str, at_least: usize, target: fn(&[u8])) {
     let folder = Path::new(env!("CARGO_MANIFEST_DIR"))
         .join("../../testing/fuzz/corpus")
         .join(name);
+
     let replayed = std::thread::Builder::new()
         .stack_size(2 << 20)
         .spawn(move || {
@@ -32,6 +33,7 @@ fn replay(name: &'static str, at_least: usize, target: fn(&[u8])) {
         .expect("a thread")
         .join()
         .expect("no file of the corpus makes its target panic");
+
     assert!(
         replayed >= at_least,
         "{name}: {replayed} files, at least {at_least} were there once"

@@ -90,6 +90,7 @@ fn the_first_frame_has_id_and_tag_and_no_format_is_0() {
         ),
         INVALID
     );
+
     assert_eq!(
         verdict(
             &[(
@@ -103,6 +104,7 @@ fn the_first_frame_has_id_and_tag_and_no_format_is_0() {
         ),
         INVALID
     );
+
     assert_eq!(
         verdict(&[(first(0, 0), "x")], |a| a),
         "transfer(0 first last \"x\")"
@@ -120,6 +122,7 @@ fn the_event_has_tag_format_state_and_flags() {
         0,
     );
     let mut partial = Vec::new();
+
     let attach = perform(0, sender("in", 0));
     let state = DeliveryState::Transactional(TransactionalState {
         txn_id: b"t1",
@@ -146,6 +149,7 @@ fn the_event_has_tag_format_state_and_flags() {
         with_payload(0, transfer, b"body"),
     ]
     .concat();
+
     let mut input = Input {
         partial: &mut partial,
         fresh: &bytes,
@@ -180,6 +184,7 @@ fn the_event_has_tag_format_state_and_flags() {
             _ => {}
         }
     }
+
     assert!(found);
     assert!(
         std::mem::size_of::<Event<'_>>() <= 256,
@@ -192,6 +197,7 @@ fn the_event_has_tag_format_state_and_flags() {
 #[test]
 fn continuations_say_the_same_or_nothing() {
     let begun = (more(first(0, 4)), "a");
+
     assert_eq!(
         verdict(&[begun, (first(0, 4), "b")], |a| a),
         "transfer(4 last \"b\")"
@@ -200,6 +206,7 @@ fn continuations_say_the_same_or_nothing() {
         verdict(&[begun, (next(0), "b")], |a| a),
         "transfer(4 last \"b\")"
     );
+
     assert_eq!(
         verdict(
             &[
@@ -232,6 +239,7 @@ fn continuations_say_the_same_or_nothing() {
         ),
         INVALID
     );
+
     assert_eq!(
         verdict(
             &[
@@ -270,6 +278,7 @@ fn continuations_say_the_same_or_nothing() {
 #[test]
 fn settled_is_inherited_and_may_come_late_but_never_goes() {
     let (mut rig, _) = receiving(|a| a);
+
     rig.transfer(more(settled(first(0, 0))), "a");
     rig.transfer(next(0), "b");
     rig.transfer(more(first(0, 1)), "c");
@@ -284,6 +293,7 @@ fn settled_is_inherited_and_may_come_late_but_never_goes() {
         ]
     );
     assert_eq!(rig.conn.unsettled(rig.sessions[0], Role::Receiver), 0);
+
     let back = Transfer {
         settled: Some(false),
         ..next(0)
@@ -305,6 +315,7 @@ fn the_frames_settle_mode_only_turns_second_into_first() {
         rcv_settle_mode: Some(mode),
         ..t
     };
+
     assert_eq!(
         verdict(
             &[(mode(ReceiverSettleMode::Second, first(0, 0)), "x")],
@@ -312,6 +323,7 @@ fn the_frames_settle_mode_only_turns_second_into_first() {
         ),
         INVALID
     );
+
     let fine = "transfer(0 first last \"x\")";
     assert_eq!(
         verdict(
@@ -327,6 +339,7 @@ fn the_frames_settle_mode_only_turns_second_into_first() {
         ),
         fine
     );
+
     let turned = more(mode(ReceiverSettleMode::First, first(0, 0)));
     assert_eq!(
         verdict(
@@ -611,6 +624,7 @@ fn their_message_size_is_obeyed_and_0_is_no_limit() {
             &[Piece::Copy(b"12"), Piece::Copy(b"34")],
         )
         .unwrap();
+
     rig.conn
         .begin_delivery(link, &SendParams::default())
         .unwrap();
@@ -626,6 +640,7 @@ fn their_message_size_is_obeyed_and_0_is_no_limit() {
         Err(Misuse::TooLarge)
     );
     rig.conn.abort_delivery(link).unwrap();
+
     let (mut rig, link) = sending(plain(), |a| Attach {
         max_message_size: Some(0),
         ..a
@@ -652,6 +667,7 @@ fn our_tags_are_short_or_the_callers() {
             Err(Misuse::BadTag)
         );
     }
+
     rig.conn.send(link, &SendParams::default(), &[]).unwrap();
     let tag = rig.bytes();
     let tag = Transfer::decode(&tag[8..], &Limits::default())
@@ -661,6 +677,7 @@ fn our_tags_are_short_or_the_callers() {
         .unwrap()
         .to_vec();
     assert!(!tag.is_empty() && tag.len() <= 12);
+
     rig.conn
         .send(
             link,
@@ -688,6 +705,7 @@ fn a_disposition_of_role_receiver_applies_to_what_we_sent() {
     for token in 0..4 {
         send(&mut rig, link, 50 + token);
     }
+
     // A disposition with the role sender does not affect them, and a range of nearly all ids costs
     // only the unsettled ones.
     rig.send(disposition(
@@ -698,6 +716,7 @@ fn a_disposition_of_role_receiver_applies_to_what_we_sent() {
         Some(DeliveryState::Accepted),
     ));
     assert_eq!(rig.seen(), [""; 0]);
+
     rig.send(disposition(
         Role::Receiver,
         0x8000_0002,
@@ -717,6 +736,7 @@ fn a_disposition_of_role_receiver_applies_to_what_we_sent() {
         ),
         (51, link, 100)
     );
+
     // A disposition for unknown or settled deliveries has no effect.
     rig.send(disposition(
         Role::Receiver,
@@ -745,6 +765,7 @@ fn received_or_no_state_changes_nothing_and_a_terminal_one_is_final() {
     send(&mut rig, link, 1);
     let tell =
         |rig: &mut Rig, settled, state| rig.send(disposition(Role::Receiver, 0, 0, settled, state));
+
     tell(&mut rig, false, None);
     tell(
         &mut rig,
@@ -755,9 +776,11 @@ fn received_or_no_state_changes_nothing_and_a_terminal_one_is_final() {
         })),
     );
     assert_eq!(rig.seen(), [""; 0]);
+
     tell(&mut rig, false, Some(DeliveryState::Released));
     tell(&mut rig, false, Some(DeliveryState::Accepted));
     assert_eq!(rig.seen(), ["outcomes(of ours: 0 Released)"]);
+
     tell(&mut rig, true, Some(DeliveryState::Accepted));
     assert_eq!(
         rig.seen(),
@@ -808,10 +831,12 @@ fn an_outcome_outside_the_sources_is_not_allowed() {
     rig.send(link_flow(2, 0, 5));
     rig.out();
     rig.seen();
+
     send(&mut rig, link, 1);
     let free = rig.links[2];
     send(&mut rig, free, 2);
     rig.out();
+
     rig.send(disposition(
         Role::Receiver,
         0,
@@ -822,6 +847,7 @@ fn an_outcome_outside_the_sources_is_not_allowed() {
     send(&mut rig, link, 3);
     rig.out();
     rig.seen();
+
     rig.send(disposition(
         Role::Receiver,
         1,
@@ -906,6 +932,7 @@ fn adjacent_equal_states_make_one_range() {
     for id in 0..9 {
         rig.transfer(first(0, id), "x");
     }
+
     let accepted = DeliveryState::Accepted;
     let error = Error {
         condition: "amqp:decode-error",
@@ -917,6 +944,7 @@ fn adjacent_equal_states_make_one_range() {
         delivery_failed: true,
         ..Modified::default()
     });
+
     for (id, state) in [
         (0, accepted),
         (1, accepted),
@@ -936,6 +964,7 @@ fn adjacent_equal_states_make_one_range() {
     rig.conn
         .settle_incoming(link, 8, Some(&accepted), false)
         .unwrap();
+
     assert!(rig.conn.needs_flush());
     assert_eq!(
         rig.out(),
@@ -984,6 +1013,7 @@ fn dispositions_for_a_suspended_link_still_apply_and_for_a_closed_one_not() {
             error: None,
         });
         rig.seen();
+
         rig.send(disposition(
             Role::Receiver,
             0,
@@ -999,6 +1029,7 @@ fn dispositions_for_a_suspended_link_still_apply_and_for_a_closed_one_not() {
             assert_eq!(rig.outcomes[0].token, 9);
         }
     }
+
     let (mut rig, link) = sending(plain(), |a| a);
     send(&mut rig, link, 9);
     rig.send(Detach {
@@ -1006,6 +1037,7 @@ fn dispositions_for_a_suspended_link_still_apply_and_for_a_closed_one_not() {
         closed: false,
         error: None,
     });
+
     rig.conn.forget_deliveries(rig.sessions[0], link);
     assert_eq!(rig.conn.unsettled(rig.sessions[0], Role::Sender), 0);
 }
@@ -1044,6 +1076,7 @@ fn a_long_error_does_not_prevent_a_disposition() {
     rig.send(sender("in", 0));
     rig.out();
     rig.transfer(first(0, 0), "x");
+
     let long = "y".repeat(900);
     let error = Error {
         condition: "amqp:not-found",
@@ -1054,6 +1087,7 @@ fn a_long_error_does_not_prevent_a_disposition() {
     rig.conn
         .settle_incoming(rig.links[0], 0, Some(&state), true)
         .unwrap();
+
     assert_eq!(
         rig.out(),
         ["disp(received 0, rejected amqp:not-found, settled)"]
@@ -1072,6 +1106,7 @@ fn other_message_formats_pass_as_they_are() {
         "\u{1}odd",
     );
     assert_eq!(rig.seen(), ["transfer(0 first last \"\\u{1}odd\")"]);
+
     let (mut rig, link) = sending(plain(), |a| a);
     rig.conn
         .send(
@@ -1083,6 +1118,7 @@ fn other_message_formats_pass_as_they_are() {
             &[Piece::Copy(b"\x01odd")],
         )
         .unwrap();
+
     let bytes = rig.bytes();
     let (transfer, payload) = Transfer::decode(&bytes[8..], &Limits::default()).unwrap();
     assert_eq!(

@@ -319,6 +319,7 @@ fn drain_of_ours_is_answered_by_their_count() {
     let (mut rig, link) = receiving(5);
     rig.conn.drain(link).unwrap();
     assert_eq!(rig.out(), ["flow(0: 0, 5 drain)"]);
+
     rig.transfer(first(0, 0), "a");
     rig.send(Flow {
         link_credit: Some(4),
@@ -326,11 +327,13 @@ fn drain_of_ours_is_answered_by_their_count() {
         ..link_flow(0, 1, 4)
     });
     assert_eq!(rig.seen()[1], "sender flow(3)");
+
     rig.send(Flow {
         drain: true,
         ..link_flow(0, 5, 0)
     });
     assert_eq!(rig.seen(), ["sender flow(0 drained)"]);
+
     rig.send(Flow {
         next_outgoing_id: 1,
         ..link_flow(0, 5, 0)
@@ -340,6 +343,7 @@ fn drain_of_ours_is_answered_by_their_count() {
         (rig.conn.credit(link), rig.conn.delivery_count(link)),
         (0, Some(5))
     );
+
     rig.conn.grant(link, 2).unwrap();
     assert_eq!(rig.out(), ["flow(0: 5, 2)"]);
     rig.transfer(first(0, 1), "b");
@@ -389,6 +393,7 @@ fn a_client_may_grant_before_the_answer() {
     rig.conn.grant(link, 3).unwrap();
     rig.conn.flush(0);
     rig.bytes();
+
     rig.feed(&perform(
         5,
         Attach {
@@ -397,10 +402,12 @@ fn a_client_may_grant_before_the_answer() {
         },
     ));
     assert_eq!(rig.out(), ["flow(0: 100, 3)"]);
+
     for id in 0..3 {
         rig.feed(&with_payload(5, first(0, id), b"x"));
     }
     assert_eq!(rig.seen().len(), 4);
+
     rig.feed(&with_payload(5, first(0, 3), b"x"));
     assert_eq!(
         rig.seen(),
@@ -412,6 +419,7 @@ fn a_client_may_grant_before_the_answer() {
 fn nothing_is_sendable_above_the_output_limit() {
     let (mut rig, link) = sending();
     rig.send(link_flow(0, 0, 5000));
+
     let body = bytes::Bytes::from(vec![0; 100_000]);
     let mut sent = 0;
     while rig.conn.sendable(link) {
@@ -429,8 +437,10 @@ fn nothing_is_sendable_above_the_output_limit() {
         rig.conn.send(link, &SendParams::default(), &[]),
         Err(Misuse::NotSendable)
     );
+
     rig.conn.advance_output(600_000);
     assert!(rig.conn.sendable(link));
+
     rig.conn
         .begin_delivery(link, &SendParams::default())
         .unwrap();
@@ -458,6 +468,7 @@ fn nothing_is_sendable_with_too_many_unsettled() {
     rig.send(receiver("out", 0));
     rig.send(link_flow(0, 0, u32::MAX));
     let link = rig.links[0];
+
     send(&mut rig, link);
     send(&mut rig, link);
     assert!(!rig.conn.sendable(link));
@@ -465,6 +476,7 @@ fn nothing_is_sendable_with_too_many_unsettled() {
         rig.conn.begin_delivery(link, &SendParams::default()),
         Err(Misuse::NotSendable)
     );
+
     rig.send(disposition(
         Role::Receiver,
         0,

@@ -37,6 +37,7 @@ fn frames() -> Vec<Vec<u8>> {
         perform(0, Close::default()),
         frame(0, |_| {}),
     ];
+
     for channel in 0..3 {
         frames.push(perform(channel, begin()));
         frames.push(perform(
@@ -48,6 +49,7 @@ fn frames() -> Vec<Vec<u8>> {
             },
         ));
         frames.push(perform(channel, End::default()));
+
         for handle in 0..3 {
             for name in ["r", "s", "t"] {
                 frames.push(perform(channel, sender(name, handle)));
@@ -68,6 +70,7 @@ fn frames() -> Vec<Vec<u8>> {
                     error: None,
                 },
             ));
+
             let coordinator = Coordinator {
                 capabilities: Symbols::one("amqp:local-transactions"),
             };
@@ -92,6 +95,7 @@ fn frames() -> Vec<Vec<u8>> {
                 },
                 b"end",
             ));
+
             for credit in [0, 5, u32::MAX] {
                 frames.push(perform(channel, link_flow(handle, 0, credit)));
                 frames.push(perform(
@@ -104,6 +108,7 @@ fn frames() -> Vec<Vec<u8>> {
                     },
                 ));
             }
+
             for id in [0, 1, 2, 3, u32::MAX] {
                 frames.push(with_payload(channel, first(handle, id), b"payload"));
                 frames.push(with_payload(channel, more(first(handle, id)), big));
@@ -119,6 +124,7 @@ fn frames() -> Vec<Vec<u8>> {
                 b"",
             ));
         }
+
         frames.push(perform(
             channel,
             Flow {
@@ -144,6 +150,7 @@ fn frames() -> Vec<Vec<u8>> {
             }
         }
     }
+
     frames
 }
 
@@ -213,6 +220,7 @@ fn a_peer_that_never_reads_costs_a_bounded_buffer() {
     );
     rig.send(receiver("out", 0));
     rig.send(link_flow(0, 0, u32::MAX));
+
     let mut turns = 0;
     // Reads go on as long as the engine wants them; nothing is ever written.
     while rig.conn.wants_read() {
@@ -227,6 +235,7 @@ fn a_peer_that_never_reads_costs_a_bounded_buffer() {
         assert!(turns < 100);
     }
     assert!(rig.conn.output_len() < 30_000, "{}", rig.conn.output_len());
+
     rig.bytes();
     assert!(rig.conn.wants_read());
 }

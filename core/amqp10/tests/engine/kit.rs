@@ -232,6 +232,7 @@ impl Rig {
             idle_timeout_ms: 0,
             ..ClientConfig::default()
         });
+
         rig.conn
             .open(
                 &Open {
@@ -250,6 +251,7 @@ impl Rig {
                 ..Open::default()
             },
         ));
+
         let session = rig.conn.begin(77).unwrap();
         rig.sessions.push(session);
         rig.feed(&perform(
@@ -259,6 +261,7 @@ impl Rig {
                 ..begin()
             },
         ));
+
         assert_eq!(rig.out(), ["AMQP", "open", "begin(0)"]);
         assert_eq!(rig.seen(), ["opened(peer)", "begun(by us)"]);
         rig
@@ -382,6 +385,7 @@ impl Rig {
                         OnAttach::Leave => {}
                     }
                 }
+
                 let name = attach.frame.decode().name;
                 let answer = if attach.answer { " answer" } else { "" };
                 let refused = if attach.refused { " refused" } else { "" };
@@ -458,6 +462,7 @@ impl Rig {
                 let from = self.outcomes.len();
                 self.conn.take_outcomes(&mut self.outcomes);
                 assert_eq!(self.outcomes.len() - from, count as usize);
+
                 let told: Vec<String> = self.outcomes[from..]
                     .iter()
                     .map(|o| {
@@ -528,6 +533,7 @@ fn condition(error: &Option<Error<'_>>) -> String {
 pub(crate) fn lines(mut bytes: &[u8]) -> Vec<String> {
     let limits = Limits::default();
     let mut lines = Vec::new();
+
     while !bytes.is_empty() {
         if bytes.starts_with(b"AMQP") {
             lines.push(if bytes[4] == 3 {
@@ -538,9 +544,11 @@ pub(crate) fn lines(mut bytes: &[u8]) -> Vec<String> {
             bytes = &bytes[8..];
             continue;
         }
+
         let size = u32::from_be_bytes(bytes[..4].try_into().unwrap()) as usize;
         let (one, rest) = bytes.split_at(size);
         bytes = rest;
+
         if one[5] == 1 {
             let header = FrameHeader::parse(one, u32::MAX, FrameKind::Sasl)
                 .unwrap()
@@ -562,6 +570,7 @@ pub(crate) fn lines(mut bytes: &[u8]) -> Vec<String> {
             );
             continue;
         }
+
         let header = FrameHeader::parse(one, u32::MAX, FrameKind::Amqp)
             .unwrap()
             .unwrap();
@@ -573,6 +582,7 @@ pub(crate) fn lines(mut bytes: &[u8]) -> Vec<String> {
         };
         lines.push(line(header.channel, &performative, payload));
     }
+
     lines
 }
 
@@ -648,6 +658,7 @@ fn line(channel: u16, performative: &Performative<'_>, payload: &[u8]) -> String
             } else {
                 "sent"
             };
+
             format!(
                 "disp({role} {range}, {state}{})",
                 if d.settled { ", settled" } else { "" }

@@ -28,6 +28,7 @@ fn a_name_attached_again_steals_the_link() {
         .unwrap();
     rig.out();
     rig.seen();
+
     rig.send(receiver("n", 1));
     assert_eq!(rig.seen(), ["attach(n Sender steals)"]);
     assert_eq!(
@@ -38,9 +39,11 @@ fn a_name_attached_again_steals_the_link() {
         ]
     );
     assert_eq!(rig.conn.unsettled(rig.sessions[0], Role::Sender), 0);
+
     // The other role under the same name is another link.
     rig.send(sender("n", 2));
     assert_eq!(rig.seen(), ["attach(n Receiver)"]);
+
     // The old handle stays in use until the peer detaches.
     rig.send(Detach {
         handle: 0,
@@ -48,6 +51,7 @@ fn a_name_attached_again_steals_the_link() {
         error: None,
     });
     assert_eq!(rig.seen(), ["detached(closed - answered)"]);
+
     rig.send(receiver("m", 0));
     assert_eq!(rig.seen(), ["attach(m Sender)"]);
 }
@@ -185,6 +189,7 @@ fn handles_stay_below_handle_max_and_links_are_capped() {
 fn a_refusal_is_a_null_terminus_and_at_once_a_detach() {
     let mut rig = Rig::server();
     rig.on_attach = OnAttach::Refuse;
+
     rig.send(sender("in", 0));
     rig.transfer(first(0, 0), "in flight");
     rig.send(receiver("out", 1));
@@ -192,6 +197,7 @@ fn a_refusal_is_a_null_terminus_and_at_once_a_detach() {
         next_outgoing_id: 1,
         ..link_flow(1, 0, 5)
     });
+
     let out = rig.out();
     assert_eq!(
         out,
@@ -203,6 +209,7 @@ fn a_refusal_is_a_null_terminus_and_at_once_a_detach() {
         ]
     );
     assert_eq!(rig.seen(), ["attach(in Receiver)", "attach(out Sender)"]);
+
     rig.send(Detach {
         handle: 0,
         closed: true,
@@ -236,6 +243,7 @@ fn a_client_sees_a_refusal_for_both_roles() {
             "attach(ok Sender from 0)"
         ]
     );
+
     rig.feed(&perform(
         5,
         Attach {
@@ -254,6 +262,7 @@ fn a_client_sees_a_refusal_for_both_roles() {
             }),
         },
     ));
+
     rig.feed(&perform(
         5,
         Attach {
@@ -270,7 +279,9 @@ fn a_client_sees_a_refusal_for_both_roles() {
             error: None,
         },
     ));
+
     rig.feed(&perform(5, receiver("ok", 8)));
+
     assert_eq!(
         rig.seen(),
         [
@@ -382,6 +393,7 @@ fn a_client_learns_the_modes_that_belong_to_the_other_side() {
         ..sender("s", 0)
     };
     let link = rig.conn.attach(session, &ours, 0).unwrap();
+
     let theirs = Attach {
         snd_settle_mode: SenderSettleMode::Mixed,
         rcv_settle_mode: ReceiverSettleMode::First,
@@ -389,6 +401,7 @@ fn a_client_learns_the_modes_that_belong_to_the_other_side() {
         ..receiver("s", 0)
     };
     rig.feed(&perform(5, theirs));
+
     assert_eq!(
         rig.conn.settle_modes(link),
         Some((SenderSettleMode::Unsettled, ReceiverSettleMode::First))
@@ -489,6 +502,7 @@ fn the_answer_to_a_detach_comes_from_the_caller_once() {
     rig.out();
     rig.transfer(first(0, 0), "x");
     rig.seen();
+
     rig.send(Detach {
         handle: 0,
         closed: false,
@@ -497,6 +511,7 @@ fn the_answer_to_a_detach_comes_from_the_caller_once() {
     assert_eq!(rig.seen(), ["detached(suspended -)"]);
     let link = rig.links[0];
     assert_eq!(rig.conn.grant(link, 1), Err(Misuse::WrongState));
+
     // A disposition given now is sent before our detach, and none follows the detach.
     assert_eq!(
         rig.conn
@@ -510,6 +525,7 @@ fn the_answer_to_a_detach_comes_from_the_caller_once() {
             .settle_incoming(link, 0, Some(&DeliveryState::Accepted), true),
         Err(Misuse::NoLink)
     );
+
     assert_eq!(
         rig.out(),
         ["disp(received 0, accepted, settled)", "detach(0 -)"]
@@ -548,6 +564,7 @@ fn after_our_error_detach_what_is_in_flight_is_dropped() {
     rig.send(sender("in", 0));
     rig.send(sender("other", 1));
     rig.out();
+
     rig.transfer(first(0, 0), "a");
     rig.transfer(first(0, 1), "past the credit");
     rig.transfer(first(0, 2), "in flight");
@@ -557,6 +574,7 @@ fn after_our_error_detach_what_is_in_flight_is_dropped() {
         ..link_flow(0, 3, 0)
     });
     rig.transfer(first(1, 3), "innocent");
+
     assert_eq!(
         rig.seen()[2..],
         [
@@ -569,6 +587,7 @@ fn after_our_error_detach_what_is_in_flight_is_dropped() {
         rig.out(),
         ["detach(0 closed amqp:link:transfer-limit-exceeded)"]
     );
+
     rig.send(Detach {
         handle: 0,
         closed: true,
@@ -596,6 +615,7 @@ fn an_attach_that_the_caller_leaves_open_is_answered_whatever_comes() {
             "detach(0 closed -)"
         ]
     );
+
     // Accepted after the peer's detach.
     rig.answer = false;
     rig.send(sender("a", 0));
@@ -610,6 +630,7 @@ fn an_attach_that_the_caller_leaves_open_is_answered_whatever_comes() {
     );
     rig.conn.detach(rig.links[1], true, None).unwrap();
     rig.out();
+
     // A transfer without credit.
     rig.seen();
     rig.send(sender("b", 0));
@@ -628,6 +649,7 @@ fn an_attach_that_the_caller_leaves_open_is_answered_whatever_comes() {
             "detach(0 closed amqp:link:transfer-limit-exceeded)"
         ]
     );
+
     // Stolen.
     rig.send(sender("c", 1));
     rig.send(sender("c", 2));
@@ -638,6 +660,7 @@ fn an_attach_that_the_caller_leaves_open_is_answered_whatever_comes() {
             "detach(1 closed amqp:link:stolen)"
         ]
     );
+
     assert_eq!(
         rig.conn.accept_link(rig.links[3], &LinkReply::default()),
         Err(Misuse::NoLink)
@@ -664,13 +687,16 @@ fn a_client_names_a_link_once_and_detaches_before_the_answer() {
         rig.conn.attach(session, &sender("s", 0), 0),
         Err(Misuse::NameInUse)
     );
+
     rig.conn.detach(link, true, None).unwrap();
     assert_eq!(
         rig.conn.attach(session, &sender("s", 0), 0),
         Err(Misuse::NameInUse)
     );
+
     rig.feed(&perform(5, receiver("s", 3)));
     assert_eq!(rig.seen(), [""; 0]);
+
     rig.feed(&perform(5, link_flow(3, 0, 10)));
     rig.feed(&perform(
         5,
@@ -681,6 +707,7 @@ fn a_client_names_a_link_once_and_detaches_before_the_answer() {
         },
     ));
     assert_eq!(rig.seen(), ["detached(closed - answered)"]);
+
     rig.conn.attach(session, &sender("s", 0), 0).unwrap();
     assert_eq!(
         rig.out(),
@@ -703,6 +730,7 @@ fn a_performative_that_fits_no_frame_ends_the_session() {
     let mut rig = Rig::server_with(config(), open);
     rig.on_attach = OnAttach::Leave;
     rig.send(sender("in", 0));
+
     let long: &'static str = Box::leak("x".repeat(600).into_boxed_str());
     let reply = LinkReply {
         target: target(long),
@@ -713,6 +741,7 @@ fn a_performative_that_fits_no_frame_ends_the_session() {
         Err(Misuse::FrameTooSmall)
     );
     assert_eq!(rig.out(), ["end(amqp:session:frame-size-too-small)"]);
+
     rig.seen();
     rig.feed(&[]);
     assert_eq!(
@@ -729,10 +758,12 @@ fn commands_on_links_of_the_wrong_kind_change_nothing() {
     rig.out();
     let input = rig.links[0];
     let output = rig.links[1];
+
     assert_eq!(rig.conn.grant(output, 1), Err(Misuse::WrongRole));
     assert_eq!(rig.conn.drain(output), Err(Misuse::WrongRole));
     assert_eq!(rig.conn.drained(input), Err(Misuse::WrongRole));
     assert_eq!(rig.conn.set_available(input, 1), Err(Misuse::WrongRole));
+
     assert_eq!(
         rig.conn.send(input, &SendParams::default(), &[]),
         Err(Misuse::WrongRole)
@@ -746,6 +777,7 @@ fn commands_on_links_of_the_wrong_kind_change_nothing() {
         Err(Misuse::WrongState)
     );
     assert_eq!(rig.conn.abort_delivery(output), Err(Misuse::WrongState));
+
     assert_eq!(rig.conn.settle_incoming(input, 5, None, true), Ok(false));
     assert_eq!(rig.conn.settle_outgoing(rig.sessions[0], 5), Ok(false));
     assert_eq!(rig.out(), [""; 0]);

@@ -83,6 +83,7 @@ fn run(count: u64, seed: u64, sizes: u64, cut: Cut) -> (Result, u64, u64) {
     for (name, session, role, snd, rcv) in LINKS {
         world.client.attach(session, name, role, snd, rcv);
     }
+
     // Each link has its own messages, so that the order on it does not depend on the turns.
     let mut todo: Vec<(usize, Vec<(u64, usize)>)> = Vec::new();
     let mut draw = Draw(seed | 1);
@@ -92,11 +93,13 @@ fn run(count: u64, seed: u64, sizes: u64, cut: Cut) -> (Result, u64, u64) {
             .collect::<Vec<_>>();
         todo.push((index, mine.into_iter().rev().collect()));
     }
+
     let mut cutter = Draw(match cut {
         Cut::Random(seed) => seed | 1,
         _ => 1,
     });
     let mut positions = [0u64; 2];
+
     loop {
         let mut moved = false;
         for (index, mine) in &mut todo {
@@ -111,6 +114,7 @@ fn run(count: u64, seed: u64, sizes: u64, cut: Cut) -> (Result, u64, u64) {
                     moved |= side.chunk(name, 700);
                     continue;
                 }
+
                 let streamed = number % 3 == 0;
                 let went = if streamed {
                     side.begin_stream(name, number, len)
@@ -130,6 +134,7 @@ fn run(count: u64, seed: u64, sizes: u64, cut: Cut) -> (Result, u64, u64) {
                 moved |= side.chunk(name, usize::MAX);
             }
         }
+
         for server in [false, true] {
             let side = world.side(server);
             let names: Vec<String> = side.ends.keys().cloned().collect();
@@ -152,6 +157,7 @@ fn run(count: u64, seed: u64, sizes: u64, cut: Cut) -> (Result, u64, u64) {
             }
             side.flush();
         }
+
         for from_server in [false, true] {
             let wire = world.side(from_server).wire.len();
             let mut left = wire;
@@ -174,6 +180,7 @@ fn run(count: u64, seed: u64, sizes: u64, cut: Cut) -> (Result, u64, u64) {
                 moved = true;
             }
         }
+
         if !moved && todo.iter().all(|(_, mine)| mine.is_empty()) {
             break;
         }
@@ -183,8 +190,10 @@ fn run(count: u64, seed: u64, sizes: u64, cut: Cut) -> (Result, u64, u64) {
             todo.iter().map(|(_, mine)| mine.len()).sum::<usize>()
         );
     }
+
     world.run_until_idle();
     world.check_agreement();
+
     let mut result = Vec::new();
     for (name, _, role, ..) in LINKS {
         let (sender, receiver) = if role == Role::Sender {
@@ -201,6 +210,7 @@ fn run(count: u64, seed: u64, sizes: u64, cut: Cut) -> (Result, u64, u64) {
             sender.out,
             receiver.waiting
         );
+
         let outcomes = sender
             .outcomes
             .iter()
@@ -208,6 +218,7 @@ fn run(count: u64, seed: u64, sizes: u64, cut: Cut) -> (Result, u64, u64) {
             .collect();
         result.push((name.to_owned(), receiver.got.clone(), outcomes));
     }
+
     (result, world.client.bytes_out, world.server.bytes_out)
 }
 

@@ -111,6 +111,7 @@ fn apply(world: &mut World, step: &Step) {
             if taken || world.server.sessions.len() < 2 {
                 return;
             }
+
             let role = if sender { Role::Sender } else { Role::Receiver };
             let snd = [
                 SenderSettleMode::Mixed,
@@ -122,6 +123,7 @@ fn apply(world: &mut World, step: &Step) {
             } else {
                 ReceiverSettleMode::First
             };
+
             world.side(server).attach(session, name, role, snd, rcv);
         }
         Step::Detach {
@@ -169,6 +171,7 @@ fn apply(world: &mut World, step: &Step) {
 /// Completes everything that is in progress.
 fn finish(world: &mut World) {
     world.run_until_idle();
+
     for _ in 0..1000 {
         let mut moved = false;
         for server in [false, true] {
@@ -191,11 +194,13 @@ fn finish(world: &mut World) {
                 }
             }
         }
+
         world.run_until_idle();
         if !moved {
             break;
         }
     }
+
     for server in [false, true] {
         for name in NAMES {
             world.side(server).drained(name);

@@ -30,8 +30,10 @@ fn pipelining() {
         perform(0, sender("s", 0)),
     ]
     .concat();
+
     rig.feed(&all);
     assert_eq!(rig.seen(), ["init(ANONYMOUS, None)"]);
+
     rig.conn.sasl_outcome(SaslCode::Ok, None).unwrap();
     // Feed once for the `open`, and again for the frames pipelined behind it.
     rig.feed(&[]);
@@ -65,6 +67,7 @@ fn sole_connection_refused() {
         ..Open::default()
     };
     rig.feed(&[&PROTOCOL_HEADER[..], &perform(0, open)].concat());
+
     let mut map = Vec::new();
     ValueWriter::map(&mut map, |w| {
         put_symbol(w.next(), "amqp:connection-establishment-failed");
@@ -81,6 +84,7 @@ fn sole_connection_refused() {
             0,
         )
         .unwrap();
+
     let mut info = Vec::new();
     ValueWriter::map(&mut info, |w| {
         put_symbol(w.next(), "invalid-field");
@@ -98,6 +102,7 @@ fn sole_connection_refused() {
         )
         .unwrap();
     assert_eq!(rig.out(), ["AMQP", "open", "close(amqp:invalid-field)"]);
+
     rig.send(Close::default());
     assert!(rig.conn.wants_close());
 }
@@ -106,6 +111,7 @@ fn sole_connection_refused() {
 fn refused_attach() {
     let mut rig = Rig::server();
     rig.on_attach = OnAttach::Refuse;
+
     rig.feed(
         &[
             perform(0, sender("s", 0)),
@@ -120,6 +126,7 @@ fn refused_attach() {
             "detach(0 closed amqp:not-found)"
         ]
     );
+
     rig.send(Detach {
         handle: 0,
         closed: true,
@@ -204,6 +211,7 @@ fn after(sent: u32) -> (Rig, LinkId) {
 #[test]
 fn drain_with_two_ready_then_with_credit_0() {
     let (mut rig, link) = after(10);
+
     rig.send(Flow {
         drain: true,
         ..link_flow(0, 10, 5)
@@ -220,6 +228,7 @@ fn drain_with_two_ready_then_with_credit_0() {
             "flow(0: 15, 0 drain)"
         ]
     );
+
     rig.send(Flow {
         drain: true,
         ..link_flow(0, 15, 0)
@@ -291,6 +300,7 @@ fn an_aborted_delivery_gets_no_outcome_and_the_next_does() {
     rig.send(sender("in", 0));
     rig.out();
     rig.seen();
+
     rig.transfer(more(first(0, 5)), "half");
     rig.transfer(
         Transfer {
@@ -300,6 +310,7 @@ fn an_aborted_delivery_gets_no_outcome_and_the_next_does() {
         "",
     );
     rig.transfer(first(0, 6), "whole");
+
     let link = rig.links[0];
     assert_eq!(
         rig.conn
@@ -354,11 +365,13 @@ fn acks_right_before_close_all_count() {
     }
     rig.out();
     rig.seen();
+
     let acks = perform(
         0,
         disposition(Role::Receiver, 4, 9, true, Some(DeliveryState::Accepted)),
     );
     rig.feed(&[acks, perform(0, Close::default())].concat());
+
     let told: Vec<u64> = rig.outcomes.iter().map(|outcome| outcome.token).collect();
     assert_eq!(told, [4, 5, 6, 7, 8, 9]);
     assert_eq!(rig.seen().last().unwrap(), "closed(-)");
@@ -372,6 +385,7 @@ fn we_kept_no_map_so_the_client_sends_anew() {
     rig.reply.empty_unsettled = true;
     let map = [0xc1, 0x06, 0x02, 0xa0, 0x02, b't', b'1', 0x40];
     let unsettled = Some(Map::from_encoded(&map, &packhorse_amqp10::Limits::default()).unwrap());
+
     rig.send(Attach {
         unsettled,
         ..sender("n", 0)
@@ -387,6 +401,7 @@ fn we_kept_no_map_so_the_client_sends_anew() {
             .map(|target| matches!(target, AttachTarget::Target(t) if t.durable == TerminusDurability::default())),
         Some(true)
     );
+
     rig.transfer(
         Transfer {
             delivery_tag: Some(b"t1"),

@@ -82,14 +82,17 @@ fn the_incoming_window_counts_frames_and_is_refreshed_when_half_used() {
     );
     rig.send(sender("in", 0));
     rig.out();
+
     rig.transfer(more(first(0, 0)), "a");
     assert_eq!(rig.out(), [""; 0]);
     rig.transfer(more(next(0)), "b");
     assert_eq!(rig.out(), ["flow(in 2 window 4)"]);
+
     for _ in 0..4 {
         rig.transfer(more(next(0)), "c");
     }
     assert_eq!(rig.out(), ["flow(in 6 window 4)"]);
+
     rig.seen();
     for _ in 0..5 {
         rig.transfer(more(next(0)), "d");
@@ -116,12 +119,14 @@ fn the_window_is_never_withheld_because_of_one_link() {
     rig.send(sender("a", 0));
     rig.send(sender("b", 1));
     rig.out();
+
     // Link a gets no settlement and no new credit. Its frames renew the window whether or not they
     // are dropped.
     for id in 0..4 {
         rig.transfer(first(0, id), "x");
     }
     assert_eq!(rig.out(), ["flow(in 4 window 8)"]);
+
     rig.conn.detach(rig.links[0], true, None).unwrap();
     for id in 4..8 {
         rig.transfer(first(0, id), "dropped");
@@ -148,6 +153,7 @@ fn we_send_within_their_window_which_is_serial_and_counts_frames() {
     let link = rig.links[0];
     rig.out();
     assert_eq!(rig.conn.session_window(rig.sessions[0]), 3);
+
     // The message takes two frames, so a second one does not fit the remaining window of one.
     assert!(rig.conn.fits(link, 600));
     rig.conn
@@ -161,10 +167,12 @@ fn we_send_within_their_window_which_is_serial_and_counts_frames() {
         Err(Misuse::NotSendable)
     );
     assert_eq!(rig.conn.credit(link), 99);
+
     rig.conn
         .send(link, &SendParams::default(), &[Piece::Copy(b"x")])
         .unwrap();
     assert!(!rig.conn.sendable(link));
+
     // The peer's flow has crossed two of our frames: 1 + 5 − 3.
     rig.seen();
     rig.send(Flow {
@@ -174,12 +182,14 @@ fn we_send_within_their_window_which_is_serial_and_counts_frames() {
     });
     assert_eq!(rig.seen(), ["session flow(window)"]);
     assert_eq!(rig.conn.session_window(rig.sessions[0]), 3);
+
     rig.send(Flow {
         next_incoming_id: Some(1),
         incoming_window: 1,
         ..Flow::default()
     });
     assert_eq!(rig.conn.session_window(rig.sessions[0]), 0);
+
     // A null next-incoming-id means our first id.
     rig.send(Flow {
         next_incoming_id: None,
@@ -187,6 +197,7 @@ fn we_send_within_their_window_which_is_serial_and_counts_frames() {
         ..Flow::default()
     });
     assert_eq!(rig.conn.session_window(rig.sessions[0]), 1);
+
     rig.send(Flow {
         next_incoming_id: Some(u32::MAX),
         incoming_window: 10,
@@ -208,6 +219,7 @@ fn their_next_outgoing_id_is_copied_and_their_transfer_ids_may_start_anywhere() 
     ));
     rig.feed(&perform(1, sender("in", 0)));
     rig.out();
+
     rig.feed(&perform(
         1,
         Flow {
@@ -218,6 +230,7 @@ fn their_next_outgoing_id_is_copied_and_their_transfer_ids_may_start_anywhere() 
         },
     ));
     assert_eq!(rig.out(), ["flow(in 4294967295 window 2048)"]);
+
     rig.feed(&with_payload(1, first(0, 5), b"x"));
     rig.feed(&perform(
         1,
@@ -229,6 +242,7 @@ fn their_next_outgoing_id_is_copied_and_their_transfer_ids_may_start_anywhere() 
         },
     ));
     assert_eq!(rig.out(), ["flow(in 0 window 2048)"]);
+
     // The peer's transfer-id jumps. We adopt it and restate our window.
     rig.feed(&perform(
         1,
@@ -263,9 +277,11 @@ fn links_share_the_window_by_turns_and_other_links_go_in_between() {
         ..link_flow(1, 0, 5)
     });
     rig.out();
+
     let a = rig.links[0];
     let b = rig.links[1];
     let body = [1; 1200];
+
     rig.conn.begin_delivery(a, &SendParams::default()).unwrap();
     let sent = rig
         .conn
@@ -278,6 +294,7 @@ fn links_share_the_window_by_turns_and_other_links_go_in_between() {
             done: false
         }
     );
+
     rig.conn
         .send(b, &SendParams::default(), &[Piece::Copy(b"y")])
         .unwrap();
@@ -293,6 +310,7 @@ fn links_share_the_window_by_turns_and_other_links_go_in_between() {
         }
     );
     assert_eq!(rig.out(), ["transfer(0 0 more 400)", "transfer(1 1 1)"]);
+
     rig.send(Flow {
         next_incoming_id: Some(2),
         incoming_window: 2,
@@ -309,6 +327,7 @@ fn links_share_the_window_by_turns_and_other_links_go_in_between() {
             done: true
         }
     );
+
     let out = rig.out();
     assert_eq!(out.len(), 2);
     assert!(out[0].starts_with("transfer(0 0 more"), "{out:?}");

@@ -88,11 +88,13 @@ fn the_answer_has_the_coordinator_as_its_target() {
 fn declared_goes_out_settled_and_is_the_end_of_the_delivery() {
     let (mut rig, link) = coordinating(ReceiverSettleMode::First, open());
     rig.transfer(first(0, 3), "declare");
+
     let state = DeliveryState::Declared(Declared { txn_id: b"t1" });
     assert_eq!(
         rig.conn.settle_incoming(link, 3, Some(&state), true),
         Ok(true)
     );
+
     let mut seen = 0;
     dispositions(&mut rig, |d| {
         assert_eq!(
@@ -103,6 +105,7 @@ fn declared_goes_out_settled_and_is_the_end_of_the_delivery() {
         seen += 1;
     });
     assert_eq!(seen, 1);
+
     // Repeating the settlement has no effect, and neither has the peer's settlement.
     assert_eq!(
         rig.conn.settle_incoming(link, 3, Some(&state), true),
@@ -143,6 +146,7 @@ fn a_transactional_state_of_ours_goes_out_settled_or_not_in_ranges() {
             outcome: Some(Outcome::Accepted),
         })
     };
+
     for id in 0..4 {
         rig.transfer(first(0, id), "posted");
     }
@@ -153,11 +157,13 @@ fn a_transactional_state_of_ours_goes_out_settled_or_not_in_ranges() {
             Ok(true)
         );
     }
+
     let mut seen = Vec::new();
     dispositions(&mut rig, |d| {
         seen.push((d.first, d.last, d.settled, d.state == Some(of(b"t1"))))
     });
     assert_eq!(seen, [(0, Some(2), false, true), (3, None, true, false)]);
+
     // The peer settles the unsettled ones, individually or all at once.
     rig.seen();
     rig.send(disposition(Role::Sender, 0, 9, true, None));
@@ -180,6 +186,7 @@ fn an_outcome_in_a_transaction_can_be_given_again_until_the_delivery_is_settled(
     rig.send(link_flow(0, 0, 100));
     rig.out();
     rig.seen();
+
     let link = rig.links[0];
     rig.conn
         .send(
@@ -192,6 +199,7 @@ fn an_outcome_in_a_transaction_can_be_given_again_until_the_delivery_is_settled(
         )
         .unwrap();
     rig.out();
+
     let state =
         |txn_id, outcome| DeliveryState::Transactional(TransactionalState { txn_id, outcome });
     rig.send(disposition(
@@ -215,6 +223,7 @@ fn an_outcome_in_a_transaction_can_be_given_again_until_the_delivery_is_settled(
             "outcomes(of ours: 0 Transactional)"
         ]
     );
+
     // We settle it when the transaction has ended.
     let session = rig.sessions[0];
     assert_eq!(rig.conn.settle_outgoing(session, 0), Ok(true));
@@ -234,6 +243,7 @@ fn a_transactional_disposition_that_matches_nothing_is_reported() {
     rig.send(link_flow(0, 0, 100));
     rig.out();
     rig.seen();
+
     let link = rig.links[0];
     rig.conn
         .send(link, &SendParams::default(), &[Piece::Copy(b"x")])
@@ -247,6 +257,7 @@ fn a_transactional_disposition_that_matches_nothing_is_reported() {
         Some(DeliveryState::Accepted),
     ));
     rig.seen();
+
     rig.send(disposition(
         Role::Receiver,
         0,
@@ -255,6 +266,7 @@ fn a_transactional_disposition_that_matches_nothing_is_reported() {
         Some(DeliveryState::Accepted),
     ));
     assert_eq!(rig.seen(), [""; 0], "outside of one it is a repetition");
+
     let state = DeliveryState::Transactional(TransactionalState {
         txn_id: b"t",
         outcome: Some(Outcome::Accepted),
@@ -263,6 +275,7 @@ fn a_transactional_disposition_that_matches_nothing_is_reported() {
         rig.send(disposition(Role::Receiver, 0, 7, settled, Some(state)));
         assert_eq!(rig.seen(), ["outcomes(of ours: )"]);
     }
+
     // Such a state yields no event for deliveries that the peer sent.
     rig.send(disposition(Role::Sender, 0, 7, true, Some(state)));
     assert_eq!(rig.seen(), [""; 0]);
@@ -279,6 +292,7 @@ fn a_state_too_large_for_the_peers_frames_loses_only_its_description() {
             ..Open::default()
         },
     );
+
     let words = "x".repeat(600);
     let error = Error {
         condition: "amqp:transaction:rollback",
@@ -293,12 +307,14 @@ fn a_state_too_large_for_the_peers_frames_loses_only_its_description() {
             outcome: Some(Outcome::Rejected(rejected)),
         }),
     ];
+
     for (id, state) in states.iter().enumerate() {
         rig.transfer(first(0, id as u32), "x");
         rig.conn
             .settle_incoming(link, id as u32, Some(state), true)
             .unwrap();
     }
+
     let mut seen = Vec::new();
     dispositions(&mut rig, |d| {
         let rejected = match d.state {
@@ -350,6 +366,7 @@ fn consecutive_deliveries_merge_by_state_number_or_by_equal_state() {
         // Not consecutive.
         (9, DeliveryState::Accepted, 0),
     ];
+
     for id in 0..10 {
         rig.transfer(first(0, id), "x");
     }
@@ -360,6 +377,7 @@ fn consecutive_deliveries_merge_by_state_number_or_by_equal_state() {
             Ok(true)
         );
     }
+
     let mut seen = Vec::new();
     dispositions(&mut rig, |d| {
         let words = match d.state {
@@ -376,6 +394,7 @@ fn consecutive_deliveries_merge_by_state_number_or_by_equal_state() {
         };
         seen.push((d.first, d.last.unwrap_or(d.first), words));
     });
+
     let wanted = [
         (0, 3, "one accepted"),
         (4, 5, "two accepted"),
@@ -420,6 +439,7 @@ fn the_state_may_be_in_any_frame_of_a_posting() {
     rig.send(sender("in", 0));
     rig.out();
     rig.seen();
+
     let state = Some(DeliveryState::Transactional(TransactionalState {
         txn_id: b"t",
         outcome: None,
@@ -432,8 +452,10 @@ fn the_state_may_be_in_any_frame_of_a_posting() {
         "a",
     );
     rig.transfer(next(0), "b");
+
     rig.transfer(more(first(0, 1)), "a");
     rig.transfer(Transfer { state, ..next(0) }, "b");
+
     assert_eq!(
         rig.seen(),
         [

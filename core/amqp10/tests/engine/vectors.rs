@@ -36,6 +36,7 @@ fn walk(stream: &[u8]) -> Seen {
     let mut open: BTreeMap<(u16, u32), Vec<u8>> = BTreeMap::new();
     let mut rest = stream;
     let mut kind = FrameKind::Sasl;
+
     while !rest.is_empty() {
         if rest.starts_with(b"AMQP") {
             kind = if rest.starts_with(&SASL_PROTOCOL_HEADER) {
@@ -47,12 +48,14 @@ fn walk(stream: &[u8]) -> Seen {
             rest = &rest[8..];
             continue;
         }
+
         let header = FrameHeader::parse(rest, u32::MAX, kind)
             .expect("a frame")
             .expect("a whole header");
         let (frame, behind) = rest.split_at(header.size as usize);
         rest = behind;
         let body = header.body(frame);
+
         if kind == FrameKind::Sasl {
             let ours = SaslPerformative::decode(body, &limits).expect("a SASL frame");
             let mut again = Vec::new();
@@ -64,6 +67,7 @@ fn walk(stream: &[u8]) -> Seen {
             *seen.names.entry(ours.name()).or_default() += 1;
             continue;
         }
+
         let Some((performative, payload)) =
             Performative::decode(body, &limits).expect("an AMQP frame")
         else {
@@ -76,6 +80,7 @@ fn walk(stream: &[u8]) -> Seen {
             .expect("not empty");
         assert_eq!(decoded, performative);
         assert!(nothing.is_empty());
+
         *seen.names.entry(performative.name()).or_default() += 1;
         if let Performative::Transfer(transfer) = &performative {
             let key = (header.channel, transfer.handle);
@@ -88,6 +93,7 @@ fn walk(stream: &[u8]) -> Seen {
             }
         }
     }
+
     seen
 }
 
@@ -112,6 +118,7 @@ fn every_frame_of_the_recordings_survives_decoding_and_encoding() {
                 sent.names
             );
         }
+
         let came = walk(&vector(client, "from-broker.bin"));
         for name in [
             "open",
@@ -201,10 +208,12 @@ impl Replay {
                 let label = format!("{event:?}");
                 Self::answer(&mut self.conn, &mut self.stored, &mut self.closed, event)
                     .map_err(|misuse| format!("{misuse:?} after {label}"))?;
+
                 // Flush at once, because these clients read our credit before they sent.
                 self.conn.flush(0);
                 let written = self.conn.output_len();
                 self.conn.advance_output(written);
+
                 self.conn.take_outcomes(&mut self.outcomes);
                 for outcome in self.outcomes.drain(..) {
                     match outcome.state {
@@ -215,6 +224,7 @@ impl Replay {
                 }
             }
         }
+
         Ok(())
     }
 
@@ -241,6 +251,7 @@ impl Replay {
                     ..LinkReply::default()
                 };
                 conn.accept_link(attach.link, &reply)?;
+
                 // Every recording's broker gave this much or more.
                 if attach.role == Role::Receiver {
                     conn.grant(attach.link, 1000)
@@ -297,11 +308,13 @@ fn our_engine_takes_the_whole_session_of_each_client() {
         // Resend what the recorded broker sent, in the same order, so that the client's
         // dispositions match.
         let stored = walk(&vector(client, "from-broker.bin")).payloads;
+
         for step in [stream.len(), 1, 7, 100] {
             let mut replay = Replay::new(stored.clone());
             replay
                 .feed(&stream, step)
                 .unwrap_or_else(|fault| panic!("{client}, {step} bytes at a time: {fault}"));
+
             assert!(replay.closed, "{client}: no close");
             assert!(
                 replay.accepted > 10,

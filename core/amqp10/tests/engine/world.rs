@@ -144,6 +144,7 @@ impl Side {
             })),
             ..Attach::default()
         };
+
         let id = self.conn.attach(session, &attach, 0).unwrap();
         self.add(name, id, role, session, false);
     }
@@ -256,10 +257,12 @@ impl Side {
                 let id = t.delivery_id;
                 let payload = t.payload.to_vec();
                 let first = t.first;
+
                 let end = self
                     .end_of(t.link)
                     .expect("a transfer only on a link that is known");
                 assert_eq!(first, end.open.is_none());
+
                 let mut bytes = end.open.take().unwrap_or_default();
                 bytes.extend_from_slice(&payload);
                 if !last {
@@ -274,6 +277,7 @@ impl Side {
             Event::Disposition { ours, .. } => {
                 let mut outcomes = Vec::new();
                 self.conn.take_outcomes(&mut outcomes);
+
                 for outcome in outcomes {
                     assert!(outcome.settled || ours);
                     let Some(end) = self.end_of(outcome.link) else {
@@ -364,6 +368,7 @@ impl Side {
         if !self.conn.sendable(end.id) || !self.conn.fits(end.id, bytes.len()) {
             return false;
         }
+
         let settled = match self.conn.settle_modes(end.id).unwrap().0 {
             SenderSettleMode::Settled => true,
             SenderSettleMode::Unsettled => false,
@@ -382,6 +387,7 @@ impl Side {
                 &[Piece::Copy(&bytes[..16]), Piece::Share(&shared)],
             )
             .unwrap();
+
         end.sent.push(number);
         if !settled {
             end.out.insert(number, None);
@@ -458,6 +464,7 @@ impl Side {
         };
         let at = nth % end.waiting.len();
         let (id, told) = end.waiting[at];
+
         let modified = Modified {
             delivery_failed: true,
             ..Modified::default()
@@ -467,10 +474,12 @@ impl Side {
             2 => ("released", DeliveryState::Released),
             _ => ("modified", DeliveryState::Modified(modified)),
         };
+
         let second = self.conn.settle_modes(end.id).unwrap().1 == ReceiverSettleMode::Second;
         if second && told {
             return;
         }
+
         assert!(
             self.conn
                 .settle_incoming(end.id, id, Some(&state), !second)
@@ -514,11 +523,13 @@ impl World {
             },
             0,
         );
+
         let mut world = Self {
             client: Side::new(client),
             server: Side::new(server),
             next_message: 0,
         };
+
         world
             .client
             .conn
@@ -584,6 +595,7 @@ impl World {
             self.server.ends.keys().collect::<Vec<_>>(),
             "both sides know the same links"
         );
+
         for (name, ours) in &self.client.ends {
             let theirs = &self.server.ends[name];
             let of = |side: &Side, end: &End| {
@@ -595,6 +607,7 @@ impl World {
                 "delivery-count and credit of {name}"
             );
         }
+
         for (ours, theirs) in self.client.sessions.iter().zip(&self.server.sessions) {
             for role in [Role::Sender, Role::Receiver] {
                 let other = if role == Role::Sender {
