@@ -528,6 +528,7 @@ fn a_careful_receiver_hears_when_its_acknowledgement_is_safe() {
     pair.server
         .queue
         .extend([message(1), message(2), message(3)]);
+
     let mut decided = Vec::new();
     let mut confirmed = Vec::new();
     pair.run(|client, event| match event {
@@ -556,6 +557,7 @@ fn a_careful_receiver_hears_when_its_acknowledgement_is_safe() {
         _ => {}
     })
     .unwrap();
+
     assert_eq!(decided.len(), 3);
     assert_eq!(confirmed, decided);
 }
