@@ -1,8 +1,9 @@
-//! Checks ten million events from 16 client processes, and prints the time taken and the peak resident memory.
+//! Checks ten million events from 16 client processes, and prints the time taken and the peak
+//! resident memory.
 //!
-//! Run it with `cargo run --release -p packhorse-history --example ten_million`. The files are generated as they are
-//! read, so no disk I/O is measured, and the cost of generating them is printed separately. The run fails unless the
-//! checker reports exactly the one planted violation.
+//! Run it with `cargo run --release -p packhorse-history --example ten_million`. The files are
+//! generated as they are read, so no disk I/O is measured, and the cost of generating them is
+//! printed separately. The run fails unless the checker reports exactly the one planted violation.
 
 use packhorse_history::{
     BinaryWriter, Event, Header, Invariant, JsonlWriter, MessageId, Options, check_files,
@@ -50,8 +51,8 @@ impl Writer {
     }
 }
 
-/// One process's file, generated as it is read. Even-numbered processes produce, and each odd-numbered one consumes its
-/// predecessor's messages.
+/// One process's file, generated as it is read. Even-numbered processes produce, and each
+/// odd-numbered one consumes its predecessor's messages.
 struct Client {
     process: u32,
     next: u64,
@@ -90,6 +91,7 @@ impl Client {
         let at = 1_000 + self.next * 20_000;
         let queue = queue(self.next);
         let w = &mut self.writer;
+
         if self.process.is_multiple_of(2) {
             let send = Event::Send {
                 message,
@@ -116,6 +118,7 @@ impl Client {
                 tx: None,
             };
             w.put(at + 1_200_000, &recv)?;
+
             w.put(
                 at + 1_300_000,
                 &Event::Ack {
@@ -134,6 +137,7 @@ impl Client {
                     tx: None,
                 },
             )?;
+
             if self.process == 15 && self.next == MESSAGES - 1 {
                 // The planted violation: a redelivery after a confirmed acknowledgement.
                 let again = MessageId::new(7, 5);
@@ -150,6 +154,7 @@ impl Client {
                 w.put(at + 3_000_000, &recv)?;
             }
         }
+
         self.next += 1;
         Ok(())
     }

@@ -1,6 +1,7 @@
 //! Checks with a counting allocator that recording a history does not allocate per message.
 //!
-//! Only the test's own thread is counted, because the test runner's thread allocates at arbitrary times.
+//! Only the test's own thread is counted, because the test runner's thread allocates at arbitrary
+//! times.
 #![expect(
     unsafe_code,
     reason = "only an implementation of GlobalAlloc can count allocations"
@@ -18,11 +19,13 @@ thread_local! {
 }
 
 fn count() {
-    // An exiting thread may allocate after its thread-locals are destroyed. Its count is not needed then.
+    // An exiting thread may allocate after its thread-locals are destroyed. Its count is not needed
+    // then.
     let _ = ALLOCATIONS.try_with(|count| count.set(count.get() + 1));
 }
 
-// SAFETY: every call is handed to the system's allocator as it is; counting touches no memory of the caller's.
+// SAFETY: every call is handed to the system's allocator as it is; counting touches no memory of
+// the caller's.
 unsafe impl GlobalAlloc for Counting {
     unsafe fn alloc(&self, layout: Layout) -> *mut u8 {
         count();
@@ -31,13 +34,15 @@ unsafe impl GlobalAlloc for Counting {
     }
 
     unsafe fn dealloc(&self, at: *mut u8, layout: Layout) {
-        // SAFETY: the caller keeps the contract of `dealloc`; `at` came from the system's allocator.
+        // SAFETY: the caller keeps the contract of `dealloc`; `at` came from the system's
+        // allocator.
         unsafe { System.dealloc(at, layout) }
     }
 
     unsafe fn realloc(&self, at: *mut u8, layout: Layout, size: usize) -> *mut u8 {
         count();
-        // SAFETY: the caller keeps the contract of `realloc`; `at` came from the system's allocator.
+        // SAFETY: the caller keeps the contract of `realloc`; `at` came from the system's
+        // allocator.
         unsafe { System.realloc(at, layout, size) }
     }
 }
@@ -63,15 +68,18 @@ fn a_message_from_body_to_acknowledgement_allocates_nothing() {
     binary
         .put(0, &Event::Drained { queue: QUEUE })
         .expect("a sink takes everything");
+
     let mut template = Template::new(7, 1024).expect("long enough");
     let mut other = [0; 100];
     let mut intact = 0;
+
     let mut all = || {
         for sequence in 0..10_000u64 {
             let message = MessageId::new(1, sequence);
             let (body, crc) = template.stamp(message)?;
             intact += u64::from(body::check(7, body) == Checked::Intact(message));
             body::fill(7, message, &mut other)?;
+
             let queue = QUEUE;
             let events = [
                 Event::Send {
@@ -108,6 +116,7 @@ fn a_message_from_body_to_acknowledgement_allocates_nothing() {
                     tx: None,
                 },
             ];
+
             for (step, event) in events.iter().enumerate() {
                 writer
                     .put(sequence * 10 + step as u64, event)
@@ -119,6 +128,7 @@ fn a_message_from_body_to_acknowledgement_allocates_nothing() {
         }
         Ok::<(), body::BodyError>(())
     };
+
     let before = ALLOCATIONS.get();
     all().expect("bodies are long enough");
     assert_eq!(ALLOCATIONS.get() - before, 0);

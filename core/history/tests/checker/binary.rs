@@ -1,5 +1,5 @@
-//! Tests the binary encoding: it round-trips the same events in fewer bytes, and handles truncation and errors like
-//! JSON.
+//! Tests the binary encoding: it round-trips the same events in fewer bytes, and handles truncation
+//! and errors like JSON.
 
 use super::format::{
     check, events_of_1, events_up_to_2, events_up_to_3, every_event, first_line, read_back,
@@ -7,7 +7,8 @@ use super::format::{
 use super::story::*;
 use packhorse_history::{BinaryWriter, Event, Header, JsonlWriter, Source};
 
-/// A fixture of each format version. Each must stay readable for as long as this crate supports that version.
+/// A fixture of each format version. Each must stay readable for as long as this crate supports
+/// that version.
 const VERSION_1: &[u8] = include_bytes!("../fixtures/version-1.bin");
 const VERSION_2: &[u8] = include_bytes!("../fixtures/version-2.bin");
 const VERSION_3: &[u8] = include_bytes!("../fixtures/version-3.bin");
@@ -72,6 +73,7 @@ fn decreasing_times_and_repeated_names_round_trip() {
             .expect("a vector takes everything");
     }
     let bytes = writer.into_inner().expect("a vector takes everything");
+
     let mut source = Source::open("b".to_owned(), bytes.as_slice())
         .expect("it is a history")
         .expect("not empty");
@@ -142,6 +144,7 @@ fn a_file_truncated_at_any_byte_is_accepted() {
     for count in 1..=5 {
         ends.push(written(&header(0, 0, 0), &short_life()[..count]).len());
     }
+
     for length in 0..=whole.len() {
         let report = check(&[("cut", &whole[..length])])
             .unwrap_or_else(|error| panic!("cut after {length}: {error}"));
@@ -151,6 +154,7 @@ fn a_file_truncated_at_any_byte_is_accepted() {
             records.saturating_sub(1),
             "cut after {length} bytes"
         );
+
         let noted = report
             .notes()
             .iter()
@@ -200,6 +204,7 @@ fn errors_name_the_file_and_record() {
         );
         assert!(error.what.contains(what), "{what}: {error}");
     }
+
     assert!(
         check(&[("right", &with(&[tick, 0]))])
             .expect("a tick")

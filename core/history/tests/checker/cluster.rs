@@ -2,7 +2,8 @@
 
 use packhorse_history::{ClusterOracle, Definitions};
 
-/// Confirms three messages at time 0, runs `observe`, and returns the kinds of violation other than loss.
+/// Confirms three messages at time 0, runs `observe`, and returns the kinds of violation other than
+/// loss.
 fn kinds(group: Option<&str>, observe: impl FnOnce(&mut ClusterOracle)) -> String {
     let mut oracle = ClusterOracle::default();
     for _ in 0..3 {
@@ -58,6 +59,7 @@ fn a_new_owner_begins_with_the_oldest_unacknowledged_message() {
             }
         })
     };
+
     assert_eq!(
         check(&[(0, 2, true), (1, 2, false), (0, 3, true), (1, 3, true)]),
         ""

@@ -1,5 +1,5 @@
-//! Tests the JSON encoding: every event round-trips, old versions stay readable, a truncated last line is tolerated,
-//! and other errors name the file and line.
+//! Tests the JSON encoding: every event round-trips, old versions stay readable, a truncated last
+//! line is tolerated, and other errors name the file and line.
 
 use super::story::*;
 use packhorse_history::{
@@ -7,7 +7,8 @@ use packhorse_history::{
     Source, XaVerb, check_files,
 };
 
-/// A fixture of each format version. Each must stay readable for as long as this crate supports that version.
+/// A fixture of each format version. Each must stay readable for as long as this crate supports
+/// that version.
 const VERSION_1: &str = include_str!("../fixtures/version-1.jsonl");
 const VERSION_2: &str = include_str!("../fixtures/version-2.jsonl");
 const VERSION_3: &str = include_str!("../fixtures/version-3.jsonl");
@@ -446,6 +447,7 @@ fn a_file_truncated_at_any_byte_is_accepted() {
         .files()
         .remove(0)
         .1;
+
     for length in 0..whole.len() {
         let cut = &whole[..length];
         let report = check(&[("cut", cut)])
@@ -456,6 +458,7 @@ fn a_file_truncated_at_any_byte_is_accepted() {
             lines.saturating_sub(1),
             "cut after {length} bytes"
         );
+
         let at_a_line = cut.last().is_none_or(|last| *last == b'\n');
         let noted = report
             .notes()
@@ -746,6 +749,7 @@ fn a_history_that_contradicts_itself_is_refused() {
             "there is no survey",
         ),
     ];
+
     for (story, what) in stories {
         let files = story.files();
         let sources: Vec<_> = files
@@ -782,6 +786,7 @@ fn the_report_names_invariant_message_queue_and_events() {
         .at(21, 1, ack(0, 1))
         .at(25, 1, ack_ok(0, 1));
     let report = story.at(40, 1, recv(0, 1, 1)).at(50, 0, Event::End).check();
+
     let text = report.to_string();
     for part in [
         "1  I3  duplicate after a confirmed acknowledgement",
@@ -795,6 +800,7 @@ fn the_report_names_invariant_message_queue_and_events() {
     ] {
         assert!(text.contains(part), "no `{part}` in\n{text}");
     }
+
     let json = report.to_json();
     for part in [
         "{\"violations_total\":1,\"invariants\":{\"I1\":0,\"I2\":0,\"I3\":1,",

@@ -1,5 +1,5 @@
-//! Black-box tests of the checker: histories with planted violations, a reference broker, and files truncated by a
-//! kill.
+//! Black-box tests of the checker: histories with planted violations, a reference broker, and files
+//! truncated by a kill.
 
 mod binary;
 mod cluster;

@@ -1,4 +1,5 @@
-//! Histories with operator actions and browsers: what those actions excuse, and which violations are still found.
+//! Histories with operator actions and browsers: what those actions excuse, and which violations
+//! are still found.
 
 use super::story::*;
 use packhorse_history::{Counters, Event, HistoryError, MessageId, Options, check_files};
@@ -156,7 +157,9 @@ mod removed {
             )
             .violations()
         };
+
         assert_eq!(held(purge(1), purged(1, 1)), [("I1", 1)]);
+
         let deleted = Event::Purge {
             operation: 1,
             queue: QUEUE,
@@ -207,6 +210,7 @@ mod removed {
             deletes: false,
             messages,
         };
+
         let story = |count| {
             let story = Story::of(3)
                 .at(1, 1, attach(1))
@@ -227,8 +231,10 @@ mod removed {
             )
             .violations()
         };
+
         assert_eq!(story(1), NOTHING);
         assert_eq!(story(0), [("I1", 1)]);
+
         let never_delivered =
             Story::of(3)
                 .confirmed(5, 0..1)
@@ -273,6 +279,7 @@ mod removed {
                 .confirmed(10, 0..4)
                 .at(20, 2, delete(1))
                 .at(25, 2, deleted);
+
             let counters = Counters {
                 quiet: true,
                 depth: Some(0),
@@ -290,6 +297,7 @@ mod removed {
                 )
                 .violations()
         };
+
         assert_eq!(count(0), NOTHING);
         assert_eq!(count(-1), [("I12", 1)]);
     }
@@ -332,8 +340,8 @@ mod removed {
 mod elsewhere {
     use super::*;
 
-    /// Consumer 1 is on the main queue and consumer 2 on the other. Four messages are confirmed by 15 ms, and a move
-    /// runs from 20 to 30 ms.
+    /// Consumer 1 is on the main queue and consumer 2 on the other. Four messages are confirmed by
+    /// 15 ms, and a move runs from 20 to 30 ms.
     fn story(messages: u64) -> Story {
         let other = Event::Attach {
             consumer: 2,
@@ -396,7 +404,8 @@ mod elsewhere {
         );
     }
 
-    /// A moved message may be lost with a pre-settled link of the target queue, so a survey need not find it.
+    /// A moved message may be lost with a pre-settled link of the target queue, so a survey need
+    /// not find it.
     #[test]
     fn a_moved_message_may_be_lost_with_a_presettled_link() {
         let lost = |presettled| {
@@ -421,6 +430,7 @@ mod elsewhere {
                 .at(41, 0, Event::Survey { start: false })
                 .violations()
         };
+
         assert_eq!(lost(true), NOTHING);
         assert_eq!(lost(false), [("I8", 4)]);
     }
@@ -457,6 +467,7 @@ mod elsewhere {
             undeliverable_here: false,
             tx: None,
         };
+
         let story = |count| {
             let other = Event::Attach {
                 consumer: 2,
@@ -479,6 +490,7 @@ mod elsewhere {
                 .at(45, 2, recv_of(OTHER, 0, 2, count))
                 .violations()
         };
+
         assert_eq!(story(2), NOTHING);
         assert_eq!(story(0), [("I10", 1)]);
     }
@@ -573,7 +585,8 @@ mod elsewhere {
 mod wanted {
     use super::*;
 
-    /// One message is confirmed by 15 ms, and a consumer with credit ticks every 100 ms until 1,500 ms.
+    /// One message is confirmed by 15 ms, and a consumer with credit ticks every 100 ms until
+    /// 1,500 ms.
     fn story(then: impl Fn(Story) -> Story) -> Story {
         let story = Story::of(3)
             .at(1, 1, attach(1))
@@ -590,8 +603,8 @@ mod wanted {
         assert_eq!(story.violations(), NOTHING);
     }
 
-    /// A message can enter the queue and be moved away long before its producer learns of the confirm, as with a late
-    /// commit reply.
+    /// A message can enter the queue and be moved away long before its producer learns of the
+    /// confirm, as with a late commit reply.
     #[test]
     fn a_message_moved_before_its_confirm_is_not_ready_in_its_source() {
         let late = |move_it: bool| {
@@ -614,7 +627,8 @@ mod wanted {
         assert_eq!(late(false), [("I9", 1)]);
     }
 
-    /// A message can be moved away after its link has died, before a client that has not noticed releases it.
+    /// A message can be moved away after its link has died, before a client that has not noticed
+    /// releases it.
     #[test]
     fn a_returned_message_may_have_been_moved_since_it_was_sent() {
         let received = |story: Story| story.at(20, 1, recv(0, 1, 0));
@@ -797,6 +811,7 @@ mod browsed {
                 .at(36, 2, shown(0, 7))
                 .violations()
         };
+
         assert_eq!(shown_there(true), NOTHING);
         assert_eq!(shown_there(false), [("I5", 1)]);
     }

@@ -1,4 +1,5 @@
-//! The checker accepts every history of the reference broker, and reports each planted fault under the right invariant.
+//! The checker accepts every history of the reference broker, and reports each planted fault under
+//! the right invariant.
 
 use super::reference::Fault;
 use super::world::World;
@@ -27,15 +28,17 @@ proptest! {
     }
 }
 
-/// A consumer detaches a link that is already broken, so its last acknowledgement never reaches the broker.
+/// A consumer detaches a link that is already broken, so its last acknowledgement never reaches the
+/// broker.
 #[test]
 fn an_unanswered_close_does_not_confirm_acknowledgements() {
     let (report, _) = check(4_193_727_880_522_057_418, 115, Fault::None);
     assert!(report.is_clean(), "{report}");
 }
 
-/// Runs seeds until the fault has occurred `wanted` times, and asserts that each occurrence violates `invariant` and no
-/// other. I12 is also allowed, because a lost or duplicated message can change a counter.
+/// Runs seeds until the fault has occurred `wanted` times, and asserts that each occurrence
+/// violates `invariant` and no other. I12 is also allowed, because a lost or duplicated message can
+/// change a counter.
 fn caught(fault: Fault, invariant: Invariant, wanted: u32) {
     let mut exercised = 0;
     for seed in 0..400 {
@@ -44,6 +47,7 @@ fn caught(fault: Fault, invariant: Invariant, wanted: u32) {
             assert!(report.is_clean(), "seed {seed}: {report}");
             continue;
         }
+
         exercised += 1;
         assert!(
             report.count(invariant) > 0,
@@ -57,10 +61,12 @@ fn caught(fault: Fault, invariant: Invariant, wanted: u32) {
             .filter(|one| one.invariant != Invariant::Accounting)
             .count();
         assert_eq!(others, 0, "seed {seed}: {fault:?}\n{report}");
+
         if exercised == wanted {
             return;
         }
     }
+
     panic!("{fault:?} happened {exercised} times in 400 runs");
 }
 

@@ -1,12 +1,14 @@
-//! A minimal correct broker. It keeps entries in memory and a durable copy, which a flush updates and a crash restores.
+//! A minimal correct broker. It keeps entries in memory and a durable copy, which a flush updates
+//! and a crash restores.
 //!
-//! It implements `docs/getting-started/guarantees.md` in the simplest way, and each planted [`Fault`] breaks one guarantee. It must not
-//! know about client processes, files or the checker.
+//! It implements `docs/getting-started/guarantees.md` in the simplest way, and each planted
+//! [`Fault`] breaks one guarantee. It must not know about client processes, files or the checker.
 
 use packhorse_history::MessageId;
 use std::collections::{BTreeMap, BTreeSet};
 
-/// The size of a dispatch mark's range. If one entry in it was dispatched, a crash flags all of them.
+/// The size of a dispatch mark's range. If one entry in it was dispatched, a crash flags all of
+/// them.
 const RANGE: u64 = 4;
 /// The number of failed deliveries after which an entry is dead-lettered.
 const ATTEMPTS: u32 = 4;
@@ -122,6 +124,7 @@ impl Broker {
     ) -> bool {
         let order = self.next_order;
         self.next_order += 1;
+
         let behind = self.queues[queue]
             .iter()
             .any(|one| one.priority == priority && one.state == State::Staged);
@@ -140,6 +143,7 @@ impl Broker {
             attempts: 0,
             declined: Vec::new(),
         };
+
         self.enqueued[queue] += 1;
         if persistent {
             self.pending.push(Op::Enqueue(queue, entry.clone()));
@@ -171,6 +175,7 @@ impl Broker {
                 }
             }
         }
+
         for entry in self
             .queues
             .iter_mut()

@@ -1,5 +1,5 @@
-//! A builder for explicit test histories. Files are in memory and times in milliseconds. Events use one queue and
-//! producer 1 by default, and any consumer number.
+//! A builder for explicit test histories. Files are in memory and times in milliseconds. Events use
+//! one queue and producer 1 by default, and any consumer number.
 //!
 //! This module must not know how the checker evaluates a history.
 

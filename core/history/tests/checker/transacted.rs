@@ -1,8 +1,9 @@
-//! Runs transactional clients against the transactional reference broker: local transactions over several queues, an XA
-//! transaction manager with its own log that may die at any step and recover, and non-transactional clients.
-//! Connections break, and clients and the broker are killed.
+//! Runs transactional clients against the transactional reference broker: local transactions over
+//! several queues, an XA transaction manager with its own log that may die at any step and recover,
+//! and non-transactional clients. Connections break, and clients and the broker are killed.
 //!
-//! The checker must accept the correct broker, and report each planted fault under the right invariant.
+//! The checker must accept the correct broker, and report each planted fault under the right
+//! invariant.
 
 use super::story::{begin, commit, commit_ok, commit_unknown, rollback_ok};
 use super::transacted_reference::{Answer, Broker, QUEUES, Stage};
@@ -63,7 +64,8 @@ enum Wait {
 struct Client {
     writer: JsonlWriter<Vec<u8>>,
     incarnation: u32,
-    /// The number of the connection and of its producer and consumer links, or 0 while disconnected.
+    /// The number of the connection and of its producer and consumer links, or 0 while
+    /// disconnected.
     connection: u32,
     queue: usize,
     to_broker: VecDeque<ToBroker>,
@@ -119,10 +121,12 @@ impl World {
             let client = world.client(client, 0);
             world.clients.push(client);
         }
+
         for _ in 0..steps {
             world.step();
         }
         world.quiesce();
+
         for (index, client) in std::mem::take(&mut world.clients).into_iter().enumerate() {
             let name = format!("client-{index}-{}", client.incarnation);
             world.finished.push((
@@ -181,8 +185,8 @@ impl World {
             .expect("a vector takes everything");
     }
 
-    /// Records an observation, with a timestamp that may be slightly early. It is lost if the process is killed before
-    /// its next action.
+    /// Records an observation, with a timestamp that may be slightly early. It is lost if the
+    /// process is killed before its next action.
     fn observe(&mut self, client: usize, event: Event<'_>) {
         let early_us = self.below(1_000) as u64;
         self.put(client, self.now_us - early_us, event);
@@ -213,6 +217,7 @@ impl World {
 
     fn step(&mut self) {
         self.now_us += 50 + self.below(3_000) as u64;
+
         match self.below(250) {
             0 => self.kill_broker(),
             1 => {
@@ -246,10 +251,12 @@ impl World {
     fn broker_reads(&mut self, client: usize, most: usize) {
         for _ in 0..most {
             let one = &mut self.clients[client];
-            let (connection, queue) = (one.connection, one.queue);
+            let connection = one.connection;
+            let queue = one.queue;
             let Some(message) = one.to_broker.pop_front() else {
                 return;
             };
+
             let broker = &mut self.broker;
             match message {
                 ToBroker::Begin(tx, branch) => broker.begin(connection, tx, branch),
@@ -355,7 +362,9 @@ impl World {
 
     fn lose(&mut self, client: usize) {
         let one = &mut self.clients[client];
-        let (connection, tx, wait) = (one.connection, one.tx, one.wait);
+        let connection = one.connection;
+        let tx = one.tx;
+        let wait = one.wait;
         one.to_broker.clear();
         one.to_client.clear();
         one.holds.clear();
@@ -395,11 +404,13 @@ impl World {
         if self.clients[client].connection == 0 {
             return self.connect(client);
         }
+
         let most = self.below(4);
         self.read(client, most);
         if self.clients[client].connection == 0 || self.clients[client].wait != Wait::Nothing {
             return;
         }
+
         if self.clients[client].granted < 5 {
             let consumer = self.clients[client].connection;
             self.act(
@@ -417,11 +428,13 @@ impl World {
                 .count() as u32;
             (one.granted, one.credit) = (12, 12 - unread);
         }
+
         let plain = client > MANAGER;
         if !plain && self.clients[client].tx == 0 {
             return self.begin(client);
         }
         let tx = (!plain).then_some(self.clients[client].tx);
+
         match self.below(10) {
             0..=3 => self.send(client, tx),
             4..=7 if !self.clients[client].holds.is_empty() => {
@@ -462,7 +475,8 @@ impl World {
     }
 
     fn connect(&mut self, client: usize) {
-        let (consumer, queue) = (self.next_connection, self.below(QUEUES));
+        let consumer = self.next_connection;
+        let queue = self.below(QUEUES);
         self.next_connection += 1;
         let attach = Event::Attach {
             consumer,
@@ -471,9 +485,12 @@ impl World {
             filtered: false,
         };
         self.act(client, attach);
+
         let one = &mut self.clients[client];
         (one.connection, one.queue, one.granted, one.credit) = (consumer, queue, 0, 0);
-        // Sometimes query the outcome of an unanswered commit. The broker first completes pending commits.
+
+        // Sometimes query the outcome of an unanswered commit. The broker first completes pending
+        // commits.
         while let Some(at) = self.unknown.iter().position(|(of, _)| *of == client) {
             let (_, tx) = self.unknown.remove(at);
             if self.one_in(2) {
@@ -489,6 +506,7 @@ impl World {
                 );
             }
         }
+
         if client == MANAGER {
             self.act(
                 client,
@@ -528,7 +546,8 @@ impl World {
     fn send(&mut self, client: usize, tx: Option<u64>) {
         let message = MessageId::new(self.clients[client].connection, self.next_sequence);
         self.next_sequence += 1;
-        let (queue, persistent) = (self.below(QUEUES), !self.one_in(6));
+        let queue = self.below(QUEUES);
+        let persistent = !self.one_in(6);
         let send = Event::Send {
             message,
             queue: NAMES[queue],
@@ -549,16 +568,20 @@ impl World {
     fn read(&mut self, client: usize, most: usize) {
         for _ in 0..most {
             let one = &mut self.clients[client];
-            let (consumer, queue) = (one.connection, one.queue);
+            let consumer = one.connection;
+            let queue = one.queue;
             let Some(message) = one.to_client.pop_front() else {
                 return;
             };
+
             match message {
                 ToClient::Delivery(message, delivery_count) => {
                     one.granted = one.granted.saturating_sub(1);
                     one.holds.push(message);
                     let redelivered = delivery_count > 0;
-                    let (queue, crc_ok, tx) = (NAMES[queue], true, None);
+                    let queue = NAMES[queue];
+                    let crc_ok = true;
+                    let tx = None;
                     let recv = Event::Recv {
                         message,
                         consumer,
@@ -611,8 +634,9 @@ impl World {
                         .flush()
                         .expect("a vector takes everything");
                     self.in_doubt.insert(tx);
-                    // Log the decision before sending it. Sometimes the manager disconnects instead and leaves the
-                    // branch in doubt.
+
+                    // Log the decision before sending it. Sometimes the manager disconnects instead
+                    // and leaves the branch in doubt.
                     let commit = !self.one_in(3);
                     self.log.insert(tx, commit);
                     if self.one_in(3) {
@@ -636,6 +660,7 @@ impl World {
                         },
                     );
                     self.clients[client].wait = Wait::Nothing;
+
                     // Leave some branches in doubt until a later recovery.
                     for tx in listed {
                         if !self.one_in(4) {
@@ -702,11 +727,13 @@ impl World {
 
     // --- end of the run
 
-    /// Ends the workload: completes the requests in flight, disconnects the clients, and drains the queues.
+    /// Ends the workload: completes the requests in flight, disconnects the clients, and drains the
+    /// queues.
     fn quiesce(&mut self) {
         if matches!(self.fault, Fault::ReleaseRemove | Fault::ShowStaged) {
             self.leave_one_in_doubt();
         }
+
         for client in 0..CLIENTS {
             self.broker_reads(client, usize::MAX);
             self.flush();
@@ -720,18 +747,22 @@ impl World {
         }
         self.flush();
         self.now_us += 100_000;
+
         self.plant_at_the_end();
+
         // Drain once while branches are in doubt, and again after they are decided.
         self.drain(false);
         self.resolve();
         self.now_us += 100_000;
         self.drain(true);
+
         for client in 0..=HARNESS {
             self.act(client, Event::End);
         }
     }
 
-    /// Runs the manager until it leaves a branch in doubt that has both sent and acknowledged messages.
+    /// Runs the manager until it leaves a branch in doubt that has both sent and acknowledged
+    /// messages.
     fn leave_one_in_doubt(&mut self) {
         for _ in 0..400 {
             self.now_us += 1_000;
@@ -741,12 +772,14 @@ impl World {
                 self.broker_reads(MANAGER, usize::MAX);
                 continue;
             }
+
             while self.deliver(MANAGER) {}
             self.read(MANAGER, usize::MAX);
             if self.clients[MANAGER].wait == Wait::Nothing && self.clients[MANAGER].tx != 0 {
                 self.work(MANAGER);
                 self.broker_reads(MANAGER, usize::MAX);
             }
+
             if self.clients[MANAGER].wait == Wait::Prepare {
                 self.flush();
                 self.read(MANAGER, usize::MAX);
@@ -766,20 +799,24 @@ impl World {
             if self.clients[MANAGER].connection == 0 {
                 self.connect(MANAGER);
             }
+
             self.broker_reads(MANAGER, usize::MAX);
             self.flush();
             self.now_us += 5_000;
             self.read(MANAGER, usize::MAX);
+
             self.broker_reads(MANAGER, usize::MAX);
             self.flush();
             self.now_us += 5_000;
             self.read(MANAGER, usize::MAX);
+
             self.cut(MANAGER);
             let done = self.broker.prepared().is_empty();
             if done && self.one_in(2) {
                 break;
             }
         }
+
         self.clients[MANAGER]
             .writer
             .flush()
@@ -805,9 +842,12 @@ impl World {
                     credit: u32::MAX,
                 },
             );
+
             while let Some((message, delivery_count)) = self.broker.dispatch(queue, consumer) {
                 self.now_us += 100;
-                let (redelivered, crc_ok, tx) = (delivery_count > 0, true, None);
+                let redelivered = delivery_count > 0;
+                let crc_ok = true;
+                let tx = None;
                 let recv = Event::Recv {
                     message,
                     consumer,
@@ -818,6 +858,7 @@ impl World {
                     tx,
                 };
                 self.act(HARNESS, recv);
+
                 self.act(
                     HARNESS,
                     Event::Ack {
@@ -840,6 +881,7 @@ impl World {
                     },
                 );
             }
+
             self.act(
                 HARNESS,
                 Event::Detach {
@@ -856,11 +898,13 @@ impl World {
                     confirmed: true,
                 },
             );
+
             self.now_us += 5_000;
             if last && self.broker.queues[queue].is_empty() {
                 self.act(HARNESS, Event::Drained { queue: name });
             }
         }
+
         self.now_us += 5_000;
         if last {
             self.act(HARNESS, Event::Drained { queue: "DLQ" });
@@ -907,8 +951,8 @@ fn the_simulation_covers_every_transaction_outcome() {
     assert!(all.iter().all(|count| *count >= 100), "{all:?}");
 }
 
-/// Runs seeds until the fault has occurred `wanted` times, and asserts that each occurrence violates `invariant` and no
-/// others except `also`.
+/// Runs seeds until the fault has occurred `wanted` times, and asserts that each occurrence
+/// violates `invariant` and no others except `also`.
 fn caught(fault: Fault, invariant: Invariant, also: &[Invariant], wanted: u32) {
     let mut exercised = 0;
     for seed in 0..400 {
@@ -941,7 +985,8 @@ fn half_a_commit_is_found() {
 
 #[test]
 fn a_forgotten_branch_is_found() {
-    // The branch's acknowledged messages are redelivered, although its manager may still decide to commit it.
+    // The branch's acknowledged messages are redelivered, although its manager may still decide to
+    // commit it.
     caught(Fault::Forget, Invariant::Prepared, &[], 20);
 }
 

@@ -1,5 +1,6 @@
-//! A minimal correct broker with transactions. It keeps entries in memory and a durable copy, which a flush updates and
-//! a crash restores. Local transactions and branches stage their work, and a flush applies each decision atomically.
+//! A minimal correct broker with transactions. It keeps entries in memory and a durable copy, which
+//! a flush updates and a crash restores. Local transactions and branches stage their work, and a
+//! flush applies each decision atomically.
 //!
 //! This module must not know about client processes, files or the checker.
 
@@ -71,8 +72,8 @@ pub(crate) struct Broker {
     pending: Vec<(u32, Op, Answer)>,
     /// The outcome of each completed transaction, for repeated requests.
     pub(crate) decided: BTreeMap<u64, bool>,
-    /// Planted fault: if `Some(false)`, the next commit of several persistent messages loses one and sets this to
-    /// `Some(true)`.
+    /// Planted fault: if `Some(false)`, the next commit of several persistent messages loses one
+    /// and sets this to `Some(true)`.
     pub(crate) lose_half_of_commit: Option<bool>,
 }
 
@@ -229,6 +230,7 @@ impl Broker {
         let Some(mut one) = self.transactions.remove(&tx) else {
             return;
         };
+
         self.decided.insert(tx, commit);
         if commit {
             if self.lose_half_of_commit == Some(false)
@@ -247,6 +249,7 @@ impl Broker {
                 one.sends.remove(at);
                 self.lose_half_of_commit = Some(true);
             }
+
             one.sends
                 .into_iter()
                 .for_each(|(queue, id, persistent)| self.appear(queue, id, persistent));
@@ -258,8 +261,8 @@ impl Broker {
         }
     }
 
-    /// Returns all entries in `state` to their queues, and makes their new counts durable at once. Returns whether
-    /// there were any.
+    /// Returns all entries in `state` to their queues, and makes their new counts durable at once.
+    /// Returns whether there were any.
     fn give_back(&mut self, state: State) -> bool {
         let mut some = false;
         for (entries, durable) in self.queues.iter_mut().zip(&mut self.durable) {
@@ -334,8 +337,8 @@ impl Broker {
         self.decided.remove(&tx);
     }
 
-    /// Planted fault: exposes a message that a branch sent or, if `sent` is false, returns the messages that it
-    /// acknowledged.
+    /// Planted fault: exposes a message that a branch sent or, if `sent` is false, returns the
+    /// messages that it acknowledged.
     pub(crate) fn expose(&mut self, tx: u64, sent: bool) -> bool {
         if sent {
             let Some(&(queue, id, persistent)) =

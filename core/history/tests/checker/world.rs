@@ -1,6 +1,6 @@
-//! Simulates clients of the reference broker. Processes send, consume, and are paused and killed, and connections break
-//! with data in flight. Each process writes its history as `docs/formats/history.md` requires. The seed determines the
-//! whole run.
+//! Simulates clients of the reference broker. Processes send, consume, and are paused and killed,
+//! and connections break with data in flight. Each process writes its history as
+//! `docs/formats/history.md` requires. The seed determines the whole run.
 //!
 //! This module must not know how the checker evaluates a history.
 
@@ -53,7 +53,8 @@ struct Link {
     credit: u32,
     to_broker: VecDeque<ToBroker>,
     to_client: VecDeque<ToClient>,
-    /// The client's view: its unused credit, followed by its unsettled deliveries and unanswered sends.
+    /// The client's view: its unused credit, followed by its unsettled deliveries and unanswered
+    /// sends.
     granted: u32,
     holds: Vec<MessageId>,
     unanswered: BTreeSet<MessageId>,
@@ -87,8 +88,8 @@ pub(crate) struct World {
     finished: Vec<(String, Vec<u8>)>,
     next_link: u32,
     next_sequence: BTreeMap<u32, u64>,
-    /// The confirms that clients have flushed to their files. Like the next two fields, this selects messages for which
-    /// a fault is detectable.
+    /// The confirms that clients have flushed to their files. Like the next two fields, this
+    /// selects messages for which a fault is detectable.
     confirmed: BTreeSet<MessageId>,
     acknowledged: Vec<(usize, MessageId)>,
     counts: BTreeMap<MessageId, Vec<u32>>,
@@ -97,8 +98,8 @@ pub(crate) struct World {
 }
 
 impl World {
-    /// Runs `steps` random steps with `fault` planted, then completes all requests in flight, drains the queues and
-    /// closes the files.
+    /// Runs `steps` random steps with `fault` planted, then completes all requests in flight,
+    /// drains the queues and closes the files.
     pub(crate) fn run(seed: u64, steps: usize, fault: Fault) -> Run {
         let mut world = World {
             random: seed ^ 0x9e37_79b9_7f4a_7c15,
@@ -120,11 +121,13 @@ impl World {
             let process = world.process(process, 0);
             world.processes.push(process);
         }
+
         for _ in 0..steps {
             world.step();
         }
         world.quiesce();
         world.drain();
+
         for index in 0..world.processes.len() {
             world.act(index, Event::End);
         }
@@ -138,6 +141,7 @@ impl World {
                     .expect("a vector takes everything"),
             ));
         }
+
         Run {
             files: world.finished,
             exercised: world.exercised,
@@ -176,8 +180,8 @@ impl World {
         self.below(n) == 0
     }
 
-    /// Records an observation, with a timestamp that may be slightly early. It is lost if the process is killed before
-    /// its next action.
+    /// Records an observation, with a timestamp that may be slightly early. It is lost if the
+    /// process is killed before its next action.
     fn observe(&mut self, process: usize, event: Event<'_>) {
         let early_us = self.below(1_000);
         self.put(process, self.now_us.saturating_sub(early_us), event);
@@ -201,6 +205,7 @@ impl World {
         if self.now_us > self.served_us + 200_000 {
             self.serve();
         }
+
         match self.below(200) {
             0 => self.kill_broker(),
             1 => self.kill_client(),
@@ -278,7 +283,8 @@ impl World {
         }
     }
 
-    /// Breaks a link. Data in flight to the broker is lost, and the client can still read a random prefix of its input.
+    /// Breaks a link. Data in flight to the broker is lost, and the client can still read a random
+    /// prefix of its input.
     fn break_link(&mut self, process: usize, link: usize) {
         let keep = self.below(4) as usize;
         let link = &mut self.processes[process].links[link];
@@ -313,12 +319,14 @@ impl World {
         else {
             return;
         };
+
         for _ in 0..1 + self.below(5) {
             let refuse = self.one_in(20);
             let link = &mut self.processes[process].links[index];
             let Some(message) = link.to_broker.pop_front() else {
                 return;
             };
+
             match message {
                 ToBroker::Transfer { id, .. } if refuse => {
                     link.to_client.push_back(ToClient::Refused(id))
@@ -424,10 +432,12 @@ impl World {
             self.open(process, process >= PRODUCERS);
             return;
         }
+
         let count = self.processes[process].links.len() as u64;
         if count == 0 {
             return;
         }
+
         let link = self.below(count) as usize;
         if self.below(3) > 0 {
             self.read(process, link, 1 + (self.random >> 40) as usize % 4);
@@ -435,6 +445,7 @@ impl World {
         if self.remove_if_drained(process, link) {
             return;
         }
+
         if process < PRODUCERS {
             self.produce(process, link)
         } else {
@@ -459,6 +470,7 @@ impl World {
             };
             self.act(process, attach);
         }
+
         self.processes[process].links.push(Link {
             number,
             process,
@@ -475,7 +487,8 @@ impl World {
         });
     }
 
-    /// Removes a disconnected link once the client has read all its remaining input. Returns whether it did.
+    /// Removes a disconnected link once the client has read all its remaining input. Returns
+    /// whether it did.
     fn remove_if_drained(&mut self, process: usize, link: usize) -> bool {
         let one = &self.processes[process].links[link];
         if one.connected || !one.to_client.is_empty() {
@@ -506,10 +519,12 @@ impl World {
             let queue = self.below(QUEUES.len() as u64) as usize;
             let priority = if self.one_in(4) { 9 } else { 4 };
             let persistent = !self.one_in(5);
+
             let number = self.processes[process].links[link].number;
             let next = self.next_sequence.entry(number).or_insert(0);
             let id = MessageId::new(number, *next);
             *next += 1;
+
             let send = Event::Send {
                 message: id,
                 queue: QUEUES[queue],
@@ -522,6 +537,7 @@ impl World {
                 tx: None,
             };
             self.act(process, send);
+
             let link = &mut self.processes[process].links[link];
             link.unanswered.insert(id);
             if link.connected {
@@ -542,6 +558,7 @@ impl World {
             self.grant(process, link, credit);
             return;
         }
+
         if self.one_in(40) {
             let number = self.processes[process].links[link].number;
             self.act(
@@ -554,10 +571,13 @@ impl World {
             );
             let held = std::mem::take(&mut self.processes[process].links[link].holds);
             self.given_back.extend(held);
-            // The broker handles the detach after the earlier requests. The client may or may not read up to the reply.
+
+            // The broker handles the detach after the earlier requests. The client may or may not
+            // read up to the reply.
             let reads_on = self.fault == Fault::Swap || self.one_in(2);
             let link = &mut self.processes[process].links[link];
             link.closing = true;
+
             // If the link is already broken, unnoticed by the client, the detach gets no reply.
             let reached = link.connected;
             link.to_broker.push_back(ToBroker::Close);
@@ -573,6 +593,7 @@ impl World {
                     _ => {}
                 }
             }
+
             if reads_on {
                 self.read(process, link_index, usize::MAX);
                 let held = std::mem::take(&mut self.processes[process].links[link_index].holds);
@@ -593,6 +614,7 @@ impl World {
             }
             return;
         }
+
         if let Some(id) = self.pick_held(process, link) {
             let outcome = match self.below(20) {
                 0 | 1 => Outcome::Release,
@@ -673,6 +695,7 @@ impl World {
         if matches!(outcome, Outcome::Release | Outcome::Decline) {
             self.given_back.insert(message);
         }
+
         let link = &mut self.processes[process].links[link];
         if link.connected {
             link.to_broker.push_back(ToBroker::Settle(message, outcome));
@@ -689,10 +712,12 @@ impl World {
     fn read(&mut self, process: usize, link: usize, most: usize) {
         for _ in 0..most {
             let one = &mut self.processes[process].links[link];
-            let (consumer, queue) = (one.number, one.queue);
+            let consumer = one.number;
+            let queue = one.queue;
             let Some(message) = one.to_client.pop_front() else {
                 return;
             };
+
             match message {
                 ToClient::Answer(Answer::Confirmed(id)) => {
                     one.unanswered.remove(&id);
@@ -814,6 +839,7 @@ impl World {
                 if !link.consumes {
                     continue;
                 }
+
                 let orderly = self.one_in(2);
                 if orderly {
                     self.act(
@@ -848,10 +874,12 @@ impl World {
             }
             self.flush_file(process);
         }
+
         self.flush();
         for queue in 0..QUEUES.len() {
             self.drain_queue(queue);
         }
+
         self.now_us += 10_000;
         for message in self.broker.dead.clone() {
             self.observe(
@@ -875,11 +903,13 @@ impl World {
         self.grant(HARNESS, link, u32::MAX);
         self.processes[HARNESS].links[link].to_broker.clear();
         self.processes[HARNESS].links[link].credit = u32::MAX;
+
         self.plant_at_the_end(queue, link);
         while self.deliver(HARNESS, link) {
             self.now_us += 100;
             self.take_one(queue, link);
         }
+
         self.now_us += 5_000;
         self.observe(HARNESS, Event::Tick);
         self.act(
@@ -890,6 +920,7 @@ impl World {
                 confirmed: false,
             },
         );
+
         self.now_us += 5_000;
         self.observe(
             HARNESS,
@@ -897,6 +928,7 @@ impl World {
                 queue: QUEUES[queue],
             },
         );
+
         self.now_us += 5_000;
         let wrong_by = i64::from(self.fault == Fault::Counter && !self.exercised);
         self.exercised |= wrong_by != 0;
@@ -924,6 +956,7 @@ impl World {
         if self.exercised || self.fault == Fault::None {
             return;
         }
+
         match self.fault {
             Fault::Lose => {
                 let confirmed = &self.confirmed;
@@ -958,6 +991,7 @@ impl World {
         if self.exercised {
             return;
         }
+
         let entries = &mut self.broker.queues[queue];
         match self.fault {
             Fault::Unflagged => {
@@ -990,7 +1024,8 @@ impl World {
                     .filter(|&index| entries[index].deliveries == 0)
                     .collect();
                 let pair = fresh.windows(2).find(|pair| {
-                    let (one, other) = (&entries[pair[0]], &entries[pair[1]]);
+                    let one = &entries[pair[0]];
+                    let other = &entries[pair[1]];
                     let same =
                         one.id.producer == other.id.producer && one.priority == other.priority;
                     same && !self.counts.contains_key(&one.id) && one.state == other.state

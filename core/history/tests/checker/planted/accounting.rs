@@ -123,6 +123,7 @@ fn a_possibly_dead_lettered_or_expired_message_may_be_counted() {
         undeliverable_here: false,
         tx: None,
     };
+
     let Event::Send {
         message,
         queue,
@@ -148,6 +149,7 @@ fn a_possibly_dead_lettered_or_expired_message_may_be_counted() {
         priority,
         tx,
     };
+
     for depth in [0, 1] {
         let story = Story::of(2)
             .confirmed(10, 0..1)
@@ -212,6 +214,7 @@ fn totals_and_held_counts_are_checked() {
             .at(21, 1, ack(0, 1))
             .at(25, 1, ack_ok(0, 1))
     };
+
     let right = Counters {
         enqueued: Some(3),
         acknowledged: Some(1),
@@ -228,6 +231,7 @@ fn totals_and_held_counts_are_checked() {
             .violations(),
         NOTHING
     );
+
     for wrong in [
         Counters {
             enqueued: Some(4),
@@ -256,6 +260,7 @@ fn totals_and_held_counts_are_checked() {
             .violations();
         assert_eq!(broken, [("I12", 1)], "{wrong:?}");
     }
+
     let begun_again = Counters {
         enqueued: Some(0),
         acknowledged: Some(0),

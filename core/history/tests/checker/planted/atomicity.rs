@@ -1,4 +1,5 @@
-//! I6, and I1 to I4, I8 and I12 for transactions: all of a transaction's work takes effect, or none of it.
+//! I6, and I1 to I4, I8 and I12 for transactions: all of a transaction's work takes effect, or none
+//! of it.
 
 use super::*;
 
@@ -96,6 +97,7 @@ mod sends {
             .at(18, 2, drained())
             .at(19, 2, drained_of("DLQ"));
         assert_eq!(taken(story, 20, 0).violations(), NOTHING);
+
         let other = |sequence| match send_in(1, sequence) {
             Event::Send {
                 message,
@@ -136,14 +138,15 @@ mod sends {
             let story = story.at(looked, 2, drained_of("other"));
             taken(story, 50, 0).violations()
         };
+
         assert_eq!(elsewhere(40), NOTHING, "it was perhaps decided only then");
         assert_eq!(elsewhere(60), [("I6", 1)]);
     }
 
     #[test]
     fn evidence_from_separate_drains_is_combined() {
-        // The acknowledged message is gone, which implies a commit, but the sent message is missing. The queues are
-        // inspected at different times.
+        // The acknowledged message is gone, which implies a commit, but the sent message is
+        // missing. The queues are inspected at different times.
         let story = |quiet: bool| {
             let story = both().at(15, 0, commit(1)).at(16, 0, commit_unknown(1));
             let story = if quiet {
@@ -193,6 +196,7 @@ mod sends {
             taken(asked(0..1).at(17, 0, commit_ok(1)), 20, 0).violations(),
             NOTHING
         );
+
         let browser = Event::Browser {
             consumer: 9,
             queue: QUEUE,
@@ -207,6 +211,7 @@ mod sends {
             .at(20, 2, browser)
             .at(21, 2, browsed);
         assert_eq!(shown.violations(), [("I2", 1)]);
+
         let dead = asked(0..1).at(17, 0, rollback_ok(1)).at(
             20,
             2,
@@ -259,6 +264,7 @@ mod sends {
                 )
                 .at(15, 0, commit(1))
         };
+
         assert_eq!(
             empty(refused().at(17, 0, rollback_ok(1))).violations(),
             NOTHING
@@ -316,6 +322,7 @@ mod sends {
             },
             other => other,
         };
+
         let story = || {
             Story::of(3)
                 .at(10, 0, send_in(1, 0))
@@ -323,6 +330,7 @@ mod sends {
                 .at(15, 0, commit(1))
         };
         let story = || story().at(17, 0, commit_ok(1));
+
         assert_eq!(empty(taken(story(), 20, 0)).violations(), [("I6", 1)]);
         assert_eq!(
             empty(taken(story().at(18, 2, kill()).at(19, 2, start()), 20, 0)).violations(),
@@ -574,6 +582,7 @@ mod looks {
             .at(18, 0, begin(2))
             .at(19, 0, send_in(2, 7))
             .check();
+
         let totals = report.totals;
         assert_eq!(
             (

@@ -12,8 +12,8 @@ fn committed(story: Story, ms: u64, tx: u64) -> Story {
     story.at(ms, 0, commit(tx)).at(ms + 2, 0, commit_ok(tx))
 }
 
-/// Returns the violations for receiving `first` and then `second`: once on a single link, and once with a second link
-/// that attaches after the first delivery.
+/// Returns the violations for receiving `first` and then `second`: once on a single link, and once
+/// with a second link that attaches after the first delivery.
 fn orders(story: impl Fn() -> Story, first: u64, second: u64) -> [Vec<(&'static str, u64)>; 2] {
     let one = story()
         .at(60, 1, recv(first, 1, 0))
@@ -70,7 +70,8 @@ fn concurrent_commits_have_no_order() {
 
 #[test]
 fn plain_sends_are_ordered_against_commits() {
-    // Message 0 is in a transaction that commits after message 1 was confirmed. Message 2 is sent after the commit.
+    // Message 0 is in a transaction that commits after message 1 was confirmed. Message 2 is sent
+    // after the commit.
     let story = || {
         let story = sent(two_consumers(), 10, 1, 0)
             .at(12, 0, send(1))

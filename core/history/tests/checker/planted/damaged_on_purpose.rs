@@ -30,6 +30,7 @@ fn only_the_damaged_message_may_be_missing() {
 #[test]
 fn a_damaged_message_must_not_be_delivered_with_a_wrong_body() {
     let story = Story::of(2).confirmed(10, 0..1).at(20, 1, damaged(0));
+
     let Event::Recv {
         message,
         consumer,
@@ -51,6 +52,7 @@ fn a_damaged_message_must_not_be_delivered_with_a_wrong_body() {
         crc_ok: false,
         tx,
     };
+
     assert_eq!(
         story.at(30, 1, wrong).at(31, 1, ack(0, 1)).violations(),
         [("I2", 1)]

@@ -2,7 +2,8 @@
 
 use super::*;
 
-/// Consumer 1 receives message 0 at 20 ms, acknowledges it at 21 ms, and sees the confirmation at 25 ms.
+/// Consumer 1 receives message 0 at 20 ms, acknowledges it at 21 ms, and sees the confirmation at
+/// 25 ms.
 fn acknowledged() -> Story {
     two_consumers()
         .confirmed(10, 0..1)
@@ -72,8 +73,8 @@ fn a_confirm_after_the_second_delivery_is_allowed() {
 
 #[test]
 fn a_paused_process_may_read_an_old_delivery_late() {
-    // Process 2 was paused with the delivery in its socket. Meanwhile the broker gave the message to consumer 1, with a
-    // higher count.
+    // Process 2 was paused with the delivery in its socket. Meanwhile the broker gave the message
+    // to consumer 1, with a higher count.
     let story = two_consumers()
         .confirmed(10, 0..1)
         .at(2_000, 1, recv(0, 1, 1))

@@ -30,6 +30,7 @@ fn sent(ttl_ms: u64, delay_ms: u64) -> Story {
         priority,
         tx,
     };
+
     Story::of(2).at(100, 0, send).at(105, 0, sent_ok(0))
 }
 

@@ -34,6 +34,7 @@ fn a_received_message_counts_as_stored_without_a_confirm() {
             .at(25, 1, lost(1))
     };
     let empty = |story: Story| story.at(50, 1, drained()).at(60, 1, drained_of("DLQ"));
+
     assert_eq!(empty(seen(send(0))).violations(), [("I1", 1)]);
     assert_eq!(
         empty(seen(send(0)).at(
@@ -60,6 +61,7 @@ fn a_received_message_counts_as_stored_without_a_confirm() {
         NOTHING,
         "it may be a dead letter"
     );
+
     let acknowledged =
         Story::of(2)
             .at(10, 0, send(0))
@@ -120,6 +122,7 @@ fn a_returned_message_may_be_in_an_undrained_dead_letter_queue() {
         .at(20, 1, recv(0, 1, 0))
         .at(21, 1, lost(1));
     assert_eq!(story.at(50, 1, drained()).violations(), NOTHING);
+
     let story = Story::of(2).confirmed(10, 0..1).at(20, 1, recv(0, 1, 0));
     let story = story.at(
         21,
@@ -138,6 +141,7 @@ fn a_returned_message_may_be_in_an_undrained_dead_letter_queue() {
             reason: "rejected",
         },
     );
+
     assert_eq!(
         story
             .at(50, 1, drained())
@@ -209,6 +213,7 @@ fn message_numbers_may_have_gaps() {
         [("I1", 1)],
         "7 is lost"
     );
+
     assert_eq!(
         Story::of(2)
             .confirmed(10, 3..4)
@@ -322,12 +327,14 @@ fn a_message_in_flight_to_a_presettled_link_may_count_as_acknowledged() {
         presettled: true,
         filtered: false,
     };
+
     let count = |acknowledged| {
         let story = Story::of(2)
             .at(1, 1, presettled)
             .at(1, 1, credit(1, 10))
             .confirmed(10, 0..1);
         let story = story.at(20, 1, detach(1));
+
         let counters = Counters {
             quiet: true,
             acknowledged: Some(acknowledged),
@@ -344,6 +351,7 @@ fn a_message_in_flight_to_a_presettled_link_may_count_as_acknowledged() {
             )
             .violations()
     };
+
     assert_eq!(count(0), NOTHING);
     assert_eq!(count(1), NOTHING);
     assert_eq!(count(2), [("I12", 1)]);
@@ -365,6 +373,7 @@ fn a_message_in_flight_to_a_broken_presettled_link_may_be_lost() {
         story.at(20, 1, lost(1)).at(50, 1, drained()).violations(),
         NOTHING
     );
+
     let story = || Story::of(2).at(1, 1, presettled).at(1, 1, credit(1, 10));
     let late = story().at(5, 1, lost(1)).confirmed(2_000, 0..1);
     assert_eq!(
@@ -372,6 +381,7 @@ fn a_message_in_flight_to_a_broken_presettled_link_may_be_lost() {
         [("I1", 1)],
         "the broker knew by then"
     );
+
     let dead = story()
         .at(4, 1, kill())
         .at(5, 1, lost(1))
@@ -382,12 +392,14 @@ fn a_message_in_flight_to_a_broken_presettled_link_may_be_lost() {
         [("I1", 1)],
         "the link died with its broker"
     );
+
     let closed = story().confirmed(10, 0..1).at(20, 1, detach(1));
     assert_eq!(
         closed.at(50, 1, drained()).violations(),
         NOTHING,
         "it was on its way when the link closed"
     );
+
     let answered = story()
         .confirmed(10, 0..1)
         .at(20, 1, detach(1))
@@ -397,6 +409,7 @@ fn a_message_in_flight_to_a_broken_presettled_link_may_be_lost() {
         [("I1", 1)],
         "it read everything and this was not among it"
     );
+
     let used_up = Story::of(2)
         .at(1, 1, presettled)
         .at(1, 1, credit(1, 1))

@@ -1,4 +1,5 @@
-//! For each invariant, histories that violate only that invariant, and near misses that violate none.
+//! For each invariant, histories that violate only that invariant, and near misses that violate
+//! none.
 
 mod accounting;
 mod atomicity;

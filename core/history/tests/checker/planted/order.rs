@@ -35,7 +35,8 @@ fn a_redelivery_is_not_ordered_like_a_first_delivery() {
 
 #[test]
 fn a_resent_message_may_be_late_if_sends_can_be_refused() {
-    // Message 1 is confirmed first, and message 0 only after a possible resend. Message 2 may be refused.
+    // Message 1 is confirmed first, and message 0 only after a possible resend. Message 2 may be
+    // refused.
     let story = |again: bool, refused: bool, browses: bool| {
         let mut story = two_consumers()
             .at(10, 0, send(0))
@@ -66,6 +67,7 @@ fn a_resent_message_may_be_late_if_sends_can_be_refused() {
             story.at(13, 0, sent_ok(2))
         };
         story = story.at(18, 0, sent_ok(0));
+
         if browses {
             let shown = |n| Event::Browsed {
                 message: message(n),
@@ -82,11 +84,13 @@ fn a_resent_message_may_be_late_if_sends_can_be_refused() {
                 .at(22, 2, shown(0))
                 .violations();
         }
+
         story
             .at(20, 1, recv(1, 1, 0))
             .at(30, 1, recv(0, 1, 0))
             .violations()
     };
+
     for browses in [false, true] {
         assert_eq!(story(true, true, browses), NOTHING);
         assert_eq!(
@@ -100,7 +104,8 @@ fn a_resent_message_may_be_late_if_sends_can_be_refused() {
 
 #[test]
 fn a_message_returned_before_a_link_attached_must_precede_later_ones() {
-    // The link that holds message 0 detaches, with the reply at 30 ms. A second link attaches before or after that.
+    // The link that holds message 0 detaches, with the reply at 30 ms. A second link attaches
+    // before or after that.
     let ended = |began: u64, released: bool, answered: bool| {
         let mut story = Story::of(3)
             .at(1, 1, attach(1))
@@ -109,6 +114,7 @@ fn a_message_returned_before_a_link_attached_must_precede_later_ones() {
         if began < 20 {
             story = story.at(began, 2, attach(2)).at(began, 2, credit(2, 10));
         }
+
         story = story.at(20, 1, recv(0, 1, 0));
         story = if released {
             story.at(21, 1, release(0, 1))
@@ -121,11 +127,13 @@ fn a_message_returned_before_a_link_attached_must_precede_later_ones() {
         } else {
             story
         };
+
         if began >= 20 {
             story = story.at(began, 2, attach(2)).at(began, 2, credit(2, 10));
         }
         story.at(40, 2, recv(1, 2, 0)).at(41, 2, recv(0, 2, 0))
     };
+
     assert_eq!(ended(35, true, true).violations(), [("I5", 1)]);
     assert_eq!(
         ended(35, false, true).violations(),
@@ -151,6 +159,7 @@ fn a_message_in_flight_to_a_closed_link_may_return_unseen() {
         .at(20, 1, recv(1, 1, 0))
         .at(25, 2, detach(2));
     assert_eq!(story.at(30, 1, recv(0, 1, 0)).violations(), NOTHING);
+
     let over = Event::Detached { consumer: 2 };
     let story = two_consumers()
         .at(5, 2, detach(2))
@@ -162,6 +171,7 @@ fn a_message_in_flight_to_a_closed_link_may_return_unseen() {
         [("I5", 1)],
         "it closed before they were sent"
     );
+
     let story = two_consumers()
         .confirmed(10, 0..2)
         .at(20, 1, recv(1, 1, 0))
@@ -190,6 +200,7 @@ fn a_closed_link_can_have_held_only_what_its_credit_and_lifetime_allowed() {
         [("I5", 1)],
         "it came too late"
     );
+
     let story = Story::of(3)
         .at(1, 1, attach(1))
         .at(1, 1, credit(1, 10))
@@ -233,6 +244,7 @@ fn a_delayed_message_is_exempt_from_ordering() {
         },
         other => other,
     };
+
     let story = two_consumers()
         .at(10, 0, delayed)
         .at(11, 0, send(1))
@@ -266,11 +278,13 @@ fn order_is_per_priority_producer_and_queue() {
         priority,
         tx,
     };
+
     let story = two_consumers()
         .at(10, 0, with(message(0), 1))
         .at(11, 0, with(message(1), 9));
     let story = story.at(20, 1, recv(1, 1, 0)).at(21, 1, recv(0, 1, 0));
     assert_eq!(story.violations(), NOTHING);
+
     let other = MessageId::new(2, 0);
     let from_other = Event::Recv {
         message: other,
@@ -365,6 +379,7 @@ fn a_graceful_stop_returns_unsent_messages_of_a_blocked_link_unflagged() {
             .at(60, 1, recv(0, 3, 0))
             .violations()
     };
+
     assert_eq!(
         ended(packhorse_history::BrokerChange::Exit(Some(0))),
         NOTHING

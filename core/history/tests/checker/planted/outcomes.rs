@@ -1,4 +1,5 @@
-//! Outcomes in transactions take effect at the commit. A rollback turns each of them into a failed delivery.
+//! Outcomes in transactions take effect at the commit. A rollback turns each of them into a failed
+//! delivery.
 
 use super::*;
 
@@ -84,6 +85,7 @@ fn a_rolled_back_rejection_does_not_remove_the_message() {
             .at(61, 1, drained_of("DLQ"))
             .violations()
     };
+
     assert_eq!(
         end(committed(settled_with(reject())).at(50, 1, letter)),
         NOTHING
@@ -142,6 +144,7 @@ fn an_ended_link_does_not_return_messages_held_by_a_transaction() {
             .at(46, 1, commit_ok(1));
         story.at(50, 2, recv(0, 2, 0)).violations()
     };
+
     assert_eq!(ended(None), [("I5", 1)]);
     assert_eq!(ended(Some(1)), NOTHING);
 }

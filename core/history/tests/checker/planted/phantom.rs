@@ -80,6 +80,7 @@ fn a_wrong_queue_or_body_is_a_violation() {
             .violations(),
         NOTHING
     );
+
     let story = Story::of(2)
         .confirmed(10, 0..1)
         .at(20, 1, received("other", true))

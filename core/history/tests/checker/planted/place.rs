@@ -68,8 +68,8 @@ fn an_incomplete_survey_proves_nothing() {
 
 #[test]
 fn a_message_with_an_uncertain_fate_may_be_missing() {
-    // Message 0 is unconfirmed, 1 has an unconfirmed acknowledgement, 2 is a dead letter, and 3 is non-persistent
-    // across a broker restart.
+    // Message 0 is unconfirmed, 1 has an unconfirmed acknowledgement, 2 is a dead letter, and 3 is
+    // non-persistent across a broker restart.
     let story = Story::of(2).at(10, 0, send(0)).confirmed(11, 1..3);
     let story = story.at(20, 1, recv(1, 1, 0)).at(21, 1, ack(1, 1));
     let story = story.at(
@@ -80,6 +80,7 @@ fn a_message_with_an_uncertain_fate_may_be_missing() {
             reason: "rejected",
         },
     );
+
     let Event::Send {
         message: id,
         queue,
@@ -110,6 +111,7 @@ fn a_message_with_an_uncertain_fate_may_be_missing() {
         .at(24, 0, sent_ok(3))
         .at(30, 1, kill())
         .at(40, 1, start());
+
     assert_eq!(
         story
             .at(50, 1, survey(true))

@@ -134,6 +134,7 @@ mod recover {
                 .at(9, 1, branch(1, B))
                 .at(10, 1, xa(XaVerb::Start, B))
         };
+
         assert_eq!(list(idle(), 50, B).violations(), [("I7", 1)]);
         assert_eq!(
             list(idle().at(52, 1, xa(XaVerb::Prepare, B)), 50, B).violations(),
@@ -144,6 +145,7 @@ mod recover {
             [("I7", 1)],
             "nobody began it"
         );
+
         assert_eq!(
             list(asked(idle(), 20, XaVerb::Prepare, 100), 50, B).violations(),
             [("I7", 1)]
@@ -194,6 +196,7 @@ mod recover {
             xid: Some(B),
             broker: Some("b"),
         };
+
         let story = |broker| {
             let story = asked(Story::of(3).at(9, 1, begin), 10, XaVerb::Prepare, 0);
             let story = story.at(
@@ -215,6 +218,7 @@ mod recover {
                 )
                 .violations()
         };
+
         assert_eq!(story("a"), NOTHING);
         assert_eq!(story("b"), [("I7", 1)]);
     }
@@ -330,6 +334,7 @@ mod messages {
             prepared().at(40, 2, recv(1, 2, 0)).violations(),
             [("I7", 1)]
         );
+
         let browser = Event::Browser {
             consumer: 9,
             queue: QUEUE,
@@ -339,6 +344,7 @@ mod messages {
             consumer: 9,
             crc_ok: true,
         };
+
         assert_eq!(
             prepared()
                 .at(40, 2, browser)
@@ -353,6 +359,7 @@ mod messages {
                 .violations(),
             [("I7", 1)]
         );
+
         let before = prepared().at(5, 2, browser).at(6, 2, browsed(0));
         assert_eq!(before.violations(), NOTHING);
     }
@@ -363,6 +370,7 @@ mod messages {
             prepared().at(40, 2, recv(0, 2, 1)).violations(),
             [("I7", 1)]
         );
+
         let rolled_back = asked(prepared(), 50, XaVerb::Rollback, 0);
         assert_eq!(
             rolled_back.at(40, 2, recv(0, 2, 1)).violations(),
@@ -382,6 +390,7 @@ mod messages {
                 .violations(),
             NOTHING
         );
+
         let committed = asked(prepared(), 30, XaVerb::Commit, 0);
         assert_eq!(committed.at(40, 2, recv(0, 2, 1)).violations(), [("I3", 1)]);
     }
@@ -426,6 +435,7 @@ mod messages {
     fn an_operators_decision_sets_the_outcome() {
         let story = decided(prepared(), 30, true).at(40, 2, recv(1, 2, 0));
         assert_eq!(story.violations(), NOTHING);
+
         assert_eq!(
             decided(prepared(), 30, false)
                 .at(40, 2, recv(0, 2, 1))
@@ -438,6 +448,7 @@ mod messages {
                 .violations(),
             [("I2", 1)]
         );
+
         let mixed = asked(prepared(), 30, XaVerb::Commit, 5).at(
             29,
             0,
@@ -455,6 +466,7 @@ mod messages {
             NOTHING,
             "both, he was told"
         );
+
         let forced = asked(
             emptied(prepared(), (25, 0), QUEUE, true),
             30,
@@ -476,6 +488,7 @@ mod messages {
                 if !shown {
                     return story.at(40, 2, recv(0, 2, 1)).violations();
                 }
+
                 let browsed = Event::Browsed {
                     message: message(0),
                     consumer: 9,
@@ -493,6 +506,7 @@ mod messages {
                     .at(41, 2, browsed)
                     .violations()
             };
+
             assert_eq!(purge(QUEUE, (30, 0)), NOTHING);
             assert_eq!(purge("other", (30, 0)), [("I7", 1)]);
             assert_eq!(purge(QUEUE, (50, 0)), [("I7", 1)], "he came later");
@@ -502,6 +516,7 @@ mod messages {
                 "before it was acknowledged"
             );
         }
+
         let over = emptied(
             asked(prepared(), 30, XaVerb::Commit, 0),
             (37, 0),
@@ -522,6 +537,7 @@ mod messages {
                 .at(40, 2, drained())
                 .violations()
         };
+
         assert_eq!(drained(QUEUE, (30, 0)), NOTHING);
         assert_eq!(drained("other", (30, 0)), [("I7", 2)]);
         assert_eq!(
@@ -529,6 +545,7 @@ mod messages {
             [("I7", 2)],
             "before anything was there"
         );
+
         let moved = |messages| Event::Move {
             operation: 1,
             queue: QUEUE,

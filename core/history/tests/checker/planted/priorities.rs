@@ -3,8 +3,13 @@
 use super::*;
 
 fn of(sequence: u64, priority: u8, persistent: bool) -> Event<'static> {
-    let (message, queue) = (message(sequence), QUEUE);
-    let (size_bytes, crc, ttl_ms, delay_ms, tx) = (100, 5, 0, 0, None);
+    let message = message(sequence);
+    let queue = QUEUE;
+    let size_bytes = 100;
+    let crc = 5;
+    let ttl_ms = 0;
+    let delay_ms = 0;
+    let tx = None;
     Event::Send {
         message,
         queue,
@@ -18,8 +23,8 @@ fn of(sequence: u64, priority: u8, persistent: bool) -> Event<'static> {
     }
 }
 
-/// Two messages are confirmed at 15 ms, and credit is granted at `credit_at`. Message 0, with priority 4, is delivered
-/// before message 1, with priority `high`.
+/// Two messages are confirmed at 15 ms, and credit is granted at `credit_at`. Message 0, with
+/// priority 4, is delivered before message 1, with priority `high`.
 fn low_first(high: u8, persistent: bool, credit_at: u64) -> Story {
     let story = Story::of(2)
         .at(1, 1, attach(1))
@@ -95,6 +100,7 @@ fn no_inversion_after_a_redelivery_or_an_operator_action() {
             .violations(),
         NOTHING
     );
+
     let story = two_consumers()
         .at(10, 0, of(0, 9, true))
         .at(11, 0, sent_ok(0))

@@ -43,6 +43,7 @@ fn the_end_of_another_broker_explains_no_violation() {
         },
         other => other,
     };
+
     let story = |broker| {
         let story = two().at(10, 0, volatile(0)).at(12, 0, sent_ok(0)).at(
             20,
@@ -54,6 +55,7 @@ fn the_end_of_another_broker_explains_no_violation() {
             .at(50, 1, drained())
             .violations()
     };
+
     assert_eq!(story("b"), [("I1", 1)]);
     assert_eq!(story("a"), NOTHING);
 }
@@ -94,6 +96,7 @@ fn a_shared_queue_allows_no_loss_duplicate_or_reordering_on_one_route() {
                 .at(ms + 1, 1, ack(sequence, 1))
                 .at(ms + 2, 1, ack_ok(sequence, 1));
         }
+
         let files = story.at(90, 1, drained()).files();
         let sources = files
             .iter()
@@ -106,6 +109,7 @@ fn a_shared_queue_allows_no_loss_duplicate_or_reordering_on_one_route() {
             .map(|violation| violation.invariant.code())
             .collect::<Vec<_>>()
     };
+
     for spread in [Spread::OneRoute, Spread::AnyRoute] {
         assert_eq!(violations(spread, &[0]), ["I1"]);
         assert_eq!(violations(spread, &[0, 1, 1]), ["I3"]);

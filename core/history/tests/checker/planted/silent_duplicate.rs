@@ -42,11 +42,13 @@ fn a_released_message_may_be_redelivered_unflagged() {
         .at(20, 1, recv(0, 1, 0))
         .at(25, 1, release(0, 1));
     assert_eq!(story.at(40, 2, recv(0, 2, 0)).violations(), NOTHING);
+
     let story = two_consumers()
         .confirmed(10, 0..1)
         .at(20, 1, recv(0, 1, 0))
         .at(25, 1, detach(1));
     assert_eq!(story.at(40, 2, recv(0, 2, 0)).violations(), NOTHING);
+
     let declined = |delivery_failed| Event::Modified {
         message: message(0),
         consumer: 1,
@@ -59,6 +61,7 @@ fn a_released_message_may_be_redelivered_unflagged() {
         .at(20, 1, recv(0, 1, 0))
         .at(25, 1, declined(false));
     assert_eq!(story.at(40, 2, recv(0, 2, 0)).violations(), NOTHING);
+
     let story = two_consumers()
         .confirmed(10, 0..1)
         .at(20, 1, recv(0, 1, 0))

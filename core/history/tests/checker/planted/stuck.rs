@@ -235,6 +235,7 @@ fn a_returned_message_can_be_stuck() {
         .at(20, 1, recv(0, 1, 0))
         .at(30, 1, release(0, 1));
     assert_eq!(with_ticks(story, 1, 1_500).violations(), [("I9", 1)]);
+
     let story = one_consumer()
         .confirmed(10, 0..1)
         .at(20, 1, recv(0, 1, 0))
@@ -258,8 +259,8 @@ fn a_returned_message_can_be_stuck() {
 
 #[test]
 fn a_late_settlement_to_a_crashed_broker_is_not_a_return() {
-    // Consumer 1 reads a delivery from the dead broker after consumer 2 has received the message from the restarted
-    // one.
+    // Consumer 1 reads a delivery from the dead broker after consumer 2 has received the message
+    // from the restarted one.
     let story = |second: &[Event<'static>]| {
         let story = Story::of(3)
             .at(1, 1, attach(1))
@@ -276,6 +277,7 @@ fn a_late_settlement_to_a_crashed_broker_is_not_a_return() {
         let story = story.at(70, 1, recv(0, 1, 0)).at(71, 1, release(0, 1));
         with_ticks(with_ticks(story.at(80, 1, lost(1)), 1, 2_000), 2, 2_000)
     };
+
     assert_eq!(story(&[ack(0, 2), ack_ok(0, 2)]).violations(), NOTHING);
     assert_eq!(
         story(&[ack(0, 2)]).violations(),

@@ -112,11 +112,13 @@ fn topic_and_policy_events_survive_the_binary_encoding() {
         published(),
         copy("s"),
     ];
+
     let mut writer = BinaryWriter::new(Vec::new(), &header(0, 0, 0)).unwrap();
     events
         .iter()
         .for_each(|event| writer.put(1, event).unwrap());
     let bytes = writer.into_inner().unwrap();
+
     let mut source = Source::open("file".to_owned(), &bytes[..])
         .unwrap()
         .unwrap();
