@@ -26,8 +26,10 @@ fn main() -> ExitCode {
             }
         }
     }
+
     let count = count.unwrap_or(if first.is_some() { 1 } else { 10_000 });
     let first = first.unwrap_or(0);
+
     let mut all = corrupt(first..first + count);
     let row = |name: &str, cells: [String; 8]| {
         println!(
@@ -49,6 +51,7 @@ fn main() -> ExitCode {
         ]
         .map(String::from),
     );
+
     let mut failed = 0;
     for kind in DAMAGE_KINDS {
         let Outcomes {
@@ -80,6 +83,7 @@ fn main() -> ExitCode {
         }
         failed += failures.len() as u64;
     }
+
     println!("{} passed, {failed} failed", count - failed);
     if failed > 0 {
         ExitCode::FAILURE

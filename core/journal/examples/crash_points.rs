@@ -20,11 +20,13 @@ fn main() -> ExitCode {
     let mut only = None;
     let mut seeds = 1..2;
     let mut points = Points::All;
+
     while let Some(name) = args.next() {
         if name == "--quick" {
             points = Points::Each(5);
             continue;
         }
+
         let value = args.next().unwrap_or_default();
         let number = || {
             value
@@ -41,6 +43,7 @@ fn main() -> ExitCode {
             ),
         }
     }
+
     let mut chosen: Vec<(&str, Run)> = Vec::new();
     for workload in workloads() {
         chosen.push((
@@ -53,6 +56,7 @@ fn main() -> ExitCode {
     chosen.push(("backup", Box::new(back_up_under_load)));
     chosen.retain(|(name, _)| only.as_ref().is_none_or(|only| only == name));
     assert!(!chosen.is_empty(), "there is no workload {only:?}");
+
     let titles = [
         "disk ops",
         "checkpoints",
@@ -65,9 +69,11 @@ fn main() -> ExitCode {
         "{:28} {:>9} {:>11} {:>8} {:>9} {:>11} {:>8}",
         "workload", titles[0], titles[1], titles[2], titles[3], titles[4], titles[5]
     );
+
     let mut passed = 0;
     let mut failures_of_all = 0;
     let mut recoveries = 0;
+
     for (name, run) in &chosen {
         let mut ops = 0;
         let mut checkpoints = 0;
@@ -75,6 +81,7 @@ fn main() -> ExitCode {
         let mut starts = 0;
         let mut failures = Vec::new();
         let mut compacted = 0;
+
         for seed in seeds.clone() {
             let tally = run(seed);
             ops += tally.disk_ops;
@@ -85,6 +92,7 @@ fn main() -> ExitCode {
             passed += tally.passed;
             failures.extend(tally.failures);
         }
+
         let failed = failures.len();
         println!(
             "{name:28} {ops:>9} {checkpoints:>11} {recycled:>8} {compacted:>9} {starts:>11} {failed:>8}"
@@ -95,6 +103,7 @@ fn main() -> ExitCode {
         failures_of_all += failed;
         recoveries += starts;
     }
+
     println!("{} workloads, {recoveries} recoveries", chosen.len());
     println!("{passed} passed, {failures_of_all} failed");
     if failures_of_all > 0 {

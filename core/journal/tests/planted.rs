@@ -34,6 +34,7 @@ fn the_planted_bug_loses_the_confirmed_last_record_of_every_second_multi_record_
     let sim = start(SimDisk::new(3));
     let mut handle = sim.handle(ShardId(0));
     choose_planted(Some(Planted::DropLastRecord), 2);
+
     let mut batch = Batch::default();
     // The fault does not affect a batch with a single operation.
     let name = QueueName::new("q").unwrap();
@@ -44,6 +45,7 @@ fn the_planted_bug_loses_the_confirmed_last_record_of_every_second_multi_record_
         reserved: RESERVE,
     });
     handle.submit(batch);
+
     for first in [0, 3, 6, 9] {
         let mut batch = Batch::default();
         for sequence in first..first + 3 {
@@ -66,6 +68,7 @@ fn the_planted_bug_loses_the_confirmed_last_record_of_every_second_multi_record_
         }
         handle.submit(batch);
     }
+
     sim.settle();
     let mut events = Vec::new();
     handle.poll(&mut events);
@@ -73,10 +76,12 @@ fn the_planted_bug_loses_the_confirmed_last_record_of_every_second_multi_record_
         matches!(events.last(), Some(Event::Durable { up_to: Ticket(5) })),
         "{events:?}"
     );
+
     choose_planted(None, 1);
     let sim = start(sim.disk().crash(CrashMode::Kill, 1));
     let mut all = Vec::new();
     while sim.handle(ShardId(0)).recover(100, &mut all) {}
+
     let entries: Vec<u64> = all
         .iter()
         .filter_map(|thing| match thing {

@@ -48,6 +48,7 @@ fn flow(sim: &Sim, from: u64, to: u64, stay: impl Fn(u64) -> bool, look: &mut dy
         if let Some(old) = sequence.checked_sub(10).filter(|old| !stay(*old)) {
             batch.acknowledge(QUEUE, old);
         }
+
         handle.submit(batch);
         for _ in 0..10_000 {
             if sim.quiet() || !sim.step(&mut |_, _, op| look(op)) {
@@ -55,6 +56,7 @@ fn flow(sim: &Sim, from: u64, to: u64, stay: impl Fn(u64) -> bool, look: &mut dy
             }
         }
     }
+
     // Let background work finish too.
     let end = sim.now().mono_us + 100_000;
     while sim.next_event_us().is_some_and(|at| at < end) && sim.step(&mut |_, _, op| look(op)) {}
@@ -78,6 +80,7 @@ fn entries(sim: &Sim) -> Vec<u64> {
         _ => None,
     });
     let there: Vec<u64> = there.collect();
+
     handle.load(Load {
         queue: QUEUE,
         level: 4,
@@ -91,6 +94,7 @@ fn entries(sim: &Sim) -> Vec<u64> {
     let Some(Event::Loaded(loaded)) = events.pop() else {
         panic!("a load is answered")
     };
+
     let whole = loaded.bodies.iter().map(|b| {
         let (at, n) = b
             .range
@@ -161,6 +165,7 @@ fn a_steady_flow_keeps_the_directory_small_and_a_start_short() {
         });
         most = most.max(files(&sim.disk()));
     }
+
     // At 4 KiB per message, 125 segments have been filled.
     assert!(most <= 9, "{most} files at once");
     assert!(
@@ -168,6 +173,7 @@ fn a_steady_flow_keeps_the_directory_small_and_a_start_short() {
         "{recycled} used again, {created} new"
     );
     assert!(sim.handle(ShardId(0)).status().segments <= 6);
+
     let disk = sim.disk().crash(CrashMode::Torn(512), 3);
     let size: usize = Slot::ALL
         .iter()
@@ -175,6 +181,7 @@ fn a_steady_flow_keeps_the_directory_small_and_a_start_short() {
         .map(<[u8]>::len)
         .sum();
     assert!(size < 40_000, "{size} bytes of checkpoints");
+
     let (sim, report) = started(disk);
     assert_eq!(entries(&sim), left(1000, never));
     assert!(report.blocks < 60, "{report:?}");
@@ -218,6 +225,7 @@ fn a_full_disk_continues_with_space_freed_by_checkpoints() {
     )
     .unwrap_or_else(|(error, _)| panic!("{error}"));
     flow(&sim, 0, 40, never, &mut |_| {});
+
     sim.with_disk(|disk| disk.set_free_bytes(Some(0)));
     flow(&sim, 40, 300, never, &mut |_| {});
     assert_eq!(
@@ -225,6 +233,7 @@ fn a_full_disk_continues_with_space_freed_by_checkpoints() {
         0,
         "nothing waits for space"
     );
+
     let mut disk = sim.disk().crash(CrashMode::Torn(512), 1);
     disk.set_free_bytes(None);
     assert_eq!(entries(&started(disk).0), left(300, never));
@@ -263,6 +272,7 @@ fn a_damaged_checkpoint_falls_back_to_the_previous_one() {
         disk.content(FileName::Segment(3)).is_none(),
         "segments are gone"
     );
+
     let used = disk
         .content(newest)
         .unwrap()
@@ -279,6 +289,7 @@ fn a_damaged_checkpoint_falls_back_to_the_previous_one() {
         let (sim, _) = started(sim.disk().crash(CrashMode::Lose, 0));
         assert_eq!(entries(&sim).len(), left(200, stay).len() + 10);
     }
+
     let mut disk = disk;
     disk.plant(before, None);
     assert_eq!(
@@ -293,6 +304,7 @@ fn an_unreadable_checkpoint_falls_back_to_the_previous_one() {
     let stay = |n| n % 50 == 0;
     let (disk, [newest, before]) = flowed(stay);
     let ops = started(disk.clone()).0.disk().ops() - disk.ops();
+
     let mut made_up_for = 0;
     for n in 1..=ops {
         let mut failing = disk.clone();
@@ -318,6 +330,7 @@ fn an_unreadable_checkpoint_falls_back_to_the_previous_one() {
     // Seven failures are tolerated: the sync, cache eviction and header read of each file, and the
     // read of the newest one's sections.
     assert_eq!(made_up_for, 7, "of {ops}");
+
     // Without the older checkpoint, a failure on the newest one stops recovery.
     for n in 1..=ops {
         let mut failing = disk.clone();
@@ -344,6 +357,7 @@ fn a_missing_required_checkpoint_fails_the_start_and_changes_nothing() {
         }
         disk
     };
+
     for lost in [
         destroyed(&|disk, name| disk.damage(name, 33, |bytes| bytes[0] ^= 1)),
         destroyed(&|disk, name| disk.plant(name, Some(Vec::new()))),
@@ -359,6 +373,7 @@ fn a_missing_required_checkpoint_fails_the_start_and_changes_nothing() {
             error.to_string().contains("ckpt.A, ckpt.B") && error.to_string().contains("salvage"),
             "{error}"
         );
+
         // Restoring one checkpoint is enough.
         let mut disk2 = after.crash(CrashMode::Kill, 0);
         disk2.plant(slots[0], disk.content(slots[0]).map(<[u8]>::to_vec));
@@ -393,6 +408,7 @@ fn damage_in_a_segment_that_holds_messages_is_noticed() {
     let stay = |n: u64| n == 3;
     let (disk, _) = flowed(stay);
     let name = FileName::Segment(1);
+
     let refused = |disk: SimDisk, at: u64, words: &str| {
         let (error, _) = start(disk).err().expect("a confirmed message is gone");
         let JournalError::Damaged {
@@ -408,9 +424,11 @@ fn damage_in_a_segment_that_holds_messages_is_noticed() {
         assert!(what.contains(words), "{what}");
         assert_eq!(queues[0].as_str(), "orders");
     };
+
     let mut missing = disk.clone();
     missing.plant(name, None);
     refused(missing, 0, "is missing");
+
     for unit in 1..8 {
         for at in [0, 9, 64] {
             let mut damaged = disk.clone();
@@ -418,6 +436,7 @@ fn damage_in_a_segment_that_holds_messages_is_noticed() {
             refused(damaged, unit as u64 * 4096, "cannot be read");
         }
     }
+
     // A damaged body affects only its own entry.
     let mut body = disk.clone();
     body.damage(name, 5 * 4096 + 300, |bytes| bytes[0] ^= 1);
@@ -435,9 +454,11 @@ fn damage_after_a_checkpoint_is_distinguished_from_a_torn_tail() {
         report.blocks <= 1,
         "a checkpoint was taken after a minute: {report:?}"
     );
+
     // No segment becomes empty, so no early checkpoint covers these blocks.
     flow(&sim, 40, 44, |_| true, &mut |_| {});
     let disk = sim.disk().crash(CrashMode::Lose, 0);
+
     let mut blocks = Vec::new();
     for name in disk.names().filter(|n| n.dir() == Dir::Journal) {
         for (unit, bytes) in disk.content(name).unwrap().chunks(4096).enumerate() {
@@ -452,6 +473,7 @@ fn damage_after_a_checkpoint_is_distinguished_from_a_torn_tail() {
     }
     blocks.sort_unstable();
     let last = blocks.len() - 1;
+
     let mut torn = disk.clone();
     torn.damage(blocks[last].1, blocks[last].2 + 64, |bytes| {
         bytes[..400].fill(0)
@@ -459,6 +481,7 @@ fn damage_after_a_checkpoint_is_distinguished_from_a_torn_tail() {
     let (sim, report) = started(torn);
     assert!(report.torn.is_some());
     assert_eq!(entries(&sim).last(), Some(&42));
+
     let mut damaged = disk;
     damaged.damage(blocks[last - 2].1, blocks[last - 2].2 + 64, |bytes| {
         bytes[0] ^= 1
@@ -473,6 +496,7 @@ fn a_block_covered_by_a_checkpoint_counts_as_confirmed() {
     sim.with_disk(|disk| disk.set_slow(3));
     let mut handle = sim.handle(ShardId(0));
     let mut tried = 0;
+
     for sequence in 0..150 {
         let mut batch = Batch::default();
         if sequence == 0 {
@@ -487,9 +511,11 @@ fn a_block_covered_by_a_checkpoint_counts_as_confirmed() {
             volatile: false,
         });
         handle.submit(batch);
+
         for _ in 0..3 {
             sim.step(&mut |_, _, _| {});
             let disk = sim.disk().crash(CrashMode::Lose, 0);
+
             // Find the newest complete checkpoint on the device, with its covered and seen blocks.
             let number =
                 |bytes: &[u8], at| u64::from_le_bytes(bytes[at..at + 8].try_into().unwrap());
@@ -504,6 +530,7 @@ fn a_block_covered_by_a_checkpoint_counts_as_confirmed() {
             else {
                 continue;
             };
+
             let mut lost = disk.clone();
             for name in disk.names().filter(|n| n.dir() == Dir::Journal) {
                 for (unit, bytes) in disk.content(name).unwrap().chunks(4096).enumerate() {
@@ -512,15 +539,18 @@ fn a_block_covered_by_a_checkpoint_counts_as_confirmed() {
                     }
                 }
             }
+
             let (_, report) = started(disk);
             assert!(report.blocks >= seen - covered);
             tried += 1;
+
             let (error, _) = start(lost)
                 .err()
                 .expect("a block that was confirmed is gone");
             assert!(matches!(error, JournalError::Damaged { .. }), "{error}");
         }
     }
+
     assert!(tried > 10, "{tried}");
 }
 
@@ -544,9 +574,11 @@ fn a_graceful_stop_leaves_nothing_to_replay() {
         )
         .unwrap_or_else(|(error, _)| panic!("{error}"))
     };
+
     let (sim, _) = at_stop(SimDisk::new(1));
     flow(&sim, 0, 25, |n| n < 5, &mut |_| {});
     let mut disk = sim.stop();
+
     for _ in 0..5 {
         let (sim, report) = at_stop(disk);
         assert!(report.blocks <= 1, "{report:?}");
@@ -554,6 +586,7 @@ fn a_graceful_stop_leaves_nothing_to_replay() {
         assert_eq!(entries(&sim), left(25, |n| n < 5));
         disk = sim.stop();
     }
+
     let (sim, _) = at_stop(disk);
     assert_eq!(sim.handle(ShardId(0)).run(), 7);
     flow(&sim, RESERVE * 7, RESERVE * 7 + 30, never, &mut |_| {});
@@ -588,11 +621,13 @@ fn a_checkpoint_error_fails_the_store_and_a_full_disk_defers_the_checkpoint() {
     let (sim, _) = started(disk.clone());
     let mut ops = Vec::new();
     flow(&sim, 0, 60, never, &mut |op| ops.push(op.clone()));
+
     let of_checkpoint = |op: &DiskOp| {
         let name = op.subject().to_string();
         name.starts_with("ckpt") || (name == "the data directory" && op.verb() == "sync")
     };
     let mut kinds = std::collections::BTreeSet::new();
+
     for (n, op) in ops.iter().enumerate().filter(|(_, op)| of_checkpoint(op)) {
         kinds.insert(op.verb());
         let (sim, _) = started(disk.clone());
@@ -603,6 +638,7 @@ fn a_checkpoint_error_fails_the_store_and_a_full_disk_defers_the_checkpoint() {
             })
         });
         flow(&sim, 0, 60, never, &mut |_| {});
+
         let mut events = Vec::new();
         sim.handle(ShardId(0)).poll(&mut events);
         let told = events.iter().find_map(|event| match event {
@@ -617,10 +653,12 @@ fn a_checkpoint_error_fails_the_store_and_a_full_disk_defers_the_checkpoint() {
                 op.subject()
             ))
         );
+
         for mode in [CrashMode::Lose, CrashMode::Kill] {
             let left = sim.disk().crash(mode, n as u64);
             drop(started(left));
         }
+
         if op.verb() == "write" || op.verb() == "create" {
             let (sim, _) = started(disk.clone());
             sim.with_disk(|disk| {
@@ -635,6 +673,7 @@ fn a_checkpoint_error_fails_the_store_and_a_full_disk_defers_the_checkpoint() {
                 left(60, never),
                 "operation {n}"
             );
+
             // The checkpoint is retried later.
             let mut taken = 0;
             while sim.step(&mut |_, _, op| {
@@ -650,6 +689,7 @@ fn a_checkpoint_error_fails_the_store_and_a_full_disk_defers_the_checkpoint() {
             assert!(taken > 0, "operation {n}");
         }
     }
+
     assert_eq!(
         kinds.into_iter().collect::<Vec<_>>(),
         ["create", "sync", "write"]
@@ -673,8 +713,10 @@ fn checkpoints_of_another_store_are_reported() {
     let stranger = other
         .content(FileName::Checkpoint(Slot::A))
         .map(<[u8]>::to_vec);
+
     let mut disk = disk;
     disk.plant(newest, stranger);
+
     let (error, _) = start(disk).err().expect("it is refused");
     assert!(
         error.to_string().contains("a checkpoint of another store"),
@@ -705,9 +747,11 @@ fn a_checkpoint_with_an_unsynced_name_is_not_lost_in_a_power_failure() {
         );
         disk = sim.disk().crash(CrashMode::Kill, 0);
     }
+
     let (sim, _) = started(disk);
     flow(&sim, 200, 400, never, &mut |_| {});
     sim.advance(sim.now().mono_us + 1_000_000);
+
     let (sim, _) = started(sim.disk().crash(CrashMode::Lose, 0));
     let there = entries(&sim);
     assert!(

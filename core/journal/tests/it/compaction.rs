@@ -66,6 +66,7 @@ impl Rig {
             paging,
             next_traffic: 0,
         };
+
         for id in (1..=TRAFFIC.0).map(QueueId) {
             let name = QueueName::new(&format!("q{}", id.0)).unwrap();
             let settings = QueueSettings::default();
@@ -211,6 +212,7 @@ fn a_few_waiting_messages_keep_little_space_when_traffic_goes_on_or_stops() {
     for (paged, goes_on) in [(false, false), (false, true), (true, false), (true, true)] {
         let mut rig = Rig::new(paged);
         rig.scatter();
+
         let mut most = 0;
         if goes_on {
             for _ in 0..40 {
@@ -224,6 +226,7 @@ fn a_few_waiting_messages_keep_little_space_when_traffic_goes_on_or_stops() {
             rig.wait(120);
             most = rig.used();
         }
+
         assert!(
             most <= 12 * SEGMENT,
             "paged {paged}, traffic {goes_on}: {} segments",
@@ -248,10 +251,12 @@ fn a_new_or_drained_store_shrinks_to_three_segments_when_idle() {
     for extra_blocks in (0..64).step_by(9) {
         let mut rig = Rig::new(true);
         assert!(rig.used() < 4 * SEGMENT);
+
         rig.scatter();
         for n in 0..extra_blocks {
             rig.keep(1, 40 + n, 10);
         }
+
         rig.submit(|batch| {
             batch.push(Op::Acknowledge {
                 queue: QUEUE,
@@ -265,6 +270,7 @@ fn a_new_or_drained_store_shrinks_to_three_segments_when_idle() {
             "{extra_blocks}: {:?}",
             rig.sim.disk().names().collect::<Vec<_>>()
         );
+
         let flushes = rig.sim.handle(ShardId(0)).status().flushes;
         rig.wait(600);
         assert_eq!(
@@ -281,6 +287,7 @@ fn a_mostly_live_backlog_is_not_copied_while_it_grows_or_drains() {
     for sequence in 0..300 {
         rig.keep(1, sequence, 16_000);
     }
+
     rig.submit(|batch| {
         for sequence in (0..300).step_by(4) {
             batch.acknowledge(QUEUE, sequence);
@@ -296,6 +303,7 @@ fn a_mostly_live_backlog_is_not_copied_while_it_grows_or_drains() {
             })
         });
     }
+
     // Until a page is refreshed, the segment that the consumer has just left counts as sparse too.
     assert!(
         rig.sim.compaction().written_bytes < SEGMENT / 2,
@@ -311,6 +319,7 @@ fn survivors_are_packed_and_each_body_is_copied_once_even_if_it_is_shared() {
         for sequence in 0..1200 {
             rig.keep(queues, sequence, 7_500);
         }
+
         rig.submit(|batch| {
             for queue in (1..=queues).map(QueueId) {
                 for sequence in (0..1200).filter(|n| n % 8 > 0) {
@@ -319,6 +328,7 @@ fn survivors_are_packed_and_each_body_is_copied_once_even_if_it_is_shared() {
             }
         });
         rig.wait(120);
+
         let live = 150 * 7_500;
         let done = rig.sim.compaction();
         let case = format!(
@@ -330,6 +340,7 @@ fn survivors_are_packed_and_each_body_is_copied_once_even_if_it_is_shared() {
             "{case}"
         );
         assert!(rig.used() < live * 5 / 4 + 8 * SEGMENT, "{case}");
+
         let expected: Vec<_> = bodies(1200, 7_500).into_iter().step_by(8).collect();
         let rig = rig.reopen(rig.sim.disk().crash(CrashMode::Lose, 0));
         for queue in 1..=queues {
@@ -347,11 +358,13 @@ fn a_damaged_body_stays_where_it_is_and_stays_damaged() {
         let (name, at) = occurrences(&rig.sim.disk(), 1)[0];
         rig.sim
             .with_disk(|disk| disk.damage(name, at + 50, |bytes| bytes[0] ^= 1));
+
         for sequence in 2..20 {
             rig.traffic();
             rig.keep(1, sequence, 200);
         }
         rig.wait(120);
+
         let mut expected = bodies(20, 200);
         expected[1] = None;
         assert_eq!(
@@ -365,6 +378,7 @@ fn a_damaged_body_stays_where_it_is_and_stays_damaged() {
             expected
         );
         assert!(rig.sim.disk().content(name).is_some());
+
         rig.submit(|batch| batch.acknowledge(QUEUE, 1));
         rig.wait(120);
         assert!(
@@ -381,9 +395,11 @@ fn either_checkpoint_alone_finds_every_body_at_any_moment() {
         rig.traffic();
     }
     rig.wait(120);
+
     for sequence in 0..24 {
         rig.keep(1, sequence, 200);
         rig.traffic();
+
         let disk = rig.sim.disk().crash(CrashMode::Lose, 0);
         let mut opened = 0;
         for slot in Slot::ALL {
@@ -399,6 +415,7 @@ fn either_checkpoint_alone_finds_every_body_at_any_moment() {
         }
         assert!(opened > 0);
     }
+
     assert!(rig.sim.compaction().segments >= 12);
 }
 
@@ -414,9 +431,11 @@ fn loads_find_every_body_at_any_moment_of_compaction() {
             batch.acknowledge(QUEUE, sequence);
         }
     });
+
     let expected: Vec<_> = bodies(400, 8_000).into_iter().step_by(4).collect();
     let segments = || rig.sim.handle(ShardId(0)).status().segments;
     let before = segments();
+
     for _ in 0..1_000 {
         assert_eq!(rig.load(QUEUE), expected);
         if segments() < before - 4 {
@@ -460,6 +479,7 @@ fn on_a_full_disk_compaction_waits_and_needs_three_segments_to_go_on() {
         rig.keep(1, sequence, 8_000);
     }
     rig.wait(120);
+
     let leave_free = |bytes| {
         rig.sim
             .with_disk(|disk| disk.set_volume(VOLUME, VOLUME - disk.bytes() - bytes))
@@ -471,9 +491,11 @@ fn on_a_full_disk_compaction_waits_and_needs_three_segments_to_go_on() {
             batch.acknowledge(QUEUE, sequence);
         }
     });
+
     let before = rig.used();
     rig.wait(20);
     assert_eq!(rig.sim.compaction().written_bytes, 0);
+
     leave_free(3 * SEGMENT);
     rig.wait(5);
     assert!(
@@ -501,6 +523,7 @@ fn few_flushes_of_a_busy_log_overlap_a_compaction_write() {
             batch.acknowledge(QUEUE, sequence);
         }
     });
+
     let mut flushes = 0;
     let mut writes = 0;
     while rig.sim.compaction().segments < 20 {
@@ -508,6 +531,7 @@ fn few_flushes_of_a_busy_log_overlap_a_compaction_write() {
         batch.acknowledge(TRAFFIC, 0);
         batch.require_flush();
         rig.sim.handle(ShardId(0)).submit(batch);
+
         while !rig.sim.quiet() {
             rig.sim
                 .step(&mut |_, _, op: &DiskOp| writes += u32::from(op.is_cold_write()));
@@ -515,6 +539,7 @@ fn few_flushes_of_a_busy_log_overlap_a_compaction_write() {
         flushes += 1;
         assert!(flushes < 20_000, "compaction goes on under load");
     }
+
     // At this segment size a pause is limited to 8 ms.
     assert!(
         writes > 4 && flushes > 8 * writes,

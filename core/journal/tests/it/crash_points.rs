@@ -13,6 +13,7 @@ fn a_crash_at_any_disk_operation_leaves_a_durable_prefix() {
     let mut failures = Vec::new();
     let all = workloads();
     assert!(all.len() >= 6);
+
     for workload in &all {
         let tally = crash_everywhere(workload, 1, Points::Each(7));
         assert!(tally.disk_ops > 20, "{}: {tally:?}", workload.name);
@@ -21,11 +22,13 @@ fn a_crash_at_any_disk_operation_leaves_a_durable_prefix() {
             "{}: {tally:?}",
             workload.name
         );
+
         recoveries += tally.recoveries;
         checkpoints += tally.checkpoints;
         recycled += tally.recycled;
         failures.extend(tally.failures);
     }
+
     assert!(
         failures.is_empty(),
         "{} failures, the first:\n{}",

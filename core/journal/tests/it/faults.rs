@@ -48,6 +48,7 @@ impl Observed {
         for shard in [0, 1] {
             let mut events = Vec::new();
             handles[shard].poll(&mut events);
+
             for event in events {
                 match event {
                     Event::Durable { up_to } => {
@@ -88,6 +89,7 @@ fn enqueue(batch: &mut Batch, sequence: u64) {
             reserved: RESERVE,
         });
     }
+
     let head = Head {
         arrived_ms: 0,
         ttl_ms: 0,
@@ -111,10 +113,12 @@ fn enqueue(batch: &mut Batch, sequence: u64) {
 fn play(sim: &Sim, ops: &mut Vec<DiskOp>) -> Observed {
     let mut handles = [sim.handle(ShardId(0)), sim.handle(ShardId(1))];
     let mut observed = Observed::default();
+
     for sequence in 0..BATCHES {
         let mut batch = Batch::default();
         enqueue(&mut batch, sequence);
         handles[0].submit(batch);
+
         if sequence == 3 {
             let id = LargeId(1);
             handles[1].large(LargeOp::Begin { id });
@@ -133,11 +137,13 @@ fn play(sim: &Sim, ops: &mut Vec<DiskOp>) -> Observed {
                 bytes: 100_000,
             });
         }
+
         for _ in 0..4 {
             sim.step(&mut |_, _, op| ops.push(op.clone()));
             observed.poll_events(&mut handles);
         }
     }
+
     for _ in 0..2000 {
         if sim.quiet() || !sim.step(&mut |_, _, op| ops.push(op.clone())) {
             break;
@@ -146,6 +152,7 @@ fn play(sim: &Sim, ops: &mut Vec<DiskOp>) -> Observed {
     }
     // Let background work finish too.
     sim.advance(sim.now().mono_us + 100_000);
+
     observed.poll_events(&mut handles);
     observed
 }
@@ -183,6 +190,7 @@ fn a_failed_operation_fails_the_store_and_confirms_nothing() {
     let (disk, ops) = prepared();
     assert!(ops.len() > 60);
     let mut kinds = std::collections::BTreeSet::new();
+
     for (n, op) in ops.iter().enumerate() {
         let sim = open(disk.clone()).unwrap_or_else(|(error, _)| panic!("{error}"));
         sim.with_disk(|disk| {
@@ -193,6 +201,7 @@ fn a_failed_operation_fails_the_store_and_confirms_nothing() {
         });
         let observed = play(&sim, &mut Vec::new());
         kinds.insert(op.verb());
+
         if let DiskOp::Read { .. } = op {
             assert!(
                 observed.failed[0].is_empty(),
@@ -212,9 +221,11 @@ fn a_failed_operation_fails_the_store_and_confirms_nothing() {
             );
             assert_eq!(failed, &[sentence], "operation {n}");
         }
+
         let mut handle = sim.handle(ShardId(0));
         handle.submit(Batch::default());
         assert!(sim.quiet(), "it is over");
+
         for mode in [CrashMode::Lose, CrashMode::Torn(512), CrashMode::Kill] {
             let there = found(sim.disk().crash(mode, n as u64));
             assert!(
@@ -229,6 +240,7 @@ fn a_failed_operation_fails_the_store_and_confirms_nothing() {
             );
         }
     }
+
     assert_eq!(
         kinds.into_iter().collect::<Vec<_>>(),
         ["create", "read", "rename", "sync", "write"]
@@ -244,6 +256,7 @@ fn a_read_that_fails_twice_affects_only_the_requested_data() {
         enqueue(&mut batch, sequence);
         handle.submit(batch);
     }
+
     let id = LargeId(1);
     handle.large(LargeOp::Begin { id });
     handle.large(LargeOp::Chunk {
@@ -252,6 +265,7 @@ fn a_read_that_fails_twice_affects_only_the_requested_data() {
     });
     handle.large(LargeOp::End { id });
     sim.settle();
+
     let mut read = |times: u64| -> Vec<usize> {
         if times > 0 {
             let trouble = Trouble {
@@ -262,9 +276,11 @@ fn a_read_that_fails_twice_affects_only_the_requested_data() {
             };
             sim.with_disk(|disk| disk.plant_trouble(trouble));
         }
+
         let mut events = Vec::new();
         handle.poll(&mut events);
         events.clear();
+
         handle.load(Load {
             queue: QUEUE,
             level: 4,
@@ -281,6 +297,7 @@ fn a_read_that_fails_twice_affects_only_the_requested_data() {
         });
         sim.settle();
         handle.poll(&mut events);
+
         let body = |e: &Event| match e {
             Event::Loaded(loaded) => {
                 Some(loaded.bodies.iter().filter(|b| b.range.is_some()).count())
@@ -290,6 +307,7 @@ fn a_read_that_fails_twice_affects_only_the_requested_data() {
         };
         events.iter().filter_map(body).collect()
     };
+
     assert_eq!(read(0), [3, 100_000]);
     assert_eq!(read(1), [3, 100_000], "once is no answer");
     assert_eq!(read(2), [0, 100_000]);
@@ -307,6 +325,7 @@ fn a_full_disk_is_waited_for() {
     let (disk, ops) = prepared();
     let mut tried = 0;
     let mut said = 0;
+
     for (n, op) in ops.iter().enumerate() {
         let large =
             matches!(op, DiskOp::Write { name, .. } if name.to_string().starts_with("large/"));
@@ -314,6 +333,7 @@ fn a_full_disk_is_waited_for() {
             continue;
         }
         tried += 1;
+
         let sim = open(disk.clone()).unwrap_or_else(|(error, _)| panic!("{error}"));
         sim.with_disk(|disk| {
             disk.inject(SimFault {
@@ -322,6 +342,7 @@ fn a_full_disk_is_waited_for() {
             })
         });
         let observed = play(&sim, &mut Vec::new());
+
         assert!(
             observed.failed[0].is_empty(),
             "operation {n}: {:?}",
@@ -332,6 +353,7 @@ fn a_full_disk_is_waited_for() {
             (Ticket(BATCHES), 1),
             "operation {n}"
         );
+
         // Every shard is notified once when the disk is full and once when it has space. A failed
         // spare segment needs no notification.
         assert_eq!(observed.full[0], observed.full[1], "operation {n}");
@@ -344,6 +366,7 @@ fn a_full_disk_is_waited_for() {
         said += usize::from(!observed.full[0].is_empty());
         assert_eq!(found(sim.stop()), (0..BATCHES).collect::<Vec<_>>());
     }
+
     assert!(tried >= 6 && said >= 2, "{tried} tried, {said} told");
 }
 
@@ -377,12 +400,14 @@ fn a_failed_start_reports_the_cause_and_changes_nothing() {
     let sim = open(SimDisk::new(6)).unwrap_or_else(|(error, _)| panic!("{error}"));
     play(&sim, &mut Vec::new());
     let disk = sim.disk().crash(CrashMode::Lose, 0);
+
     for n in 1.. {
         let mut failing = disk.clone();
         failing.inject(SimFault {
             op: failing.ops() + n,
             kind: IoErrorKind::Other,
         });
+
         match open(failing) {
             Ok(_) => {
                 assert!(n > 15, "a start has more than {n} operations");
@@ -412,13 +437,16 @@ fn a_stalled_flush_is_overtaken_and_confirms_stay_in_order() {
         enqueue(&mut batch, sequence);
         handle.submit(batch);
     };
+
     submit(&mut handle, 0);
     sim.settle();
+
     sim.with_disk(|disk| disk.set_slow(1000));
     submit(&mut handle, 1);
     sim.advance(sim.now().mono_us);
     sim.with_disk(|disk| disk.set_slow(1));
     submit(&mut handle, 2);
+
     let before = handle.status().flushes;
     while handle.status().flushes == before {
         assert!(sim.step(&mut |_, _, _| {}));
@@ -430,6 +458,7 @@ fn a_stalled_flush_is_overtaken_and_confirms_stay_in_order() {
         [Event::Durable { up_to: Ticket(1) }],
         "the second flush is done, the first is not"
     );
+
     sim.settle();
     events.clear();
     handle.poll(&mut events);
@@ -443,6 +472,7 @@ fn a_start_after_a_failed_flush_does_not_rely_on_cached_data() {
         if !matches!(op, DiskOp::Write { sync: true, .. } | DiskOp::Sync { .. }) {
             continue;
         }
+
         let sim = open(disk.clone()).unwrap_or_else(|(error, _)| panic!("{error}"));
         sim.with_disk(|disk| {
             disk.inject(SimFault {
@@ -452,6 +482,7 @@ fn a_start_after_a_failed_flush_does_not_rely_on_cached_data() {
         });
         let observed = play(&sim, &mut Vec::new());
         assert_eq!(observed.failed[0].len(), 1, "operation {n}");
+
         // The process exits, restarts with the same page cache, and then the power fails.
         let second = open(sim.disk().crash(CrashMode::Kill, 0))
             .unwrap_or_else(|(error, _)| panic!("{error}"));
@@ -477,6 +508,7 @@ fn enqueueing_a_large_message_before_it_is_durable_panics() {
     let id = LargeId(1);
     handle.large(LargeOp::Begin { id });
     handle.large(LargeOp::End { id });
+
     let mut batch = Batch::default();
     enqueue(&mut batch, 0);
     let head = Head {
@@ -495,5 +527,6 @@ fn enqueueing_a_large_message_before_it_is_durable_panics() {
         content,
         volatile: false,
     });
+
     handle.submit(batch);
 }

@@ -13,6 +13,7 @@ use packhorse_store::{Batch, Op, Store, Stored};
 fn killed(mut disk: SimDisk, lives: &[u64]) -> (SimDisk, u64) {
     let mut sequence = 0;
     let mut live = 0;
+
     for count in lives {
         let (sim, _) = Sim::open(disk, &options(), Now::default())
             .unwrap_or_else(|(error, _)| panic!("{error}"));
@@ -34,12 +35,14 @@ fn killed(mut disk: SimDisk, lives: &[u64]) -> (SimDisk, u64) {
             } else {
                 batch.acknowledge(QUEUE, sequence);
             }
+
             sim.handle(ShardId(0)).submit(batch);
             sim.settle();
             sequence += 1;
         }
         disk = sim.disk().crash(CrashMode::Kill, 0);
     }
+
     (disk, live)
 }
 
@@ -107,6 +110,7 @@ fn damaged_versions(bytes: &[u8]) -> Vec<(String, Option<Vec<u8>>)> {
 fn damage_to_any_file_is_recovered_or_refused_by_name() {
     let mut cases = 0;
     let mut refused = 0;
+
     for (seed, lives) in [&[3][..], &[3, 3, 3], &[9], &[4, 0], &[70], &[30, 2]]
         .into_iter()
         .enumerate()
@@ -116,6 +120,7 @@ fn damage_to_any_file_is_recovered_or_refused_by_name() {
             disk.set_volume(1 << 30, 0);
         }
         let (disk, messages) = killed(disk, lives);
+
         for (name, bytes) in contents(&disk) {
             let others = contents(&disk)
                 .into_iter()
@@ -143,6 +148,7 @@ fn damage_to_any_file_is_recovered_or_refused_by_name() {
                 }
             }
         }
+
         for dir in [Dir::Root, Dir::Journal, Dir::Pool] {
             let mut emptied = disk.clone();
             for name in disk.names().filter(|name| name.dir() == dir) {
@@ -156,6 +162,7 @@ fn damage_to_any_file_is_recovered_or_refused_by_name() {
             assert_eq!(error.is_none(), dir == Dir::Pool);
         }
     }
+
     println!("{cases} cases, {refused} refused");
     assert!(
         refused > 300 && cases - refused > 300,
@@ -215,11 +222,13 @@ fn crashes_in_the_first_start_and_in_the_first_checkpoint_are_not_damage() {
     let (_, disk) = Sim::open(disk, &options(), Now::default())
         .err()
         .expect("the process dies");
+
     let (mut disk, messages) = killed(disk.crash(CrashMode::Kill, 0), &[2]);
     disk.plant(
         FileName::Checkpoint(packhorse_journal::Slot::A),
         Some(Vec::new()),
     );
+
     assert_eq!(
         recovers_or_refuses(&disk, messages, "an empty checkpoint"),
         None

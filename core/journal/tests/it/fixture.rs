@@ -514,6 +514,7 @@ fn transactions(batch: &mut Batch) {
         stored: None,
         at_ms: 4,
     });
+
     ahead(batch, 1);
     let mut whole = part(vec![
         add(batch, 2, "committed"),
@@ -539,6 +540,7 @@ fn transactions(batch: &mut Batch) {
         xid: None,
         at_ms: 5,
     })));
+
     // Four branches: one stays in doubt, one commits, an operator decides one, and an operator
     // rolls back a part of the last.
     let held = TxnOp::Acknowledge {
@@ -554,6 +556,7 @@ fn transactions(batch: &mut Batch) {
         held,
     ];
     prepare(batch, 2, vec![(C, part(ops))]);
+
     for number in [3, 4] {
         let ops = vec![add(batch, 1, "decided")];
         prepare(batch, number, vec![(C, part(ops))]);
@@ -565,10 +568,12 @@ fn transactions(batch: &mut Batch) {
         numbers,
         at_ms: 6,
     })));
+
     batch.push(Op::Heuristic(Box::new(heuristic(
         4,
         HeuristicOutcome::RolledBack,
     ))));
+
     let parts = vec![
         (A, part(vec![add(batch, 0, "lost")])),
         (C, part(vec![add(batch, 0, "not lost")])),
@@ -578,6 +583,7 @@ fn transactions(batch: &mut Batch) {
         5,
         HeuristicOutcome::PartRolledBack(A),
     ))));
+
     let parts = Vec::new();
     let token = None;
     let at_ms = 7;
@@ -589,11 +595,13 @@ fn transactions(batch: &mut Batch) {
         at_ms,
     })));
     batch.push(Op::Forget { xid: xid(6) });
+
     ahead(batch, 8);
     batch.push(Op::TxDrop {
         txn: txn(8),
         queue: C,
     });
+
     let redelivery = Some(Arc::new(Redelivery {
         deliveries: 6,
         attempts: 5,
@@ -652,6 +660,7 @@ fn lanes(batch: &mut Batch) {
     }
     batch.push(Op::lane(forgotten, LaneOp::Forget));
     batch.push(Op::lane(TARGET, LaneOp::Close { up_to: 1 }));
+
     let handovers = vec![
         Run {
             first: 0,
@@ -676,6 +685,7 @@ fn lanes(batch: &mut Batch) {
             numbers: 0..1,
         },
     ));
+
     batch.acknowledge(A, 4);
     let content = Stored::Body(batch.copy_body(b"body 4"));
     batch.push(Op::Reinsert {
@@ -686,6 +696,7 @@ fn lanes(batch: &mut Batch) {
         head: head(9),
         content,
     });
+
     batch.push(Op::lane(
         TARGET,
         LaneOp::Arrive {
@@ -694,6 +705,7 @@ fn lanes(batch: &mut Batch) {
             origins: vec![Run::single(4, 4, "route".into())],
         },
     ));
+
     for meta in [
         value("kept", Some("value")),
         value("deleted", Some("value")),
@@ -718,6 +730,7 @@ fn recovered_lanes() -> [Recovered; 4] {
             open,
         }))
     };
+
     [
         Recovered::Origins {
             queue: A,
@@ -741,6 +754,7 @@ fn recovered_lanes() -> [Recovered; 4] {
 fn history(checkpoints: Checkpoints) -> SimDisk {
     let sim = open_with(SimDisk::new(1), checkpoints);
     let mut handle = sim.handle(ShardId(0));
+
     handle.large(LargeOp::Begin { id: LARGE });
     handle.large(LargeOp::Chunk {
         id: LARGE,
@@ -748,6 +762,7 @@ fn history(checkpoints: Checkpoints) -> SimDisk {
     });
     handle.large(LargeOp::End { id: LARGE });
     sim.settle();
+
     let mut batch = Batch::default();
     let id = A;
     let name = QueueName::new("orders").unwrap();
@@ -765,6 +780,7 @@ fn history(checkpoints: Checkpoints) -> SimDisk {
         settings: QueueSettings::default(),
         reserved: RESERVE,
     });
+
     for sequence in 0..5 {
         let content = Stored::Body(batch.copy_body(format!("body {sequence}").as_bytes()));
         let head = head(if sequence == 4 { 9 } else { 4 });
@@ -794,6 +810,7 @@ fn history(checkpoints: Checkpoints) -> SimDisk {
     });
     handle.submit(batch);
     sim.settle();
+
     let mut batch = Batch::default();
     batch.acknowledge(A, 0);
     let entry = EntryKey {
@@ -806,6 +823,7 @@ fn history(checkpoints: Checkpoints) -> SimDisk {
         attempts: 2,
         overlay: None,
     });
+
     let from = EntryKey {
         queue: A,
         sequence: 1,
@@ -822,6 +840,7 @@ fn history(checkpoints: Checkpoints) -> SimDisk {
         attempts: 4,
         overlay: overlay(),
     });
+
     batch.push(Op::QueueChange {
         id: B,
         settings: settings(LIMITS),
@@ -830,6 +849,7 @@ fn history(checkpoints: Checkpoints) -> SimDisk {
         queue: B,
         up_to: 3 * RESERVE,
     });
+
     let id = QueueId(3);
     let name = QueueName::new("short-lived").unwrap();
     batch.push(Op::QueueCreate {
@@ -839,7 +859,9 @@ fn history(checkpoints: Checkpoints) -> SimDisk {
         reserved: RESERVE,
     });
     batch.push(Op::QueueDelete { id });
+
     transactions(&mut batch);
+
     let stored = [None, Some(4), Some(6), Some(3)];
     let producer = |stored| Op::Producer {
         queue: A,
@@ -856,9 +878,11 @@ fn history(checkpoints: Checkpoints) -> SimDisk {
         id: duplicate("order 1"),
         at_ms: 11,
     });
+
     lanes(&mut batch);
     handle.submit(batch);
     sim.settle();
+
     let sim = open_with(sim.disk().crash(CrashMode::Kill, 0), checkpoints);
     let mut batch = Batch::default();
     // Entry 2 is the only one left in the marked range.
@@ -871,6 +895,7 @@ fn history(checkpoints: Checkpoints) -> SimDisk {
     // Leave operations written ahead at the shutdown and its checkpoint.
     ahead(&mut batch, 7);
     sim.handle(ShardId(0)).submit(batch);
+
     open_with(sim.stop(), checkpoints).stop()
 }
 
@@ -904,6 +929,7 @@ fn same_bytes(disk: &SimDisk, files: &[(FileName, &[u8])]) {
         } else {
             written
         };
+
         if written != kept {
             let path = format!(
                 "{}/{}",
@@ -914,6 +940,7 @@ fn same_bytes(disk: &SimDisk, files: &[(FileName, &[u8])]) {
             changed.push(path);
         }
     }
+
     assert!(
         changed.is_empty(),
         "not as the current version wrote it, which needs a new version; the new bytes are in {changed:?}"
@@ -983,6 +1010,7 @@ fn paged_history() -> SimDisk {
         attempts: 4,
         overlay: Some(overlay()),
     };
+
     let mut batches = <[Batch; 3]>::default();
     let name = QueueName::new("orders").unwrap();
     batches[0].push(Op::QueueCreate {
@@ -1004,6 +1032,7 @@ fn paged_history() -> SimDisk {
     for sequence in 0..2 {
         batches[0].push(redeliver(sequence));
     }
+
     batches[1].push(Op::DispatchMark {
         queue: A,
         first: 1,
@@ -1011,6 +1040,7 @@ fn paged_history() -> SimDisk {
     });
     batches[2].acknowledge(A, 9);
     batches[2].push(redeliver(5));
+
     batches.chunks(2).fold(SimDisk::new(1), |disk, run| {
         let sim = open_with(disk, AT_STOP);
         for batch in run {
@@ -1065,6 +1095,7 @@ fn every_version_verifies_and_is_salvaged_unchanged() {
         (FILES_7, CHECKPOINTS_7),
         (FILES, CHECKPOINTS),
     ];
+
     let stores = versions
         .iter()
         .flat_map(|(files, checkpoints)| [files.to_vec(), [&files[..], checkpoints].concat()]);
@@ -1227,6 +1258,7 @@ fn check(sim: Sim, run: u64, marked: (u32, Option<u32>), limits: QueueLimits, ve
     assert_eq!(handle.run(), run);
     let mut found = Vec::new();
     while handle.recover(100, &mut found) {}
+
     let queue = |id, name: &str, limits, reserved| Recovered::Queue {
         id,
         name: QueueName::new(name).unwrap(),
@@ -1234,6 +1266,7 @@ fn check(sim: Sim, run: u64, marked: (u32, Option<u32>), limits: QueueLimits, ve
         next: reserved - RESERVE,
         reserved,
     };
+
     let entry = |queue, sequence, priority, length, suspect, numbers: (u32, u32), overlay| {
         let content = match length {
             Some(length) => Content::Body(packhorse_model::Resident {
@@ -1260,6 +1293,7 @@ fn check(sim: Sim, run: u64, marked: (u32, Option<u32>), limits: QueueLimits, ve
         }))
     };
     let transactional = |these: Vec<Recovered>| these.into_iter().filter(|_| transactions);
+
     let mut expected = vec![
         // Every startup, including this one, has reserved sequence numbers.
         queue(A, "orders", NONE, run * RESERVE),
@@ -1281,6 +1315,7 @@ fn check(sim: Sim, run: u64, marked: (u32, Option<u32>), limits: QueueLimits, ve
             _ => entry(B, 0, 4, Some(6), None, (4, 4), Some(overlay())),
         },
     ]);
+
     let op = |txn, op| Recovered::BranchOp(Box::new(RecoveredOp { txn, queue: C, op }));
     let added = |txn, length| {
         let content = Content::Body(packhorse_model::Resident {
@@ -1336,6 +1371,7 @@ fn check(sim: Sim, run: u64, marked: (u32, Option<u32>), limits: QueueLimits, ve
         runs: vec![(41, 41)],
         used_ms: 5,
     };
+
     expected.extend(transactional(vec![
         entry(C, 0, 9, Some(4), None, (0, 0), None),
         entry(C, 1, 4, Some(7), None, (0, 0), None),
@@ -1344,6 +1380,7 @@ fn check(sim: Sim, run: u64, marked: (u32, Option<u32>), limits: QueueLimits, ve
         entry(C, 5, 4, Some(7), None, (0, 0), None),
         added(txn(2), 8),
     ]));
+
     let redelivery = released().filter(|_| version >= 5);
     let staged = RecoveredWork::Number {
         producer: PRODUCER,
@@ -1369,6 +1406,7 @@ fn check(sim: Sim, run: u64, marked: (u32, Option<u32>), limits: QueueLimits, ve
         ),
         added(txn(5), 8),
     ]));
+
     let producer = RecoveredProducer {
         queue: A,
         producer: PRODUCER,
@@ -1385,6 +1423,7 @@ fn check(sim: Sim, run: u64, marked: (u32, Option<u32>), limits: QueueLimits, ve
     };
     let producers = [producer, other].into_iter().filter(|_| version >= 5);
     expected.extend(producers.map(|producer| Recovered::Producer(Box::new(producer))));
+
     let ids = [(A, "order 1", 11), (C, "committed", 5)]
         .into_iter()
         .filter(|_| version >= 5);
@@ -1405,7 +1444,9 @@ fn check(sim: Sim, run: u64, marked: (u32, Option<u32>), limits: QueueLimits, ve
         Recovered::Session(Box::new(session)),
     ]));
     expected.extend(recovered_lanes().into_iter().filter(|_| version >= 6));
+
     assert_eq!(found, expected);
+
     let added = if transactions {
         "ahead 0ahead 1committeddecided"
     } else {
@@ -1427,6 +1468,7 @@ fn check(sim: Sim, run: u64, marked: (u32, Option<u32>), limits: QueueLimits, ve
             bytes: 1000,
         });
         sim.settle();
+
         let mut events = Vec::new();
         handle.poll(&mut events);
         let Some(Event::Loaded(loaded)) = events.pop() else {
@@ -1438,6 +1480,7 @@ fn check(sim: Sim, run: u64, marked: (u32, Option<u32>), limits: QueueLimits, ve
             bodies.flat_map(|(at, length)| &loaded.buffer[at as usize..(at + length) as usize]);
         assert_eq!(bodies.copied().collect::<Vec<u8>>(), body.as_bytes());
     }
+
     handle.load_large(LoadLarge {
         token: 1,
         id: LARGE,

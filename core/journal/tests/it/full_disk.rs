@@ -189,6 +189,7 @@ fn an_outgoing_lane_drains_a_full_disk() {
         rig.send(3_000);
     }
     rig.set_foreign_bytes(u64::MAX);
+
     let lane = LaneId {
         queue: QUEUE,
         role: LaneRole::Source,
@@ -204,6 +205,7 @@ fn an_outgoing_lane_drains_a_full_disk() {
             },
         ))
     });
+
     while let Some(n) = rig.live.next() {
         let handovers = vec![Run::single(n, n, Handover::Moving)];
         rig.commit(|batch| {
@@ -227,6 +229,7 @@ fn an_outgoing_lane_drains_a_full_disk() {
             batch.acknowledge(QUEUE, n);
         });
     }
+
     rig.restart(Some(CrashMode::Lose));
     assert!(rig.low);
 }
@@ -277,6 +280,7 @@ fn the_reserve_makes_room_for_growing_checkpoints() {
 fn unfinished_large_messages_give_their_space_back() {
     let mut rig = Rig::new(1);
     let id = LargeId(1);
+
     for aborted in [true, false] {
         let mut store = rig.sim.handle(ShardId(0));
         store.large(LargeOp::Begin { id });
@@ -289,6 +293,7 @@ fn unfinished_large_messages_give_their_space_back() {
         }
         assert!(rig.low && !rig.full, "the log itself has room");
         rig.churn(60);
+
         if aborted {
             store.large(LargeOp::Abort { id });
         } else {
@@ -318,6 +323,7 @@ fn the_end_of_a_backlog_wakes_the_shards_that_it_throttled() {
         Now::default(),
     );
     let (sim, _) = opened.unwrap_or_else(|(error, _)| panic!("{error}"));
+
     let mut store = sim.handle(ShardId(0));
     let mut batch = Batch::default();
     let mut woken = Vec::new();
@@ -331,6 +337,7 @@ fn the_end_of_a_backlog_wakes_the_shards_that_it_throttled() {
         content,
         volatile: false,
     });
+
     store.submit(batch);
     sim.settle();
     sim.take_wakes(&mut woken);

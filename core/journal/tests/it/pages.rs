@@ -28,9 +28,11 @@ fn open(disk: SimDisk, paged: bool) -> Result<Sim, JournalError> {
         checkpoints,
         ..Options::new(1, 5)
     };
+
     let mut safeguards = Safeguards::default();
     safeguards.paged = paged;
     safeguards.paging = Some(Paging::new(128, 2048));
+
     let opened = Sim::open_with(
         disk,
         &options,
@@ -165,6 +167,7 @@ fn transacted(batch: &mut Batch, Range { start, end }: Range<u64>) {
         first: start,
         count,
     };
+
     if start.is_multiple_of(200) {
         let parts = vec![(
             QUEUE,
@@ -182,6 +185,7 @@ fn transacted(batch: &mut Batch, Range { start, end }: Range<u64>) {
             at_ms: 0,
         })));
     }
+
     let xid = Xid::new(1, &start.to_be_bytes(), b"").unwrap();
     let parts = vec![(
         QUEUE,
@@ -312,12 +316,14 @@ fn marks_over_a_whole_backlog_count_deliveries_without_loading_it() {
                 overlay: None,
             })
         });
+
         let mut disk = if run == 2 {
             sim.stop()
         } else {
             sim.disk().crash(CrashMode::Kill, 0)
         };
         sim = open(disk.clone(), true).unwrap();
+
         let expected = (0..DEPTH).map(|n| if n == 500 { 7 } else { u32::from(n >= 10) });
         assert!(
             entries(&sim, 0, DEPTH)
@@ -326,6 +332,7 @@ fn marks_over_a_whole_backlog_count_deliveries_without_loading_it() {
                 .eq(expected),
             "run {run}"
         );
+
         damage_page(&mut disk, 5000);
         assert!(open(disk, true).is_ok(), "the page is not read");
     }
@@ -335,6 +342,7 @@ fn marks_over_a_whole_backlog_count_deliveries_without_loading_it() {
 fn a_damaged_page_is_reported_with_its_queue_and_sequences() {
     let mut disk = backlog(plain).stop();
     let name = damage_page(&mut disk, 1300);
+
     let check = |text: String| {
         assert!(
             text.contains("128 messages of queue \"orders-1\", sequences 1280 to 1407"),
@@ -348,6 +356,7 @@ fn a_damaged_page_is_reported_with_its_queue_and_sequences() {
             .expect("every page is read")
             .to_string(),
     );
+
     let uses: [fn(&Sim); 3] = [
         |sim| request(sim, 0, DEPTH),
         |sim| submit(sim, |batch| relocate(batch, 1300)),
@@ -379,6 +388,7 @@ fn a_damaged_page_is_reported_with_its_queue_and_sequences() {
 fn scattered_survivors_stay_and_a_drained_backlog_frees_its_segments() {
     let sim = backlog(plain);
     let pass_minutes = |n: u64| sim.advance(sim.now().mono_us + n * 60_000_000);
+
     submit(&sim, |batch| {
         for n in (0..DEPTH).filter(|n| n % 20 > 0) {
             batch.acknowledge(QUEUE, n);
@@ -391,6 +401,7 @@ fn scattered_survivors_stay_and_a_drained_backlog_frees_its_segments() {
             .map(|entry| entry.key.sequence)
             .eq((0..DEPTH).step_by(20))
     );
+
     for _ in 0..2 {
         submit(&sim, |batch| {
             batch.push(Op::Acknowledge {

@@ -117,6 +117,7 @@ fn entries(sim: &Sim) -> (Vec<u64>, Vec<u64>) {
             _ => None,
         })
         .collect();
+
     handle.load(Load {
         queue: QUEUE,
         level: 4,
@@ -130,6 +131,7 @@ fn entries(sim: &Sim) -> (Vec<u64>, Vec<u64>) {
     let Some(Event::Loaded(loaded)) = events.pop() else {
         panic!("a load is answered")
     };
+
     let whole = loaded.bodies.iter().filter_map(|b| {
         let (at, n) = b.range?;
         assert_eq!(
@@ -158,6 +160,7 @@ fn assert_damaged(disk: SimDisk, name: FileName, at: usize, queues: &[&str]) {
     else {
         panic!("{error}")
     };
+
     assert_eq!(
         (segment, *offset),
         (&name.to_string(), at as u64),
@@ -228,10 +231,12 @@ fn one_flipped_bit_in_an_unproven_last_block_loses_nothing() {
                 .try_into()
                 .unwrap(),
         ) as usize;
+
     for bit in (0..length * 8).filter(|bit| *bit < meta * 8 || bit % 31 == 0) {
         let mut disk = whole.clone();
         disk.damage(name, at + bit / 8, |bytes| bytes[0] ^= 1 << (bit % 8));
         let (sim, report) = start(disk).unwrap();
+
         let in_body = bit >= meta * 8;
         let mended = if in_body {
             vec![]
@@ -246,6 +251,7 @@ fn one_flipped_bit_in_an_unproven_last_block_loses_nothing() {
         let all: Vec<u64> = (0..10).collect();
         let readable = if in_body { without(9) } else { all.clone() };
         assert_eq!(entries(&sim), (all.clone(), readable.clone()), "bit {bit}");
+
         // The repair is durable, so the next recovery finds nothing wrong.
         let (sim, report) = start(sim.disk().crash(CrashMode::Lose, 1)).unwrap();
         assert_eq!(
@@ -265,6 +271,7 @@ fn a_flipped_bit_in_the_only_block_of_a_segment_or_in_each_of_the_last_two_loses
     let mut disk = sim.disk().crash(CrashMode::Lose, 1);
     let (name, at) = block(&disk, 13);
     assert_eq!(at, 4096);
+
     disk.damage(name, at + 9, |bytes| bytes[0] ^= 4);
     let (sim, report) = start(disk).unwrap();
     assert_eq!(
@@ -272,15 +279,18 @@ fn a_flipped_bit_in_the_only_block_of_a_segment_or_in_each_of_the_last_two_loses
         (10, vec![(name.to_string(), at as u64)])
     );
     assert_eq!(entries(&sim).1.len(), 10);
+
     // The repaired segment is kept.
     let (_, report) = start(sim.disk().crash(CrashMode::Lose, 1)).unwrap();
     assert_eq!((report.messages, report.mended.len()), (10, 0));
+
     // Two blocks were flushed concurrently, so neither proves the other durable.
     let mut disk = two_at_once();
     let places = [block(&disk, 12), block(&disk, 13)];
     for (name, at) in places {
         disk.damage(name, at + 70, |bytes| bytes[0] ^= 1);
     }
+
     let (sim, report) = start(disk).unwrap();
     assert_eq!((report.messages, report.mended.len()), (12, 2));
     assert_eq!(entries(&sim).1.len(), 12);
@@ -532,6 +542,7 @@ fn any_flipped_bit_is_noticed_or_costs_one_body() {
             .wrapping_add(1_442_695_040_888_963_407);
         (seed >> 33) as usize % below
     };
+
     for _ in 0..1500 {
         let mut disk = whole.clone();
         let name = names[random(names.len())];
@@ -544,6 +555,7 @@ fn any_flipped_bit_is_noticed_or_costs_one_body() {
         let at = random(used);
         let bit = random(8);
         disk.damage(name, at, |bytes| bytes[0] ^= 1 << bit);
+
         match start(disk) {
             Err(error) => {
                 assert_eq!(error.exit_code(), 65, "{name} byte {at}: {error}");
@@ -558,6 +570,7 @@ fn any_flipped_bit_is_noticed_or_costs_one_body() {
             }
         }
     }
+
     assert!(
         refused > 50 && costly > 50,
         "{refused} refused, {costly} bodies lost"

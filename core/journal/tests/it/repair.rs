@@ -186,6 +186,7 @@ fn a_gap_is_reported_with_its_sequences_and_the_log_behind_it_is_saved() {
     for block in 4..6 {
         zero_block(&mut disk, block);
     }
+
     let (findings, saved) = salvage(disk);
     assert_eq!(
         findings
@@ -195,6 +196,7 @@ fn a_gap_is_reported_with_its_sequences_and_the_log_behind_it_is_saved() {
             .collect::<Vec<_>>(),
         [(4, Some(5))]
     );
+
     let ranges: Vec<_> = findings
         .possibly_lost
         .iter()
@@ -227,8 +229,10 @@ fn messages_survive_the_loss_of_their_queues_creation_or_deletion() {
             enqueue(batch, queue, 0);
         }
     });
+
     let mut disk = sim.stop();
     zero_block(&mut disk, 3);
+
     let (findings, saved) = salvage(disk);
     assert_eq!(
         findings
@@ -264,6 +268,7 @@ fn a_large_file_of_another_store_is_never_served() {
         )
         .ok()
         .unwrap();
+
         for op in [
             LargeOp::Begin { id },
             LargeOp::Chunk {
@@ -287,7 +292,9 @@ fn a_large_file_of_another_store_is_never_served() {
         });
         sim.stop()
     });
+
     own.plant(name, other.content(name).map(<[u8]>::to_vec));
+
     // These safeguards allow damaged files.
     let (error, _) = Sim::open(own.clone(), &small::options(), Now::default())
         .err()
@@ -322,10 +329,8 @@ fn the_scrub_finds_damaged_bodies_and_pages_and_a_salvage_rebuilds_the_page() {
     write(&sim, |batch| enqueue(batch, QUEUE, 16));
     assert_eq!(scrub(&sim), []);
     sim.with_disk(|disk| {
-        let (body, page) = (
-            position(disk, "<body 11>"),
-            position(disk, "<body 16>") + 12,
-        );
+        let body = position(disk, "<body 11>");
+        let page = position(disk, "<body 16>") + 12;
         for at in [body, page, page - 5] {
             disk.damage(SEGMENT, at, |bytes| bytes[0] ^= 1);
         }
@@ -373,8 +378,10 @@ fn a_backup_gives_way_when_space_is_low() {
         .map_err(|(error, _)| error)
         .unwrap();
     write(&sim, small::make_queue);
+
     sim.with_log(|log| log.begin_snapshot()).unwrap();
     assert!(sim.with_log(|log| log.begin_snapshot()).is_none());
+
     let churn = |sequences: std::ops::Range<u64>| {
         for sequence in sequences {
             write(&sim, |batch| {
@@ -388,7 +395,9 @@ fn a_backup_gives_way_when_space_is_low() {
         sim.advance(sim.now().mono_us + 3_000_000);
         sim.disk().content(SEGMENT).is_some()
     };
+
     assert!(churn(0..60), "a pinned segment stays");
+
     sim.with_disk(|disk| disk.set_volume(64 << 20, 60 << 20));
     churn(60..60);
     assert!(!churn(60..120) && !sim.with_log(|log| log.release_snapshot_file(SEGMENT)));

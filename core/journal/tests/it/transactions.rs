@@ -117,11 +117,13 @@ fn in_doubt() -> Sim {
             });
         });
     }
+
     flow(&sim, RESERVE / 2..RESERVE / 2 + 40);
     go_ahead(&sim, 1, 0);
     flow(&sim, RESERVE / 2 + 40..RESERVE / 2 + 80);
     go_ahead(&sim, 1, 1);
     flow(&sim, RESERVE / 2 + 80..RESERVE / 2 + 120);
+
     submit(&sim, |batch| {
         let mut ops = adds(batch, 8..9);
         ops.extend([0, 1].map(|sequence| TxnOp::Acknowledge {
@@ -149,6 +151,7 @@ fn in_doubt() -> Sim {
                 bytes: 9 * 1500,
             },
         )];
+
         let txn = txn(1);
         let xid = xid(1);
         let client = "client".into();
@@ -161,6 +164,7 @@ fn in_doubt() -> Sim {
             at_ms: 1,
         })));
     });
+
     flow(&sim, RESERVE / 2 + 120..RESERVE / 2 + 160);
     sim
 }
@@ -206,11 +210,13 @@ fn loaded(sim: &Sim) -> Vec<(u64, Vec<u8>)> {
         bytes: u32::MAX,
     });
     sim.settle();
+
     let mut events = Vec::new();
     handle.poll(&mut events);
     let Some(Event::Loaded(loaded)) = events.pop() else {
         panic!("a load is answered")
     };
+
     let whole = loaded.bodies.iter().map(|b| {
         let (at, n) = b
             .range
@@ -260,6 +266,7 @@ fn a_branch_in_doubt_survives_kills_during_recovery_and_segment_reuse() {
         );
     }
     assert!(recycled > 5, "{recycled}");
+
     let last = LAST + 160;
     let mut disk = sim.disk().crash(CrashMode::Torn(512), 9);
     let expected = facts(&started(disk.clone()));
@@ -268,6 +275,7 @@ fn a_branch_in_doubt_survives_kills_during_recovery_and_segment_reuse() {
         .filter(|thing| matches!(thing, Recovered::BranchOp(_)))
         .count();
     assert_eq!(ops, 11, "nine messages and two entries");
+
     for (n, when) in [
         (1, When::After),
         (9, When::During),
@@ -294,6 +302,7 @@ fn a_branch_in_doubt_survives_kills_during_recovery_and_segment_reuse() {
             "after a kill at {n}"
         );
     }
+
     // A commit makes every added body loadable. A rollback returns the removed entries.
     let first = 50 * RESERVE;
     let sim = started(disk.clone());
@@ -303,9 +312,11 @@ fn a_branch_in_doubt_survives_kills_during_recovery_and_segment_reuse() {
     assert_eq!(loaded(&sim), whole);
     let sim = started(sim.disk().crash(CrashMode::Lose, 1));
     assert_eq!(loaded(&sim), whole, "and over another start");
+
     let sim = started(disk);
     decide(&sim, false, 0);
     assert_eq!(loaded(&sim), [0, 1, 2, 3, last].map(|n| (n, body(n))));
+
     let after = recovered(&started(sim.disk().crash(CrashMode::Lose, 1)));
     let back = after.iter().filter_map(|thing| match thing {
         Recovered::Entry(entry) if entry.key.sequence < 2 => {
@@ -342,10 +353,12 @@ fn a_large_decision_is_applied_in_slices_and_never_partly_visible() {
             at_ms: 2,
         })));
         let decision = handle.submit(batch);
+
         // A later batch may depend on the decision.
         let mut batch = Batch::default();
         batch.require_flush();
         batch.acknowledge(QUEUE, if commit { first + 8 } else { 1 });
+
         let mut events = Vec::new();
         let mut next = Some(batch);
         let mut slices = 0;
@@ -373,8 +386,10 @@ fn a_large_decision_is_applied_in_slices_and_never_partly_visible() {
             }
             sim.step(&mut |_, _, _| {});
         }
+
         assert!(asked, "the decision is durable before it is taken in");
         assert!(slices >= 5, "eleven operations, two at once: {slices}");
+
         sim.settle();
         handle.poll(&mut events);
         let Some(Event::Loaded(loaded)) = events.iter().find(|e| matches!(e, Event::Loaded(_)))
@@ -394,6 +409,7 @@ fn a_large_decision_is_applied_in_slices_and_never_partly_visible() {
             expected.retain(|n| *n != gone);
         }
         assert_eq!(numbers, expected);
+
         let left: Vec<u64> = self::loaded(&sim).into_iter().map(|(n, _)| n).collect();
         assert!(
             !left.contains(&gone),
@@ -431,11 +447,13 @@ fn work_written_ahead_is_kept_until_it_is_dropped_or_the_store_restarts() {
         at += 100;
         kept(sim)
     };
+
     for number in [1, 2] {
         go_ahead(&sim, number, 0);
         more(&sim);
     }
     assert_eq!(more(&sim), 2);
+
     // A commit without parts discards what transaction 1 wrote ahead.
     submit(&sim, |batch| {
         let parts = Vec::new();
@@ -450,12 +468,14 @@ fn work_written_ahead_is_kept_until_it_is_dropped_or_the_store_restarts() {
         })));
     });
     assert_eq!(more(&sim), 1);
+
     let sim = started(sim.disk().crash(CrashMode::Lose, 1));
     assert!(
         !recovered(&sim)
             .iter()
             .any(|thing| matches!(thing, Recovered::Branch(_) | Recovered::BranchOp(_)))
     );
+
     submit(&sim, |batch| {
         batch.push(Op::Acknowledge {
             queue: QUEUE,
@@ -476,6 +496,7 @@ fn repeated_rollbacks_use_no_space() {
             .filter(|name| !matches!(name, FileName::Checkpoint(_)))
             .count()
     };
+
     let mut most = 0;
     for number in 0..60 {
         // Each transaction writes about four segments.
@@ -491,8 +512,10 @@ fn repeated_rollbacks_use_no_space() {
         most = most.max(files(&sim));
     }
     assert!(most <= 16, "{most} files at once");
+
     flow(&sim, RESERVE / 2..RESERVE / 2 + 100);
     assert_eq!(kept(&sim), 0);
+
     let sim = started(sim.disk().crash(CrashMode::Torn(512), 1));
     assert_eq!(loaded(&sim), [(RESERVE / 2 + 99, body(RESERVE / 2 + 99))]);
     assert_eq!(kept(&sim), 0);
@@ -507,11 +530,13 @@ fn a_drop_frees_one_part_and_a_checkpoint_before_it_does_not_bring_it_back() {
         at += 100;
         kept(sim)
     };
+
     for number in [1, 2] {
         go_ahead(&sim, number, 0);
         more(&sim);
     }
     assert_eq!(more(&sim), 2);
+
     // The checkpoints hold both parts. The first is dropped after them, without a forced flush, and
     // its transaction starts over.
     submit(&sim, |batch| {
@@ -528,6 +553,7 @@ fn a_drop_frees_one_part_and_a_checkpoint_before_it_does_not_bring_it_back() {
             .any(|thing| matches!(thing, Recovered::Branch(_) | Recovered::BranchOp(_)))
     );
     assert_eq!(more(&sim), 2, "the second, and what came after");
+
     submit(&sim, |batch| {
         let ahead = Ahead {
             records: 1,
@@ -555,6 +581,7 @@ fn a_drop_frees_one_part_and_a_checkpoint_before_it_does_not_bring_it_back() {
         });
     });
     assert_eq!(more(&sim), 1, "that of the entries");
+
     let sim = started(sim.disk().crash(CrashMode::Lose, 2));
     assert_eq!(loaded(&sim)[..4], [0, 1, 2, 3].map(|n| (n, body(n))));
 }
@@ -573,6 +600,7 @@ fn work_written_ahead_is_deleted_with_its_queue() {
             reserved: RESERVE,
         });
     });
+
     for record in 0..8 {
         submit(&sim, |batch| {
             let ops = adds(batch, record * 4..record * 4 + 4);
@@ -586,8 +614,10 @@ fn work_written_ahead_is_deleted_with_its_queue() {
     }
     flow(&sim, RESERVE / 2..RESERVE / 2 + 100);
     assert!(kept(&sim) > 1);
+
     submit(&sim, |batch| {
         batch.push(Op::QueueDelete { id });
+
         // A write ahead that was still in transit arrives, followed by the rollback.
         let ops = adds(batch, 32..36);
         batch.push(Op::TxOps(Box::new(TxOps {
@@ -601,6 +631,7 @@ fn work_written_ahead_is_deleted_with_its_queue() {
             queue: id,
         });
     });
+
     flow(&sim, RESERVE / 2 + 100..RESERVE / 2 + 200);
     assert_eq!(kept(&sim), 0);
 }
@@ -612,6 +643,7 @@ fn a_large_branch_is_recovered_in_order_across_checkpoints() {
     for record in 0..count / 4 {
         go_ahead(&sim, 1, record);
     }
+
     submit(&sim, |batch| {
         let ahead = Ahead {
             records: count / 4,
@@ -642,8 +674,10 @@ fn a_large_branch_is_recovered_in_order_across_checkpoints() {
             at_ms: 1,
         })));
     });
+
     flow(&sim, RESERVE / 2..RESERVE / 2 + 100);
     let sim = started(sim.disk().crash(CrashMode::Lose, 1));
+
     let indexes = recovered(&sim).into_iter().filter_map(|thing| match thing {
         Recovered::BranchOp(op) => match op.op {
             RecoveredWork::Enqueue { index, .. } => Some(index),
@@ -658,6 +692,7 @@ fn a_large_branch_is_recovered_in_order_across_checkpoints() {
 fn a_committed_entry_behaves_like_any_other_across_checkpoints() {
     let sim = new_store();
     go_ahead(&sim, 1, 0);
+
     submit(&sim, |batch| {
         let ahead = Ahead {
             records: 1,
@@ -685,6 +720,7 @@ fn a_committed_entry_behaves_like_any_other_across_checkpoints() {
             xid: None,
             at_ms: 1,
         })));
+
         batch.acknowledge(QUEUE, 11);
         batch.acknowledge(QUEUE, 15);
         for sequence in [12, 16] {
@@ -700,6 +736,7 @@ fn a_committed_entry_behaves_like_any_other_across_checkpoints() {
             });
         }
     });
+
     for _ in 0..3 {
         flow(&sim, RESERVE / 2..RESERVE / 2 + 100);
         submit(&sim, |batch| batch.acknowledge(QUEUE, RESERVE / 2 + 99));
@@ -709,11 +746,13 @@ fn a_committed_entry_behaves_like_any_other_across_checkpoints() {
         .map(|(sequence, _)| sequence)
         .collect();
     assert_eq!(numbers, [10, 12, 13, 14, 16, 17]);
+
     let sim = started(sim.disk().crash(CrashMode::Torn(512), 1));
     assert_eq!(
         loaded(&sim),
         [10, 12, 13, 14, 16, 17].map(|n| (n, body(n - 10)))
     );
+
     let told = recovered(&started(sim.disk().crash(CrashMode::Torn(512), 1)));
     let deliveries = told.iter().filter_map(|thing| match thing {
         Recovered::Entry(entry) => Some((entry.deliveries, entry.attempts)),
