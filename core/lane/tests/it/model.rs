@@ -1,7 +1,8 @@
 //! An exhaustive bounded model of one lane, on the real `Source` and `Target`.
 //!
-//! The model is their host: a log per side that loses its unflushed part in a crash, and a network that delays,
-//! reorders and loses any frame, even across reconnects. A dropped rule is a fault of that host.
+//! The model is their host: a log per side that loses its unflushed part in a crash, and a network
+//! that delays, reorders and loses any frame, even across reconnects. A dropped rule is a fault of
+//! that host.
 
 use packhorse_lane::wire::{MessageRefusal, Request, Response};
 use packhorse_lane::{
@@ -510,6 +511,7 @@ fn dropping_any_one_rule_breaks_the_lane() {
             epochs,
             faults,
         };
+
         let checker = lane
             .checker()
             .finish_when(HasDiscoveries::AnyOf([broken].into()))

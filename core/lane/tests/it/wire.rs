@@ -50,6 +50,7 @@ fn transfer(route: &[u8]) -> Transfer<'_> {
         deliveries: 2,
         leaving: false,
     };
+
     Transfer {
         epoch: 2,
         number: 0,
@@ -95,6 +96,7 @@ fn frames(route: &[u8]) -> Vec<Frame<'_>> {
         selectors: vec![("x = 1".into(), 5)],
         ..QueueState::default()
     };
+
     vec![
         Frame::Control(Control::Hello(Box::new(hello()))),
         Frame::Control(Control::Welcome { token: 8 }),
