@@ -20,12 +20,14 @@ fn compare_maps<const N: usize>(seed: u64) {
     let mut rng = Rng::with_seed(seed);
     let mut map = SortedMap::new();
     let mut tree = BTreeMap::new();
+
     for step in 0..6000 {
         // Growth alternates with shrinking, so that chunks are both split and merged.
         let grows = step / 1000 % 2 == 0;
         let key = [rng.u32(..KEYS), step % KEYS, KEYS - step % KEYS][seed as usize % 3];
         let value = [step; N];
         let range = range(&mut rng);
+
         match rng.u8(..if grows { 4 } else { 9 }) {
             0 => assert_eq!(map.insert(key, value), tree.insert(key, value)),
             1 => assert_eq!(
@@ -73,6 +75,7 @@ fn compare_maps<const N: usize>(seed: u64) {
                 tree.retain(|other, _| other % 50 != key % 50);
             }
         }
+
         assert_eq!(
             (map.len(), map.get(&key)),
             (tree.len(), tree.get(&key)),
@@ -84,6 +87,7 @@ fn compare_maps<const N: usize>(seed: u64) {
         );
         assert!(map.iter().eq(&tree), "seed {seed}, step {step}");
     }
+
     assert!(map == tree.clone().into_iter().collect() && map.into_iter().eq(tree));
 }
 
@@ -110,8 +114,10 @@ fn a_set_behaves_like_a_b_tree() {
         let other = SortedSet::from_iter(other_tree.clone());
         let item = rng.u32(..KEYS);
         let range = range(&mut rng);
+
         assert!(set.difference(&other).eq(tree.difference(&other_tree)));
         assert_eq!(set.is_disjoint(&other), tree.is_disjoint(&other_tree));
+
         assert_eq!(
             (set.insert(item), set.remove(&(item + 1))),
             (tree.insert(item), tree.remove(&(item + 1)))
