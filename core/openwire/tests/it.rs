@@ -1,4 +1,5 @@
-//! Round trips, limits and malformed input. `testing/interop` compares the codec with the Java client's.
+//! Round trips, limits and malformed input. `testing/interop` compares the codec with the Java
+//! client's.
 
 use miniz_oxide::deflate::compress_to_vec_zlib;
 use packhorse_openwire::*;
@@ -40,6 +41,7 @@ fn samples() -> Vec<Vec<u8>> {
         data_structure: Some(DestinationInfo::default()),
         ..Message::default()
     };
+
     vec![
         encoded(WireFormatInfo {
             version: VERSION,
