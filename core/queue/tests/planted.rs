@@ -60,11 +60,14 @@ fn a_returned_message_comes_without_its_count_and_keeps_it() {
             .map(|g| (g.number(), g.deliveries))
             .collect::<Vec<_>>()
     };
+
     assert_eq!(told(), [(0, 0), (1, 0), (2, 0), (3, 0)]);
     assert_eq!(told(), [(0, 1), (1, 0), (2, 1), (3, 0)]);
     assert_eq!(told(), [(0, 2), (1, 0), (2, 2), (3, 0)]);
+
     choose_planted(None, 1);
     assert_eq!(told(), [(0, 3), (1, 3), (2, 3), (3, 3)]);
+
     // Nor does one whose consumer was lost.
     assert_eq!(rig.receive(Q, consumer, 4).len(), 4);
     rig.unsubscribe(Q, consumer, true);
@@ -100,6 +103,7 @@ fn a_delivery_goes_to_a_second_consumer_that_has_credit() {
         both.iter()
             .for_each(|consumer| rig.credit(Q, *consumer, 10));
         rig.flush();
+
         let mut all: Vec<u64> = both
             .iter()
             .flat_map(|consumer| numbers(&rig.take(*consumer)))
@@ -107,8 +111,10 @@ fn a_delivery_goes_to_a_second_consumer_that_has_credit() {
         all.sort_unstable();
         all
     };
+
     assert_eq!(two(Some(Planted::DeliverToTwo)), [0, 1, 2, 2, 3]);
     assert_eq!(two(None), [0, 1, 2, 3]);
+
     choose_planted(Some(Planted::DeliverToTwo), 1);
     assert_eq!(
         numbers(&taken().1),
@@ -194,6 +200,7 @@ fn rejected(fault: Option<Planted>) -> [usize; 4] {
         rig.flush();
         rig
     };
+
     let mut now = rejected();
     let mut later = rejected().crash(1);
     [

@@ -73,10 +73,12 @@ impl Flow {
             oldest_resident: 1,
             short: false,
         };
+
         let before = ALLOCATIONS.load(Ordering::Relaxed);
         act(&mut self.queue, &mut turn, &mut self.out);
         let after = ALLOCATIONS.load(Ordering::Relaxed);
         self.inside += after - before;
+
         let room = batch.ops().len();
         assert!(room <= 1_024, "the room suffices: {room}");
         self.marks += batch
@@ -125,6 +127,7 @@ impl Flow {
                 );
             }
         });
+
         let up_to = Ticket(self.ticket - 1);
         let limit = self.given + messages;
         self.turn(|queue, turn, out| {
@@ -139,12 +142,14 @@ impl Flow {
             );
             while queue.dispatch(turn, 64, out) {}
         });
+
         for effect in self.out.drain(..) {
             if let Effect::Deliver(deliver) = effect {
                 self.given += 1;
                 self.held.push(deliver.key());
             }
         }
+
         let acknowledge = self.held.len().saturating_sub(depth as usize);
         let held = std::mem::take(&mut self.held);
         let (done, keep) = held.split_at(acknowledge);
@@ -198,16 +203,20 @@ fn a_steady_flow_allocates_nothing_in_the_queue() {
                 out,
             );
         });
+
         for _ in 0..200 {
             flow.round(100, depth, persistent);
         }
+
         let before = flow.inside;
         let given = flow.given;
         for _ in 0..500 {
             flow.round(100, depth, persistent);
         }
+
         let messages = flow.given - given;
         assert!(messages >= 49_000, "the flow flows: {messages}");
+
         let allocations = flow.inside - before;
         // The set of marked ranges grows a node now and then: at most one for each range of 256
         // numbers.

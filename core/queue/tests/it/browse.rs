@@ -15,6 +15,7 @@ fn a_browser_shows_what_others_hold_in_slices_and_never_again() {
     rig.flush();
     let consumer = rig.subscribe(Q, 1);
     assert_eq!(rig.receive(Q, consumer, 90_000).len(), 90_000);
+
     let browser = ConsumerId(2);
     rig.handle(Q, Input::Browse { consumer: browser });
     rig.handle(
@@ -24,6 +25,7 @@ fn a_browser_shows_what_others_hold_in_slices_and_never_again() {
             limit: 90_010,
         },
     );
+
     let mut slices = 0;
     while rig.dispatch(Q, 64) {
         slices += 1;
@@ -40,6 +42,7 @@ fn a_browser_shows_what_others_hold_in_slices_and_never_again() {
             .collect::<Vec<_>>()
     };
     assert_eq!(seen(&mut rig), (0..90_010).collect::<Vec<_>>());
+
     rig.handle(
         Q,
         Input::Credit {
@@ -49,6 +52,7 @@ fn a_browser_shows_what_others_hold_in_slices_and_never_again() {
     );
     assert!(!rig.dispatch(Q, 64), "it goes on where it was");
     assert_eq!(seen(&mut rig), [90_010, 90_011]);
+
     // Where it stands, all goes away; and the end of a long queue is as near as its front.
     rig.handle(Q, Input::Purge { token: 1 });
     while rig.dispatch(Q, 64) {}
@@ -62,6 +66,7 @@ fn a_browser_shows_what_others_hold_in_slices_and_never_again() {
     while rig.dispatch(Q, 64) {}
     assert_eq!(seen(&mut rig), [0; 0]);
     assert!(rig.queue(Q).quiet_for(browser));
+
     rig.send(Q, 7, 4, false);
     assert!(!rig.dispatch(Q, 64));
     assert_eq!(rig.take(browser).len(), 1);

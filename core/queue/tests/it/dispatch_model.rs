@@ -185,6 +185,7 @@ impl World {
             }
             Action::Crash(seed) => self.crash(seed),
         }
+
         self.rig.turns();
         self.listen();
     }
@@ -208,11 +209,13 @@ impl World {
                 .remove(&who);
             self.seen.ends.entry(number).or_insert(1);
         }
+
         // Whether it survived is not known to anybody; if it did, it is the same message.
         self.sending.clear();
         self.settling.clear();
         self.returned.clear();
         self.seen.latest.clear();
+
         let rig = std::mem::replace(&mut self.rig, Rig::new(0));
         self.rig = rig.crash_with(seed, |entry| {
             if self.planted == Planted::StartForgetsMarks {
@@ -240,12 +243,14 @@ impl World {
         let mut came: Vec<(usize, Got)> = came.into_iter().flatten().collect();
         // As they were given.
         came.sort_by_key(|(_, got)| got.key.epoch);
+
         for (who, got) in came {
             self.delivered(who, &got);
             if self.planted == Planted::BothGetIt {
                 self.delivered(1 - who, &got);
             }
         }
+
         let safe = |waiting: &mut Vec<(u64, Ticket)>| {
             let (now, later) = waiting.iter().partition(|(_, ticket)| *ticket <= durable);
             *waiting = later;
@@ -259,6 +264,7 @@ impl World {
     fn delivered(&mut self, who: usize, got: &Got) {
         let number = got.number();
         let level = self.priority(number);
+
         if self
             .seen
             .held
@@ -277,6 +283,7 @@ impl World {
         if *latest > number && !self.returned.contains(&number) {
             self.broken(ORDER);
         }
+
         let latest = self.seen.latest.get_mut(&level).expect("it was just there");
         *latest = number.max(*latest);
         self.seen.held.entry(number).or_default().insert(who);
@@ -291,6 +298,7 @@ impl World {
             crashes,
             ..
         } = self.bounds;
+
         if self.seen.sent < messages {
             out.push(Action::Send);
         }
@@ -303,6 +311,7 @@ impl World {
                 out.extend([Action::Release(*who, *number), Action::Fail(*who, *number)]);
             }
         }
+
         if self.seen.lost < lost {
             let busy = |who| self.open.keys().any(|(by, _)| *by == who);
             out.extend(
@@ -326,6 +335,7 @@ impl World {
         }
         self.open.clear();
         self.rig.flush();
+
         let last = self.rig.subscribe(Q, self.next_consumer);
         let mut left: BTreeMap<u64, u32> = BTreeMap::new();
         self.rig.credit(Q, last, 100);
@@ -337,6 +347,7 @@ impl World {
             }
         }
         self.rig.flush();
+
         let depth = self.rig.queue(Q).stats().depth + self.rig.queue(DLQ).stats().depth;
         let lost = self
             .seen
@@ -463,6 +474,7 @@ impl Model for Dispatch {
         let mut all: Vec<_> = [HOLDERS, SETTLED, FLAGGED, ORDER, LOST, LEFT]
             .map(keeps)
             .into();
+
         // That the bounds leave room for what matters.
         if self.bounds.messages > 1 {
             all.push(Property::sometimes(
@@ -476,6 +488,7 @@ impl Model for Dispatch {
                 },
             ));
         }
+
         if self.bounds.crashes > 0 {
             all.push(Property::sometimes(
                 "a crash comes right after a return",

@@ -76,6 +76,7 @@ impl Node {
         let name = QueueName::new("q").unwrap();
         let settings = QueueSettings::default();
         let queue = Queue::new(ID, name.clone(), settings.clone(), 0, RESERVE, false);
+
         let mut batch = Batch::default();
         batch.push(Op::QueueCreate {
             id: ID,
@@ -92,6 +93,7 @@ impl Node {
                 },
             ));
         }
+
         let memory = Memory::new(1, true);
         let cursor = LaneCursor::default();
         let mut node = Node {
@@ -103,6 +105,7 @@ impl Node {
             issued: 0,
             consumers: 0,
         };
+
         (0..count).for_each(|_| _ = node.send(4, true));
         node.flush();
         node
@@ -152,6 +155,7 @@ impl Node {
     fn restart(&mut self) {
         self.memory = self.memory.restart(1);
         self.cursor = LaneCursor::default();
+
         let mut recovered = Vec::new();
         while self.memory.handle(ShardId(0)).recover(100, &mut recovered) {}
         for item in recovered {
@@ -243,6 +247,7 @@ impl Node {
             pre_settled: false,
         });
         self.input(Input::Credit { consumer, limit: 1 });
+
         let delivery = (0..=flushes).find_map(|round| {
             if round > 0 {
                 self.flush();
@@ -256,12 +261,14 @@ impl Node {
                 }
             })
         });
+
         if let Some(delivery) = delivery {
             self.input(Input::Settle {
                 key: delivery.key(),
                 outcome,
             });
         }
+
         self.input(Input::Unsubscribe {
             consumer,
             lost: false,
@@ -339,6 +346,7 @@ impl Model {
         let first = node.issued.saturating_sub(u64::from(a % 12));
         let numbers = first..first + u64::from(b % 6);
         let is_named = |entry: &Entry| entry.number.is_some_and(|number| numbers.contains(&number));
+
         match action % 16 {
             0..3 => self.add(
                 (Reverse(priority), node.send(priority, persistent)),
@@ -480,6 +488,7 @@ fn a_late_answer_removes_only_spare_copies_of_entries_reclaimed_in_doubt() {
 fn a_false_claim_of_home_replaces_nothing() {
     let mut node = Node::with_messages(2);
     node.leave(1, |_| true);
+
     assert_eq!(
         node.arrive(0, true, 7, true),
         Arrived::Stored(2),
@@ -503,6 +512,7 @@ fn a_false_claim_of_home_replaces_nothing() {
             .count(),
         1
     );
+
     node.flush();
     node.restart();
     assert_eq!(

@@ -62,6 +62,7 @@ fn send(queue: &mut Queue, x: u64) {
         offset: 0,
         length: x as u32,
     });
+
     handle(
         queue,
         Input::Enqueue(Enqueue {
@@ -111,6 +112,7 @@ fn subscribe(queue: &mut Queue, id: u64, selector: &str) {
 fn dispatch(queue: &mut Queue) -> Vec<u64> {
     let mut out = Vec::new();
     let mut has_more = true;
+
     while has_more {
         let before = queue.matching_stats().examined_total;
         has_more = queue.dispatch_with(
@@ -124,6 +126,7 @@ fn dispatch(queue: &mut Queue) -> Vec<u64> {
             "a dispatch is one short slice"
         );
     }
+
     out.iter()
         .filter_map(|effect| {
             if let Effect::Deliver(one) = effect {

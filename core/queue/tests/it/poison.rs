@@ -56,6 +56,7 @@ fn a_message_that_kills_the_broker_four_times_is_quarantined_at_the_fifth_start_
     for window in [1, 2, 7, 100] {
         let mut rig = Rig::new(2);
         rig.send_all(20);
+
         for start in 1..=4u32 {
             let (taken, died) = life(&mut rig, window, 6);
             assert!(died, "start {start} window {window}");
@@ -77,6 +78,7 @@ fn a_message_that_kills_the_broker_four_times_is_quarantined_at_the_fifth_start_
             assert_eq!(dead(&mut rig), [], "start {start}");
             rig = rig.crash(u64::from(start));
         }
+
         let (taken, died) = life(&mut rig, window, 6);
         assert!(!died, "window {window}: nobody gets it any more");
         assert_eq!(
@@ -86,6 +88,7 @@ fn a_message_that_kills_the_broker_four_times_is_quarantined_at_the_fifth_start_
         );
         assert_eq!(dead(&mut rig), [(6, Reason::BrokerCrash, 1)]);
         assert_eq!(rig.queue(Q).stats().dead_lettered_total, 1);
+
         // It stays there, and is a message like any other.
         let mut rig = rig.crash(9);
         assert_eq!(rig.drain(Q, 1), []);
@@ -239,6 +242,7 @@ fn suspects_of_a_window_share_one_flush_and_others_need_none() {
     rig.send_all(600);
     let consumer = rig.subscribe(Q, 1);
     assert_eq!(rig.receive(Q, consumer, 10).len(), 10);
+
     let mut rig = rig.crash(1);
     let consumer = rig.subscribe(Q, 1);
     // Bodies are read first.
@@ -249,12 +253,15 @@ fn suspects_of_a_window_share_one_flush_and_others_need_none() {
         (100, 1),
         "all that present credit can take are marked together"
     );
+
     let before = rig.flushes();
     let got: Vec<Got> = rig.receive(Q, consumer, 100);
     assert_eq!((got.len(), rig.flushes() - before), (100, 1));
+
     // After the last of them the marks are those of ranges again.
     let rest = rig.receive(Q, consumer, 400);
     assert_eq!(rest.len(), 400);
+
     let before = rig.flushes();
     rig.send_all(1);
     let cost = rig.flushes() - before;
@@ -274,6 +281,7 @@ fn one_that_was_blamed_twice_goes_alone_until_it_is_settled_or_a_tenth_of_a_seco
         );
         rig = rig.crash(start);
     }
+
     let consumer = rig.subscribe(Q, 1);
     let first = rig.receive(Q, consumer, 10);
     assert_eq!(
@@ -281,12 +289,14 @@ fn one_that_was_blamed_twice_goes_alone_until_it_is_settled_or_a_tenth_of_a_seco
         [0],
         "now all of them were blamed twice"
     );
+
     rig.send(Q, 77, 9, true);
     rig.flush();
     assert!(
         rig.take(consumer).is_empty(),
         "also another, whatever its priority"
     );
+
     rig.pass(80);
     assert!(rig.take(consumer).is_empty());
     rig.pass(40);
@@ -296,12 +306,14 @@ fn one_that_was_blamed_twice_goes_alone_until_it_is_settled_or_a_tenth_of_a_seco
         [77, 1],
         "then the next one, and what is no suspect before it"
     );
+
     assert!(rig.settle(&first[0], Outcome::Acknowledge));
     rig.flush();
     assert!(
         rig.take(consumer).is_empty(),
         "that was not the one waited for"
     );
+
     rig.pass(150);
     assert_eq!(
         rig.take(consumer)
@@ -374,6 +386,7 @@ fn hoard(rig: &mut Rig, window: u64, poison: Option<u64>) -> (Vec<u64>, u64, boo
     let mut idle = 0;
     let mut ms = 0;
     rig.credit(Q, consumer, window);
+
     while idle < 1000 {
         rig.pass(10);
         ms += 10;
@@ -386,6 +399,7 @@ fn hoard(rig: &mut Rig, window: u64, poison: Option<u64>) -> (Vec<u64>, u64, boo
             }
             held.push(got);
         }
+
         let none_left = rig.queue(Q).stats().ready == 0;
         if held.len() as u64 == window || none_left {
             held.drain(..)
@@ -397,6 +411,7 @@ fn hoard(rig: &mut Rig, window: u64, poison: Option<u64>) -> (Vec<u64>, u64, boo
             }
         }
     }
+
     panic!("it stands still after {}", taken.len());
 }
 
@@ -434,6 +449,7 @@ fn a_poison_one_among_a_thousand_that_were_blamed_is_found_and_nobody_else() {
             gone.extend(taken);
             rig = rig.crash(start);
         }
+
         let (taken, ms, died) = hoard(&mut rig, 100, Some(poison));
         assert!(!died && ms <= 8_000, "poison {poison}: {ms} ms");
         assert_eq!(
@@ -441,6 +457,7 @@ fn a_poison_one_among_a_thousand_that_were_blamed_is_found_and_nobody_else() {
             [(poison, Reason::BrokerCrash, 1)],
             "at the fifth start, and none that is innocent"
         );
+
         gone.extend(taken);
         assert_eq!(
             gone,
@@ -458,10 +475,12 @@ fn longest_wait(consumers: u64, live: u64, blame: Blame, settles: bool) -> u64 {
     rig.send_all(100);
     let consumer = rig.subscribe(Q, 1);
     assert_eq!(rig.receive(Q, consumer, 100).len(), 100);
+
     let mut rig = rig.crash_with(1, |entry| entry.suspect = Some(blame));
     let all: Vec<_> = (0..consumers).map(|id| rig.subscribe(Q, id)).collect();
     all.iter()
         .for_each(|consumer| rig.credit(Q, *consumer, 1_000));
+
     let mut ms = 0;
     let mut since = 0;
     let mut longest = 0;
@@ -474,6 +493,7 @@ fn longest_wait(consumers: u64, live: u64, blame: Blame, settles: bool) -> u64 {
         rig.pass(next - ms);
         ms = next;
         longest = longest.max(ms - since);
+
         for got in rig.take(all[live as usize]) {
             since = ms;
             if settles {
@@ -482,6 +502,7 @@ fn longest_wait(consumers: u64, live: u64, blame: Blame, settles: bool) -> u64 {
         }
         assert!(ms < 60_000, "it stands still");
     }
+
     longest
 }
 
@@ -517,6 +538,7 @@ fn a_poison_one_that_takes_its_time_is_found_too() {
     for (delay_ms, starts) in [(50, 5), (150, 6), (380, 6), (900, 7), (9_000, 7)] {
         let mut rig = Rig::new(9);
         rig.send_all(40);
+
         let mut start = 1;
         loop {
             let consumer = rig.subscribe(Q, 1);
@@ -532,12 +554,14 @@ fn a_poison_one_that_takes_its_time_is_found_too() {
                     break;
                 }
             }
+
             if left != Some(0) {
                 break;
             }
             rig = rig.crash(start);
             start += 1;
         }
+
         let dead: Vec<u64> = rig
             .drain(DLQ, 2)
             .iter()

@@ -49,6 +49,7 @@ fn acknowledgements_before_the_dispatching_step_is_over_leave_nothing_in_flight(
     let mut rig = Rig::new(10);
     let consumer = rig.subscribe(Q, 1);
     let mut sequence = 0;
+
     for round in 0..20_000u64 {
         for number in 0..50 {
             rig.send(Q, number, 4, round % 2 == 0);
@@ -68,6 +69,7 @@ fn acknowledgements_before_the_dispatching_step_is_over_leave_nothing_in_flight(
         }
         rig.end_turn();
     }
+
     rig.flush();
     let stats = rig.queue(Q).stats();
     assert_eq!(
@@ -136,10 +138,12 @@ fn an_acknowledgement_and_a_disconnect_race_to_one_result() {
             rig.send(Q, number, 4, false);
         }
         rig.end_turn();
+
         let consumer = rig.subscribe(Q, 1);
         rig.credit(Q, consumer, count);
         rig.turns();
         let held = rig.take(consumer);
+
         // The disconnect somewhere among the acknowledgements, the way back in slices between them.
         let cut = mix(&mut seed) % (count + 1);
         let mut gone = Vec::new();
@@ -158,6 +162,7 @@ fn an_acknowledgement_and_a_disconnect_race_to_one_result() {
             rig.unsubscribe(Q, consumer, true);
         }
         rig.turns();
+
         let left = rig.drain(Q, 2);
         let expected: Vec<u64> = (0..count).filter(|n| !gone.contains(n)).collect();
         assert_eq!(
@@ -188,11 +193,13 @@ fn ten_thousand_returns_in_random_order_among_a_million() {
         }
     }
     rig.end_turn();
+
     let consumer = rig.subscribe(Q, 1);
     rig.credit(Q, consumer, total / 2);
     rig.turns();
     let mut held = rig.take(consumer);
     assert_eq!(held.len() as u64, total / 2);
+
     let mut seed = 53;
     for at in (1..held.len()).rev() {
         held.swap(at, mix(&mut seed) as usize % (at + 1));
@@ -210,11 +217,13 @@ fn ten_thousand_returns_in_random_order_among_a_million() {
         assert!(rig.settle(got, outcome));
     }
     back.sort_unstable();
+
     let stats = rig.queue(Q).stats();
     assert_eq!(
         (stats.ready, stats.depth),
         (total / 2 + 10_000, total / 2 + 10_000)
     );
+
     rig.turns();
     let all = rig.drain(Q, 2);
     assert!(
@@ -240,6 +249,7 @@ fn three_consumers_return_three_times_and_a_fourth_reads_in_order() {
             rig.send(Q, number, 4, persistent);
         }
         rig.flush();
+
         let consumers = [1, 2, 3].map(|id| rig.subscribe(Q, id));
         let mut seed = 54;
         for round in 0..3 {
@@ -249,6 +259,7 @@ fn three_consumers_return_three_times_and_a_fourth_reads_in_order() {
             rig.flush();
             let mut held: Vec<Got> = consumers.iter().flat_map(|c| rig.take(*c)).collect();
             assert!(held.len() >= 99);
+
             for at in (1..held.len()).rev() {
                 held.swap(at, mix(&mut seed) as usize % (at + 1));
             }
@@ -260,6 +271,7 @@ fn three_consumers_return_three_times_and_a_fourth_reads_in_order() {
             }
             rig.flush();
         }
+
         for consumer in consumers {
             rig.unsubscribe(Q, consumer, false);
         }
@@ -284,18 +296,22 @@ fn a_million_deliveries_of_a_killed_connection_come_back_in_slices_while_another
         }
     }
     rig.end_turn();
+
     let consumer = rig.subscribe(Q, 1);
     rig.credit(Q, consumer, total);
     rig.turns();
     assert_eq!(rig.take(consumer).len() as u64, total);
+
     let other = rig.subscribe(DLQ, 2);
     rig.credit(DLQ, other, total);
+
     rig.unsubscribe(Q, consumer, true);
     let mut held = rig.queue(Q).stats().acquired;
     assert_eq!(
         held, total,
         "the end of the connection itself takes nothing back"
     );
+
     let mut slices = 0;
     loop {
         let more = rig.dispatch(Q, SLICE);
@@ -306,6 +322,7 @@ fn a_million_deliveries_of_a_killed_connection_come_back_in_slices_while_another
             "a slice is bounded: {held} before, {left} after it"
         );
         held = left;
+
         // Between any two slices another queue takes, delivers and forgets a message, in the same
         // turn.
         let sent = rig.send(DLQ, slices, 4, false);
@@ -317,10 +334,12 @@ fn a_million_deliveries_of_a_killed_connection_come_back_in_slices_while_another
         );
         assert!(rig.settle(&got[0], Outcome::Acknowledge));
         rig.end_turn();
+
         if !more {
             break;
         }
     }
+
     assert!(slices >= total / u64::from(SLICE), "{slices} slices");
     let stats = rig.queue(Q).stats();
     assert_eq!(
@@ -341,6 +360,7 @@ fn the_third_seen_return_moves_to_the_dead_letter_queue_once_whatever_a_crash_ke
         let mut rig = Rig::new(3);
         rig.send_all(2);
         let consumer = rig.subscribe(Q, 1);
+
         for attempt in 0..3 {
             let got = rig.receive(Q, consumer, 1);
             assert_eq!((got[0].number(), got[0].deliveries), (0, attempt));
@@ -351,6 +371,7 @@ fn the_third_seen_return_moves_to_the_dead_letter_queue_once_whatever_a_crash_ke
             0,
             "not to be seen before its record is durable"
         );
+
         let durable = seed % 2 == 0;
         if durable {
             rig.flush();
@@ -362,12 +383,14 @@ fn the_third_seen_return_moves_to_the_dead_letter_queue_once_whatever_a_crash_ke
         } else {
             rig.end_turn();
         }
+
         let letter = rig.relocations[0].overlay.dead_letter.clone().unwrap();
         assert_eq!(
             (letter.reason, letter.deliveries, letter.address.as_str()),
             (Reason::DeliveryLimit, 3, "q")
         );
         assert_eq!((letter.sequence, rig.relocations[0].head.ttl_ms), (0, 0));
+
         let mut rig = rig.crash(seed);
         let kept: Vec<u64> = rig.drain(Q, 2).iter().map(|(n, _)| *n).collect();
         let dead = rig.drain(DLQ, 3);
@@ -399,6 +422,7 @@ fn only_what_the_application_saw_counts_towards_the_limit() {
     let mut rig = Rig::new(3);
     rig.send_all(10);
     let consumer = rig.subscribe(Q, 1);
+
     for _ in 0..3 {
         let got = rig.receive(Q, consumer, 10);
         assert_eq!(numbers(&got), (0..10).collect::<Vec<_>>());
@@ -413,6 +437,7 @@ fn only_what_the_application_saw_counts_towards_the_limit() {
         }
         rig.flush();
     }
+
     let got = rig.receive(Q, consumer, 10);
     assert_eq!(numbers(&got), (1..10).collect::<Vec<_>>());
     assert!(
@@ -448,10 +473,12 @@ fn late_and_unknown_words_are_ignored() {
     let mut rig = Rig::new(10);
     rig.send_all(2);
     let consumer = rig.subscribe(Q, 1);
+
     let first = rig.receive(Q, consumer, 1).remove(0);
     assert!(rig.settle(&first, Outcome::ReturnUnseen));
     let second = rig.receive(Q, consumer, 1).remove(0);
     assert_eq!(first.key.sequence, second.key.sequence);
+
     for outcome in [
         Outcome::Acknowledge,
         seen(),
@@ -499,6 +526,7 @@ fn late_and_unknown_words_are_ignored() {
             "{key:?}"
         );
     }
+
     assert!(
         rig.settle(&second, Outcome::Acknowledge),
         "the right word still counts"
@@ -561,6 +589,7 @@ fn a_rejected_message_goes_to_the_dead_letter_queue_and_a_rejected_dead_letter_s
     let mut rig = Rig::new(10);
     rig.send_all(3);
     let consumer = rig.subscribe(Q, 1);
+
     for got in rig.receive(Q, consumer, 3) {
         assert!(rig.settle(
             &got,
@@ -570,14 +599,17 @@ fn a_rejected_message_goes_to_the_dead_letter_queue_and_a_rejected_dead_letter_s
         ));
     }
     rig.flush();
+
     let letter = rig.relocations[1].overlay.dead_letter.clone().unwrap();
     assert_eq!(
         (letter.reason, &*letter.detail, letter.deliveries),
         (Reason::Rejected, "app:bad: not mine", 1)
     );
+
     let reader = rig.subscribe(DLQ, 2);
     let dead = rig.receive(DLQ, reader, 10);
     assert_eq!(numbers(&dead), [0, 1, 2]);
+
     assert!(rig.settle(
         &dead[1],
         Outcome::Reject {
@@ -600,6 +632,7 @@ fn a_message_undeliverable_to_one_consumer_hinders_nobody() {
     rig.send_all(6);
     let one = rig.subscribe(Q, 1);
     let two = rig.subscribe(Q, 2);
+
     let got = rig.receive(Q, one, 2);
     let never = || Outcome::ReturnSeen {
         undeliverable_here: true,
@@ -614,6 +647,7 @@ fn a_message_undeliverable_to_one_consumer_hinders_nobody() {
         "the next ones come"
     );
     assert!(!rig.queue(Q).quiet_for(one));
+
     let got = rig.receive(Q, two, 3);
     assert_eq!(numbers(&got), [0, 1, 4]);
     assert_eq!(
@@ -623,6 +657,7 @@ fn a_message_undeliverable_to_one_consumer_hinders_nobody() {
             .annotations,
         "map"
     );
+
     for got in &got[..2] {
         assert!(rig.settle(got, Outcome::ReturnUnseen));
     }
@@ -630,6 +665,7 @@ fn a_message_undeliverable_to_one_consumer_hinders_nobody() {
     assert_eq!(numbers(&rig.receive(Q, one, 5)), [5]);
     assert!(rig.queue(Q).quiet_for(one), "nothing is left for it");
     assert!(!rig.queue(Q).quiet_for(two));
+
     rig.unsubscribe(Q, one, false);
     rig.flush();
     assert_eq!(numbers(&rig.receive(Q, two, 5)), [0, 1, 2, 3, 5]);
@@ -643,6 +679,7 @@ fn after_a_restart_bodies_are_loaded_ahead_and_in_order() {
         rig.end_turn();
     }
     rig.flush();
+
     let mut rig = rig.crash(1);
     let all: Vec<u64> = rig.drain(Q, 1).iter().map(|(n, _)| *n).collect();
     let expected: Vec<u64> = (0..1_000)
@@ -650,6 +687,7 @@ fn after_a_restart_bodies_are_loaded_ahead_and_in_order() {
         .chain((0..1_000).filter(|n| n % 4 != 3))
         .collect();
     assert_eq!(all, expected);
+
     let stats = rig.queue(Q).stats();
     assert_eq!(
         (
@@ -708,6 +746,7 @@ fn a_large_one_whose_file_cannot_be_read_is_set_aside_and_the_next_is_given() {
     let consumer = rig.subscribe(Q, 1);
     let got = rig.receive(Q, consumer, 1);
     assert_eq!(got[0].key.sequence, bad);
+
     assert!(rig.unreadable(&got[0]));
     let stats = rig.queue(Q).stats();
     assert_eq!(
@@ -719,6 +758,7 @@ fn a_large_one_whose_file_cannot_be_read_is_set_aside_and_the_next_is_given() {
         !rig.unreadable(&got[0]) && !rig.settle(&got[0], Outcome::Acknowledge),
         "once"
     );
+
     rig.unsubscribe(Q, consumer, true);
     let second = rig.subscribe(Q, 2);
     assert_eq!(
@@ -726,9 +766,11 @@ fn a_large_one_whose_file_cannot_be_read_is_set_aside_and_the_next_is_given() {
         [0, 1],
         "nobody gets it again"
     );
+
     rig.handle(Q, Input::Purge { token: 1 });
     rig.flush();
     assert_eq!(rig.queue(Q).stats().damaged, 0);
+
     // It was said of this run alone: what could not be read is asked for again after the next
     // start.
     let mut rig = Rig::new(10);
@@ -737,6 +779,7 @@ fn a_large_one_whose_file_cannot_be_read_is_set_aside_and_the_next_is_given() {
     let consumer = rig.subscribe(Q, 1);
     let got = rig.receive(Q, consumer, 1);
     assert!(rig.unreadable(&got[0]));
+
     let mut rig = rig.restart();
     let consumer = rig.subscribe(Q, 1);
     assert_eq!(rig.receive(Q, consumer, 1)[0].key.sequence, bad);

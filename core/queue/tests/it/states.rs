@@ -42,6 +42,7 @@ fn cell(state: State, event: Event) -> String {
         to == State::Gone,
         "whoever is gone has a reason, and nobody else"
     );
+
     let mut text = format!("{to:?}");
     if let Some(reason) = reason {
         write!(text, ":{reason:?}").unwrap();
@@ -71,6 +72,7 @@ fn position(state: State, event: Event) -> (usize, usize) {
         State::Damaged => 6,
         State::Gone => 7,
     };
+
     let column = match event {
         Event::Durable => 0,
         Event::Abandon => 1,
@@ -104,6 +106,7 @@ fn position(state: State, event: Event) -> (usize, usize) {
         Event::Retain => 29,
         Event::DecideRetain => 30,
     };
+
     (row, column)
 }
 
@@ -119,6 +122,7 @@ fn every_pair_of_state_and_event_is_decided_as_the_table_says() {
         (rows.len(), columns.len()),
         (State::ALL.len(), Event::VARIANTS.len())
     );
+
     for (r, state) in State::ALL.into_iter().enumerate() {
         for (c, event) in Event::VARIANTS.iter().copied().enumerate() {
             assert_eq!(
@@ -197,6 +201,7 @@ fn page() -> String {
             writeln!(out, "    {state:?} --> {to} : {event:?}").unwrap();
         }
     }
+
     out.push_str("```\n\n| State | Event | Next state | Deliveries | Attempts | Record |\n|---|---|---|---|---|---|\n");
     for state in State::ALL {
         for &event in Event::VARIANTS {
@@ -219,6 +224,7 @@ fn page() -> String {
                     format!("+ {n}")
                 }
             };
+
             writeln!(
                 out,
                 "| {state:?} | {event:?} | {to} | {} | {} | {record} |",
@@ -228,6 +234,7 @@ fn page() -> String {
             .unwrap();
         }
     }
+
     out.push_str("\nAny other transition is illegal and leaves the entry unchanged.\n");
     out
 }

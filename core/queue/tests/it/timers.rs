@@ -15,12 +15,14 @@ fn a_backlog_expires_in_slices_and_a_full_target_is_offered_only_a_few() {
         "messages that are not due cost nothing"
     );
     assert_eq!(rig.queue(Q).next_deadline(), Some(60_000_000));
+
     rig.dead_letter_queue_full = true;
     rig.skip(60_000);
     let consumer = rig.subscribe(Q, 1);
     rig.credit(Q, consumer, 10);
     assert!(rig.dispatch(Q, 64));
     assert_eq!(rig.queue(Q).stats().scheduled, 64);
+
     for _ in 0..500 {
         rig.dispatch(Q, 64);
     }
@@ -31,6 +33,7 @@ fn a_backlog_expires_in_slices_and_a_full_target_is_offered_only_a_few() {
         ),
         (5_000, 256)
     );
+
     rig.dead_letter_queue_full = false;
     rig.skip(1_000);
     while rig.queue(Q).next_deadline().is_some() {

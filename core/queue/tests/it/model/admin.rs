@@ -44,6 +44,7 @@ impl World {
         let left = limit.min(self.ready());
         let ready = self.entries.iter().filter(|(_, e)| e.state == Is::Ready);
         let waiting = ready.map(|(sequence, _)| *sequence).collect();
+
         self.moves.push_back(Mover {
             token,
             below: self.next,
@@ -134,6 +135,7 @@ impl World {
         self.fresh.clear();
         let mut count = 0;
         let mut moves = 0;
+
         for effect in effects {
             match effect {
                 Effect::Moved { .. } => moves += 1,
@@ -148,6 +150,7 @@ impl World {
                     if offer.token.is_none() && !overflows {
                         continue;
                     }
+
                     assert_eq!(self.oldest_ready(), Some(sequence), "the oldest goes first");
                     assert!(
                         !overflows || self.must_drop(),
@@ -157,6 +160,7 @@ impl World {
                         self.may_leave(sequence),
                         "what goes unseen is marked, for a crash may bring it back"
                     );
+
                     if let Some(token) = offer.token {
                         let mover = &mut self.moves[moves];
                         assert!(
@@ -166,6 +170,7 @@ impl World {
                         mover.left -= 1;
                         mover.under_way += 1;
                     }
+
                     let entry = self.entries.get_mut(&sequence).unwrap();
                     let told = letter.map_or(offer.deliveries, |l| l.deliveries);
                     assert_eq!((told, offer.stored), (entry.deliveries, entry.stored));
@@ -174,6 +179,7 @@ impl World {
                         entry.overlay.clone().unwrap_or_default()
                     );
                     assert_eq!(offer.head.ttl_ms, if offer.token.is_some() { 5 } else { 0 });
+
                     entry.state = Is::Doomed {
                         key: offer.key,
                         scheduled: true,
@@ -188,7 +194,9 @@ impl World {
                 _ => {}
             }
         }
+
         assert!(count <= work, "work is bounded");
+
         let purged = effects
             .iter()
             .filter(|e| matches!(e, Effect::Purged { .. }))
@@ -269,6 +277,7 @@ impl World {
                 (bytes + length > most_bytes).then_some(Limit::Bytes)
             }
         };
+
         assert_eq!(
             self.queue.limited(),
             most_messages != u64::MAX || most_bytes != u64::MAX
@@ -284,6 +293,7 @@ impl World {
                 || self.limits.on_full == OnFull::DropOldest && !self.dead_letters;
             assert_eq!(self.queue.takes(length), takes);
         }
+
         let share = self.queue.share(3, 10);
         let blocks = match self.limits.on_full {
             OnFull::Reject => false,
@@ -347,6 +357,7 @@ impl World {
                 .is_none_or(|sequence| self.may_leave(sequence))
         });
         let comes_first = more_to_purge || self.more_to_divert(effects, drops_last);
+
         let mut shown: BTreeMap<u64, Vec<(u64, u32, bool)>> = BTreeMap::new();
         for effect in effects {
             if let Effect::Deliver(d) = effect
@@ -364,10 +375,12 @@ impl World {
                 ));
             }
         }
+
         if work == 0 && comes_first {
             assert!(shown.is_empty(), "browsers come last");
             return;
         }
+
         let mut browsers = std::mem::take(&mut self.browsers);
         for (id, browser) in &mut browsers {
             let mut expected = Vec::new();
@@ -391,6 +404,7 @@ impl World {
                 "browser {id}"
             );
         }
+
         assert!(shown.is_empty());
         self.browsers = browsers;
     }
@@ -491,12 +505,14 @@ impl World {
                 "a move waits only for answers, and for marks"
             );
         }
+
         // An open move holds the consumers back, and they come first.
         let waits = self.has_waiting_consumer() || self.credit() > 0 && self.move_is_open();
         assert!(
             !self.must_drop() || self.oldest_ready().is_none() || waits || self.waits_for_mark(),
             "what is too much is dropped"
         );
+
         for (id, browser) in &self.browsers {
             if browser.credit() > 0 {
                 let mut looks = Browser {

@@ -8,6 +8,7 @@ impl World {
         if let Err(broken) = self.queue.audit() {
             panic!("{broken}");
         }
+
         let count = |which: fn(&Is) -> bool| {
             self.entries.values().filter(|e| which(&e.state)).count() as u64
         };
@@ -32,6 +33,7 @@ impl World {
                 }
             )
         });
+
         assert_eq!(
             (stats.ready, stats.staged, stats.acquired),
             (self.ready(), staged + self.staged_in_parts().0, acquired)
@@ -46,6 +48,7 @@ impl World {
         );
         assert_eq!((stats.prepared_in, stats.prepared_out), self.in_doubt());
         self.check_parts();
+
         let depth: Vec<&Entry> = self
             .entries
             .values()
@@ -55,6 +58,7 @@ impl World {
             (stats.depth, stats.bytes),
             (depth.len() as u64, depth.iter().map(|e| e.length).sum())
         );
+
         let totals = Totals {
             enqueued: stats.enqueued_total,
             acknowledged: stats.acknowledged_total,
@@ -64,6 +68,7 @@ impl World {
             moved: stats.moved_total,
         };
         assert_eq!(totals, self.totals);
+
         let browsers: u64 = self.browsers.values().map(Browser::credit).sum();
         let consumers = (self.consumers.len() + self.browsers.len()) as u64;
         assert_eq!(
@@ -71,6 +76,7 @@ impl World {
             (consumers, self.credit() + browsers)
         );
         self.check_limits();
+
         let first = |level| {
             self.entries
                 .values()
@@ -78,6 +84,7 @@ impl World {
         };
         let oldest = (0..10).filter_map(first).map(|e| e.arrived).min();
         assert_eq!(stats.oldest_arrived_ms, oldest);
+
         for (id, browser) in &self.browsers {
             let quiet = self.leaving.is_empty()
                 && self.ending.is_empty()
@@ -102,6 +109,7 @@ impl World {
                 "quiet for {id}"
             );
         }
+
         let staged = self.entries.values().filter_map(|e| match e.state {
             Is::Staged(until) => until,
             _ => e.held,
@@ -118,6 +126,7 @@ impl World {
             self.durable < self.ticket - 1 || self.queue.awaits().is_none(),
             "nothing is left to wait for"
         );
+
         for (sequence, entry) in &self.entries {
             let overlay = self
                 .queue
@@ -125,6 +134,7 @@ impl World {
                 .map(|o| o.annotations.to_vec());
             assert_eq!(overlay, entry.overlay);
         }
+
         let retry = self.entries.values().filter_map(|e| match e.state {
             Is::Doomed { retry, .. } => retry,
             _ => None,
@@ -153,6 +163,7 @@ impl World {
             consumer: ConsumerId(id),
             limit: 1_000,
         });
+
         for round in 0.. {
             assert!(round < 2_000, "a queue comes to rest");
             self.flush(u64::MAX / 2);
@@ -163,9 +174,11 @@ impl World {
             while self.move_is_open() {
                 self.relocation_answer(0, round % 2 * 2);
             }
+
             self.dispatch(1000);
             self.end_turn();
             self.check();
+
             // Nobody settles what is on probation.
             if !self.probation.is_empty() {
                 self.now_us = self.now_us.max(self.until_us);

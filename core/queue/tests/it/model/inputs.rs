@@ -15,6 +15,7 @@ impl World {
             limits,
             ..QueueSettings::default()
         };
+
         World {
             queue: Queue::new(
                 ID,
@@ -75,6 +76,7 @@ impl World {
             let suspect =
                 crashes.map(|crashes| (crashes, [0, 0, 1, 2][usize::from(what / 54) % 4]));
             let deliveries = u32::from(what / 18 % 3) + crashes.map_or(0, |crashes| crashes + 1);
+
             self.add(sequence, level, true, Is::Ready, 5);
             // It was there before, and is in no buffer.
             self.totals.enqueued -= 1;
@@ -82,6 +84,7 @@ impl World {
             entry.buffer = 0;
             entry.suspect = suspect;
             entry.deliveries = deliveries;
+
             let head = Head {
                 arrived_ms: 1_000 + sequence,
                 ..self.head(level, true)
@@ -169,6 +172,7 @@ impl World {
                         ..Consumer::default()
                     },
                 );
+
                 self.handle(Input::Subscribe {
                     consumer: ConsumerId(id),
                     pre_settled,
@@ -260,6 +264,7 @@ impl World {
         let head = self.head(priority, persistent);
         let sequence = self.next;
         self.next += 1;
+
         let waits = self
             .entries
             .values()
@@ -281,6 +286,7 @@ impl World {
         } else {
             Is::Ready
         };
+
         self.add(sequence, level, persistent, state, u64::from(length));
         let stored = persistent || !self.unstored || length.is_multiple_of(2);
         self.entries.get_mut(&sequence).unwrap().stored = stored;
@@ -292,6 +298,7 @@ impl World {
                 self.ticket
             };
         }
+
         let answer = self.handle(Input::Enqueue(Enqueue {
             head,
             content: Content::Body(Resident {
@@ -340,6 +347,7 @@ impl World {
             quarantined: false,
             moved_by: None,
         };
+
         self.totals.enqueued += u64::from(state == Is::Ready);
         self.entries.insert(sequence, entry);
     }
@@ -357,6 +365,7 @@ impl World {
             if entry.buffer >= oldest {
                 continue;
             }
+
             let spilled = self.queue.spill(entry.level, *sequence, entry.buffer);
             assert_eq!(
                 spilled.is_some(),
@@ -375,6 +384,7 @@ impl World {
                 (head.arrived_ms, u64::from(place.length)),
                 (entry.arrived, entry.length)
             );
+
             let content = Stored::Body(Body {
                 piece: 0,
                 offset: 0,
@@ -390,6 +400,7 @@ impl World {
             self.expected.enqueued.push((*sequence, true));
             entry.stored = true;
         }
+
         self.spill_ending(oldest);
         for gone in &self.keys {
             if !self.entries.contains_key(&gone.sequence) {
@@ -409,6 +420,7 @@ impl World {
             .iter()
             .filter(|(_, e)| e.state == Is::Staged(None));
         let staged: Vec<(u64, u8)> = staged.map(|(s, e)| (*s, e.level)).collect();
+
         let Some((sequence, level)) = nth(staged, a).filter(|_| !b.is_multiple_of(3)) else {
             let sequence = self.next;
             let level = [4, 9][a as usize % 2];
@@ -416,11 +428,13 @@ impl World {
             let head = self.head(level, persistent);
             self.next += 1;
             self.add(sequence, level, persistent, Is::Staged(None), 7);
+
             let deliveries = b % 4;
             let told = !b.is_multiple_of(2);
             let entry = self.entries.get_mut(&sequence).unwrap();
             entry.deliveries = deliveries;
             entry.overlay = told.then(|| b"there".to_vec());
+
             let annotations = if told {
                 Bytes::from_static(b"there")
             } else {
@@ -448,6 +462,7 @@ impl World {
             self.buffer += 1;
             return;
         };
+
         if b % 3 == 1 {
             self.totals.enqueued += 1;
             self.entries.get_mut(&sequence).unwrap().state = Is::Ready;
@@ -473,6 +488,7 @@ impl World {
                 entry.marked_us = Some(self.now_us);
             }
         }
+
         self.marks.extend(
             self.marking
                 .iter()
@@ -486,6 +502,7 @@ impl World {
             self.reserved = up_to;
             self.reserving = None;
         }
+
         let up_to = Ticket(self.durable);
         self.handle(Input::Durable { up_to });
         self.answers();
@@ -500,6 +517,7 @@ impl World {
             return;
         };
         self.loads.retain(|l| *l != load);
+
         let there = self
             .entries
             .range(load.from..)
@@ -519,6 +537,7 @@ impl World {
                 range: (!unreadable).then_some((0, self.length(sequence))),
             });
         }
+
         let buffer = self.buffer;
         self.buffer += 1;
         for body in &bodies {
@@ -535,6 +554,7 @@ impl World {
                 self.skip_unreadable(body.sequence);
             }
         }
+
         if bodies.first().is_none_or(|body| body.sequence != load.from)
             && self.volatile <= self.durable
         {
@@ -548,6 +568,7 @@ impl World {
             self.entries.get_mut(&load.from).unwrap().state = Is::Damaged;
             self.expected.damaged.push(load.from);
         }
+
         let loaded = Loaded {
             load,
             buffer: Bytes::new(),

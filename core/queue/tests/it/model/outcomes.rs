@@ -8,6 +8,7 @@ impl World {
             Is::Acquired(consumer, now) if now == key => Some(consumer),
             _ => None,
         });
+
         let undeliverable_here = b & 64 != 0;
         let annotations = if b & 32 != 0 {
             Bytes::from(vec![b as u8; 3])
@@ -36,6 +37,7 @@ impl World {
                 annotations: Bytes::new(),
             },
         };
+
         if let Some(consumer) = held_by {
             match &outcome {
                 Outcome::Acknowledge => {
@@ -79,6 +81,7 @@ impl World {
                 }
             }
         }
+
         let answer = self.handle(Input::Settle { key, outcome });
         assert_eq!(
             answer,
@@ -129,6 +132,7 @@ impl World {
         if !annotations.is_empty() {
             entry.overlay = Some(annotations.to_vec());
         }
+
         if back == Back::Seen && entry.attempts + 1 >= LIMIT && !self.dead_letters {
             self.doom(key, Reason::DeliveryLimit);
             return;
@@ -146,12 +150,14 @@ impl World {
                 }
             }
         }
+
         entry.state = Is::Ready;
         entry.deliveries += u32::from(
             matches!(back, Back::Seen)
                 || matches!(back, Back::Lost) && entry.deliveries <= entry.attempts,
         );
         entry.attempts += u32::from(back == Back::Seen);
+
         // A suspect's return is written down, however it came back, and it is none any more.
         let suspect = entry.suspect.take();
         if (back != Back::Unseen || suspect.is_some()) && entry.persistent {
@@ -176,6 +182,7 @@ impl World {
         let Some(key) = nth(doomed.collect(), a) else {
             return;
         };
+
         match b % 4 {
             0 if self.entries[&key.sequence].moved_by.is_some() => {
                 self.not_moved(key.sequence);
@@ -236,6 +243,7 @@ impl World {
                 } else if gone.stored {
                     self.expected.acknowledged.insert(key.sequence);
                 }
+
                 assert_eq!(
                     self.handle(Input::Relocate { key, to, stored }),
                     Answer::Settled(true)
@@ -259,6 +267,7 @@ impl World {
             if *work == 0 {
                 return false;
             }
+
             if let Some(&sequence) = front.held.front() {
                 *work -= 1;
                 let Is::Acquired(_, key) = self.entries[&sequence].state else {
@@ -283,6 +292,7 @@ impl World {
                 self.leaving.pop_front();
             }
         }
+
         true
     }
 
@@ -305,6 +315,7 @@ impl World {
                     retry: None,
                 };
                 entry.quarantined = true;
+
                 self.expected
                     .offers
                     .push((*sequence, Reason::BrokerCrash, entry.deliveries));

@@ -123,6 +123,7 @@ impl World {
                 }
             }
         }
+
         self.answers();
     }
 
@@ -140,6 +141,7 @@ impl World {
             assert_eq!(answer, Answer::Settled(false), "they are dropped");
             return;
         }
+
         self.owe(number, -1);
         match key.filter(|_| b.is_multiple_of(2)) {
             Some(key) => {
@@ -207,6 +209,7 @@ impl World {
         let head = self.head([4, 4, 9][b as usize % 3], persistent);
         // Now and then so much that all of it goes ahead.
         let length = if b % 16 == 7 { 1 << 20 } else { b % 32 };
+
         let part = self.parts.get_mut(&number).unwrap();
         let index = part.adds.len() as u32;
         let body = Body {
@@ -229,6 +232,7 @@ impl World {
             ahead: false,
         });
         part.came += 1;
+
         let content = Content::Body(Resident {
             buffer: u64::from(index),
             offset: 0,
@@ -255,12 +259,14 @@ impl World {
         let Effect::Ahead(told) = self.out.remove(at) else {
             unreachable!("it was just looked at")
         };
+
         let part = self.parts.get_mut(&number).unwrap();
         assert_eq!(
             (told.txn, told.queue, told.record),
             (id(number), ID, part.ahead.records)
         );
         assert_eq!(told.ops, std::mem::take(&mut part.ops));
+
         part.ahead.records += 1;
         part.ahead.ops += told.ops.len() as u64;
         let adds = part
@@ -272,6 +278,7 @@ impl World {
             add.ahead = true;
         });
         part.until = Some(self.ticket);
+
         self.batch.push(Op::TxOps(told));
         self.expected.ahead.push((number, true));
     }
@@ -294,6 +301,7 @@ impl World {
         };
         let not_to = undeliverable_here.then_some(consumer);
         let changed = (!annotations.is_empty()).then(|| annotations.to_vec());
+
         let (then, annotations, outcome) = match b / 3 % 8 {
             0 => (Then::Back(false, None), None, Outcome::ReturnUnseen),
             1 => (
@@ -328,6 +336,7 @@ impl World {
             ),
             _ => (Then::Gone, None, Outcome::Acknowledge),
         };
+
         (
             Remove {
                 sequence,
@@ -352,6 +361,7 @@ impl World {
             })
         };
         let changed = remove.annotations.as_ref().map(overlay);
+
         Some(Arc::new(match remove.then {
             Then::Gone => return None,
             Then::Back(seen, _) => {
@@ -448,6 +458,7 @@ impl World {
         });
         self.parts.get_mut(&number).unwrap().came += 1;
         let consumer = held_by?;
+
         let (remove, outcome) = match b {
             Some(b) => self.then(key.sequence, consumer, b),
             None => (
@@ -460,6 +471,7 @@ impl World {
             ),
         };
         let redelivery = self.redelivery(&remove);
+
         let entry = self.entries.get_mut(&key.sequence).unwrap();
         entry.state = Is::Removing;
         let part = self.parts.get_mut(&number).unwrap();
@@ -474,6 +486,7 @@ impl World {
                 redelivery,
             });
         }
+
         self.let_go(consumer, key.sequence);
         Some(outcome)
     }
@@ -492,6 +505,7 @@ impl World {
             (None, None) if b.is_multiple_of(2) => Purpose::Commit,
             (None, None) => Purpose::Prepare,
         };
+
         let missing = if part.prepared {
             0
         } else {
@@ -499,6 +513,7 @@ impl World {
         };
         let operations = part.came + missing;
         part.asked = Some((operations, purpose));
+
         self.handle(Input::Gather {
             txn: id(number),
             operations,
@@ -525,6 +540,7 @@ impl World {
                     .max((self.next > self.reserved).then_some(ticket));
             }
         }
+
         let mut expected = BTreeSet::new();
         for (number, part) in &mut self.parts {
             if let Some((operations, purpose)) = part.asked
@@ -536,6 +552,7 @@ impl World {
                 expected.insert(*number);
             }
         }
+
         for effect in std::mem::take(&mut self.out) {
             let Effect::Gathered(gathered) = effect else {
                 self.out.push(effect);
@@ -546,6 +563,7 @@ impl World {
                 expected.remove(&number),
                 "{number} was not asked for, or not all has come"
             );
+
             let part = &self.parts[&number];
             let numbers = part.first.map(|first| Numbers {
                 first,
@@ -561,6 +579,7 @@ impl World {
                 (gathered.part.numbers, gathered.part.ahead),
                 (numbers, ahead)
             );
+
             let persistent = part.ops.len() as u64 + part.ahead.ops;
             let volatile = (part.adds.len() + part.removes.len()) as u64 - persistent;
             assert_eq!(
@@ -568,6 +587,7 @@ impl World {
                 (persistent > 0, volatile)
             );
         }
+
         assert!(expected.is_empty(), "{expected:?} were to be answered");
     }
 
@@ -576,6 +596,7 @@ impl World {
         let operations = part
             .asked
             .map_or(part.came, |(operations, _)| operations.max(part.came));
+
         let mut buffers = Vec::new();
         let persistent = |add: &Add| add.head.persistent();
         for add in part
@@ -591,6 +612,7 @@ impl World {
                 self.buffer += 1;
             }
         }
+
         if resolution == Resolution::Prepared {
             part.prepared = true;
             part.answered = None;
@@ -607,6 +629,7 @@ impl World {
                 }
             }
         }
+
         self.handle(Input::Apply {
             txn: id(number),
             operations,
@@ -635,6 +658,7 @@ impl World {
             let first = part.first;
             let commit = *commit;
             let at = *done;
+
             let waits = |(s, e): (&u64, &Entry)| {
                 matches!(e.state, Is::Staged(Some(_))) && first.is_some_and(|f| *s < f)
             };
@@ -648,6 +672,7 @@ impl World {
             if *work == 0 {
                 return false;
             }
+
             *work -= 1;
             *done += 1;
             match part.adds.get(at) {
@@ -685,6 +710,7 @@ impl World {
                 }
             }
         }
+
         true
     }
 
@@ -696,6 +722,7 @@ impl World {
             .expect("what is being removed is there");
         assert_eq!(entry.state, Is::Removing);
         entry.overlay = annotations.or(entry.overlay.take());
+
         match then {
             Then::Letter(reason) => self.send_on(sequence, reason),
             Then::Back(seen, not_to) => {
@@ -712,6 +739,7 @@ impl World {
                     *choosy = true;
                     entry.refused_by.extend(not_to);
                 }
+
                 entry.state = Is::Ready;
                 entry.deliveries += u32::from(seen);
                 entry.attempts += u32::from(seen);
@@ -745,6 +773,7 @@ impl World {
             .get_mut(&sequence)
             .expect("what is being removed is there");
         assert_eq!(entry.state, Is::Removing);
+
         if commit {
             let gone = self.entries.remove(&sequence).unwrap();
             self.totals.acknowledged += 1;
@@ -753,10 +782,12 @@ impl World {
             }
             return;
         }
+
         if entry.attempts + 1 >= LIMIT && !self.dead_letters {
             self.send_on(sequence, Reason::DeliveryLimit);
             return;
         }
+
         entry.state = Is::Ready;
         entry.deliveries += 1;
         entry.attempts += 1;
@@ -865,6 +896,7 @@ impl World {
                 if add.buffer >= oldest {
                     continue;
                 }
+
                 let spilled = self.queue.spill(level, sequence, add.buffer);
                 assert_eq!(
                     spilled.is_some(),
@@ -875,6 +907,7 @@ impl World {
                     continue;
                 };
                 assert_eq!((head, u64::from(place.length)), (add.head, add.length));
+
                 let content = Stored::Body(Body {
                     piece: 0,
                     offset: 0,

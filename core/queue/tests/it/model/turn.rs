@@ -72,11 +72,14 @@ impl World {
                     .push((*sequence, Reason::Rejected, deliveries));
             }
         }
+
         let mut work = budget;
         let returned = self.take_back(&mut work);
+
         let ops = self.batch.ops().len();
         let more = self.with(|queue, turn, out| queue.dispatch(turn, budget, out));
         self.pass(ops);
+
         if !returned {
             assert!(more, "what is not back yet is more work");
             assert!(
@@ -92,6 +95,7 @@ impl World {
                 "nobody sees half of a transaction"
             );
         }
+
         let work = self.purge(returned, work);
         let mut effects = std::mem::take(&mut self.out);
         let drops_last = self.credit() > 0;
@@ -101,12 +105,14 @@ impl World {
         if returned {
             self.browsed(&effects, work - diverted, drops_last);
         }
+
         let plenty = self.ready() > self.credit();
         let nobody_refused = self.entries.values().all(|e| e.refused_by.is_empty());
         let mut given: BTreeMap<u64, u64> = self.consumers.keys().map(|id| (*id, 0)).collect();
         let mut offers = Vec::new();
         let mut damaged = Vec::new();
         let mut overlay: Option<Box<Overlay>> = None;
+
         for effect in effects {
             match effect {
                 Effect::Ahead(_) | Effect::Gathered(_) | Effect::Discard(_) => {
@@ -175,6 +181,7 @@ impl World {
                 }
             }
         }
+
         if !late_drops.is_empty() {
             assert!(
                 !self.has_waiting_consumer(),
@@ -186,6 +193,7 @@ impl World {
             given.values().sum::<u64>() <= u64::from(budget),
             "work is bounded"
         );
+
         // An offer that is made again has the reason of the first one, whatever that was.
         let numbers = |offers: &[(u64, Reason, u32)]| {
             let mut numbers: Vec<_> = offers.iter().map(|(s, _, d)| (*s, *d)).collect();
@@ -194,6 +202,7 @@ impl World {
         };
         assert_eq!(numbers(&offers), numbers(&self.expected.offers));
         assert_eq!(damaged, self.expected.damaged);
+
         if nobody_refused {
             let shares = given.iter().filter(|(id, _)| {
                 let consumer = &self.consumers[*id];
@@ -206,6 +215,7 @@ impl World {
                 "{given:?} is not fair"
             );
         }
+
         if !more {
             self.nothing_is_left_undone();
         }
@@ -234,6 +244,7 @@ impl World {
                 passed.extend((*first..=*last).map(|s| (s, 0)));
             }
         }
+
         let others = self.out.iter().any(|e| {
             matches!(e, Effect::Deliver(d)
             if !self.group.contains(&d.sequence) && !self.browsers.contains_key(&d.consumer.0))
@@ -244,6 +255,7 @@ impl World {
         if passed.is_empty() && !others && !marks {
             return;
         }
+
         if !self.probation.is_empty() {
             assert!(self.over, "nobody passes before the time");
         }
@@ -258,6 +270,7 @@ impl World {
             all,
             "that they have passed is written down"
         );
+
         self.probation.clear();
     }
 
@@ -282,6 +295,7 @@ impl World {
                 );
             }
         }
+
         for sequence in &self.expected.acknowledged {
             assert!(
                 told.remove(sequence),
@@ -292,6 +306,7 @@ impl World {
             returned || told.is_empty(),
             "a purge waits for what comes back, and for transactions"
         );
+
         let mut told = told.into_iter().peekable();
         let mut purged: Vec<u64> = Vec::new();
         let done = self
@@ -305,6 +320,7 @@ impl World {
             .copied()
             .filter(|s| self.entries.contains_key(s));
         let unmarked: BTreeSet<u64> = there.filter(|s| !self.may_leave(*s)).collect();
+
         for (index, (_, below, count)) in self.purges.iter_mut().enumerate() {
             let mine: Vec<u64> = purged.iter().copied().filter(|s| s < below).collect();
             purged.retain(|s| s >= below);
@@ -322,10 +338,12 @@ impl World {
                     Is::Ready | Is::Damaged | Is::Doomed { retry: Some(_), .. }
                 );
                 assert!(free, "{sequence} was not to be purged: {entry:?}");
+
                 work = work.checked_sub(1).expect("work is bounded");
                 *count += 1;
                 self.totals.purged += 1;
             }
+
             let left = self.entries.iter().any(|(sequence, e)| {
                 let is_blocked =
                     self.jammed && matches!(e.state, Is::Doomed { retry: Some(_), .. });
@@ -333,6 +351,7 @@ impl World {
             });
             assert!(index >= done || !left, "a complete purge leaves nothing");
         }
+
         assert!(purged.is_empty(), "{purged:?} is gone without a reason");
         let settled: Vec<u64> = std::mem::take(&mut self.expected.acknowledged)
             .into_iter()
@@ -361,6 +380,7 @@ impl World {
             Some(key.sequence),
             "order: priority, then number; nobody gets what it refused"
         );
+
         let entry = &self.entries[&key.sequence];
         assert!(self.resident(entry), "only what is in memory is given");
         assert_eq!(entry.held, None, "a returned entry waits for its record");
@@ -369,6 +389,7 @@ impl World {
             self.probation.is_empty() || belongs,
             "all others wait for those that were blamed"
         );
+
         if let Some((crashes, passed)) = entry.suspect {
             let marked_s = entry.marked_us.expect("a suspect has a mark of its own") / 1_000_000;
             assert!(
@@ -398,11 +419,13 @@ impl World {
                 "a mark is durable first"
             );
         }
+
         assert_eq!(
             (key.level, deliveries, has_overlay),
             (entry.level, entry.deliveries, entry.overlay.is_some())
         );
         assert!(!self.keys.contains(&key), "a delivery has a key of its own");
+
         self.totals.redelivered += u64::from(entry.deliveries > 0);
         self.keys.push(key);
         let consumer = self.consumers.get_mut(&to).unwrap();
@@ -424,6 +447,7 @@ impl World {
         if self.move_is_open() {
             return;
         }
+
         for (id, consumer) in &self.consumers {
             if consumer.limit <= consumer.given {
                 continue;
@@ -433,6 +457,7 @@ impl World {
             };
             let entry = &self.entries[&sequence];
             let marking = self.marking_of(sequence);
+
             if !self.probation.is_empty() && !self.over {
                 continue;
             }
@@ -454,6 +479,7 @@ impl World {
                 );
                 continue;
             }
+
             if let Some(ticket) = entry.held {
                 assert!(
                     ticket < self.ticket || self.batch.urgent(),
@@ -577,6 +603,7 @@ impl World {
                 other => panic!("nobody asked for {other:?}"),
             }
         }
+
         let blamed: Vec<_> = marked
             .iter()
             .filter(|((crashes, _), _)| *crashes > 0)
@@ -589,11 +616,13 @@ impl World {
             );
             self.group = blamed.iter().map(|(_, sequence)| *sequence).collect();
         }
+
         let expected = std::mem::take(&mut self.expected);
         assert_eq!(told.enqueued, expected.enqueued);
         assert_eq!(told.redelivered, expected.redelivered);
         assert_eq!(told.relocated, expected.relocated);
         assert_eq!(told.ahead, expected.ahead);
+
         if !std::mem::take(&mut self.batch).is_empty() {
             self.ticket += 1;
         }

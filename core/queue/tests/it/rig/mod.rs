@@ -154,6 +154,7 @@ impl Rig {
         let mut rig = Rig::over(memory);
         let mut all = Vec::new();
         while rig.store.recover(100, &mut all) {}
+
         for thing in all {
             match thing {
                 Recovered::Queue {
@@ -322,6 +323,7 @@ impl Rig {
                         self.handle(id, Input::RelocateFailed { key });
                         continue;
                     }
+
                     let to = self
                         .handle(
                             DLQ,
@@ -335,6 +337,7 @@ impl Rig {
                         )
                         .sequence()
                         .unwrap();
+
                     let moved = self.handle(
                         id,
                         Input::Relocate {
@@ -408,9 +411,11 @@ impl Rig {
             self.page_loads
                 .extract_if(.., |(_, after)| *after <= self.durable)
                 .for_each(|(load, _)| self.store.load_entries(load));
+
             let mut events = Vec::new();
             self.store.poll(&mut events);
             more |= !events.is_empty();
+
             for event in events {
                 match event {
                     Event::Durable { up_to } => {
@@ -457,10 +462,12 @@ impl Rig {
                     other => panic!("nobody asked for {other:?}"),
                 }
             }
+
             if !more {
                 break;
             }
         }
+
         for (id, queue) in &self.queues {
             if let Err(broken) = queue.audit() {
                 panic!("queue {id}: {broken}");
@@ -520,6 +527,7 @@ impl Rig {
             format: ContentFormat::Amqp10,
         };
         head.delay_by(self.delay_ms);
+
         let place = Resident {
             buffer: self.open,
             offset: body.offset,
@@ -561,6 +569,7 @@ impl Rig {
         let length = length as u64;
         let content = Content::Large { id: file, length };
         let stored = Some(Stored::Large { id: file, length });
+
         self.handle(
             id,
             Input::Enqueue(Enqueue {

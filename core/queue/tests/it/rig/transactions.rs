@@ -90,6 +90,7 @@ impl Rig {
         if !persistent {
             side.volatile_pieces.push(piece);
         }
+
         let content = Content::Body(Resident {
             buffer: piece,
             offset: 0,
@@ -166,6 +167,7 @@ impl Rig {
                 self.handle(Q, Input::StageRefused { txn: id });
             }
         }
+
         self.side(id).figures.adds += 1;
         self.run_effects(Q);
         known
@@ -280,6 +282,7 @@ impl Rig {
             }
             op => op,
         };
+
         ops.into_iter().map(over).collect()
     }
 
@@ -351,6 +354,7 @@ impl Rig {
             .map(|(_, bytes)| bytes)
             .collect::<Vec<_>>();
         side.pieces = pieces;
+
         let mut buffers = Vec::new();
         for bytes in left
             .into_iter()
@@ -360,6 +364,7 @@ impl Rig {
             buffers.push(self.next_buffer);
             self.next_buffer += 1;
         }
+
         self.handle(
             Q,
             Input::Apply {

@@ -31,18 +31,22 @@ fn what_went_ahead_is_dropped_when_the_rest_is_rolled_back() {
     rig.stage_number(txn(4), 7);
     assert_eq!(rig.side(txn(1)).ahead, [2]);
     rig.flush();
+
     rig.handle(Q, rollback(1, 3));
     // Nothing of it went ahead.
     rig.handle(Q, rollback(4, 1));
     assert_eq!(rig.dropped(), [txn(1)]);
     rig.flush();
+
     // The records of these name what went ahead.
     rig.commit(txn(2));
     assert_eq!(rig.drops, 1);
+
     rig.prepare(txn(3));
     rig.decide(txn(3), false);
     rig.flush();
     assert_eq!(rig.drops, 1, "what is decided is dropped by nobody");
+
     assert!(
         rig.receive(Q, consumer, 10)
             .iter()
@@ -78,6 +82,7 @@ fn what_went_ahead_is_dropped_by_each_rollback_whatever_is_missing() {
     rig.handle(Q, rollback(1, 5));
     assert_eq!(rig.dropped(), [txn(1)]);
     rig.flush();
+
     for _ in 0..2 {
         rig.stage(txn(1), &vec![9; 2 * BIG], 4, true);
     }
@@ -90,6 +95,7 @@ fn what_went_ahead_is_dropped_by_each_rollback_whatever_is_missing() {
         "they are dropped as they come"
     );
     assert_eq!(rig.dropped(), []);
+
     // What the rollback did not name is a part again, from its first record on, until it is rolled
     // back too.
     for round in 1..=3 {
@@ -102,11 +108,13 @@ fn what_went_ahead_is_dropped_by_each_rollback_whatever_is_missing() {
             rig.flush();
         }
     }
+
     rig.flush();
     rig.forget_side(txn(1));
     much(&mut rig, 1);
     rig.commit(txn(1));
     assert_eq!(rig.queue(Q).stats().ready, 3);
+
     let rig = rig.crash(0);
     assert_eq!(rig.queue(Q).stats().ready, 3);
 }
@@ -121,6 +129,7 @@ fn files_that_went_ahead_go_with_the_drop_and_others_are_given_back() {
     assert_eq!(rig.side(txn(1)).ahead, [2]);
     rig.flush();
     assert_eq!(rig.large_files(), 3);
+
     rig.handle(Q, rollback(1, 4));
     rig.turns();
     assert_eq!(
@@ -131,18 +140,21 @@ fn files_that_went_ahead_go_with_the_drop_and_others_are_given_back() {
     assert_eq!(rig.large_files(), 1);
     rig.flush();
     assert_eq!(rig.large_files(), 0);
+
     // As when the queue goes with a part in it.
     rig.stage_large(txn(2), 1 << 21, true);
     rig.stage(txn(2), &vec![1; 2 * BIG], 4, true);
     let behind = rig.stage_large(txn(2), 1 << 21, true);
     rig.flush();
     rig.discarded.clear();
+
     // What is committed and not carried out: its record has those that are persistent.
     rig.stage_large(txn(3), 1 << 21, true);
     let passing = rig.stage_large(txn(3), 1 << 21, false);
     rig.write_commit(txn(3));
     rig.flush();
     rig.apply(txn(3), Resolution::Commit);
+
     rig.delete_queue();
     assert_eq!(rig.discarded, [behind, passing]);
     rig.flush();

@@ -24,6 +24,7 @@ fn staged_messages_count_against_the_limits_until_they_are_undone() {
         on_full: OnFull::Reject,
     };
     limited(&mut rig, limits);
+
     rig.send_all(1);
     rig.stage(txn(1), &[1; 40], 4, true);
     assert_eq!(
@@ -35,6 +36,7 @@ fn staged_messages_count_against_the_limits_until_they_are_undone() {
         (rig.queue(Q).full(), rig.queue(Q).refuses(1)),
         (Some(Limit::Messages), Some(Limit::Messages))
     );
+
     limited(
         &mut rig,
         QueueLimits {
@@ -43,11 +45,13 @@ fn staged_messages_count_against_the_limits_until_they_are_undone() {
         },
     );
     assert_eq!(rig.queue(Q).share(1, 1), None);
+
     rig.roll_back(txn(1));
     assert_eq!(
         (rig.queue(Q).full(), rig.queue(Q).share(1, 1)),
         (None, Some(2))
     );
+
     rig.stage(txn(2), &[1; 40], 4, true);
     rig.prepare(txn(2));
     rig = rig.crash(0);
@@ -56,6 +60,7 @@ fn staged_messages_count_against_the_limits_until_they_are_undone() {
         Some(1),
         "what is prepared keeps its room over a crash"
     );
+
     rig.decide(txn(2), true);
     assert_eq!(
         rig.queue(Q).share(1, 1),

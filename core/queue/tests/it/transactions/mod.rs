@@ -48,6 +48,7 @@ fn prepared(fault: Fault) -> Rig {
     let mut rig = Rig::new(10);
     rig.send_all(4);
     let consumer = rig.subscribe(Q, 1);
+
     for got in rig.receive(Q, consumer, 2) {
         assert!(rig.remove(txn(1), &got));
     }
@@ -56,6 +57,7 @@ fn prepared(fault: Fault) -> Rig {
     rig.prepare(txn(1));
     rig.unsubscribe(Q, consumer, true);
     rig.flush();
+
     let rig = after(rig, fault);
     let stats = rig.queue(Q).stats();
     assert_eq!(
@@ -80,6 +82,7 @@ fn what_is_prepared_is_invisible_until_it_is_decided_and_then_wholly_visible() {
         assert_eq!(seen, [2, 3]);
         rig.unsubscribe(Q, ConsumerId(2), false);
         rig.flush();
+
         rig.decide(txn(1), true);
         rig.flush();
         let stats = rig.queue(Q).stats();
@@ -94,6 +97,7 @@ fn what_is_prepared_is_invisible_until_it_is_decided_and_then_wholly_visible() {
             (4, 0, 0, 0, 0)
         );
         assert!(!rig.queue(Q).in_doubt());
+
         for again in FAULTS {
             assert_eq!(
                 rig.drain(Q, 3).iter().map(|(n, _)| *n).collect::<Vec<_>>(),
@@ -115,6 +119,7 @@ fn a_rollback_restores_order_before_what_was_sent_later() {
             rig.send(Q, number, 4, true);
         }
         rig.flush();
+
         rig.decide(txn(1), false);
         for again in FAULTS {
             let all = rig.drain(Q, 3);
@@ -129,6 +134,7 @@ fn a_rollback_restores_order_before_what_was_sent_later() {
                     "raised by the delivery that was acknowledged, and by nothing else"
                 );
             }
+
             rig.unsubscribe(Q, ConsumerId(3), false);
             rig.flush();
             rig = after(rig, again);
@@ -166,6 +172,7 @@ fn an_acknowledgement_of_what_another_branch_removes_is_stale_and_changes_nothin
     rig.send_all(2);
     let consumer = rig.subscribe(Q, 1);
     let got = rig.receive(Q, consumer, 2);
+
     assert!(rig.remove(txn(1), &got[0]));
     assert!(!rig.remove(txn(1), &got[0]), "by the same");
     assert!(!rig.remove(txn(2), &got[0]), "by another");
@@ -177,9 +184,11 @@ fn an_acknowledgement_of_what_another_branch_removes_is_stale_and_changes_nothin
         !rig.handle(Q, Input::Unreadable { key: got[0].key })
             .settled()
     );
+
     rig.prepare(txn(1));
     assert!(!rig.remove(txn(2), &got[0]), "when it is prepared");
     assert_eq!(rig.queue(Q).stats().prepared_out, 1);
+
     // A stale one counts as one that has come, so the part of the other is handed over.
     let gathered = rig.gathered(txn(2), Purpose::Prepare);
     assert_eq!(
@@ -192,6 +201,7 @@ fn an_acknowledgement_of_what_another_branch_removes_is_stale_and_changes_nothin
     );
     rig.roll_back(txn(2));
     assert_eq!(rig.queue(Q).stats().removing, 1);
+
     rig.decide(txn(1), true);
     assert!(rig.settle(&got[1], Outcome::Acknowledge));
     rig.flush();
@@ -262,6 +272,7 @@ fn a_rollback_too_many_goes_to_the_dead_letter_queue() {
         let mut rig = Rig::new(2);
         rig.send_all(1);
         let consumer = rig.subscribe(Q, 1);
+
         for round in 1..=2 {
             let got = rig.receive(Q, consumer, 1);
             assert_eq!(got[0].deliveries, round as u32 - 1);
@@ -274,6 +285,7 @@ fn a_rollback_too_many_goes_to_the_dead_letter_queue() {
             }
             rig.flush();
         }
+
         let letter = rig.relocations[0].overlay.dead_letter.clone().unwrap();
         assert_eq!(
             (letter.reason, letter.deliveries),
@@ -286,6 +298,7 @@ fn a_rollback_too_many_goes_to_the_dead_letter_queue() {
             ),
             (0, 1)
         );
+
         let rig = rig.crash(0);
         assert_eq!(
             (
@@ -303,6 +316,7 @@ fn operators_see_what_a_transaction_does_here() {
         let rig = prepared(fault);
         let queue = rig.queue(Q);
         assert_eq!(queue.transactions().collect::<Vec<_>>(), [txn(1)]);
+
         let told = |item: &PartItem| match item {
             PartItem::Add { head, length } => {
                 (None, head.flags.has(HeadFlags::PERSISTENT), *length)
@@ -327,6 +341,7 @@ fn operators_see_what_a_transaction_does_here() {
                 (Some(1), true, 1)
             ]
         );
+
         for from in 0..6 {
             for max in 0..6 {
                 let page: Vec<_> = queue.part(txn(1), from, max).iter().map(told).collect();
@@ -353,6 +368,7 @@ fn operations_are_dropped_when_a_rollback_was_ahead_of_them() {
         resolution: Resolution::Rollback,
         buffers: &[],
     };
+
     assert!(rig.remove(id, &got[0]));
     rig.handle(Q, rollback(4));
     assert!(!rig.remove(id, &got[1]), "it comes too late");
@@ -361,6 +377,7 @@ fn operations_are_dropped_when_a_rollback_was_ahead_of_them() {
     assert_eq!(rig.discarded, [file], "nobody wants its file");
     assert_eq!(rig.queue(Q).stats().staged, 0);
     assert_eq!(rig.queue(Q).transactions().count(), 0);
+
     // One that the rollback did not name, and the rollback of that one.
     rig.handle(Q, rollback(1));
     rig.handle(Q, Input::StageRefused { txn: id });
@@ -370,6 +387,7 @@ fn operations_are_dropped_when_a_rollback_was_ahead_of_them() {
         (stats.ready, stats.acquired, stats.removing, stats.staged),
         (1, 2, 0, 0)
     );
+
     // All that was named has come: the next one is a part again, until it is rolled back too.
     assert!(rig.remove(id, &got[2]));
     rig.handle(Q, rollback(1));
@@ -388,6 +406,7 @@ fn more_operations_than_the_first_rollback_names_are_those_of_the_next() {
         resolution: Resolution::Rollback,
         buffers: &[],
     };
+
     for number in 0..5 {
         rig.stage_number(id, number);
     }
@@ -402,6 +421,7 @@ fn more_operations_than_the_first_rollback_names_are_those_of_the_next() {
         ),
         (0, 0)
     );
+
     rig.stage_number(id, 6);
     assert_eq!(rig.queue(Q).stats().staged, 1, "nothing is owed any more");
 }
@@ -414,9 +434,11 @@ fn what_the_home_refused_is_dropped_before_and_after_it_is_said_and_a_closed_par
         let consumer = rig.subscribe(Q, 1);
         let got = rig.receive(Q, consumer, 2);
         let id = txn(1);
+
         rig.stage_number(id, 100);
         assert!(rig.remove(id, &got[0]));
         rig.prepare(id);
+
         let refused = Input::DropRefused {
             txn: id,
             operations: 3,
@@ -427,6 +449,7 @@ fn what_the_home_refused_is_dropped_before_and_after_it_is_said_and_a_closed_par
             assert_eq!(rig.discarded, [file], "nobody wants its file");
             rig.handle(Q, Input::StageRefused { txn: id });
         };
+
         if comes_first {
             come(&mut rig);
         }
@@ -436,12 +459,14 @@ fn what_the_home_refused_is_dropped_before_and_after_it_is_said_and_a_closed_par
         }
         let stats = rig.queue(Q).stats();
         assert_eq!((stats.acquired, stats.removing, stats.staged), (1, 1, 1));
+
         rig.decide(id, true);
         let stats = rig.queue(Q).stats();
         assert_eq!(
             (stats.ready, stats.acquired, stats.removing, stats.staged),
             (1, 1, 0, 0)
         );
+
         // All has come that was named: nothing is owed.
         rig.stage_number(id, 101);
         assert_eq!(rig.queue(Q).stats().staged, 1);
@@ -455,6 +480,7 @@ fn what_the_home_refused_is_a_part_of_its_own_where_there_is_none() {
     let consumer = rig.subscribe(Q, 1);
     let got = rig.receive(Q, consumer, 1);
     let id = txn(1);
+
     // Some of it is there when the refusal comes, some comes later.
     assert!(rig.remove(id, &got[0]));
     rig.stage_number(id, 100);
@@ -471,12 +497,14 @@ fn what_the_home_refused_is_a_part_of_its_own_where_there_is_none() {
     );
     rig.flush();
     rig.stage_number(id, 101);
+
     let stats = rig.queue(Q).stats();
     assert_eq!(
         (stats.ready + stats.acquired, stats.removing, stats.staged),
         (1, 0, 0)
     );
     assert_eq!(rig.queue(Q).transactions().count(), 0);
+
     // Nothing of it is there yet.
     assert!(
         !rig.handle(

@@ -95,6 +95,7 @@ fn a_commit_carries_them_out() {
     for prepares in [false, true] {
         for fault in FAULTS {
             let mut rig = ended();
+
             if prepares {
                 rig.prepare(txn(1));
                 rig = after(rig, fault);
@@ -114,6 +115,7 @@ fn a_commit_carries_them_out() {
             } else {
                 rig.commit(txn(1));
             }
+
             rig.flush();
             letter(&rig);
             is_committed(&mut rig, 9, 0);
@@ -165,6 +167,7 @@ fn a_commit_is_carried_out_by_the_next_start_if_the_broker_dies_right_after_it()
             }
             rig.flush();
             assert!(rig.relocations.is_empty());
+
             for again in FAULTS {
                 rig = after(rig, fault);
                 // What goes to the dead-letter queue is not to be had, from the first moment on.
@@ -180,9 +183,11 @@ fn a_commit_is_carried_out_by_the_next_start_if_the_broker_dies_right_after_it()
                     assert!(rig.relocations.is_empty(), "it has gone");
                 }
                 assert_eq!(annotations(&rig), [Some(&b"note"[..]), Some(b"seen")]);
+
                 rig = after(rig, again);
                 rig.flush();
             }
+
             let got = rig.drain(Q, 7);
             assert!(
                 got.iter()
@@ -204,6 +209,7 @@ fn a_rollback_brings_all_back_as_seen() {
             rig.roll_back(txn(1));
         }
         rig.flush();
+
         for again in FAULTS {
             assert!(rig.relocations.is_empty() && annotations(&rig) == [None; 2]);
             let all = rig.drain(Q, 9);
@@ -219,6 +225,7 @@ fn a_rollback_brings_all_back_as_seen() {
                     "raised by the delivery that ended, and by nothing else"
                 );
             }
+
             rig.unsubscribe(Q, ConsumerId(9), false);
             rig.flush();
             rig = after(rig, again);
@@ -231,6 +238,7 @@ fn who_declined_it_in_a_transaction_does_not_get_it_again() {
     let mut rig = Rig::new(10);
     rig.send_all(1);
     let consumer = rig.subscribe(Q, 1);
+
     for (number, seen_by_it) in [(1, false), (2, true)] {
         let got = rig.receive(Q, consumer, 1);
         let annotations = Bytes::new();
@@ -248,8 +256,10 @@ fn who_declined_it_in_a_transaction_does_not_get_it_again() {
         rig.roll_back(txn(number));
         rig.flush();
     }
+
     let got = rig.receive(Q, consumer, 1);
     assert_eq!(got[0].deliveries, 2, "rolled back, it never declined");
+
     let outcome = Outcome::ReturnModified {
         undeliverable_here: true,
         annotations: Bytes::new(),
@@ -291,6 +301,7 @@ fn what_is_given_back_is_not_stored_again_in_the_same_transaction() {
         max: 100,
         keep_ms: 60_000,
     };
+
     for (fault, commit) in FAULTS
         .into_iter()
         .flat_map(|fault| [(fault, true), (fault, false)])
@@ -302,6 +313,7 @@ fn what_is_given_back_is_not_stored_again_in_the_same_transaction() {
             rig.flush();
             let consumer = rig.subscribe(Q, 1);
             let got = rig.receive(Q, consumer, 2);
+
             let again = [Known::Stored, Known::Stored, Known::New];
             assert_eq!(
                 [0, 1, 2].map(|n| rig.stage_identified(txn(1), id(n), n, true)),
@@ -319,6 +331,7 @@ fn what_is_given_back_is_not_stored_again_in_the_same_transaction() {
                 [0, 1, 2].map(|n| rig.stage_identified(txn(1), id(n), n, true)),
                 [Known::Stored; 3]
             );
+
             if prepares {
                 rig.prepare(txn(1));
                 rig = after(rig, fault);
@@ -332,6 +345,7 @@ fn what_is_given_back_is_not_stored_again_in_the_same_transaction() {
             rig.flush();
             let mut rig = after(rig, fault);
             rig.remember_ids(bounds);
+
             let now = [
                 Known::Stored,
                 Known::Stored,
@@ -342,6 +356,7 @@ fn what_is_given_back_is_not_stored_again_in_the_same_transaction() {
                 now,
                 "{fault:?}, {prepares}, {commit}"
             );
+
             let numbers = |rig: &mut Rig, queue| {
                 rig.drain(queue, 9)
                     .into_iter()

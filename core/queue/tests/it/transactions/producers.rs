@@ -46,11 +46,13 @@ fn a_number_counts_once_its_transaction_is_committed() {
             rig.stage_identified(txn(1), number(1), 1, true),
             Known::Stored
         );
+
         rig.commit(txn(1));
         assert_eq!(
             [1, 2].map(|n| rig.look(number(n), None)),
             [Known::Stored; 2]
         );
+
         let mut rig = after(rig, fault);
         // What is not persistent is lost, and so is its number.
         let second = if fault == Fault::None {
@@ -63,6 +65,7 @@ fn a_number_counts_once_its_transaction_is_committed() {
             [Known::Stored, second],
             "{fault:?}"
         );
+
         assert_eq!(
             rig.stage_identified(txn(2), number(1), 1, true),
             Known::Stored
@@ -101,6 +104,7 @@ fn a_number_in_doubt_is_neither_stored_again_nor_said_to_be_stored() {
         let mut rig = known();
         rig.stage_identified(txn(1), number(1), 1, true);
         assert_eq!(rig.send_as(number(1), 1, true), Known::Undecided(txn(1)));
+
         rig.prepare(txn(1));
         let mut rig = after(rig, fault);
         assert_eq!(
@@ -113,6 +117,7 @@ fn a_number_in_doubt_is_neither_stored_again_nor_said_to_be_stored() {
             Known::Undecided(txn(1))
         );
         rig.roll_back(txn(2));
+
         rig.decide(txn(1), commit);
         let mut rig = after(rig, fault);
         let now = if commit { Known::Stored } else { Known::New };
@@ -185,6 +190,7 @@ fn duplicate_ids_are_stored_once_and_counted() {
         max: 3,
         keep_ms: 60_000,
     };
+
     for fault in FAULTS {
         let mut rig = Rig::new(10);
         rig.remember_ids(bounds);
@@ -192,6 +198,7 @@ fn duplicate_ids_are_stored_once_and_counted() {
             [1, 1].map(|n| rig.send_as(id(n), n, true)),
             [Known::New, Known::Stored]
         );
+
         // A start knows their order by the millisecond.
         rig.pass(1);
         assert_eq!(
@@ -199,6 +206,7 @@ fn duplicate_ids_are_stored_once_and_counted() {
             [Known::Stored, Known::New, Known::Stored]
         );
         assert_eq!(rig.send_as(id(2), 2, true), Known::Undecided(txn(1)));
+
         rig.stage_identified(txn(2), id(3), 3, true);
         rig.roll_back(txn(2));
         rig.prepare(txn(1));
@@ -207,6 +215,7 @@ fn duplicate_ids_are_stored_once_and_counted() {
             stats.duplicates_total, 1,
             "those in a transaction count with it"
         );
+
         let mut rig = after(rig, fault);
         rig.remember_ids(bounds);
         assert_eq!(
@@ -214,6 +223,7 @@ fn duplicate_ids_are_stored_once_and_counted() {
             Known::Undecided(txn(1)),
             "{fault:?}"
         );
+
         rig.decide(txn(1), true);
         let mut rig = after(rig, fault);
         rig.remember_ids(bounds);
@@ -222,11 +232,13 @@ fn duplicate_ids_are_stored_once_and_counted() {
             [Known::Stored, Known::Stored, Known::New],
             "{fault:?}"
         );
+
         // A fourth, and the first is forgotten: then it is new, and stored again.
         assert_eq!(
             [4, 2, 1].map(|n| rig.send_as(id(n), n, true)),
             [Known::New, Known::Stored, Known::New]
         );
+
         rig.flush();
         rig.pass(60_000);
         assert_eq!(rig.look(id(4), None), Known::New, "its time is over");
@@ -246,11 +258,13 @@ fn each_number_is_there_once() {
         (state >> 33) % n
     };
     let mut seen = [0; 3];
+
     for _ in 0..60 {
         let mut rig = known();
         let mut taken = BTreeSet::new();
         let mut open: BTreeMap<TxnId, (BTreeSet<u64>, bool)> = BTreeMap::new();
         let mut next = 0;
+
         for _ in 0..80 {
             let n = below(24);
             let holder = open
@@ -269,6 +283,7 @@ fn each_number_is_there_once() {
                 .map(|(t, _)| *t)
                 .collect();
             let pick = unprepared.get(below(3) as usize).copied();
+
             match below(10) {
                 0..=2 => {
                     let known = expected(None);
@@ -339,6 +354,7 @@ fn each_number_is_there_once() {
             }
             rig.queue(Q).audit().unwrap();
         }
+
         for id in open.keys().copied().collect::<Vec<_>>() {
             if open[&id].1 {
                 rig.decide(id, false);
@@ -351,5 +367,6 @@ fn each_number_is_there_once() {
             taken.into_iter().collect::<Vec<_>>()
         );
     }
+
     assert!(seen.iter().all(|n| *n > 50), "{seen:?}");
 }

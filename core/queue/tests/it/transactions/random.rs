@@ -104,6 +104,7 @@ impl World {
     fn step(&mut self, step: u32) {
         let [what, a, b, c] = step.to_le_bytes().map(u32::from);
         let persistent = !c.is_multiple_of(4);
+
         match what % 16 {
             0 | 1 => {
                 let number = self.number(persistent);
@@ -183,6 +184,7 @@ impl World {
                         _ => Outcome::Acknowledge,
                     };
                     assert!(self.rig.settle_in(txn(txn_number), &got, outcome));
+
                     self.held.remove(&number);
                     self.late.push(got);
                     let part = self.parts.get_mut(&txn_number).unwrap();
@@ -231,6 +233,7 @@ impl World {
             _ if a.is_multiple_of(3) => self.end(b),
             _ => {}
         }
+
         self.rig.flush();
         self.check();
     }
@@ -245,6 +248,7 @@ impl World {
             // aside, which is not looked at here.
             self.rig.pass(10_000);
         }
+
         let rig = std::mem::replace(&mut self.rig, Rig::new(0));
         self.rig = if stops {
             rig.restart()
@@ -252,6 +256,7 @@ impl World {
             rig.crash(u64::from(b))
         };
         self.rig.subscribe(Q, CONSUMER.0);
+
         self.held.clear();
         self.late.clear();
         let volatile = &self.volatile;
@@ -264,6 +269,7 @@ impl World {
                 set.retain(|n| !volatile.contains(n));
             }
         }
+
         // Of a part without anything that survives nothing is left.
         let left: BTreeSet<_> = self.rig.queue(Q).prepared().collect();
         self.parts.retain(|number, part| {
@@ -289,6 +295,7 @@ impl World {
         };
         let adds = |p: &Part| p.adds.len();
         let removes = |p: &Part| p.removes.len();
+
         assert_eq!(
             (stats.depth, stats.acquired),
             (self.there.len() as u64, self.held.len() as u64)
@@ -314,10 +321,12 @@ impl World {
             self.rig.roll_back(txn(number));
             self.ended(number, false);
         }
+
         self.rig.unsubscribe(Q, CONSUMER, false);
         self.held.clear();
         self.rig.flush();
         self.check();
+
         let last = self.rig.subscribe(Q, 2);
         let mut got = self.rig.receive(Q, last, 1_000);
         // Suspects of crashes go in groups, and keep the others waiting.
@@ -325,6 +334,7 @@ impl World {
             self.rig.pass(500);
             got.extend(self.rig.take(last));
         }
+
         assert!(
             got.is_sorted_by_key(|g| (9 - g.key.level, g.key.sequence)),
             "in the order of their numbers"
@@ -335,6 +345,7 @@ impl World {
         );
         assert_eq!(got.len(), self.there.len(), "once each");
         assert_eq!(self.rig.damaged, [0_u64; 0]);
+
         let letters = self.rig.drain(DLQ, 3);
         assert_eq!(letters.len(), self.letters.len(), "a letter each");
         assert_eq!(

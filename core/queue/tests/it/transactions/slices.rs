@@ -81,6 +81,7 @@ impl Slices {
         let before = self.queue.stats();
         let mut left = moved(&before);
         assert_eq!(left, ALL, "an input carries out nothing");
+
         let mut slices = 0;
         self.handle(Input::Purge { token: 1 });
         while left > 0 {
@@ -99,6 +100,7 @@ impl Slices {
             left = now;
             slices += 1;
         }
+
         assert!(slices >= ALL / u64::from(BUDGET));
         assert_eq!(self.queue.audit(), Ok(()));
     }
@@ -138,6 +140,7 @@ fn a_million_removes_come_back_in_slices() {
             overlay: None,
         }));
     }
+
     slices.handle(Input::Subscribe {
         consumer,
         pre_settled: false,
@@ -154,6 +157,7 @@ fn a_million_removes_come_back_in_slices() {
             _ => None,
         }));
     }
+
     for key in keys {
         assert!(slices.handle(Input::StageSettle {
             txn: txn(1),
@@ -165,6 +169,7 @@ fn a_million_removes_come_back_in_slices() {
         slices.out.is_empty(),
         "what does not survive a crash needs no operation"
     );
+
     slices.handle(Input::Browse {
         consumer: ConsumerId(2),
     });
@@ -176,6 +181,7 @@ fn a_million_removes_come_back_in_slices() {
         consumer,
         limit: ALL + 1,
     });
+
     slices.end(Resolution::Rollback, |stats| stats.removing);
 }
 
@@ -196,6 +202,7 @@ fn a_million_adds_appear_in_slices_among_others() {
         purpose: Purpose::Commit,
     });
     assert!(matches!(slices.out.pop(), Some(Effect::Gathered(_))));
+
     let consumer = ConsumerId(1);
     for _ in 0..1000 {
         let head = head();
@@ -217,11 +224,13 @@ fn a_million_adds_appear_in_slices_among_others() {
     });
     while slices.dispatch() {}
     assert_eq!(slices.out.drain(..).count(), 500);
+
     slices.handle(Input::Credit {
         consumer,
         limit: 501,
     });
     slices.end(Resolution::Commit, |stats| stats.staged);
+
     // The purge removes one after the other; whoever comes later gets what is left, the consumer
     // nothing of what is gone.
     while slices.dispatch() {}

@@ -10,6 +10,7 @@ fn what_is_committed_stands_where_its_numbers_were_drawn() {
         rig.stage_number(txn(1), number);
     }
     rig.write_commit(txn(1));
+
     // Sent later, and seen earlier: nobody waits for a decision on its way.
     for number in 300..310 {
         rig.send(Q, number, 4, true);
@@ -17,12 +18,14 @@ fn what_is_committed_stands_where_its_numbers_were_drawn() {
     rig.flush();
     let early = rig.receive(Q, consumer, 4);
     assert_eq!(numbers(&early), [300, 301, 302, 303]);
+
     rig.apply(txn(1), Resolution::Commit);
     let got = rig.receive(Q, consumer, 302);
     assert_eq!(
         numbers(&got),
         (0..300).chain([304, 305]).collect::<Vec<_>>()
     );
+
     for got in early.iter().chain(&got).rev() {
         assert!(rig.settle(got, Outcome::ReturnUnseen));
     }
@@ -88,11 +91,13 @@ fn bodies_are_found_wherever_they_are() {
         let consumer = rig.subscribe(Q, 1);
         let body = |n: u64| vec![n as u8; if n.is_multiple_of(5) { 400_000 } else { 3 }];
         let persistent = |n: u64| n % 3 != 1;
+
         for n in 0..40 {
             rig.stage(txn(1), &body(n), 4, persistent(n));
         }
         let ahead = rig.side(txn(1)).ahead.clone();
         assert!(ahead.len() >= 2, "{ahead:?}: more than 1 MiB goes ahead");
+
         if is_prepared {
             rig.prepare(txn(1));
             rig = after(rig, fault);
@@ -109,6 +114,7 @@ fn bodies_are_found_wherever_they_are() {
         } else {
             rig.commit(txn(1));
         }
+
         let got = rig.receive(Q, consumer, 100);
         let expected = (0..40)
             .filter(|n| fault == Fault::None || persistent(*n))
@@ -118,6 +124,7 @@ fn bodies_are_found_wherever_they_are() {
             "{is_prepared} {fault:?}"
         );
         assert_eq!(rig.damaged, [0_u64; 0]);
+
         let mut rig = rig.crash(0);
         rig.handle(
             Q,
@@ -142,11 +149,13 @@ fn a_part_is_handed_over_when_all_has_come_and_what_went_ahead_is_durable() {
         rig.stage(txn(1), &vec![n; 300_000], 4, true);
     }
     assert_eq!(rig.side(txn(1)).ahead, [4]);
+
     rig.side(txn(1)).figures.adds += 1;
     assert!(!rig.gather(txn(1), Purpose::Commit), "one has not come");
     rig.end_turn();
     rig.flush();
     assert!(rig.side(txn(1)).gathered.is_none());
+
     rig.handle(Q, Input::StageRefused { txn: txn(1) });
     rig.turns();
     let gathered = rig.side(txn(1)).gathered.take().expect("all has come");
@@ -160,6 +169,7 @@ fn a_part_is_handed_over_when_all_has_come_and_what_went_ahead_is_durable() {
         gathered.part.numbers,
         Some(packhorse_store::Numbers { first: 0, count: 5 })
     );
+
     for n in 0..4 {
         rig.stage(txn(2), &vec![n; 300_000], 4, true);
     }
@@ -169,6 +179,7 @@ fn a_part_is_handed_over_when_all_has_come_and_what_went_ahead_is_durable() {
     );
     rig.turns();
     assert!(rig.side(txn(2)).gathered.is_none());
+
     rig.flush();
     let gathered = rig.side(txn(2)).gathered.take().expect("it is durable");
     assert_eq!((gathered.part.ops.len(), gathered.part.numbers), (0, None));
@@ -180,6 +191,7 @@ fn what_is_not_persistent_has_no_operation_and_goes_with_the_process() {
     rig.send(Q, 0, 4, false);
     rig.send(Q, 1, 4, true);
     rig.flush();
+
     let consumer = rig.subscribe(Q, 1);
     for got in rig.receive(Q, consumer, 2) {
         assert!(rig.remove(txn(1), &got));
@@ -187,6 +199,7 @@ fn what_is_not_persistent_has_no_operation_and_goes_with_the_process() {
     rig.stage(txn(1), b"2", 4, false);
     rig.stage(txn(1), b"3", 4, true);
     let file = rig.stage_large(txn(1), 1 << 21, false);
+
     let gathered = rig.gathered(txn(1), Purpose::Commit);
     assert_eq!((gathered.volatile, gathered.persistent), (3, true));
     let indexes: Vec<_> = gathered
@@ -204,12 +217,14 @@ fn what_is_not_persistent_has_no_operation_and_goes_with_the_process() {
         "those that survive, with their indexes"
     );
     assert_eq!(gathered.part.numbers.unwrap().count, 3);
+
     rig.side(txn(1)).gathered = Some(gathered);
     rig.commit(txn(1));
     rig.flush();
     assert_eq!(rig.large_files(), 1);
     let got = rig.receive(Q, consumer, 10);
     assert_eq!((got.len(), rig.queue(Q).stats().depth), (3, 3));
+
     // Its file goes with it, as that of any other.
     assert!(rig.settle(&got[2], Outcome::Acknowledge));
     rig.flush();
@@ -217,6 +232,7 @@ fn what_is_not_persistent_has_no_operation_and_goes_with_the_process() {
         (rig.large_files(), rig.discarded.contains(&file)),
         (0, false)
     );
+
     let mut rig = rig.crash(0);
     assert_eq!(
         rig.drain(Q, 1).iter().map(|(n, _)| *n).collect::<Vec<_>>(),
