@@ -30,7 +30,8 @@ fn matches(text: &str, x: Value<'_>) -> bool {
         .matches(&Message(x))
 }
 
-/// Asserts that each selector is true, false or unknown (`None`). `selectors` are separated by semicolons.
+/// Asserts that each selector is true, false or unknown (`None`). `selectors` are separated by
+/// semicolons.
 fn assert_truth(expected: Option<bool>, selectors: &str) {
     for text in selectors.split(';') {
         let is_true = matches(text, Value::Null);
