@@ -91,6 +91,7 @@ fn bad_input_is_an_error() {
     ] {
         assert_eq!(decode(V1_2, input.as_bytes()), Err(error));
     }
+
     assert_eq!(
         decode(V1_1, b"SEND\na:\\r\n"),
         Err(Error::UndefinedEscape(1))
