@@ -117,6 +117,7 @@ impl World {
     pub(crate) fn new(change: impl FnOnce(&mut Config)) -> World {
         let mut config = Config::new(ShardId(0), 1, BROKER);
         change(&mut config);
+
         World {
             home: Home::new(config),
             sessions: Sessions::new(SessionsConfig::new(BROKER)),

@@ -290,11 +290,13 @@ fn the_session_of_a_suspended_branch_closes() {
         let x = xid(1);
         let (txn, _) = world.working(a, &x);
         world.xa(a, &x, Verb::Suspend);
+
         if whole_connection {
             lose(&mut world, A);
         } else {
             world.handle(Input::ControlLost { control: a });
         }
+
         assert!(world.rolled_back(txn));
         assert_eq!(
             world.xa(b, &x, Verb::Prepare),
