@@ -1,9 +1,13 @@
-//! Appends messages with a window and acknowledges each once it is durable; prints rate, CPU and flush figures.
+//! Appends messages with a window and acknowledges each once it is durable; prints rate, CPU and
+//! flush figures.
 //!
-//! `cargo run --release -p packhorse-disk --example append -- [--dir DIR] [--window N] [--batch N] [--size BYTES] [--seconds S]`
+//! ```text
+//! cargo run --release -p packhorse-disk --example append -- \
+//!     [--dir DIR] [--window N] [--batch N] [--size BYTES] [--seconds S]
+//! ```
 //!
-//! With `--fill N --queues Q` it stores N messages in Q queues instead and ends as if killed: the next run's first line is
-//! what a start then takes. With `--fill 0` it only starts.
+//! With `--fill N --queues Q` it stores N messages in Q queues instead and ends as if killed: the
+//! next run's first line is what a start then takes. With `--fill 0` it only starts.
 
 use packhorse_disk::{DiskStore, OpenOptions, ShardStore};
 use packhorse_model::{ContentFormat, Head, HeadFlags, QueueId, QueueName, QueueSettings};
@@ -23,9 +27,13 @@ const HEAD: Head = Head {
 
 fn main() {
     let mut args = std::env::args().skip(1);
-    let (mut dir, mut window, mut most, mut size, mut seconds) =
-        (String::from("append-data"), 1000, 64, 1024, 3);
-    let (mut fill, mut queues) = (None, 1);
+    let mut dir = String::from("append-data");
+    let mut window = 1000;
+    let mut most = 64;
+    let mut size = 1024;
+    let mut seconds = 3;
+    let mut fill = None;
+    let mut queues = 1;
     while let Some(name) = args.next() {
         let value = args
             .next()
@@ -41,6 +49,7 @@ fn main() {
             _ => panic!("unknown option {name}"),
         }
     }
+
     let me = std::thread::current();
     let wake = Arc::new(move |_| me.unpark());
     let (store, mut shards, report) =
@@ -53,12 +62,14 @@ fn main() {
         report.recovery_ms
     );
     let mut shard = shards.pop().expect("one shard");
+
     if let Some(messages) = fill {
         fill_queues(&mut shard, report.run, messages, queues, &vec![7u8; size]);
         store.settle().unwrap_or_else(|f| panic!("{}", f.what));
         // No stop in order: neither the empty block nor the checkpoint of one.
         std::process::exit(0);
     }
+
     let queue = QueueId(report.run);
     let mut batch = Batch::default();
     batch.push(Op::QueueCreate {
@@ -68,12 +79,16 @@ fn main() {
         reserved: u64::MAX / 2,
     });
     shard.submit(batch);
+
     let body = vec![7u8; size];
     let before = cpu_us();
     let begin = Instant::now();
-    let (mut sent, mut confirmed, mut acknowledged) = (0u64, 0u64, 0u64);
+    let mut sent = 0u64;
+    let mut confirmed = 0u64;
+    let mut acknowledged = 0u64;
     let mut flying: VecDeque<(Ticket, u64)> = VecDeque::new();
     let mut events = Vec::new();
+
     while begin.elapsed() < Duration::from_secs(seconds) || confirmed < sent {
         let mut batch = Batch::with_buffer(Vec::with_capacity(64 * 1024));
         let go_on = begin.elapsed() < Duration::from_secs(seconds);
@@ -95,6 +110,7 @@ fn main() {
         if !batch.is_empty() {
             flying.push_back((shard.submit(batch), sent));
         }
+
         shard.poll(&mut events);
         if events.is_empty() && (sent - confirmed == window || !go_on) {
             std::thread::park_timeout(Duration::from_millis(100));
@@ -111,6 +127,7 @@ fn main() {
             }
         }
     }
+
     let took = begin.elapsed().as_secs_f64();
     let status = shard.status();
     println!(
@@ -124,6 +141,7 @@ fn main() {
         status.written_bytes as f64 / took / 1e6,
         status.segments,
     );
+
     load_all(&mut shard, report.run);
     store.shutdown().unwrap_or_else(|f| panic!("{}", f.what));
 }
@@ -133,6 +151,7 @@ fn fill_queues(shard: &mut ShardStore, run: u64, messages: u64, queues: u64, bod
     if messages == 0 {
         return;
     }
+
     let id = |n: u64| QueueId(run << 32 | (n + 1));
     let mut batch = Batch::default();
     for n in 0..queues {
@@ -148,9 +167,11 @@ fn fill_queues(shard: &mut ShardStore, run: u64, messages: u64, queues: u64, bod
             shard.submit(std::mem::take(&mut batch));
         }
     }
+
     for n in 0..messages {
         let content = Stored::Body(batch.copy_body(body));
-        let (queue, sequence) = (id(n % queues), n / queues);
+        let queue = id(n % queues);
+        let sequence = n / queues;
         batch.push(Op::Enqueue {
             queue,
             sequence,
@@ -177,6 +198,7 @@ fn load_all(shard: &mut ShardStore, run: u64) {
         settings: QueueSettings::default(),
         reserved: u64::MAX / 2,
     });
+
     let body = [9u8; 1024];
     let begin = Instant::now();
     let messages = 200_000;
@@ -197,6 +219,7 @@ fn load_all(shard: &mut ShardStore, run: u64) {
             ticket = shard.submit(std::mem::take(&mut batch));
         }
     }
+
     let mut events = Vec::new();
     while !events
         .iter()
@@ -206,6 +229,7 @@ fn load_all(shard: &mut ShardStore, run: u64) {
         shard.poll(&mut events);
     }
     let stored = begin.elapsed().as_secs_f64();
+
     let begin = Instant::now();
     let mut from = 0;
     while from < messages {
@@ -232,6 +256,7 @@ fn load_all(shard: &mut ShardStore, run: u64) {
             from = loaded.bodies.last().map_or(messages, |b| b.sequence + 1);
         }
     }
+
     let read = begin.elapsed().as_secs_f64();
     println!(
         "backlog of {messages}: in {:.0} msg/s, out {:.0} msg/s",

@@ -43,13 +43,11 @@ struct Driver {
 impl Driver {
     fn new() -> Driver {
         let dir = tempfile::tempdir().unwrap();
-        let (mut files, now) = (
-            Files::new(dir.path()),
-            Now {
-                mono_us: 0,
-                wall_ms: 1,
-            },
-        );
+        let mut files = Files::new(dir.path());
+        let now = Now {
+            mono_us: 0,
+            wall_ms: 1,
+        };
         let options = Options {
             checkpoints: Checkpoints::never(),
             ..Options::new(1, 7)
@@ -71,7 +69,9 @@ impl Driver {
         fill(&mut batch);
         batch.require_flush();
         let ticket = self.log.submit(SHARD, Encoded::new(batch), self.now);
-        let (mut slices, mut events) = (1, Vec::new());
+
+        let mut slices = 1;
+        let mut events = Vec::new();
         while self.log.is_behind()
             || !events
                 .iter()
@@ -92,11 +92,13 @@ impl Driver {
             }
             self.log.poll(SHARD, &mut events);
         }
+
         slices
     }
 
     fn fill_queue(&mut self) {
-        let (name, settings) = (QueueName::new("orders").unwrap(), QueueSettings::default());
+        let name = QueueName::new("orders").unwrap();
+        let settings = QueueSettings::default();
         self.submit(|batch| {
             batch.push(Op::QueueCreate {
                 id: QUEUE,
@@ -105,6 +107,7 @@ impl Driver {
                 reserved: 4 * MESSAGES,
             })
         });
+
         for first in (0..MESSAGES).step_by(1000) {
             self.submit(|batch| {
                 for sequence in first..first + 1000 {
@@ -141,6 +144,7 @@ impl Driver {
                         redelivery: None,
                     });
                 }
+
                 batch.push(Op::TxOps(Box::new(TxOps {
                     txn: TXN,
                     queue: QUEUE,
@@ -150,6 +154,7 @@ impl Driver {
             });
             records += 1;
         }
+
         Ahead {
             records,
             ops: 2 * MESSAGES,
@@ -161,8 +166,10 @@ impl Driver {
 #[test]
 fn a_transaction_of_a_million_operations_keeps_nobody_from_the_store() {
     for commit in [true, false] {
-        let (mut driver, xid) = (Driver::new(), Xid::new(1, b"large", b"b").unwrap());
+        let mut driver = Driver::new();
+        let xid = Xid::new(1, b"large", b"b").unwrap();
         driver.fill_queue();
+
         let figures = Figures {
             adds: MESSAGES,
             removes: MESSAGES,
@@ -184,6 +191,7 @@ fn a_transaction_of_a_million_operations_keeps_nobody_from_the_store() {
             wall_ms: 1,
             at_ms: 1,
         };
+
         let numbers = Vec::from_iter(commit.then_some((
             QUEUE,
             Numbers {
@@ -197,6 +205,7 @@ fn a_transaction_of_a_million_operations_keeps_nobody_from_the_store() {
             numbers,
             at_ms: 2,
         };
+
         for (name, op) in [
             ("prepare", Op::Prepare(Box::new(prepare))),
             ("decision", Op::Decide(Box::new(decide))),

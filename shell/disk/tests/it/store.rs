@@ -1,4 +1,5 @@
-//! The store on real files: what is confirmed is there after a drop without a stop, and a directory has one user.
+//! The store on real files: what is confirmed is there after a drop without a stop, and a directory
+//! has one user.
 
 use bytes::Bytes;
 use packhorse_disk::{Checkpoints, DiskStore, OpenError, OpenOptions, OpenReport, ShardStore};
@@ -112,6 +113,7 @@ impl Open {
     fn recovered(&mut self, shard: usize) -> (Vec<QueueId>, Vec<RecoveredEntry>) {
         let mut out = Vec::new();
         while self.shards[shard].recover(10, &mut out) {}
+
         let mut queues = Vec::new();
         let mut entries = Vec::new();
         for thing in out {
@@ -267,7 +269,8 @@ fn a_stop_makes_everything_durable_that_was_submitted() {
 fn a_large_message_is_read_back_in_parts_and_removed_with_its_entry() {
     let dir = tempfile::tempdir().unwrap();
     let content: Vec<u8> = (0..300_000u32).map(|i| (i / 7) as u8).collect();
-    let (id, orphan) = (LargeId(0x1_0000_0001), LargeId(0x1_0000_0002));
+    let id = LargeId(0x1_0000_0001);
+    let orphan = LargeId(0x1_0000_0002);
     let mut s = open(dir.path());
     let mut batch = Batch::default();
     create(&mut batch, 2);
@@ -361,6 +364,7 @@ fn a_large_message_whose_file_was_hurt_is_told_unreadable_and_nothing_else_is() 
     let mut batch = Batch::default();
     create(&mut batch, 2);
     s.shards[0].submit(batch);
+
     let ids: Vec<LargeId> = (1..=4).map(|n| LargeId(1 << 40 | n)).collect();
     let mut batch = Batch::default();
     for (sequence, id) in (1..).zip(ids.iter().copied()) {
@@ -373,6 +377,7 @@ fn a_large_message_whose_file_was_hurt_is_told_unreadable_and_nothing_else_is() 
         s.wait_for(0, |e| {
             matches!(e, Event::LargeSynced { id: of, .. } if of == id).then_some(())
         });
+
         let content = Stored::Large {
             id,
             length: 200_000,
@@ -385,16 +390,19 @@ fn a_large_message_whose_file_was_hurt_is_told_unreadable_and_nothing_else_is() 
             volatile: false,
         });
     }
+
     batch.require_flush();
     let ticket = s.shards[0].submit(batch);
     s.wait_durable(0, ticket);
     drop(s);
+
     let path = |id: LargeId| dir.path().join("large").join(format!("{:016x}", id.0));
     std::fs::remove_file(path(ids[0])).unwrap();
     let mut bytes = std::fs::read(path(ids[1])).unwrap();
     std::fs::write(path(ids[1]), &bytes[..100_000]).unwrap();
     bytes[150_000] ^= 1;
     std::fs::write(path(ids[2]), &bytes).unwrap();
+
     let mut s = open(dir.path());
     let lengths: Vec<Option<usize>> = (0..)
         .zip(&ids)
@@ -421,6 +429,7 @@ fn a_large_message_whose_file_was_hurt_is_told_unreadable_and_nothing_else_is() 
         lengths[1].is_none_or(|length| length < 200_000),
         "a part of it is not all of it"
     );
+
     // They go like others.
     let mut batch = Batch::default();
     (1..=4).for_each(|sequence| batch.acknowledge(QueueId(2), sequence));
@@ -428,6 +437,7 @@ fn a_large_message_whose_file_was_hurt_is_told_unreadable_and_nothing_else_is() 
     let ticket = s.shards[0].submit(batch);
     s.wait_durable(0, ticket);
     s.store.settle().unwrap();
+
     assert!(ids.iter().all(|id| !path(*id).exists()));
     assert_eq!(s.store.shutdown(), Ok(()));
 }
@@ -441,6 +451,7 @@ fn relocated_entries_keep_their_body_across_shards() {
     create(&mut batch, 2);
     enqueue(&mut batch, 2, 5, b"poison");
     s.shards[0].submit(batch);
+
     let mut batch = Batch::default();
     batch.push(Op::Relocate {
         from: EntryKey {
@@ -461,6 +472,7 @@ fn relocated_entries_keep_their_body_across_shards() {
     });
     let ticket = s.shards[0].submit(batch);
     s.wait_durable(0, ticket);
+
     for again in [false, true] {
         if again {
             drop(s);
@@ -480,6 +492,7 @@ fn relocated_entries_keep_their_body_across_shards() {
                 &b"note"[..]
             );
         }
+
         assert!(s.load(0, 2, 10).bodies.is_empty());
         let loaded = s.load(1, 1, 10);
         assert_eq!(
@@ -498,6 +511,7 @@ fn shards_in_threads_of_their_own_lose_nothing_that_was_confirmed() {
     create(&mut batch, 2);
     let ticket = s.shards[0].submit(batch);
     s.wait_durable(0, ticket);
+
     let threads: Vec<_> = s
         .shards
         .drain(..)
@@ -505,7 +519,8 @@ fn shards_in_threads_of_their_own_lose_nothing_that_was_confirmed() {
         .map(|(shard, mut handle)| {
             let queue = if shard == 0 { 2 } else { 1 };
             std::thread::spawn(move || {
-                let (mut sequence, mut confirmed) = (0, 0);
+                let mut sequence = 0;
+                let mut confirmed = 0;
                 let first = handle.next_ticket().0;
                 // A window of 50 batches; the thread ends with some of them under way.
                 while confirmed < 2000 {
@@ -515,6 +530,7 @@ fn shards_in_threads_of_their_own_lose_nothing_that_was_confirmed() {
                         handle.submit(batch);
                         sequence += 1;
                     }
+
                     let mut events = Vec::new();
                     handle.poll(&mut events);
                     for event in events {
@@ -528,6 +544,7 @@ fn shards_in_threads_of_their_own_lose_nothing_that_was_confirmed() {
             })
         })
         .collect();
+
     let ends: Vec<_> = threads.into_iter().map(|t| t.join().unwrap()).collect();
     drop(s);
     let told: Vec<(u64, u64)> = ends
@@ -535,6 +552,7 @@ fn shards_in_threads_of_their_own_lose_nothing_that_was_confirmed() {
         .map(|(_, confirmed, sent)| (*confirmed, *sent))
         .collect();
     drop(ends);
+
     let mut s = open(dir.path());
     for (shard, (confirmed, sent)) in told.into_iter().enumerate() {
         let there: Vec<u64> = s
@@ -564,9 +582,11 @@ fn a_steady_flow_uses_its_files_again_and_a_start_reads_little() {
         checkpoints,
         ..options(dir.path())
     };
+
     for run in 0..3u64 {
         let mut it = open_with(&options);
         assert_eq!(it.report.messages, run, "one of each run stays");
+
         for n in 0..600 {
             let mut batch = Batch::default();
             if run == 0 && n == 0 {
@@ -580,11 +600,13 @@ fn a_steady_flow_uses_its_files_again_and_a_start_reads_little() {
             let ticket = it.shards[0].submit(batch);
             it.wait_durable(0, ticket);
         }
+
         let files = |folder: &str| std::fs::read_dir(dir.path().join(folder)).unwrap().count();
         let all = files("journal") + files("pool");
         // 600 blocks of 4 KiB, in segments of 256 KiB: each run fills nine and more.
         assert!(all <= 18, "{all} files after run {run}");
         assert!(dir.path().join("ckpt.A").exists() && dir.path().join("ckpt.B").exists());
+
         // Once without a stop in order.
         if run == 1 {
             drop(it);
@@ -592,6 +614,7 @@ fn a_steady_flow_uses_its_files_again_and_a_start_reads_little() {
             it.store.shutdown().unwrap();
         }
     }
+
     assert_eq!(open_with(&options).report.messages, 3);
 }
 
@@ -674,7 +697,8 @@ fn direct_and_buffered_blocks_read_back_at_once_and_after_a_restart() {
             }
         ]
     };
-    let (shard, mut events) = (usize::from(QueueId(1).owner(2).0), Vec::new());
+    let shard = usize::from(QueueId(1).owner(2).0);
+    let mut events = Vec::new();
     for sequence in 1..=100 {
         let mut batch = Batch::default();
         if sequence == 1 {
