@@ -75,7 +75,8 @@ fn a_migration_that_stops_at_any_step_leaves_one_usable_store_and_can_be_finishe
     let _serial = SERIAL.lock();
     let server = Postgres::start().expect("needs PostgreSQL");
     let dir = tempfile::tempdir().unwrap();
-    let (journal, postgres) = (Location::Journal(dir.path().into()), node(&server, "a"));
+    let journal = Location::Journal(dir.path().into());
+    let postgres = node(&server, "a");
     serve(&journal, |store, settle| sample::write(store, settle)).unwrap();
     let identity = |location| {
         serve(location, |store, _| {
@@ -132,7 +133,8 @@ fn a_migration_keeps_shared_bodies_and_never_overwrites_another_broker() {
     for journal in [&first, &second] {
         serve(journal, |store, settle| sample::write(store, settle)).unwrap();
     }
-    let (postgres, unknown) = (node(&server, "a"), node(&server, "b"));
+    let postgres = node(&server, "a");
+    let unknown = node(&server, "b");
     let refusal = |from, to| migrate(from, to, &mut drop).unwrap_err().exit_code();
     assert_eq!(
         [refusal(&missing, &postgres), refusal(&postgres, &missing)],
