@@ -45,7 +45,9 @@ type Trap = Arc<Mutex<Option<Sender<Intercepted>>>>;
 fn relay(mut client: TcpStream, port: u16, trap: &Trap) -> io::Result<()> {
     let mut server = TcpStream::connect(("127.0.0.1", port))?;
     let replies_to = Arc::new(Mutex::new(Some(client.try_clone()?)));
-    let (mut replies, target) = (server.try_clone()?, Arc::clone(&replies_to));
+    let mut replies = server.try_clone()?;
+    let target = Arc::clone(&replies_to);
+
     let mut buffer = [0; 16 << 10];
     thread::spawn(move || {
         while let Ok(count @ 1..) = replies.read(&mut buffer) {
@@ -56,9 +58,11 @@ fn relay(mut client: TcpStream, port: u16, trap: &Trap) -> io::Result<()> {
                 .map(|client| client.write_all(&buffer[..count]));
         }
     });
+
     while let count @ 1.. = client.read(&mut buffer)? {
         let mut request = buffer[..count].to_vec();
         let is_block = String::from_utf8_lossy(&request).contains(packhorse_postgres::BLOCK);
+
         if let Some(test) = trap.lock().unwrap().take_if(|_| is_block) {
             while !request.ends_with(SYNC) {
                 client.read_exact(&mut buffer[..1])?;
@@ -73,8 +77,10 @@ fn relay(mut client: TcpStream, port: u16, trap: &Trap) -> io::Result<()> {
             .unwrap();
             return Ok(());
         }
+
         server.write_all(&request)?;
     }
+
     server.shutdown(Shutdown::Both)
 }
 
@@ -82,9 +88,11 @@ fn relay(mut client: TcpStream, port: u16, trap: &Trap) -> io::Result<()> {
 #[ignore = "needs PostgreSQL"]
 fn a_block_is_applied_once_when_its_request_or_reply_is_lost_or_late_on_postgres() {
     let server = Postgres::start().expect("needs PostgreSQL");
-    let (listener, trap) = (TcpListener::bind("127.0.0.1:0").unwrap(), Trap::default());
+    let listener = TcpListener::bind("127.0.0.1:0").unwrap();
+    let trap = Trap::default();
     let database = Database::parse(&url_at(&[listener.local_addr().unwrap().port()])).unwrap();
-    let (port, traps) = (server.port(), std::iter::repeat(Arc::clone(&trap)));
+    let port = server.port();
+    let traps = std::iter::repeat(Arc::clone(&trap));
     thread::spawn(move || {
         for (client, trap) in listener.incoming().zip(traps) {
             thread::spawn(move || relay(client?, port, &trap));

@@ -1,4 +1,5 @@
-//! The contract of all stores. The rules run as different nodes of one database, which also shows that nodes are apart.
+//! The contract of all stores. The rules run as different nodes of one database, which also shows
+//! that nodes are apart.
 
 use crate::node::{Node, database};
 use packhorse_postgres::Postgres;
@@ -20,11 +21,10 @@ fn the_paged_store_passes_the_contract() {
 fn check_contract(page_entries: Option<u64>) {
     let server = Postgres::start_with(&["max_connections=300", "bytea_output=escape"])
         .expect("needs PostgreSQL");
-    let (rules, failed) = (
-        Mutex::new(packhorse_store::contract_tests!(list of Node).into_iter()),
-        Mutex::new(Vec::new()),
-    );
-    let (database, next_rule) = (database(&server), || rules.lock().unwrap().next());
+    let rules = Mutex::new(packhorse_store::contract_tests!(list of Node).into_iter());
+    let failed = Mutex::new(Vec::new());
+    let database = database(&server);
+    let next_rule = || rules.lock().unwrap().next();
     let work = || {
         while let Some((name, rule)) = next_rule() {
             let mut names = (0..).map(|number| format!("{name} {number}"));

@@ -31,6 +31,7 @@ fn numbered(folder: &str) -> Vec<(usize, String)> {
 fn write_fixture(server: &Postgres) {
     let mut node = Node::open(&database(server), "a", 1);
     sample::write(&mut node.shards[0], || node.store.settle().unwrap());
+
     let dump = [
         "--data-only",
         "--column-inserts",
@@ -53,6 +54,7 @@ fn write_fixture(server: &Postgres) {
         .split_inclusive('\n')
         .filter(|line| line.starts_with("INSERT"))
         .collect();
+
     fs::write(
         path(&format!("tests/fixtures/{:04}.sql", schema::VERSION)),
         rows,
@@ -67,7 +69,9 @@ fn the_rows_of_every_released_schema_open_whole() {
     if std::env::var_os("PACKHORSE_WRITE_FIXTURE").is_some() {
         write_fixture(&server);
     }
-    let (migrations, fixtures) = (numbered("migrations"), numbered("tests/fixtures"));
+
+    let migrations = numbered("migrations");
+    let fixtures = numbered("tests/fixtures");
     assert!(
         migrations
             .iter()
@@ -75,6 +79,7 @@ fn the_rows_of_every_released_schema_open_whole() {
             .eq(1..=schema::VERSION as usize)
             && !fixtures.is_empty()
     );
+
     for (version, rows) in fixtures {
         server.query("DROP SCHEMA IF EXISTS packhorse CASCADE");
         for sql in migrations[..version]
@@ -86,6 +91,7 @@ fn the_rows_of_every_released_schema_open_whole() {
                 "SET ROLE packhorse; {sql}; UPDATE packhorse.meta SET version = {version}"
             ));
         }
+
         packhorse_sql::upgrade(&database(&server)).unwrap();
         let mut node = Node::open_with(&database(&server), "a", OpenOptions::new(1));
         sample::check(&mut node.shards[0], || node.store.settle().unwrap());

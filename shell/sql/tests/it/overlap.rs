@@ -6,11 +6,13 @@ use crate::tables::fill;
 use packhorse_postgres::Postgres;
 use packhorse_store::Store;
 
-/// Submits batches while slow blocks commit, until one of them has called `action` on a waiting transaction.
+/// Submits batches while slow blocks commit, until one of them has called `action` on a waiting
+/// transaction.
 fn stores_each_message_once(action: &str) {
     let server = Postgres::start().expect("needs PostgreSQL");
     let mut node = Node::open(&database(&server), "a", 1);
     node.commit(batch([create(A)]));
+
     server.query(&format!(
         "CREATE SEQUENCE seen;
         CREATE FUNCTION slow() RETURNS trigger LANGUAGE plpgsql SECURITY DEFINER AS $$ BEGIN
@@ -21,6 +23,7 @@ fn stores_each_message_once(action: &str) {
         END $$;
         CREATE TRIGGER slow AFTER UPDATE ON packhorse.tip EXECUTE FUNCTION slow()"
     ));
+
     let mut count = 0;
     while server.query("SELECT is_called FROM seen") != ["t"] {
         assert!(count < 200_000, "no block has overlapped another");
@@ -31,6 +34,7 @@ fn stores_each_message_once(action: &str) {
             server.query("SELECT pg_sleep(0.02)");
         }
     }
+
     node.events();
     assert_eq!(
         server.query("SELECT count(*) FROM packhorse.ref"),

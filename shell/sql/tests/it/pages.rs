@@ -10,11 +10,9 @@ const MESSAGES: u64 = 5_000;
 
 /// Opens the node, and returns the sequence numbers that it recovers.
 fn start(server: &Postgres) -> (Node, Vec<u64>) {
-    let (mut node, mut items, mut sequences) = (
-        Node::open_paged(&database(server), "a", 1, Some(100)),
-        Vec::new(),
-        Vec::new(),
-    );
+    let mut node = Node::open_paged(&database(server), "a", 1, Some(100));
+    let mut items = Vec::new();
+    let mut sequences = Vec::new();
     while node.shards[0].recover(100, &mut items) {}
     for item in items {
         match item {

@@ -1,4 +1,5 @@
-//! A store's contents with every kind of state. The fixture was written from this, so it must not change.
+//! A store's contents with every kind of state. The fixture was written from this, so it must not
+//! change.
 
 use bytes::Bytes;
 use packhorse_model::{
@@ -91,6 +92,7 @@ fn messages() -> Batch {
         create(QueueId(9)),
         Op::QueueDelete { id: QueueId(9) },
     ]);
+
     for sequence in 0..8 {
         let content = Stored::Body(batch.copy_body(&vec![sequence as u8; sequence as usize]));
         batch.push(Op::Enqueue {
@@ -121,6 +123,7 @@ fn messages() -> Batch {
             });
         }
     }
+
     batch.push(Op::Redeliver {
         entry: EntryKey {
             queue: A,
@@ -135,6 +138,7 @@ fn messages() -> Batch {
         first: 0,
         count: 6,
     });
+
     let lane = LaneId {
         queue: A,
         role: LaneRole::Source,
@@ -160,6 +164,7 @@ fn messages() -> Batch {
     ] {
         batch.push(Op::lane(lane, op));
     }
+
     let origins = vec![Run::single(6, u64::MAX, Bytes::from("route"))];
     for op in [
         open(4),
@@ -178,11 +183,13 @@ fn messages() -> Batch {
             op,
         ));
     }
+
     batch
 }
 
 fn transactions() -> Batch {
-    let (producer, at_ms) = (ProducerId([1; 16]), AT_MS);
+    let producer = ProducerId([1; 16]);
+    let at_ms = AT_MS;
     let mut batch = batch([None, Some(5), Some(u64::MAX)].map(|stored| Op::Producer {
         queue: A,
         producer,
@@ -200,6 +207,7 @@ fn transactions() -> Batch {
         key: TEXT.into(),
         value: Some(TEXT.into()),
     })));
+
     let redelivery = Some(
         Redelivery {
             deliveries: 2,
@@ -245,6 +253,7 @@ fn transactions() -> Batch {
             bytes: 8,
         },
     );
+
     for (number, parts) in [(1, vec![part]), (2, Vec::new()), (3, Vec::new())] {
         let prepare = Prepare {
             txn: txn(number),
@@ -256,11 +265,15 @@ fn transactions() -> Batch {
         };
         batch.push(Op::Prepare(Box::new(prepare)));
     }
+
     for outcome in [
         HeuristicOutcome::PartRolledBack(B),
         HeuristicOutcome::RolledBack,
     ] {
-        let (xid, numbers, who, reason) = (xid(2), Vec::new(), "operator".into(), TEXT.into());
+        let xid = xid(2);
+        let numbers = Vec::new();
+        let who = "operator".into();
+        let reason = TEXT.into();
         batch.push(Op::Heuristic(Box::new(Heuristic {
             xid,
             outcome,
@@ -278,6 +291,7 @@ fn transactions() -> Batch {
         numbers: Vec::new(),
         at_ms,
     })));
+
     for counter in [4, 5, 8] {
         let token = Some(Token {
             broker: BrokerId([0; 16]),
@@ -292,6 +306,7 @@ fn transactions() -> Batch {
             at_ms,
         })));
     }
+
     batch
 }
 
@@ -324,7 +339,8 @@ pub(crate) fn check(store: &mut dyn Store, settle: impl Fn()) {
 }
 
 fn contents(store: &mut dyn Store, settle: impl Fn()) -> (Vec<Recovered>, Vec<(u64, Bytes)>) {
-    let (mut recovered, mut events) = (Vec::new(), Vec::new());
+    let mut recovered = Vec::new();
+    let mut events = Vec::new();
     while store.recover(100, &mut recovered) {}
     for item in &mut recovered {
         // Each start advances these.
@@ -333,6 +349,7 @@ fn contents(store: &mut dyn Store, settle: impl Fn()) -> (Vec<Recovered>, Vec<(u
             (*next, *reserved) = (0, 0);
         }
     }
+
     let numbers = vec![(
         A,
         Numbers {
@@ -347,6 +364,7 @@ fn contents(store: &mut dyn Store, settle: impl Fn()) -> (Vec<Recovered>, Vec<(u
         at_ms: AT_MS,
     }))]));
     settle();
+
     store.load_large(LoadLarge {
         token: 0,
         id: LARGE,
@@ -364,6 +382,7 @@ fn contents(store: &mut dyn Store, settle: impl Fn()) -> (Vec<Recovered>, Vec<(u
         });
         settle();
     }
+
     store.poll(&mut events);
     let mut bodies = Vec::new();
     for event in events {

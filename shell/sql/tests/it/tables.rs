@@ -124,7 +124,8 @@ fn a_shared_body_goes_with_its_last_message_and_deleted_queues_are_swept() {
     );
 
     node.commit(batch([Op::QueueDelete { id: A }]));
-    let (mut node, mut recovered) = (node.crash(1, 0), Vec::new());
+    let mut node = node.crash(1, 0);
+    let mut recovered = Vec::new();
     while node.shards[0].recover(1000, &mut recovered) {}
     assert_eq!(
         recovered
@@ -140,7 +141,8 @@ fn a_shared_body_goes_with_its_last_message_and_deleted_queues_are_swept() {
     );
 }
 
-/// Returns the index entries and table rows that all sessions have read, once those of the store have ended.
+/// Returns the index entries and table rows that all sessions have read, once those of the store
+/// have ended.
 pub(crate) fn rows_read(server: &Postgres) -> u64 {
     server.until("SELECT count(*) = 0 FROM pg_stat_activity WHERE application_name ~ 'packhorse (writer|reader)'");
     let ours = "relname IN ('ref', 'body', 'producer', 'mark')";
@@ -230,13 +232,11 @@ fn a_block_in_steps_has_the_effect_of_a_single_statement() {
     let mut options = OpenOptions::new(1);
     options.page_entries = Some(1024);
     let mut node = Node::open_with(&database(&server), "a", options.clone());
-    let (id, far) = (
-        LargeId(1),
-        EntryKey {
-            queue: A,
-            sequence: 1 << 40,
-        },
-    );
+    let id = LargeId(1);
+    let far = EntryKey {
+        queue: A,
+        sequence: 1 << 40,
+    };
     for op in [
         LargeOp::Begin { id },
         LargeOp::Chunk {
@@ -250,7 +250,8 @@ fn a_block_in_steps_has_the_effect_of_a_single_statement() {
     node.commit(batch([create(A), create(B)]));
 
     // The large body loses its only reference in one round, and gets it back in the next.
-    let (mut block, content) = (fill(&[A, B], 0..COUNT), Stored::Large { id, length: 5 });
+    let mut block = fill(&[A, B], 0..COUNT);
+    let content = Stored::Large { id, length: 5 };
     block.push(Op::Enqueue {
         queue: A,
         sequence: far.sequence,
