@@ -114,6 +114,7 @@ fn an_unusable_file_gets_advice_and_is_not_quoted() {
         cat cert legacy > combined; head -n 2 key > cut; tr -d '\n' < key > joined; : > empty";
     let dir = openssl(script);
     let secret = fs::read_to_string(dir.path().join("key")).unwrap();
+
     for (cert, key, advice) in [
         ("cert", "other", "other: the private key does not match"),
         ("cert", "short", "2048 to 4096 bits"),

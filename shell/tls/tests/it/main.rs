@@ -35,6 +35,7 @@ fn connect(
         ),
         Session::new(ServerConnection::new(server.load().unwrap().config).unwrap()),
     ];
+
     let mut sockets: [UnixStream; 2] = UnixStream::pair().unwrap().into();
     for side in [0, 1, 0, 1] {
         sockets[side].set_nonblocking(true).unwrap();
@@ -43,6 +44,7 @@ fn connect(
             _ => {}
         }
     }
+
     assert!(
         sessions
             .iter()
