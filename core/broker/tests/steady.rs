@@ -1,5 +1,6 @@
-//! A steady flow costs the broker no allocation per message: bytes of a producer in, confirms out, deliveries out,
-//! acknowledgements in, over the journal. Shown with an allocator that counts while the shard is at work.
+//! A steady flow costs the broker no allocation per message: bytes of a producer in, confirms out,
+//! deliveries out, acknowledgements in, over the journal. Shown with an allocator that counts while
+//! the shard is at work.
 //!
 //! Its own test binary, with one test, so that no other test's allocations are counted.
 #![expect(
@@ -47,7 +48,8 @@ fn count() {
     ALLOCATIONS[AT_WORK.try_with(Cell::get).unwrap_or(NOBODY)].fetch_add(1, Ordering::Relaxed);
 }
 
-// SAFETY: every call is handed to the system's allocator as it is; counting touches no memory of the caller's.
+// SAFETY: every call is handed to the system's allocator as it is; counting touches no memory of
+// the caller's.
 unsafe impl GlobalAlloc for Counting {
     unsafe fn alloc(&self, layout: Layout) -> *mut u8 {
         count();
@@ -56,13 +58,15 @@ unsafe impl GlobalAlloc for Counting {
     }
 
     unsafe fn dealloc(&self, at: *mut u8, layout: Layout) {
-        // SAFETY: the caller keeps the contract of `dealloc`; `at` came from the system's allocator.
+        // SAFETY: the caller keeps the contract of `dealloc`; `at` came from the system's
+        // allocator.
         unsafe { System.dealloc(at, layout) }
     }
 
     unsafe fn realloc(&self, at: *mut u8, layout: Layout, size: usize) -> *mut u8 {
         count();
-        // SAFETY: the caller keeps the contract of `realloc`; `at` came from the system's allocator.
+        // SAFETY: the caller keeps the contract of `realloc`; `at` came from the system's
+        // allocator.
         unsafe { System.realloc(at, layout, size) }
     }
 }
@@ -119,6 +123,7 @@ impl BlockingDisk for Nowhere {
             }
             _ => {}
         }
+
         Ok(IoDone::Done)
     }
 }
@@ -262,6 +267,7 @@ impl Client {
                 Target::default(),
             ),
         };
+
         let attach = Attach {
             name: "link",
             role: self.role,
@@ -280,6 +286,7 @@ impl Client {
             partial: &mut partial,
             fresh: &fresh,
         };
+
         while let Some(event) = self.engine.next(&mut input, 0).unwrap() {
             match event {
                 Event::SaslMechanisms(_) => self.engine.sasl_init("ANONYMOUS", None, None).unwrap(),
@@ -314,6 +321,7 @@ impl Client {
                 _ => {}
             }
         }
+
         self.partial = partial;
         self.from_broker = fresh;
         self.from_broker.clear();
@@ -355,9 +363,11 @@ impl World {
         };
         let mut shard = Shard::new(Arc::new(config), ONE, Seed::fixed(7), Journal::new());
         while !shard.recover_step(now).done {}
+
         let mut message = Vec::new();
         write_header(&mut message, Some(true), None, None, None, None);
         write_data(&mut message, &[0x5a; 1024]);
+
         let mut world = World {
             shard,
             producer: Client::new(1, Role::Sender),
@@ -368,6 +378,7 @@ impl World {
             sent: 0,
             acknowledged: 0,
         };
+
         let endpoint = Endpoint {
             peer: "peer".into(),
             local: "here".into(),
@@ -383,6 +394,7 @@ impl World {
         for _ in 0..8 {
             world.turn();
         }
+
         for client in [&mut world.producer, &mut world.consumer] {
             client.attach();
         }
@@ -391,6 +403,7 @@ impl World {
         for _ in 0..8 {
             world.turn();
         }
+
         world
     }
 
@@ -405,6 +418,7 @@ impl World {
             out,
             ..
         } = self;
+
         for client in [producer, consumer] {
             client.write();
             let input = Input::Received {
@@ -414,7 +428,9 @@ impl World {
             working(SHARD, || shard.handle(input, *now, out));
             client.to_broker.clear();
         }
+
         working(SHARD, || shard.end_turn(*now, out));
+
         for client in [&mut self.producer, &mut self.consumer] {
             let mut count = 0;
             for chunk in shard.output(client.id) {
@@ -424,6 +440,7 @@ impl World {
             working(SHARD, || shard.written(client.id, count));
             client.read();
         }
+
         for effect in out.drain(..) {
             assert!(
                 !matches!(effect, Effect::Close { .. } | Effect::StoreFailed { .. }),
@@ -432,7 +449,8 @@ impl World {
         }
     }
 
-    /// A turn in which the producer sends so many more, as far as its credit goes, and the consumer settles what came before.
+    /// A turn in which the producer sends so many more, as far as its credit goes, and the consumer
+    /// settles what came before.
     fn flow(&mut self, messages: u64) {
         let link = self.producer.link.unwrap();
         for _ in 0..messages {
@@ -449,6 +467,7 @@ impl World {
                 .unwrap();
             self.sent += 1;
         }
+
         let link = self.consumer.link.unwrap();
         for delivery in self.consumer.came.drain(..) {
             self.consumer
@@ -458,11 +477,13 @@ impl World {
             self.acknowledged += 1;
         }
         self.consumer.engine.grant(link, 1000).unwrap();
+
         self.turn();
     }
 }
 
-/// Allocations of shard and store in a hundred turns that bring so many messages each, and take as many.
+/// Allocations of shard and store in a hundred turns that bring so many messages each, and take as
+/// many.
 fn hundred_turns(world: &mut World, messages: u64) -> [u64; 2] {
     // Until memory for bodies is full and its buffers go round, with turns of this size.
     for _ in 0..40_000 / messages {
@@ -494,12 +515,14 @@ fn a_message_from_its_bytes_to_its_acknowledgement_costs_no_allocation_of_its_ow
     let said = format!(
         "allocations in 100 turns of shard, store: {few:?} with 64 messages each, {many:?} with 256"
     );
-    // What a turn costs, however much it brings. The shard: the batch's operations, its vectors of pieces, their shared
-    // counts, the list of connections to write to, answers; a link's output, which grows step by step to what a turn puts
-    // out. The store: the encoded batch, the block's head, its list of pieces, its tickets. Now and then a dispatch mark, a
-    // chunk of the index, a segment, a checkpoint.
+    // What a turn costs, however much it brings. The shard: the batch's operations, its vectors of
+    // pieces, their shared counts, the list of connections to write to, answers; a link's output,
+    // which grows step by step to what a turn puts out. The store: the encoded batch, the block's
+    // head, its list of pieces, its tickets. Now and then a dispatch mark, a chunk of the index, a
+    // segment, a checkpoint.
     assert!(many[0] <= 100 * 20 && many[1] <= 100 * 8, "{said}");
-    // A message costs nothing more: 192 more of them in a turn no more than the doublings of the output, from 16 KiB on.
+    // A message costs nothing more: 192 more of them in a turn no more than the doublings of the
+    // output, from 16 KiB on.
     assert!(
         many[0] <= few[0] + 100 * 7 && many[1] <= few[1] + 50,
         "{said}"

@@ -14,7 +14,8 @@ const SERVICES: [&str; 7] = [
     "activemq.notifications",
 ];
 
-/// Runs a test with a queue that no client could create now. As the dead-letter queue it has the message 1.
+/// Runs a test with a queue that no client could create now. As the dead-letter queue it has the
+/// message 1.
 fn with_existing(name: &str, test: impl Fn(&mut World)) {
     each_with(
         |config| config.dead_letter_queue = name.into(),
@@ -69,6 +70,7 @@ fn no_client_or_command_creates_a_name_with_options() {
         world.declare("what?");
         let amqp = world.client("c");
         let stomp = world.stomp("");
+
         for (address, text) in [
             ("q?color=red", "\"color=red\" is unknown"),
             ("/queues/q%3Fa=1", "address options"),
@@ -81,12 +83,14 @@ fn no_client_or_command_creates_a_name_with_options() {
                 world[amqp].links[link].why
             );
         }
+
         stomp.expect_refusal(world, "SEND destination:/topic/t?color=red", "is unknown");
         stomp.expect_refusal(
             world,
             "SUBSCRIBE id:0 destination:q?consumer.prefetchSize=many",
             "must be a number",
         );
+
         let name = || "q?consumer.prefetchSize=1".to_string();
         for command in [
             Command::QueuePut {
@@ -109,6 +113,7 @@ fn no_client_or_command_creates_a_name_with_options() {
         ] {
             assert_eq!(world.refused(command), "invalid-name");
         }
+
         assert_eq!(names(world), ["what?"]);
     });
 }
@@ -140,6 +145,7 @@ fn the_names_of_services_never_become_destinations() {
     each(|world| {
         let amqp = world.client("c");
         let stomp = world.stomp("");
+
         for name in SERVICES {
             for address in [
                 name.into(),
@@ -159,6 +165,7 @@ fn the_names_of_services_never_become_destinations() {
                     assert!(world[amqp].links[link].why.contains(name));
                 }
             }
+
             stomp.expect_refusal(
                 world,
                 &format!("SEND destination:/topic/{name} AMQ_SCHEDULER_ACTION:BROWSE"),
@@ -169,12 +176,14 @@ fn the_names_of_services_never_become_destinations() {
                 &format!("SUBSCRIBE id:0 destination:/queue/{name}"),
                 name,
             );
+
             let command = Command::QueuePut {
                 name: name.into(),
                 patch: QueuePatch::default(),
             };
             assert_eq!(world.refused(command), "invalid-name");
         }
+
         assert!(names(world).is_empty());
     });
 }

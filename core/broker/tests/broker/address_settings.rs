@@ -67,9 +67,11 @@ fn own_settings_override_specific_patterns_which_override_general_ones() {
             let settings = ["a.own", "a.b", "z"].map(|name| world.queue(name).settings);
             settings.map(|settings| (settings.delivery_limit, settings.limits.max_messages))
         };
+
         declare(world, "a.own", "max_deliveries=10");
         world.fill("a.b", [1]);
         world.crash(1);
+
         set_rules(
             world,
             &[
@@ -79,13 +81,16 @@ fn own_settings_override_specific_patterns_which_override_general_ones() {
         );
         world.fill("z", [1]);
         assert_eq!(limits(world), [(10, Some(7)), (2, Some(7)), (3, Some(7))]);
+
         declare(world, "a.b", "");
         assert_eq!(
             world.refused(declaration("a.b", "ttl_ms=5")),
             "queue-exists"
         );
+
         update(world, "a.own", "max_deliveries max_messages=9");
         assert_eq!(limits(world)[0], (2, Some(9)));
+
         world.crash(2);
         assert_eq!(limits(world), [(10, Some(9)), (10, None), (10, None)]);
     });
@@ -124,11 +129,13 @@ fn patterns_set_targets_and_default_times() {
                 ("lossy", "discard_expired=true"),
             ],
         );
+
         let c = world.client("c");
         let r = received(world, c, "q", [1, 2], 1);
         world[c].reject(r, 0, "app:no", "");
         send(world, "late", [Msg::new(3), delayed(4, 10).ttl(9_000)]);
         world.fill("lossy", [5]);
+
         world.pass(100);
         assert_eq!(
             (
@@ -137,8 +144,10 @@ fn patterns_set_targets_and_default_times() {
             ),
             (vec![4], 1)
         );
+
         world.pass(450);
         assert_eq!(ready(world, &["late", "lossy"]), [1, 0]);
+
         world.pass(5_000);
         assert_eq!(
             (take(world, "old"), take(world, "dead")),
@@ -180,15 +189,18 @@ fn auto_delete_spares_queues_that_are_declared_used_or_not_empty() {
             "produced",
             "unused",
         ];
+
         world.declare("declared");
         send(world, "filled", [Msg::new(1)]);
         send(world, "scheduled", [delayed(1, 60_000)]);
         send(world, "unused", []);
+
         let c = world.client("c");
         world[c].receiver("consumed", 0);
         world[c].browser("browsed", 0);
         world[c].sender("produced");
         world.run();
+
         let mut remain_after = |ms, closes| {
             if closes {
                 world[c].close();
@@ -200,6 +212,7 @@ fn auto_delete_spares_queues_that_are_declared_used_or_not_empty() {
                 .filter(|name| world.exists(name))
                 .collect::<Vec<_>>()
         };
+
         assert_eq!(remain_after(2_999, false), names);
         assert_eq!(remain_after(9_000, false), names[..6]);
         assert_eq!(remain_after(6_000, true), names[..3]);
@@ -214,6 +227,7 @@ fn settings_need_rights_on_the_queue_and_on_its_targets() {
             "ann",
             "q=create,send,manage new=create,send mine=all",
         )]));
+
         for (command, expected) in [
             (declaration("q", "expiry=queue://secret"), "forbidden"),
             (declaration("new", "expiry=mine"), "forbidden"),

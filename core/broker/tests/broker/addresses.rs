@@ -1,4 +1,5 @@
-//! Links and operators' commands read an address in the same way, and the number of queues has a limit.
+//! Links and operators' commands read an address in the same way, and the number of queues has a
+//! limit.
 
 use crate::world::{World, each, each_with};
 use packhorse_broker::{Command, Options, QueuePatch, Reply};
@@ -50,15 +51,18 @@ fn every_spelling_means_the_same_queue_to_links_and_commands() {
                 matches!(world.put(address, patch), Reply::Created { new: true, .. }),
                 "{address}"
             );
+
             world.fill(address, 0..4);
             assert_eq!(world.queue(address).name, "orders");
             reject_first(world, address);
+
             let command = Command::QueueMove {
                 from: address.into(),
                 to: "/queues/dead".into(),
                 limit: 1,
             };
             assert_eq!(world.ask(command), Reply::Moved { messages: 1 });
+
             assert_eq!(
                 world.ask(Command::QueuePurge {
                     name: address.into(),
@@ -67,6 +71,7 @@ fn every_spelling_means_the_same_queue_to_links_and_commands() {
                 Reply::Purged { messages: 2 }
             );
             assert_eq!(names(world), ["dead", "orders"]);
+
             let command = Command::QueueDelete {
                 name: address.into(),
                 force: true,
@@ -74,6 +79,7 @@ fn every_spelling_means_the_same_queue_to_links_and_commands() {
             };
             assert_eq!(world.ask(command), Reply::Deleted { messages: 0 });
         }
+
         assert_eq!(world.queue("dead").counters.ready, 12);
     });
 }
@@ -200,8 +206,10 @@ fn a_queue_is_a_dead_letter_queue_while_another_names_it() {
                     },
                 );
             }
+
             world.fill("dead", [1]);
             world.restart();
+
             for (source, stays) in [("a", 1), ("b", 0)] {
                 world.ask(Command::QueueDelete {
                     name: source.into(),

@@ -31,10 +31,12 @@ fn a_queue_is_created_once_and_the_answer_waits_for_its_record() {
             patch: patch.clone(),
         };
         let last = usize::from(world.kind.shards) - 1;
+
         let a = world.command(0, put.clone());
         let b = world.command(last, put.clone());
         world.run();
         assert!(world.reply(a).is_none() && world.reply(b).is_none());
+
         world.flush();
         let mut new = 0;
         for id in [a, b] {
@@ -47,6 +49,7 @@ fn a_queue_is_created_once_and_the_answer_waits_for_its_record() {
             }
         }
         assert_eq!(new, 1, "one of them has made it");
+
         world.free_store();
         assert!(matches!(
             world.put("q", patch),
@@ -66,10 +69,12 @@ fn creations_under_way_with_other_settings_conflict() {
                 ..QueuePatch::default()
             },
         };
+
         let a = world.command(0, put(3));
         let b = world.command(0, put(4));
         world.run();
         world.free_store();
+
         assert!(matches!(
             world.reply(a),
             Some(Reply::Created { new: true, .. })
@@ -86,6 +91,7 @@ fn creations_under_way_with_other_settings_conflict() {
 fn other_arguments_on_an_existing_queue_are_a_conflict_that_names_the_difference() {
     each(|world| {
         world.declare("q");
+
         for (patch, words) in [
             (
                 QueuePatch {
@@ -110,6 +116,7 @@ fn other_arguments_on_an_existing_queue_are_a_conflict_that_names_the_difference
             ),
         ] {
             let refusal = refusal(world.put("q", patch));
+
             assert_eq!(
                 (refusal.kind, refusal.code),
                 (RefusalKind::Conflict, "queue-exists")
@@ -159,6 +166,7 @@ fn lists_go_by_pages_over_the_shards() {
         for name in names.iter().rev() {
             world.declare(name);
         }
+
         let mut all = Vec::new();
         for shard in 0..usize::from(world.kind.shards) {
             let mut after = None;
@@ -172,6 +180,7 @@ fn lists_go_by_pages_over_the_shards() {
                 ) else {
                     panic!("a page")
                 };
+
                 assert!(page.queues.len() <= 4);
                 assert!(
                     page.queues
@@ -179,6 +188,7 @@ fn lists_go_by_pages_over_the_shards() {
                         .all(|queue| usize::from(queue.shard) == shard)
                 );
                 assert!(page.queues.is_sorted_by(|a, b| a.name < b.name));
+
                 after = page.queues.last().map(|queue| queue.name.clone());
                 all.extend(page.queues.into_iter().map(|queue| queue.name));
                 if !page.more {
@@ -186,6 +196,7 @@ fn lists_go_by_pages_over_the_shards() {
                 }
             }
         }
+
         all.sort();
         assert_eq!(all, names);
     });
@@ -223,10 +234,12 @@ fn deleting_ends_the_links_and_waits_for_its_record() {
         let t = world[d].sender("q");
         let u = world[d].receiver("q", 5);
         world.run();
+
         for n in 0..4 {
             world[c].send(s, number(n));
         }
         world.run();
+
         world.hold_store();
         let id = world.command(
             0,
@@ -238,6 +251,7 @@ fn deleting_ends_the_links_and_waits_for_its_record() {
         );
         world.run();
         assert!(world.reply(id).is_none());
+
         world.free_store();
         assert_eq!(world.reply(id), Some(Reply::Deleted { messages: 4 }));
         for (client, link) in [(c, s), (c, r), (d, t), (d, u)] {
@@ -250,6 +264,7 @@ fn deleting_ends_the_links_and_waits_for_its_record() {
             world.ask(Command::QueueGet { name: "q".into() }),
             Reply::Refused(_)
         ));
+
         world.restart();
         assert!(matches!(
             world.ask(Command::QueueGet { name: "q".into() }),
@@ -289,9 +304,11 @@ fn deleting_while_messages_and_attaches_are_under_way_answers_everybody() {
         let c = world.client("c");
         let s = world[c].sender("q");
         world.run();
+
         world.hold_store();
         world[c].send(s, number(1));
         world.run();
+
         let id = world.command(
             0,
             Command::QueueDelete {
@@ -301,10 +318,12 @@ fn deleting_while_messages_and_attaches_are_under_way_answers_everybody() {
             },
         );
         world.turn();
+
         world[c].send(s, number(2));
         let d = world.client("d");
         let r = world[d].receiver("q", 1);
         world.run();
+
         world.free_store();
         assert!(matches!(world.reply(id), Some(Reply::Deleted { .. })));
         assert_eq!(
@@ -326,6 +345,7 @@ fn counters_right_after_each_step() {
         let s = world[c].sender("q");
         let r = world[c].receiver("q", 3);
         world.run();
+
         for n in 0..5 {
             world[c].send(s, number(n));
         }
@@ -340,6 +360,7 @@ fn counters_right_after_each_step() {
             (1, 0, 5)
         );
         assert_eq!(counters.bytes, 5 * 21);
+
         world[c].accept(r, 0);
         world[c].release(r, 1);
         world[c].modify(r, 2, true, false, &[]);
@@ -354,6 +375,7 @@ fn counters_right_after_each_step() {
             (1, 0)
         );
         assert_eq!(counters.bytes, 4 * 21);
+
         world[c].credit(r, 4);
         world.run();
         assert_eq!(
@@ -361,6 +383,7 @@ fn counters_right_after_each_step() {
             1,
             "it counts when it is delivered again"
         );
+
         world[c].reject(r, 3, "x", "y");
         world.run();
         let counters = world.queue("q").counters;

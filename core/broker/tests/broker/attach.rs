@@ -161,6 +161,7 @@ fn what_is_not_there_yet_is_not_implemented() {
                 "{terminus:?}"
             );
         }
+
         let receivers = [
             Source {
                 address: Some("$management"),
@@ -183,6 +184,7 @@ fn what_is_not_there_yet_is_not_implemented() {
                 "{terminus:?}"
             );
         }
+
         assert!(world.logged("not supported"));
     });
 }
@@ -207,6 +209,7 @@ fn a_selector_by_either_descriptor_is_echoed_and_unknown_filters_are_left_out() 
                 put_string(out, "color = 'red'");
             });
             let filter = Map::from_encoded(&encoded, &Limits::default()).unwrap();
+
             let c = world.client(key);
             let link = world[c].attach(
                 0,
@@ -223,6 +226,7 @@ fn a_selector_by_either_descriptor_is_echoed_and_unknown_filters_are_left_out() 
                 world[c].links[link].answer
             );
         }
+
         let mut encoded = Vec::new();
         ValueWriter::map(&mut encoded, |map| {
             put_symbol(map.next(), "color");
@@ -231,6 +235,7 @@ fn a_selector_by_either_descriptor_is_echoed_and_unknown_filters_are_left_out() 
             put_string(out, "red");
         });
         let filter = Map::from_encoded(&encoded, &Limits::default()).unwrap();
+
         let c = world.client("other");
         let attach = source(Source {
             address: Some("q"),
@@ -239,6 +244,7 @@ fn a_selector_by_either_descriptor_is_echoed_and_unknown_filters_are_left_out() 
         });
         let link = world[c].attach(0, &attach);
         world.run();
+
         assert!(world[c].links[link].attached);
         assert!(
             !world[c].links[link].answer.contains("color"),
@@ -307,12 +313,15 @@ fn the_answer_says_what_is_held() {
         });
         attach.snd_settle_mode = SenderSettleMode::Settled;
         attach.rcv_settle_mode = ReceiverSettleMode::Second;
+
         world[p].attach(&attach);
         world.run();
+
         let limits = Limits::default();
         let frames = world[p].frames.clone();
         let (answer, _) = Attach::decode(&frames.last().unwrap()[8..], &limits).unwrap();
         let source = answer.source.unwrap();
+
         assert_eq!(source.address, Some("q"));
         assert_eq!(
             source.durable,
@@ -331,6 +340,7 @@ fn the_answer_says_what_is_held() {
             Some(packhorse_amqp10::codec::Outcome::Accepted)
         );
         assert_eq!(source.capabilities.iter().collect::<Vec<_>>(), ["queue"]);
+
         assert_eq!(answer.snd_settle_mode, SenderSettleMode::Settled);
         assert_eq!(answer.rcv_settle_mode, ReceiverSettleMode::Second);
         assert_eq!(answer.initial_delivery_count, Some(0));
@@ -345,9 +355,11 @@ fn the_peer_leaves_while_its_queue_is_being_created() {
         world[p].attach_receiver("r", 0, "slow");
         world[p].flow(0, 0, 10, false);
         world.run();
+
         world[p].detach(0, true);
         world.run();
         world.flush();
+
         let said = world[p].said();
         assert_eq!(
             said.last().map(String::as_str),
@@ -355,11 +367,13 @@ fn the_peer_leaves_while_its_queue_is_being_created() {
             "{said:?}"
         );
         assert_eq!(world.queue("slow").counters.consumers, 0);
+
         let c = world.client("gone");
         world[c].receiver("slower", 1);
         world.run();
         world.kill(c);
         world.run();
+
         world.free_store();
         assert_eq!(world.queue("slower").counters.consumers, 0);
     });

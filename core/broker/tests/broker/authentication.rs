@@ -24,6 +24,7 @@ fn with_users_loopback_needs_a_password_too() {
             ("PLAIN", b"\0ann\0guess", "auth"),
             ("PLAIN", b"\0guess\0secret", "auth"),
         ];
+
         for (mechanism, response, outcome) in
             attempts
                 .into_iter()
@@ -40,6 +41,7 @@ fn with_users_loopback_needs_a_password_too() {
                 && !world.logged("guess")
                 && !world.logged("secret")
         );
+
         let p = world.peer();
         world[p].raw(&PROTOCOL_HEADER);
         world.run();
@@ -140,6 +142,7 @@ fn a_waiting_login_ends_with_its_connection_or_its_password() {
         world.set_users(users(&[("ann", "")]));
         world.held_logins = Some(Vec::new());
         let [impatient, outdated] = [world.peer(), world.peer()];
+
         [impatient, outdated]
             .into_iter()
             .for_each(|p| world[p].login("PLAIN", Some(ANN)));
@@ -148,10 +151,12 @@ fn a_waiting_login_ends_with_its_connection_or_its_password() {
             !world.peer_pipe(impatient).paused,
             "a paused socket would hide the hang-up"
         );
+
         world.cut_pipe(world[impatient].pipe, Lost::Eof);
         let mut changed = users(&[("ann", "")]);
         changed.get_mut("ann").unwrap().password = None;
         world.set_users(changed);
+
         let held = world.held_logins.take().unwrap();
         assert_eq!(
             held.iter()
@@ -159,6 +164,7 @@ fn a_waiting_login_ends_with_its_connection_or_its_password() {
                 .sum::<usize>(),
             1
         );
+
         held.into_iter()
             .for_each(|(shard, check)| world.check_login(shard, check));
         world.run();

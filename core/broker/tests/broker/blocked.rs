@@ -55,6 +55,7 @@ fn a_producer_without_credit_is_blocked_until_the_queue_has_capacity() {
             blocked(world).is_empty(),
             "a full queue alone blocks nobody"
         );
+
         let c = world.client("c");
         let s = world[c].sender("small");
         world[c].send(s, number(3));
@@ -66,6 +67,7 @@ fn a_producer_without_credit_is_blocked_until_the_queue_has_capacity() {
             ),
             (vec!["small 1".into()], 1)
         );
+
         world.ask(Command::QueuePurge {
             name: "small".into(),
             by: None,
@@ -108,7 +110,8 @@ fn a_new_queue_does_not_inherit_the_blocked_producers_of_a_deleted_one() {
             force: true,
             by: None,
         });
-        // Enough queues that one of them takes the deleted queue's slot, on whichever shard that is.
+        // Enough queues that one of them takes the deleted queue's slot, on whichever shard that
+        // is.
         (0..8).for_each(|n| world.declare(&format!("q{n}")));
         assert!(blocked(world).is_empty());
     });
@@ -120,12 +123,15 @@ fn the_producers_of_a_topic_count_for_its_fullest_subscription() {
         set_rules(world, &[("t", "max_messages=2")]);
         DURABLE.take(world, "slow");
         DURABLE.take(world, "fast");
+
         let c = world.client("c");
         let s = world[c].sender(TOPIC);
         (0..3).for_each(|n| _ = world[c].send(s, number(n)));
         world.run();
+
         DURABLE.take(world, "fast");
         assert_eq!(blocked(world), ["topic://t 1"]);
+
         let query = SurveyQuery::new(
             QueueFilter::Containing("t::".into()),
             QueueOrder::BlockedFirst,
@@ -143,6 +149,7 @@ fn the_producers_of_a_topic_count_for_its_fullest_subscription() {
                     .map(|queue| (queue.name.contains("slow"), queue.figures.symptom())),
             );
         }
+
         rows.sort();
         assert_eq!(rows, [(false, None), (true, Some("producers blocked"))]);
     });

@@ -1,5 +1,5 @@
-//! Branches of XA over AMQP: the whole tour, every verb in every state that a client can reach, crashes between the verbs, joins
-//! from other connections.
+//! Branches of XA over AMQP: the whole tour, every verb in every state that a client can reach,
+//! crashes between the verbs, joins from other connections.
 
 use crate::coordinator::{
     answer, ask, commit, controlled, declare, discharge, end, forget, prepare, recover, rollback,
@@ -38,7 +38,8 @@ fn begin(world: &mut World, c: C, control: usize, g: &[u8]) -> Vec<u8> {
     world[c].links[control].declared.last().unwrap().clone()
 }
 
-/// Queue `q` holds 0 to 3; branch X has acknowledged 0 and 1 and added 10 and 11, and its work has ended.
+/// Queue `q` holds 0 to 3; branch X has acknowledged 0 and 1 and added 10 and 11, and its work has
+/// ended.
 fn worked(world: &mut World) -> Worker {
     world.fill("q", 0..4);
     let w = worker(world, "x", 2);
@@ -88,6 +89,7 @@ fn the_whole_tour() {
     each(|world| {
         let w = prepared(world);
         assert_eq!(recover(world, w.c, w.control), [X]);
+
         assert_eq!(prepare(world, w.c, w.control, X), "xa 0", "asked again");
         assert_eq!(
             commit(world, w.c, w.control, X, true),
@@ -97,6 +99,7 @@ fn the_whole_tour() {
         assert_eq!(end(world, w.c, w.control, X, flags::SUCCESS), "xa -6");
         assert_eq!(start(world, w.c, w.control, X, flags::JOIN), "xa -6");
         assert_eq!(forget(world, w.c, w.control, X), "xa -6");
+
         assert_eq!(commit(world, w.c, w.control, X, false), "xa 0");
         assert_eq!(
             commit(world, w.c, w.control, X, false),
@@ -104,9 +107,11 @@ fn the_whole_tour() {
             "remembered"
         );
         assert!(recover(world, w.c, w.control).is_empty());
+
         world[w.c].close();
         world.run();
         assert_eq!(numbers(world), [2, 3, 10, 11]);
+
         let (m, control) = manager(world);
         // A name that was used may be used again, and what was remembered of it is forgotten.
         begin(world, m, control, X);
@@ -143,14 +148,17 @@ fn a_prepared_branch_survives_and_is_rolled_back() {
     each(|world| {
         prepared(world);
         world.crash(2);
+
         let (m, control) = manager(world);
         let k = world.client("k");
         let r = world[k].receiver("q", 1);
         world.run();
         assert_eq!(world[k].numbers(r), [2]);
+
         assert_eq!(rollback(world, m, control, X), "xa 0");
         assert_eq!(world.queue("q").counters.depth, 4);
         assert_eq!(browse(world), [0, 1, 2, 3]);
+
         world[k].accept(r, 0);
         world[k].credit(r, 10);
         world.run();
@@ -161,6 +169,7 @@ fn a_prepared_branch_survives_and_is_rolled_back() {
             .map(|got| got.deliveries())
             .collect();
         assert_eq!(&deliveries[1..3], [1, 1], "they were seen");
+
         world[k].accept_all(r);
         world.run();
         assert_eq!(world.queue("q").counters.depth, 0);
@@ -193,9 +202,11 @@ fn time_does_nothing_to_what_is_prepared() {
 fn a_prepare_whose_answer_is_missing_was_written_or_never_was() {
     let never = std::cell::Cell::new(0);
     let written = std::cell::Cell::new(0);
+
     each(|world| {
         for seed in 0..12 {
             let w = worked(world);
+
             world.hold_store();
             let request = XaPrepare {
                 format_id: 1,
@@ -205,8 +216,10 @@ fn a_prepare_whose_answer_is_missing_was_written_or_never_was() {
             let token = world[w.c].request(w.control, &Request::Prepare(request));
             world.run();
             assert_eq!(answer(world, w.c, w.control, token), "nothing");
+
             world.crash(seed);
             world.free_store();
+
             let (m, control) = manager(world);
             if recover(world, m, control).is_empty() {
                 assert_eq!(prepare(world, m, control, X), "xa -4");
@@ -219,6 +232,7 @@ fn a_prepare_whose_answer_is_missing_was_written_or_never_was() {
             assert_eq!(numbers(world), [0, 1, 2, 3]);
         }
     });
+
     assert!(
         never.get() > 5 && written.get() > 5,
         "both happen: {} {}",
@@ -234,9 +248,11 @@ fn a_prepare_whose_answer_is_missing_was_written_or_never_was() {
 fn a_decision_whose_answer_is_missing_is_asked_for_again() {
     let open = std::cell::Cell::new(0);
     let decided = std::cell::Cell::new(0);
+
     each(|world| {
         for seed in 0..12 {
             let w = prepared(world);
+
             world.hold_store();
             let request = XaCommit {
                 format_id: 1,
@@ -248,8 +264,10 @@ fn a_decision_whose_answer_is_missing_is_asked_for_again() {
             world.run();
             assert_eq!(answer(world, w.c, w.control, token), "nothing");
             assert_eq!(browse(world), [2, 3], "nothing is seen before");
+
             world.crash(seed);
             world.free_store();
+
             let (m, control) = manager(world);
             if recover(world, m, control).is_empty() {
                 decided.set(decided.get() + 1);
@@ -260,6 +278,7 @@ fn a_decision_whose_answer_is_missing_is_asked_for_again() {
             assert_eq!(numbers(world), [2, 3, 10, 11]);
         }
     });
+
     assert!(
         open.get() > 5 && decided.get() > 5,
         "both happen: {} {}",
@@ -334,6 +353,7 @@ fn two_branches_in_one_queue() {
         let x = worker(world, "x", 4);
         let second = world[x.c].controller(0, "second");
         world.run();
+
         let one = begin(world, x.c, x.control, X);
         let two = begin(world, x.c, second, b"Y");
         for at in 0..4 {
@@ -346,13 +366,16 @@ fn two_branches_in_one_queue() {
             );
         }
         world.run();
+
         for (control, g) in [(x.control, X), (second, b"Y")] {
             assert_eq!(end(world, x.c, control, g, flags::SUCCESS), "xa 0");
             assert_eq!(prepare(world, x.c, control, g), "xa 0");
         }
+
         world.crash(4);
         let (m, control) = manager(world);
         assert_eq!(recover(world, m, control), [X, b"Y"]);
+
         assert_eq!(commit(world, m, control, b"Y", false), "xa 0");
         assert_eq!(rollback(world, m, control, X), "xa 0");
         assert_eq!(world.take("q"), [(0, 1), (2, 1)]);
@@ -364,6 +387,7 @@ fn two_branches_in_one_queue() {
 fn what_another_branch_holds_cannot_be_acknowledged() {
     each(|world| {
         let w = prepared(world);
+
         // The same delivery, said to be acknowledged in another branch and outside of any.
         let txn = begin(world, w.c, w.control, b"Y");
         let state = packhorse_amqp10::codec::DeliveryState::Transactional(
@@ -391,6 +415,7 @@ fn what_another_branch_holds_cannot_be_acknowledged() {
             world.pipe_of(w.c).to_broker.extend_from_slice(&frame);
             world.run();
         }
+
         assert_eq!(end(world, w.c, w.control, b"Y", flags::SUCCESS), "xa 0");
         assert_eq!(
             prepare(world, w.c, w.control, b"Y"),
@@ -398,6 +423,7 @@ fn what_another_branch_holds_cannot_be_acknowledged() {
             "XA_RBINTEGRITY"
         );
         assert_eq!(counts(world), [2, 2, 2, 4], "X is as it was");
+
         assert_eq!(commit(world, w.c, w.control, X, false), "xa 0");
     });
 }
@@ -459,16 +485,20 @@ fn a_branch_that_takes_too_long() {
             "declared"
         );
         let txn = world[w.c].links[w.control].declared.last().unwrap().clone();
+
         world[w.c].decide_in(&txn, w.r, 0, ACCEPTED, true);
         let k = world.client("k");
         let r = world[k].receiver("q", 1);
+
         world.pass(990);
         assert!(world[k].links[r].got.is_empty());
+
         world.pass(20);
         assert_eq!(
             (world[k].numbers(r), world[k].links[r].got[0].deliveries()),
             (vec![0], 1)
         );
+
         let late = world[w.c].send_in(&txn, w.s, number(1), false);
         world.run();
         // Where the branch's home is another shard, the refusal comes behind the answer.
@@ -487,6 +517,7 @@ fn a_branch_that_takes_too_long() {
             .contains(&&told[..]),
             "{told}"
         );
+
         assert_eq!(
             end(world, w.c, w.control, X, flags::SUCCESS),
             "xa 106",
@@ -550,6 +581,7 @@ fn names_differ_by_their_format_and_have_bounds() {
         let (c, control) = controlled(world, "c");
         let second = world[c].controller(0, "second");
         world.run();
+
         for (link, format_id) in [(control, 1), (second, 2)] {
             let start = XaStart {
                 format_id,
@@ -560,6 +592,7 @@ fn names_differ_by_their_format_and_have_bounds() {
             };
             assert_eq!(ask(world, c, link, &Request::Start(start)), "declared");
         }
+
         for part in [&[7; 64][..], &[7; 65]] {
             let prepare = XaPrepare {
                 format_id: 1,
@@ -578,10 +611,12 @@ fn suspended_here_and_resumed_elsewhere() {
     each(|world| {
         world.fill("q", 0..2);
         let w = worker(world, "x", 2);
+
         let first = begin(world, w.c, w.control, X);
         world[w.c].decide_in(&first, w.r, 0, ACCEPTED, true);
         world.run();
         assert_eq!(end(world, w.c, w.control, X, flags::SUSPEND), "xa 0");
+
         // What comes under the old id is in nothing.
         let late = world[w.c].send_in(&first, w.s, number(9), false);
         world.run();
@@ -590,6 +625,7 @@ fn suspended_here_and_resumed_elsewhere() {
             told.iter().find(|(t, _)| *t == late).unwrap().1,
             "rejected amqp:transaction:unknown-id"
         );
+
         assert_eq!(
             rollback(world, w.c, w.control, X),
             "xa -6",
@@ -597,16 +633,20 @@ fn suspended_here_and_resumed_elsewhere() {
         );
         assert_eq!(start(world, w.c, w.control, X, flags::RESUME), "declared");
         assert_eq!(end(world, w.c, w.control, X, flags::SUSPEND), "xa 0");
+
         let (other, theirs) = controlled(world, "other");
         let s = world[other].sender("q");
         world.run();
+
         assert_eq!(start(world, other, theirs, X, flags::RESUME), "declared");
         let txn = world[other].links[theirs].declared.last().unwrap().clone();
         world[other].send_in(&txn, s, number(10), false);
         world.run();
+
         assert_eq!(end(world, other, theirs, X, flags::SUCCESS), "xa 0");
         assert_eq!(rollback(world, other, theirs, X), "xa 0");
         assert_eq!(counts(world)[0], 1, "the other one is still with the first");
+
         // A suspended one whose link goes is rolled back, and its name is free again.
         begin(world, w.c, w.control, X);
         assert_eq!(end(world, w.c, w.control, X, flags::SUSPEND), "xa 0");
@@ -642,14 +682,17 @@ fn one_branch_over_two_connections() {
         world.declare("out");
         let w = worker(world, "x", 1);
         let txn = begin(world, w.c, w.control, X);
+
         let (other, theirs) = controlled(world, "other");
         let s = world[other].sender("out");
         world.run();
         assert_eq!(start(world, other, theirs, X, flags::JOIN), "declared");
         let joined = world[other].links[theirs].declared.last().unwrap().clone();
+
         world[w.c].decide_in(&txn, w.r, 0, ACCEPTED, true);
         world[other].send_in(&joined, s, number(10), false);
         world.run();
+
         assert_eq!(end(world, w.c, w.control, X, flags::SUCCESS), "xa 0");
         assert_eq!(
             prepare(world, w.c, w.control, X),
@@ -658,9 +701,11 @@ fn one_branch_over_two_connections() {
         );
         assert_eq!(end(world, other, theirs, X, flags::SUCCESS), "xa 0");
         assert_eq!(prepare(world, other, theirs, X), "xa 0");
+
         world.crash(10);
         let (m, control) = manager(world);
         assert_eq!(commit(world, m, control, X, false), "xa 0");
+
         assert_eq!(world.take("q"), []);
         assert_eq!(world.take("out"), [(10, 0)]);
     });
@@ -677,18 +722,21 @@ fn a_queue_with_work_in_doubt_is_not_deleted() {
                 reason: "it has to go".into(),
             })
         };
+
         let code = world.refused(Command::QueueDelete {
             name: "q".into(),
             force: false,
             by: by(),
         });
         assert_eq!(code, "queue-in-doubt");
+
         let reply = world.ask(Command::QueueDelete {
             name: "q".into(),
             force: true,
             by: by(),
         });
         assert!(matches!(reply, Reply::Deleted { .. }), "{reply:?}");
+
         let (m, control) = manager(world);
         assert_eq!(recover(world, m, control), [X]);
         assert_eq!(
@@ -757,6 +805,7 @@ fn other_outcomes_wait_for_the_decision() {
     each(|world| {
         world.fill("q", 0..4);
         let w = worker(world, "x", 4);
+
         for (at, g, commits) in [(0, b"A", true), (1, b"B", false)] {
             let txn = begin(world, w.c, w.control, g);
             world[w.c].decide_in(
@@ -768,16 +817,19 @@ fn other_outcomes_wait_for_the_decision() {
             );
             world[w.c].decide_in(&txn, w.r, at + 2, ACCEPTED, true);
             world.run();
+
             assert_eq!(end(world, w.c, w.control, g, flags::SUCCESS), "xa 0");
             assert_eq!(prepare(world, w.c, w.control, g), "xa 0");
             let before = world.queue("q").counters;
             assert_eq!(before.dead_lettered_total, u64::from(!commits), "{g:?}");
+
             if commits {
                 assert_eq!(commit(world, w.c, w.control, g, false), "xa 0");
             } else {
                 assert_eq!(rollback(world, w.c, w.control, g), "xa 0");
             }
         }
+
         world[w.c].close();
         world.run();
         assert_eq!(numbers(world), [1, 3]);
@@ -792,6 +844,7 @@ fn other_outcomes_survive_with_their_branch() {
             world.fill("q", 0..4);
             let w = worker(world, "x", 4);
             let txn = begin(world, w.c, w.control, g);
+
             let failed = Modified {
                 delivery_failed: true,
                 undeliverable_here: false,
@@ -808,16 +861,20 @@ fn other_outcomes_survive_with_their_branch() {
                 world[w.c].decide_in(&txn, w.r, at, Some(outcome), true);
             }
             world.run();
+
             assert_eq!(end(world, w.c, w.control, g, flags::SUCCESS), "xa 0");
             assert_eq!(prepare(world, w.c, w.control, g), "xa 0");
+
             world.crash(1);
             assert_eq!(counts(world), [0, 0, 4, 4], "nothing has happened");
+
             let (m, control) = manager(world);
             if commits {
                 assert_eq!(commit(world, m, control, g, false), "xa 0");
             } else {
                 assert_eq!(rollback(world, m, control, g), "xa 0");
             }
+
             world.crash(2);
             let (left, letters): (&[(u64, u32)], &[u64]) = if commits {
                 (&[(0, 0), (1, 1)], &[2])
@@ -842,6 +899,7 @@ fn many_branches_are_listed_in_pages_that_fit_the_peers_frames() {
     each(|world| {
         let w = worker(world, "x", 0);
         let names: Vec<Vec<u8>> = (0..20).map(|n| vec![b'a' + n; 60]).collect();
+
         for g in &names {
             let txn = begin(world, w.c, w.control, g);
             world[w.c].send_in(&txn, w.s, number(1), false);
@@ -849,9 +907,11 @@ fn many_branches_are_listed_in_pages_that_fit_the_peers_frames() {
             assert_eq!(end(world, w.c, w.control, g, flags::SUCCESS), "xa 0");
             assert_eq!(prepare(world, w.c, w.control, g), "xa 0");
         }
+
         let c = world.narrow_client("narrow", 1_000, 700);
         let control = world[c].controller(0, "control");
         world.run();
+
         let mut pages = 0;
         loop {
             let last = world[c].links[control].listed.last().cloned();
@@ -867,13 +927,16 @@ fn many_branches_are_listed_in_pages_that_fit_the_peers_frames() {
                 &Request::Recover(XaRecover { after, max: 1000 }),
             );
             pages += 1;
+
             if answer == "xa 0" {
                 break;
             }
             assert_eq!(answer, "xa 0 more");
         }
+
         assert_eq!(world[c].links[control].listed, names);
         assert!(pages > 3, "{pages}");
+
         for g in &names {
             assert_eq!(rollback(world, c, control, g), "xa 0");
         }

@@ -14,6 +14,7 @@ fn a_browser_sees_everything_once_in_order_and_holds_nothing() {
             world[c].send(s, Msg::new(n).priority(priority).bytes());
         }
         world.run();
+
         let b = world[c].browser("q", 100);
         world.run();
         assert!(
@@ -27,6 +28,7 @@ fn a_browser_sees_everything_once_in_order_and_holds_nothing() {
             (counters.ready, counters.acquired, counters.consumers),
             (4, 0, 1)
         );
+
         let r = world[c].receiver("q", 100);
         world.run();
         assert_eq!(world[c].numbers(r), [2, 0, 1, 3]);
@@ -37,6 +39,7 @@ fn a_browser_sees_everything_once_in_order_and_holds_nothing() {
                 .all(|got| got.deliveries() == 0),
             "a look is no delivery"
         );
+
         assert_eq!(world[c].accept_all(r), 4);
         world.run();
         assert_eq!(world[c].numbers(b), [2, 0, 1, 3], "once each");
@@ -58,6 +61,7 @@ fn what_a_browser_says_of_a_message_has_no_effect() {
             let b = world[c].receiver_with(0, "b", "q", terms);
             world.run();
             assert_eq!(world[c].numbers(b), [0, 1, 2, 3, 4]);
+
             world[c].accept(b, 0);
             world[c].release(b, 1);
             world[c].reject(b, 2, "x", "y");
@@ -69,12 +73,14 @@ fn what_a_browser_says_of_a_message_has_no_effect() {
                 false,
             );
             world.run();
+
             assert!(
                 world[c].links[b].got[4].settled_later,
                 "who asks for an answer gets one"
             );
             assert_eq!(world.queue("q").counters.ready, 5);
             assert!(!world.exists("DLQ"));
+
             let r = world[c].receiver("q", 10);
             world.run();
             assert_eq!(world[c].numbers(r), [0, 1, 2, 3, 4]);
@@ -85,6 +91,7 @@ fn what_a_browser_says_of_a_message_has_no_effect() {
                     .all(|got| got.deliveries() == 0)
             );
             assert_eq!(world[c].links[r].got[3].annotation("x-opt-mine"), None);
+
             // And its end brings nothing back.
             world[c].detach(b, true);
             world.run();
@@ -127,14 +134,17 @@ fn credit_bounds_a_browser_and_its_place_outlives_what_stood_there() {
         let b = world[c].browser("q", 3);
         world.run();
         assert_eq!(world[c].numbers(b), [0, 1, 2]);
+
         let r = world[c].receiver("q", 5);
         world.run();
         world[c].accept_all(r);
         world.run();
         assert_eq!(world.queue("q").counters.ready, 5);
+
         world[c].credit(b, 100);
         world.run();
         assert_eq!(world[c].numbers(b), [0, 1, 2, 5, 6, 7, 8, 9]);
+
         assert_eq!(
             world.ask(Command::QueuePurge {
                 name: "q".into(),
@@ -202,10 +212,12 @@ fn browsers_and_consumers_hinder_each_other_in_nothing() {
             browses: true,
             ..settled
         };
+
         let b = world[c].receiver_with(0, "b", "q", browsing);
         let r = world[c].receiver_with(0, "r", "q", settled);
         let again = world[c].browser("q", 5000);
         world.run();
+
         assert_eq!(
             world[c].numbers(r),
             (0..2000).collect::<Vec<_>>(),

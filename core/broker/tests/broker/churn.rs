@@ -23,6 +23,7 @@ fn the_names_of_closed_links_are_released() {
             ];
             world.run();
             assert_eq!(size(world, "link names"), 3);
+
             match round % 4 {
                 0 => links
                     .into_iter()
@@ -32,6 +33,7 @@ fn the_names_of_closed_links_are_released() {
                 _ => world.kill(c),
             }
             world.run();
+
             assert_eq!(
                 ["link names", "links", "producers", "subscribers"].map(|table| size(world, table)),
                 [0; 4]
@@ -45,6 +47,7 @@ fn takeovers_use_no_attempt_and_raise_an_alarm_when_repeated() {
     each(|world| {
         world.fill("q", 0..3);
         let mut peers = Vec::new();
+
         for round in 0..25 {
             let c = world.client("replica");
             let link = world[c].receiver_with(
@@ -58,10 +61,12 @@ fn takeovers_use_no_attempt_and_raise_an_alarm_when_repeated() {
             );
             world.run();
             peers.push(world.pipe_of(c).id.0);
+
             assert_eq!(world[c].numbers(link), [0, 1, 2]);
             assert_eq!(world[c].links[link].got[0].deliveries(), round.min(1));
             assert_eq!(world.alarms() == ["link-takeover"], round >= 3);
         }
+
         assert!(!world.exists("DLQ"));
         let Reply::Shard(report) = world.ask_at(0, Command::Status) else {
             panic!("not a report")
@@ -72,6 +77,7 @@ fn takeovers_use_no_attempt_and_raise_an_alarm_when_repeated() {
             peers[24], peers[23]
         );
         assert_eq!(report.alarms[0].text, expected);
+
         world.pass(120_000);
         assert!(world.alarms().is_empty());
     });
@@ -85,15 +91,18 @@ fn unsettled_deliveries_of_a_branch_end_whoever_decides_it() {
             let (c, control) = controlled(world, "worker");
             let (other, other_control) = controlled(world, "manager");
             let r = world[c].receiver("q", 2);
+
             assert_eq!(start(world, c, control, b"x", flags::NONE), "declared");
             let txn = world[c].links[control].declared[0].clone();
             (0..2).for_each(|at| world[c].decide_in(&txn, r, at, Some(Outcome::Accepted), false));
             world.run();
+
             assert_eq!(end(world, c, control, b"x", flags::SUCCESS), "xa 0");
             if !matches!(decider, "one phase" | "timeout") {
                 assert_eq!(prepare(world, other, other_control, b"x"), "xa 0");
             }
             assert!(world[c].links[r].got.iter().all(|got| !got.settled_later));
+
             match decider {
                 "rollback" => assert_eq!(rollback(world, other, other_control, b"x"), "xa 0"),
                 "timeout" => (0..31).for_each(|_| world.pass(10_000)),
@@ -113,6 +122,7 @@ fn unsettled_deliveries_of_a_branch_end_whoever_decides_it() {
                     "xa 0"
                 ),
             }
+
             assert!(
                 world[c].links[r].got.iter().all(|got| got.settled_later),
                 "{decider}"

@@ -1,4 +1,5 @@
-//! What real clients do that is unusual: a late `open`, PLAIN in two steps, a footer before the body.
+//! What real clients do that is unusual: a late `open`, PLAIN in two steps, a footer before the
+//! body.
 
 use crate::world::{each, each_with};
 use packhorse_amqp10::codec::{Open, PROTOCOL_HEADER, SaslResponse};
@@ -15,12 +16,14 @@ fn a_peer_that_has_logged_in_may_open_a_day_later() {
             world[p].raw(&PROTOCOL_HEADER[..early]);
             (p, early)
         });
+
         world.run();
         world.pass(86_400_000);
         let Reply::Shard(report) = world.ask_at(0, Command::Status) else {
             panic!("a report")
         };
         assert_eq!(report.connections, 2);
+
         for (p, early) in peers {
             world[p].raw(&PROTOCOL_HEADER[early..]);
             world[p].frame(0, |out| {
@@ -130,10 +133,12 @@ fn a_handle_or_channel_may_be_reused_before_its_end_is_answered() {
     each(|world| {
         let p = world.peer_open("c");
         world[p].attach_sender("old", 0, "q");
+
         for (n, name) in (0..).zip(["same handle", "same channel"]) {
             world.run();
             world.hold_store();
             world[p].transfer(0, n, &crate::world::number(n.into()));
+
             if n == 0 {
                 world[p].detach(0, true);
             } else {
@@ -144,6 +149,7 @@ fn a_handle_or_channel_may_be_reused_before_its_end_is_answered() {
             world.run();
             world.free_store();
         }
+
         world.run();
         world[p].transfer(0, 0, &crate::world::number(2));
         assert_eq!(

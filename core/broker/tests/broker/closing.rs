@@ -17,6 +17,7 @@ fn amqp_answers_a_detach_end_or_close_when_settlements_are_durable() {
                     .iter()
                     .any(|frame| frame.starts_with("transfer"))
             );
+
             world.hold_store();
             world[p].dispose(
                 0,
@@ -31,9 +32,11 @@ fn amqp_answers_a_detach_end_or_close_when_settlements_are_durable() {
             }
             world.run();
             assert_eq!(world[p].said(), [""; 0]);
+
             world.free_store();
             world.run();
             assert!(world[p].said().iter().any(|frame| frame.starts_with(reply)));
+
             world.crash(1);
             assert_eq!(world.take("q"), []);
         });

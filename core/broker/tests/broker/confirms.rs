@@ -81,10 +81,12 @@ fn ids_may_wrap_and_ranges_do_not_go_across() {
         world[p].attach_sender("s", 0, "q");
         world.run();
         world[p].said();
+
         for n in [u32::MAX - 1, u32::MAX, 0, 1] {
             world[p].transfer(0, n, &number(u64::from(n)));
         }
         world.run();
+
         let said: Vec<_> = world[p]
             .said()
             .into_iter()
@@ -138,14 +140,17 @@ fn order_holds_per_producer() {
         let sa = world[a].sender("q");
         let sb = world[b].sender("q");
         world.run();
+
         for n in 0..300 {
             let durable = n % 3 != 0;
             world[a].send(sa, Msg::new(n).durable(durable).bytes());
             world[b].send(sb, Msg::new(1000 + n).durable(!durable).bytes());
         }
         world.run();
+
         let r = world[c].receiver("q", 1000);
         world.run();
+
         let numbers = world[c].numbers(r);
         let of = |low: bool| {
             numbers
@@ -165,14 +170,17 @@ fn higher_priorities_first_and_above_nine_is_nine() {
         let c = world.client("c");
         let s = world[c].sender("q");
         world.run();
+
         for (n, priority) in [(1, 0), (2, 4), (3, 9), (4, 255), (5, 9)] {
             world[c].send(s, Msg::new(n).priority(priority).bytes());
         }
         world[c].send(s, number(6));
         world.run();
+
         let r = world[c].receiver("q", 10);
         world.run();
         assert_eq!(world[c].numbers(r), [3, 4, 5, 2, 6, 1]);
+
         let said: Vec<_> = world[c].links[r]
             .got
             .iter()
@@ -206,12 +214,15 @@ fn settle_second_in() {
         });
         world.run();
         world[p].said();
+
         world.hold_store();
         world[p].transfer(0, 3, &number(1));
         world.run();
         assert_eq!(world[p].said(), [""; 0]);
+
         world.flush();
         assert_eq!(world[p].said(), ["disp(3, accepted)"]);
+
         let done = Disposition {
             role: Role::Sender,
             first: 3,
@@ -223,10 +234,12 @@ fn settle_second_in() {
         world[p].frame(0, |out| done.encode(out));
         world.run();
         assert_eq!(world[p].said(), [""; 0]);
+
         // Its id and tag are free again.
         world[p].transfer(0, 3, &number(2));
         world.free_store();
         assert_eq!(world[p].said(), ["disp(3, accepted)"]);
+
         // A delivery may ask for first.
         let tag = [9];
         let transfer = Transfer {
@@ -293,6 +306,7 @@ fn a_transaction_that_is_not_known_is_rejected_or_ends_the_link() {
         world[p].attach_sender("s", 0, "q");
         world.run();
         world[p].said();
+
         let state = DeliveryState::Transactional(TransactionalState {
             txn_id: b"t1",
             outcome: None,
@@ -314,6 +328,7 @@ fn a_transaction_that_is_not_known_is_rejected_or_ends_the_link() {
                 "disp(1, accepted, settled)"
             ]
         );
+
         let transfer = Transfer {
             settled: Some(true),
             delivery_id: Some(2),
@@ -336,6 +351,7 @@ fn an_aborted_delivery_gets_no_answer() {
         world[p].attach_sender("s", 0, "q");
         world.run();
         world[p].said();
+
         let first = Transfer {
             handle: 0,
             delivery_id: Some(5),
@@ -354,6 +370,7 @@ fn an_aborted_delivery_gets_no_answer() {
         );
         world[p].transfer(0, 6, &number(2));
         world.run();
+
         assert_eq!(world[p].said(), ["disp(6, accepted, settled)"]);
         assert_eq!(world.queue("q").counters.ready, 1);
     });

@@ -23,17 +23,21 @@ fn credit_is_obeyed_and_raised() {
         let r = world[c].receiver("q", 0);
         world.run();
         assert_eq!(world[c].numbers(r).len(), 0);
+
         world[c].credit(r, 7);
         world.run();
         assert_eq!(world[c].numbers(r), (0..7).collect::<Vec<_>>());
+
         world[c].credit(r, 3);
         world.run();
         assert_eq!(world[c].numbers(r), (0..10).collect::<Vec<_>>());
         assert_eq!(world.queue("q").counters.credit, 0);
+
         world[c].credit(r, 100);
         world.run();
         assert_eq!(world[c].numbers(r).len(), 50);
         assert_eq!(world.queue("q").counters.credit, 60);
+
         world[c].credit(r, 0);
         world.run();
         assert_eq!(
@@ -99,6 +103,7 @@ fn drain_with_more_ready_than_credit_is_answered() {
         world[p].attach_receiver("r", 0, "q");
         world[p].flow(0, 0, 5, true);
         world.run();
+
         let said = world[p].said();
         assert_eq!(
             said.iter().filter(|s| s.starts_with("transfer")).count(),
@@ -109,6 +114,7 @@ fn drain_with_more_ready_than_credit_is_answered() {
             said.last().map(String::as_str),
             Some("flow 0 (5, 0, drain)")
         );
+
         world[p].flow(0, 5, 0, true);
         world.run();
         assert_eq!(
@@ -317,6 +323,7 @@ fn a_peer_that_never_reads_costs_a_bounded_buffer_and_loses_nothing() {
                 world[f].send(s, Msg::new(n).length(4_000).bytes());
             }
             world.run();
+
             let c = world.client("c");
             let r = world[c].receiver("q", 10_000);
             world.run();
@@ -324,6 +331,7 @@ fn a_peer_that_never_reads_costs_a_bounded_buffer_and_loses_nothing() {
             assert_eq!(before, 300, "while it reads everything comes");
             world[c].close();
             world.run();
+
             let c = world.client("deaf");
             world.pipe_of(c).room = 500;
             let r = world[c].receiver("q", 10_000);
@@ -333,14 +341,17 @@ fn a_peer_that_never_reads_costs_a_bounded_buffer_and_loses_nothing() {
                 (15..=80).contains(&acquired),
                 "about 64 KiB of 4 KB each: {acquired}"
             );
+
             let other = world.client("other");
             let o = world[other].receiver("q", 10);
             world.run();
             assert_eq!(world[other].numbers(o).len(), 10, "others are served");
             world[other].accept_all(o);
+
             world.pipe_of(c).room = usize::MAX;
             world.run();
             assert_eq!(world[c].numbers(r).len() + 10, 300);
+
             world[c].accept_all(r);
             world.run();
             assert_eq!(world.queue("q").counters.depth, 0);
@@ -374,6 +385,7 @@ fn consumers_take_turns() {
             .map(|c| world[*c].receiver("q", 100))
             .collect();
         world.run();
+
         for n in 0..30 {
             fill(world, "q", n..n + 1);
         }
@@ -383,6 +395,7 @@ fn consumers_take_turns() {
             .map(|(c, r)| world[*c].numbers(*r).len())
             .collect();
         assert_eq!(counts, [10, 10, 10]);
+
         fill(world, "q", 30..90);
         let counts: Vec<_> = clients
             .iter()
@@ -422,6 +435,7 @@ fn a_message_over_the_links_limit_is_passed_over() {
         world[f].send(0, Msg::new(1).length(10_000).bytes());
         world[f].send(0, number(2));
         world.run();
+
         let c = world.client("c");
         let terms = ReceiverTerms {
             max_message_size: Some(1_000),
@@ -429,9 +443,11 @@ fn a_message_over_the_links_limit_is_passed_over() {
         };
         let r = world[c].receiver_with(0, "small", "q", terms);
         world.run();
+
         assert_eq!(world[c].numbers(r), [0, 2]);
         assert_eq!(world.counts("q"), (1, 2, 3, 0));
         assert!(world.logged("accepts messages of at most 1000 bytes"));
+
         let big = world[c].receiver("q", 10);
         world.run();
         assert_eq!(world[c].numbers(big), [1]);

@@ -1,4 +1,5 @@
-//! The coordinator: what is asked of it and what it answers, bodies that mean nothing, links that end.
+//! The coordinator: what is asked of it and what it answers, bodies that mean nothing, links that
+//! end.
 
 use crate::world::{C, World, each, each_with, number};
 use packhorse_amqp10::codec::{
@@ -241,6 +242,7 @@ fn bodies_that_ask_for_nothing_are_refused_by_name_and_cost_nobody_else() {
         let other = world.client("other");
         let s = 0;
         world[other].sender("q");
+
         let value = |put: &dyn Fn(&mut Vec<u8>)| {
             let mut out = Vec::new();
             write_value(&mut out, put);
@@ -248,6 +250,7 @@ fn bodies_that_ask_for_nothing_are_refused_by_name_and_cost_nobody_else() {
         };
         let mut data = Vec::new();
         write_data(&mut data, b"declare");
+
         let cases = [
             (data, "amqp:decode-error", "section data"),
             (
@@ -270,6 +273,7 @@ fn bodies_that_ask_for_nothing_are_refused_by_name_and_cost_nobody_else() {
             ),
             (vec![0xff; 40], "amqp:decode-error", "message section"),
         ];
+
         for (bytes, condition, words) in cases {
             let token = world[c].send(control, bytes);
             world.run();
@@ -283,6 +287,7 @@ fn bodies_that_ask_for_nothing_are_refused_by_name_and_cost_nobody_else() {
                 world[c].links[control].why
             );
         }
+
         assert_eq!(
             ask(world, c, control, &Request::Declare),
             "declared",
@@ -311,12 +316,14 @@ fn where_nothing_can_be_rejected_the_link_ends_with_the_error() {
         };
         let control = world[c].attach(0, &attach);
         world.run();
+
         let txn = declare(world, c, control);
         assert_eq!(discharge(world, c, control, b"none", false), "nothing");
         assert_eq!(
             world[c].links[control].ended.as_deref(),
             Some("amqp:transaction:unknown-id")
         );
+
         // Its transactions are gone with it.
         let second = world[c].controller(0, "second");
         world.run();
@@ -360,6 +367,7 @@ fn a_request_of_many_frames_and_one_that_is_too_long() {
         peer.attach_controller("control", 0);
         world.run();
         world[p].said();
+
         let mut bytes = Vec::new();
         Request::Declare.encode(&mut bytes);
         let first = Transfer {
@@ -377,6 +385,7 @@ fn a_request_of_many_frames_and_one_that_is_too_long() {
             &bytes[2..3],
         );
         world[p].transfer_as(&Transfer::default(), &bytes[3..]);
+
         // Another one is taken back.
         let back = Transfer {
             delivery_id: Some(1),
@@ -392,6 +401,7 @@ fn a_request_of_many_frames_and_one_that_is_too_long() {
             },
             b"",
         );
+
         world[p].transfer(0, 2, &bytes);
         world.run();
         let said = world[p].said();
@@ -400,6 +410,7 @@ fn a_request_of_many_frames_and_one_that_is_too_long() {
             2,
             "{said:?}"
         );
+
         world[p].transfer(0, 3, &[0; 20_000]);
         world.run();
         let said = world[p].said();
@@ -420,6 +431,7 @@ fn credit_goes_on_for_ever_and_open_transactions_do_not() {
                 world[c].request(control, &Request::Declare);
             }
             world.run();
+
             let told = &world[c].links[control].outcomes;
             let declared = told.iter().filter(|(_, text)| text == "declared").count();
             let refused = told
@@ -432,6 +444,7 @@ fn credit_goes_on_for_ever_and_open_transactions_do_not() {
                 why.contains("open transactions per connection: 6 exceeds the limit of 5"),
                 "{why}"
             );
+
             let ids = world[c].links[control].declared.clone();
             for txn in ids {
                 assert_eq!(discharge(world, c, control, &txn, true), "accepted");
@@ -449,6 +462,7 @@ fn the_link_a_session_or_the_connection_takes_its_transactions_along() {
         world[c].detach(control, true);
         world.run();
         assert_eq!(world[c].links[control].ended.as_deref(), Some(""));
+
         let session = world[c].begin();
         let second = world[c].controller(session, "second");
         world.run();
@@ -456,6 +470,7 @@ fn the_link_a_session_or_the_connection_takes_its_transactions_along() {
             discharge(world, c, second, &txn, false),
             "rejected amqp:transaction:unknown-id"
         );
+
         let txn = declare(world, c, second);
         world[c].end(session);
         world.run();
@@ -465,6 +480,7 @@ fn the_link_a_session_or_the_connection_takes_its_transactions_along() {
             discharge(world, c, third, &txn, false),
             "rejected amqp:transaction:unknown-id"
         );
+
         declare(world, c, third);
         world.kill(c);
         world.run();
@@ -480,10 +496,12 @@ fn a_producer_may_be_called_as_a_coordinators_link_and_links_of_that_name_do_not
         let x = world[a].controller(0, "txn-ctrl");
         let y = world[b].controller(0, "txn-ctrl");
         world.run();
+
         let one = declare(world, a, x);
         let two = declare(world, b, y);
         assert_eq!(discharge(world, a, x, &one, false), "accepted");
         assert_eq!(discharge(world, b, y, &two, false), "accepted");
+
         let target = Target {
             address: Some("q"),
             ..Target::default()
@@ -507,6 +525,7 @@ fn a_branch_without_work_goes_its_ways() {
     each(|world| {
         let (c, control) = controlled(world, "c");
         assert_eq!(start(world, c, control, b"g", flags::NONE), "declared");
+
         let (other, theirs) = controlled(world, "other");
         assert_eq!(
             start(world, other, theirs, b"g", flags::NONE),
@@ -519,19 +538,23 @@ fn a_branch_without_work_goes_its_ways() {
             "one branch at a time"
         );
         assert_eq!(prepare(world, c, control, b"g"), "xa -6");
+
         assert_eq!(end(world, c, control, b"g", flags::SUSPEND), "xa 0");
         assert_eq!(start(world, c, control, b"g", flags::JOIN), "xa -6");
         assert_eq!(start(world, c, control, b"g", flags::RESUME), "declared");
         assert_eq!(end(world, c, control, b"g", flags::SUCCESS), "xa 0");
+
         assert_eq!(prepare(world, c, control, b"g"), "xa 3", "XA_RDONLY");
         assert_eq!(commit(world, c, control, b"g", false), "xa -4", "XAER_NOTA");
         assert_eq!(rollback(world, c, control, b"none"), "xa -4");
         assert_eq!(forget(world, c, control, b"none"), "xa -4");
         assert!(recover(world, c, control).is_empty());
+
         // By its txn-id, as one who knows nothing of XA would end it.
         assert_eq!(start(world, c, control, b"i", flags::NONE), "declared");
         let txn = world[c].links[control].declared.last().unwrap().clone();
         assert_eq!(discharge(world, c, control, &txn, false), "accepted");
+
         assert_eq!(start(world, c, control, b"j", flags::NONE), "declared");
         let txn = world[c].links[control].declared.last().unwrap().clone();
         assert_eq!(discharge(world, c, control, &txn, true), "accepted");
@@ -554,6 +577,7 @@ fn names_and_flags_that_are_none() {
             "XAER_INVAL"
         );
         assert_eq!(prepare(world, c, control, &long), "xa -5");
+
         let null = XaStart {
             format_id: -1,
             global_id: b"g",
@@ -562,6 +586,7 @@ fn names_and_flags_that_are_none() {
             timeout: 0,
         };
         assert_eq!(ask(world, c, control, &Request::Start(null)), "xa -5");
+
         assert_eq!(start(world, c, control, b"g", 1), "xa -5");
         assert_eq!(end(world, c, control, b"g", flags::JOIN), "xa -5");
         assert_eq!(
@@ -584,6 +609,7 @@ fn what_became_of_a_commit_can_be_asked() {
             ask(world, c, control, &Request::TxStatus(stranger)),
             "notmine"
         );
+
         let txn = declare(world, c, control);
         let other = TxCommit {
             txn_id: &txn,
@@ -596,6 +622,7 @@ fn what_became_of_a_commit_can_be_asked() {
             answer, "rejected amqp:precondition-failed",
             "named after another broker"
         );
+
         assert_eq!(
             discharge(world, c, control, &txn, false),
             "accepted",

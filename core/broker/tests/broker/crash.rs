@@ -1,4 +1,5 @@
-//! Crashes and restarts: what was confirmed is there, in order; what may have been delivered says so (G1, G2 in `docs/getting-started/guarantees.md`).
+//! Crashes and restarts: what was confirmed is there, in order; what may have been delivered says
+//! so (G1, G2 in `docs/getting-started/guarantees.md`).
 
 use crate::world::{Msg, World, each, number};
 
@@ -21,6 +22,7 @@ fn every_confirmed_message_survives_and_the_rest_is_a_prefix() {
             let c = world.client("c");
             let s = world[c].sender("q");
             world.run();
+
             world.hold_store();
             for n in 0..40 {
                 world[c].send(s, Msg::new(n).durable(true).bytes());
@@ -33,8 +35,10 @@ fn every_confirmed_message_survives_and_the_rest_is_a_prefix() {
             world.run();
             let confirmed = world[c].confirmed(s).len();
             assert_eq!(confirmed, 16);
+
             world.crash(seed);
             world.free_store();
+
             let there: Vec<u64> = content(world).iter().map(|(n, _)| *n).collect();
             assert!(there.len() >= confirmed, "{} of {confirmed}", there.len());
             assert_eq!(there, (0..there.len() as u64).collect::<Vec<_>>());
@@ -71,6 +75,7 @@ fn what_may_have_been_delivered_is_flagged_and_nothing_else() {
         let s = world[c].sender("q");
         let t = world[c].sender("untouched");
         world.run();
+
         for n in 0..600 {
             world[c].send(s, number(n));
         }
@@ -79,6 +84,7 @@ fn what_may_have_been_delivered_is_flagged_and_nothing_else() {
         world.run();
         let given = world[c].numbers(r).len() as u64;
         assert_eq!(given, 3);
+
         world.crash(1);
         let there = content(world);
         assert_eq!(there.len(), 600);
@@ -94,6 +100,7 @@ fn what_may_have_been_delivered_is_flagged_and_nothing_else() {
                 .all(|(n, deliveries)| *n < 512 || *deliveries == 0),
             "ranges of 256 at most two"
         );
+
         let d = world.client("d");
         let u = world[d].receiver("untouched", 1);
         world.run();
@@ -157,6 +164,7 @@ fn ids_of_queues_and_numbers_of_entries_are_not_used_again() {
         world[c].send(s, number(1));
         world.run();
         let before = world.queue("q").id;
+
         world.ask(packhorse_broker::Command::QueueDelete {
             name: "q".into(),
             force: true,
@@ -167,6 +175,7 @@ fn ids_of_queues_and_numbers_of_entries_are_not_used_again() {
         let after = world.queue("q").id;
         assert!(after > before);
         assert_eq!(world.queue("q").counters.depth, 0);
+
         // A dead letter tells the number of its original.
         let mut last = 0;
         for round in 0..3 {
@@ -174,10 +183,12 @@ fn ids_of_queues_and_numbers_of_entries_are_not_used_again() {
             let s = world[c].sender("q");
             let r = world[c].receiver("q", 1);
             world.run();
+
             world[c].send(s, number(round));
             world.run();
             world[c].reject(r, 0, "x", "y");
             world.run();
+
             let d = world[c].receiver("DLQ", 10);
             world.run();
             let sequence: u64 = world[c].links[d].got[0]
@@ -187,6 +198,7 @@ fn ids_of_queues_and_numbers_of_entries_are_not_used_again() {
                 .unwrap();
             world[c].accept_all(d);
             world.run();
+
             assert!(sequence > last, "{sequence} after {last}");
             last = sequence;
             world.crash(round);

@@ -1,5 +1,5 @@
-//! Dead letters: rejected messages and those with too many attempts go where an operator finds them, with their history
-//! (`docs/getting-started/guarantees.md`).
+//! Dead letters: rejected messages and those with too many attempts go where an operator finds
+//! them, with their history (`docs/getting-started/guarantees.md`).
 
 mod transient;
 
@@ -31,13 +31,16 @@ fn a_rejected_message_goes_to_the_dead_letter_queue_with_its_history() {
         let c = both(world, "orders", 1);
         world[c].send(0, Msg::new(7).durable(true).ttl(1_000_000).bytes());
         world.run();
+
         world[c].modify(1, 0, true, false, &[("x-opt-mine", "kept")]);
         world[c].credit(1, 1);
         world.run();
+
         world[c].reject(1, 1, "app:broken", "no such customer");
         world.run();
         assert_eq!(world.counts("orders"), (0, 0, 1, 0));
         assert_eq!(world.queue("orders").counters.dead_lettered_total, 1);
+
         let got = read(world, "DLQ");
         assert_eq!(got.number(), 7);
         assert_eq!(
@@ -74,6 +77,7 @@ fn attempts_are_limited_to_ten() {
         let c = both(world, "q", 1);
         world[c].send(0, number(1));
         world.run();
+
         for round in 0..10 {
             assert_eq!(
                 world[c].links[1].got.len(),
@@ -85,6 +89,7 @@ fn attempts_are_limited_to_ten() {
             world[c].credit(1, 1);
             world.run();
         }
+
         assert_eq!(world[c].links[1].got.len(), 10);
         let got = read(world, "DLQ");
         assert_eq!(
@@ -131,6 +136,7 @@ fn the_dead_letter_queue_is_on_whatever_shard() {
         for name in ["a", "DLQ", "b", "c"] {
             world.declare(name);
         }
+
         for (n, queue) in [(1, "a"), (2, "b"), (3, "c")] {
             for durable in [true, false] {
                 let c = both(world, queue, 10);
@@ -143,10 +149,12 @@ fn the_dead_letter_queue_is_on_whatever_shard() {
             assert_eq!(world.queue(queue).counters.depth, 0);
         }
         assert_eq!(world.queue("DLQ").counters.ready, 6);
+
         let c = world.client("reader");
         let r = world[c].receiver("DLQ", 10);
         world.run();
         assert_eq!(world[c].numbers(r), [1, 1, 2, 2, 3, 3]);
+
         world[c].accept_all(r);
         world.run();
         assert_eq!(world.queue("DLQ").counters.depth, 0);
@@ -165,6 +173,7 @@ fn a_dead_letter_is_never_in_two_places_nor_in_none_over_a_crash() {
                 world[c].send(0, number(n));
             }
             world.run();
+
             world.hold_store();
             for n in 0..5 {
                 world[c].reject(1, n, "x", "y");
@@ -173,8 +182,10 @@ fn a_dead_letter_is_never_in_two_places_nor_in_none_over_a_crash() {
                     world.memory.flush(packhorse_model::ShardId(0), 1);
                 }
             }
+
             world.crash(seed);
             world.free_store();
+
             let c = world.client("reader");
             let q = world[c].receiver("q", 100);
             let d = world[c].receiver("DLQ", 100);
@@ -282,6 +293,7 @@ fn without_room_it_waits_here_and_so_does_the_reply() {
         let c = both(world, "q", 10);
         world[c].send(0, number(1));
         world.run();
+
         world.hold_store();
         let delete = world.command(
             0,
@@ -292,6 +304,7 @@ fn without_room_it_waits_here_and_so_does_the_reply() {
             },
         );
         world.run();
+
         world[c].decide(
             1,
             0,
@@ -300,15 +313,18 @@ fn without_room_it_waits_here_and_so_does_the_reply() {
         );
         world.run();
         assert_eq!(world.queue("q").counters.scheduled, 1);
+
         world.free_store();
         assert!(matches!(world.reply(delete), Some(Reply::Deleted { .. })));
         assert!(!world[c].links[1].got[0].settled_later);
+
         world[c].detach(1, false);
         world.run();
         assert_eq!(
             world[c].links[1].ended, None,
             "the answer to the disposition comes first"
         );
+
         world.pass(1_500);
         assert_eq!(world[c].links[1].ended.as_deref(), Some(""));
         assert_eq!(world.queue("DLQ").counters.ready, 1);
@@ -322,6 +338,7 @@ fn deleting_the_source_answers_whoever_waits() {
         let c = both(world, "q", 10);
         world[c].send(0, number(1));
         world.run();
+
         world.hold_store();
         world[c].decide(
             1,
@@ -330,6 +347,7 @@ fn deleting_the_source_answers_whoever_waits() {
             false,
         );
         world.run();
+
         world.command(
             0,
             Command::QueueDelete {
@@ -341,6 +359,7 @@ fn deleting_the_source_answers_whoever_waits() {
         world.run();
         world[c].close();
         world.run();
+
         world.free_store();
         assert_eq!(world[c].closed.as_deref(), Some(""));
         assert_eq!(

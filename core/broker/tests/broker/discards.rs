@@ -33,6 +33,7 @@ fn discards(world: &mut World) -> Vec<(DiscardReason, u64)> {
 #[track_caller]
 fn assert_discarded(world: &mut World, name: &str, reason: DiscardReason, count: u64) {
     assert_eq!(discards(world), [(reason, count)]);
+
     world.pass(10_000);
     let name = format!("\"{name}");
     let reason = format!("): reason {}: ", reason.as_str());
@@ -50,6 +51,7 @@ fn assert_discarded(world: &mut World, name: &str, reason: DiscardReason, count:
             .ok()
     };
     let counts: Vec<_> = lines.filter_map(count_in).collect();
+
     assert!(
         counts.len() <= 2 && counts.iter().sum::<u64>() == count,
         "{:?}",
@@ -123,6 +125,7 @@ fn an_interrupted_purge_reports_what_it_removed() {
                 while !world.logged("reason purged") {
                     assert!(world.turn() | world.turn());
                 }
+
                 world.hold_store();
                 if stops {
                     world.stop();
@@ -139,6 +142,7 @@ fn an_interrupted_purge_reports_what_it_removed() {
                 world.run();
                 world.free_store();
                 world.run();
+
                 let Some(Reply::Refused(refusal)) = world.reply(purge) else {
                     panic!("the purge was interrupted")
                 };
@@ -355,7 +359,8 @@ fn messages_for_a_subscription_that_ends_on_a_node_without_a_catalog_are_counted
     });
 }
 
-/// Node 0 is cut off and has three messages for the subscription when its client unsubscribes on node 1.
+/// Node 0 is cut off and has three messages for the subscription when its client unsubscribes on
+/// node 1.
 fn unsubscribe_behind_a_backlog(mesh: &mut Mesh) {
     mesh.pass(5_000);
     DURABLE.take_at(mesh, 1, "a");

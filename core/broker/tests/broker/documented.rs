@@ -1,4 +1,5 @@
-//! Behavior that the manual describes as a limit. When one of these tests fails, its page must change too.
+//! Behavior that the manual describes as a limit. When one of these tests fails, its page must
+//! change too.
 
 use crate::world::each;
 
@@ -11,7 +12,8 @@ fn jms_features_are_advertised_and_container_ids_may_repeat_unless_exclusive() {
             assert!(
                 !world.pipe_of(c).closed && world[c].open_answer.contains("offered_capabilities")
             );
-            // Without these, Qpid JMS opens a link per destination, refuses a delay, and cannot enforce a client id.
+            // Without these, Qpid JMS opens a link per destination, refuses a delay, and cannot
+            // enforce a client id.
             for capability in [
                 "ANONYMOUS-RELAY",
                 "DELAYED_DELIVERY",

@@ -1,4 +1,5 @@
-//! Frames that race with the end of a link, session or transaction never apply partly or to another message.
+//! Frames that race with the end of a link, session or transaction never apply partly or to another
+//! message.
 
 use crate::coordinator::{controlled, end, rollback, start};
 use crate::transactions::{raw, ready, received};
@@ -27,6 +28,7 @@ fn assert_commit_fails(world: &mut World, p: P, txn: &[u8]) {
         ..Transfer::default()
     };
     world[p].transfer_as(&transfer, &number(9));
+
     world[p].request(
         0,
         2,
@@ -36,6 +38,7 @@ fn assert_commit_fails(world: &mut World, p: P, txn: &[u8]) {
         }),
     );
     world.run();
+
     let said = world[p].said();
     assert!(
         said.iter()
@@ -53,6 +56,7 @@ fn a_late_accept_of_a_rolled_back_acquisition_acknowledges_nothing() {
         world[p].attach_receiver("r", 2, "in");
         world[p].flow_in(&txn, 2, 0, 2);
         world.run();
+
         world[p].request(
             0,
             1,
@@ -67,6 +71,7 @@ fn a_late_accept_of_a_rolled_back_acquisition_acknowledges_nothing() {
             [2],
             "credit that is pipelined behind the attach acquires too"
         );
+
         world[p].flow(2, 2, 2, false);
         world.run();
         for (first, last, depth) in [(0, 1, 2), (2, 3, 0)] {
@@ -77,25 +82,29 @@ fn a_late_accept_of_a_rolled_back_acquisition_acknowledges_nothing() {
     });
 }
 
-/// Acknowledges one delivery per turn in branches that have timed out. The names spread the homes over the shards.
+/// Acknowledges one delivery per turn in branches that have timed out. The names spread the homes
+/// over the shards.
 fn assert_refused_acknowledgements_return(world: &mut World, settled: bool) {
     let (c, control) = controlled(world, "c");
     for round in 0..16 {
         let queue = format!("q{}", round % 4);
         let xid = [round];
         let r = received(world, c, &queue, 1..=6, 6);
+
         assert_eq!(start(world, c, control, &xid, flags::NONE), "declared");
         let txn = world[c].links[control]
             .declared
             .last()
             .expect("the branch has started")
             .clone();
+
         (0..31).for_each(|_| world.pass(10_000));
         for at in 0..6 {
             world[c].decide_in(&txn, r, at, Some(Outcome::Accepted), settled);
             world.turn();
         }
         world.run();
+
         assert_eq!(end(world, c, control, &xid, flags::SUCCESS), "xa 106");
         assert_eq!(rollback(world, c, control, &xid), "xa 0");
         assert_eq!(
@@ -196,6 +205,7 @@ fn a_range_that_covers_an_ended_link_fails_the_transaction() {
                 world[p].flow(handle, 0, 1, false);
                 world.fill(queue, [1]);
             }
+
             if stolen {
                 let thief = world.client("raw");
                 world[thief].receiver_with(0, "a", "a", ReceiverTerms::default());
@@ -207,6 +217,7 @@ fn a_range_that_covers_an_ended_link_fails_the_transaction() {
                     by: None,
                 });
             }
+
             world[p].dispose(0, 1, in_txn(&txn, Some(Outcome::Accepted)), true);
             assert_commit_fails(world, p, &txn);
         });

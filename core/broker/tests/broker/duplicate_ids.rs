@@ -1,5 +1,5 @@
-//! Messages of others with a duplicate id: what comes again under one is confirmed and not stored, over crashes too, as long as the queue
-//! remembers it.
+//! Messages of others with a duplicate id: what comes again under one is confirmed and not stored,
+//! over crashes too, as long as the queue remembers it.
 
 mod dead_letters;
 
@@ -78,6 +78,7 @@ fn a_retry_under_the_same_id_is_present_exactly_once() {
         each(|world| {
             let link = producer(world, "q");
             assert_eq!(sent(world, link, &with_id(0, "0")), "accepted");
+
             world.hold_store();
             for n in 1..5 {
                 assert_eq!(sent(world, link, &with_id(n, &n.to_string())), "");
@@ -87,8 +88,10 @@ fn a_retry_under_the_same_id_is_present_exactly_once() {
                     world.flush();
                 }
             }
+
             world.crash(seed);
             world.free_store();
+
             let link = producer(world, "q");
             for n in 0..6 {
                 assert_eq!(
@@ -108,6 +111,7 @@ fn each_queue_remembers_so_many_for_so_long() {
         config.duplicate_ids.max = 2;
         config.duplicate_ids.keep_ms = 10_000;
     };
+
     each_with(settings, |world| {
         let link = producer(world, "q");
         for (n, id) in [(1, "x"), (2, "y"), (3, "x"), (4, "z"), (5, "x")] {
@@ -120,6 +124,7 @@ fn each_queue_remembers_so_many_for_so_long() {
             [1, 2, 4, 5],
             "the third id made it forget the first"
         );
+
         world.restart();
         let link = producer(world, "q");
         assert_eq!(sent(world, link, &with_id(6, "z")), "accepted");
@@ -127,6 +132,7 @@ fn each_queue_remembers_so_many_for_so_long() {
         assert_eq!(sent(world, link, &with_id(7, "z")), "accepted");
         assert_eq!(numbers(world, "q"), [7]);
     });
+
     each_with(
         |config| config.duplicate_ids.max = 0,
         |world| {
@@ -149,6 +155,7 @@ fn all_queues_together_remember_so_many() {
             for n in 0..4 {
                 assert_eq!(sent(world, few, &with_id(n, &n.to_string())), "accepted");
             }
+
             let many = ["m1", "m2", "m3", "m4"].map(|queue| producer(world, queue));
             for n in 0..200 {
                 assert_eq!(
@@ -156,10 +163,12 @@ fn all_queues_together_remember_so_many() {
                     "accepted"
                 );
             }
+
             for n in 0..4 {
                 assert_eq!(sent(world, few, &with_id(n, &n.to_string())), "accepted");
             }
             assert_eq!(world.queue("few").counters.duplicates_total, 4);
+
             // The last first, for what is stored again makes others be forgotten.
             for n in (0..200).rev() {
                 assert_eq!(
@@ -181,6 +190,7 @@ fn in_transactions_an_id_counts_with_the_commit() {
         let (c, control) = controlled(world, "c");
         let s = world[c].sender("q");
         world.run();
+
         for (n, fail) in [(1, true), (2, false), (3, false)] {
             let txn = declare(world, c, control);
             world[c].send_in(&txn, s, with_id(n, "x").bytes(), false);
@@ -188,6 +198,7 @@ fn in_transactions_an_id_counts_with_the_commit() {
             assert_eq!(discharge(world, c, control, &txn, fail), "accepted");
         }
         assert_eq!(numbers(world, "q"), [2]);
+
         // In doubt, over a crash.
         assert_eq!(start(world, c, control, b"x", flags::NONE), "declared");
         let txn = world[c].links[control].declared.last().unwrap().clone();
@@ -195,14 +206,17 @@ fn in_transactions_an_id_counts_with_the_commit() {
         world.run();
         assert_eq!(end(world, c, control, b"x", flags::SUCCESS), "xa 0");
         assert_eq!(prepare(world, c, control, b"x"), "xa 0");
+
         world.crash(2);
         let link = producer(world, "q");
         assert_eq!(
             sent(world, link, &with_id(5, "y")),
             "rejected packhorse:dedup-undecided"
         );
+
         let (c, control) = controlled(world, "manager");
         assert_eq!(commit(world, c, control, b"x", false), "xa 0");
+
         world.crash(3);
         let link = producer(world, "q");
         assert_eq!(sent(world, link, &with_id(6, "y")), "accepted");

@@ -3,7 +3,8 @@
 use crate::world::{C, Msg, World, each, number};
 use packhorse_amqp10::codec::{DeliveryState, Error, TransactionalState};
 
-/// A client with a sender (link 0) and a receiver (link 1) on `q`, and `count` messages in its hands.
+/// A client with a sender (link 0) and a receiver (link 1) on `q`, and `count` messages in its
+/// hands.
 fn holding(world: &mut World, count: u64) -> C {
     let c = world.client("c");
     let s = world[c].sender("q");
@@ -51,7 +52,8 @@ fn a_detached_link_returns_what_it_holds_unseen() {
 fn a_link_that_we_end_ourselves_returns_what_it_holds_as_seen() {
     each(|world| {
         let c = holding(world, 3);
-        // A transaction that nobody knows ends the link; the application may have worked on all of them.
+        // A transaction that nobody knows ends the link; the application may have worked on all of
+        // them.
         let unknown = DeliveryState::Transactional(TransactionalState {
             txn_id: b"none",
             outcome: None,
@@ -66,7 +68,8 @@ fn a_link_that_we_end_ourselves_returns_what_it_holds_as_seen() {
     });
 }
 
-/// A client that ends in error has not said what it saw (simulator, seeds 6360, 6793, 7490: its broker was silent for too long).
+/// A client that ends in error has not said what it saw (simulator, seeds 6360, 6793, 7490: its
+/// broker was silent for too long).
 #[test]
 fn what_a_client_ends_with_an_error_returns_what_it_holds_as_seen() {
     let error = Error {
@@ -148,6 +151,7 @@ fn after_an_abrupt_disconnect_deliveries_count_and_attempts_for_the_oldest() {
             world[c].send(s, number(n));
         }
         world.run();
+
         for _ in 0..9 {
             let c = world.client("crashing");
             let r = world[c].receiver("q", 10);
@@ -157,6 +161,7 @@ fn after_an_abrupt_disconnect_deliveries_count_and_attempts_for_the_oldest() {
             world.run();
         }
         assert_eq!(rest(world), [(1, 9), (2, 1), (3, 1)]);
+
         let c = world.client("crashing");
         world[c].receiver("q", 10);
         world.run();
@@ -224,12 +229,14 @@ fn our_close_comes_after_the_confirms_of_all_links() {
         world[p].attach_sender("t", 1, "b");
         world.run();
         world[p].said();
+
         world.hold_store();
         world[p].transfer(0, 0, &number(1));
         world[p].transfer(1, 1, &number(2));
         world[p].close();
         world.run();
         assert_eq!(world[p].said(), [""; 0]);
+
         world.free_store();
         let mut said = world[p].said();
         assert_eq!(said.pop().as_deref(), Some("close"));
@@ -384,11 +391,13 @@ fn sessions_of_one_connection_are_independent() {
         };
         let u = world[c].receiver_with(second, "u", "q", terms);
         world.run();
+
         for n in 0..2 {
             world[c].send(s, number(n));
             world[c].send(t, number(10 + n));
         }
         world.run();
+
         assert_eq!(
             (world[c].confirmed(s), world[c].confirmed(t)),
             (vec![0, 1], vec![0, 1])
@@ -400,12 +409,14 @@ fn sessions_of_one_connection_are_independent() {
         // Delivery-ids are counted per session.
         assert_eq!(world[c].links[r].got[1].delivery, 1);
         assert_eq!(world[c].links[u].got[1].delivery, 1);
+
         world[c].end(0);
         world.run();
         world[c].accept_all(u);
         world[c].send(t, number(20));
         world[c].credit(u, 10);
         world.run();
+
         assert_eq!(world[c].confirmed(t), [0, 1, 2]);
         assert_eq!(
             world[c].links[u].got.len(),

@@ -1,4 +1,5 @@
-//! `end` and `close` are answered after a link has failed, whether or not the peer answers our `detach`.
+//! `end` and `close` are answered after a link has failed, whether or not the peer answers our
+//! `detach`.
 
 use crate::world::{P, World, each, number};
 use packhorse_amqp10::codec::{
@@ -21,6 +22,7 @@ fn leaves_after(fail: impl Fn(&mut World, P)) {
                     .any(|frame| frame.starts_with("detach") && frame.contains("amqp:")),
                 "{said:?}"
             );
+
             if detaches {
                 world[p].detach(0, true);
             }
@@ -29,6 +31,7 @@ fn leaves_after(fail: impl Fn(&mut World, P)) {
                 world.run();
                 assert_eq!(world[p].said(), ["end"]);
             }
+
             world[p].close();
             world.run();
             assert_eq!(world[p].said(), ["close"]);

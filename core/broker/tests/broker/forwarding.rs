@@ -7,7 +7,8 @@ use packhorse_broker::{
     Command, ForwardingRule, OnFull, QueueLimits, QueuePatch, Reply, RoutingCommand, TopicCommand,
 };
 
-/// Defines `FROM + TO...`, which copies, or `FROM > TO...`, which redirects. ` if SELECTOR` may follow.
+/// Defines `FROM + TO...`, which copies, or `FROM > TO...`, which redirects. ` if SELECTOR` may
+/// follow.
 pub(crate) fn rule(text: &str) -> Command {
     let (route, selector) = text.split_once(" if ").unwrap_or((text, ""));
     let words = Vec::from_iter(route.split(' ').map(String::from));
@@ -59,19 +60,23 @@ fn rules_copy_redirect_chain_and_survive_a_restart() {
             define(world, text);
         }
         world.restart();
+
         let c = world.stomp("");
         let subscriber = world.stomp("");
         subscriber.expect(world, "SUBSCRIBE id:0 destination:/topic/t", "");
+
         c.expect(
             world,
             "SEND destination:q|1; SEND destination:q color:red|2; SEND destination:q|3",
             "",
         );
         subscriber.expect(world, "", "1, 2, 3");
+
         world.ask(Command::Topics(TopicCommand::Routing(
             RoutingCommand::RuleDelete("to-audit".into()),
         )));
         c.expect(world, "SEND destination:q|4", "");
+
         for (queue, expected) in [
             ("q", "1, 3, 4"),
             ("audit", "1, 2, 3"),
@@ -108,6 +113,7 @@ fn a_crash_keeps_all_copies_of_a_message_or_none() {
             let c = world.client("c");
             let link = world[c].sender("q");
             world.run();
+
             world.hold_store();
             for n in 1..=2 + seed {
                 world.flush();
@@ -115,8 +121,10 @@ fn a_crash_keeps_all_copies_of_a_message_or_none() {
                 world.run();
             }
             let confirmed = world[c].confirmed(link).len();
+
             world.crash(seed);
             world.free_store();
+
             let kept = numbers(world, "q");
             assert!(
                 kept.len() > confirmed && kept.iter().copied().eq(0..kept.len() as u64),
@@ -137,6 +145,7 @@ fn copies_keep_their_order_whatever_their_size_and_number() {
         let c = world.client("c");
         let link = world[c].sender("q");
         world.run();
+
         for n in 0..6 {
             world[c].send(
                 link,
@@ -148,8 +157,10 @@ fn copies_keep_their_order_whatever_their_size_and_number() {
         }
         world.run();
         assert_eq!(world[c].confirmed(link).len(), 6);
+
         world.fill("q", 6..3000);
         world.restart();
+
         assert!(
             ["a", "b"]
                 .iter()

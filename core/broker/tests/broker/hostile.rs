@@ -1,4 +1,5 @@
-//! Peers that break rules: whatever bytes come, the broker goes on for everybody else, and nothing of theirs stays behind.
+//! Peers that break rules: whatever bytes come, the broker goes on for everybody else, and nothing
+//! of theirs stays behind.
 
 use crate::world::{Msg, P, World, each, number};
 use packhorse_amqp10::codec::{
@@ -38,7 +39,8 @@ fn foretold(world: &mut World, life: &[u8], shard: usize) -> Vec<u8> {
     bytes
 }
 
-/// Everything that a peer may say in a short life, in one write. After so many bytes it should wait: for credit, for a transaction.
+/// Everything that a peer may say in a short life, in one write. After so many bytes it should
+/// wait: for credit, for a transaction.
 fn life(world: &mut World, p: P) -> [usize; 2] {
     let peer = &mut world[p];
     peer.hello("hostile");
@@ -47,9 +49,11 @@ fn life(world: &mut World, p: P) -> [usize; 2] {
     peer.attach_receiver("other", 2, "DLQ");
     peer.flow(1, 0, 5, false);
     peer.attach_controller("control", 3);
+
     let asks = peer.written().len();
     peer.request(3, 20, &Request::Declare);
     let declares = peer.written().len();
+
     for n in 0..4 {
         peer.transfer(
             0,
@@ -75,6 +79,7 @@ fn life(world: &mut World, p: P) -> [usize; 2] {
         },
         &number(9)[7..],
     );
+
     peer.dispose(0, 0, Some(DeliveryState::Accepted), true);
     peer.dispose(
         1,
@@ -88,6 +93,7 @@ fn life(world: &mut World, p: P) -> [usize; 2] {
         message_annotations: None,
     };
     peer.dispose(3, 3, Some(DeliveryState::Modified(modified)), true);
+
     let start = XaStart {
         format_id: 1,
         global_id: b"g",
@@ -111,6 +117,7 @@ fn life(world: &mut World, p: P) -> [usize; 2] {
             max: 9,
         }),
     );
+
     let state = DeliveryState::Transactional(TransactionalState {
         txn_id: &ID,
         outcome: Some(Outcome::Accepted),
@@ -133,6 +140,7 @@ fn life(world: &mut World, p: P) -> [usize; 2] {
             &number(u64::from(n)),
         );
     }
+
     let large = Transfer {
         delivery_id: Some(32),
         delivery_tag: Some(b"l"),
@@ -153,6 +161,7 @@ fn life(world: &mut World, p: P) -> [usize; 2] {
         },
         &number(32)[9..],
     );
+
     peer.dispose(0, 3, Some(state), false);
     peer.dispose(0, 3, Some(state), true);
     peer.request(
@@ -163,11 +172,13 @@ fn life(world: &mut World, p: P) -> [usize; 2] {
             fail: false,
         }),
     );
+
     peer.flow(1, 4, 3, true);
     peer.detach(1, true);
     peer.detach(0, false);
     peer.end();
     peer.close();
+
     [asks, declares]
 }
 
@@ -186,6 +197,7 @@ fn still_serves(world: &mut World) {
     let s = world[c].sender("good");
     let r = world[c].receiver("good", 5);
     world.run();
+
     world[c].send(s, number(7));
     world.run();
     assert_eq!(
@@ -193,6 +205,7 @@ fn still_serves(world: &mut World) {
         (vec![7], vec![0])
     );
     world[c].accept_all(r);
+
     for queue in ["q", "DLQ"] {
         let r = world[c].receiver(queue, 100_000);
         world.run();
@@ -207,6 +220,7 @@ fn still_serves(world: &mut World) {
         );
         assert_eq!(world.queue(queue).counters.depth, 0);
     }
+
     world[c].close();
     world.run();
 }
@@ -218,6 +232,7 @@ fn bytes_changed_anywhere() {
         let waits = life(world, p);
         let good = world[p].written();
         world.run();
+
         let mut state = 0x5eed_0001;
         let shards = usize::from(world.kind.shards);
         for round in 0..120 {
@@ -233,10 +248,12 @@ fn bytes_changed_anywhere() {
                 }
                 bytes.resize(bytes.len().max(100), 0);
             }
+
             let p = world.peer_at(round % shards, true);
             let waits = if round % 4 > 0 { waits } else { [0; 2] };
             live(world, p, &bytes, waits);
             world.audit();
+
             if dice(&mut state, 2) == 0 {
                 world.fin(p);
             } else {
@@ -245,6 +262,7 @@ fn bytes_changed_anywhere() {
             }
             world.run();
         }
+
         world.audit();
         still_serves(world);
     });
@@ -257,9 +275,11 @@ fn a_life_in_which_nothing_is_changed_works_in_a_transaction() {
         let waits = life(world, p);
         let good = world[p].written();
         world.run();
+
         let bytes = foretold(world, &good, 0);
         let p = world.peer_at(0, true);
         live(world, p, &bytes, waits);
+
         let said = world[p].said();
         assert!(
             said.iter().any(|line| line.contains("Transactional")),
@@ -270,6 +290,7 @@ fn a_life_in_which_nothing_is_changed_works_in_a_transaction() {
             said.contains(&"disp(24, rejected amqp:transaction:rollback, settled)".to_string()),
             "{said:?}"
         );
+
         let counters = world.queue("q").counters;
         assert_eq!(
             (counters.staged, counters.removing),
@@ -289,6 +310,7 @@ fn frames_in_any_order() {
                 let handle = dice(&mut state, 3) as u32;
                 let n = dice(&mut state, 12) as u32;
                 let peer = &mut world[p];
+
                 match dice(&mut state, 18) {
                     0 => peer.attach_sender(
                         ["a", "b"][n as usize % 2],
@@ -352,11 +374,13 @@ fn frames_in_any_order() {
                     }
                 }
             }
+
             world.run();
             world.audit();
             world.fin(p);
             world.run();
         }
+
         still_serves(world);
     });
 }

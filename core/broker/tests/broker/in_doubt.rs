@@ -1,4 +1,5 @@
-//! Operators and branches in doubt, beside transaction managers: what is decided, by whom, when it is told, and who hears of it.
+//! Operators and branches in doubt, beside transaction managers: what is decided, by whom, when it
+//! is told, and who hears of it.
 
 use crate::coordinator::{ask, commit, controlled, end, forget, prepare, recover, rollback, start};
 use crate::world::{C, World, each, in_one, number};
@@ -98,7 +99,8 @@ fn the_manager_hears_what_an_operator_decided_until_it_forgets() {
         each(|world| {
             world.declare("b");
             in_doubt(world, b"x", &["b"]);
-            // No answer, and nothing to be seen, before it is durable; a crash before that leaves it in doubt.
+            // No answer, and nothing to be seen, before it is durable; a crash before that leaves
+            // it in doubt.
             world.hold_store();
             let id = world.command(0, decide(b"x", act));
             world.run();
@@ -142,7 +144,8 @@ fn the_manager_hears_what_an_operator_decided_until_it_forgets() {
                 assert_eq!((a, b), (vec![], vec![(7, 0)]));
             } else {
                 assert_eq!(b, []);
-                // One delivery more; two, where it may have been given to somebody before the crash that followed.
+                // One delivery more; two, where it may have been given to somebody before the crash
+                // that followed.
                 assert!(matches!(a[..], [(1, 1 | 2)]), "{a:?}");
             }
         });
@@ -157,6 +160,7 @@ fn a_queue_with_work_in_doubt_goes_only_for_a_reason() {
             world.declare(queue);
         }
         in_doubt(world, b"x", &["b", "d"]);
+
         for (force, by) in [
             (false, None),
             (true, None),
@@ -185,15 +189,18 @@ fn a_queue_with_work_in_doubt_goes_only_for_a_reason() {
             ),
             (1, 1)
         );
+
         assert!(matches!(
             world.ask(delete("b", Some(by("no room")))),
             Reply::Deleted { .. }
         ));
         assert!(!world.exists("b") && world.logged("only in queue \"b\" by operator \"ann\""));
+
         let show = |world: &mut World| match world.ask(Command::TxShow { xid: xid(b"x") }) {
             Reply::Transaction(report) => *report,
             other => panic!("{other:?}"),
         };
+
         for _ in 0..2 {
             let report = show(world);
             assert_eq!(
@@ -222,6 +229,7 @@ fn a_queue_with_work_in_doubt_goes_only_for_a_reason() {
             );
             world.crash(5);
         }
+
         let (c, control) = controlled(world, "manager");
         assert_eq!(commit(world, c, control, b"x", false), "xa 5", "mixed");
         assert_eq!((world.take("a"), world.take("d")), (vec![], vec![(7, 0)]));
@@ -252,16 +260,19 @@ fn a_deletion_waits_for_the_decisions_that_are_on_their_way() {
     each(|world| {
         world.declare("b");
         in_doubt(world, b"x", &["b"]);
+
         world.hold_store();
         let last = usize::from(world.kind.shards) - 1;
         let commit = world.command(last, decide(b"x", TxAct::Commit));
         world.run();
+
         let gone = world.command(last, delete("b", Some(by("moved"))));
         let again = world.command(0, decide(b"x", TxAct::Rollback));
         world.run();
         for id in [commit, gone, again] {
             assert_eq!(world.reply(id), None);
         }
+
         world.free_store();
         assert_eq!(
             decided(world.reply(commit)).view.state,
@@ -286,11 +297,13 @@ fn refusals_say_what_the_branch_is_and_what_to_do() {
         in_doubt(world, b"x", &[]);
         let (c, control) = controlled(world, "c");
         begin(world, c, control, b"y");
+
         let in_state = |world: &mut World, g: &[u8], act, code, words: &str| {
             let refusal = refusal(Some(world.ask(decide(g, act))));
             assert_eq!(refusal.code, code);
             assert!(refusal.detail.contains(words), "{}", refusal.detail);
         };
+
         in_state(
             world,
             b"y",
@@ -313,6 +326,7 @@ fn refusals_say_what_the_branch_is_and_what_to_do() {
             "branch-not-in-doubt",
             "is rollback-only",
         );
+
         in_state(
             world,
             b"x",
@@ -320,6 +334,7 @@ fn refusals_say_what_the_branch_is_and_what_to_do() {
             "branch-in-doubt",
             "commit it or roll it back first",
         );
+
         in_state(
             world,
             b"z",
@@ -331,6 +346,7 @@ fn refusals_say_what_the_branch_is_and_what_to_do() {
             world.refused(Command::TxShow { xid: xid(b"z") }),
             "branch-not-found"
         );
+
         for who in [
             By {
                 who: String::new(),
@@ -345,6 +361,7 @@ fn refusals_say_what_the_branch_is_and_what_to_do() {
             };
             assert_eq!(world.refused(command), "reason-missing");
         }
+
         assert!(matches!(
             world.ask(decide(b"x", TxAct::Rollback)),
             Reply::Decided { branch: Some(_) }
@@ -356,6 +373,7 @@ fn refusals_say_what_the_branch_is_and_what_to_do() {
             "branch-decided",
             "heuristically-rolled-back already by ann (the manager is gone)",
         );
+
         assert_eq!(
             world.ask(decide(b"x", TxAct::Forget)),
             Reply::Decided { branch: None }
@@ -399,6 +417,7 @@ fn figures_count_what_is_where_it_is() {
             assert_eq!(ask(world, client, control, &declare), "declared");
         }
         world.pass(2_000);
+
         let figures = |world: &mut World| {
             let mut sum = packhorse_broker::TxFigures::default();
             for shard in 0..usize::from(world.kind.shards) {
@@ -409,12 +428,14 @@ fn figures_count_what_is_where_it_is() {
             }
             sum.0
         };
+
         let stats = figures(world);
         assert_eq!(
             (stats.local, stats.branches, stats.in_doubt, stats.heuristic),
             (2, 1, 1, 0)
         );
         assert!((2_000..3_000).contains(&stats.in_doubt_age_ms), "{stats:?}");
+
         let mut locals = 0;
         for shard in 0..usize::from(world.kind.shards) {
             match world.ask_at(shard, Command::TxLocals { limit: 9 }) {
@@ -423,6 +444,7 @@ fn figures_count_what_is_where_it_is() {
             }
         }
         assert_eq!(locals, 2);
+
         decided(Some(world.ask(decide(b"x", TxAct::Rollback))));
         let stats = figures(world);
         assert_eq!(
@@ -437,12 +459,14 @@ fn figures_count_what_is_where_it_is() {
     });
 }
 
-/// A list looks at a bounded number of branches in one turn: who wants few of many gets pages with few in them, or none.
+/// A list looks at a bounded number of branches in one turn: who wants few of many gets pages with
+/// few in them, or none.
 #[test]
 fn a_list_of_few_among_many_comes_in_slices() {
     let many = |config: &mut packhorse_broker::Config| {
         config.transactions.max_open_per_connection = 10_000
     };
+
     in_one(many, |world| {
         in_doubt(world, &[255, 255], &[]);
         let (c, control) = controlled(world, "c");
@@ -451,8 +475,10 @@ fn a_list_of_few_among_many_comes_in_slices() {
             begin(world, c, control, &g);
             assert_eq!(end(world, c, control, &g, flags::SUCCESS), "xa 0");
         }
+
         let first = list(world, &[TxState::Prepared], 10);
         assert!(first.transactions.is_empty() && first.next.is_some());
+
         let after = first.next;
         let second = match world.ask(Command::TxList {
             after,
@@ -463,6 +489,7 @@ fn a_list_of_few_among_many_comes_in_slices() {
             other => panic!("{other:?}"),
         };
         assert_eq!((second.transactions.len(), second.next), (1, None));
+
         let page = list(world, &[TxState::Idle], 100);
         assert_eq!(
             (page.transactions.len(), page.next),

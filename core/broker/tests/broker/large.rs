@@ -97,6 +97,7 @@ fn a_large_one_does_not_stop_other_links_of_its_session() {
             world[f].send(p, number(n));
         }
         world.run();
+
         let c = world.narrow_client("c", 8, 4096);
         let r = world[c].receiver("q", 10);
         let s = world[c].receiver("p", 100);
@@ -106,11 +107,13 @@ fn a_large_one_does_not_stop_other_links_of_its_session() {
             }
             world.turn();
         }
+
         assert_eq!(world[c].numbers(s).len(), 50, "the small ones are through");
         assert!(
             world[c].numbers(r).is_empty(),
             "while the large one is under way"
         );
+
         world.run();
         assert_eq!(world[c].numbers(r), [1]);
     });
@@ -239,8 +242,8 @@ fn a_reader_lost_amid_a_large_one_gives_it_back() {
     });
 }
 
-/// Seeds 1478, 9214, 12104 and 15632 of d9a4e2c: a link ended while a part of a large message was being read for it, the next one got its place,
-/// and the part came into another message.
+/// Seeds 1478, 9214, 12104 and 15632 of d9a4e2c: a link ended while a part of a large message was
+/// being read for it, the next one got its place, and the part came into another message.
 #[test]
 fn a_part_that_was_read_for_an_earlier_link_does_not_come_into_a_message_of_the_next() {
     each(|world| {
@@ -252,6 +255,7 @@ fn a_part_that_was_read_for_an_earlier_link_does_not_come_into_a_message_of_the_
             world[f].send(0, big(number));
             world.run();
         }
+
         world.memory.hold_parts(true);
         let c = world.client("reader");
         let first = world[c].receiver("a", 10);
@@ -261,13 +265,16 @@ fn a_part_that_was_read_for_an_earlier_link_does_not_come_into_a_message_of_the_
             [7],
             "a part of what is behind it is being read"
         );
+
         world[c].detach(first, true);
         world.run();
         assert_eq!(world[c].links[first].ended.as_deref(), Some(""));
+
         let second = world[c].receiver("b", 10);
         world.run();
         world.memory.hold_parts(false);
         world.run();
+
         assert_eq!(world[c].numbers(second), [2]);
         let got = &world[c].links[second].got[0].bytes;
         let sent = big(2);
@@ -328,6 +335,7 @@ fn the_message_limit_is_checked_as_bytes_arrive() {
             world[p].attach_sender("s", 0, "q");
             world.run();
             world[p].said();
+
             let bytes = big(1);
             let mut parts = bytes.chunks(500_000);
             let first = Transfer {
@@ -354,6 +362,7 @@ fn the_message_limit_is_checked_as_bytes_arrive() {
                 [""; 0],
                 "2,000,000 bytes are within the limit"
             );
+
             world[p].transfer_as(
                 &Transfer {
                     handle: 0,
@@ -431,10 +440,12 @@ fn whole_ones_count_although_their_link_is_over_before_their_files_are_safe() {
             let c = world.client_as(0, "me", None);
             world[c].sender_with(0, "name", "q", SenderTerms::default());
             world.run();
+
             world.hold_store();
             world[c].send_as(0, big(1), true, 0);
             world[c].send_as(0, number(2), true, 0);
             world.run();
+
             match how {
                 0 => world[c].detach(0, true),
                 1 => world[c].end(0),
@@ -447,6 +458,7 @@ fn whole_ones_count_although_their_link_is_over_before_their_files_are_safe() {
             }
             world.run();
             assert_eq!(world[c].links[0].ended.is_some(), how == 3);
+
             world.free_store();
             world.run();
             assert_eq!(received(world), [1, 2], "way {how}");
@@ -455,7 +467,8 @@ fn whole_ones_count_although_their_link_is_over_before_their_files_are_safe() {
     }
 }
 
-/// The same of a queue that is deleted, where nothing comes of them (simulator, seed 5574 of d9a4e2c: its file stayed).
+/// The same of a queue that is deleted, where nothing comes of them (simulator, seed 5574 of
+/// d9a4e2c: its file stayed).
 #[test]
 fn one_whose_link_is_over_because_its_queue_is_deleted_leaves_no_file() {
     for settled in [false, true] {
@@ -463,9 +476,11 @@ fn one_whose_link_is_over_because_its_queue_is_deleted_leaves_no_file() {
             world.errors_expected = true;
             let c = sender(world);
             let shard = usize::from(world.queue("q").shard);
+
             world.memory.hold_files(true);
             world[c].send_as(0, big(1), settled, 0);
             world.run();
+
             let delete = world.command(
                 shard,
                 Command::QueueDelete {
@@ -481,6 +496,7 @@ fn one_whose_link_is_over_because_its_queue_is_deleted_leaves_no_file() {
                 Some("amqp:resource-deleted")
             );
             assert_eq!(world.memory.large_files(), 1);
+
             world.memory.hold_files(false);
             world.run();
             assert_eq!(world.memory.large_files(), 0, "settled: {settled}");
@@ -495,10 +511,12 @@ fn one_whose_queue_is_deleted_before_it_is_safe_leaves_no_file() {
         each(|world| {
             world.errors_expected = true;
             let c = sender(world);
+
             world.hold_store();
             world[c].send_as(0, big(1), settled, 0);
             world.run();
             assert_eq!(world.memory.large_files(), 1);
+
             let shard = usize::from(world.queue("q").shard);
             let delete = world.command(
                 shard,
@@ -509,6 +527,7 @@ fn one_whose_queue_is_deleted_before_it_is_safe_leaves_no_file() {
                 },
             );
             world.run();
+
             world.free_store();
             world.run();
             assert!(matches!(world.reply(delete), Some(Reply::Deleted { .. })));
@@ -517,8 +536,8 @@ fn one_whose_queue_is_deleted_before_it_is_safe_leaves_no_file() {
     }
 }
 
-/// The file of a large message is cut to `left` bytes: it is set aside, its consumer is told that the transfer is aborted, and gets
-/// what is behind it.
+/// The file of a large message is cut to `left` bytes: it is set aside, its consumer is told that
+/// the transfer is aborted, and gets what is behind it.
 fn file_cut_to(left: usize, aborted: bool) {
     each(|world| {
         world.errors_expected = true;
@@ -526,10 +545,12 @@ fn file_cut_to(left: usize, aborted: bool) {
         world[c].send(0, big(1));
         world[c].send(0, number(2));
         world.run();
+
         world.memory.cut_large_files(left);
         let c = world.client("receiver");
         let r = world[c].receiver("q", 1);
         world.run();
+
         if aborted {
             // What was begun has used its credit.
             assert_eq!(
@@ -543,11 +564,13 @@ fn file_cut_to(left: usize, aborted: bool) {
             world[c].credit(r, 1);
             world.run();
         }
+
         assert_eq!(world[c].numbers(r), [2]);
         assert!(world[c].links[r].ended.is_none(), "its link lives on");
         assert_eq!(world.queue("q").counters.damaged, 1);
         assert!(world.logged("is damaged: its body failed its checksum or could not be read"));
         assert!(world.alarms().contains(&"damaged"), "an operator sees it");
+
         world[c].accept_all(r);
         world[c].close();
         world.run();
@@ -600,6 +623,7 @@ fn one_that_is_sent_settled_is_sent_whole_before_its_file_goes() {
             world[f].send(0, big(1));
             world[f].send(0, number(2));
             world.run();
+
             let c = world.client("c");
             let terms = ReceiverTerms {
                 snd: SenderSettleMode::Settled,
@@ -610,12 +634,14 @@ fn one_that_is_sent_settled_is_sent_whole_before_its_file_goes() {
             }
             let r = world[c].receiver_with(0, "settled", "q", terms);
             world.run();
+
             if crash {
                 world.kill(c);
                 world.run();
                 assert_eq!(received(world), [1], "not all of it was sent");
                 return;
             }
+
             assert_eq!(world[c].numbers(r), [1, 2]);
             assert!(world[c].links[r].got.iter().all(|got| got.settled));
             assert_eq!(world.counts("q"), (0, 0, 2, 2));

@@ -79,6 +79,7 @@ fn producers_attached_beforehand_stay_within_twice_the_limit() {
         each(|world| {
             create(world, "q", limits);
             let each_sends = |p: u64| p * 1_000..p * 1_000 + 120 / (p + 1);
+
             // Those with the most credit send last, when the queue is already full.
             for (p, (c, s)) in attach(world, count).into_iter().enumerate().rev() {
                 for n in each_sends(p as u64) {
@@ -87,6 +88,7 @@ fn producers_attached_beforehand_stay_within_twice_the_limit() {
                 world.run();
             }
             world.pass(5_000);
+
             let mut all = consume(world, "q");
             all.sort_by_key(|n| n / 1_000);
             assert_eq!(
@@ -163,12 +165,14 @@ fn drop_oldest_holds_its_limit_when_the_dead_letter_queue_is_full() {
                 ..messages(5)
             },
         );
+
         let (c, s) = attach(world, 1)[0];
         for n in 0..100 {
             world[c].send(s, number(n));
         }
         world.run();
         assert_within_ceiling(world, "q");
+
         world.ask(Command::QueueChange {
             name: "DLQ".into(),
             limits: QueueLimits::default(),
@@ -267,6 +271,7 @@ fn drop_oldest_at_exactly_its_limit_takes_a_large_message() {
                 ..bytes(10_000)
             },
         );
+
         let (c, s) = attach(world, 1)[0];
         for n in 0..11 {
             world[c].send(
@@ -277,6 +282,7 @@ fn drop_oldest_at_exactly_its_limit_takes_a_large_message() {
             );
             world.run();
         }
+
         assert_eq!(world[c].confirmed(s).len(), 11);
     });
 }
@@ -290,7 +296,8 @@ fn a_graceful_shutdown_stores_settled_messages_that_wait() {
             world[*c].send_as(*s, number(n), true, 0);
             world.run();
         }
-        // The last one reaches the queue only after the shutdown has begun, when its file is synced.
+        // The last one reaches the queue only after the shutdown has begun, when its file is
+        // synced.
         world.hold_store();
         let (c, s) = producers[3];
         world[c].send_as(s, Msg::new(3).length(1_100_000).bytes(), true, 0);

@@ -51,7 +51,8 @@ impl Worker {
     }
 }
 
-/// Commits each transaction as soon as all its messages are sent. Returns the answers, which must come in `seconds`.
+/// Commits each transaction as soon as all its messages are sent. Returns the answers, which must
+/// come in `seconds`.
 fn finish(world: &mut World, workers: &[Worker], seconds: u64) -> Vec<String> {
     let mut requests = vec![None; workers.len()];
     for _ in 0..seconds * 10 {
@@ -71,12 +72,14 @@ fn finish(world: &mut World, workers: &[Worker], seconds: u64) -> Vec<String> {
                     .filter(|a| a != "nothing"),
             );
         }
+
         assert_within_ceiling(world, "q");
         if answers.len() == workers.len() {
             return answers;
         }
         world.pass(100);
     }
+
     panic!(
         "a transaction still waits: {requests:?}, {:?}",
         world.queue("q").counters
@@ -102,6 +105,7 @@ fn a_transaction_over_the_limit_commits_or_fails_under_every_policy() {
                     "{on_full:?}, {count}"
                 );
                 assert_eq!(consume(world, "q").is_empty(), expected == ROLLED_BACK);
+
                 workers[0].txn = declare(world, workers[0].c, workers[0].control);
                 workers[0].send(world, 3);
                 assert_eq!(

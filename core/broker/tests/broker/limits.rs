@@ -71,12 +71,15 @@ fn a_full_queue_gives_no_credit_until_there_is_room() {
             (queue.counters.ready, queue.full),
             (10, Some(Limit::Messages))
         );
+
         let r = world[c].receiver("q", 4);
         world.run();
         assert_eq!(world[c].confirmed(s).len(), 10, "what is held counts");
+
         world[c].accept(r, 0);
         world.run();
         assert_eq!(world[c].confirmed(s).len(), 11, "there is room for one");
+
         for round in 0..200 {
             assert!(round < 199, "it comes to an end");
             world[c].accept_all(r);
@@ -87,6 +90,7 @@ fn a_full_queue_gives_no_credit_until_there_is_room() {
                 break;
             }
         }
+
         assert_eq!(world[c].numbers(r), (0..100).collect::<Vec<_>>());
         assert_eq!(world[c].confirmed(s).len(), 100);
     });
@@ -99,12 +103,14 @@ fn producers_share_the_room_and_none_is_left_behind() {
         let producers: Vec<_> = (0..5u64)
             .map(|n| producer(world, &format!("p{n}"), "q", n * 100..n * 100 + 50))
             .collect();
+
         let depth = world.queue("q").counters.depth;
         // Each may have had its share of what was free when it asked.
         assert!((20..=20 + 5 * 20).contains(&depth), "{depth}");
         for (c, s) in &producers {
             assert!(world[*c].confirmed(*s).len() <= 50);
         }
+
         let c = world.client("c");
         let r = world[c].receiver("q", 1000);
         for _ in 0..400 {
@@ -113,6 +119,7 @@ fn producers_share_the_room_and_none_is_left_behind() {
                 break;
             }
         }
+
         let mut all = world[c].numbers(r);
         all.sort_unstable();
         assert_eq!(
@@ -137,6 +144,7 @@ fn a_link_to_another_queue_of_the_same_connection_goes_on() {
         let (c, s) = producer(world, "p", "full", 0..50);
         let free = world[c].sender("free");
         world.run();
+
         for n in 0..500 {
             world[c].send(free, number(n));
         }
@@ -147,10 +155,12 @@ fn a_link_to_another_queue_of_the_same_connection_goes_on() {
             (5, 500)
         );
         assert_eq!(world[c].numbers(r).len(), 500);
+
         world.kill(c);
         world.run();
         let (c, s) = producer(world, "next", "full", [99]);
         assert_eq!(world[c].confirmed(s).len(), 0);
+
         let r = world[c].receiver("full", 100);
         world.run();
         world[c].accept_all(r);
@@ -170,10 +180,12 @@ fn bytes_are_limited_too() {
         let c = world.client("p");
         let s = world[c].sender("q");
         world.run();
+
         for n in 0..100 {
             world[c].send(s, Msg::new(n).length(10_000).bytes());
         }
         world.run();
+
         let queue = world.queue("q");
         // The first credit took them for small ones.
         assert!(
@@ -182,6 +194,7 @@ fn bytes_are_limited_too() {
             queue.counters.depth
         );
         assert_eq!(queue.full, Some(Limit::Bytes));
+
         let r = world[c].receiver("q", 1000);
         for _ in 0..300 {
             world.run();
@@ -198,6 +211,7 @@ fn a_queue_that_rejects_says_why() {
     each(|world| {
         declare(world, "q", messages(3, OnFull::Reject));
         let (c, s) = producer(world, "p", "q", 0..5);
+
         let rejected = "rejected amqp:resource-limit-exceeded";
         let mut outcomes = world[c].links[s].outcomes.clone();
         outcomes.sort();
@@ -207,13 +221,16 @@ fn a_queue_that_rejects_says_why() {
             ["accepted", "accepted", "accepted", rejected, rejected]
         );
         assert_eq!(world.queue("q").full, Some(Limit::Messages));
+
         world[c].send_as(s, number(7), true, 0);
         world.run();
         assert!(world.logged("a settled message was dropped"));
         assert_eq!(world.take("q"), [(0, 0), (1, 0), (2, 0)]);
+
         world[c].send(s, number(8));
         world.run();
         assert_eq!(world.take("q"), [(8, 0)]);
+
         // One that does not fit at all, and one that does, in a file.
         change(world, "q", bytes(3 << 20, OnFull::Reject));
         for (n, length) in [(9, 4 << 20), (10, 2 << 20), (11, 2 << 20), (12, 10)] {
@@ -233,6 +250,7 @@ fn a_queue_that_drops_keeps_the_youngest_and_the_oldest_are_dead_letters() {
         declare(world, "q", messages(5, OnFull::DropOldest));
         let c = world.client("c");
         let r = world[c].receiver("q", 2);
+
         let (p, s) = producer(world, "p", "q", 0..12);
         assert_eq!(world[p].confirmed(s).len(), 12, "producers go on");
         let counters = world.queue("q").counters;
@@ -244,6 +262,7 @@ fn a_queue_that_drops_keeps_the_youngest_and_the_oldest_are_dead_letters() {
             ),
             (5, 2, 7)
         );
+
         let d = world[c].receiver("DLQ", 100);
         world.run();
         let mut dropped = world[c].numbers(d);
@@ -257,11 +276,13 @@ fn a_queue_that_drops_keeps_the_youngest_and_the_oldest_are_dead_letters() {
             Some("0")
         );
         assert!(dropped.is_sorted(), "the oldest first: {dropped:?}");
+
         world[c].release(r, 0);
         world[c].release(r, 1);
         world.run();
         world[c].detach(r, true);
         world.run();
+
         let mut kept: Vec<u64> = world.take("q").into_iter().map(|(n, _)| n).collect();
         assert_eq!(kept[2..], [9, 10, 11], "what is held is not dropped");
         dropped.append(&mut kept);
@@ -280,6 +301,7 @@ fn a_dead_letter_queue_limits_only_bytes_and_what_finds_no_room_waits_with_an_al
         };
         declare(world, "DLQ", limits);
         declare(world, "q", messages(2, OnFull::DropOldest));
+
         let (p, s) = producer(world, "p", "q", 0..40);
         let dead = world.queue("DLQ");
         assert_eq!(
@@ -296,6 +318,7 @@ fn a_dead_letter_queue_limits_only_bytes_and_what_finds_no_room_waits_with_an_al
             counters.depth + dead.counters.depth,
             world[p].confirmed(s).len() as u64
         );
+
         let alarms = |world: &mut World| -> Vec<&'static str> {
             let mut codes = Vec::new();
             for shard in 0..usize::from(world.kind.shards) {
@@ -306,13 +329,16 @@ fn a_dead_letter_queue_limits_only_bytes_and_what_finds_no_room_waits_with_an_al
             }
             codes
         };
+
         assert_eq!(alarms(world), ["dead-letter-queue-full"]);
         assert!(world.logged("stays here, because the dead-letter queue cannot take it"));
+
         let mut dead: Vec<u64> = Vec::new();
         for _ in 0..60 {
             dead.extend(world.take("DLQ").into_iter().map(|(n, _)| n));
             world.pass(1_100);
         }
+
         assert_eq!(alarms(world), [""; 0]);
         assert_eq!(
             world[p].confirmed(s).len(),
@@ -332,9 +358,11 @@ fn other_limits_are_durable_and_hold_at_once_for_those_who_wait() {
         declare(world, "q", messages(2, OnFull::Block));
         let (c, s) = producer(world, "p", "q", 0..30);
         assert_eq!(world[c].confirmed(s).len(), 2);
+
         change(world, "q", messages(6, OnFull::Block));
         world.run();
         assert_eq!(world[c].confirmed(s).len(), 6);
+
         world.hold_store();
         let id = world.command(
             0,
@@ -345,10 +373,12 @@ fn other_limits_are_durable_and_hold_at_once_for_those_who_wait() {
         );
         world.run();
         assert_eq!(world.reply(id), None, "it is not durable");
+
         world.free_store();
         world.run();
         assert!(matches!(world.reply(id), Some(Reply::Changed { .. })));
         assert_eq!(world[c].confirmed(s).len(), 30, "without limits");
+
         // A limit for a link that has all the credit in the world.
         change(world, "q", messages(40, OnFull::Block));
         for n in 0..1000 {
@@ -356,6 +386,7 @@ fn other_limits_are_durable_and_hold_at_once_for_those_who_wait() {
         }
         world.run();
         assert_eq!(world[c].confirmed(s).len(), 40);
+
         world.restart();
         let queue = world.queue("q");
         assert_eq!(
@@ -364,6 +395,7 @@ fn other_limits_are_durable_and_hold_at_once_for_those_who_wait() {
         );
         let (c, s) = producer(world, "p2", "q", [1]);
         assert_eq!(world[c].confirmed(s).len(), 0);
+
         let put = world.put("q", QueuePatch::default());
         let Reply::Refused(refusal) = put else {
             panic!("{put:?}")
@@ -375,6 +407,7 @@ fn other_limits_are_durable_and_hold_at_once_for_those_who_wait() {
             "{}",
             refusal.detail
         );
+
         assert_eq!(
             world.refused(Command::QueueChange {
                 name: "nix".into(),

@@ -1,4 +1,5 @@
-//! The log tells the operator when messages leave a queue unconsumed or cannot enter it, without flooding.
+//! The log tells the operator when messages leave a queue unconsumed or cannot enter it, without
+//! flooding.
 
 use crate::world::{World, each, number};
 use packhorse_amqp10::producer::Opening;

@@ -232,13 +232,16 @@ fn a_silent_peer_is_cut_at_twice_our_idle_time_out_and_its_messages_come_back() 
             world.run();
             world[s].close();
             world.run();
+
             let p = world.peer_open("silent");
             world[p].attach_receiver("r", 0, "q");
             world[p].flow(0, 0, 10, false);
             world.run();
             assert_eq!(world.counts("q"), (0, 1, 1, 0));
+
             world.pass(59_000);
             assert_eq!(world.counts("q"), (0, 1, 1, 0));
+
             world.pass(2_000);
             let said = world[p].said();
             assert!(
@@ -259,6 +262,7 @@ fn connections_sessions_and_links_are_counted() {
         world[b].receiver("q", 1);
         world[b].begin();
         world.run();
+
         let mut sums = (0, 0, 0);
         let mut look = |world: &mut crate::world::World| {
             sums = (0, 0, 0);
@@ -274,11 +278,14 @@ fn connections_sessions_and_links_are_counted() {
             }
             sums
         };
+
         assert_eq!(look(world), (2, 3, 2));
+
         world[b].end(1);
         world[b].detach(0, true);
         world.run();
         assert_eq!(look(world), (2, 2, 1));
+
         world[a].close();
         world.kill(b);
         world.run();

@@ -1,4 +1,5 @@
-//! A store that is short of space: producers pause, messages in flight use what is left, and consumers go on.
+//! A store that is short of space: producers pause, messages in flight use what is left, and
+//! consumers go on.
 
 use crate::world::{Msg, World, each, in_one, number};
 use packhorse_model::ShardId;
@@ -43,10 +44,12 @@ fn a_message_in_flight_is_stored_if_it_fits_and_rejected_otherwise() {
             let s = world[c].sender("q");
             set_body_bytes(world, body_bytes);
             world.run();
+
             world[c].send(s, Msg::new(0).length(length).durable(true).bytes());
             world.memory.set_low_space(true);
             set_body_bytes(world, body_bytes);
             world.run();
+
             assert_eq!(world[c].confirmed(s).len(), stored, "{length} bytes");
             assert_eq!(world.logged("the data disk is full"), stored == 0);
             assert_eq!(

@@ -1,7 +1,9 @@
-//! The broker as its peers see it: whole shards over a store in memory, clients and raw peers over pipes, virtual time.
+//! The broker as its peers see it: whole shards over a store in memory, clients and raw peers over
+//! pipes, virtual time.
 //!
-//! Every test runs in each of the worlds of `world::each`: one shard and two, mail handed over at once or late, bytes whole or cut
-//! anywhere. Tests are named after the rule that they hold the broker to.
+//! Every test runs in each of the worlds of `world::each`: one shard and two, mail handed over at
+//! once or late, bytes whole or cut anywhere. Tests are named after the rule that they hold the
+//! broker to.
 
 mod amqp091;
 mod forwarding;

@@ -98,6 +98,7 @@ fn attach(
         codec::put_descriptor(value, 0x0000_468C_0000_0004);
         codec::put_string(value, selector);
     });
+
     let source = Some(Source {
         filter: Map::from_encoded(&filter, &Limits::default()).ok(),
         ..source
@@ -114,6 +115,7 @@ fn attach(
             ..Attach::default()
         },
     );
+
     world[c].credit(link, credit);
     world.run();
     link

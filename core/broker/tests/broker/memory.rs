@@ -120,9 +120,11 @@ fn dead_letters_of_evicted_bodies() {
             world.declare(queue);
         }
         fill(world, |n| n % 3 != 0);
+
         let c = world.client("rejecting");
         let r = world[c].receiver("q", 500);
         world.run();
+
         for at in 0..200 {
             world[c].reject(r, at, "x", "y");
             if at % 10 == 0 {
@@ -131,6 +133,7 @@ fn dead_letters_of_evicted_bodies() {
         }
         world.run();
         assert_eq!(world.queue("DLQ").counters.ready, 200);
+
         let d = world[c].receiver("DLQ", 500);
         world.run();
         let mut numbers = world[c].numbers(d);
@@ -213,9 +216,11 @@ fn a_failed_store_stops_confirms_and_says_why() {
         world.run();
         world[c].send(s, number(1));
         world.run();
+
         world.hold_store();
         world[c].send(s, number(2));
         world.run();
+
         world
             .memory
             .fail("fdatasync of segment 3: Input/output error");
@@ -228,9 +233,11 @@ fn a_failed_store_stops_confirms_and_says_why() {
                 .as_deref()
                 .is_some_and(|what| what.contains("segment 3"))
         );
+
         world[c].send(s, Msg::new(3).durable(true).bytes());
         world.run();
         assert_eq!(world[c].confirmed(s), [0]);
+
         let Reply::Shard(report) = world.ask(Command::Status) else {
             panic!("a report")
         };
@@ -272,12 +279,15 @@ fn a_dead_letter_spilled_while_its_queue_is_being_created() {
             world[c].send(s, Msg::new(n).length(4_000).durable(false).bytes());
         }
         world.run();
+
         world.hold_store();
         for n in 0..5 {
             world[c].reject(r, n, "x", "y");
         }
         world.run();
-        // Memory is wanted for others; what is spilled for them becomes durable before the new queue is asked for.
+
+        // Memory is wanted for others; what is spilled for them becomes durable before the new
+        // queue is asked for.
         let t = world[c].sender("q");
         world.run();
         for n in 10..60 {
@@ -285,13 +295,16 @@ fn a_dead_letter_spilled_while_its_queue_is_being_created() {
             world.turn();
         }
         world.run();
+
         world.free_store();
         assert_eq!(world.queue("DLQ").counters.ready, 5);
+
         let d = world[c].receiver("DLQ", 10);
         world.run();
         assert_eq!(world[c].numbers(d), [0, 1, 2, 3, 4]);
         world[c].accept_all(d);
         world.run();
+
         world.restart();
         assert_eq!(world.queue("DLQ").counters.depth, 0);
     });

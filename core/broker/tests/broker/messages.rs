@@ -50,6 +50,7 @@ fn bare_message_footer_and_message_annotations_leave_as_the_same_bytes() {
             ..Properties::default()
         };
         properties.encode(&mut rest);
+
         put_descriptor(&mut rest, 0x74);
         // In wider encodings than needed, which must not be made narrower: {"k": 7}.
         rest.extend_from_slice(&[
@@ -61,6 +62,7 @@ fn bare_message_footer_and_message_annotations_leave_as_the_same_bytes() {
             put_ulong(items.next(), 3);
         });
         annotations(&mut rest, 0x78, &[("x-opt-signature", "abc")]);
+
         let mut message = Vec::new();
         Header {
             durable: Some(true),
@@ -69,6 +71,7 @@ fn bare_message_footer_and_message_annotations_leave_as_the_same_bytes() {
         .encode(&mut message);
         annotations(&mut message, 0x71, &[("x-opt-hop", "here")]);
         message.extend_from_slice(&rest);
+
         let got = through(world, message, 0);
         assert!(
             got.bytes.ends_with(&rest),
@@ -201,6 +204,7 @@ fn what_is_persistent() {
             put_symbol(map.next(), "x-opt-jms-msg-type");
             packhorse_amqp10::codec::put_byte(map.next(), 5);
         });
+
         assert!(survives(world, Msg::new(1).durable(true).bytes()));
         assert!(!survives(world, Msg::new(1).durable(false).bytes()));
         assert!(

@@ -35,14 +35,17 @@ fn messages_keep_their_order_and_their_deliveries_and_the_answer_waits_for_the_r
         let c = world.client("c");
         let r = world[c].receiver("q", 3);
         world.run();
+
         // 0 comes back seen, 1 unseen, 2 is still held.
         world[c].modify(r, 0, true, false, &[]);
         world[c].release(r, 1);
         world.run();
+
         world.hold_store();
         let id = world.command(0, move_all("q", "to"));
         world.run();
         assert_eq!(world.reply(id), None);
+
         world.free_store();
         world.run();
         assert_eq!(world.reply(id), Some(Reply::Moved { messages: 599 }));
@@ -52,6 +55,7 @@ fn messages_keep_their_order_and_their_deliveries_and_the_answer_waits_for_the_r
             (1, 1, 599)
         );
         assert_eq!(world.queue("to").counters.ready, 600);
+
         let taken = world.take("to");
         let expected = [1000, 0, 1].into_iter().chain(3..600);
         assert_eq!(numbers(&taken), expected.collect::<Vec<_>>());
@@ -74,11 +78,13 @@ fn attempts_begin_again() {
             );
         }
         world.fill("q", [1]);
+
         let c = world.client("c");
         let r = world[c].receiver("q", 1);
         world.run();
         world[c].modify(r, 0, true, false, &[("x-opt-mine", "kept")]);
         world.run();
+
         assert_eq!(world.ask(move_all("q", "to")), Reply::Moved { messages: 1 });
         let r = world[c].receiver("to", 10);
         world.run();
@@ -86,6 +92,7 @@ fn attempts_begin_again() {
             world[c].links[r].got[0].annotation("x-opt-mine").as_deref(),
             Some("kept")
         );
+
         world[c].modify(r, 0, true, false, &[]);
         world.run();
         assert_eq!(
@@ -93,6 +100,7 @@ fn attempts_begin_again() {
             2,
             "it was the first attempt there"
         );
+
         world[c].modify(r, 1, true, false, &[]);
         world.run();
         assert_eq!(world.queue("to").counters.dead_lettered_total, 1);
@@ -110,12 +118,14 @@ fn a_limit_takes_the_oldest_and_what_comes_later_stays() {
             world[c].send(s, Msg::new(n).priority(priority).bytes());
         }
         world.run();
+
         assert_eq!(
             world.ask(move_some("q", "to", 3)),
             Reply::Moved { messages: 3 }
         );
         assert_eq!(numbers(&world.take("to")), [1, 0, 2]);
         assert_eq!(numbers(&world.take("q")), [3]);
+
         assert_eq!(
             world.ask(move_some("q", "to", 3)),
             Reply::Moved { messages: 0 }
@@ -124,11 +134,13 @@ fn a_limit_takes_the_oldest_and_what_comes_later_stays() {
             world.ask(move_some("q", "to", 0)),
             Reply::Moved { messages: 0 }
         );
+
         world.fill("q", 0..1000);
         let id = world.command(0, move_all("q", "to"));
         world.turn();
         world[c].send(s, number(5000));
         world.run();
+
         assert_eq!(world.reply(id), Some(Reply::Moved { messages: 1000 }));
         assert_eq!(numbers(&world.take("to")), (0..1000).collect::<Vec<_>>());
         assert_eq!(numbers(&world.take("q")), [5000]);
@@ -164,12 +176,14 @@ fn a_dead_letter_that_is_moved_keeps_its_history() {
         world.run();
         world[c].reject(r, 0, "app:broken", "no such customer");
         world.run();
+
         assert_eq!(
             world.ask(move_all("DLQ", "again")),
             Reply::Moved { messages: 1 }
         );
         let r = world[c].receiver("again", 1);
         world.run();
+
         let got = &world[c].links[r].got[0];
         assert_eq!(
             got.annotation("x-opt-packhorse-reason").as_deref(),
@@ -196,6 +210,7 @@ fn a_move_into_the_dead_letter_queue_ends_the_time_to_live() {
             world[c].send(s, Msg::new(n).ttl(1_000_000).bytes());
         }
         world.run();
+
         assert_eq!(
             world.ask(move_some("q", "DLQ", 1)),
             Reply::Moved { messages: 1 }
@@ -204,6 +219,7 @@ fn a_move_into_the_dead_letter_queue_ends_the_time_to_live() {
             world.ask(move_some("q", "to", 1)),
             Reply::Moved { messages: 1 }
         );
+
         let d = world[c].receiver("DLQ", 1);
         let t = world[c].receiver("to", 1);
         world.run();
@@ -269,6 +285,7 @@ fn a_move_is_answered_once_when_a_queue_goes_or_the_broker_stops_and_nothing_is_
                 for _ in 0..turns {
                     world.turn();
                 }
+
                 let gone = if victim.is_empty() {
                     world.stop();
                     None
@@ -283,6 +300,7 @@ fn a_move_is_answered_once_when_a_queue_goes_or_the_broker_stops_and_nothing_is_
                     ))
                 };
                 world.run();
+
                 if let Some(gone) = gone {
                     assert!(matches!(world.reply(gone), Some(Reply::Deleted { .. })));
                 }
@@ -298,6 +316,7 @@ fn a_move_is_answered_once_when_a_queue_goes_or_the_broker_stops_and_nothing_is_
                     }
                     other => panic!("{other:?}"),
                 };
+
                 match victim {
                     "q" => assert!(world.queue("to").counters.ready >= moved),
                     "to" => {
@@ -329,6 +348,7 @@ fn a_moved_message_is_never_in_two_places_nor_in_none_over_a_crash() {
         each(|world| {
             declare(world);
             world.fill("q", 0..300);
+
             world.hold_store();
             let id = world.command(0, move_all("q", "to"));
             for step in 0..seed {
@@ -338,8 +358,10 @@ fn a_moved_message_is_never_in_two_places_nor_in_none_over_a_crash() {
                 }
             }
             let _ = id;
+
             world.crash(seed);
             world.free_store();
+
             let left = world.take("q");
             let moved = world.take("to");
             let left = numbers(&left);
@@ -367,6 +389,7 @@ fn one_that_is_not_persistent_does_not_overtake_those_that_are() {
             world[c].send(s, Msg::new(n).durable(n != 3).bytes());
         }
         world.run();
+
         world.hold_store();
         let id = world.command(0, move_all("q", "to"));
         world.run();
@@ -375,6 +398,7 @@ fn one_that_is_not_persistent_does_not_overtake_those_that_are() {
             0,
             "the last one waits for those before it"
         );
+
         world.free_store();
         world.run();
         assert_eq!(world.reply(id), Some(Reply::Moved { messages: 4 }));

@@ -1,5 +1,5 @@
-//! Producers that number their messages: what is sent twice is stored once, over lost connections and crashes, as long as the
-//! broker remembers; afterwards it says so, and stores nothing.
+//! Producers that number their messages: what is sent twice is stored once, over lost connections
+//! and crashes, as long as the broker remembers; afterwards it says so, and stores nothing.
 
 use crate::world::{C, Msg, World, each, number};
 use packhorse_amqp10::producer::Opening;
@@ -78,9 +78,11 @@ fn a_message_that_is_sent_again_after_a_lost_connection_is_stored_once() {
 fn a_retry_under_the_same_number_is_present_exactly_once() {
     for seed in 0..6 {
         each(|world| {
-            // Not flushed: absent, or there; visible and not confirmed: there. In both cases once after the retry.
+            // Not flushed: absent, or there; visible and not confirmed: there. In both cases once
+            // after the retry.
             let link = attached(world, "first", "q", 0, 0);
             assert_eq!(sent(world, link, 0, 0), "accepted");
+
             world.hold_store();
             for n in 1..5 {
                 assert_eq!(
@@ -92,8 +94,10 @@ fn a_retry_under_the_same_number_is_present_exactly_once() {
                     world.flush();
                 }
             }
+
             world.crash(seed);
             world.free_store();
+
             let link = attached(world, "again", "q", 1, 5);
             assert_eq!(floor(world, link), Some(1));
             for n in 1..6 {
@@ -149,6 +153,7 @@ fn one_that_was_forgotten_is_told_so_and_nothing_is_stored() {
     each(|world| {
         let link = attached(world, "first", "q", 0, 0);
         assert_eq!(sent(world, link, 0, 0), "accepted");
+
         world.kill(link.0);
         world.pass(599_000);
         let link = attached(world, "again", "q", 0, 1);
@@ -157,6 +162,7 @@ fn one_that_was_forgotten_is_told_so_and_nothing_is_stored() {
             (Some(0), "accepted".into()),
             "it is known for 10 minutes"
         );
+
         world.kill(link.0);
         world.pass(600_001);
         let link = attached(world, "late", "q", 0, 1);
@@ -164,11 +170,13 @@ fn one_that_was_forgotten_is_told_so_and_nothing_is_stored() {
             (floor(world, link), sent(world, link, 0, 0)),
             (Some(1), LOST.into())
         );
+
         // What it sends for the first time is taken, and known.
         assert_eq!(
             [1, 1].map(|n| sent(world, link, n, 0)),
             ["accepted", "accepted"]
         );
+
         // The same for a link that stands all the time.
         world.pass(600_001);
         assert_eq!(
@@ -176,6 +184,7 @@ fn one_that_was_forgotten_is_told_so_and_nothing_is_stored() {
             ["accepted", "accepted", LOST]
         );
         assert_eq!(numbers(world, "q"), [0, 1, 2]);
+
         // A start forgets as well.
         world.kill(link.0);
         world.pass(600_001);
@@ -202,6 +211,7 @@ fn a_queue_takes_its_producers_with_it_and_a_refusal_keeps_no_number() {
             ..QueuePatch::default()
         };
         world.put("q", limit);
+
         let link = attached(world, "c", "q", 0, 0);
         assert_eq!(sent(world, link, 0, 0), "accepted");
         assert_eq!(
@@ -209,12 +219,14 @@ fn a_queue_takes_its_producers_with_it_and_a_refusal_keeps_no_number() {
             "rejected amqp:resource-limit-exceeded"
         );
         assert_eq!(numbers(world, "q"), [0]);
+
         assert_eq!(
             [1, 0].map(|n| sent(world, link, n, 0)),
             ["accepted", "accepted"],
             "taken now; taken before"
         );
         assert_eq!(numbers(world, "q"), [1]);
+
         world.ask(Command::QueueDelete {
             name: "q".into(),
             force: false,
@@ -235,18 +247,21 @@ fn large_and_volatile_messages_have_numbers_too() {
     each(|world| {
         let link = attached(world, "c", "q", 0, 0);
         let (c, s) = link;
+
         // What follows a large one waits for it, with its number.
         for _ in 0..2 {
             world[c].send_numbered(s, Msg::new(0).length(2 << 20).bytes(), 0, 0);
             world[c].send_numbered(s, Msg::new(1).durable(false).bytes(), 1, 0);
             world.run();
         }
+
         let mut confirmed = world[c].confirmed(s);
         confirmed.sort_unstable();
         assert_eq!(confirmed, [0, 1, 2, 3]);
         let files = world.memory.large_files();
         let counts = world.counts("q");
         assert_eq!((files, counts.0), (1, 2));
+
         // A crash loses what is not persistent, and its number.
         world.crash(1);
         let link = attached(world, "again", "q", 0, 2);
@@ -289,6 +304,7 @@ fn others_are_told_what_is_wrong() {
             Some("amqp:invalid-field"),
             "a delivery-tag of another kind"
         );
+
         let s = world[c].numbered_sender("q", opening(0, 0));
         world.run();
         world[c].send_numbered(s, number(1), 1, 2);
@@ -298,6 +314,7 @@ fn others_are_told_what_is_wrong() {
             Some("amqp:invalid-field"),
             "confirmed, and sent again"
         );
+
         let s = world[c].numbered_sender("q", opening(1, 0));
         world.run();
         assert_eq!(

@@ -1,5 +1,5 @@
-//! Numbered messages in transactions: a number counts once its transaction is committed, is free again after a rollback, and is told to be
-//! undecided in between.
+//! Numbered messages in transactions: a number counts once its transaction is committed, is free
+//! again after a rollback, and is told to be undecided in between.
 
 use crate::coordinator::{
     answer, commit, controlled, declare, discharge, end, prepare, rollback, start,
@@ -14,7 +14,8 @@ use packhorse_model::Xid;
 const UNDECIDED: &str = "rejected packhorse:dedup-undecided";
 const X: &[u8] = b"x";
 
-/// A client with a link to the coordinator, and its link as the producer; it has sent nothing from `next` on.
+/// A client with a link to the coordinator, and its link as the producer; it has sent nothing from
+/// `next` on.
 fn worker(world: &mut World, name: &str, address: &str, next: u64) -> (C, usize, usize) {
     let (c, control) = controlled(world, name);
     let s = world[c].numbered_sender(address, opening(0, next));
@@ -44,6 +45,7 @@ fn what_is_sent_again_after_a_rollback_is_stored() {
                 world[c].send_numbered_in(&txn, s, number(n), n);
             }
             world.run();
+
             let w = match how {
                 0 => {
                     assert_eq!(discharge(world, c, control, &txn, true), "accepted");
@@ -63,6 +65,7 @@ fn what_is_sent_again_after_a_rollback_is_stored() {
                     worker(world, "again", "q", 3)
                 }
             };
+
             assert_eq!(committed(world, w, &[0, 1, 2, 3]), "accepted", "{how}");
             assert_eq!(sent(world, (w.0, w.2), 1, 0), "accepted");
             assert_eq!(numbers(world, "q"), [0, 1, 2, 3]);
@@ -76,12 +79,14 @@ fn what_is_sent_again_after_a_commit_whose_answer_was_lost_is_stored_once() {
         each(|world| {
             let (c, control, s) = worker(world, "first", "q", 0);
             assert_eq!(committed(world, (c, control, s), &[0]), "accepted");
+
             let txn = declare(world, c, control);
             // Also what goes ahead of the commit.
             world[c].send_numbered_in(&txn, s, Msg::new(1).length(600 << 10).bytes(), 1);
             world[c].send_numbered_in(&txn, s, Msg::new(2).length(600 << 10).bytes(), 2);
             world[c].send_numbered_in(&txn, s, number(3), 3);
             world.run();
+
             world.hold_store();
             let token = world[c].request(
                 control,
@@ -92,6 +97,7 @@ fn what_is_sent_again_after_a_commit_whose_answer_was_lost_is_stored_once() {
             );
             world.run();
             assert_eq!(answer(world, c, control, token), "nothing");
+
             if seed == 0 {
                 world.kill(c);
                 world.free_store();
@@ -101,6 +107,7 @@ fn what_is_sent_again_after_a_commit_whose_answer_was_lost_is_stored_once() {
                 world.free_store();
             }
             world.run();
+
             let w = worker(world, "again", "q", 4);
             assert_eq!(committed(world, w, &[1, 2, 3]), "accepted");
             // Outside of transactions as well.
@@ -167,12 +174,14 @@ fn a_number_in_doubt_is_undecided_until_the_manager_has_decided() {
         each(|world| {
             in_doubt(world, &["q"]);
             started_again(world, how);
+
             let w = worker(world, "again", "q", 1);
             assert_eq!(sent(world, (w.0, w.2), 0, 0), UNDECIDED);
             assert_eq!(
                 committed(world, w, &[0]),
                 "rejected amqp:transaction:rollback"
             );
+
             let (m, control) = controlled(world, "manager");
             let said = if commits {
                 commit(world, m, control, X, false)
@@ -180,6 +189,7 @@ fn a_number_in_doubt_is_undecided_until_the_manager_has_decided() {
                 rollback(world, m, control, X)
             };
             assert_eq!(said, "xa 0");
+
             started_again(world, how);
             let link = attached(world, "late", "q", 0, 1);
             assert_eq!(sent(world, link, 0, 0), "accepted");
@@ -195,10 +205,12 @@ fn an_operators_decision_decides_numbers_too() {
         who: "ann".into(),
         reason: "the manager is gone".into(),
     };
+
     for (how, act) in (0..3).flat_map(|how| [(how, TxAct::Commit), (how, TxAct::Rollback)]) {
         each(|world| {
             in_doubt(world, &["a", "b"]);
             started_again(world, how);
+
             // One queue goes by force, and takes its part with it.
             let gone = world.ask(Command::QueueDelete {
                 name: "b".into(),
@@ -208,16 +220,19 @@ fn an_operators_decision_decides_numbers_too() {
             assert!(!matches!(gone, Reply::Refused(_)), "{gone:?}");
             let link = attached(world, "c", "a", 0, 1);
             assert_eq!(sent(world, link, 0, 0), UNDECIDED);
+
             let reply = world.ask(Command::TxDecide {
                 xid: xid(),
                 act,
                 by: by(),
             });
             assert!(matches!(reply, Reply::Decided { .. }), "{reply:?}");
+
             started_again(world, how);
             let link = attached(world, "d", "a", 0, 1);
             assert_eq!(sent(world, link, 0, 0), "accepted");
             assert_eq!(numbers(world, "a"), [0]);
+
             let link = attached(world, "e", "b", 0, 1);
             assert_eq!(sent(world, link, 0, 0), LOST, "another queue knows nothing");
             assert_eq!(numbers(world, "b"), [0; 0]);

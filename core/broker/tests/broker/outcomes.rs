@@ -1,4 +1,5 @@
-//! What a consumer says and what becomes of it: the table of outcomes in `docs/protocols/amqp.md`, row by row.
+//! What a consumer says and what becomes of it: the table of outcomes in `docs/protocols/amqp.md`,
+//! row by row.
 
 use crate::world::{C, ReceiverTerms, World, each, number};
 use packhorse_amqp10::codec::{
@@ -6,7 +7,8 @@ use packhorse_amqp10::codec::{
     TransactionalState,
 };
 
-/// A client with a sender (link 0) and a receiver (link 1) on queue `q`, with messages 1 to `count` delivered.
+/// A client with a sender (link 0) and a receiver (link 1) on queue `q`, with messages 1 to `count`
+/// delivered.
 fn delivered(world: &mut World, count: u64, terms: ReceiverTerms<'_>) -> C {
     let c = world.client("c");
     let s = world[c].sender("q");
@@ -138,6 +140,7 @@ fn settled_without_a_state_is_the_default_outcome_or_released() {
         assert_eq!(world.counts("q"), (1, 0, 1, 0));
         world[c].detach(1, true);
         world.run();
+
         let modified = Modified {
             delivery_failed: true,
             ..Modified::default()
@@ -149,10 +152,12 @@ fn settled_without_a_state_is_the_default_outcome_or_released() {
         };
         let r = world[c].receiver_with(0, "with default", "q", terms);
         world.run();
+
         world[c].decide(r, 0, None, true);
         world[c].credit(r, 1);
         world.run();
         assert_eq!(world[c].links[r].got[1].deliveries(), 1);
+
         let terms = ReceiverTerms {
             credit: 1,
             default_outcome: Some(Outcome::Accepted),
@@ -162,6 +167,7 @@ fn settled_without_a_state_is_the_default_outcome_or_released() {
         world[c].detach(r, true);
         let r = world[c].receiver_with(0, "accepting", "q", terms);
         world.run();
+
         world[c].decide(r, 0, None, true);
         world.run();
         assert_eq!(world.counts("q"), (0, 0, 1, 1));
@@ -224,6 +230,7 @@ fn settle_second_out_is_settled_by_us_after_the_flush() {
             ..ReceiverTerms::default()
         };
         let c = delivered(world, 4, terms);
+
         world.hold_store();
         world[c].decide(1, 0, Some(DeliveryState::Accepted), false);
         world[c].decide(1, 1, Some(DeliveryState::Accepted), false);
@@ -233,8 +240,10 @@ fn settle_second_out_is_settled_by_us_after_the_flush() {
             !world[c].links[1].got[0].settled_later,
             "not before it is durable"
         );
+
         world.flush();
         assert!(world[c].links[1].got[0].settled_later && world[c].links[1].got[1].settled_later);
+
         // Where nothing is written, there is nothing to wait for.
         world[c].decide(1, 2, Some(DeliveryState::Released), false);
         world.run();
@@ -261,6 +270,7 @@ fn any_unsettled_disposition_gets_a_reply_when_durable() {
             false,
         );
         world.run();
+
         let told = |world: &World| {
             world[c].links[1]
                 .got
@@ -269,11 +279,13 @@ fn any_unsettled_disposition_gets_a_reply_when_durable() {
                 .count()
         };
         assert_eq!(told(world), 0);
+
         // The dead-letter queue first, then the message's way into it, between shards too.
         world.flush();
         world.flush();
         world.flush();
         assert_eq!(told(world), 3);
+
         world.free_store();
         assert_eq!(world.queue("DLQ").counters.ready, 1);
     });
@@ -304,6 +316,7 @@ fn an_outcome_the_source_does_not_name_ends_the_link() {
         let s = world[f].sender("q");
         world.run();
         world[f].send(s, number(1));
+
         let p = world.peer_open("c");
         world[p].attach(&packhorse_amqp10::codec::Attach {
             name: "r",
@@ -321,6 +334,7 @@ fn an_outcome_the_source_does_not_name_ends_the_link() {
         world[p].flow(0, 0, 1, false);
         world.run();
         world[p].said();
+
         let disposition = Disposition {
             role: Role::Receiver,
             first: 0,

@@ -74,13 +74,16 @@ fn a_branch_is_for_its_owner_and_managers_also_after_a_crash() {
                     );
                 }
             };
+
             world.set_users(users(USERS));
             let ann = connect(world, "ann");
             work(world, ann, b"x");
             is_protected(world);
+
             assert_eq!(prepare(world, ann.0, ann.1, b"x"), "xa 0");
             crash(world);
             is_protected(world);
+
             let (c, control) = connect(world, decider);
             assert_eq!(recover(world, c, control), [b"x"]);
             assert_eq!(commit(world, c, control, b"x", false), "xa 0");
@@ -148,6 +151,7 @@ fn a_commit_token_cannot_be_fenced_or_read_by_another_user() {
         let broker = world.memory.handle(ShardId(0)).broker().0;
         let session = [7; 16];
         let counter = 0;
+
         let status = |world: &mut World, user| {
             let (c, control) = connect(world, user);
             ask(
@@ -162,10 +166,12 @@ fn a_commit_token_cannot_be_fenced_or_read_by_another_user() {
             )
             .to_lowercase()
         };
+
         let (c, control) = connect(world, "ann");
         let s = world[c].sender("q");
         let txn = declare(world, c, control);
         world[c].send_in(&txn, s, number(1), false);
+
         assert!(status(world, "bob").contains("expired"));
         assert_eq!(
             ask(
@@ -181,6 +187,7 @@ fn a_commit_token_cannot_be_fenced_or_read_by_another_user() {
             ),
             "accepted"
         );
+
         crash(world);
         assert!(status(world, "bob").contains("expired"));
         assert!(status(world, "ann").contains("committed"));

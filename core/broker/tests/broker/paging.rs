@@ -1,4 +1,5 @@
-//! Deep queues stay within their window. What they deliver is also checked by every test that runs in each world.
+//! Deep queues stay within their window. What they deliver is also checked by every test that runs
+//! in each world.
 
 use crate::coordinator::{controlled, declare, discharge};
 use crate::matching::{configure, grouped, select, tagged};
@@ -54,8 +55,10 @@ fn a_start_loads_nothing_and_readers_see_priority_order() {
             (0..DEPTH).map(|n| Msg::new(n).priority((n % 3) as u8)),
         );
         run_bounded(world);
+
         world.restart();
         assert_eq!((world.resident_entries(), world.counts("q").0), (0, DEPTH));
+
         let expected = Vec::from_iter((0..3).rev().flat_map(|first| (first..DEPTH).step_by(3)));
         let c = world.client("c");
         let browser = world[c].browser("q", 10_000);
@@ -66,6 +69,7 @@ fn a_start_loads_nothing_and_readers_see_priority_order() {
             [&world[c].numbers(browser), &world[c].numbers(consumer)],
             [&expected; 2]
         );
+
         world.kill(c);
         world.run();
         assert_eq!(
@@ -106,6 +110,7 @@ fn selectors_and_groups_pass_over_a_backlog() {
         );
         let c = world.client("c");
         let owner = select(world, c, "", 1);
+
         let others = ["x = 1", "x = 7", "x > 8", ""].map(|selector| {
             let link = select(world, c, selector, 0);
             world[c].credit(link, 10_000);
@@ -116,6 +121,7 @@ fn selectors_and_groups_pass_over_a_backlog() {
             others.map(|link| world[c].numbers(link)),
             [vec![], vec![DEPTH], vec![DEPTH + 1], vec![]]
         );
+
         world[c].detach(owner, true);
         run_bounded(world);
         assert_eq!(world[c].numbers(others[3]), Vec::from_iter(0..DEPTH));
@@ -137,11 +143,13 @@ fn delays_and_expiry_in_any_order_end_on_time() {
             (0..DEPTH).map(|n| Msg::new(n).ttl(seconds(n) as u32 * 1000)),
         );
         world.pass(500);
+
         for second in 1..=5 {
             run_bounded(world);
             if second % 2 == 0 {
                 world.restart();
             }
+
             world.pass(1000);
             assert_eq!(
                 [world.counts("later").0, world.counts("Expiry").0],
@@ -159,6 +167,7 @@ fn delays_and_expiry_in_any_order_end_on_time() {
 fn operators_reach_every_message() {
     deep(|world| {
         world.fill("q", 0..DEPTH);
+
         let mut scan = Scan::default();
         let mut listed = Vec::new();
         let mut next = Some(0);
@@ -179,8 +188,10 @@ fn operators_reach_every_message() {
             run_bounded(world);
         }
         assert_eq!(listed, Vec::from_iter(1..=DEPTH));
+
         let explained = ask(world, "q", MessageCommand::Explain(Some(1_500)));
         assert!(matches!(explained, MessageReply::Diagnosis(found) if found.message.is_some()));
+
         for (sequences, removal) in [
             (vec![701, 2_001], Removal::Delete),
             (vec![901, 2_501], Removal::Move("to".into())),
@@ -198,6 +209,7 @@ fn operators_reach_every_message() {
                 }
             );
         }
+
         let moved = world.ask(Command::QueueMove {
             from: "q".into(),
             to: "to".into(),
@@ -208,6 +220,7 @@ fn operators_reach_every_message() {
             take(world, "to"),
             Vec::from_iter([900, 2_500].into_iter().chain(0..700).chain(701..800))
         );
+
         send(world, "q", (0..803).map(|n| delayed(n, 100_000 - n as i64)));
         let purge = world.command(
             0,
@@ -307,6 +320,7 @@ fn paged_last_values_are_superseded_between_reads_returns_and_restarts() {
         let mut latest = std::collections::BTreeMap::new();
         let mut next = 0;
         let mut state = 7_u64;
+
         for round in 0..12 {
             let messages = Vec::from_iter((next..next + DEPTH / 3).map(|n| {
                 state = state
@@ -319,6 +333,7 @@ fn paged_last_values_are_superseded_between_reads_returns_and_restarts() {
                     .length(20 + (n % 50) as usize)
             }));
             next += DEPTH / 3;
+
             let c = world.client("c");
             match round % 4 {
                 1 => _ = world[c].receiver("q", 30),
@@ -329,11 +344,13 @@ fn paged_last_values_are_superseded_between_reads_returns_and_restarts() {
             send(world, "q", messages);
             world.kill(c);
             world.run();
+
             if round % 5 == 4 {
                 world.restart();
             }
             run_bounded(world);
             assert_eq!(world.counts("q").0, latest.len() as u64, "round {round}");
+
             if round % 6 == 5 {
                 let mut expected = Vec::from_iter(std::mem::take(&mut latest).into_values());
                 expected.sort_by_key(|n| (n % 2 == 0, *n));

@@ -14,7 +14,8 @@ use packhorse_sasl::scram::Verifier;
 pub(crate) const DENIED: &str = "amqp:unauthorized-access";
 const LIMIT: &str = "amqp:resource-limit-exceeded";
 
-/// Builds users with the password `secret`. Each has a role, a list of `PATTERN=RIGHTS`, or the default permissions.
+/// Builds users with the password `secret`. Each has a role, a list of `PATTERN=RIGHTS`, or the
+/// default permissions.
 pub(crate) fn users(definitions: &[(&str, &str)]) -> Users {
     let mut users = Users::new([1; 32]);
     for (name, words) in definitions {
@@ -107,6 +108,7 @@ fn each_role_and_right_against_each_operation() {
             world.set_users(users(&[("u", definition)]));
             let (c, control) = connect(world, "u");
             let q = "queue://a.q";
+
             let links = [
                 world[c].sender(q),
                 world[c].receiver(q, 1),
@@ -166,6 +168,7 @@ fn each_role_and_right_against_each_operation() {
                     .into(),
                 ),
             ];
+
             for (operation, result) in results {
                 let as_expected = match expected.split(' ').any(|allowed| allowed == operation) {
                     true => matches!(&*result, "open" | "declared" | "xa 0" | "done"),
@@ -242,6 +245,7 @@ fn a_message_can_name_only_its_own_sender() {
         world.set_users(users(&[("ann", "admin")]));
         let (c, _) = connect(world, "ann");
         let s = world[c].sender("q");
+
         for (length, format) in [(20, 0), (20, 7), (3 << 19, 0), (3 << 19, 7)] {
             for user_id in ["", "ann", "bob"] {
                 let mut properties = Vec::new();
@@ -258,6 +262,7 @@ fn a_message_can_name_only_its_own_sender() {
                     format,
                 );
                 world.run();
+
                 let (_, outcome) = world[c].links[s].outcomes.pop().unwrap();
                 assert_eq!(
                     outcome.contains(DENIED),
@@ -266,6 +271,7 @@ fn a_message_can_name_only_its_own_sender() {
                 );
             }
         }
+
         assert_eq!(world.queue("q").counters.depth, 8);
     });
 }
@@ -275,16 +281,20 @@ fn a_dead_letter_target_needs_the_right_to_send_to_it() {
     each(|world| {
         world.declare("target");
         world.set_users(users(&[("ann", "q=all missing=send")]));
+
         assert_eq!(
             run_as(world, "ann", put("q", Some("/queues/target"))),
             "forbidden"
         );
         assert_eq!(run_as(world, "ann", put("q", Some("missing"))), "forbidden");
+
         world.set_users(users(&[("ann", "q=all target=send")]));
         assert_eq!(run_as(world, "ann", put("q", Some("target"))), "done");
+
         let (c, _) = connect(world, "ann");
         let s = world[c].sender("q");
         let r = world[c].receiver("q", 2);
+
         for (at, permissions) in ["q=all target=send", "q=all"].into_iter().enumerate() {
             world.set_users(users(&[("ann", permissions)]));
             world[c].send(s, number(1));
@@ -292,6 +302,7 @@ fn a_dead_letter_target_needs_the_right_to_send_to_it() {
             world[c].reject(r, at, "amqp:decode-error", "");
             world.run();
         }
+
         assert_eq!(
             ["target", "DLQ"].map(|queue| world.queue(queue).counters.depth),
             [1, 1]
@@ -356,14 +367,17 @@ fn the_queue_limit_counts_existing_queues_of_one_user() {
         limited.get_mut("ann").unwrap().limits.queues = Some(2);
         world.set_users(limited.clone());
         let [ann, bob] = ["ann", "bob"].map(|user| world.client_as(1, "app", Some(user)));
+
         let links = ["a", "b", "c"].map(|queue| world[ann].sender(queue));
         assert_eq!(
             links.map(|link| state(world, ann, link)),
             ["open", "open", LIMIT]
         );
+
         world[ann].sender("shared");
         let of_bob = world[bob].sender("shared");
         assert_eq!(state(world, bob, of_bob), "open");
+
         assert_eq!(
             run_as(
                 world,

@@ -1,12 +1,12 @@
-//! The poison guard, as peers and operators see it (FS-58; `docs/decisions/0010-poison-guard.md`). What it does to one queue is tested
-//! in `packhorse_queue`.
+//! The poison guard, as peers and operators see it (FS-58; `docs/decisions/0010-poison-guard.md`).
+//! What it does to one queue is tested in `packhorse_queue`.
 
 use crate::world::{World, each, number};
 
 const POISON: u64 = 3;
 
-/// A new client takes messages from `q` one by one until the poison comes, and accepts what comes before it. How often that had
-/// been delivered; nothing when all is taken without it.
+/// A new client takes messages from `q` one by one until the poison comes, and accepts what comes
+/// before it. How often that had been delivered; nothing when all is taken without it.
 fn take(world: &mut World, credit: u32) -> Option<u32> {
     let c = world.client("eater");
     let r = world[c].receiver("q", credit);
@@ -45,6 +45,7 @@ fn a_message_that_kills_the_broker_four_times_is_in_the_dead_letter_queue_at_the
                 assert!(!world.exists("DLQ"), "start {start}");
                 world.crash(u64::from(start));
             }
+
             assert_eq!(take(world, credit), None);
             assert_eq!(world.queue("q").counters.depth, 0, "the others flow");
             assert_eq!(world.queue("q").counters.dead_lettered_total, 1);
@@ -53,9 +54,11 @@ fn a_message_that_kills_the_broker_four_times_is_in_the_dead_letter_queue_at_the
                 "{:?}",
                 world.logs
             );
+
             let c = world.client("operator");
             let d = world[c].receiver("DLQ", 10);
             world.run();
+
             let got = world[c].links[d].got[0].clone();
             assert_eq!((world[c].numbers(d), got.deliveries()), (vec![POISON], 0));
             assert_eq!(
@@ -102,6 +105,7 @@ fn three_times_or_over_a_stop_in_order_or_after_ten_seconds_is_not_that() {
         // It is not given to anybody.
         |world| world.crash(1),
     ];
+
     for (n, between) in between.into_iter().enumerate() {
         each(|world| {
             fill(world);
@@ -109,8 +113,10 @@ fn three_times_or_over_a_stop_in_order_or_after_ten_seconds_is_not_that() {
                 assert_eq!(take(world, 5), Some(start.min(1)));
                 world.crash(u64::from(start));
             }
+
             between(world);
             assert!(take(world, 5).is_some(), "{n}: it is there, and given");
+
             world.crash(3);
             assert!(take(world, 5).is_some(), "{n}: still");
             assert!(!world.exists("DLQ"), "{n}");

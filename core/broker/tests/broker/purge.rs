@@ -18,15 +18,19 @@ fn a_purge_takes_what_nobody_holds_and_its_answer_waits_for_the_record() {
         let c = world.client("c");
         let r = world[c].receiver("q", 3);
         world.run();
+
         world.hold_store();
         let id = world.command(0, purge("q"));
         world.run();
         assert_eq!(world.reply(id), None);
+
         world.flush();
         assert_eq!(world.reply(id), Some(Reply::Purged { messages: 7 }));
+
         world.crash(3);
         world.free_store();
         let _ = (c, r);
+
         let c = world.client("again");
         let r = world[c].receiver("q", 100);
         world.run();
@@ -70,6 +74,7 @@ fn a_purge_is_answered_once_when_its_queue_goes_or_the_broker_stops() {
             (refusal.kind, refusal.code),
             (RefusalKind::NotFound, "queue-not-found")
         );
+
         world.fill("q", 0..6000);
         let id = world.command(0, purge("q"));
         world.turn();
@@ -82,12 +87,14 @@ fn a_purge_is_answered_once_when_its_queue_goes_or_the_broker_stops() {
             },
         );
         world.run();
+
         assert!(matches!(world.reply(gone), Some(Reply::Deleted { .. })));
         match world.reply(id) {
             Some(Reply::Purged { messages: 6000 }) => {}
             Some(Reply::Refused(refusal)) => assert_eq!(refusal.code, "queue-not-found"),
             other => panic!("{other:?}"),
         }
+
         world.stop();
         let late = world.command(0, purge("q"));
         world.run();
@@ -101,8 +108,8 @@ fn a_purge_is_answered_once_when_its_queue_goes_or_the_broker_stops() {
     });
 }
 
-/// A rejected message waits for room in the dead-letter queue, and its consumer for the answer, which comes when the message is gone
-/// another way.
+/// A rejected message waits for room in the dead-letter queue, and its consumer for the answer,
+/// which comes when the message is gone another way.
 #[test]
 fn who_waits_for_a_dead_letter_that_is_purged_gets_an_answer() {
     each(|world| {
@@ -122,6 +129,7 @@ fn who_waits_for_a_dead_letter_that_is_purged_gets_an_answer() {
         let c = world.client("c");
         let r = world[c].receiver("q", 1);
         world.run();
+
         world[c].decide(
             r,
             0,
@@ -134,8 +142,10 @@ fn who_waits_for_a_dead_letter_that_is_purged_gets_an_answer() {
             !world[c].links[r].got[0].settled_later,
             "it is not decided what becomes of it"
         );
+
         assert_eq!(world.ask(purge("q")), Reply::Purged { messages: 1 });
         assert!(world[c].links[r].got[0].settled_later);
+
         world[c].detach(r, true);
         world.run();
         assert!(world[c].links[r].ended.is_some());

@@ -1,6 +1,7 @@
-//! Seeded random workloads: several clients, all outcomes, disconnects, thefts, slow peers, a store that is sometimes late, crashes.
-//! Nothing confirmed is lost, nothing comes again after it was taken, every counter adds up, and in the end everything drains.
-//! (Order is looked at where it can be told from outside: `confirms`, `large`, `crash`.)
+//! Seeded random workloads: several clients, all outcomes, disconnects, thefts, slow peers, a store
+//! that is sometimes late, crashes. Nothing confirmed is lost, nothing comes again after it was
+//! taken, every counter adds up, and in the end everything drains. (Order is looked at where it can
+//! be told from outside: `confirms`, `large`, `crash`.)
 
 use crate::world::{C, Msg, ReceiverTerms, SenderTerms, World, each_with};
 use packhorse_amqp10::codec::{DeliveryState, ReceiverSettleMode, SenderSettleMode};
@@ -95,6 +96,7 @@ impl Play {
         if self.hands.len() < 3 {
             self.hand(world);
         }
+
         let at = self.dice.roll(self.hands.len() as u64) as usize;
         match self.dice.roll(40) {
             0..=1 => self.attach_sender(world, at),
@@ -123,6 +125,7 @@ impl Play {
                 }
             }
         }
+
         self.look(world);
     }
 
@@ -149,6 +152,7 @@ impl Play {
         if hand.receivers.len() >= 4 {
             return;
         }
+
         let queue = self.dice.roll(4) as usize;
         // Only from this queue, for what is given away settled may get lost.
         let snd = if ALL[queue] == "c" && self.dice.roll(2) == 0 {
@@ -159,6 +163,7 @@ impl Play {
         let rcv = self
             .dice
             .pick(&[ReceiverSettleMode::First, ReceiverSettleMode::Second]);
+
         let name = format!("r{}", self.dice.roll(3));
         let taken = hand
             .receivers
@@ -167,6 +172,7 @@ impl Play {
         if taken {
             return;
         }
+
         let terms = ReceiverTerms {
             snd,
             rcv,
@@ -182,6 +188,7 @@ impl Play {
         if hand.senders.is_empty() {
             return;
         }
+
         let (link, queue) = self.dice.pick(&hand.senders);
         for _ in 0..1 + self.dice.roll(8) {
             let number = self.book.sent.len() as u64;
@@ -196,6 +203,7 @@ impl Play {
                 .durable(durable)
                 .priority(priority)
                 .length(length);
+
             let token = world[hand.client].send(link, message.bytes());
             let client = hand.client;
             self.book.sent.push(Sent {
@@ -229,6 +237,7 @@ impl Play {
             if !world[client].links[link].attached {
                 continue;
             }
+
             let open: Vec<usize> = (0..world[client].links[link].got.len())
                 .filter(|at| world[client].links[link].got[*at].open())
                 .collect();
@@ -299,11 +308,13 @@ impl Play {
                 let from = hand.read.entry(*link).or_default();
                 let whole = diary.got.iter().skip(*from).take_while(|got| got.whole);
                 let mut count = 0;
+
                 for got in whole {
                     count += 1;
                     if got.aborted {
                         continue;
                     }
+
                     let number = got.number();
                     let sent = &self.book.sent[number as usize];
                     let dead = got.annotation("x-opt-packhorse-reason").is_some();
@@ -313,6 +324,7 @@ impl Play {
                         "message {number} is in its place"
                     );
                     assert!(dead || sent.queue == *queue);
+
                     self.book
                         .seen
                         .push((number, self.book.step, hand.client, *link));
@@ -320,9 +332,11 @@ impl Play {
                         self.book.settled.insert(number);
                     }
                 }
+
                 *from += count;
                 diary.ended.is_none()
             });
+
             hand.senders
                 .retain(|(link, _)| world[hand.client].links[*link].ended.is_none());
         }
@@ -353,7 +367,8 @@ impl Play {
         let sent = &book.sent;
         book.confirmed
             .retain(|number| sent[*number as usize].durable);
-        // Whatever was taken before may have been told too late; what became durable is gone for good, and counts below.
+        // Whatever was taken before may have been told too late; what became durable is gone for
+        // good, and counts below.
         book.maybe
             .extend(book.taken.drain(..).map(|taken| taken.number));
         book.seen.clear();
@@ -374,6 +389,7 @@ impl Play {
         self.look(world);
         world.audit();
         self.note_confirmed(world);
+
         let mut read = BTreeSet::new();
         let stolen = |world: &World, client: C, link: usize| {
             world[client].links[link]
@@ -381,6 +397,7 @@ impl Play {
                 .as_deref()
                 .is_some_and(|condition| !condition.is_empty())
         };
+
         // An acceptance counts for sure where we were told so, or where its link lived on.
         let mut sure = BTreeMap::new();
         for taken in &self.book.taken {
@@ -393,12 +410,14 @@ impl Play {
                 self.book.maybe.insert(taken.number);
             }
         }
+
         for (number, step, client, link) in &self.book.seen {
             // What was on its way to a link that was stolen may be seen late.
             let again = sure.get(number).is_some_and(|taken| step > taken)
                 && !stolen(world, *client, *link);
             assert!(!again, "message {number} came again after it was taken");
         }
+
         for hand in std::mem::take(&mut self.hands) {
             world[hand.client].close();
         }
@@ -423,6 +442,7 @@ impl Play {
                 .filter(|l| l.0 > packhorse_broker::Level::Info)
                 .collect::<Vec<_>>()
         );
+
         let reader = world.client("the last");
         for queue in ALL {
             let r = world[reader].receiver(queue, 100_000);
@@ -433,6 +453,7 @@ impl Play {
                 if numbers.len() == seen {
                     break;
                 }
+
                 for number in &numbers[seen..] {
                     assert!(!sure.contains_key(number), "message {number} was taken");
                     assert!(read.insert(*number), "message {number} is there twice");
@@ -442,6 +463,7 @@ impl Play {
                 world[reader].accept_all(r);
             }
         }
+
         for number in &self.book.confirmed {
             let taken = sure.contains_key(number) || self.book.maybe.contains(number);
             let there = taken || read.contains(number);
@@ -451,6 +473,7 @@ impl Play {
                 "message {number} was confirmed and is lost"
             );
         }
+
         let counters = sum(world);
         assert_eq!(counters.depth, 0, "everything drains");
         if !self.book.crashed {

@@ -178,6 +178,7 @@ fn a_bad_destination_fails_only_its_message_unless_that_is_settled() {
             world.set_users(users(&[("ann", "q=send missing=send")]));
             let (c, _) = connect(world, "ann");
             let s = relay(world, c);
+
             for (message, condition) in [
                 (Msg::new(0), "precondition-failed"),
                 (to("missing", 0), "not-found"),
@@ -190,11 +191,13 @@ fn a_bad_destination_fails_only_its_message_unless_that_is_settled() {
                 );
             }
             assert_eq!(send(world, c, s, to("q", 0)), "accepted");
+
             world.set_users(users(&[("ann", "missing=send")]));
             assert_eq!(
                 send(world, c, s, to("q", 1)),
                 "rejected amqp:unauthorized-access"
             );
+
             world[c].send_as(s, to("missing", 0).bytes(), true, 0);
             assert_eq!(state(world, c, s), "amqp:not-found");
         },
@@ -231,9 +234,11 @@ fn the_rejection_of_a_transactional_send_is_a_transactional_state() {
         options.max_queues = 1;
         world.set_options(&options);
         world.declare("only");
+
         let c = world.client("c");
         let s = relay(world, c);
         let control = world[c].controller(0, "control");
+
         for (address, condition) in [
             ("amq.topic/x", "not-implemented"),
             ("second", "resource-limit-exceeded"),

@@ -71,6 +71,7 @@ fn a_crash_or_stop_at_any_turn_of_a_move_retry_or_edit_leaves_exactly_one_messag
                 let command = prepare(world, body, true);
                 world.hold_store();
                 let id = world.command(0, command);
+
                 for turn in 0..turns {
                     world.turn();
                     if turn == 5 {
@@ -82,9 +83,11 @@ fn a_crash_or_stop_at_any_turn_of_a_move_retry_or_edit_leaves_exactly_one_messag
                     world.stop();
                     world.run();
                 }
+
                 let is_confirmed = matches!(world.reply(id), Some(Reply::Messages(_)));
                 world.crash(seed);
                 world.free_store();
+
                 let found = bodies(world);
                 assert!(
                     found == [vec![], vec![body.unwrap_or(1)]]

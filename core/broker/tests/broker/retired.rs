@@ -1,4 +1,5 @@
-//! Deliveries in transactions: what a client says of them, in ranges and singly, and what its credit acquires.
+//! Deliveries in transactions: what a client says of them, in ranges and singly, and what its
+//! credit acquires.
 
 use crate::coordinator::{controlled, declare, discharge};
 use crate::transactions::{raw, ready, received};
@@ -43,15 +44,19 @@ fn a_range_over_links_is_acknowledged_in_one_transaction() {
             world.run();
             world[c].credit(a, 3);
             world.run();
+
             let txn = declare(world, c, control);
-            // One range on the wire, for their numbers follow each other: two of one link, three of another, and of the first again.
+            // One range on the wire, for their numbers follow each other: two of one link, three of
+            // another, and of the first again.
             for (link, at) in [(a, 0), (a, 1), (b, 0), (b, 1), (b, 2), (a, 2), (a, 3)] {
                 world[c].decide_in(&txn, link, at, ACCEPTED, true);
             }
             world.run();
             assert_eq!(discharge(world, c, control, &txn, fail), "accepted");
+
             world[c].close();
             world.run();
+
             let (of_a, of_b) = if fail { (1, 11) } else { (5, 14) };
             // Of the fifth nothing was said.
             let left = world.take("a");
@@ -74,6 +79,7 @@ fn a_range_over_links_is_acknowledged_in_one_transaction() {
 #[test]
 fn a_range_that_is_refused_comes_back_and_is_one_line_in_the_log() {
     let told = std::cell::Cell::new(0);
+
     each_with(
         |config| config.transactions.max_staged_bytes = 64 << 10,
         |world| {
@@ -81,12 +87,14 @@ fn a_range_that_is_refused_comes_back_and_is_one_line_in_the_log() {
             let r = received(world, c, "a", 1..=4, 4);
             let s = world[c].sender("q");
             world.run();
+
             let txn = declare(world, c, control);
             // More than it may have: it can only be rolled back from here on.
             world[c].send_in(&txn, s, Msg::new(1).length(70_000).bytes(), false);
             world.run();
             (0..4).for_each(|at| world[c].decide_in(&txn, r, at, ACCEPTED, true));
             world.run();
+
             let words = "deliveries in transaction";
             let lines: Vec<&String> = world
                 .logs
@@ -102,6 +110,7 @@ fn a_range_that_is_refused_comes_back_and_is_one_line_in_the_log() {
                 "{lines:?}"
             );
             told.set(told.get() + lines.len());
+
             assert_eq!(
                 discharge(world, c, control, &txn, false),
                 "rejected amqp:transaction:rollback"
@@ -111,6 +120,7 @@ fn a_range_that_is_refused_comes_back_and_is_one_line_in_the_log() {
             assert_eq!(world.take("a"), [(1, 1), (2, 1), (3, 1), (4, 1)]);
         },
     );
+
     assert!(
         told.get() >= 2,
         "a home on the same shard refuses at once: {}",
@@ -125,10 +135,12 @@ fn an_acknowledgement_of_nothing_can_only_roll_back() {
         let r = received(world, c, "q", 1..=2, 2);
         let s = world[c].sender("other");
         world.run();
+
         let txn = declare(world, c, control);
         world[c].accept(r, 0);
         world.run();
         world[c].send_in(&txn, s, number(9), false);
+
         // It is settled, and is said to be acknowledged in the transaction as well.
         let state = DeliveryState::Transactional(TransactionalState {
             txn_id: &txn,
@@ -151,6 +163,7 @@ fn an_acknowledgement_of_nothing_can_only_roll_back() {
         );
         world.pipe_of(c).to_broker.extend_from_slice(&frame);
         world.run();
+
         assert_eq!(
             discharge(world, c, control, &txn, false),
             "rejected amqp:transaction:rollback"
@@ -197,16 +210,19 @@ fn what_the_client_has_not_settled_we_settle_when_it_is_over() {
         };
         let r = world[c].receiver_with(0, "r", "q", terms);
         world.run();
+
         for (at, fail) in [(0, true), (1, false)] {
             let txn = declare(world, c, control);
             world[c].decide_in(&txn, r, at, ACCEPTED, false);
             world.run();
             assert!(!world[c].links[r].got[at].settled_later);
+
             assert_eq!(discharge(world, c, control, &txn, fail), "accepted");
             assert!(world[c].links[r].got[at].settled_later);
             world[c].credit(r, 1);
             world.run();
         }
+
         assert_eq!(
             world[c].numbers(r),
             [1, 1, 2],
@@ -231,12 +247,14 @@ fn other_outcomes_happen_at_the_commit_and_not_before() {
             Outcome::Rejected(Rejected::default()),
             Outcome::Accepted,
         ];
+
         let txn = declare(world, c, control);
         for (at, outcome) in outcomes.into_iter().enumerate() {
             world[c].decide_in(&txn, r, at, Some(outcome), true);
         }
         world.run();
         assert_eq!(world.queue("q").counters.removing, 4);
+
         assert_eq!(discharge(world, c, control, &txn, false), "accepted");
         assert_eq!(world.take("q"), [(1, 0), (2, 1)]);
         assert_eq!(
@@ -267,11 +285,13 @@ fn rolled_back_other_outcomes_never_were() {
             Outcome::Rejected(Rejected::default()),
             Outcome::Accepted,
         ];
+
         for (at, outcome) in outcomes.into_iter().enumerate() {
             // Whether the client has settled them or not.
             world[c].decide_in(&txn, r, at, Some(outcome), at.is_multiple_of(2));
         }
         world.run();
+
         assert_eq!(discharge(world, c, control, &txn, true), "accepted");
         assert!(world[c].links[r].got[1].settled_later && world[c].links[r].got[3].settled_later);
         assert_eq!(
@@ -288,6 +308,7 @@ fn a_consumer_that_goes_leaves_its_outcomes_in_the_transaction() {
     each(|world| {
         let (c, control) = controlled(world, "c");
         let r = received(world, c, "q", 1..=4, 4);
+
         let txn = declare(world, c, control);
         world[c].decide_in(&txn, r, 0, ACCEPTED, true);
         world[c].decide_in(&txn, r, 1, Some(Outcome::Released), true);
@@ -301,6 +322,7 @@ fn a_consumer_that_goes_leaves_its_outcomes_in_the_transaction() {
         world[c].detach(r, true);
         world.run();
         assert_eq!(ready(world, &["q"]), [1]);
+
         assert_eq!(discharge(world, c, control, &txn, false), "accepted");
         assert_eq!(world.take("q"), [(2, 0), (4, 0)]);
         assert_eq!(
@@ -333,7 +355,8 @@ fn browsers_and_consumers_of_what_is_settled_when_sent_have_nothing_to_retire() 
 
 // ---- acquisitions ----
 
-/// A raw peer whose receiver (handle 2) has acquired the first two of four messages in a transaction.
+/// A raw peer whose receiver (handle 2) has acquired the first two of four messages in a
+/// transaction.
 fn acquired(world: &mut World) -> (crate::world::P, Vec<u8>) {
     world.fill("in", 1..=4);
     let (p, txn) = raw(world);
@@ -403,6 +426,7 @@ fn what_was_acquired_in_a_transaction_stays_when_it_is_committed() {
             ),
             (3, 1)
         );
+
         // An ordinary delivery from now on; and no more come for the transaction's credit.
         world.fill("in", [5]);
         world[p].dispose(1, 1, Some(DeliveryState::Released), true);
@@ -413,6 +437,7 @@ fn what_was_acquired_in_a_transaction_stays_when_it_is_committed() {
                 .iter()
                 .any(|line| line.starts_with("transfer"))
         );
+
         world[p].flow(2, 2, 1, false);
         world.run();
         assert_eq!(
@@ -423,6 +448,7 @@ fn what_was_acquired_in_a_transaction_stays_when_it_is_committed() {
                 .count(),
             1
         );
+
         world[p].close();
         world.run();
         assert_eq!(world.take("in"), [(2, 0), (3, 0), (4, 0), (5, 0)]);
@@ -438,6 +464,7 @@ fn credit_that_is_left_when_the_transaction_ends_is_for_nothing() {
         world.run();
         world[p].flow_in(&txn, 2, 0, 5);
         world.run();
+
         end(world, p, &txn, false);
         world.fill("in", [1]);
         assert!(
@@ -446,6 +473,7 @@ fn credit_that_is_left_when_the_transaction_ends_is_for_nothing() {
                 .iter()
                 .any(|line| line.starts_with("transfer"))
         );
+
         // A drain is answered all the same.
         world[p].flow(2, 0, 5, true);
         world.run();
@@ -480,6 +508,7 @@ fn what_is_settled_when_sent_cannot_be_acquired_in_a_transaction() {
         });
         world.run();
         world[p].said();
+
         world[p].flow_in(&txn, 2, 0, 5);
         world.run();
         assert!(

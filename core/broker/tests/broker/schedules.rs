@@ -100,11 +100,13 @@ fn schedules_and_single_delays_can_be_browsed_and_removed() {
                 "SEND destination:q persistent:true AMQ_SCHEDULED_DELAY:900|y",
                 "",
             );
+
             let browse = format!(
                 "SUBSCRIBE id:0 destination:/temp-queue/r; {ACTION}:BROWSE reply-to:/temp-queue/r"
             );
             let found = c.exchange(world, &browse);
             assert_eq!(found.len(), 2, "{found:?}");
+
             let id = found
                 .iter()
                 .find(|job| job.summary() == body)
@@ -115,6 +117,7 @@ fn schedules_and_single_delays_can_be_browsed_and_removed() {
                 &format!("{ACTION}:REMOVE scheduledJobId:{id} receipt:1"),
                 "RECEIPT 1",
             );
+
             world.crash(1);
             world.pass(10_000);
             drain(world, "q", left);
@@ -131,12 +134,14 @@ fn a_user_reaches_only_the_schedules_of_permitted_destinations() {
             "ActiveMQ.#=send,receive r=send,receive,create",
         )]));
         let ann = world.stomp("login:ann passcode:secret");
+
         ann.expect(
             world,
             &format!("SUBSCRIBE id:0 destination:r; {ACTION}:BROWSE reply-to:r"),
             "",
         );
         ann.expect(world, &format!("{ACTION}:REMOVEALL receipt:1"), "RECEIPT 1");
+
         for frame in [
             format!("{ACTION}:BROWSE reply-to:q"),
             format!("SEND destination:q {FIVE_TIMES}"),
@@ -147,6 +152,7 @@ fn a_user_reaches_only_the_schedules_of_permitted_destinations() {
                 .stomp("login:ann passcode:secret")
                 .expect(world, &frame, "ERROR");
         }
+
         world.pass(10_000);
         assert_eq!(world.counts("q").0, 5);
     });
@@ -155,6 +161,7 @@ fn a_user_reaches_only_the_schedules_of_permitted_destinations() {
 #[test]
 fn a_revoked_right_ends_the_requests_of_an_open_connection() {
     const REPLIES: &str = "r=send,receive,create";
+
     each(|world| {
         schedule(world);
         world.set_users(users(&[(
@@ -162,20 +169,24 @@ fn a_revoked_right_ends_the_requests_of_an_open_connection() {
             &format!("ActiveMQ.#=send q=browse,manage {REPLIES}"),
         )]));
         let ann = world.stomp("login:ann passcode:secret");
+
         let browse = format!("{ACTION}:BROWSE reply-to:r");
         ann.expect(
             world,
             &format!("SUBSCRIBE id:0 destination:r; {browse}"),
             "x",
         );
+
         world.set_users(users(&[("ann", &format!("ActiveMQ.#=send {REPLIES}"))]));
         ann.expect(
             world,
             &format!("{browse}; {ACTION}:REMOVEALL receipt:1"),
             "RECEIPT 1",
         );
+
         world.set_users(users(&[("ann", &format!("q=browse,manage {REPLIES}"))]));
         ann.expect(world, &format!("{ACTION}:REMOVEALL receipt:2"), "ERROR 2");
+
         world.pass(10_000);
         assert_eq!(world.counts("q").0, 5);
     });
@@ -183,7 +194,8 @@ fn a_revoked_right_ends_the_requests_of_an_open_connection() {
 
 #[test]
 fn a_schedule_creates_its_queue_only_with_the_right_of_its_user() {
-    // The user's permissions after the queue is deleted, whether the queue returns, and whether the schedule stays.
+    // The user's permissions after the queue is deleted, whether the queue returns, and whether the
+    // schedule stays.
     for (permissions, is_created, stays) in [
         (None, false, false),
         (Some("other=all"), false, false),

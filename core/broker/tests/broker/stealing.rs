@@ -31,9 +31,11 @@ fn by_another_connection_of_the_same_container_on_the_same_or_another_shard() {
         each(|world| {
             let old = holder(world, 0, "me", None, 3);
             world[old].accept(0, 1);
+
             let new = world.client_as(shard, "me", None);
             world[new].receiver_with(0, "name", "q", terms(100));
             world.run();
+
             assert_eq!(
                 world[old].links[0].ended.as_deref(),
                 Some("amqp:link:stolen")
@@ -51,6 +53,7 @@ fn by_another_connection_of_the_same_container_on_the_same_or_another_shard() {
                 .collect::<Vec<_>>();
             assert_eq!(counts, [1, 1], "the application may have seen them");
             assert_eq!(world.queue("q").counters.consumers, 1);
+
             world[new].accept_all(0);
             world.run();
             assert_eq!(world.counts("q"), (0, 0, 3, 3));
@@ -111,8 +114,10 @@ fn not_by_another_user_nor_another_container_nor_in_the_other_direction() {
         let same = world.client_as(1, "me", Some("alice"));
         world[same].sender_with(0, "name", "q", SenderTerms::default());
         world.run();
+
         assert_eq!(world[old].links[0].ended, None);
         assert_eq!(world.queue("q").counters.consumers, 4);
+
         let thief = world.client_as(1, "me", Some("alice"));
         world[thief].receiver_with(0, "name", "q", terms(1));
         world.run();
@@ -158,6 +163,7 @@ fn back_and_forth_many_times() {
             world[f].send(s, number(n));
         }
         world.run();
+
         let mut links = Vec::new();
         for round in 0..10 {
             let c = world.client_as(round % 2, "me", None);
@@ -168,6 +174,7 @@ fn back_and_forth_many_times() {
             }
         }
         world.run();
+
         let attached: Vec<_> = links
             .iter()
             .filter(|(c, link)| world[*c].links[*link].attached)
@@ -176,6 +183,7 @@ fn back_and_forth_many_times() {
         let (c, link) = *attached[0];
         assert_eq!(world.queue("q").counters.consumers, 1);
         assert_eq!(world[c].numbers(link).len(), 20);
+
         world[c].accept_all(link);
         world.run();
         assert_eq!(world.queue("q").counters.depth, 0);

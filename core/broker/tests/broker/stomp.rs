@@ -1,4 +1,5 @@
-//! The STOMP front end, and through it the parts of the link layer that need a producer without credit.
+//! The STOMP front end, and through it the parts of the link layer that need a producer without
+//! credit.
 
 mod classic;
 mod connections;

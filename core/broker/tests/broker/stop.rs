@@ -16,10 +16,12 @@ fn peers_are_told_and_everything_is_durable_first() {
         world.run();
         world[c].send(s, number(1));
         world.run();
+
         world.hold_store();
         world[c].send(s, number(2));
         world[c].accept(r, 0);
         world.run();
+
         world.stop();
         world.run();
         for client in [c, d] {
@@ -28,9 +30,11 @@ fn peers_are_told_and_everything_is_durable_first() {
                 Some("amqp:connection:forced")
             );
         }
+
         let late = world.pipe(0, true);
         world.run();
         assert!(world.pipes[late].closed, "nobody new is let in");
+
         world.pass(3_000);
         world.flush();
         world.flush();
@@ -39,6 +43,7 @@ fn peers_are_told_and_everything_is_durable_first() {
         stopped.dedup();
         assert_eq!(stopped.len(), usize::from(world.kind.shards));
         assert_eq!(stopped.len(), world.stopped.len(), "each says it once");
+
         world.free_store();
         world.restart();
         assert_eq!(world.counts("q").0, 1);
@@ -116,10 +121,12 @@ fn what_is_open_is_rolled_back_and_what_is_prepared_stays() {
         let s = world[c].sender("q");
         let r = world[c].receiver("q", 2);
         world.run();
+
         let local = declare(world, c, control);
         world[c].decide_in(&local, r, 0, Some(Outcome::Accepted), true);
         world[c].send_in(&local, s, number(10), false);
         world.run();
+
         let (d, control) = controlled(world, "d");
         let s = world[d].sender("q");
         let r = world[d].receiver("q", 1);
@@ -131,7 +138,9 @@ fn what_is_open_is_rolled_back_and_what_is_prepared_stays() {
         world.run();
         assert_eq!(end(world, d, control, b"X", flags::SUCCESS), "xa 0");
         assert_eq!(prepare(world, d, control, b"X"), "xa 0");
-        // Nobody works in this branch any more, so only the end of its connection undoes it; and its peer does not answer.
+
+        // Nobody works in this branch any more, so only the end of its connection undoes it; and
+        // its peer does not answer.
         let (e, control) = controlled(world, "e");
         let r = world[e].receiver("q", 1);
         world.run();
@@ -141,15 +150,18 @@ fn what_is_open_is_rolled_back_and_what_is_prepared_stays() {
         world.run();
         assert_eq!(end(world, e, control, b"Y", flags::SUCCESS), "xa 0");
         world.pipe_of(e).room = 0;
+
         world.stop();
         world.run();
         assert!(world.stopped.len() < usize::from(world.kind.shards));
         world.pass(3_000);
         assert_eq!(world.stopped.len(), usize::from(world.kind.shards));
+
         world.restart();
         assert_eq!(world.queue("q").counters.prepared_in, 1);
         // Only the last one was never delivered.
         assert_eq!(world.take("q"), [(0, 1), (1, 1), (3, 1), (4, 0)]);
+
         let (m, control) = controlled(world, "m");
         assert_eq!(commit(world, m, control, b"X", false), "xa 0");
         assert_eq!(world.take("q"), [(11, 0)]);

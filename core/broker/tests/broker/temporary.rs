@@ -50,6 +50,7 @@ fn the_whole_life_of_a_temporary_destination_writes_nothing() {
                 let owner = world.client("owner");
                 let (other, control) = controlled(world, "other");
                 let batches = world.memory.submitted();
+
                 let (creator, address) = create(world, owner, kind);
                 assert!(
                     world[owner].links[creator]
@@ -60,6 +61,7 @@ fn the_whole_life_of_a_temporary_destination_writes_nothing() {
                 assert!(
                     matches!(totals, Reply::Topics(TopicReply::Totals(totals)) if totals.temporary_destinations == 1)
                 );
+
                 let r = world[owner].receiver(&address, 10);
                 let s = world[other].sender(&address);
                 world.run();
@@ -68,8 +70,10 @@ fn the_whole_life_of_a_temporary_destination_writes_nothing() {
                 world[other].send_in(&txn, s, number(2), false);
                 world.run();
                 assert_eq!(discharge(world, other, control, &txn, false), "accepted");
+
                 assert_eq!(world[owner].numbers(r), [1, 2]);
                 assert_eq!(world[owner].links[r].got[0].header().durable, Some(true));
+
                 world[owner].accept(r, 0);
                 world[owner].detach(creator, true);
                 assert_eq!(
@@ -82,6 +86,7 @@ fn the_whole_life_of_a_temporary_destination_writes_nothing() {
                 ] {
                     assert_eq!(state(world, other, late), "amqp:not-found");
                 }
+
                 assert_eq!(world.memory.submitted(), batches);
             },
         );
@@ -108,6 +113,7 @@ fn a_dynamic_source_is_private_and_ends_with_its_connection() {
         );
         world[owner].credit(r, 1);
         world.run();
+
         let address = world[owner].links[r].address.clone();
         for link in [
             world[other].receiver(&address, 1),
@@ -115,8 +121,10 @@ fn a_dynamic_source_is_private_and_ends_with_its_connection() {
         ] {
             assert_eq!(state(world, other, link), DENIED);
         }
+
         world.fill(&address, 0..2);
         assert_eq!(world[owner].numbers(r), [0]);
+
         world.kill(owner);
         world.run();
         assert!(!world.exists(&address) && world.logged("undelivered messages were dropped"));
@@ -219,6 +227,7 @@ fn replies_need_no_permission_but_roles_and_limits_apply() {
         world.set_users(users);
         let [client, service, eve] =
             ["client", "service", "eve"].map(|user| connect(world, user).0);
+
         let (creator, address) = create(world, client, QUEUE);
         let r = world[client].receiver(&address, 1);
         let s = world[service].sender(&address);
@@ -227,8 +236,10 @@ fn replies_need_no_permission_but_roles_and_limits_apply() {
             assert_eq!(state(world, eve, link), DENIED);
         }
         assert_eq!(world[client].numbers(r), [1]);
+
         let (second, _) = create(world, client, QUEUE);
         assert_eq!(state(world, client, second), "amqp:resource-limit-exceeded");
+
         world[client].detach(creator, true);
         world.run();
         let (third, _) = create(world, client, QUEUE);

@@ -91,6 +91,7 @@ fn a_producer_that_does_not_allow_rejected_is_detached_with_the_error() {
             },
         );
         world.fill("q", [0]);
+
         for (txn, bytes, condition) in [
             (&b"unknown"[..], number(1), "amqp:transaction:unknown-id"),
             (b"", vec![0xff], "amqp:decode-error"),
@@ -102,10 +103,12 @@ fn a_producer_that_does_not_allow_rejected_is_detached_with_the_error() {
                 ..Source::default()
             };
             let link = attach(world, c, Role::Sender, accepted_only, target("q"));
+
             world[c].send_in(txn, link, bytes, false);
             world.run();
             assert_eq!(world[c].links[link].ended.as_deref(), Some(condition));
             assert_eq!(world[c].links[link].outcomes, []);
+
             world[c].close();
             world.run();
             assert!(world.pipe_of(c).closed);

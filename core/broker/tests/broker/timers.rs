@@ -80,8 +80,10 @@ fn messages_expire_anywhere_in_a_queue_without_consumers() {
                 .durable(n < 400)
         };
         send(world, "q", (0..800).map(message));
+
         world.pass(499);
         assert!(!world.exists("Expiry"));
+
         world.pass(1);
         let counters = world.queue("q").counters;
         assert_eq!(
@@ -92,6 +94,7 @@ fn messages_expire_anywhere_in_a_queue_without_consumers() {
             ),
             (400, 400, 0)
         );
+
         let mut expired = take(world, "Expiry");
         expired.sort_unstable();
         assert!(expired.into_iter().eq((1..800).step_by(2)));
@@ -115,11 +118,13 @@ fn an_expired_message_has_its_reason_and_no_expiry_time() {
             ],
         );
         assert_eq!(ready(world, &["q", "Expiry"]), [3, 1]);
+
         world.pass(200);
         world.crash(1);
         let c = world.client("c");
         let r = world[c].receiver("Expiry", 9);
         world.run();
+
         assert_eq!(world[c].numbers(r), [1, 2, 3]);
         for got in &world[c].links[r].got {
             assert_eq!(
@@ -192,6 +197,7 @@ fn delayed_messages_arrive_on_time_and_hold_back_no_others() {
         let c = world.client("c");
         let now = world.now.wall_ms;
         let r = world[c].receiver("q", 9);
+
         let never = [delayed(6, i64::MAX), delayed(7, 900).ttl(150)];
         let others = [
             delayed(1, 200).durable(false),
@@ -201,16 +207,19 @@ fn delayed_messages_arrive_on_time_and_hold_back_no_others() {
             delayed(5, -1),
         ];
         send(world, "q", never.into_iter().chain(others));
+
         world.pass(100);
         assert_eq!(
             (world[c].numbers(r), world.queue("q").counters.scheduled),
             (vec![3, 4, 5], 4)
         );
+
         world.pass(101);
         assert_eq!(
             (world[c].numbers(r), take(world, "Expiry")),
             (vec![3, 4, 5, 2, 1], vec![7])
         );
+
         assert_eq!(
             world.ask(Command::QueuePurge {
                 name: "q".into(),
@@ -254,12 +263,14 @@ fn all_times_survive_clock_steps_and_crashes() {
                     expiring_at(4, now + 60 * DAY_MS),
                 ],
             );
+
             world.now.wall_ms += step_ms;
             world.pass(2_000);
             world.crash(1);
             world.pass(2_990);
             let counters = world.queue("q").counters;
             assert_eq!((counters.scheduled, counters.ready), (2, 2));
+
             world.pass(20);
             assert_eq!(
                 (take(world, "q"), take(world, "Expiry")),
@@ -301,6 +312,7 @@ fn a_backoff_leaves_nothing_in_the_store_however_it_ends() {
             world[c].modify(r, 0, true, false, &[]);
         }
         world.run();
+
         world.ask(Command::QueuePurge {
             name: "purged".into(),
             by: None,
@@ -312,6 +324,7 @@ fn a_backoff_leaves_nothing_in_the_store_however_it_ends() {
         });
         world.pass(100);
         assert_eq!(take(world, "Expiry"), [1]);
+
         let mut store = world.memory.restart(1).handle(ShardId(0));
         let mut found = Vec::new();
         while store.recover(100, &mut found) {}
@@ -333,6 +346,7 @@ fn time_runs_during_a_prepared_branch_and_takes_effect_at_its_end() {
             let r = world[c].receiver("q", 1);
             let s = world[c].sender("q");
             world.run();
+
             txn::start(world, c, control, b"g", flags::NONE);
             let id = world[c].links[control].declared[0].clone();
             world[c].decide_in(&id, r, 0, Some(Outcome::Accepted), true);
@@ -342,9 +356,11 @@ fn time_runs_during_a_prepared_branch_and_takes_effect_at_its_end() {
             world.run();
             txn::end(world, c, control, b"g", flags::SUCCESS);
             assert_eq!(txn::prepare(world, c, control, b"g"), "xa 0");
+
             world.crash(1);
             world.pass(1_000);
             assert!(!world.exists("Expiry"));
+
             let (c, control) = controlled(world, "c");
             if commits {
                 txn::commit(world, c, control, b"g", false);
@@ -374,6 +390,7 @@ fn each_subscription_delays_and_expires_its_own_copy() {
             let (listener, r) = PLAIN.listen(world, "present");
             let (c, control) = controlled(world, "c");
             let s = world[c].sender(TOPIC);
+
             let id = txn::declare(world, c, control);
             for message in [delayed(1, 200).ttl(300), Msg::new(2), Msg::new(3).ttl(50)]
                 .map(|message| message.bytes())
@@ -387,13 +404,16 @@ fn each_subscription_delays_and_expires_its_own_copy() {
             world.run();
             assert_eq!(txn::discharge(world, c, control, &id, false), "accepted");
             assert_eq!(world.queue("t::away/s").counters.scheduled, 3);
+
             world.pass(101);
             assert_eq!(
                 (world[listener].numbers(r), take(world, "Expiry")),
                 (vec![2], vec![3, 3])
             );
+
             world.pass(100);
             assert_eq!(world[listener].numbers(r), [2, 1]);
+
             world.crash(1);
             world.pass(100);
             assert_eq!(

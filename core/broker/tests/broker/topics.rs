@@ -66,6 +66,7 @@ impl Sub<'_> {
                 put_string(value, text);
             }
         });
+
         let source = Source {
             address: Some(self.topic),
             durable: if self.durable {
@@ -84,6 +85,7 @@ impl Sub<'_> {
             ..Source::default()
         };
         let link = attach(world, c, self.name, Some(source));
+
         if credit > 0 && world[c].links[link].attached {
             world[c].credit(link, credit);
             world.run();

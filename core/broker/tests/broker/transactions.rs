@@ -1,4 +1,5 @@
-//! Local transactions as clients see them: all or nothing, several at once, and every way in which one cannot be committed.
+//! Local transactions as clients see them: all or nothing, several at once, and every way in which
+//! one cannot be committed.
 
 use crate::coordinator::{answer, ask, controlled, declare, discharge};
 use crate::world::{C, Msg, SenderTerms, World, each, each_with, number};
@@ -51,11 +52,13 @@ fn sends_and_acknowledgements_in_several_queues_happen_together() {
         let b = world[c].sender("b");
         let d = world[c].sender("d");
         world.run();
+
         let txn = declare(world, c, control);
         let tokens = [10, 11].map(|n| world[c].send_in(&txn, b, number(n), false));
         world[c].send_in(&txn, d, number(20), true);
         world[c].decide_in(&txn, r, 0, ACCEPTED, true);
         world.run();
+
         for token in tokens {
             assert_eq!(outcome(world, c, b, token), "in transaction accepted");
         }
@@ -65,10 +68,12 @@ fn sends_and_acknowledgements_in_several_queues_happen_together() {
             "nothing is seen of it"
         );
         assert_eq!(world.queue("a").counters.depth, 3);
+
         assert_eq!(discharge(world, c, control, &txn, false), "accepted");
         assert_eq!(world.queue("a").counters.depth, 2);
         assert_eq!(world.take("b"), [(10, 0), (11, 0)]);
         assert_eq!(world.take("d"), [(20, 0)]);
+
         // The same rolled back.
         let txn = declare(world, c, control);
         world[c].send_in(&txn, b, number(12), false);
@@ -77,6 +82,7 @@ fn sends_and_acknowledgements_in_several_queues_happen_together() {
         world.run();
         assert_eq!(discharge(world, c, control, &txn, true), "accepted");
         assert_eq!(ready(world, &["b", "d"]), [0, 0]);
+
         world[c].close();
         world.run();
         assert_eq!(
@@ -96,11 +102,13 @@ fn nothing_is_accepted_or_seen_before_the_commit_is_durable() {
         let watch = world.client("watch");
         let seen = world[watch].receiver("b", 10);
         world.run();
+
         let txn = declare(world, c, control);
         world.hold_store();
         world[c].send_in(&txn, b, number(10), false);
         world[c].decide_in(&txn, r, 0, ACCEPTED, true);
         world.run();
+
         let token = world[c].request(
             control,
             &Request::Discharge(Discharge {
@@ -111,6 +119,7 @@ fn nothing_is_accepted_or_seen_before_the_commit_is_durable() {
         world.run();
         assert_eq!(answer(world, c, control, token), "nothing");
         assert!(world[watch].links[seen].got.is_empty());
+
         // Nothing can be done to it any more, and nothing comes into it.
         let late = world[c].send_in(&txn, b, number(11), false);
         world.run();
@@ -118,6 +127,7 @@ fn nothing_is_accepted_or_seen_before_the_commit_is_durable() {
             outcome(world, c, b, late),
             "rejected amqp:transaction:unknown-id"
         );
+
         world.flush();
         assert_eq!(answer(world, c, control, token), "accepted");
         // Before it is given to somebody, that is marked.
@@ -135,6 +145,7 @@ fn several_at_once_over_links_and_sessions_do_not_mix() {
         let one = world[c].sender("q");
         let two = world[c].sender_with(session, "two", "q", SenderTerms::default());
         world.run();
+
         let txns: Vec<Vec<u8>> = (0..3).map(|_| declare(world, c, control)).collect();
         for n in 0..9 {
             let txn = &txns[n as usize % 3];
@@ -144,9 +155,11 @@ fn several_at_once_over_links_and_sessions_do_not_mix() {
         let plain = world[c].send(one, number(100));
         world.run();
         assert_eq!(outcome(world, c, one, plain), "accepted", "beside them");
+
         assert_eq!(discharge(world, c, control, &txns[1], true), "accepted");
         assert_eq!(discharge(world, c, control, &txns[2], false), "accepted");
         assert_eq!(discharge(world, c, control, &txns[0], false), "accepted");
+
         let numbers: Vec<u64> = world.take("q").into_iter().map(|(n, _)| n).collect();
         let (mut second, mut first): (Vec<u64>, Vec<u64>) =
             numbers[1..].iter().partition(|n| **n % 3 == 2);
@@ -166,16 +179,19 @@ fn a_late_transfer_never_joins_the_next_one() {
         world.run();
         let old = declare(world, c, control);
         assert_eq!(discharge(world, c, control, &old, false), "accepted");
+
         let next = declare(world, c, control);
         let late = world[c].send_in(&old, s, number(1), false);
         let good = world[c].send_in(&next, s, number(2), false);
         world.run();
+
         assert_eq!(
             outcome(world, c, s, late),
             "rejected amqp:transaction:unknown-id"
         );
         assert_eq!(outcome(world, c, s, good), "in transaction accepted");
         assert_eq!(discharge(world, c, control, &next, false), "accepted");
+
         // One that was sent settled cannot be refused but by the link's end.
         world[c].send_in(&old, s, number(3), true);
         world.run();
@@ -198,10 +214,12 @@ fn what_is_lost_is_rolled_back() {
             let s = world[c].sender(queue);
             let second = world[c].controller(session, "second");
             world.run();
+
             let txn = declare(world, c, if how == 1 { second } else { control });
             world[c].send_in(&txn, s, number(3), false);
             world[c].decide_in(&txn, r, 0, ACCEPTED, true);
             world.run();
+
             match how {
                 0 => world[c].detach(control, true),
                 1 => world[c].end(session),
@@ -209,6 +227,7 @@ fn what_is_lost_is_rolled_back() {
             }
             world.run();
             assert_eq!(ready(world, &[queue]), [2], "way {how}");
+
             if how < 2 {
                 let late = world[c].send_in(&txn, s, number(4), false);
                 world.run();
@@ -219,6 +238,7 @@ fn what_is_lost_is_rolled_back() {
                 world[c].close();
                 world.run();
             }
+
             assert_eq!(world.take(queue), [(1, 1), (2, 0)], "way {how}");
         }
     });
@@ -230,6 +250,7 @@ fn a_commit_on_its_way_is_not_undone_by_a_loss() {
         let (c, control) = controlled(world, "c");
         let s = world[c].sender("q");
         world.run();
+
         let txn = declare(world, c, control);
         world.hold_store();
         world[c].send_in(&txn, s, number(1), false);
@@ -242,6 +263,7 @@ fn a_commit_on_its_way_is_not_undone_by_a_loss() {
             }),
         );
         world.run();
+
         // Closed, our client would not listen any more.
         world[c].detach(control, false);
         world.run();
@@ -249,6 +271,7 @@ fn a_commit_on_its_way_is_not_undone_by_a_loss() {
             world[c].links[control].ended, None,
             "our detach comes behind the answer"
         );
+
         world.flush();
         assert_eq!(
             world[c].links[control].outcomes.last().unwrap().1,
@@ -256,6 +279,7 @@ fn a_commit_on_its_way_is_not_undone_by_a_loss() {
         );
         assert_eq!(world[c].links[control].ended.as_deref(), Some(""));
         world.free_store();
+
         let txn = {
             let second = world[c].controller(0, "second");
             world.run();
@@ -276,6 +300,7 @@ fn a_commit_on_its_way_is_not_undone_by_a_loss() {
             txn
         };
         assert!(!txn.is_empty());
+
         world.free_store();
         assert_eq!(world.take("q"), [(1, 0), (2, 0)]);
     });
@@ -290,23 +315,29 @@ fn one_that_takes_too_long_is_undone_at_once_and_says_so_at_its_end() {
             let r = received(world, c, "a", 1..=2, 2);
             let s = world[c].sender("b");
             world.run();
+
             let txn = declare(world, c, control);
             world[c].send_in(&txn, s, number(1), false);
             world[c].decide_in(&txn, r, 0, ACCEPTED, true);
             world.pass(999);
             assert_eq!(ready(world, &["a"]), [0]);
+
             world.pass(2);
             assert_eq!(ready(world, &["a"]), [1], "others may have it");
+
             let late = world[c].send_in(&txn, s, number(2), false);
             world.run();
             assert_eq!(
                 outcome(world, c, s, late),
                 "in transaction rejected amqp:transaction:timeout"
             );
-            // What it acknowledges too late comes back as what it had acknowledged: the application has seen both.
+
+            // What it acknowledges too late comes back as what it had acknowledged: the application
+            // has seen both.
             world[c].decide_in(&txn, r, 1, ACCEPTED, true);
             world.run();
             assert_eq!(world.take("a"), [(1, 1), (2, 1)]);
+
             assert_eq!(
                 discharge(world, c, control, &txn, false),
                 "rejected amqp:transaction:timeout"
@@ -315,6 +346,7 @@ fn one_that_takes_too_long_is_undone_at_once_and_says_so_at_its_end() {
                 discharge(world, c, control, &txn, false),
                 "rejected amqp:transaction:unknown-id"
             );
+
             // Rolling it back is always possible.
             let txn = declare(world, c, control);
             world.pass(1_001);
@@ -332,10 +364,12 @@ fn too_many_bytes_are_refused_with_the_figure() {
             let (c, control) = controlled(world, "c");
             let s = world[c].sender("q");
             world.run();
+
             let txn = declare(world, c, control);
             let first = world[c].send_in(&txn, s, Msg::new(1).length(60_000).bytes(), false);
             let second = world[c].send_in(&txn, s, Msg::new(2).length(60_000).bytes(), false);
             world.run();
+
             assert_eq!(outcome(world, c, s, first), "in transaction accepted");
             assert_eq!(
                 outcome(world, c, s, second),
@@ -346,6 +380,7 @@ fn too_many_bytes_are_refused_with_the_figure() {
                 "{}",
                 world[c].links[s].why
             );
+
             assert_eq!(
                 discharge(world, c, control, &txn, false),
                 "rejected amqp:transaction:rollback"
@@ -366,11 +401,13 @@ fn a_posting_that_fails_keeps_the_transaction_from_being_committed() {
         let (c, control) = controlled(world, "c");
         let s = world[c].sender("q");
         world.run();
+
         for settled in [false, true] {
             let txn = declare(world, c, control);
             world[c].send_in(&txn, s, number(1), false);
             let bad = world[c].send_in(&txn, s, vec![0xff; 9], settled);
             world.run();
+
             if settled {
                 assert_eq!(
                     world[c].links[s].ended.as_deref(),
@@ -387,6 +424,7 @@ fn a_posting_that_fails_keeps_the_transaction_from_being_committed() {
                 "rejected amqp:transaction:rollback"
             );
         }
+
         assert_eq!(ready(world, &["q"]), [0]);
     });
 }
@@ -401,11 +439,14 @@ fn a_link_that_is_taken_away_keeps_the_transaction_from_being_committed() {
         let txn = declare(world, old, control);
         world[old].send_in(&txn, s, number(1), false);
         world.run();
-        // Another connection takes the link by its name; what the old one is told does not come through.
+
+        // Another connection takes the link by its name; what the old one is told does not come
+        // through.
         let room = std::mem::take(&mut world.pipe_of(old).room);
         let new = world.client_as(1, "me", None);
         world[new].sender_with(0, "name", "q", SenderTerms::default());
         world.run();
+
         // What it sends there goes nowhere, so what came before must not be committed without it.
         world[old].send_in(&txn, s, number(2), false);
         let discharge = Request::Discharge(Discharge {
@@ -414,6 +455,7 @@ fn a_link_that_is_taken_away_keeps_the_transaction_from_being_committed() {
         });
         let token = world[old].request(control, &discharge);
         world.run();
+
         world.pipe_of(old).room = room;
         world.run();
         assert_eq!(
@@ -444,17 +486,21 @@ fn a_full_queue_or_one_that_goes_is_told_at_the_end() {
         let small = world[c].sender("small");
         let gone = world[c].sender("gone");
         world.run();
+
         let txn = declare(world, c, control);
-        // Credit for more than fits is not given, so that only one that is not asked for can be too many.
+        // Credit for more than fits is not given, so that only one that is not asked for can be too
+        // many.
         for n in 0..2 {
             world[c].send_in(&txn, small, number(n), false);
         }
         world.run();
         assert_eq!(world[c].engine.credit(world[c].links[small].id), 0);
         assert_eq!(discharge(world, c, control, &txn, false), "accepted");
+
         let txn = declare(world, c, control);
         world[c].send_in(&txn, gone, number(7), false);
         world.run();
+
         let by = Some(By {
             who: "me".into(),
             reason: "test".into(),
@@ -465,6 +511,7 @@ fn a_full_queue_or_one_that_goes_is_told_at_the_end() {
             by,
         });
         assert!(matches!(reply, Reply::Deleted { .. }), "{reply:?}");
+
         assert_eq!(
             discharge(world, c, control, &txn, false),
             "rejected amqp:transaction:rollback"
@@ -486,6 +533,7 @@ fn a_large_message_is_in_it_even_if_the_end_is_asked_for_right_behind() {
         let (c, control) = controlled(world, "c");
         let s = world[c].sender("q");
         world.run();
+
         for fail in [false, true] {
             let txn = declare(world, c, control);
             let large = Msg::new(5).length(3 << 20).bytes();
@@ -499,9 +547,11 @@ fn a_large_message_is_in_it_even_if_the_end_is_asked_for_right_behind() {
                 &Request::Discharge(Discharge { txn_id: &txn, fail }),
             );
             world.run();
+
             assert_eq!(outcome(world, c, s, token), "in transaction accepted");
             assert_eq!(outcome(world, c, s, small), "in transaction accepted");
             assert_eq!(answer(world, c, control, end), "accepted");
+
             let r = world[c].receiver("q", 10);
             world.run();
             assert_eq!(world[c].numbers(r), if fail { vec![] } else { vec![5, 6] });
@@ -512,6 +562,7 @@ fn a_large_message_is_in_it_even_if_the_end_is_asked_for_right_behind() {
                         .ends_with(&large[large.len() - 1000..])
                 );
             }
+
             world[c].accept_all(r);
             world[c].detach(r, true);
             world.run();
@@ -519,7 +570,8 @@ fn a_large_message_is_in_it_even_if_the_end_is_asked_for_right_behind() {
     });
 }
 
-/// A raw peer with a link to the coordinator (handle 0) that has declared, and a producer's (handle 1).
+/// A raw peer with a link to the coordinator (handle 0) that has declared, and a producer's (handle
+/// 1).
 pub(crate) fn raw(world: &mut World) -> (crate::world::P, Vec<u8>) {
     let p = world.peer_open("raw");
     world[p].attach_controller("control", 0);
@@ -575,6 +627,7 @@ fn the_first_frame_or_the_last_may_name_the_transaction() {
             },
             &bytes[5..],
         );
+
         world[p].transfer_as(&frame(11, None, true), &bytes[..5]);
         world[p].transfer_as(
             &Transfer {
@@ -585,6 +638,7 @@ fn the_first_frame_or_the_last_may_name_the_transaction() {
             &bytes[5..],
         );
         world.run();
+
         let said = world[p].said();
         let accepted = said
             .iter()
@@ -595,6 +649,7 @@ fn the_first_frame_or_the_last_may_name_the_transaction() {
             "{said:?}"
         );
         assert_eq!(ready(world, &["q"]), [0]);
+
         world[p].request(
             0,
             1,
@@ -619,6 +674,7 @@ fn the_end_amid_a_posting_ends_the_control_link() {
         let (p, txn) = raw(world);
         let bytes = number(1);
         world[p].transfer_as(&frame(10, in_txn(&txn), true), &bytes[..5]);
+
         world[p].request(
             0,
             1,
@@ -633,6 +689,7 @@ fn the_end_amid_a_posting_ends_the_control_link() {
             ["detach 0 closed amqp:transaction:rollback"]
         );
         world[p].detach(0, true);
+
         // The rest comes, and is refused: it is in nothing any more.
         world[p].transfer_as(
             &Transfer {
@@ -646,6 +703,7 @@ fn the_end_amid_a_posting_ends_the_control_link() {
             world[p].said(),
             ["disp(10, rejected amqp:transaction:unknown-id, settled)"]
         );
+
         world[p].transfer(1, 12, &bytes);
         world.run();
         assert_eq!(
@@ -663,6 +721,7 @@ fn a_rollback_amid_a_posting_leaves_the_rest_to_be_refused() {
         let (p, txn) = raw(world);
         let bytes = number(1);
         world[p].transfer_as(&frame(10, in_txn(&txn), true), &bytes[..5]);
+
         world[p].request(
             0,
             1,
@@ -673,6 +732,7 @@ fn a_rollback_amid_a_posting_leaves_the_rest_to_be_refused() {
         );
         world.run();
         assert_eq!(world[p].said(), ["disp(1, accepted, settled)"]);
+
         world[p].transfer_as(
             &Transfer {
                 handle: 1,
@@ -706,6 +766,7 @@ fn one_delivery_in_two_transactions_fails_both() {
         };
         let two = declared.txn_id.to_vec();
         world[p].said();
+
         let bytes = number(1);
         world[p].transfer_as(&frame(10, in_txn(&one), true), &bytes[..5]);
         world[p].transfer_as(
@@ -730,6 +791,7 @@ fn one_delivery_in_two_transactions_fails_both() {
             world[p].said(),
             ["disp(10, in transaction rejected amqp:transaction:rollback, settled)"]
         );
+
         for (at, txn) in [(2, &one), (3, &two)] {
             world[p].request(
                 0,
@@ -780,11 +842,13 @@ fn what_became_of_a_commit_whose_reply_was_lost() {
         let (c, control) = controlled(world, "c");
         let s = world[c].sender("q");
         world.run();
+
         let one = declare(world, c, control);
         let two = declare(world, c, control);
         world[c].send_in(&one, s, number(1), false);
         world[c].send_in(&two, s, number(2), false);
         world.run();
+
         let commit = |txn, counter| {
             Request::TxCommit(TxCommit {
                 txn_id: txn,
@@ -800,16 +864,19 @@ fn what_became_of_a_commit_whose_reply_was_lost() {
                 counter,
             })
         };
+
         assert_eq!(ask(world, c, control, &commit(&one, 1)), "accepted");
         let (d, asks) = controlled(world, "d");
         assert_eq!(ask(world, d, asks, &status(1)), "committed");
         assert_eq!(ask(world, d, asks, &status(2)), "rolledback");
+
         // It is fenced: what is asked for can get no other answer later.
         assert_eq!(
             ask(world, c, control, &commit(&two, 2)),
             "rejected amqp:transaction:rollback"
         );
         assert_eq!(world.take("q"), [(1, 0)]);
+
         assert_eq!(ask(world, d, asks, &status(9)), "rolledback");
         let unknown = TxStatus {
             broker,

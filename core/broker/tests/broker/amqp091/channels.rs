@@ -153,6 +153,7 @@ fn mistakes_get_the_reply_codes_of_rabbitmq() {
     each(|world| {
         let mut c = Rabbit::connect(world);
         c.expect(world, "queue q; exchange hidden direct +internal", "");
+
         for (commands, code) in [
             ("count absent", "404"),
             ("send absent - x", "404"),
@@ -171,6 +172,7 @@ fn mistakes_get_the_reply_codes_of_rabbitmq() {
         ] {
             c.expect(world, commands, code);
         }
+
         for (bytes, code) in [
             (&b"\x08\0\0\0\0\0\0x"[..], "501"),
             (b"\x03\0\x01\0\0\0\0\xce", "505"),

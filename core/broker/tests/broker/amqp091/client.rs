@@ -1,5 +1,5 @@
-//! A client with one channel. Commands are separated by semicolons, and have words, `+flags` and `name=value` arguments.
-//! The word `-` is the empty name.
+//! A client with one channel. Commands are separated by semicolons, and have words, `+flags` and
+//! `name=value` arguments. The word `-` is the empty name.
 
 use crate::world::World;
 use packhorse_amqp091::{Array, Frame, Method, PROTOCOL_HEADER, Properties, Table, Value};
@@ -37,10 +37,12 @@ impl Rabbit {
             reply_to: String::new(),
             key: String::new(),
         };
+
         let out = &mut world.pipes[pipe].to_broker;
         let response = format!("\0{user}\0secret");
         let capabilities = Table::encode([("consumer_cancel_notify", Value::Bool(true))]);
         let properties = Table::encode([("capabilities", Value::Table(Table(&capabilities)))]);
+
         out.extend(PROTOCOL_HEADER);
         for method in [
             Method::StartOk {
@@ -62,6 +64,7 @@ impl Rabbit {
         ] {
             Frame::Method(method).encode(0, out);
         }
+
         client.expect(world, "open", expected);
         client
     }
@@ -72,14 +75,17 @@ impl Rabbit {
             .for_each(|command| encode(command, &mut world.pipes[self.pipe].to_broker));
     }
 
-    /// Returns the bodies, confirms, counts and errors that arrive. A redelivery has a star, and a long body is its length.
+    /// Returns the bodies, confirms, counts and errors that arrive. A redelivery has a star, and a
+    /// long body is its length.
     pub(crate) fn exchange(&mut self, world: &mut World, commands: &str) -> String {
         self.write(world, commands);
         world.run();
+
         let bytes = std::mem::take(&mut world.pipes[self.pipe].from_broker);
         let mut events = String::new();
         let mut length = (0, 0);
         let mut input = &bytes[..];
+
         while let Some((_, frame)) = Frame::decode(&mut input, FRAME_BYTES).unwrap() {
             events += &match frame {
                 Frame::Method(
@@ -131,6 +137,7 @@ impl Rabbit {
                 _ => continue,
             };
         }
+
         events.trim().into()
     }
 
@@ -159,6 +166,7 @@ fn encode(command: &str, out: &mut Vec<u8>) {
             .find(|(key, _)| *key == name)
             .map(|(_, value)| value)
     };
+
     let mut table = Vec::new();
     for (name, text) in pairs() {
         if matches!(name, "CC" | "BCC") {
@@ -169,6 +177,7 @@ fn encode(command: &str, out: &mut Vec<u8>) {
             argument(text).put_entry(name, &mut table);
         }
     }
+
     let words = command
         .split_whitespace()
         .filter(|word| !word.contains(['+', '=']))
@@ -178,6 +187,7 @@ fn encode(command: &str, out: &mut Vec<u8>) {
     let no_ack = has("no-ack");
     let exclusive = has("exclusive");
     let auto_delete = has("auto-delete");
+
     let method = match words.collect::<Vec<_>>()[..] {
         ["open"] => Method::ChannelOpen,
         ["close"] => Method::ChannelClose {
@@ -279,6 +289,7 @@ fn encode(command: &str, out: &mut Vec<u8>) {
                 user_id,
                 ..Properties::default()
             };
+
             for body in bodies.iter().map(|text| {
                 text.parse()
                     .map_or(text.to_string(), |length| "x".repeat(length))
@@ -297,6 +308,7 @@ fn encode(command: &str, out: &mut Vec<u8>) {
         }
         _ => panic!("unknown command {command}"),
     };
+
     Frame::Method(method).encode(1, out);
 }
 

@@ -27,6 +27,7 @@ fn each_kind_routes_after_a_restart_and_loops_end() {
             "bind amq.direct d a.b; bind amq.headers h - x-match=any n=1 color=red",
             "",
         );
+
         world.restart();
         c = Rabbit::connect(world);
         c.expect(
@@ -34,6 +35,7 @@ fn each_kind_routes_after_a_restart_and_loops_end() {
             "send e a.b ab; send e a a; send e z one n=1; send e z two n=2 +mandatory",
             "returned:two",
         );
+
         c.drain(world, "t", "ab a");
         c.drain(world, "d", "ab");
         c.drain(world, "h", "one");
@@ -85,6 +87,7 @@ fn other_protocols_publish_to_exchanges_and_share_the_queues() {
             "queue a; queue b; bind amq.topic a k.*; bind amq.topic b #",
             "",
         );
+
         let stomp = world.stomp("");
         stomp.expect(
             world,
@@ -96,10 +99,13 @@ fn other_protocols_publish_to_exchanges_and_share_the_queues() {
             "SEND destination:/exchange/amq.direct/k",
             "no queue for the routing key",
         );
+
         c.drain(world, "a", "x");
         assert_eq!(c.key, "k.1");
+
         c.expect(world, "send - b y n=7", "");
         stomp.expect(world, "SUBSCRIBE id:0 destination:b selector:n=7", "y");
+
         world.fill("/exchanges/amq.topic/k.2", 0..2000);
         assert_eq!([world.counts("a").0, world.counts("b").0], [2000, 2001]);
     });
@@ -114,6 +120,7 @@ fn no_route_bypasses_a_permission() {
         ]));
         let mut root = Rabbit::connect_as(world, "root");
         let mut ann = Rabbit::connect_as(world, "ann");
+
         root.expect(
             world,
             "queue secret; exchange private fanout; queue a.shared",
@@ -124,6 +131,7 @@ fn no_route_bypasses_a_permission() {
             "exchange a.e fanout; queue a.q x-dead-letter-exchange=; bind a.e a.q -",
             "",
         );
+
         for commands in [
             "send - secret x",
             "send private - x",
@@ -141,9 +149,11 @@ fn no_route_bypasses_a_permission() {
             ann.expect(world, commands, "403");
         }
         ann.expect(world, "send - a.q x user-id=root", "406");
+
         ann.expect(world, "send a.e secret x; get a.q", "x");
         ann.expect(world, "reject 1", "");
         root.expect(world, "count secret; count DLQ", "0/0 1/0");
+
         ann.expect(world, "delete a.q", "");
     });
 }
@@ -158,6 +168,7 @@ fn a_stomp_subscription_is_bound_while_it_lasts() {
             "SUBSCRIBE id:0 destination:/exchange/none",
             "no exchange",
         );
+
         for end in ["UNSUBSCRIBE id:0", "DISCONNECT"] {
             stomp.expect(
                 world,
@@ -170,6 +181,7 @@ fn a_stomp_subscription_is_bound_while_it_lasts() {
                 "",
             );
             stomp.expect(world, "", "x");
+
             stomp.expect(world, end, "");
             c.expect(world, "send amq.topic k.1 z +mandatory", "returned:z");
         }

@@ -97,16 +97,19 @@ fn a_retry_cycle_counts_its_deaths() {
             "queue wait x-message-ttl=500 x-dead-letter-exchange=amq.fanout; bind amq.fanout q -",
             "",
         );
+
         for body in ["x", "2500000"] {
             c.expect(
                 world,
                 &format!("close; open; send - q {body} expiration=60000; consume q"),
                 body,
             );
+
             for count in 1..=2 {
                 c.expect(world, &format!("reject {count}"), "");
                 world.pass(1_000);
                 c.expect(world, "", body);
+
                 let deaths = Table(&c.headers)
                     .get("x-death")
                     .unwrap()
@@ -126,6 +129,7 @@ fn a_retry_cycle_counts_its_deaths() {
                     ]
                 );
             }
+
             c.expect(world, "ack 3", "");
         }
     });
@@ -166,14 +170,18 @@ fn a_dead_letter_reaches_each_queue_once_across_crashes() {
             "queue q x-dead-letter-exchange=amq.fanout; queue a; queue b; bind amq.fanout a -; bind amq.fanout b -",
             "",
         );
+
         for seed in 0..16 {
             c.expect(world, "send - q x expiration=100; count q", "1/0");
+
             world.hold_store();
             world.pass(1_000);
             (0..seed % 4).for_each(|_| world.flush());
+
             world.crash(seed);
             world.free_store();
             world.pass(3_000);
+
             c = Rabbit::connect(world);
             c.expect(
                 world,
@@ -210,12 +218,14 @@ fn limits_count_only_the_bodies_of_ready_messages() {
                 ),
                 "",
             );
+
             c.expect(world, "qos 2; consume q", "aaa bbb");
             c.expect(
                 world,
                 "send - q ccc ddd eee h=1; cancel q; ack 2 +multiple; count q",
                 "2/0",
             );
+
             world.restart();
             assert_eq!(
                 Rabbit::connect(world)

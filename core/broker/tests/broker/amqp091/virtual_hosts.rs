@@ -20,6 +20,7 @@ pub(crate) fn put_host(name: &str, limit: Option<u32>) -> Command {
 fn equal_names_stay_apart_with_their_dead_letters() {
     each(|world| {
         Rabbit::enter(world, "guest", "a.b", "530");
+
         for (host, body) in [("/", "x"), ("a", "y"), ("a.b", "z")] {
             world.ask(put_host(host, None));
             let mut c = Rabbit::enter(world, "guest", host, "");
@@ -40,8 +41,10 @@ fn equal_names_stay_apart_with_their_dead_letters() {
             );
             c.expect(world, &format!("send - b.q {body}; send - lost {body}"), "");
         }
+
         world.restart();
         world.pass(1_000);
+
         for (host, body) in [("/", "x"), ("a", "y"), ("a.b", "z")] {
             let mut c = Rabbit::enter(world, "guest", host, "");
             c.drain(world, "q", body);
@@ -56,9 +59,11 @@ fn no_wildcard_or_default_right_reaches_into_a_host() {
     each(|world| {
         world.ask(put_host("a", None));
         Rabbit::enter(world, "guest", "a", "").expect(world, "queue q; send - q x", "");
+
         world
             .stomp("")
             .expect(world, "SUBSCRIBE id:0 destination:/queue/>", "");
+
         world.set_users(users(&[
             ("ann", "vhost:a.#=all"),
             ("bob", ""),
@@ -76,6 +81,7 @@ fn no_wildcard_or_default_right_reaches_into_a_host() {
         ] {
             Rabbit::connect_as(world, "bob").expect(world, commands, "403");
         }
+
         Rabbit::connect_as(world, "root").expect(
             world,
             "send - vhost:a.q y +mandatory",
@@ -115,7 +121,8 @@ fn delete_host(name: &str) -> Command {
     )))
 }
 
-/// Gives a host a dead letter that waits for a full queue, a delayed message and a repeating schedule.
+/// Gives a host a dead letter that waits for a full queue, a delayed message and a repeating
+/// schedule.
 fn leave_work(world: &mut World, host: &str) -> Rabbit {
     world.ask(put_host(host, None));
     let mut c = Rabbit::enter(world, "guest", host, "");

@@ -49,6 +49,7 @@ fn request<'a>(verb: &str, name: &'a str) -> Request<'a> {
     let format_id = 1;
     let global_id = name.as_bytes();
     let branch_qualifier = &b"b"[..];
+
     let start = |flags| {
         Request::Start(XaStart {
             format_id,
@@ -66,6 +67,7 @@ fn request<'a>(verb: &str, name: &'a str) -> Request<'a> {
             one_phase,
         })
     };
+
     match verb {
         "start" => start(flags::NONE),
         "join" => start(flags::JOIN),
@@ -166,12 +168,15 @@ fn recover_pages_through_all_nodes_and_decisions_reach_the_owner() {
         for (manager, name) in [(a, "1"), (a, "2"), (b, "3"), (c, "4"), (a, "5")] {
             manager.prepare(mesh, name);
         }
+
         mesh.separated.push([A, C]);
         mesh.crash(A);
+
         assert_eq!(
             [None, Some("2"), Some("4")].map(|after| c.recover(mesh, after, 2)),
             ["12 more", "34 more", "5"]
         );
+
         assert_eq!(
             ["forget", "commit", "commit"].map(|verb| c.xa(mesh, verb, "1")),
             [PROTO, OK, OK]
@@ -184,6 +189,7 @@ fn recover_pages_through_all_nodes_and_decisions_reach_the_owner() {
             ["3", "4", "5", "6"].map(|name| b.xa(mesh, "commit", name)),
             [OK, OK, OK, NOTA]
         );
+
         assert_eq!(
             (c.recover(mesh, None, 9), mesh.depths("q")),
             (String::new(), vec![2, 1, 1])
@@ -216,10 +222,12 @@ fn an_unreachable_node_gives_rmfail_and_does_not_delay_new_branches() {
         let [a, b, _] = managers(mesh);
         a.prepare(mesh, "1");
         isolate(mesh, A);
+
         let before_us = mesh[B].now.mono_us;
         b.prepare(mesh, "2");
         assert_eq!([(); 2].map(|()| b.xa(mesh, "commit", "2")), [OK; 2]);
         assert_eq!(mesh[B].now.mono_us, before_us);
+
         // Now only B knows where the branch began.
         mesh.crash(C);
         let c = Manager::at(mesh, C);
@@ -238,6 +246,7 @@ fn an_unreachable_node_gives_rmfail_and_does_not_delay_new_branches() {
             [b.recover(mesh, None, 9), b.xa(mesh, "commit", "unknown")],
             [RMFAIL; 2]
         );
+
         heal(mesh);
         assert_eq!(b.xa(mesh, "commit", "1"), OK);
     });
@@ -328,6 +337,7 @@ fn the_owning_node_applies_the_rules_of_ownership() {
         [A, B]
             .into_iter()
             .for_each(|node| mesh[node].set_users(users(&all)));
+
         let [owner, others @ ..] = [(A, "ann"), (B, "ann"), (B, "eve"), (B, "max"), (B, "root")]
             .map(|(node, user)| {
                 let c = mesh[node].client_as(0, user, Some(user));
@@ -337,17 +347,20 @@ fn the_owning_node_applies_the_rules_of_ownership() {
                     control: mesh[node][c].controller(0, "control"),
                 }
             });
+
         owner.prepare(mesh, "1");
         assert_eq!(
             others.map(|manager| manager.recover(mesh, None, 9)),
             ["1", "", "1", "1"]
         );
+
         for verb in ["start", "rollback"] {
             assert_eq!(
                 others[1].xa(mesh, verb, "1"),
                 "rejected amqp:unauthorized-access"
             );
         }
+
         assert_eq!(others[0].xa(mesh, "commit", "1"), OK);
     });
 }
@@ -358,6 +371,7 @@ fn the_status_of_a_commit_comes_from_its_node() {
         let [a, b, _] = managers(mesh);
         let broker = [1; 16];
         let session = [7; 16];
+
         let txn = declare(&mut mesh[A], a.c, a.control);
         assert_eq!(
             a.ask(
@@ -371,6 +385,7 @@ fn the_status_of_a_commit_comes_from_its_node() {
             ),
             "accepted"
         );
+
         let status = |counter| {
             Request::TxStatus(TxStatus {
                 broker,
@@ -382,6 +397,7 @@ fn the_status_of_a_commit_comes_from_its_node() {
             [1, 2].map(|counter| b.ask(mesh, &status(counter))),
             ["committed", "rolledback"]
         );
+
         isolate(mesh, A);
         assert_eq!(b.ask(mesh, &status(1)), "notmine");
     });
@@ -415,6 +431,7 @@ fn a_message_rolled_back_on_another_node_keeps_its_place_for_the_next_consumer()
             let [a, b, _] = managers(mesh);
             let r = mesh[B][b.c].receiver("q", 1);
             mesh.pass(500);
+
             assert_eq!(b.xa(mesh, "start", "1"), "declared");
             let txn = mesh[B][b.c].links[b.control].declared[0].clone();
             mesh[B][b.c].decide_in(
@@ -429,6 +446,7 @@ fn a_message_rolled_back_on_another_node_keeps_its_place_for_the_next_consumer()
                 ["end", "prepare"].map(|verb| b.xa(mesh, verb, "1")),
                 [OK; 2]
             );
+
             if crashes {
                 mesh.crash(B)
             } else {
@@ -436,6 +454,7 @@ fn a_message_rolled_back_on_another_node_keeps_its_place_for_the_next_consumer()
             }
             assert_eq!(a.xa(mesh, "rollback", "1"), OK);
             mesh.pass(300);
+
             assert_eq!(mesh.depths("q"), [3, 0, 0]);
             assert_eq!(mesh.consume(next, "q", 300), [(0, 1), (1, 0), (2, 0)]);
         });

@@ -29,7 +29,8 @@ fn throw(world: &mut World, core: &mut Core) {
     core.tell(world, Packet::Start);
 }
 
-/// Runs listeners on `a` and `b` as the client does: one at a time, in the order of arrival. Returns what they saw.
+/// Runs listeners on `a` and `b` as the client does: one at a time, in the order of arrival.
+/// Returns what they saw.
 fn run_listeners(world: &mut World, poison: &[u64]) -> Vec<(u64, i32)> {
     let mut core = Core::connect(world);
     core.consume(world, "a");

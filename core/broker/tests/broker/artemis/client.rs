@@ -1,7 +1,7 @@
 //! A scripted Core client. It works in one session at a time, [`Core::channel`].
 //!
-//! Methods that take part in a request return its [`Response`], which is [`Response::Pending`] while the broker withholds
-//! it. [`Core::response`] fetches it later.
+//! Methods that take part in a request return its [`Response`], which is [`Response::Pending`]
+//! while the broker withholds it. [`Core::response`] fetches it later.
 
 pub(crate) mod adapter;
 
@@ -441,7 +441,8 @@ impl Core {
         self.response(world)
     }
 
-    /// Writes a message without running the world. `responds` says whether the client wants a response.
+    /// Writes a message without running the world. `responds` says whether the client wants a
+    /// response.
     pub(crate) fn write_message(
         &mut self,
         world: &mut World,
@@ -589,7 +590,8 @@ impl Core {
         self.call(world, Packet::CloseConsumer { consumer })
     }
 
-    /// Acknowledges the latest delivery of the message with this number, and all earlier ones of its consumer.
+    /// Acknowledges the latest delivery of the message with this number, and all earlier ones of
+    /// its consumer.
     #[track_caller]
     pub(crate) fn acknowledge(&mut self, world: &mut World, number: u64) -> Response {
         let Delivery { consumer, id, .. } = *self.delivery(world, number);
@@ -702,8 +704,9 @@ impl Core {
             .unwrap_or(Response::Pending)
     }
 
-    /// Returns the new events of all sessions. A delivery is its [label](CoreMessage::label) with a star per earlier
-    /// delivery, `empty` answers a forced delivery, and `ended` says that the broker has closed a consumer.
+    /// Returns the new events of all sessions. A delivery is its [label](CoreMessage::label) with a
+    /// star per earlier delivery, `empty` answers a forced delivery, and `ended` says that the
+    /// broker has closed a consumer.
     pub(crate) fn events(&mut self, world: &mut World) -> String {
         self.read(world);
         std::mem::take(&mut self.events).join(" ")

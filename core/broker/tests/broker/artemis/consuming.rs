@@ -243,6 +243,7 @@ fn an_invalid_or_unsupported_filter_is_refused_and_creates_nothing() {
     each(|world| {
         world.declare("q");
         let mut core = Core::connect(world);
+
         for (filter, words) in [
             ("color = ", "expected"),
             ("AMQSize > 10", "AMQSize"),
@@ -260,6 +261,7 @@ fn an_invalid_or_unsupported_filter_is_refused_and_creates_nothing() {
             core.create_queue(world, QueueSpec::subscription("t", "s").filter(filter))
                 .fails(INVALID_FILTER, words);
         }
+
         assert!(!core.query_queue(world, "s").exists);
         assert_eq!(world.queue("q").counters.consumers, 0);
     });

@@ -87,6 +87,7 @@ fn bodies_come_back_unchanged_even_if_they_do_not_fit_their_kind() {
         (kind::STREAM, &[2, 1, 6, 0, 0, 0, 7]),
         (kind::MAP, b"truncated"),
     ];
+
     each(|world| {
         for (kind, body) in bodies {
             let received = round_trip(

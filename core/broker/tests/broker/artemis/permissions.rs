@@ -26,6 +26,7 @@ fn each_request_needs_exactly_its_right() {
                 queue: "q",
                 ..ConsumerSpec::default()
             };
+
             let results = [
                 ("send", core.send(world, &message("q", 2))),
                 ("receive", core.create_consumer(world, consumer)),
@@ -50,6 +51,7 @@ fn each_request_needs_exactly_its_right() {
                 ),
                 ("delete", core.delete_queue(world, "unused")),
             ];
+
             for (needed, response) in results {
                 assert_eq!(
                     response.code(),

@@ -1,4 +1,5 @@
-//! A producer that waits for no response learns from refused credit that its queue rejects messages.
+//! A producer that waits for no response learns from refused credit that its queue rejects
+//! messages.
 
 use super::client::{Core, Mode, Response, message};
 use crate::world::{World, each};

@@ -5,7 +5,8 @@ use crate::world::{World, each, each_with};
 use packhorse_artemis::{MIN_VERSION, NewSession, Packet, Trailing};
 use packhorse_broker::Command;
 
-/// Returns a transacted session that has taken 1 from `in`, has 2 in its buffer, and has sent 3 to `out`.
+/// Returns a transacted session that has taken 1 from `in`, has 2 in its buffer, and has sent 3 to
+/// `out`.
 fn working(world: &mut World) -> Core {
     world.fill("in", [1, 2]);
     let mut core = Core::connect_in(world, Mode::Transacted);

@@ -68,7 +68,8 @@ fn reject(world: &mut World, ends: &Ends, count: usize) {
     world.run();
 }
 
-/// Returns the numbers of a queue's messages in ascending order, and checks that each is whole and has its reason.
+/// Returns the numbers of a queue's messages in ascending order, and checks that each is whole and
+/// has its reason.
 fn letters(world: &mut World, queue: &str, reason: &str, length: usize) -> Vec<u64> {
     let reader = world.client("reader");
     let link = world[reader].receiver(queue, 1_000);

@@ -136,6 +136,7 @@ fn every_kind_of_body_arrives_unchanged_however_it_is_sent() {
                         );
                     }
                 }
+
                 world.pass(1000);
                 assert_eq!(world.memory.large_files(), 0);
             },
@@ -166,6 +167,7 @@ fn a_compressed_body_is_inflated_in_bounded_steps() {
 fn a_large_message_that_is_refused_leaves_no_file_and_fails_its_transaction() {
     let mut truncated = compressed(&message("q", 1).length(4 << 20));
     truncated.body.truncate(truncated.body.len() - 100);
+
     each_with(
         |config| config.max_message_bytes = 5 << 20,
         |world| {
@@ -184,6 +186,7 @@ fn a_large_message_that_is_refused_leaves_no_file_and_fails_its_transaction() {
                 assert_ne!(core.commit(world), Response::Done);
                 assert_eq!(world.memory.large_files(), 0);
             }
+
             assert_eq!(peek(world, "q"), "");
         },
     );

@@ -8,6 +8,7 @@ fn groups_are_spread_over_consumers_and_a_slow_owner_holds_up_only_its_own() {
     each(|world| {
         let c = world.client("c");
         let [slow, fast] = [1, 100].map(|credit| select(world, c, "", credit));
+
         send(
             world,
             [
@@ -23,9 +24,11 @@ fn groups_are_spread_over_consumers_and_a_slow_owner_holds_up_only_its_own() {
             (world[c].numbers(slow), world[c].numbers(fast)),
             (vec![1], vec![3, 4, 6])
         );
+
         world[c].drain(fast);
         world.run();
         assert_eq!(world[c].links[fast].drained, 1);
+
         world[c].credit(slow, 9);
         world.run();
         assert_eq!(world[c].numbers(slow), [1, 2, 5]);

@@ -72,6 +72,7 @@ impl Model {
     fn send(&mut self, world: &mut World) {
         let count = if self.below(12) == 0 { 150 } else { 3 };
         let priority = 4 + self.below(2) as u8;
+
         let messages = (0..count).map(|_| {
             let number = self.sent.len() as u64;
             let x = self.below(4);
@@ -85,6 +86,7 @@ impl Model {
             let name = group.map(|g| g.to_string());
             self.sent.push(message);
             self.ready.insert(message);
+
             let properties = Properties {
                 group_id: name.as_deref(),
                 ..Properties::default()
@@ -93,6 +95,7 @@ impl Model {
                 .priority(priority)
                 .durable(self.below(4) > 0)
         });
+
         send(world, messages);
     }
 
@@ -101,6 +104,7 @@ impl Model {
         let priority = self.below(4) / 3;
         let address = format!("q?consumer-priority={priority}");
         let credit = self.below(9) as u32;
+
         let link = attach(
             world,
             c,
@@ -132,6 +136,7 @@ impl Model {
         let Some((&link, consumer)) = self.consumers.iter_mut().nth(at) else {
             return self.subscribe(world, c);
         };
+
         match action {
             0 | 1 => self.send(world),
             2 | 3 => {
@@ -186,6 +191,7 @@ impl Model {
                 }
             }
         }
+
         assert!(delivered.is_sorted(), "{delivered:?}");
         for (link, message) in &delivered {
             assert!(self.may_take(*link, message), "{link} got {message:?}");
@@ -197,6 +203,7 @@ impl Model {
                 "overtaken"
             );
         }
+
         for (&link, consumer) in self
             .consumers
             .iter()

@@ -30,6 +30,7 @@ fn a_lower_priority_gets_only_what_exceeds_the_credit_of_the_higher() {
                 codec::put_uint(map.next(), 5);
             });
             let properties = Map::from_encoded(&encoded, &Limits::default()).ok();
+
             let low = receiver(world, c, "q?consumer-priority=-1", 99);
             let middle = receiver(world, c, "q", 10);
             // More credit than a link passes to its queue at once.
@@ -44,6 +45,7 @@ fn a_lower_priority_gets_only_what_exceeds_the_credit_of_the_higher() {
                 properties,
                 600,
             );
+
             world.fill("q", 0..620);
             assert_eq!(
                 [high, middle, low].map(|r| world[c].numbers(r)),

@@ -76,6 +76,7 @@ fn headers_have_the_values_that_a_jms_consumer_sees() {
         group_sequence: Some(3),
         ..Properties::default()
     };
+
     let cases = [
         (
             ids(MessageId::String("ID:a")),
@@ -106,6 +107,7 @@ fn headers_have_the_values_that_a_jms_consumer_sees() {
             "JMSType = 'order' AND JMSTimestamp = 77 AND JMSXGroupID = 'g' AND JMSXGroupSeq = 3",
         ),
     ];
+
     each(|world| {
         send(
             world,
@@ -114,6 +116,7 @@ fn headers_have_the_values_that_a_jms_consumer_sees() {
                 .map(|(n, (properties, _))| described(n, 0, properties)),
         );
         send(world, [Msg::new(9).durable(false).priority(200)]);
+
         let c = world.client("c");
         for (n, (_, selector)) in (0..).zip(cases) {
             assert_eq!(browse(world, c, selector), [n], "{selector}");
@@ -189,12 +192,14 @@ fn large_messages_are_selected_by_the_start_of_their_files() {
                 world,
                 [tagged(1, 0), tagged(2, 1), long].map(|message| message.length(1_200_000)),
             );
+
             for selector in ONES {
                 let c = world.client("c");
                 let r = select(world, c, selector, 9);
                 assert_eq!(world[c].numbers(r), [2, 3]);
                 world.restart();
             }
+
             let c = world.client("c");
             assert_eq!(browse(world, c, "x = 0"), [1]);
         },

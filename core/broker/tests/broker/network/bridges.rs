@@ -39,11 +39,13 @@ fn patterns_and_direction_change_live_and_survive_a_restart() {
             ["x.1", "x.2", "x.no", "y"].map(|queue| mesh.depths(queue)),
             [[0, 5], [0, 5], [5, 0], [5, 0]]
         );
+
         mesh[B].fill("z", 0..3);
         mesh.bridge(A, B, |bridge| {
             (bridge.include, bridge.direction) = (vec!["z".into()], BridgeDirection::Pull)
         });
         assert_eq!(mesh.depths("z"), [3, 0]);
+
         enable(mesh, false);
         mesh.crash(A);
         mesh[B].fill("z", 3..5);
@@ -51,8 +53,10 @@ fn patterns_and_direction_change_live_and_survive_a_restart() {
             (mesh.bridges(A)[0].state, mesh.depths("z")),
             (LinkState::Disabled, vec![3, 2])
         );
+
         enable(mesh, true);
         assert_eq!(mesh.consume(A, "z", 0), fresh(0..5));
+
         mesh.ask(A, NetworkCommand::BridgeRemove("b".into()))
             .unwrap();
         mesh.crash(A);
@@ -91,6 +95,7 @@ fn a_full_queue_or_disk_stalls_visibly_and_resumes() {
     meshes(2, |mesh| {
         limit(mesh, B, "full", 10);
         mesh.bridge(A, B, |_| {});
+
         for queue in ["full", "free"] {
             send(
                 mesh,
@@ -109,6 +114,7 @@ fn a_full_queue_or_disk_stalls_visibly_and_resumes() {
             (Some("target-full"), vec!["lane-stalled"])
         );
         assert_eq!(mesh.consume(B, "full", 0), fresh(0..50));
+
         mesh[B].memory.set_low_space(true);
         mesh[A].fill("free", 50..60);
         mesh.pass(100);
@@ -116,6 +122,7 @@ fn a_full_queue_or_disk_stalls_visibly_and_resumes() {
             (mesh.stall(A), mesh.depths("free")),
             (Some("disk-full"), vec![10, 50])
         );
+
         mesh[B].memory.set_low_space(false);
         assert_eq!(mesh.consume(B, "free", 100), fresh(0..60));
         assert_eq!((mesh.stall(A), mesh[A].alarms()), (None, vec![]));
@@ -139,10 +146,12 @@ fn large_messages_keep_their_order_across_cuts_and_leave_no_file() {
                     .zip(0..)
                     .map(|(size, n)| Msg::new(n).length(size)),
             );
+
             while mesh[B].memory.large_files() == 0 {
                 mesh.turn();
             }
             mesh.cut(A);
+
             assert_eq!(mesh.consume(B, "q", 200), fresh(0..5));
             assert_eq!([A, B].map(|node| mesh[node].memory.large_files()), [0, 0]);
         },
@@ -167,6 +176,7 @@ fn an_unreadable_or_oversized_message_does_not_block_the_lane() {
             );
             mesh[A].memory.cut_large_files(300_000);
             mesh[A].errors_expected = true;
+
             mesh.bridge(A, B, |_| {});
             assert_eq!(mesh.consume(B, "q", 100), fresh([0, 2, 4]));
             assert_eq!(
@@ -251,6 +261,7 @@ fn stopping_a_bridge_or_broker_leaves_nothing_in_doubt() {
             mesh.run();
             mesh[A].fill("q", 1..100);
             assert_eq!(mesh[A].queue("q").counters.moving, 99);
+
             if stops_broker {
                 mesh[B].stop();
             } else {
@@ -259,6 +270,7 @@ fn stopping_a_bridge_or_broker_leaves_nothing_in_doubt() {
                     Command::Network(NetworkCommand::BridgeRemove("b".into())),
                 );
             }
+
             assert_eq!(mesh.depths("q").iter().sum::<u64>(), 100);
             assert_eq!(
                 (
@@ -387,12 +399,15 @@ fn idle_lanes_cost_nothing_even_when_the_bridge_reconnects() {
                 let s = mesh[A][c].sender(&format!("q{queue}"));
                 mesh[A][c].send(s, Msg::new(0).bytes());
             }
+
             mesh.bridge(A, B, |_| {});
             mesh.pass(2_000);
             assert_eq!(mesh.bridges(A)[0].traffic.confirmed_total, 1_200);
+
             mesh.traffic.clear();
             mesh.cut(A);
             let wakeups = mesh.pass(60_000);
+
             assert!(
                 wakeups < 80 && mesh.traffic.len() < 5_000,
                 "{wakeups} wakeups, {} bytes",
@@ -414,6 +429,7 @@ fn pages_list_every_lane_once() {
     meshes(2, |mesh| {
         mesh.bridge(A, B, |bridge| bridge.direction = BridgeDirection::Both);
         (0..24).for_each(|n| mesh[n % 2].fill(&format!("q{}", n / 2), 0..1));
+
         let mut filter = LaneFilter::default();
         let mut listed = Vec::new();
         filter.limit = Some(5);
@@ -427,7 +443,9 @@ fn pages_list_every_lane_once() {
             filter.after = lanes.last().map(|lane| lane.id.clone());
             listed.extend(lanes);
         }
+
         assert_eq!((listed.len(), &listed), (24, &mesh.lanes(A)));
+
         (filter.after, filter.id) = (None, Some(listed[21].id.clone()));
         let found = NetworkReply::Lanes {
             lanes: vec![listed.remove(21)],

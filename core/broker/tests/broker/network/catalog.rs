@@ -145,10 +145,12 @@ fn a_deletion_spreads_but_removes_no_message_on_another_node() {
             [A, C]
                 .into_iter()
                 .for_each(|node| mesh[node].fill("q", [node as u64]));
+
             assert_eq!(delete(mesh, A, "q"), Reply::Deleted { messages: 1 });
             [A, B].into_iter().for_each(|node| {
                 assert_eq!(delete(mesh, node, "empty"), Reply::Deleted { messages: 0 })
             });
+
             heal(mesh);
             assert_eq!(
                 (exists(mesh, "empty"), limits(mesh, "q")),
@@ -192,9 +194,11 @@ fn definitions_from_before_the_catalog_stay_until_an_operator_chooses() {
         declare(&mut mesh[B], "only", "max_deliveries=7");
         mesh[A].declare("same");
         mesh[B].fill("same", [1]);
+
         join(mesh);
         mesh.crash(C);
         heal(mesh);
+
         assert_eq!(
             (limits(mesh, "q"), limits(mesh, "only")),
             ([2, 2, 3], [7; 3])
@@ -205,6 +209,7 @@ fn definitions_from_before_the_catalog_stay_until_an_operator_chooses() {
             (1, &["c".to_owned()][..])
         );
         assert!(mesh[A].alarms().contains(&"catalog-conflict"));
+
         let resolve = |from: &str| {
             Command::Network(NetworkCommand::ResolveConflicts {
                 from: from.into(),
@@ -226,10 +231,12 @@ fn subscriptions_whose_filters_differed_before_the_catalog_both_keep_getting_mes
         }
         .take(&mut mesh[A], "x");
         GLOBAL.take(&mut mesh[B], "x");
+
         join(mesh);
         NODES
             .into_iter()
             .for_each(|node| mesh[node].fill(TOPIC, [node as u64]));
+
         mesh.execute(
             A,
             Command::Network(NetworkCommand::ResolveConflicts {
@@ -238,6 +245,7 @@ fn subscriptions_whose_filters_differed_before_the_catalog_both_keep_getting_mes
             }),
         );
         mesh.pass(1_000);
+
         let depths = mesh.depths("t::s");
         assert_eq!((depths[A] + depths[C], depths[B]), (3, 3));
         assert_eq!(
@@ -258,6 +266,7 @@ fn any_node_unsubscribes_and_a_late_node_keeps_only_what_it_confirmed_meanwhile(
             GLOBAL.take_at(mesh, A, "x");
             mesh[A].fill(TOPIC, [0]);
             mesh[C].fill(TOPIC, [1]);
+
             isolate(mesh, C);
             assert_eq!(
                 (unsubscribe(mesh, B), topic(&mut mesh[A]).subscriptions),
@@ -267,6 +276,7 @@ fn any_node_unsubscribes_and_a_late_node_keeps_only_what_it_confirmed_meanwhile(
             if publishes {
                 mesh[C].fill(TOPIC, [2]);
             }
+
             heal(mesh);
             assert_eq!(exists(mesh, "t::s"), [publishes; 3]);
             assert_eq!(
@@ -287,6 +297,7 @@ fn an_operator_who_deletes_a_subscription_removes_no_message_on_another_node() {
         name: TOPIC.into(),
         force: true,
     };
+
     for (deletion, is_late) in [
         (of_subscription as fn() -> _, false),
         (of_subscription, true),
@@ -299,9 +310,11 @@ fn an_operator_who_deletes_a_subscription_removes_no_message_on_another_node() {
             if is_late {
                 isolate(mesh, C);
             }
+
             mesh.execute(B, Command::Topics(deletion()));
             heal(mesh);
             assert_eq!(GLOBAL.take_at(mesh, A, "x"), [0, 1]);
+
             mesh.execute(B, Command::Topics(deletion()));
             heal(mesh);
             assert_eq!(exists(mesh, "t::s"), [false; 3]);

@@ -45,6 +45,7 @@ fn nodes_find_each_other_through_one_seed_and_then_without_it() {
                 .windows(SECRET.len())
                 .any(|bytes| bytes == SECRET.as_bytes())
         );
+
         mesh.isolated = vec![A];
         [B, C].into_iter().for_each(|node| mesh.crash(node));
         mesh.pass(1_000);
@@ -210,16 +211,19 @@ fn a_drain_empties_the_node_in_order_and_closes_its_lanes() {
         ["q", "limited"]
             .into_iter()
             .for_each(|queue| mesh[B].fill(queue, 0..50));
+
         mesh.ask(B, NetworkCommand::ClusterDrain(true)).unwrap();
         assert_eq!(
             (mesh.cluster(B).drained, mesh.cluster(B).messages),
             (false, 3)
         );
+
         mesh[B][c].close();
         assert!(mesh.cluster(B).drained);
         assert_eq!(mesh.depths("limited"), [4, 0, 46]);
         assert_eq!(mesh.consume(B, "q", 2_000), []);
         assert_eq!(mesh.consume(C, "visiting", 0), fresh(0..5));
+
         mesh.ask(B, NetworkCommand::ClusterDrain(false)).unwrap();
         assert_eq!(mesh.consume(B, "q", 2_000), fresh(0..50));
     });
@@ -268,11 +272,13 @@ fn a_drain_waits_for_a_configured_bridge_that_the_other_nodes_lack() {
                 .into_iter()
                 .for_each(|node| mesh.join(node, "main", SECRET));
             mesh.isolated.push(C);
+
             let mut bridge =
                 packhorse_broker::Bridge::new("c", packhorse_broker::HostPort::new("c", 5672));
             bridge.include = vec!["q".into()];
             mesh.options[B].network.bridges = vec![bridge];
             mesh.configure(B);
+
             ["q", "other"]
                 .into_iter()
                 .for_each(|queue| mesh[B].fill(queue, 0..5));
@@ -287,10 +293,12 @@ fn a_drain_waits_for_a_configured_bridge_that_the_other_nodes_lack() {
                     .unwrap()
                     .contains("5 messages wait for bridge \"c\"")
             );
+
             if adds_bridge {
                 mesh.bridge(A, C, |bridge| bridge.include = vec!["q".into()]);
                 assert_eq!(mesh.depths("q"), [5, 0, 0]);
             }
+
             mesh.isolated.clear();
             mesh.pass(5_000);
             assert_eq!(

@@ -1,4 +1,5 @@
-//! Messages reach consumers on other nodes despite backlogs, brief consumers, broken links and delays.
+//! Messages reach consumers on other nodes despite backlogs, brief consumers, broken links and
+//! delays.
 
 use super::{A, B, C, fresh, send};
 use crate::matching::{select, tagged};
@@ -27,6 +28,7 @@ fn messages_of_a_node_without_consumers_pass_the_backlog_of_another() {
             let c = mesh[B].client("busy");
             let r = select(&mut mesh[B], c, selector, 1);
             mesh.pass(500);
+
             send(
                 mesh,
                 A,
@@ -38,6 +40,7 @@ fn messages_of_a_node_without_consumers_pass_the_backlog_of_another() {
                 mesh[B][c].credit(r, 1);
                 mesh.pass(25);
             }
+
             let (moved, local): (Vec<_>, Vec<_>) =
                 mesh[B][c].numbers(r).into_iter().partition(|n| *n < 100);
             assert_eq!(
@@ -68,11 +71,13 @@ fn consumers_that_take_one_message_each_on_alternating_nodes_never_wait_long() {
 #[test]
 fn a_consumer_that_reattaches_while_its_leftovers_return_gets_them_in_order() {
     let faults: [fn(&mut Mesh); 4] = [|_| {}, |it| it.cut(B), |it| it.crash(B), |it| it.crash(A)];
+
     meshes(2, |mesh| {
         [A, B]
             .into_iter()
             .for_each(|node| mesh.join(node, "main", "correct horse battery"));
         mesh.pass(1_000);
+
         for (fault, turns) in
             (0..faults.len()).flat_map(|fault| (0..24).step_by(2).map(move |turns| (fault, turns)))
         {
@@ -81,11 +86,13 @@ fn a_consumer_that_reattaches_while_its_leftovers_return_gets_them_in_order() {
             let r = mesh[B][c].receiver("q", 4);
             mesh.pass(500);
             assert_eq!(mesh[B][c].numbers(r), [0, 1, 2, 3]);
+
             mesh[B][c].close();
             mesh.pass(199);
             mesh[B].now.mono_us += 1_000;
             (0..turns).for_each(|_| _ = mesh.turn());
             faults[fault](mesh);
+
             let numbers = mesh
                 .consume(B, "q", 3_000)
                 .into_iter()
@@ -131,12 +138,14 @@ fn queues_and_topics_keep_their_order_while_a_link_breaks_and_returns_and_the_re
             let c = mesh[C].client("consumer");
             let r = mesh[C][c].receiver(address, 100);
             mesh.pass(500);
+
             let faults: [fn(&mut Mesh); 4] = [
                 |it| it.separate([A, C]),
                 |it| it.crash(B),
                 |it| it.separated.clear(),
                 |it| _ = it.pass(4_000),
             ];
+
             for (first, fault) in (0..).step_by(4).zip(faults) {
                 send(
                     mesh,
@@ -148,6 +157,7 @@ fn queues_and_topics_keep_their_order_while_a_link_breaks_and_returns_and_the_re
                 fault(mesh);
                 mesh[A].fill(address, first + 2..first + 4);
                 mesh.pass(1_000);
+
                 assert_eq!(
                     mesh[C][c].numbers(r),
                     Vec::from_iter(0..first + 4),
@@ -236,12 +246,15 @@ fn a_drain_moves_delayed_messages_with_their_due_time_even_if_it_is_interrupted(
                 ],
             );
             mesh.run();
+
             mesh[B].command(0, Command::Network(NetworkCommand::ClusterDrain(true)));
             (0..turns).for_each(|_| _ = mesh.turn());
             mesh.crash(B);
             mesh.pass(2_000);
+
             mesh.ask(B, NetworkCommand::ClusterDrain(true)).unwrap();
             assert!(mesh.cluster(B).drained);
+
             let c = mesh[C].client("waiting");
             let r = mesh[C][c].receiver("q", 9);
             for (ms, due) in [(15_000, &[][..]), (4_000, &[1]), (10_000, &[1, 0])] {

@@ -127,6 +127,7 @@ fn groups_and_queues_with_a_home_go_round_a_broken_link_in_order() {
             let owner = Consumer::new(mesh, C, address, 10);
             send(mesh, A, "q", (0..5).map(|n| grouped(n, "g")));
             mesh.pass(500);
+
             mesh.separate([A, C]);
             send(mesh, A, "q", (5..15).map(|n| grouped(n, "g")));
             mesh.pass(1_000);
@@ -135,6 +136,7 @@ fn groups_and_queues_with_a_home_go_round_a_broken_link_in_order() {
                 Vec::from_iter(0..10),
                 "{home} {address}"
             );
+
             mesh[C][owner.c].close();
             assert_eq!(
                 mesh.consume(B, address, 2_000),
@@ -233,6 +235,7 @@ fn later_messages_wait_for_those_on_a_node_that_is_down() {
             mesh.pass(500);
             let next = Consumer::new(mesh, C, address, 99);
             assert_eq!(owner.numbers(mesh), [0, 1, 2, 3, 4]);
+
             isolate(mesh, B);
             mesh.crash(B);
             if restarts_sender {
@@ -241,6 +244,7 @@ fn later_messages_wait_for_those_on_a_node_that_is_down() {
             mesh.pass(40_000);
             assert_eq!(next.numbers(mesh), [0_u64; 0]);
             assert!(mesh[A].alarms().contains(&"order-held"));
+
             heal(mesh);
             assert_eq!(next.numbers(mesh), Vec::from_iter(0..10));
         });
@@ -431,6 +435,7 @@ fn a_confirm_or_commit_precedes_what_is_sent_next_through_any_node() {
             (node, c, control, mesh[node][c].sender("q"))
         });
         mesh.pass(100);
+
         for (number, (node, c, control, s)) in (0..8).zip(producers.into_iter().cycle()) {
             let (link, token) = if number < 4 {
                 (s, mesh[node][c].send(s, Msg::new(number).bytes()))
@@ -449,6 +454,7 @@ fn a_confirm_or_commit_precedes_what_is_sent_next_through_any_node() {
                     ),
                 )
             };
+
             mesh[node].run();
             assert!(
                 (0..1_000)
@@ -456,6 +462,7 @@ fn a_confirm_or_commit_precedes_what_is_sent_next_through_any_node() {
                         || (mesh.turn(), false).1)
             );
         }
+
         assert_eq!(mesh.consume(B, "q", 1_500), fresh(0..8));
     });
 }
@@ -489,8 +496,10 @@ fn the_home_drops_duplicates_but_not_what_returns_or_an_operator_moves() {
             );
             mesh.run();
         }
+
         let brief = Consumer::new(mesh, C, "q", 9);
         mesh[C][brief.c].close();
+
         send(mesh, C, "parked", [identified(20, "small")]);
         mesh.pass(100);
         ask(
@@ -502,6 +511,7 @@ fn the_home_drops_duplicates_but_not_what_returns_or_an_operator_moves() {
                 limit: 1,
             },
         );
+
         assert_eq!(mesh.consume(A, "q", 500), fresh([0, 10, 20]));
     });
 }
@@ -595,11 +605,13 @@ fn duplicate_ids_move_with_the_home_and_overtake_no_message() {
             send(mesh, A, "q", [identified(0, "consumed")]);
             assert_eq!(mesh.consume(A, "q", 1_500), fresh([0]));
             send(mesh, A, "q", [identified(1, "waiting")]);
+
             mesh[A].command(0, Command::Network(NetworkCommand::ClusterDrain(true)));
             (0..turns).for_each(|_| _ = mesh.turn());
             send(mesh, A, "q", [identified(2, "late")]);
             mesh.pass(1_000);
             assert!(mesh.cluster(A).drained);
+
             isolate(mesh, A);
             mesh.crash(B);
             for node in [B, C] {
@@ -611,6 +623,7 @@ fn duplicate_ids_move_with_the_home_and_overtake_no_message() {
                 );
             }
             send(mesh, C, "q", [identified(3, "new")]);
+
             assert_eq!(
                 Vec::from_iter(mesh.consume(C, "q", 3_000).iter().map(|got| got.0)),
                 [1, 2, 3],
@@ -643,26 +656,31 @@ fn a_drain_moves_the_home_in_order_and_its_end_brings_it_back() {
         declare(mesh, &[("home", "a")]);
         let local = Consumer::new(mesh, A, "q", 2);
         fill(mesh, B, 0..10);
+
         mesh.ask(A, NetworkCommand::ClusterDrain(true)).unwrap();
         fill(mesh, B, 10..20);
         assert!(!mesh.cluster(A).drained);
+
         mesh[A][local.c].close();
         mesh.pass(500);
         assert_eq!(
             (mesh.cluster(A).drained, mesh.depths("q")),
             (true, vec![0, 20, 0])
         );
+
         isolate(mesh, A);
         let remote = Consumer::new(mesh, C, "q", 12);
         remote.accept_all(mesh);
         assert_eq!(remote.numbers(mesh), Vec::from_iter(0..12));
         remote.accept_all(mesh);
+
         mesh[B].fill("other", 0..1);
         assert_eq!(
             mesh.consume(C, "other?exclusive=true", 500),
             fresh([0]),
             "the arbiter has moved too"
         );
+
         mesh.crash(A);
         heal(mesh);
         assert_eq!(
@@ -679,14 +697,17 @@ fn what_a_consumer_hands_back_after_a_handover_keeps_its_order() {
             declare(mesh, &[("home", "a")]);
             let local = Consumer::new(mesh, A, "q", 1);
             fill(mesh, B, 0..10);
+
             mesh.ask(A, NetworkCommand::ClusterDrain(true)).unwrap();
             [B, C]
                 .into_iter()
                 .for_each(|node| fill(mesh, node, (10..20).map(|n| n + 100 * node as u64)));
             mesh[A][local.c].close();
             mesh.pass(500);
+
             let first = Consumer::new(mesh, node, EXCLUSIVE, credit);
             mesh[node][first.c].close();
+
             let numbers = Vec::from_iter(
                 mesh.consume(C, EXCLUSIVE, 3_000)
                     .into_iter()

@@ -90,15 +90,18 @@ fn an_abandoned_peer_starts_over_when_it_returns() {
             [abandon(mesh, A, "b"), abandon(mesh, A, "x")],
             [Err("peer-connected"), Err("peer-not-found")]
         );
+
         (mesh.muted, mesh.isolated) = (vec![A, B], vec![B]);
         mesh[A].fill("q", 1..3);
         mesh.pass(6_000);
         assert_eq!(mesh.stall(A), Some("no-progress"));
+
         mesh.crash(A);
         assert_eq!(
             (mesh.bridges(A)[0].traffic.moving, mesh[A].alarms()),
             (2, vec!["bridge-down", "messages-in-doubt"])
         );
+
         assert_eq!(
             abandon(mesh, A, "b"),
             Ok(NetworkReply::Abandoned {
@@ -147,14 +150,17 @@ fn after_a_restore_a_returning_message_does_not_replace_one_that_looks_the_same(
         mesh[A].fill("q", 0..1);
         assert_eq!(mesh[A].take("q"), fresh([0]));
         let [first, second] = [(); 2].map(|()| mesh.snapshot(A, A));
+
         mesh.start_on(A, first);
         mesh.bridge(A, B, |_| {});
         mesh[A].fill("q", 1..2);
         assert_eq!(mesh.depths("q"), [0, 1, 0]);
+
         // No time has passed, so message 2 gets the position, size and age of message 1.
         mesh.start_on(A, second);
         mesh[A].fill("q", 2..3);
         abandon(mesh, B, "a").unwrap();
+
         let mut bridge = Bridge::new("c", address(C));
         bridge.include = vec!["q".into()];
         mesh[A].command(
@@ -163,10 +169,12 @@ fn after_a_restore_a_returning_message_does_not_replace_one_that_looks_the_same(
         );
         assert!((0..1_000).any(|_| (mesh.turn(), mesh[A].queue("q").counters.moving == 1).1));
         mesh.separate([A, C]);
+
         let c = mesh[A].client("consumer");
         let r = mesh[A][c].receiver("q", 9);
         mesh.bridge(B, A, |_| {});
         mesh.pass(3_000);
+
         abandon(mesh, A, "c").unwrap();
         mesh.pass(10_000);
         assert_eq!(mesh[A][c].numbers(r), [1, 2]);
@@ -209,6 +217,7 @@ fn only_the_known_broker_can_change_its_login() {
             .unwrap()
             .scram = verifier.clone();
     }
+
     mesh(
         2,
         3,
@@ -218,6 +227,7 @@ fn only_the_known_broker_can_change_its_login() {
             let same_id = Memory::new(mesh[C].kind.shards, true);
             same_id.set_broker(BrokerId([1; 16]));
             mesh.start_on(C, same_id);
+
             for (node, user, stall) in [
                 (A, "ann", None),
                 (C, "bob", Some("login-refused")),

@@ -81,6 +81,7 @@ fn a_message_waits_for_a_slow_node_at_the_first_start_and_at_later_ones() {
                 mesh.cut(B);
             }
             DURABLE.take_at(mesh, A, "a");
+
             let memory = mesh.snapshot(B, B);
             mesh.muted.push(A);
             if is_restart {
@@ -88,11 +89,13 @@ fn a_message_waits_for_a_slow_node_at_the_first_start_and_at_later_ones() {
             } else {
                 join(mesh, B, &[A])
             }
+
             let c = mesh[B].client("publisher");
             let s = mesh[B][c].sender(TOPIC);
             mesh[B][c].send(s, number(0));
             mesh[B][c].send_as(s, number(1), true, 0);
             mesh.pass(4_000);
+
             assert!(mesh[B][c].links[s].outcomes.is_empty() && !is_ready(mesh, B));
             assert_eq!(
                 (received(mesh), mesh[B][c].confirmed(s).len()),
@@ -163,9 +166,11 @@ fn a_new_node_keeps_messages_for_the_subscriptions_of_a_node_that_is_down() {
 #[test]
 fn the_queue_of_a_virtual_topic_gets_copies_from_other_nodes_without_a_consumer() {
     const QUEUE: &str = "Consumer.A.VirtualTopic.T";
+
     meshes(3, |mesh| {
         join(mesh, A, &[]);
         join(mesh, B, &[A]);
+
         let id = mesh[A].command(
             0,
             Command::QueuePut {
@@ -178,11 +183,13 @@ fn the_queue_of_a_virtual_topic_gets_copies_from_other_nodes_without_a_consumer(
             mesh[A].reply(id),
             Some(Reply::Created { new: true, .. })
         ));
+
         join(mesh, C, &[B]);
         [B, C]
             .into_iter()
             .for_each(|node| mesh[node].fill("topic://VirtualTopic.T", [node as u64]));
         assert_eq!(mesh.consume(A, QUEUE, 2_000).len(), 2);
+
         for node in [A, B, C] {
             mesh.execute(
                 node,
@@ -248,7 +255,8 @@ fn beyond_the_limit_on_hearsay_topic_messages_are_refused() {
                     .any(|(_, line)| line.contains("4096 brokers"))
             );
 
-            // So many nodes do not fit that not even all their ids are kept. Then they leave the database.
+            // So many nodes do not fit that not even all their ids are kept. Then they leave the
+            // database.
             for (last, is_refused) in [(8200, true), (4097, true), (4096, false)] {
                 network.other_nodes.truncate(4096);
                 network

@@ -78,6 +78,7 @@ fn a_removed_node_is_forgotten_also_by_one_that_was_down_and_does_not_return() {
             join(mesh, &[A, B, C]);
             mesh[B].fill("q", 0..5);
             let backup = mesh.snapshot(B, B);
+
             mesh.isolated = vec![C];
             mesh.cut(C);
             assert_eq!(
@@ -88,10 +89,12 @@ fn a_removed_node_is_forgotten_also_by_one_that_was_down_and_does_not_return() {
                 (readiness(mesh, B), remove(mesh, A, "a")),
                 ("node-removed", Err("node-needed"))
             );
+
             mesh.isolated = vec![B];
             mesh.pass(5_000);
             mesh.isolated.clear();
             mesh.start_on(B, backup);
+
             assert_eq!(
                 (mesh.consume(C, "q", 5_000), readiness(mesh, B)),
                 (fresh(0..5), "node-removed")
@@ -175,6 +178,7 @@ fn a_bridge_is_managed_on_any_node_and_moves_with_a_drain() {
     meshes(3, |mesh| {
         join(mesh, &[A, B]);
         mesh.bridge(B, C, |bridge| bridge.direction = BridgeDirection::Pull);
+
         for (enabled, state) in [(false, LinkState::Disabled), (true, LinkState::Up)] {
             mesh.ask(
                 A,
@@ -186,6 +190,7 @@ fn a_bridge_is_managed_on_any_node_and_moves_with_a_drain() {
             .unwrap();
             assert_eq!([A, B].map(|node| mesh.bridges(node)[0].state), [state; 2]);
         }
+
         mesh.ask(B, NetworkCommand::ClusterDrain(true)).unwrap();
         mesh.crash(B);
         mesh[C].fill("q", 0..3);
@@ -194,6 +199,7 @@ fn a_bridge_is_managed_on_any_node_and_moves_with_a_drain() {
             (mesh.depths("q"), mesh.bridges(B).remove(0).node),
             (vec![3, 0, 0], Some("a".into()))
         );
+
         mesh.ask(B, NetworkCommand::BridgeRemove("c".into()))
             .unwrap();
         assert_eq!([A, B].map(|node| mesh.bridges(node).len()), [0; 2]);
@@ -239,11 +245,13 @@ fn neither_a_concurrent_change_nor_a_crash_undoes_a_revocation() {
             .revoke(&"#".parse().unwrap(), right.parse().unwrap())
             .unwrap();
     };
+
     meshes(2, |mesh| {
         mesh.options
             .iter_mut()
             .for_each(|options| options.network.shares_users = true);
         join(mesh, &[A, B]);
+
         let first = users(&[("ann", ""), ("bob", "q=send")]);
         let mut a = exchange(
             mesh,
@@ -255,19 +263,23 @@ fn neither_a_concurrent_change_nor_a_crash_undoes_a_revocation() {
         );
         let mut b = exchange(mesh, B, None);
         assert_eq!(b.users, first);
+
         mesh.isolated = vec![B];
         mesh.cut(B);
         a.users.remove("bob").unwrap();
         revoke(&mut a.users, "send");
         a = exchange(mesh, A, Some(&a));
+
         b.users.get_mut("bob").unwrap().limits.links = Some(1);
         revoke(&mut b.users, "receive");
         b = exchange(mesh, B, Some(&b));
+
         mesh.isolated.clear();
         mesh.pass(5_000);
         // B crashes before it has written this result.
         exchange(mesh, B, Some(&b));
         mesh.crash(B);
+
         for (node, file) in [(B, b), (A, a)] {
             assert_eq!(
                 exchange(mesh, node, Some(&file)).users,

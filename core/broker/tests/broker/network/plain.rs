@@ -69,14 +69,17 @@ fn a_refused_link_is_retried_while_the_others_work() {
             ["q", "other"].into_iter().for_each(|queue| {
                 send(mesh, A, queue, [Msg::new(0).length(1_100_000), Msg::new(1)])
             });
+
             bridge(mesh, BridgeDirection::Push);
             mesh.pass(3_000);
             assert_eq!(
                 (mesh.stall(A), mesh.depths("other")),
                 (Some("link-refused"), vec![0, 2])
             );
+
             mesh[B].declare("q");
             assert_eq!(mesh.consume(B, "q", 6_000), fresh(0..2));
+
             mesh[A].ask(Command::QueueDelete {
                 name: "q".into(),
                 force: true,

@@ -21,7 +21,8 @@ fn subscribe(mesh: &mut Mesh, node: usize) -> impl Fn(&Mesh) -> bool + use<> {
     move |mesh| mesh[node][c].links[link].attached
 }
 
-/// Checks that a request at `a` is answered only when `b` has stored it, so that a crash of `b` does not undo it.
+/// Checks that a request at `a` is answered only when `b` has stored it, so that a crash of `b`
+/// does not undo it.
 fn assert_waits_for_b(
     mesh: &mut Mesh,
     topic: &str,
@@ -52,6 +53,7 @@ fn amqp_stomp_and_the_management_api_wait_for_the_other_node() {
     for way in ["amqp", "stomp", "api"] {
         meshes(2, |mesh| {
             cluster(mesh, &[A, B]);
+
             if way == "amqp" {
                 let is_attached = subscribe(mesh, A);
                 assert_waits_for_b(mesh, TOPIC, |mesh| is_attached(mesh));
@@ -60,6 +62,7 @@ fn amqp_stomp_and_the_management_api_wait_for_the_other_node() {
                 c.write(&mut mesh[A], "CONNECT client-id:a accept-version:1.2");
                 mesh.run();
                 c.expect(&mut mesh[A], "", "CONNECTED");
+
                 c.write(
                     &mut mesh[A],
                     "SUBSCRIBE id:0 ack:client destination:/topic/t activemq.subscriptionName:s receipt:1",
@@ -75,6 +78,7 @@ fn amqp_stomp_and_the_management_api_wait_for_the_other_node() {
                 );
                 assert_waits_for_b(mesh, TOPIC, |mesh| mesh[A].reply(id).is_some());
             }
+
             assert_eq!(mesh.depths("t::a/s").iter().sum::<u64>(), 1, "{way}");
         });
     }
@@ -85,6 +89,7 @@ fn the_queue_of_a_virtual_topic_exists_on_the_other_node_when_it_is_acknowledged
     for is_declared in [false, true] {
         meshes(2, |mesh| {
             cluster(mesh, &[A, B]);
+
             if is_declared {
                 let id = mesh[A].command(
                     0,
@@ -103,6 +108,7 @@ fn the_queue_of_a_virtual_topic_exists_on_the_other_node_when_it_is_acknowledged
                     mesh[A][c].links[link].attached
                 });
             }
+
             assert_eq!(mesh.depths(VIRTUAL_QUEUE).iter().sum::<u64>(), 1);
         });
     }
@@ -152,6 +158,7 @@ fn a_node_that_disconnects_or_stalls_does_not_hold_the_acknowledgement() {
             let is_attached = subscribe(mesh, A);
             mesh.pass(9_000);
             assert!(!is_attached(mesh));
+
             if disconnects {
                 mesh.isolated.push(B);
                 mesh.cut(B);
@@ -165,6 +172,7 @@ fn a_node_that_disconnects_or_stalls_does_not_hold_the_acknowledgement() {
                     .any(|(_, line)| line.contains("has not confirmed")),
                 !disconnects
             );
+
             mesh[B].free_store();
             mesh.run();
         });

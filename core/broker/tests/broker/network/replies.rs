@@ -146,16 +146,20 @@ fn a_thousand_short_lived_requesters_two_hops_away_leave_nothing_behind() {
             let service = mesh[C].client("service");
             let requests = mesh[C][service].receiver("rpc", 1_000);
             let s = relay(&mut mesh[C], service);
+
             for wave in (0..1_000).step_by(50) {
                 let clients: Vec<_> = (wave..)
                     .zip(request(&mut mesh[A], wave..wave + 50))
                     .collect();
-                // A third leave before the reply is sent, a third while it travels, and the rest wait for it.
+
+                // A third leave before the reply is sent, a third while it travels, and the rest
+                // wait for it.
                 clients
                     .iter()
                     .filter(|(n, _)| n % 3 == 0)
                     .for_each(|(_, (c, ..))| mesh[A][*c].close());
                 mesh.run();
+
                 let received = mesh[C][service].links[requests].got[wave as usize..].to_vec();
                 for got in received {
                     mesh[C][service].send(
@@ -163,11 +167,13 @@ fn a_thousand_short_lived_requesters_two_hops_away_leave_nothing_behind() {
                         to(got.view().properties().reply_to.unwrap(), got.number()).bytes(),
                     );
                 }
+
                 for (_, (c, ..)) in clients.iter().filter(|(n, _)| n % 3 == 1) {
                     mesh.turn();
                     mesh[A].kill(*c);
                 }
                 mesh.run();
+
                 for (n, (c, r, address)) in &clients {
                     if n % 3 == 2 {
                         assert_eq!(mesh[A][*c].numbers(*r), [*n]);
@@ -182,6 +188,7 @@ fn a_thousand_short_lived_requesters_two_hops_away_leave_nothing_behind() {
                 }
                 mesh.pass(11_000);
             }
+
             assert_eq!(mesh[C][service].confirmed(s).len(), 1_000);
             assert_eq!([A, B].map(|node| mesh.stall(node)), [None; 2]);
             assert_eq!([A, B, C].map(|node| mesh.lanes(node).len()), [1, 2, 1]);
@@ -207,6 +214,7 @@ fn request(world: &mut World, numbers: std::ops::Range<u64>) -> Vec<(world::C, u
         );
     }
     world.run();
+
     let send = |(c, n): (world::C, u64)| {
         let address = world[c].links[0].address.clone();
         let s = world[c].sender("rpc");
@@ -219,6 +227,7 @@ fn request(world: &mut World, numbers: std::ops::Range<u64>) -> Vec<(world::C, u
         world[c].send(s, Msg::new(n).sections(&properties).bytes());
         (c, world[c].receiver(&address, 1), address)
     };
+
     let requesters = clients.into_iter().zip(numbers).map(send).collect();
     world.run();
     requesters

@@ -18,6 +18,7 @@ fn a_message_keeps_its_times_and_its_original_address_over_a_bridge() {
                     bridge.protocol
                 };
             });
+
             let now = mesh[A].now.wall_ms;
             send(
                 mesh,
@@ -29,13 +30,16 @@ fn a_message_keeps_its_times_and_its_original_address_over_a_bridge() {
                     expiring_at(3, now + (1 << 33)),
                 ],
             );
+
             mesh.pass(1_900);
             assert_eq!(mesh.depths("q"), [1, 2]);
             mesh.pass(300);
             assert_eq!(take(&mut mesh[B], "q"), [3, 1]);
+
             let c = mesh[B].client("c");
             let r = mesh[B][c].receiver("Expiry", 9);
             mesh.run();
+
             let [got] = &mesh[B][c].links[r].got[..] else {
                 panic!("one message expires")
             };
@@ -71,6 +75,7 @@ fn time_on_a_frozen_link_counts_against_the_time_to_live() {
         let c = mesh[B].client("waiting");
         let r = mesh[B][c].receiver("q", 1);
         mesh.run();
+
         mesh.muted.push(A);
         let now = mesh[A].now.wall_ms;
         send(
@@ -84,6 +89,7 @@ fn time_on_a_frozen_link_counts_against_the_time_to_live() {
         );
         mesh.pass(6_000);
         assert_eq!(mesh.depths("q"), [3, 0]);
+
         mesh.muted.clear();
         mesh.pass(999);
         assert_eq!(
@@ -95,6 +101,7 @@ fn time_on_a_frozen_link_counts_against_the_time_to_live() {
             [2]
         );
         assert_eq!(mesh.depths("Expiry"), [0, 1]);
+
         mesh.pass(50);
         assert_eq!(mesh.depths("Expiry"), [0, 2]);
     });

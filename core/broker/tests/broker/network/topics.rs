@@ -37,6 +37,7 @@ fn a_ring_delivers_once_and_routes_around_a_stopped_bridge() {
             .into_iter()
             .for_each(|(from, to)| connect(mesh, from, to, 3));
         let links = [A, B, C].map(|node| PLAIN.listen(&mut mesh[node], "a"));
+
         send(mesh, A, 0..20);
         mesh.ask(
             A,
@@ -48,6 +49,7 @@ fn a_ring_delivers_once_and_routes_around_a_stopped_bridge() {
         .unwrap();
         send(mesh, A, 20..40);
         send(mesh, B, 40..60);
+
         for (node, (c, link)) in links.into_iter().enumerate() {
             assert_eq!(
                 mesh[node][c].numbers(link),
@@ -56,6 +58,7 @@ fn a_ring_delivers_once_and_routes_around_a_stopped_bridge() {
             );
             mesh[node][c].close();
         }
+
         mesh.ask(
             A,
             NetworkCommand::BridgeEnable {
@@ -91,6 +94,7 @@ fn only_what_is_wanted_and_in_reach_crosses_a_bridge() {
             );
             DURABLE.take(&mut mesh[C], "c");
             mesh.pass(10);
+
             publish(
                 &mut mesh[A],
                 [
@@ -100,6 +104,7 @@ fn only_what_is_wanted_and_in_reach_crosses_a_bridge() {
                 ],
             );
             mesh.pass(10);
+
             assert_eq!(
                 ["a", "b"].map(|client| selective.take(&mut mesh[B], client)),
                 [[0, 2]; 2]
@@ -269,24 +274,29 @@ fn a_definition_that_changes_on_another_node_replaces_the_old_one() {
         selector: Some("JMSPriority < 5"),
         ..DURABLE
     };
+
     for is_reachable in [true, false] {
         meshes(3, |mesh| {
             cluster(mesh);
             old.take_at(mesh, B, "a");
             publish(&mut mesh[B], [Msg::new(0).priority(9)]);
+
             if !is_reachable {
                 mesh.isolated.push(B);
                 mesh.cut(B);
             }
             mesh.pass(10);
+
             let (c, link) = new.listen_at(mesh, A, "a");
             mesh.pass(1_000);
             assert_eq!(mesh[A][c].numbers(link), NOTHING);
             mesh[A][c].close();
+
             mesh.isolated.clear();
             mesh.pass(60_000);
             publish(&mut mesh[B], [Msg::new(1).priority(9), Msg::new(2)]);
             mesh.pass(1_000);
+
             let (c, link) = new.listen_at(mesh, A, "a");
             mesh.pass(1_000);
             assert_eq!(
@@ -313,8 +323,10 @@ fn a_consumer_on_another_node_keeps_a_shared_subscription_and_its_messages() {
             let local = sub.attach(&mut mesh[A], near, 0);
             let remote = sub.attach(&mut mesh[B], far, 0);
             send(mesh, A, 0..3);
+
             mesh[A][near].detach(local, true);
             mesh.pass(10);
+
             let other = Sub {
                 selector: URGENT,
                 ..sub
@@ -330,9 +342,11 @@ fn a_consumer_on_another_node_keeps_a_shared_subscription_and_its_messages() {
                     "amqp:resource-locked"
                 );
             }
+
             mesh[B][far].credit(remote, 10);
             mesh.pass(1_000);
             assert_eq!(mesh[B][far].numbers(remote), [0, 1, 2]);
+
             mesh[B][far].accept_all(remote);
             mesh[B][far].detach(remote, true);
             mesh.pass(1_000);

@@ -1,4 +1,5 @@
-//! Advisories about connections, links and messages. The interop tests decode them with activemq-client.
+//! Advisories about connections, links and messages. The interop tests decode them with
+//! activemq-client.
 
 use super::client::{Jms, consume, login};
 use crate::addresses::reject_first;
@@ -18,10 +19,12 @@ fn clients_of_any_protocol_are_announced_at_their_start_and_end() {
             ),
         );
         assert_eq!(watcher.events(world), "Connection");
+
         let c = world.client("amqp");
         world.declare("q");
         world[c].sender("q");
         assert_eq!(watcher.events(world), "Connection Producer.Queue.q");
+
         let stomp = world.stomp("");
         stomp.expect(
             world,
@@ -29,6 +32,7 @@ fn clients_of_any_protocol_are_announced_at_their_start_and_end() {
             "",
         );
         assert_eq!(watcher.events(world), "Connection Consumer.Queue.q");
+
         stomp.hang_up(world, "");
         assert_eq!(watcher.events(world), "Consumer.Queue.q Connection");
     });
@@ -70,6 +74,7 @@ fn a_user_hears_nothing_about_hidden_destinations() {
         };
         let mut ann = Jms::connect_with(world, "c", info);
         let root = world.stomp("login:root passcode:secret");
+
         ann.ok(
             world,
             consume(
@@ -83,6 +88,7 @@ fn a_user_hears_nothing_about_hidden_destinations() {
             "",
         );
         assert_eq!(ann.events(world), "Consumer.Queue.a");
+
         root.expect(
             world,
             "SEND destination:/topic/hidden persistent:0|x; SEND destination:/topic/a persistent:0|x",
@@ -95,6 +101,7 @@ fn a_user_hears_nothing_about_hidden_destinations() {
                 .map(|message| message.destination.to_string()),
         );
         assert_eq!(topics, ["topic://ActiveMQ.Advisory.NoConsumer.Topic.a"]);
+
         world.set_users(users(&[
             ("ann", "ActiveMQ.Advisory.#=receive"),
             ("root", "admin"),

@@ -17,7 +17,8 @@ pub(crate) struct Jms {
     pub(super) pipe: usize,
     name: &'static str,
     last_command: i32,
-    /// Results by command id: `ok`, a vote, a number of xids, an XA error code or an exception's class.
+    /// Results by command id: `ok`, a vote, a number of xids, an XA error code or an exception's
+    /// class.
     results: BTreeMap<i32, String>,
     /// Unsolicited frames that the test has not looked at.
     events: Vec<String>,
@@ -185,6 +186,7 @@ impl Jms {
     ) -> Jms {
         let mut jms = Jms::negotiated(world, name);
         jms.tell(world, info);
+
         jms.tell(
             world,
             SessionInfo {
@@ -201,6 +203,7 @@ impl Jms {
                 ..ProducerInfo::default()
             },
         );
+
         jms
     }
 
@@ -294,6 +297,7 @@ impl Jms {
     fn read(&mut self, world: &mut World) {
         world.run();
         let input = &mut world.pipes[self.pipe].from_broker;
+
         while let Some(length) = frame_length(input)
             .unwrap()
             .filter(|length| *length <= input.len())
@@ -307,6 +311,7 @@ impl Jms {
                 self.probes += 1;
                 continue;
             }
+
             match self.describe(&frame.command) {
                 Some((Some(id), result)) => {
                     assert!(self.results.insert(id, result).is_none(), "two responses")
@@ -374,8 +379,8 @@ impl Jms {
     }
 }
 
-/// Returns the end of the topic of an advisory whose subject the codec can only encode. The message's copy of the name
-/// follows that of the consumer.
+/// Returns the end of the topic of an advisory whose subject the codec can only encode. The
+/// message's copy of the name follows that of the consumer.
 fn advisory_topic(frame: &[u8]) -> String {
     let prefix = b"ActiveMQ.Advisory.";
     let at = frame

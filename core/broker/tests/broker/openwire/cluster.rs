@@ -80,6 +80,7 @@ impl Client {
         };
         let user_name = user.map(Into::into);
         let password = user.map(|_| Secret("secret".into()));
+
         client.ok(
             mesh,
             ConnectionInfo {
@@ -104,6 +105,7 @@ impl Client {
                 ..ProducerInfo::default()
             },
         );
+
         let topics = "topic://ActiveMQ.Advisory.TempQueue,ActiveMQ.Advisory.TempTopic";
         client.ok(
             mesh,
@@ -115,6 +117,7 @@ impl Client {
                 ..consume(topics, 1)
             },
         );
+
         client
     }
 

@@ -36,6 +36,7 @@ fn versions_from_10_get_a_broker_id_that_survives_a_restart() {
             info.broker_id.unwrap().value.to_string()
         });
         assert!(ids.iter().all(|id| *id == ids[0]));
+
         let mut old = Jms::dial(
             world,
             "old",
@@ -82,15 +83,18 @@ fn every_request_is_answered() {
         };
         let mut jms = Jms::dial(world, "c", format);
         assert_eq!(jms.call(world, message("q", 1)), DENIED);
+
         jms.ok(world, login("c"));
         jms.ok(world, ConnectionControl::default());
         jms.ok(world, Response::default());
         jms.ok(world, ack(AckKind::Standard, 1, 1));
         jms.ok(world, close_consumer(-1));
+
         assert_eq!(
             jms.call(world, ProducerAck::default()),
             "jakarta.jms.JMSException"
         );
+
         let selective = ConsumerInfo {
             selector: Some("a =".into()),
             ..consume("q", 1)
@@ -158,6 +162,7 @@ fn producers_and_their_sends_need_permission() {
         world.declare("secret");
         world.set_users(users(&[("ann", "a.#=send,receive,create")]));
         let mut jms = Jms::connect_with(world, "c", as_user("c", "ann", "secret"));
+
         for to in ["secret", "a.1,secret"] {
             let info = ProducerInfo {
                 producer_id: producer(2),
@@ -169,24 +174,28 @@ fn producers_and_their_sends_need_permission() {
             assert_eq!(jms.call(world, consume(to, 1)), DENIED);
         }
         assert_eq!(jms.call(world, consume(">", 1)), DENIED);
+
         jms.tell(world, message("secret", 1));
         assert_eq!(
             jms.events(world),
             DENIED,
             "failed requests do not suppress the report of an asynchronous send"
         );
+
         jms.fill(world, "a.1", [2]);
         jms.fill(world, "a.2", [3]);
         assert_eq!(
             ["a.1", "a.2", "secret"].map(|queue| world.counts(queue).0),
             [1, 1, 0]
         );
+
         let delete = DestinationInfo {
             destination: destination("a.1"),
             operation: DestinationOperation::Remove,
             ..DestinationInfo::default()
         };
         assert_eq!(jms.call(world, delete), DENIED);
+
         jms.ok(world, consume("a.1", 1));
         world.set_users(users(&[("ann", "b.#=send")]));
         assert_eq!(jms.events(world), format!("2 closed {DENIED}"));
@@ -208,6 +217,7 @@ fn another_users_id_is_refused_except_that_a_network_connector_forwards_it_unver
             marshalled_properties: Some(&properties),
             ..message("q", 2)
         };
+
         let mut jms = Jms::connect_with(world, "c", as_user("c", "ann", "secret"));
         let mut bridge = Jms::negotiated(world, "bridge");
         bridge.tell(
@@ -218,10 +228,12 @@ fn another_users_id_is_refused_except_that_a_network_connector_forwards_it_unver
             },
         );
         bridge.ok(world, as_user("bridge", "ann", "secret"));
+
         for message in [in_field, in_property] {
             assert_eq!(jms.call(world, message), DENIED);
             bridge.ok(world, message);
         }
+
         jms.ok(world, consume("q", 9));
         assert_eq!(jms.events(world), "1 2");
         for (message, user) in jms.messages().into_iter().zip(["bob", "eve"]) {
@@ -281,6 +293,7 @@ fn commands_in_any_order_are_all_answered_and_leave_nothing_behind() {
         "topic://t,u",
         "temp-queue://c:1",
     ];
+
     for seed in 1..=4u64 {
         each(|world| {
             let mut jms = Jms::connect(world, "c");
@@ -291,6 +304,7 @@ fn commands_in_any_order_are_all_answered_and_leave_nothing_behind() {
                     .wrapping_add(1_442_695_040_888_963_407);
                 (state >> 33) as i64 % below
             };
+
             let mut requests = Vec::new();
             for _ in 0..400 {
                 let name = NAMES[draw(8) as usize];
@@ -334,12 +348,14 @@ fn commands_in_any_order_are_all_answered_and_leave_nothing_behind() {
                     }
                     .into(),
                 };
+
                 requests.push(jms.request(world, command));
                 if draw(4) == 0 {
                     world.pass(draw(120) as u64);
                     world.audit();
                 }
             }
+
             assert!(!jms.is_closed(world), "seed {seed}: {}", jms.error);
             requests.into_iter().for_each(|id| {
                 assert_ne!(jms.result(world, id), PENDING, "seed {seed}, command {id}")
@@ -365,6 +381,7 @@ fn operators_see_and_close_connections_and_consumers() {
         let mut jms = Jms::connect(world, "app");
         jms.fill(world, "q", [1]);
         jms.ok(world, consume("q", 5));
+
         let [connections, sessions, links] = [
             ClientKind::Connection,
             ClientKind::Session,
@@ -396,6 +413,7 @@ fn operators_see_and_close_connections_and_consumers() {
             ),
             (Some("q"), 4, 1, sessions[0].id)
         );
+
         operate(
             world,
             &jms,
@@ -405,6 +423,7 @@ fn operators_see_and_close_connections_and_consumers() {
             (jms.events(world), world.counts("q").0),
             (format!("1 closed {FAILED}"), 1)
         );
+
         operate(
             world,
             &jms,

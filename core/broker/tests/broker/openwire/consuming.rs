@@ -51,6 +51,7 @@ fn each_delivery_returns_its_credit_once() {
     each(|world| {
         let mut jms = consuming(world, 9, 2);
         assert_eq!(jms.events(world), "1 2");
+
         for (kind, last, expected) in [
             (Delivered, 1, "3"),
             (Delivered, 1, ""),
@@ -68,6 +69,7 @@ fn each_delivery_returns_its_credit_once() {
             );
             assert_eq!(jms.events(world), expected, "{kind:?} {last}");
         }
+
         jms.tell(
             world,
             ConsumerControl {
@@ -95,6 +97,7 @@ fn a_poison_ack_dead_letters_with_its_cause() {
                 ..ack(Poison, 1, 1)
             },
         );
+
         jms.ok(
             world,
             ConsumerInfo {
@@ -102,6 +105,7 @@ fn a_poison_ack_dead_letters_with_its_cause() {
                 ..consume("DLQ", 1)
             },
         );
+
         let letter = jms.messages()[1];
         assert_eq!(
             (letter.destination, letter.original_destination),
@@ -148,6 +152,7 @@ fn a_close_flags_only_what_the_application_saw() {
         }),
         ObjectId::default(),
     ];
+
     for object_id in [ObjectId::Consumer(consumer(1))].into_iter().chain(parents) {
         for (last_delivered_sequence_id, expected) in
             [(2, "1* 2* 3"), (-1, "1 2 3"), (-2, "1* 2* 3*")]
@@ -160,6 +165,7 @@ fn a_close_flags_only_what_the_application_saw() {
                         .map(|message| message.message_id.broker_sequence_id)
                         .eq(1..=3)
                 );
+
                 jms.ok(
                     world,
                     RemoveInfo {
@@ -196,12 +202,14 @@ fn a_pull_gets_one_message_or_an_empty_dispatch() {
             let mut jms = Jms::connect(world, "c");
             jms.fill(world, "q", [1, 2]);
             world.restart();
+
             let mut jms = Jms::connect(world, "c");
             jms.ok(world, consume(from, 0));
             for (timeout, expected) in [(-1, "1"), (50, "2"), (-1, "end"), (50, "")] {
                 jms.tell(world, pull(timeout));
                 assert_eq!(jms.events(world), expected);
             }
+
             world.pass(50);
             jms.fill(world, "q", [3]);
             assert_eq!(
@@ -209,6 +217,7 @@ fn a_pull_gets_one_message_or_an_empty_dispatch() {
                 ("end", 1),
                 "the credit is withdrawn"
             );
+
             jms.ok(world, pull(0));
             jms.ok(world, pull(0));
             world.pass(60_000);
@@ -231,11 +240,13 @@ fn a_pull_continues_when_the_client_suppresses_its_answer_as_a_duplicate() {
         }
     };
     let duplicate = "Suppressing duplicate delivery on connection, consumer ID:test:1:1";
+
     each(|world| {
         consuming(world, 4, 9).cut(world);
         let mut jms = consuming(world, 0, 0);
         jms.tell(world, pull(1000));
         assert_eq!(jms.events(world), "1*");
+
         for (ack, expected) in [
             (poison(1, duplicate), "2*"),
             (
@@ -251,11 +262,13 @@ fn a_pull_continues_when_the_client_suppresses_its_answer_as_a_duplicate() {
             jms.tell(world, ack);
             assert_eq!(jms.events(world), expected);
         }
+
         jms.tell(world, pull(1000));
         assert_eq!(jms.events(world), "4*");
         world.pass(600);
         jms.tell(world, poison(4, duplicate));
         assert_eq!(jms.events(world), "");
+
         world.pass(400);
         assert_eq!(jms.events(world), "end", "the pull keeps its deadline");
     });
@@ -290,6 +303,7 @@ fn a_browser_consumes_nothing_and_ends_with_an_empty_dispatch() {
     each(|world| {
         let mut jms = Jms::connect(world, "c");
         jms.fill(world, "q", 1..=4);
+
         jms.ok(
             world,
             ConsumerInfo {
@@ -307,6 +321,7 @@ fn a_browser_consumes_nothing_and_ends_with_an_empty_dispatch() {
                 },
             );
         }
+
         jms.tell(world, close_consumer(4));
         jms.ok(
             world,
@@ -340,6 +355,7 @@ fn a_client_that_does_not_read_gets_everything_later_and_is_still_heard() {
                     )
                 });
                 world.run();
+
                 world.pipes[jms.pipe].room = 0;
                 jms.tell(
                     world,
@@ -350,6 +366,7 @@ fn a_client_that_does_not_read_gets_everything_later_and_is_still_heard() {
                 );
                 world.run();
                 assert!(world.counts("q").1 < 200 && !world.pipes[jms.pipe].paused);
+
                 world.pipes[jms.pipe].room = usize::MAX;
                 let expected: Vec<_> = (1..=600)
                     .map(|number| number.to_string())
@@ -369,6 +386,7 @@ fn selectors_priorities_and_exclusivity_choose_the_consumer() {
         priority: 1,
         ..consume("q", 9)
     };
+
     for (info, expected) in [
         (selective, ["2", "1 3"]),
         (
@@ -383,6 +401,7 @@ fn selectors_priorities_and_exclusivity_choose_the_consumer() {
             let mut plain = consuming(world, 0, 9);
             let mut special = Jms::connect(world, "d");
             special.ok(world, info);
+
             for (number, kind) in [(1, "a"), (2, "b"), (3, "a")] {
                 plain.ok(
                     world,
@@ -420,10 +439,12 @@ fn a_consumers_first_message_of_a_group_is_flagged() {
                 ..message("q", 6)
             },
         );
+
         for name in ["first", "successor"] {
             let mut jms = Jms::connect(world, name);
             jms.ok(world, consume("q", 9));
             jms.close(world);
+
             let flags: Vec<_> = jms
                 .messages()
                 .iter()

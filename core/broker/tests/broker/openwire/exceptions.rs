@@ -19,6 +19,7 @@ fn a_duplicate_client_id_is_reported_in_the_package_of_the_client() {
             options.javax_exceptions = javax_exceptions;
             world.set_options(&options);
             Jms::connect(world, "holder");
+
             let format = WireFormatInfo {
                 version: 12,
                 provider_version: Some(version.into()),
@@ -27,9 +28,11 @@ fn a_duplicate_client_id_is_reported_in_the_package_of_the_client() {
             let mut rival = Jms::dial(world, "rival", format);
             let mut info = login("rival");
             info.client_id = Some("holder".into());
+
             let command = rival.request(world, info);
             world.run();
             world.pass(1_000);
+
             assert_eq!(
                 rival.result(world, command),
                 format!("{package}.jms.InvalidClientIDException")

@@ -72,6 +72,7 @@ fn a_resent_message_is_confirmed_and_not_stored_again() {
 #[test]
 fn a_replayed_branch_is_answered_from_what_the_broker_knows() {
     let steps = [End, Prepare, CommitTwoPhase];
+
     for (done, crashes) in [
         (0, false),
         (1, false),
@@ -87,9 +88,11 @@ fn a_replayed_branch_is_answered_from_what_the_broker_knows() {
                 .iter()
                 .for_each(|step| old.tell(world, txn(*step, branch("x"))));
             world.run();
+
             if crashes {
                 world.crash(1);
             }
+
             let mut new = reconnect(world);
             new.tell(world, txn(Begin, branch("x")));
             new.tell(
@@ -102,6 +105,7 @@ fn a_replayed_branch_is_answered_from_what_the_broker_knows() {
             let results = steps
                 .map(|step| new.call(world, txn(step, branch("x"))))
                 .join(", ");
+
             let expected = if done < 2 {
                 ["ok, xa 101, xa -4", "1*", ""]
             } else {
@@ -123,8 +127,10 @@ fn a_replay_during_the_commits_flush_begins_no_second_branch() {
         work(world, &mut old, branch("x"));
         old.ok(world, txn(End, branch("x")));
         old.call(world, txn(Prepare, branch("x")));
+
         world.hold_store();
         assert_eq!(old.call(world, txn(CommitTwoPhase, branch("x"))), PENDING);
+
         let mut new = reconnect(world);
         new.tell(world, txn(Begin, branch("x")));
         new.tell(
@@ -137,6 +143,7 @@ fn a_replay_during_the_commits_flush_begins_no_second_branch() {
         let [.., commit] =
             [End, Prepare, CommitTwoPhase].map(|step| new.request(world, txn(step, branch("x"))));
         assert_eq!(new.result(world, commit), PENDING);
+
         world.free_store();
         assert_eq!(new.result(world, commit), OK);
         assert_eq!(peek(world, "out"), "9");
@@ -152,6 +159,7 @@ fn converted_messages_have_distinct_stable_and_small_ids() {
             world.fill("q", [1, 2]);
             let mut jms = consuming(world, 0, 9);
             jms.close(world);
+
             let id = |message: &Message<'_>| {
                 (
                     format!("{:?}", message.message_id.producer_id),
@@ -160,6 +168,7 @@ fn converted_messages_have_distinct_stable_and_small_ids() {
             };
             jms.messages().iter().map(id).collect::<Vec<_>>()
         });
+
         assert_eq!(before, after[..2]);
         assert_eq!(
             after

@@ -15,9 +15,11 @@ fn sends_and_commits_fail_before_the_node_has_joined_and_asynchronous_sends_are_
         mesh.isolated.push(0);
         mesh.join(1, "main", "secret");
         mesh.pass(3_000);
+
         let world = &mut mesh[1];
         let mut jms = Jms::connect(world, "c");
         assert_eq!(jms.call(world, message(TOPIC, 1)), FAILED);
+
         jms.tell(world, txn(Begin, local(1)));
         jms.tell(
             world,
@@ -27,8 +29,10 @@ fn sends_and_commits_fail_before_the_node_has_joined_and_asynchronous_sends_are_
             },
         );
         assert_eq!(jms.call(world, txn(CommitOnePhase, local(1))), ROLLED_BACK);
+
         jms.tell(world, message(TOPIC, 3));
         jms.close(world);
+
         mesh.isolated.clear();
         mesh.pass(20_000);
         assert_eq!(mesh.depths("t::a/s"), [0, 1]);

@@ -96,7 +96,8 @@ fn unsent_deliveries_return_flagged_only_if_the_consumer_is_lost() {
             let mut jms = Jms::connect(world, "c");
             jms.fill(world, "a", [1]);
             jms.fill(world, "b", [2]);
-            // Each queue dispatches its message, and the prefetch lets only one of them reach the client.
+            // Each queue dispatches its message, and the prefetch lets only one of them reach the
+            // client.
             jms.ok(world, consume("a,b", 1));
             let sent = jms.events(world);
             assert!(sent == "1" || sent == "2", "{sent}");

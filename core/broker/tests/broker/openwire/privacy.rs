@@ -69,7 +69,8 @@ fn advisories_omit_the_destinations_of_other_users_who_can_still_reply() {
             replier.fill(world, &address, [3]);
             assert_eq!(owner.events(world), format!("Add:{name} 3"));
 
-            // The creator's own consumers get the destination that they know, even in a forwarded request.
+            // The creator's own consumers get the destination that they know, even in a forwarded
+            // request.
             owner.ok(
                 world,
                 ConsumerInfo {
@@ -224,6 +225,7 @@ fn a_start_of_another_users_branch_is_denied_in_every_state() {
 #[test]
 fn advisories_report_the_queues_and_topics_that_a_user_may_see() {
     use DestinationOperation::{Add, Remove};
+
     each(|world| {
         world.set_users(users(&[("ann", "a.#=send"), ("root", "admin")]));
         let mut root = connect(world, "r", "root");
@@ -231,8 +233,10 @@ fn advisories_report_the_queues_and_topics_that_a_user_may_see() {
         for name in ["a.old", "hidden", "topic://a.old"] {
             root.ok(world, change(name, Add));
         }
+
         ann.ok(world, consume("topic://ActiveMQ.Advisory.>", 1));
         assert_eq!(ann.events(world), "Add:queue://a.old Add:topic://a.old");
+
         for (name, operation) in [
             ("topic://a.new", Add),
             ("topic://hidden", Add),

@@ -44,6 +44,7 @@ fn responses_wait_for_the_disk() {
                 ..message("q", 2)
             },
         );
+
         let commands: [Command<'_>; 4] = [
             txn(CommitOnePhase, local(1)).into(),
             message("q", 3).into(),
@@ -53,6 +54,7 @@ fn responses_wait_for_the_disk() {
         let ids = commands.map(|command| jms.request(world, command));
         ids.into_iter()
             .for_each(|id| assert_eq!(jms.result(world, id), PENDING));
+
         world.free_store();
         ids.into_iter()
             .for_each(|id| assert_eq!(jms.result(world, id), OK));
@@ -65,6 +67,7 @@ fn a_full_queue_withholds_its_answers_and_blocks_nothing_else() {
         declare_small(world, OnFull::Block);
         let mut jms = Jms::connect(world, "c");
         jms.tell(world, windowed("small"));
+
         (1..=3).for_each(|number| jms.tell(world, message("small", number)));
         jms.tell(
             world,
@@ -76,6 +79,7 @@ fn a_full_queue_withholds_its_answers_and_blocks_nothing_else() {
         );
         let send = jms.request(world, message("small", 5));
         let composite = jms.request(world, message("small,other", 6));
+
         jms.tell(world, txn(Begin, local(1)));
         jms.tell(
             world,
@@ -86,13 +90,16 @@ fn a_full_queue_withholds_its_answers_and_blocks_nothing_else() {
         );
         world.run();
         let commit = jms.request(world, txn(CommitOnePhase, local(1)));
+
         jms.fill(world, "other", [8]);
         [send, composite, commit]
             .into_iter()
             .for_each(|id| assert_eq!(jms.result(world, id), PENDING));
         assert_eq!(crate::blocked::blocked(world), ["small 2"]);
+
         jms.ok(world, consume("small", 10));
         assert_eq!(jms.events(world), "1 2 3 4 5 6 7");
+
         jms.tell(world, ack(AckKind::Standard, 1, 7));
         assert_eq!(jms.events(world), "window+1027");
         [send, composite, commit]
@@ -107,11 +114,14 @@ fn a_rejecting_queue_refuses_every_kind_of_send() {
         declare_small(world, OnFull::Reject);
         let mut jms = Jms::connect(world, "c");
         jms.fill(world, "small", [0, 1]);
+
         assert_eq!(jms.call(world, message("small", 2)), NO_RESOURCE);
         assert_eq!(jms.call(world, message("other,small", 3)), NO_RESOURCE);
+
         world.pass(1000);
         (4..9).for_each(|number| jms.tell(world, message("small", number)));
         assert_eq!(jms.events(world), NO_RESOURCE, "one report for many");
+
         jms.tell(world, windowed("small"));
         jms.tell(
             world,
@@ -121,6 +131,7 @@ fn a_rejecting_queue_refuses_every_kind_of_send() {
             },
         );
         assert_eq!(jms.events(world), "window+1024");
+
         jms.tell(world, txn(Begin, local(1)));
         jms.tell(
             world,
@@ -142,6 +153,7 @@ fn asynchronous_sends_are_not_read_faster_than_they_are_stored() {
         |world| {
             let mut jms = Jms::connect(world, "c");
             let content = vec![0; 64 << 10];
+
             for queue in ["a", "b"] {
                 world.declare(queue);
                 world.hold_store();
@@ -159,6 +171,7 @@ fn asynchronous_sends_are_not_read_faster_than_they_are_stored() {
                     world.pipes[jms.pipe].paused && world.queue(queue).counters.staged < 400,
                     "{queue}"
                 );
+
                 world.free_store();
                 world.pass(100);
                 assert_eq!(world.counts(queue).0, 400);
@@ -170,6 +183,7 @@ fn asynchronous_sends_are_not_read_faster_than_they_are_stored() {
 #[test]
 fn large_messages_keep_their_content_and_their_order() {
     let content: Vec<u8> = (0..2_500_000u32).map(|at| (at % 251) as u8).collect();
+
     each(|world| {
         let mut jms = Jms::connect(world, "c");
         let large = |to, number| Message {
@@ -177,6 +191,7 @@ fn large_messages_keep_their_content_and_their_order() {
             jms_type: Some("large".into()),
             ..message(to, number)
         };
+
         jms.tell(world, large("q", 1));
         jms.tell(
             world,
@@ -195,13 +210,16 @@ fn large_messages_keep_their_content_and_their_order() {
             },
         );
         jms.ok(world, txn(CommitOnePhase, local(1)));
+
         world.crash(1);
         let mut jms = Jms::connect(world, "c");
         // The world counts the reading of a file as idle.
         let read_files = |world: &mut World| (0..50).for_each(|_| world.run());
+
         jms.tell(world, consume("q", 9));
         read_files(world);
         assert_eq!(jms.events(world), "1 2 3 4");
+
         jms.tell(world, close_consumer(-1));
         jms.ok(
             world,
@@ -229,6 +247,7 @@ fn concurrent_large_messages_take_turns_for_memory() {
             let content = vec![0; 4 << 20];
             let mut clients = ["a", "b", "c", "d", "e", "f"].map(|name| Jms::connect(world, name));
             let mut has_paused = false;
+
             for jms in &mut clients {
                 jms.tell(
                     world,
@@ -242,8 +261,10 @@ fn concurrent_large_messages_take_turns_for_memory() {
                 world.turn();
                 has_paused |= world.pipes.iter().any(|pipe| pipe.paused);
             }
+
             world.pass(1000);
             assert_eq!((has_paused, world.counts("q").0), (true, 6));
+
             clients
                 .iter_mut()
                 .for_each(|jms| jms.tell(world, consume("q", 1)));
@@ -277,6 +298,7 @@ fn an_oversized_message_is_skipped_and_fails_its_transaction() {
                 FAILED
             );
             assert!(jms.error.contains("at most 10000 bytes"));
+
             jms.tell(world, txn(Begin, local(1)));
             jms.tell(
                 world,
@@ -287,6 +309,7 @@ fn an_oversized_message_is_skipped_and_fails_its_transaction() {
                 },
             );
             assert_eq!(jms.call(world, txn(CommitOnePhase, local(1))), ROLLED_BACK);
+
             jms.fill(world, "q", [3]);
             assert_eq!(peek(world, "q"), "3");
         },
@@ -326,10 +349,12 @@ fn a_scheduled_delay_holds_the_message_back() {
                 result
             );
         }
+
         for expected in ["", "2", "1"] {
             world.pass(900);
             assert_eq!(jms.events(world), expected);
         }
+
         let received = jms.messages()[0].marshalled_properties.map(<[u8]>::to_vec);
         jms.ok(
             world,
@@ -394,10 +419,12 @@ fn a_network_connector_forwards_once_per_queue_and_not_in_duplex() {
             },
         );
         bridge.ok(world, login("bridge"));
+
         ["small", "q"]
             .into_iter()
             .for_each(|queue| bridge.fill(world, queue, [1, 2, 1, 3]));
         assert_eq!([peek(world, "small"), peek(world, "q")], ["1 2 3"; 2]);
+
         let mut duplex = Jms::negotiated(world, "duplex");
         duplex.tell(
             world,

@@ -75,6 +75,7 @@ fn a_queue_with_a_redelivery_delay_retries_what_the_client_gives_up() {
             declare(world, "q", "redelivery_delay_ms=2000 max_deliveries=3");
             let mut jms = consuming(world, 1, 9);
             assert_eq!(jms.events(world), "1");
+
             for expected in ["1*", "1**", ""] {
                 if is_transacted {
                     roll_back(world, &mut jms);
@@ -82,6 +83,7 @@ fn a_queue_with_a_redelivery_delay_retries_what_the_client_gives_up() {
                 jms.ok(world, poison(1, "bad order"));
                 world.pass(1_990);
                 assert_eq!(jms.events(world), "");
+
                 world.pass(20);
                 assert_eq!(jms.events(world), expected);
                 assert_eq!(
@@ -89,6 +91,7 @@ fn a_queue_with_a_redelivery_delay_retries_what_the_client_gives_up() {
                     Some(Primitive::Long(2000))
                 );
             }
+
             jms.ok(
                 world,
                 ConsumerInfo {
@@ -140,7 +143,8 @@ fn the_clients_limit_is_lifted_only_for_a_message_that_never_failed() {
     });
 }
 
-/// A failover client acknowledges message 1 with `kind`, and after a restart reports message 2 as a duplicate.
+/// A failover client acknowledges message 1 with `kind`, and after a restart reports message 2 as a
+/// duplicate.
 fn report_after_restart(kind: Option<AckKind>, left: &str) {
     for is_orderly in [true, false] {
         each(|world| {
@@ -198,6 +202,7 @@ fn a_message_that_a_transacted_session_hides_is_delivered_again() {
             let mut jms = reconnect(world);
             jms.ok(world, consume("q", 9));
             assert_eq!(jms.events(world), "1* 2* 3*");
+
             jms.ok(world, duplicate(2));
             jms.tell(world, txn(Begin, local(1)));
             jms.tell(
@@ -208,6 +213,7 @@ fn a_message_that_a_transacted_session_hides_is_delivered_again() {
                 },
             );
             jms.ok(world, txn(CommitOnePhase, local(1)));
+
             assert_eq!(jms.events(world), "2*");
             let ids: Vec<_> = jms
                 .messages()
@@ -219,6 +225,7 @@ fn a_message_that_a_transacted_session_hides_is_delivered_again() {
                 ids[3].producer_id, ids[1].producer_id,
                 "the client does not know the new number"
             );
+
             jms.close(world);
             assert_eq!(peek(world, "q").replace('*', ""), left);
         });
@@ -243,6 +250,7 @@ fn a_retried_message_that_the_client_remembers_is_delivered_under_a_new_number()
     each(|world| {
         let mut jms = consuming(world, 1, 9);
         jms.ok(world, ack(AckKind::Expired, 1, 1));
+
         let removal = Removal::Retry {
             to: "q".into(),
             edited: None,
@@ -254,6 +262,7 @@ fn a_retried_message_that_the_client_remembers_is_delivered_under_a_new_number()
         };
         world.ask(crate::repair::on("Expiry", retry));
         assert_eq!(jms.events(world), "1 1");
+
         jms.ok(world, duplicate(1));
         assert_eq!(jms.events(world), "2");
         let ids: Vec<_> = jms
@@ -267,6 +276,7 @@ fn a_retried_message_that_the_client_remembers_is_delivered_under_a_new_number()
             "the application sees the same id"
         );
         assert_ne!(ids[2].producer_id, ids[0].producer_id);
+
         world.crash(1);
         let jms = consuming(world, 0, 9);
         assert_eq!(

@@ -119,8 +119,10 @@ fn a_timeout_or_an_operator_closes_the_connection_that_holds_the_copies() {
                 .iter()
                 .for_each(|step| jms.tell(world, txn(*step, branch("x"))));
             world.run();
+
             world.pass(300_000);
             assert_eq!(jms.is_closed(world), !steps.contains(&Prepare));
+
             let xid = Xid::new(1, b"x", b"b").unwrap();
             let by = By {
                 who: "ann".into(),
@@ -131,6 +133,7 @@ fn a_timeout_or_an_operator_closes_the_connection_that_holds_the_copies() {
                 act: TxAct::Rollback,
                 by,
             });
+
             assert!(jms.is_closed(world));
             assert_eq!([peek(world, "q"), peek(world, "out")], ["1*", ""]);
         });
@@ -186,6 +189,7 @@ fn unknown_transactions_and_stale_acks_fail() {
                 failure
             );
         }
+
         work(world, &mut jms, local(2));
         jms.tell(
             world,
@@ -217,6 +221,7 @@ fn only_a_branch_without_work_votes_read_only() {
                 },
             );
             jms.ok(world, txn(End, branch("x")));
+
             assert_eq!(
                 [
                     jms.call(world, txn(Prepare, branch("x"))),
@@ -225,6 +230,7 @@ fn only_a_branch_without_work_votes_read_only() {
                 [vote, listed]
             );
         }
+
         world.crash(1);
         Jms::connect(world, "c").ok(world, txn(CommitTwoPhase, branch("x")));
         assert_eq!(world.queue("q").counters.depth, 0);
@@ -237,6 +243,7 @@ fn a_begin_joins_an_open_branch_and_its_failure_shows_at_the_end() {
         let mut first = consuming(world, 1, 9);
         let mut second = Jms::connect(world, "d");
         work(world, &mut first, branch("x"));
+
         second.ok(world, txn(Begin, branch("x")));
         second.ok(world, txn(Begin, branch("x")));
         second.ok(world, txn(End, branch("x")));
@@ -248,10 +255,12 @@ fn a_begin_joins_an_open_branch_and_its_failure_shows_at_the_end() {
             },
         );
         second.ok(world, txn(End, branch("x")));
+
         first.ok(world, txn(End, branch("x")));
         work(world, &mut first, branch("x"));
         first.ok(world, txn(End, branch("x")));
         assert_eq!(second.call(world, txn(Prepare, branch("x"))), "vote 0");
+
         for (id, failure) in [(branch("x"), "xa -8"), (branch(&"x".repeat(65)), "xa -5")] {
             second.tell(world, txn(Begin, id));
             second.tell(
@@ -263,6 +272,7 @@ fn a_begin_joins_an_open_branch_and_its_failure_shows_at_the_end() {
             );
             assert_eq!(second.call(world, txn(End, id)), failure);
         }
+
         second.ok(world, txn(CommitTwoPhase, branch("x")));
         assert_eq!(
             (peek(world, "out").as_str(), world.queue("q").counters.depth),
@@ -286,7 +296,9 @@ fn a_begin_does_not_restart_a_branch_that_a_lost_connection_has_rolled_back() {
         );
         second.ok(world, txn(Begin, branch("x")));
         first.ok(world, txn(End, branch("x")));
+
         second.cut(world);
+
         first.tell(world, txn(Begin, branch("x")));
         first.tell(
             world,
@@ -317,7 +329,8 @@ fn commit(world: &mut World, jms: &mut Jms, first: i64, last: i64) {
     jms.ok(world, txn(CommitOnePhase, local(last)));
 }
 
-/// Returns a consumer that has committed message 1 and holds 17 more, while message 19 waits in a batch.
+/// Returns a consumer that has committed message 1 and holds 17 more, while message 19 waits in a
+/// batch.
 fn with_backlog(world: &mut World) -> Jms {
     let mut jms = consuming(world, 18, 1000);
     commit(world, &mut jms, 1, 1);

@@ -1,4 +1,5 @@
-//! The dead and expired letters of temporary destinations are kept where other users cannot read them.
+//! The dead and expired letters of temporary destinations are kept where other users cannot read
+//! them.
 
 use super::{DENIED, connect, run_as, state, users};
 use crate::address_settings::set_rules;

@@ -14,6 +14,7 @@ fn wildcards_and_lists_cover_present_and_later_queues() {
             "SEND destination:/queue/a.1,/queue/other receipt:1|1",
             "RECEIPT 1",
         );
+
         c.expect(
             world,
             "SUBSCRIBE id:0 destination:/queue/a.>,/queue/b ack:client",
@@ -22,6 +23,7 @@ fn wildcards_and_lists_cover_present_and_later_queues() {
         let got = c.expect(world, "SEND destination:a.2.x|2", "2");
         assert_eq!(got[0].get("destination"), "/queue/a.2.x");
         c.expect(world, "SEND destination:b|3", "3");
+
         c.expect(
             world,
             &format!(
@@ -31,6 +33,7 @@ fn wildcards_and_lists_cover_present_and_later_queues() {
             "",
         );
         c.expect(world, "DISCONNECT", "");
+
         for (queue, left) in [
             ("a.1", ""),
             ("a.2.x", ""),
@@ -102,6 +105,7 @@ fn statistics_describe_each_matching_queue() {
             "SUBSCRIBE id:0 destination:/temp-queue/r transformation:jms-map-json",
             "",
         );
+
         for (about, sizes) in [("Destination.a.*", &[1, 2][..]), ("Broker", &[7])] {
             let got = c.exchange(
                 world,

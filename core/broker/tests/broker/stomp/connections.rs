@@ -48,6 +48,7 @@ fn a_bad_frame_gets_an_error_after_the_earlier_receipts() {
             let frames =
                 "SEND destination:q receipt:1|x; MESSAGE receipt:2; SEND destination:q receipt:3|y";
             world.stomp("").expect(world, frames, "RECEIPT 1, ERROR 2");
+
             for (frames, text) in [
                 ("HELLO", "not a STOMP command"),
                 ("CONNECT", "already connected"),
@@ -61,6 +62,7 @@ fn a_bad_frame_gets_an_error_after_the_earlier_receipts() {
             ] {
                 world.stomp("").expect_error(world, frames, text);
             }
+
             for (frames, text) in [
                 ("SEND|x", "header destination"),
                 ("SEND destination:q amq-msg-type:map", "amq-msg-type"),
@@ -89,6 +91,7 @@ fn a_bad_frame_gets_an_error_after_the_earlier_receipts() {
             world
                 .stomp("accept-version:1.0")
                 .expect_refusal(world, "NACK id:1", "1.1");
+
             for (frames, text) in [
                 ("SEND destination:q", "first frame"),
                 ("STOMP accept-version:2.0", "1.2"),
@@ -97,6 +100,7 @@ fn a_bad_frame_gets_an_error_after_the_earlier_receipts() {
                     .stomp_socket(true, Security::default())
                     .expect_error(world, frames, text);
             }
+
             drain(world, "q", "x");
             world
                 .stomp("")
@@ -114,6 +118,7 @@ fn logins_and_permissions_follow_the_rules_of_amqp() {
             "CONNECT",
             "authentication failed",
         );
+
         world.declare("q");
         world.set_users(users(&[("app", "q=receive")]));
         for (security, headers, answer) in [
@@ -130,13 +135,16 @@ fn logins_and_permissions_follow_the_rules_of_amqp() {
                 answer,
             );
         }
+
         world
             .stomp(APP)
             .expect_refusal(world, "SEND destination:q", "send");
+
         let [reader, idle] = [world.stomp(APP), world.stomp(APP)];
         reader.expect(world, "SUBSCRIBE id:0 destination:q", "");
         world.set_users(users(&[("app", "q=send")]));
         reader.expect_error(world, "", "receive");
+
         world.set_users(users(&[("other", "")]));
         idle.expect(world, "", "ERROR");
     });
@@ -198,6 +206,7 @@ fn random_frames_leave_nothing_behind() {
         "SEND destination:q persistent:false|z;",
         "DISCONNECT receipt:5;",
     ];
+
     each(|world| {
         let mut state = 1u64;
         let mut below = |bound: usize| {
@@ -206,6 +215,7 @@ fn random_frames_leave_nothing_behind() {
                 .wrapping_add(1);
             (state >> 33) as usize % bound
         };
+
         for _ in 0..60 {
             let c = world.stomp("");
             c.write(
@@ -216,6 +226,7 @@ fn random_frames_leave_nothing_behind() {
                 c.write(world, FRAMES[below(FRAMES.len())]);
                 (0..below(4)).for_each(|_| _ = world.turn());
             }
+
             world.cut_pipe(c.pipe, packhorse_broker::Lost::Eof);
             world.run();
             assert_eq!(

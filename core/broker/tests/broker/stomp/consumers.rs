@@ -21,6 +21,7 @@ fn acknowledgements_follow_the_mode_and_the_version() {
                 &format!("SUBSCRIBE id:0 destination:q ack:{mode} receipt:s"),
                 "RECEIPT s, 1, 2, 3",
             );
+
             let (name, source) = if version == "1.2" {
                 ("id", "ack")
             } else {
@@ -31,6 +32,7 @@ fn acknowledgements_follow_the_mode_and_the_version() {
                 &format!("ACK {name}:{}; DISCONNECT receipt:d", got[2].get(source)),
                 "RECEIPT d",
             );
+
             let again = drain(world, "q", left).pop().unwrap();
             assert_eq!(
                 (again.get("redelivered"), again.get("message-id")),
@@ -76,13 +78,16 @@ fn a_transaction_covers_acknowledgements_and_nack_dead_letters() {
             "BEGIN transaction:t; ACK transaction:t id:{}; SEND transaction:t destination:q|2",
             got[0].get("ack")
         );
+
         c.expect(world, &format!("{work}; ABORT transaction:t"), "");
         let got = c.expect(world, &format!("{work}; COMMIT transaction:t"), "2");
+
         c.expect(
             world,
             &format!("NACK id:{} receipt:n", got[0].get("ack")),
             "RECEIPT n",
         );
+
         world.crash(1);
         drain(world, "q", "");
         assert_eq!(
@@ -99,6 +104,7 @@ fn aborted_acknowledgements_leave_the_messages_with_the_client_in_their_order() 
             let c = world.stomp(&format!("accept-version:{version}"));
             c.write(world, &sends("destination:q", "12345"));
             let ack = |got: &Received| format!("ACK transaction:t {name}:{};", got.get(source));
+
             let first = c.expect(
                 world,
                 "SUBSCRIBE id:0 destination:q ack:client activemq.prefetchSize:2",
@@ -109,6 +115,7 @@ fn aborted_acknowledgements_leave_the_messages_with_the_client_in_their_order() 
                 &format!("BEGIN transaction:t; {}", ack(&first[1])),
                 "3, 4",
             );
+
             c.expect(
                 world,
                 &format!(
@@ -125,6 +132,7 @@ fn aborted_acknowledgements_leave_the_messages_with_the_client_in_their_order() 
                 ),
                 "5",
             );
+
             c.expect(
                 world,
                 "ABORT transaction:t; DISCONNECT receipt:d",
@@ -176,6 +184,7 @@ fn a_transaction_keeps_its_acknowledgements_when_their_subscription_ends() {
                 "SUBSCRIBE id:0 destination:q ack:client-individual",
                 "1, 2, 3",
             );
+
             for (got, (command, txn)) in got.iter().zip([("ACK", "a"), ("ACK", "b"), ("NACK", "c")])
             {
                 c.write(
@@ -191,8 +200,10 @@ fn a_transaction_keeps_its_acknowledgements_when_their_subscription_ends() {
                 &format!("UNSUBSCRIBE id:0; {end} DISCONNECT receipt:d"),
                 "RECEIPT d",
             );
+
             assert_eq!(drain(world, "q", left)[0].get("redelivered"), "true");
         }
+
         drain(world, "DLQ", "3");
     });
 }
@@ -213,6 +224,7 @@ fn an_acknowledgement_finds_its_message_although_the_producer_repeats_ids() {
             world[amqp].send(s, content);
         }
         world.run();
+
         let c = world.stomp("accept-version:1.1");
         let got = c.expect(
             world,
@@ -227,6 +239,7 @@ fn an_acknowledgement_finds_its_message_although_the_producer_repeats_ids() {
             ),
             "",
         );
+
         drain(world, "q", "1, 2");
     });
 }
@@ -281,12 +294,14 @@ fn a_durable_subscription_lasts_until_it_is_removed_by_name() {
             world
                 .stomp("client-id:c")
                 .expect(world, &frames, "RECEIPT 1");
+
             world.crash(1);
             let c = world.stomp("client-id:c");
             assert_eq!(
                 c.expect(world, &subscribe, "x")[0].get("destination"),
                 "/topic/t.a"
             );
+
             c.expect(
                 world,
                 &format!(
@@ -308,6 +323,7 @@ fn a_temporary_queue_is_private_and_takes_replies() {
             "",
         );
         let reply_to = drain(world, "q", "ping")[0].get("reply-to").to_owned();
+
         server.expect(
             world,
             &format!("SEND destination:/temp-queue/r|own; SEND destination:{reply_to}|pong"),
@@ -317,11 +333,13 @@ fn a_temporary_queue_is_private_and_takes_replies() {
             client.expect(world, "", "pong")[0].get("destination"),
             "/temp-queue/r"
         );
+
         world.stomp("").expect_refusal(
             world,
             &format!("SUBSCRIBE id:0 destination:{reply_to}"),
             "only the connection",
         );
+
         client.hang_up(world, "");
         server.expect_refusal(
             world,

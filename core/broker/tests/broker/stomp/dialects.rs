@@ -15,6 +15,7 @@ fn a_line_feed_follows_each_frame_except_over_websocket() {
             security.websocket = websocket;
             let c = world.stomp_socket(true, security);
             let queue = format!("destination:q-{websocket}");
+
             c.write(
                 world,
                 &format!("CONNECT; SUBSCRIBE {queue} receipt:1; SEND {queue}|x"),
@@ -22,6 +23,7 @@ fn a_line_feed_follows_each_frame_except_over_websocket() {
             world.run();
             c.write(world, "ACK");
             world.run();
+
             let output = String::from_utf8_lossy(&world.pipes[c.pipe].from_broker);
             assert!(
                 output.matches(end).count() == 4 && output.ends_with(end),

@@ -9,18 +9,21 @@ use packhorse_amqp10::message::{Section, write_data, write_sequence};
 fn headers_survive_and_map_to_amqp() {
     const HEADERS: &str = "persistent:false priority:7 expires:1800000000000 reply-to:/topic/r correlation-id:c type:t \
                            JMSXGroupID:g JMSXGroupSeq:-1 content-type:text/xml color:red";
+
     each(|world| {
         world.stomp("").expect(
             world,
             &format!("SEND destination:/queue/q {HEADERS} color:blue JMSXUserID:root|é"),
             "",
         );
+
         let c = world.client("c");
         let r = world[c].browser("q", 1);
         world.run();
         let view = world[c].links[r].got[0].view();
         let header = view.header();
         let properties = view.properties();
+
         assert_eq!(
             (header.durable, header.priority, view.layout().body_kind()),
             (None, Some(7), Some(Section::Value))
@@ -30,6 +33,7 @@ fn headers_survive_and_map_to_amqp() {
             ["t", "topic://r", "g"].map(Some)
         );
         assert_eq!(view.application_properties().unwrap().iter().count(), 1);
+
         let got = drain(world, "q", "é");
         for (name, value) in HEADERS
             .split(' ')
@@ -63,8 +67,10 @@ fn a_correlation_id_gets_its_amqp_type_back() {
                 &format!("SEND destination:q correlation-id:{text}|x"),
                 "",
             );
+
             let r = world[c].browser("q", 1);
             world.run();
+
             assert_eq!(
                 world[c].links[r].got[0].view().properties().correlation_id,
                 Some(id)
@@ -121,6 +127,7 @@ fn large_messages_reach_a_slow_reader_whole_and_in_order() {
         .chunks(500_000)
         .for_each(|chunk| write_data(&mut sections, chunk));
     write_sequence(&mut sequence, |_| {});
+
     each_with(
         |config| config.max_output_bytes = 64 << 10,
         |world| {
@@ -130,12 +137,14 @@ fn large_messages_reach_a_slow_reader_whole_and_in_order() {
                 body.len()
             );
             c.expect(world, &frames, "RECEIPT 1");
+
             let amqp = world.client("amqp");
             let s = world[amqp].sender("q");
             world[amqp].send(s, sections.clone());
             world[amqp].send(s, sequence.clone());
             world.run();
             assert_eq!(world.memory.large_files(), 3);
+
             world.pipes[c.pipe].room = 0;
             c.expect(world, "SUBSCRIBE id:0 destination:q", "");
             c.expect(
@@ -144,6 +153,7 @@ fn large_messages_reach_a_slow_reader_whole_and_in_order() {
                 "",
             );
             assert_eq!(world.counts("q").3, 0);
+
             world.pipes[c.pipe].room = usize::MAX;
             // Reading a file without output does not count as activity.
             (0..3).for_each(|_| world.run());
@@ -158,6 +168,7 @@ fn large_messages_reach_a_slow_reader_whole_and_in_order() {
                 [got[3].get("amq-msg-type"), got[6].get("content-type")],
                 ["text", "application/amqp"]
             );
+
             c.hang_up(world, "SEND destination:q content-length:2000000|cut short");
             assert_eq!(
                 (world.counts("q"), world.memory.large_files()),

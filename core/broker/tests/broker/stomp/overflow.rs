@@ -60,8 +60,10 @@ fn a_commit_above_the_limit_is_answered_later_unless_it_consumed() {
     each(|world| {
         let c = limited(world, OnFull::Block);
         let work = |bodies| sends("destination:full transaction:t", bodies);
+
         c.expect(world, &transaction(&work("12")), "RECEIPT commit");
         c.expect(world, &transaction(&work("3")), "");
+
         let got = c.expect(
             world,
             "SEND destination:other|x; SUBSCRIBE id:0 destination:other ack:client",
@@ -76,9 +78,11 @@ fn a_commit_above_the_limit_is_answered_later_unless_it_consumed() {
             )),
             "RECEIPT commit",
         );
+
         world
             .stomp("")
             .expect(world, &transaction(&work("56")), "ERROR commit");
+
         drain(world, "full", "1, 2, 3, 4");
         c.expect(world, "", "RECEIPT commit");
     });

@@ -60,6 +60,7 @@ fn a_failed_frame_fails_its_transaction_unless_it_replies_to_a_vanished_requeste
                  SEND transaction:t destination:{to}|pong; COMMIT transaction:t receipt:commit"
             )
         };
+
         let mut answers = c.exchange(world, &work(got.get("ack"), "/topic/a.*"));
         got = answers
             .extract_if(.., |frame| frame.summary() == "ping")
@@ -73,6 +74,7 @@ fn a_failed_frame_fails_its_transaction_unless_it_replies_to_a_vanished_requeste
             ["ERROR", "ERROR commit"]
         );
         drain(world, "log", "");
+
         c.expect(
             world,
             &work(got.get("ack"), got.get("reply-to")),

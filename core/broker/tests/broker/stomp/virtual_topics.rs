@@ -15,6 +15,7 @@ fn a_consumer_queue_gets_copies_from_its_creation_to_its_deletion() {
     .map(|end| format!("Consumer.{end}"));
     let publish =
         |headers, body| format!("SEND destination:/topic/VirtualTopic.T {headers}|{body};");
+
     each(|world| {
         world.declare(&a);
         world
@@ -23,6 +24,7 @@ fn a_consumer_queue_gets_copies_from_its_creation_to_its_deletion() {
         [&b, &all, &other]
             .into_iter()
             .for_each(|name| _ = drain(world, name, ""));
+
         world.crash(1);
         let frames = format!(
             "BEGIN transaction:t; {} COMMIT transaction:t receipt:2",
@@ -30,6 +32,7 @@ fn a_consumer_queue_gets_copies_from_its_creation_to_its_deletion() {
         );
         world.stomp("").expect(world, &frames, "RECEIPT 2");
         drain(world, &b, "2");
+
         world.crash(2);
         world.ask(Command::QueueDelete {
             name: b.clone(),
@@ -39,6 +42,7 @@ fn a_consumer_queue_gets_copies_from_its_creation_to_its_deletion() {
         world
             .stomp("")
             .expect(world, &publish("persistent:false", 3), "");
+
         for (queue, expected) in [(&a, "1, 2, 3"), (&b, ""), (&all, "2, 3"), (&other, "")] {
             drain(world, queue, expected);
         }

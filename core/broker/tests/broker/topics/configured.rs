@@ -31,7 +31,8 @@ fn publish(world: &mut World, number: u64) {
     core.close(world);
 }
 
-/// Defines the subscription `s` of the client `app` to the topic `t`, with message 1 as its backlog.
+/// Defines the subscription `s` of the client `app` to the topic `t`, with message 1 as its
+/// backlog.
 pub(crate) fn define(world: &mut World) {
     let reply = world.ask(definition());
     assert!(matches!(reply, Reply::Topics(_)), "{reply:?}");

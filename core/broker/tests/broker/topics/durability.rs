@@ -19,17 +19,20 @@ fn a_crash_keeps_a_message_for_all_subscriptions_or_for_none() {
                 .iter()
                 .all(|client| DURABLE.take(world, client).is_empty())
         );
+
         for seed in 0..6 {
             let c = world.client("publisher");
             let s = world[c].sender(TOPIC);
             world[c].send(s, number(0));
             world.run();
+
             world.hold_store();
             for n in 1..5 {
                 world[c].send(s, number(n));
                 world.run();
             }
             assert_eq!(world[c].confirmed(s).len(), 1);
+
             world.crash(seed);
             world.free_store();
             let kept = CLIENTS.map(|client| DURABLE.take(world, client));
@@ -69,6 +72,7 @@ fn a_large_message_is_selected_and_its_file_lasts_until_the_last_copy_is_gone() 
             DURABLE.take(world, "a");
             let (c, link) = PLAIN.listen(world, "c");
             publish(world, [large(1).priority(7)]);
+
             let selective = Sub {
                 selector: URGENT,
                 ..DURABLE
@@ -79,6 +83,7 @@ fn a_large_message_is_selected_and_its_file_lasts_until_the_last_copy_is_gone() 
                 (world[c].numbers(link), world.memory.large_files()),
                 (vec![1, 2, 3, 4], 3)
             );
+
             world.crash(0);
             assert_eq!(
                 (DURABLE.take(world, "a"), world.memory.large_files()),
@@ -115,17 +120,20 @@ fn a_transaction_reaches_the_subscriptions_that_exist_at_its_commit() {
             ..PLAIN
         }
         .attach(world, c, 10);
+
         for fails in [true, false] {
             let (leaving, link) = DURABLE.listen(world, "leaving");
             let txn = declare(world, c, control);
             for n in 0..3 {
                 world[c].send_in(&txn, s, Msg::new(n).durable(n != 1).bytes(), false);
             }
+
             assert_eq!(DURABLE.take(world, "a"), NOTHING);
             world[leaving].detach(link, true);
             world.run();
             assert_eq!(discharge(world, c, control, &txn, fails), "accepted");
         }
+
         assert_eq!(
             (DURABLE.take(world, "a"), DURABLE.take(world, "late")),
             (vec![0, 1, 2], vec![])
@@ -173,6 +181,7 @@ fn a_prepared_branch_outlasts_crashes_and_the_subscription_that_it_consumed_from
         world.fill(TOPIC, [0]);
         own.take(world, "x");
         DURABLE.take(world, "a");
+
         assert_eq!(start(world, c, control, b"X", flags::NONE), "declared");
         let txn = world[c].links[control].declared[0].clone();
         world[c].decide_in(&txn, link, 0, Some(Outcome::Accepted), true);
@@ -185,9 +194,11 @@ fn a_prepared_branch_outlasts_crashes_and_the_subscription_that_it_consumed_from
             ],
             ["xa 0"; 2]
         );
+
         world.crash(0);
         let c = world.client("x");
         assert_eq!(unsubscribe(world, c, "s"), "");
+
         world.crash(0);
         assert_eq!(
             (
@@ -197,6 +208,7 @@ fn a_prepared_branch_outlasts_crashes_and_the_subscription_that_it_consumed_from
             ),
             (vec![], 1, true)
         );
+
         let (manager, control) = controlled(world, "manager");
         assert_eq!(commit(world, manager, control, b"X", false), "xa 0");
         assert_eq!(

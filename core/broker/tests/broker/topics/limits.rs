@@ -58,12 +58,15 @@ fn a_fan_out_that_takes_several_turns_keeps_the_order_and_skips_later_subscriber
             DURABLE.take(world, "early");
             let s = world[c].sender(TOPIC);
             world.run();
+
             let sent = (0..2_000).map(|n| world[c].send(s, number(n))).count();
             world.run();
             assert_eq!(world[c].confirmed(s).len(), sent);
+
             let (late, link) = PLAIN.listen(world, "late");
             world.fill(TOPIC, [2_000]);
             world.pass(100);
+
             assert!(DURABLE.take(world, "early").into_iter().eq(0..=2_000));
             assert_eq!(
                 (world[late].numbers(link), topic(world).pending),

@@ -52,15 +52,18 @@ fn an_operator_creates_a_subscription_ahead_of_its_consumer_and_deletes_its_topi
             let c = world.client("early");
             let link = PLAIN.attach(world, c, 0);
             assert_eq!(state(world, c, link), "amqp:not-found");
+
             let results =
                 ["a =", "", "", "a = 1"].map(|selector| run(world, None, put("t", selector)));
             assert_eq!(
                 results,
                 ["invalid-selector", "done", "done", "subscription-exists"]
             );
+
             world.fill(TOPIC, [1]);
             let (c, link) = GLOBAL.listen(world, "a");
             assert_eq!(world[c].numbers(link), [1]);
+
             DURABLE.take(world, "b");
             let delete = |name: &str| TopicCommand::SubscriptionDelete {
                 name: name.into(),
@@ -76,6 +79,7 @@ fn an_operator_creates_a_subscription_ahead_of_its_consumer_and_deletes_its_topi
                     "subscription-not-found"
                 ]
             );
+
             let results = [false, true, true].map(|force| {
                 run(
                     world,
@@ -88,6 +92,7 @@ fn an_operator_creates_a_subscription_ahead_of_its_consumer_and_deletes_its_topi
             });
             assert_eq!(results, ["topic-in-use", "done", "topic-not-found"]);
             assert_eq!(state(world, c, link), "amqp:resource-deleted");
+
             world.crash(0);
             assert!(!world.exists("t::s"));
         },
@@ -101,6 +106,7 @@ fn a_subscriber_needs_the_right_to_receive_from_all_that_it_names() {
         world.fill("topic://a.b", []);
         world.set_users(users(&[("ann", "a.*=receive")]));
         let (c, _) = connect(world, "ann");
+
         let denied = "amqp:unauthorized-access";
         let cases = [
             ("a.b", "open"),
@@ -122,6 +128,7 @@ fn a_subscriber_needs_the_right_to_receive_from_all_that_it_names() {
             links.map(|link| state(world, c, link)),
             cases.map(|(_, expected)| expected)
         );
+
         for link in [
             world[c].sender("topic://a.b"),
             Sub {
@@ -133,6 +140,7 @@ fn a_subscriber_needs_the_right_to_receive_from_all_that_it_names() {
             assert_eq!(state(world, c, link), denied);
         }
         assert_eq!(unsubscribe(world, c, "s|global"), denied);
+
         let delete = TopicCommand::Delete {
             name: "a.b".into(),
             force: true,
@@ -153,6 +161,7 @@ fn a_subscriber_needs_the_right_to_receive_from_all_that_it_names() {
             ),
             "subscription-not-found"
         );
+
         world.set_users(users(&[("ann", "a.b=receive")]));
         assert_eq!(
             [state(world, c, links[0]), state(world, c, links[1])],

@@ -35,6 +35,7 @@ fn a_crash_in_any_turn_keeps_the_same_prefix_in_every_subscription() {
     four_shards(|world| {
         subscribe_all(world);
         let mut lengths = BTreeSet::new();
+
         for turns in 0..12 {
             let c = world.client("publisher");
             let s = world[c].sender(TOPIC);
@@ -43,6 +44,7 @@ fn a_crash_in_any_turn_keeps_the_same_prefix_in_every_subscription() {
                 world[c].send(s, number(n));
                 world.turn();
             }
+
             let confirmed = world[c].confirmed(s).len();
             world.crash(turns);
             let kept = CLIENTS.map(|client| DURABLE.take(world, client));
@@ -54,6 +56,7 @@ fn a_crash_in_any_turn_keeps_the_same_prefix_in_every_subscription() {
             assert!(kept[0].len() >= confirmed);
             lengths.insert((kept[0].len() as u64, turns - kept[0].len() as u64));
         }
+
         assert!(
             lengths.iter().any(|(kept, lost)| *kept > 0 && *lost > 0),
             "no crash hit a held batch: {lengths:?}"
@@ -69,6 +72,7 @@ fn no_shard_delivers_a_copy_before_the_one_record_is_durable() {
         let c = world.client("publisher");
         let s = world[c].sender(TOPIC);
         world.run();
+
         world.hold_store();
         let before = world.memory.handle(ShardId(0)).status().content_bytes;
         for message in [Msg::new(0).length(10_000), Msg::new(1).durable(false)] {
@@ -80,6 +84,7 @@ fn no_shard_delivers_a_copy_before_the_one_record_is_durable() {
                 .iter()
                 .all(|(c, link)| world[*c].numbers(*link) == NOTHING)
         );
+
         world.free_store();
         assert!(
             consumers
@@ -107,11 +112,13 @@ fn a_wildcard_subscription_keeps_the_order_of_several_topics() {
         let senders =
             ["topic://w.a", "topic://w.b", "topic://w.c"].map(|topic| world[c].sender(topic));
         world.run();
+
         for n in 0..30 {
             world[c].send(senders[n as usize % 3], number(n));
             world.turn();
         }
         world.run();
+
         world.crash(0);
         assert!(
             CLIENTS
@@ -128,6 +135,7 @@ fn a_non_durable_subscription_lives_on_the_shard_of_its_consumer() {
             let c = world.client_at(shard, &format!("c{shard}"));
             (c, PLAIN.attach(world, c, 10))
         });
+
         publish(
             world,
             [
@@ -136,6 +144,7 @@ fn a_non_durable_subscription_lives_on_the_shard_of_its_consumer() {
                 Msg::new(2).durable(false),
             ],
         );
+
         assert!(
             consumers
                 .iter()
@@ -223,6 +232,7 @@ fn deleting_one_subscription_in_any_turn_leaves_a_large_message_to_the_others() 
             let c = world.client_at(0, "publisher");
             let s = world[c].sender(TOPIC);
             world.run();
+
             world[c].send(s, Msg::new(turns).length(1_100_000).bytes());
             for _ in 0..turns {
                 world.turn();
@@ -233,6 +243,7 @@ fn deleting_one_subscription_in_any_turn_leaves_a_large_message_to_the_others() 
                 by: None,
             });
             world.run();
+
             world.crash(0);
             assert!(
                 CLIENTS
@@ -240,6 +251,7 @@ fn deleting_one_subscription_in_any_turn_leaves_a_large_message_to_the_others() 
                     .filter(|it| **it != victim)
                     .all(|client| DURABLE.take(world, client) == [turns])
             );
+
             world.ask(Command::Topics(TopicCommand::Delete {
                 name: "t".into(),
                 force: true,
@@ -260,6 +272,7 @@ fn the_registry_knows_the_backlog_of_every_shard_right_after_a_start() {
         options
             .addresses
             .push(AddressRule::new("t".parse().unwrap(), settings));
+
         subscribe_all(world);
         let slow = remote_client(world);
         publish(world, (0..3).map(Msg::new));
@@ -267,6 +280,7 @@ fn the_registry_knows_the_backlog_of_every_shard_right_after_a_start() {
             .iter()
             .filter(|client| **client != slow)
             .for_each(|client| drop(DURABLE.take(world, client)));
+
         world.restart();
         let delete = TopicCommand::SubscriptionDelete {
             name: format!("{slow}/s"),
@@ -276,6 +290,7 @@ fn the_registry_knows_the_backlog_of_every_shard_right_after_a_start() {
             world.refused(Command::Topics(delete)),
             "subscription-in-use"
         );
+
         world.set_options(&options);
         let c = world.client("publisher");
         let s = world[c].sender(TOPIC);
@@ -288,6 +303,7 @@ fn the_registry_knows_the_backlog_of_every_shard_right_after_a_start() {
                 .blocked_producers
         };
         assert_eq!((world[c].confirmed(s).len(), blocked(world)), (0, 1));
+
         assert!(DURABLE.take(world, slow).starts_with(&[0, 1, 2]));
         assert_eq!((world[c].confirmed(s).len(), blocked(world)), (1, 0));
     });
@@ -306,10 +322,12 @@ fn the_queues_of_a_virtual_topic_spread_over_the_shards() {
                 .len(),
             4
         );
+
         world.fill("topic://VirtualTopic.T", [0]);
         world.fill(&names[1], [1]);
         world.crash(0);
         world.fill("topic://VirtualTopic.T", [2]);
+
         for (index, name) in names.iter().enumerate() {
             let numbers: Vec<_> = world
                 .take(name)

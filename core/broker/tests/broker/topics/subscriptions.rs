@@ -10,14 +10,17 @@ fn a_plain_subscriber_gets_what_is_published_while_it_is_attached() {
         world.fill(TOPIC, [0]);
         let writes = world.memory.submitted();
         let [(a, first), (b, second)] = ["a", "b"].map(|client| PLAIN.listen(world, client));
+
         world.fill(TOPIC, 1..3);
         world.kill(a);
         world.fill(TOPIC, [3]);
+
         assert_eq!(
             (world[a].numbers(first), world[b].numbers(second)),
             (vec![1, 2], vec![1, 2, 3])
         );
         assert_eq!(PLAIN.take(world, "a"), NOTHING);
+
         let report = topic(world);
         assert_eq!(
             (
@@ -120,6 +123,7 @@ fn other_filters_replace_an_inactive_subscription() {
             DURABLE.take(world, "a");
             publish(world, [Msg::new(0).priority(9)]);
             assert_eq!(changed.take(world, "a"), NOTHING);
+
             world.crash(0);
             let c = world.client("a");
             assert_eq!(unsubscribe(world, c, "s"), "");
@@ -149,6 +153,7 @@ fn sharers_divide_the_messages_and_protect_their_subscription() {
             (volatile, "d"),
         ];
         let sharers = sharers.map(|(sub, client)| sub.listen(world, client));
+
         world.fill(TOPIC, 0..200);
         for pair in sharers.chunks(2) {
             let shares: Vec<_> = pair
@@ -159,6 +164,7 @@ fn sharers_divide_the_messages_and_protect_their_subscription() {
             all.sort_unstable();
             assert!(all.into_iter().eq(0..200) && shares.iter().all(|share| !share.is_empty()));
         }
+
         let other = world.client("e");
         for sub in [
             Sub {
@@ -177,6 +183,7 @@ fn sharers_divide_the_messages_and_protect_their_subscription() {
             unsubscribe(world, other, "s|global"),
             "amqp:resource-locked"
         );
+
         world[sharers[0].0].detach(sharers[0].1, true);
         world.run();
         sharers.into_iter().for_each(|(c, _)| world.kill(c));
@@ -246,10 +253,12 @@ fn wildcards_match_earlier_and_later_topics() {
         for (topic, _) in cases {
             Sub { topic, ..DURABLE }.take(world, topic);
         }
+
         for (n, name) in (0..).zip(["a", "a.b", "a.b.c", "a*"]) {
             world.fill(&format!("topic://{name}"), [n]);
             world.restart();
         }
+
         for (topic, expected) in cases {
             assert_eq!(
                 Sub { topic, ..DURABLE }.take(world, topic),
@@ -257,6 +266,7 @@ fn wildcards_match_earlier_and_later_topics() {
                 "{topic}"
             );
         }
+
         let c = world.client("c");
         let s = world[c].sender("topic://a.*");
         assert_eq!(state(world, c, s), "amqp:invalid-field");

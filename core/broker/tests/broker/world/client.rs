@@ -1,5 +1,5 @@
-//! A client: the engine's client role with a diary. It answers endings, sends what is put into its links' outboxes as credit
-//! allows, and settles only when told to.
+//! A client: the engine's client role with a diary. It answers endings, sends what is put into its
+//! links' outboxes as credit allows, and settles only when told to.
 
 use super::{Pipe, number_of};
 use packhorse_amqp10::Limits;
@@ -159,7 +159,8 @@ impl Default for ReceiverTerms<'_> {
     }
 }
 
-/// A test client that logs its events, sends queued messages as credit allows, and settles only on request.
+/// A test client that logs its events, sends queued messages as credit allows, and settles only on
+/// request.
 pub(crate) struct Client {
     pub(crate) pipe: usize,
     pub(crate) engine: Connection,
@@ -316,6 +317,7 @@ impl Client {
             max_message_size: terms.max_message_size,
             ..Attach::default()
         };
+
         let link = self.attach(session, &attach);
         if terms.credit > 0 {
             self.credit(link, terms.credit);
@@ -329,6 +331,7 @@ impl Client {
             .engine
             .attach(self.sessions[session], attach, token as u64)
             .expect("a link can be attached");
+
         self.links.push(Diary {
             id,
             name: attach.name.into(),
@@ -669,6 +672,7 @@ impl Client {
             pipe.from_broker.clear();
             return false;
         }
+
         self.now_ms = now_ms;
         let fresh = std::mem::take(&mut pipe.from_broker);
         let mut partial = std::mem::take(&mut self.partial);
@@ -687,21 +691,25 @@ impl Client {
             }
         }
         self.partial = partial;
+
         if self.engine.next_deadline().is_some_and(|at| at <= now_ms)
             && let Err(fault) = self.engine.on_tick(now_ms)
         {
             self.failed = Some(fault.to_string());
         }
+
         for link in 0..self.links.len() {
             self.write_out(link);
         }
         self.engine.flush(now_ms);
+
         let mut count = 0;
         for chunk in self.engine.output() {
             pipe.to_broker.extend_from_slice(chunk);
             count += chunk.len();
         }
         self.engine.advance_output(count);
+
         !fresh.is_empty() || count > 0
     }
 
@@ -725,6 +733,7 @@ impl Client {
                 tag,
                 ..SendParams::default()
             };
+
             if !out.begun {
                 if !self.engine.sendable(diary.id) {
                     return;
@@ -736,11 +745,13 @@ impl Client {
                     diary.outbox.pop_front();
                     continue;
                 }
+
                 self.engine
                     .begin_delivery(diary.id, &params)
                     .expect("it is sendable");
                 out.begun = true;
             }
+
             let Ok(sent) =
                 self.engine
                     .send_chunk(diary.id, Piece::Copy(&out.bytes[out.sent..]), true)
@@ -825,6 +836,7 @@ impl Client {
                 diary.attached = !attach.refused;
                 diary.refused = attach.refused;
                 diary.floor = producer::floor(attach.frame.decode().properties);
+
                 let reply = attach.frame.decode();
                 let address = match reply.target {
                     Some(AttachTarget::Target(target)) if diary.sender => target.address,
@@ -904,6 +916,7 @@ impl Client {
     ) {
         let mut outcomes = std::mem::take(&mut self.outcomes);
         self.engine.take_outcomes(&mut outcomes);
+
         for outcome in &outcomes {
             let diary = &mut self.links[outcome.link_token as usize];
             if !ours {
@@ -915,6 +928,7 @@ impl Client {
                 got.expect("a delivery that came").settled_later = true;
                 continue;
             }
+
             assert!(diary.sender);
             if outcome.settled {
                 diary.settled.push(outcome.token);
@@ -928,6 +942,7 @@ impl Client {
                 diary.outcomes.push((outcome.token, text));
             }
         }
+
         outcomes.clear();
         self.outcomes = outcomes;
     }
@@ -942,6 +957,7 @@ impl Diary {
             (_, Some(state)) => state,
             (other, None) => return format!("{other:?}"),
         };
+
         match state {
             DeliveryState::Accepted => "accepted".into(),
             DeliveryState::Rejected(Rejected { error }) => {

@@ -31,12 +31,14 @@ pub(crate) fn address(node: usize) -> HostPort {
     HostPort::new(char::from(b'a' + node as u8), 5672)
 }
 
-/// Runs a test in each kind of world, and checks that nothing is left once the nodes are disconnected.
+/// Runs a test in each kind of world, and checks that nothing is left once the nodes are
+/// disconnected.
 pub(crate) fn meshes(nodes: usize, test: impl Fn(&mut Mesh)) {
     (0..KINDS.len()).for_each(|kind| mesh(kind, nodes, |_, _| {}, &test));
 }
 
-/// Runs a test once, with the given kind of world for node 0 and the following kinds for the others.
+/// Runs a test once, with the given kind of world for node 0 and the following kinds for the
+/// others.
 pub(crate) fn mesh(
     kind: usize,
     count: usize,
@@ -52,6 +54,7 @@ pub(crate) fn mesh(
             ..Config::default()
         };
         settings(node, &mut config);
+
         let memory = Memory::new(kind.shards, true);
         memory.set_broker(BrokerId([node as u8 + 1; 16]));
         World::over(
@@ -63,6 +66,7 @@ pub(crate) fn mesh(
             Seed::fixed(node as u64),
         )
     });
+
     let options = vec![Options::default(); count];
     let mut mesh = Mesh {
         nodes: nodes.collect(),
@@ -74,6 +78,7 @@ pub(crate) fn mesh(
         muted: vec![],
         traffic: vec![],
     };
+
     test(&mut mesh);
     mesh.nodes.iter_mut().for_each(World::finish);
 }
@@ -133,11 +138,13 @@ impl Mesh {
         else {
             return self[from].feeds[0].push_back(Feed::ConnectFailed(token));
         };
+
         let shard = self[to].next_shard();
         let wire = [
             (to, self[to].pipe(shard, true)),
             (from, self[from].pipe(0, true)),
         ];
+
         let Some(Feed::Accepted(id, endpoint)) = self[from].feeds[0].pop_back() else {
             unreachable!("just added")
         };
@@ -149,6 +156,7 @@ impl Mesh {
         if self.muted.contains(&from) {
             return false;
         }
+
         let mut bytes = std::mem::take(&mut self[from].pipes[output].from_broker);
         if let Some(version) = self.lane_version {
             let hello = [
@@ -164,8 +172,10 @@ impl Mesh {
                 bytes[at + 3] = version;
             }
         }
+
         self.traffic.extend(&bytes);
         self[to].pipes[input].to_broker.extend(&bytes);
+
         if self[from].pipes[output].closed && self[to].pipes[input].to_broker.is_empty() {
             self[to].cut_pipe(input, Lost::Eof);
         }
@@ -336,7 +346,8 @@ impl Mesh {
             .collect()
     }
 
-    /// Consumes at a node until nothing comes for `ms`, and returns the messages' numbers and earlier deliveries.
+    /// Consumes at a node until nothing comes for `ms`, and returns the messages' numbers and
+    /// earlier deliveries.
     pub(crate) fn consume(&mut self, node: usize, queue: &str, ms: u64) -> Vec<(u64, u32)> {
         let c = self[node].client("consumer");
         let r = self[node][c].receiver(queue, 100_000);

@@ -1,4 +1,5 @@
-//! A world in memory: shards, the store, pipes, clients, time. Nothing happens in it but by [`World::run`].
+//! A world in memory: shards, the store, pipes, clients, time. Nothing happens in it but by
+//! [`World::run`].
 //!
 //! Must not judge: tests do.
 
@@ -227,7 +228,8 @@ fn run_in(kind: Kind, settings: &impl Fn(&mut Config), test: &impl Fn(&mut World
     world.finish();
 }
 
-/// An in-memory test environment of shards, store, pipes, clients and clock, advanced by [`World::run`].
+/// An in-memory test environment of shards, store, pipes, clients and clock, advanced by
+/// [`World::run`].
 pub(crate) struct World {
     pub(crate) kind: Kind,
     config: Config,
@@ -286,6 +288,7 @@ impl World {
         if kind.paged {
             memory.set_paged(5);
         }
+
         let stores: Vec<_> = (0..config.shards)
             .map(|shard| store.handle(&memory, ShardId(shard)))
             .collect();
@@ -303,6 +306,7 @@ impl World {
             });
             Driver::Shards(shards.collect())
         };
+
         World {
             kind,
             seed,
@@ -351,7 +355,8 @@ impl World {
         self.flush();
     }
 
-    /// The process dies; each shard keeps what is durable and some prefix of the rest. Started again. Clients are gone.
+    /// The process dies; each shard keeps what is durable and some prefix of the rest. Started
+    /// again. Clients are gone.
     pub(crate) fn crash(&mut self, seed: u64) {
         self.stamp();
         let memory = self.memory.crash(self.config.shards, seed);
@@ -622,6 +627,7 @@ impl World {
     pub(crate) fn turn(&mut self) -> bool {
         let now_ms = self.now.mono_ms();
         let mut busy = false;
+
         for client in &mut self.clients {
             busy |= client.pump(&mut self.pipes[client.pipe], now_ms);
         }
@@ -632,6 +638,7 @@ impl World {
             self.carry(index);
         }
         busy |= self.feeds.iter().any(|feeds| !feeds.is_empty());
+
         let submitted = self.store.submitted();
         let effects = self.drive();
         busy |= self.store.submitted() > submitted;
@@ -639,6 +646,7 @@ impl World {
         if !busy && (self.memory.has_events() || self.next_deadline() == Some(0)) {
             busy = self.kind.paged || self.table_sizes()["large transfers"] > 0;
         }
+
         for (shard, effect) in effects {
             busy = true;
             self.effect(usize::from(shard.0), effect);
@@ -646,6 +654,7 @@ impl World {
         for index in 0..self.pipes.len() {
             busy |= self.drain(index);
         }
+
         busy
     }
 
@@ -678,6 +687,7 @@ impl World {
     fn drive(&mut self) -> Vec<(ShardId, Effect)> {
         let now = self.now;
         let mut out = Vec::new();
+
         match &mut self.driver {
             Driver::Node(node) => {
                 let mut feeds: Vec<(ShardId, Feed)> = Vec::new();
@@ -696,6 +706,7 @@ impl World {
                     for mut feed in std::mem::take(&mut self.feeds[index]) {
                         shard.handle(feed.input(), now, &mut effects);
                     }
+
                     shard.end_turn(now, &mut effects);
                     for effect in effects.drain(..) {
                         match effect {
@@ -708,6 +719,7 @@ impl World {
                 }
             }
         }
+
         out
     }
 
@@ -909,6 +921,7 @@ impl World {
     fn finish(&mut self) {
         self.run();
         self.audit();
+
         let errors: Vec<_> = self
             .logs
             .iter()
@@ -918,9 +931,11 @@ impl World {
             self.errors_expected || errors.is_empty(),
             "the broker is in no trouble: {errors:?}"
         );
+
         if self.failed.is_none() {
             (0..self.pipes.len()).for_each(|pipe| self.cut_pipe(pipe, Lost::Eof));
             self.free_store();
+
             let mut leaks = self.table_sizes();
             // Prepared branches outlive their connections.
             let in_doubt = matches!(self.ask_at(0, Command::Status), Reply::Shard(report) if report.transactions.0.in_doubt > 0);

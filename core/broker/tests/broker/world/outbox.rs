@@ -82,6 +82,7 @@ impl Outbox {
                 return;
             }
         };
+
         self.events.push(Event::Outbox(Box::new((address, event))));
     }
 

@@ -15,7 +15,8 @@ use packhorse_amqp10::transaction::Request;
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct P(pub(crate) usize);
 
-/// A raw AMQP peer that writes the frames a test specifies and summarizes each received frame as text.
+/// A raw AMQP peer that writes the frames a test specifies and summarizes each received frame as
+/// text.
 pub(crate) struct Peer {
     pub(crate) pipe: usize,
     writing: Vec<u8>,
@@ -280,6 +281,7 @@ fn text(frame: &[u8]) -> String {
     if frame.starts_with(b"AMQP") {
         return format!("header {}", frame[4]);
     }
+
     let limits = Limits::default();
     let body = &frame[usize::from(frame[4]) * 4..];
     if frame[5] == 1 {
@@ -299,6 +301,7 @@ fn text(frame: &[u8]) -> String {
             other => format!("{other:?}"),
         };
     }
+
     let Some((performative, payload)) =
         Performative::decode(body, &limits).expect("the broker's frames decode")
     else {

@@ -113,7 +113,8 @@ impl Stomp {
         );
     }
 
-    /// Checks that the frames get an error that contains `text`, and that the connection still works.
+    /// Checks that the frames get an error that contains `text`, and that the connection still
+    /// works.
     #[track_caller]
     pub(crate) fn expect_refusal(self, world: &mut World, frames: &str, text: &str) {
         let last = self.exchange(world, frames).pop().unwrap_or_default();

@@ -437,7 +437,8 @@ fn the_removal_of_a_route_does_not_overtake_a_letter() {
                     "",
                 );
 
-                // The first round has the broker's first dead letter. Later ones come from other shards.
+                // The first round has the broker's first dead letter. Later ones come from other
+                // shards.
                 for round in 1..=4 {
                     let mut c = Rabbit::connect(world);
                     c.expect(world, "exchange e direct; bind e target q", "");

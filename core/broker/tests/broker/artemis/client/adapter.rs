@@ -1,10 +1,13 @@
-//! The requests with which the JMS client and the resource adapter attach to a durable subscription.
+//! The requests with which the JMS client and the resource adapter attach to a durable
+//! subscription.
 //!
-//! Both compare the broker's description with what the application asks for, and delete a subscription that differs.
+//! Both compare the broker's description with what the application asks for, and delete a
+//! subscription that differs.
 
 use super::*;
 
-/// Attaches as `createDurableSubscriber` does. The client has already translated the selector to `filter`.
+/// Attaches as `createDurableSubscriber` does. The client has already translated the selector to
+/// `filter`.
 pub(crate) fn subscribe(world: &mut World, spec: QueueSpec<'_>) -> Core {
     let mut core = Core::connect(world);
     core.announce_jms(world);

@@ -10,7 +10,8 @@ use packhorse_artemis::{Packet, Text};
 
 const REPLIES: &str = "0a1b2c3d-0000-4000-8000-000000000001";
 
-/// Creates a queue in `/` and in `shop`, and a subscription. `ann` has rights only in `/`, and `bob` only in `shop`.
+/// Creates a queue in `/` and in `shop`, and a subscription. `ann` has rights only in `/`, and
+/// `bob` only in `shop`.
 fn set_up_hosts(world: &mut World) {
     world.ask(put_host("shop", None));
     world.declare("orders");
@@ -30,6 +31,7 @@ fn probe(world: &mut World, user: &str, name: &str) -> String {
     let mut core = Core::connect_as(world, user);
     let mut buffer = Vec::new();
     let address = Text::new(name, &mut buffer);
+
     let responses = [
         core.call(world, Packet::QueryQueue { name: address }),
         core.call(world, Packet::QueryAddress { address }),

@@ -63,6 +63,7 @@ fn all_protocols_see_all_nodes_by_priority_and_arrival() {
             );
             mesh.pass(10);
         }
+
         for (node, client) in clients.iter_mut().enumerate() {
             for (selector, expected) in [
                 ("", "4 1 2 3 5 end"),
@@ -73,12 +74,14 @@ fn all_protocols_see_all_nodes_by_priority_and_arrival() {
                 assert_eq!(client.events(mesh), expected);
                 client.ok(mesh, close_consumer(-1));
             }
+
             let stomp = mesh[node].stomp("");
             stomp.write(&mut mesh[node], "SUBSCRIBE id:0 destination:q browser:true");
             mesh.run();
             let frames = stomp.expect(&mut mesh[node], "UNSUBSCRIBE id:0", "4, 1, 2, 3, 5, ");
             assert_eq!(frames[5].get("browser"), "end");
         }
+
         assert_eq!(mesh.depths("q"), [3, 2, 0]);
     });
 }
@@ -108,11 +111,13 @@ fn large_messages_arrive_whole() {
         [A, B, C]
             .into_iter()
             .for_each(|node| send(mesh, node, [message(node)]));
+
         let (c, b) = open(mesh, C, 0);
         assert_eq!(finish(mesh, C, (c, b)), [0, 1, 2]);
         for (node, got) in mesh[C][c].links[b].got.iter().enumerate() {
             assert!(got.bytes.ends_with(&message(node).bytes()[32..]));
         }
+
         let mut client = Client::connect(mesh, B, "b", None);
         client.ok(mesh, browser("", 100));
         assert!(client.events(mesh).ends_with("end"));

@@ -244,10 +244,12 @@ fn another_user_can_reply_but_neither_see_nor_take_the_destination() {
                 format!("Add:{NAME}")
             );
         }
+
         let address = ask(mesh, &mut owner, &mut eve, NAME);
         assert!(address.starts_with("$temp.queue."), "{address}");
         eve.ok(mesh, message(&address, 1));
         assert_eq!(owner.events(mesh), "1");
+
         assert_eq!(
             eve.call(
                 mesh,
@@ -258,6 +260,7 @@ fn another_user_can_reply_but_neither_see_nor_take_the_destination() {
             ),
             DENIED
         );
+
         owner.jms.cut(&mut mesh[A]);
         assert_eq!(eve.events(mesh), "");
         assert_eq!(

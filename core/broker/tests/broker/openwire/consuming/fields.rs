@@ -1,6 +1,8 @@
-//! Consumers, browsers and selectors see the same fields, whichever protocol sent or reads a message.
+//! Consumers, browsers and selectors see the same fields, whichever protocol sent or reads a
+//! message.
 //!
-//! A message is described as text: its fields under their JMS names, and its properties as JMS clients print them.
+//! A message is described as text: its fields under their JMS names, and its properties as JMS
+//! clients print them.
 
 use crate::openwire::client::*;
 use crate::world::{World, in_one};
@@ -113,6 +115,7 @@ fn amqp_message(sent: Sent<'_>, fields: Properties<'_>) -> Vec<u8> {
         absolute_expiry_time: Some(sent.expiration).filter(|at| *at > 0),
         ..fields
     };
+
     write_header(
         &mut out,
         Some(!sent.has_headers),
@@ -121,6 +124,7 @@ fn amqp_message(sent: Sent<'_>, fields: Properties<'_>) -> Vec<u8> {
         None,
         None,
     );
+
     if sent.has_headers {
         write_annotations(&mut out, |map| {
             codec::put_symbol(map.next(), "x-opt-jms-reply-to");
@@ -131,7 +135,9 @@ fn amqp_message(sent: Sent<'_>, fields: Properties<'_>) -> Vec<u8> {
             (Some("order"), Some(TIMESTAMP), Some("text/xml"));
         (fields.group_id, fields.group_sequence) = (Some("g"), Some(3));
     }
+
     fields.encode(&mut out);
+
     codec::put_descriptor(&mut out, Section::ApplicationProperties.code().into());
     ValueWriter::map(&mut out, |map| {
         for (name, value) in sent.properties {
@@ -139,6 +145,7 @@ fn amqp_message(sent: Sent<'_>, fields: Properties<'_>) -> Vec<u8> {
             put_amqp(map.next(), *value);
         }
     });
+
     write_data(&mut out, b"body");
     out
 }
@@ -169,6 +176,7 @@ fn send(world: &mut World, via: Via, sent: Sent<'_>) -> bool {
                 content: Some(b"body"),
                 ..message(sent.to.trim_start_matches("queue://"), 1)
             };
+
             if sent.has_headers {
                 map.put("content-type", Primitive::String("text/xml".into()));
                 (message.correlation_id, message.reply_to) =
@@ -177,6 +185,7 @@ fn send(world: &mut World, via: Via, sent: Sent<'_>) -> bool {
                 (message.group_id, message.group_sequence) = (Some("g".into()), 3);
                 (message.priority, message.persistent) = (7, false);
             }
+
             let mut jms = Jms::connect(world, "sender");
             let result = jms.call(
                 world,
@@ -202,6 +211,7 @@ fn send(world: &mut World, via: Via, sent: Sent<'_>) -> bool {
             for (name, value) in sent.properties {
                 frame += &format!(" {name}:{}", display(*value));
             }
+
             world.stomp("").exchange(world, &(frame + "|body"))[0].summary() == "RECEIPT 1"
         }
     }
@@ -238,6 +248,7 @@ fn seen_over_amqp(view: &MessageView<'_>) -> Seen {
     };
     let annotation = |name| view.message_annotation(name)?.as_text().map(String::from);
     let count = header.delivery_count.unwrap_or(0);
+
     let mut all = seen([
         ("JMSMessageID", fields.message_id.and_then(id)),
         ("JMSCorrelationID", fields.correlation_id.and_then(id)),
@@ -276,6 +287,7 @@ fn seen_over_amqp(view: &MessageView<'_>) -> Seen {
             annotation("x-opt-packhorse-detail").or(annotation("x-opt-packhorse-reason")),
         ),
     ]);
+
     for (name, value) in view.application_properties().unwrap_or_default().iter() {
         let value = match value.data() {
             Data::Boolean(value) => value.to_string(),
@@ -312,6 +324,7 @@ fn seen_over_openwire(message: &Message<'_>) -> Seen {
             message.original_destination.and_then(text),
         ),
     ]);
+
     all.extend(
         message
             .properties()
@@ -332,10 +345,12 @@ fn seen_over_stomp(frame: &packhorse_stomp::Frame) -> Seen {
                 .replace("/topic/", "topic://"),
         )
     };
+
     let mut all: Seen = frame
         .headers()
         .map(|(name, value)| (name.into(), value.into()))
         .collect();
+
     all.extend(seen([
         ("JMSMessageID", header("message-id")),
         ("JMSCorrelationID", header("correlation-id")),
@@ -357,7 +372,8 @@ fn seen_over_stomp(frame: &packhorse_stomp::Frame) -> Seen {
     all
 }
 
-/// Returns the messages that have arrived, and acknowledges none. The connection is cut, so they count as delivered.
+/// Returns the messages that have arrived, and acknowledges none. The connection is cut, so they
+/// count as delivered.
 type Reader = Box<dyn FnOnce(&mut World) -> Vec<Seen>>;
 
 fn subscribe(world: &mut World, via: Via, from: &str, browses: bool, selector: &str) -> Reader {
@@ -372,6 +388,7 @@ fn subscribe(world: &mut World, via: Via, from: &str, browses: bool, selector: &
                 codec::put_string(value, selector);
             });
             let filter = codec::Map::from_encoded(&filter, &Limits::default()).ok();
+
             let distribution_mode = browses.then_some("copy");
             let source = Some(Source {
                 address: Some(from),
@@ -389,6 +406,7 @@ fn subscribe(world: &mut World, via: Via, from: &str, browses: bool, selector: &
             };
             let link = world[client].attach(0, &attach);
             world[client].credit(link, 10);
+
             Box::new(move |world| {
                 world[client].links[link]
                     .got
@@ -407,6 +425,7 @@ fn subscribe(world: &mut World, via: Via, from: &str, browses: bool, selector: &
                     ..consume(from, 10)
                 },
             );
+
             Box::new(move |world| {
                 jms.events(world);
                 jms.messages().iter().map(seen_over_openwire).collect()
@@ -423,6 +442,7 @@ fn subscribe(world: &mut World, via: Via, from: &str, browses: bool, selector: &
                 "SUBSCRIBE\nid:1\nack:client\ndestination:{from}\nbrowser:{browses}\n{selector}\n\0"
             );
             world.pipes[stomp.pipe].to_broker.extend(frame.as_bytes());
+
             Box::new(move |world| {
                 let frames = stomp
                     .exchange(world, "")
@@ -432,8 +452,10 @@ fn subscribe(world: &mut World, via: Via, from: &str, browses: bool, selector: &
             })
         }
     };
+
     let pipe = world.pipes.len() - 1;
     world.run();
+
     Box::new(move |world| {
         world.run();
         let all = reader(world);
@@ -511,6 +533,7 @@ fn headers_and_properties_are_the_same_for_every_pair_of_protocols() {
         ("raw", Primitive::Bytes(&[1, 0xfe]), "'01fe'"),
         ("word", Primitive::String("é😀".into()), "'é😀'"),
     ];
+
     for_each_sender(|world, from| {
         let literals = properties.map(|(_, value, literal)| match from {
             Via::Stomp => format!("'{}'", display(value)),
@@ -524,6 +547,7 @@ fn headers_and_properties_are_the_same_for_every_pair_of_protocols() {
                 .map(|((name, ..), literal)| (*name, literal.as_str())),
         );
         let properties = &properties.map(|(name, value, _)| (name, value));
+
         for (to, queue) in ALL.into_iter().zip(["a", "b", "c"]) {
             assert!(send(
                 world,
@@ -559,8 +583,10 @@ fn absent_headers_have_the_same_defaults_and_redeliveries_the_same_count() {
             }
         ));
         check_browsers(world, "q", DEFAULTS, from);
+
         let timestamp = browse(world, Via::Amqp, "q", "")[0]["JMSTimestamp"].clone();
         check_browsers(world, "q", &[("JMSTimestamp", &timestamp)], from);
+
         let selector = "JMSDestination = 'queue://q' AND JMSDeliveryTime = JMSTimestamp";
         for (earlier, to) in ALL.into_iter().enumerate() {
             let count = (earlier + 1).to_string();
@@ -598,6 +624,7 @@ fn the_id_that_a_browser_shows_selects_the_message() {
             };
             assert!(send_amqp(world, "q", amqp_message(Sent::default(), fields)));
         }
+
         let ids = ALL.map(|to| {
             Vec::from_iter(
                 browse(world, to, "q", "")
@@ -610,6 +637,7 @@ fn the_id_that_a_browser_shows_selects_the_message() {
                 && ids[1][0] == ids[2][0]
                 && (from == Via::Amqp || ids[0][0] == ids[1][0])
         );
+
         for (to, id) in ALL
             .into_iter()
             .zip(&ids)
@@ -648,6 +676,7 @@ fn the_user_id_is_the_same_for_every_reader() {
                         },
                     );
                 }
+
                 check_browsers(world, "q", &[("JMSXUserID", "'ann'")], from);
             },
         );
@@ -667,6 +696,7 @@ fn a_time_to_live_shows_as_an_expiration_unless_it_is_the_default_of_the_queue()
             }
         ));
         check_browsers(world, "q", &[("JMSExpiration", "0")], from);
+
         let at_ms = (world.now.wall_ms + 5000).to_string();
         assert!(send_amqp(
             world,
@@ -694,6 +724,7 @@ fn a_wildcard_subscriber_sees_the_topic_of_each_message() {
             }
         };
         let readers = ALL.map(|to| subscribe(world, to, "topic://t.>", false, selector(to)));
+
         assert!(send(
             world,
             from,
@@ -702,6 +733,7 @@ fn a_wildcard_subscriber_sees_the_topic_of_each_message() {
                 ..Sent::default()
             }
         ));
+
         for (to, reader) in ALL.into_iter().zip(readers) {
             let expected = if to == Via::Amqp {
                 ("topic", "t.eu")
@@ -744,10 +776,12 @@ fn the_topic_survives_a_restart_and_overrides_a_wrong_to() {
                 "topic://t.uk",
                 crate::world::Msg::new(1).length(1_100_000).bytes()
             ));
+
             world.crash(1);
             let mut jms = subscribe_durably(world, "topic://t.>");
             world.pass(0);
             jms.events(world);
+
             let topics: Vec<_> = jms
                 .messages()
                 .iter()
@@ -780,6 +814,7 @@ fn a_dead_letter_names_its_cause_and_the_queue_or_topic_that_it_was_sent_to() {
                 }
             ));
             world.pass(5000);
+
             check_browsers(
                 world,
                 "Expiry",
@@ -789,6 +824,7 @@ fn a_dead_letter_names_its_cause_and_the_queue_or_topic_that_it_was_sent_to() {
                 ],
                 from,
             );
+
             let expected = [
                 ("original-destination", to),
                 ("originalExpiration", &expiration.to_string()),
@@ -800,6 +836,7 @@ fn a_dead_letter_names_its_cause_and_the_queue_or_topic_that_it_was_sent_to() {
                     &format!("{from:?} to {via:?}"),
                 );
             }
+
             let selector = format!(
                 "dlqDeliveryFailureCause IS NOT NULL AND originalExpiration = {expiration} AND JMSDestination = '{to}' \
                  AND \"x-opt-packhorse-reason\" = 'expired'"
@@ -837,6 +874,7 @@ fn a_scheduled_delay_applies_once_unless_it_asks_for_repetition() {
         (&[(period, five)], true),
         (&[(cron, Primitive::String("*".into()))], false),
     ];
+
     for_each_sender(|world, from| {
         for (number, (others, is_accepted)) in cases.into_iter().enumerate() {
             let to = &format!("q{number}");
@@ -854,6 +892,7 @@ fn a_scheduled_delay_applies_once_unless_it_asks_for_repetition() {
                 is_accepted,
                 "{from:?} {others:?}"
             );
+
             if is_accepted {
                 world.pass(2400);
                 assert_eq!(
@@ -861,6 +900,7 @@ fn a_scheduled_delay_applies_once_unless_it_asks_for_repetition() {
                     0,
                     "{from:?} {others:?}"
                 );
+
                 world.pass(200);
                 let selector = "JMSDeliveryTime = JMSTimestamp + 2500";
                 assert_eq!(
@@ -876,6 +916,7 @@ fn a_scheduled_delay_applies_once_unless_it_asks_for_repetition() {
 #[test]
 fn each_openwire_client_gets_strings_in_the_encoding_that_it_reads() {
     const MODIFIED: &[u8] = b"\xed\xa0\xbd\xed\xb8\x80";
+
     for_each_sender(|world, from| {
         let properties = &[("mood", Primitive::String("😀".into()))];
         assert!(send(
@@ -887,6 +928,7 @@ fn each_openwire_client_gets_strings_in_the_encoding_that_it_reads() {
                 ..Sent::default()
             }
         ));
+
         for (name, provider, expected) in [
             ("java", Some("ActiveMQ"), "😀".as_bytes()),
             ("dotnet", None, MODIFIED),
@@ -907,6 +949,7 @@ fn each_openwire_client_gets_strings_in_the_encoding_that_it_reads() {
                     },
                 },
             );
+
             jms.ok(
                 world,
                 ConsumerInfo {
@@ -936,6 +979,7 @@ fn a_jms_client_over_amqp_gets_a_reply_topic_without_a_prefix() {
                 ..Sent::default()
             }
         ));
+
         let capabilities = Symbols::one("queue");
         let default_outcome = Some(Outcome::Released);
         let source = Some(Source {
@@ -946,6 +990,7 @@ fn a_jms_client_over_amqp_gets_a_reply_topic_without_a_prefix() {
         });
         let client = world.client("jms");
         let target = Some(AttachTarget::Target(Target::default()));
+
         let link = world[client].attach(
             0,
             &Attach {
@@ -958,6 +1003,7 @@ fn a_jms_client_over_amqp_gets_a_reply_topic_without_a_prefix() {
         );
         world[client].credit(link, 1);
         world.run();
+
         assert_eq!(
             world[client].links[link].got[0]
                 .view()

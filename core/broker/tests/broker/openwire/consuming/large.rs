@@ -28,6 +28,7 @@ fn send(world: &mut World, via: Via, to: &str, body: &[u8]) {
             let mut bytes = Vec::new();
             let link = world[client].sender(to);
             world.run();
+
             write_data(&mut bytes, body);
             world[client].send(link, bytes);
             world.run();
@@ -41,6 +42,7 @@ fn send(world: &mut World, via: Via, to: &str, body: &[u8]) {
                 deflated.extend(miniz_oxide::deflate::compress_to_vec_zlib(body, 1));
             }
             let content = Some(if compressed { &deflated } else { body });
+
             jms.ok(
                 world,
                 Message {
@@ -60,13 +62,15 @@ fn send(world: &mut World, via: Via, to: &str, body: &[u8]) {
                 .extend([head.as_bytes(), body, b"\0"].concat());
         }
     }
+
     world.pass(0);
 }
 
 /// Returns the bodies that a consumer has received.
 type Bodies = Box<dyn FnOnce(&mut World) -> Vec<Vec<u8>>>;
 
-/// Subscribes with credit for one message. The consumer reads `room` bytes of it, until its bodies are asked for.
+/// Subscribes with credit for one message. The consumer reads `room` bytes of it, until its bodies
+/// are asked for.
 fn subscribe(
     world: &mut World,
     via: Via,
@@ -83,6 +87,7 @@ fn subscribe(
             } else {
                 world[client].receiver(from, 1)
             };
+
             Box::new(move |world| {
                 let bodies = world[client].links[link].got.iter().map(|got| {
                     match got.view().body().next() {
@@ -102,6 +107,7 @@ fn subscribe(
                     ..consume(from, 1)
                 },
             );
+
             Box::new(move |world| {
                 jms.events(world);
                 let inflate = |message: Message<'_>| match message.body(&mut Vec::new(), usize::MAX)
@@ -116,6 +122,7 @@ fn subscribe(
             let stomp = world.stomp("");
             let terms = format!("ack:client activemq.prefetchSize:1 browser:{browses}");
             stomp.write(world, &format!("SUBSCRIBE id:1 destination:{from} {terms}"));
+
             Box::new(move |world| {
                 stomp
                     .exchange(world, "")
@@ -126,9 +133,11 @@ fn subscribe(
             })
         }
     };
+
     let pipe = world.pipes.len() - 1;
     world.pipes[pipe].room = room;
     world.pass(0);
+
     Box::new(move |world| {
         world.pipes[pipe].room = usize::MAX;
         world.pass(0);
@@ -140,6 +149,7 @@ fn subscribe(
 fn slow_consumers_hold_little_memory_and_delay_nobody_for_every_pair_of_protocols() {
     const LENGTH: usize = 12 << 20;
     let body = body(LENGTH);
+
     for from in [Via::Amqp, Via::OpenWire, Via::Compressed, Via::Stomp] {
         for to in [Via::Amqp, Via::OpenWire, Via::Stomp] {
             in_one(
@@ -148,6 +158,7 @@ fn slow_consumers_hold_little_memory_and_delay_nobody_for_every_pair_of_protocol
                     let subscriber = subscribe(world, to, "subscriber", "topic://t", false, 4096);
                     let fast = subscribe(world, to, "fast", "topic://t", false, usize::MAX);
                     send(world, from, "q", &body);
+
                     let before = allocated_bytes();
                     let browser = subscribe(world, to, "browser", "q", true, 4096);
                     let consumer = subscribe(world, to, "consumer", "q", false, 4096);
@@ -156,6 +167,7 @@ fn slow_consumers_hold_little_memory_and_delay_nobody_for_every_pair_of_protocol
                         held < 9 << 20,
                         "{from:?} to {to:?}: two stalled consumers hold {held} bytes"
                     );
+
                     send(world, from, "topic://t", &body);
                     for bodies in [fast, subscriber, browser, consumer] {
                         assert!(bodies(world) == [&body[..]], "{from:?} to {to:?}");

@@ -46,6 +46,7 @@ pub(super) fn log_in(
         ),
         OK
     );
+
     jms.tell(
         &mut mesh[node],
         SessionInfo {
@@ -62,6 +63,7 @@ pub(super) fn log_in(
             ..ProducerInfo::default()
         },
     );
+
     jms
 }
 
@@ -170,6 +172,7 @@ fn one_scan_lists_more_branches_than_a_call_carries() {
         |_, _| {},
         |mesh| {
             let mut owner = connect_at(mesh, 0, "c");
+
             for number in 1..=1_050 {
                 let name = number.to_string();
                 owner.tell(&mut mesh[0], txn(Begin, branch(&name)));
@@ -187,6 +190,7 @@ fn one_scan_lists_more_branches_than_a_call_carries() {
                     mesh[0].run();
                 }
             }
+
             (0..2).for_each(|node| mesh.join(node, "main", "secret"));
             let mut manager = connect_at(mesh, 1, "d");
             assert_eq!(call(mesh, 1, &mut manager, txn(Recover, None)), "1050 xids");
@@ -194,7 +198,8 @@ fn one_scan_lists_more_branches_than_a_call_carries() {
     );
 }
 
-/// Sends a message in a branch without waiting for the begin, as activemq-client does. Returns the end's command id.
+/// Sends a message in a branch without waiting for the begin, as activemq-client does. Returns the
+/// end's command id.
 pub(super) fn send_in_branch(
     mesh: &mut Mesh,
     node: usize,
