@@ -14,17 +14,8 @@ const BEHIND_BROKER: [&str; 5] = ["transactions", "queues", "topology", "context
 const PROTOCOLS: [(&str, &[&str]); 5] = [
     // A connection's output may consist of the engine's buffers.
     ("amqp10", &["core/session/src/frontend.rs"]),
-    // Exchanges route by field tables, whatever the sender's protocol.
-    (
-        "amqp091",
-        &[
-            "core/broker/src/admin/routing.rs",
-            "core/broker/src/frontend/detect.rs",
-            "core/engine/src/topology/",
-            "core/session/src/links/producer/",
-            "core/session/src/services/dead_letters.rs",
-        ],
-    ),
+    // A listener recognizes the protocol by its header.
+    ("amqp091", &["core/broker/src/frontend/detect.rs"]),
     // A subscription may have a Core filter.
     (
         "artemis",
