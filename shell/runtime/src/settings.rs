@@ -181,7 +181,7 @@ pub const SETTINGS: &[Setting] = settings! {
     "transactions.in_doubt_alarm_ms", Kind::Millis(0, YEAR_MS), Value::Number(transactions().in_doubt_alarm_ms), "Time in doubt before an XA branch raises an alarm; 0 disables the alarm";
     "cluster.name", Kind::Text, text(""), "Name of the cluster that this node belongs to; empty for none";
     "cluster.join", Kind::Nodes, Value::List(Vec::new()), "AMQP addresses of nodes to contact first; the list may include this node";
-    "cluster.advertise", Kind::Node, text(""), "Address at which other nodes, and with PostgreSQL also clients that fail over, reach this one; empty for that of the AMQP listener";
+    "cluster.advertise", Kind::Node, text(""), "Address at which other nodes, and clients that fail over, reach this one; empty for that of the AMQP listener";
     "cluster.secret", Kind::Secret, text(""), "Secret that all nodes share; it is never sent or shown";
     "cluster.secret_file", Kind::Text, text(""), "File that holds the secret, instead of cluster.secret";
     "cluster.tls", Kind::Flag, Value::Flag(false), "Connect to other nodes with TLS; implied by an amqps:// address and by cluster.ca_file";

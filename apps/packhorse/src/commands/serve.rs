@@ -74,7 +74,7 @@ pub(crate) struct Serve {
     /// AMQP address of another node of the cluster; repeatable [cluster.join]
     #[arg(long, value_name = "HOST:PORT", num_args = 1..)]
     pub(crate) join: Vec<String>,
-    /// Address at which other nodes, and with --store also clients that fail over, reach this one [cluster.advertise]
+    /// Address at which other nodes, and clients that fail over, reach this one [cluster.advertise]
     #[arg(long, value_name = "HOST:PORT")]
     pub(crate) advertise: Option<String>,
     /// Number of threads that own queues and connections [broker.shards]
