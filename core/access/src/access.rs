@@ -19,7 +19,8 @@ pub enum Resource {
     Link,
 }
 
-/// One user's count of each [`Resource`]. All shards and snapshots share it, which makes the limits exact.
+/// One user's count of each [`Resource`]. All shards and snapshots share it, which makes the limits
+/// exact.
 type Usage = Arc<[AtomicU32; 2]>;
 
 /// One resource of a user. It counts against the user's limit until it is dropped.
@@ -46,7 +47,8 @@ pub struct Access {
 }
 
 impl Access {
-    /// Returns the snapshot that follows this one. `None` keeps the users, so a broker never becomes open again.
+    /// Returns the snapshot that follows this one. `None` keeps the users, so a broker never
+    /// becomes open again.
     #[must_use]
     pub fn updated(&self, users: Option<Users>, policy: Policy) -> Access {
         let users = users.or_else(|| self.users.clone());
@@ -107,7 +109,8 @@ impl Access {
         self.is_open() || self.policy.loopback_guests
     }
 
-    /// Like [`Access::account`], but returns the grants of its groups for a user of an identity provider.
+    /// Like [`Access::account`], but returns the grants of its groups for a user of an identity
+    /// provider.
     pub fn effective_account<'a>(
         &'a self,
         principal: &'a Principal,
@@ -119,7 +122,8 @@ impl Access {
         }
     }
 
-    /// Returns the principal's stored account, if it has one. Fails if its login is no longer valid, or is a provider's.
+    /// Returns the principal's stored account, if it has one. Fails if its login is no longer
+    /// valid, or is a provider's.
     pub fn account(&self, principal: &Principal) -> Result<Option<&User>, Error> {
         match principal {
             Principal::System => Ok(None),
@@ -148,7 +152,8 @@ impl Access {
         Some(account.map_or(Role::User, |user| user.role))
     }
 
-    /// Returns the principal's rights on an address. Beside configured users, a guest has the default permissions.
+    /// Returns the principal's rights on an address. Beside configured users, a guest has the
+    /// default permissions.
     pub fn rights(&self, principal: &Principal, address: &str) -> Rights {
         match (self.effective_account(principal), self.role(principal)) {
             (Ok(Some(user)), _) => user.rights(address),
@@ -198,7 +203,8 @@ impl Access {
         )))
     }
 
-    /// Checks that the principal may publish to the exchange `name`, or make `name` the destination of a binding.
+    /// Checks that the principal may publish to the exchange `name`, or make `name` the destination
+    /// of a binding.
     pub fn authorize_route(&self, principal: &Principal, name: &str) -> Result<(), Error> {
         if self.is_granted(principal, Right::Send, name)
             || self.is_granted(principal, Right::Route, name)
@@ -264,9 +270,11 @@ impl Access {
         )))
     }
 
-    /// Checks the sender that a message names: a user may name only itself, and a guest may name no user.
+    /// Checks the sender that a message names: a user may name only itself, and a guest may name no
+    /// user.
     pub fn check_user_id(&self, principal: &Principal, user_id: &[u8]) -> Result<(), Error> {
-        // An external user may leave out its provider's prefix, unless the rest names somebody else.
+        // An external user may leave out its provider's prefix, unless the rest names somebody
+        // else.
         if let Principal::External(user) = principal
             && user_id == user.name_at_provider().as_bytes()
             && !self.is_reserved_name(user_id)
@@ -289,7 +297,8 @@ impl Access {
         Err(ErrorKind::Denied.error(format!("the user-id of a message {rule}, got {shown:?}")))
     }
 
-    /// Returns whether `user_id` names an account, or has the prefix of a configured identity provider.
+    /// Returns whether `user_id` names an account, or has the prefix of a configured identity
+    /// provider.
     fn is_reserved_name(&self, user_id: &[u8]) -> bool {
         let Ok(name) = str::from_utf8(user_id) else {
             return false;

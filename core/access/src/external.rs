@@ -1,4 +1,5 @@
-//! Users who have no account here. An identity provider authenticates them, and their groups give them a role and rights.
+//! Users who have no account here. An identity provider authenticates them, and their groups give
+//! them a role and rights.
 
 use crate::user::check_name;
 use crate::{Access, Error, ErrorKind, Principal, Role, User};
@@ -134,7 +135,8 @@ impl PartialEq for ExternalUser {
 impl Eq for ExternalUser {}
 
 impl Access {
-    /// Returns the provider that must check a password. An account takes precedence over the directory.
+    /// Returns the provider that must check a password. An account takes precedence over the
+    /// directory.
     pub fn provider_for(&self, user: &str, password: &str) -> Option<Provider> {
         // A JSON Web Token has three parts in Base64, of which the first starts with `{"`.
         let is_token =

@@ -1,11 +1,13 @@
 //! Who may do what: users, roles, permissions and limits (`docs/operations/users.md`).
 //!
-//! [`Users`] is what operators edit and what is stored. [`Access`] is an immutable snapshot of it that answers the
-//! questions of shards and of the management API. Nothing here hashes a password or knows a protocol.
+//! [`Users`] is what operators edit and what is stored. [`Access`] is an immutable snapshot of it
+//! that answers the questions of shards and of the management API. Nothing here hashes a password
+//! or knows a protocol.
 //!
-//! Start at [`Access::authorize`], which checks one [`Right`] of a [`Principal`]. A login becomes a principal in two
-//! steps: [`Access::attempt`] prepares an [`Attempt`] for the shell to check, and [`Access::conclude`] takes the [`Verdict`].
-//! A user of an identity [`Provider`] has no account, and gets its rights from [`Group`]s.
+//! Start at [`Access::authorize`], which checks one [`Right`] of a [`Principal`]. A login becomes a
+//! principal in two steps: [`Access::attempt`] prepares an [`Attempt`] for the shell to check, and
+//! [`Access::conclude`] takes the [`Verdict`]. A user of an identity [`Provider`] has no account,
+//! and gets its rights from [`Group`]s.
 
 mod access;
 mod external;
@@ -64,7 +66,8 @@ impl ErrorKind {
     }
 }
 
-/// Quotes a word of a suggested command, so that pasting the command into a shell runs nothing else.
+/// Quotes a word of a suggested command, so that pasting the command into a shell runs nothing
+/// else.
 pub fn shell_word(text: &str) -> String {
     let is_safe = |c: char| c.is_alphanumeric() || "._-/@".contains(c);
     if text.chars().all(is_safe) {

@@ -113,9 +113,9 @@ impl Access {
         channel.loopback || channel.encrypted || self.policy().allow_plaintext
     }
 
-    /// Returns whether to offer a mechanism. Clients pick the strongest offer and do not fall back, so one that is
-    /// bound to fail is withheld: EXTERNAL for a certificate without a user, and SCRAM where any name is welcome
-    /// or a provider or an imported hash may need the password.
+    /// Returns whether to offer a mechanism. Clients pick the strongest offer and do not fall back,
+    /// so one that is bound to fail is withheld: EXTERNAL for a certificate without a user, and
+    /// SCRAM where any name is welcome or a provider or an imported hash may need the password.
     pub fn offers(&self, mechanism: Mechanism, channel: &Channel) -> bool {
         let is_enabled = !self.is_open() && self.policy().mechanisms.contains(&mechanism);
         match mechanism {
@@ -138,7 +138,8 @@ impl Access {
     pub fn attempt(&self, channel: &Channel, user: &str, proof: Proof) -> Attempt {
         let user = scram::normalize(user).into_owned();
 
-        // The decoy is computed for known users too, so that timing does not reveal which users exist.
+        // The decoy is computed for known users too, so that timing does not reveal which users
+        // exist.
         let secret = self.users().map_or(&[0; 32], |users| users.secret());
         let decoy = PasswordHash {
             argon2id: String::new(),
@@ -187,7 +188,8 @@ impl Access {
         Some(answer.and_then(|identity| self.admit_identity(provider, &identity)))
     }
 
-    /// Describes a failed attempt for the log. An unknown name is omitted, because it may be a misplaced password.
+    /// Describes a failed attempt for the log. An unknown name is omitted, because it may be a
+    /// misplaced password.
     pub fn describe_failure(&self, attempt: &Attempt) -> String {
         if let Some(Err(error)) = self.conclude_external(attempt) {
             return error.text;

@@ -49,7 +49,8 @@ impl Principal {
         }
     }
 
-    /// Returns the verified user name, and the groups of an external user, for [`crate::Access::principal_from_node`].
+    /// Returns the verified user name, and the groups of an external user, for
+    /// [`crate::Access::principal_from_node`].
     pub fn for_other_node(&self) -> Option<String> {
         if let Principal::External(user) = self {
             Some(user.with_groups())
@@ -58,7 +59,8 @@ impl Principal {
         }
     }
 
-    /// Returns when the login ends, in milliseconds since 1970. Whoever keeps a principal must enforce that.
+    /// Returns when the login ends, in milliseconds since 1970. Whoever keeps a principal must
+    /// enforce that.
     pub fn expires_ms(&self) -> Option<i64> {
         if let Principal::External(user) = self {
             user.expires_ms
@@ -76,11 +78,13 @@ impl Principal {
         std::array::from_fn(|at| digest[at])
     }
 
-    /// Returns the client name of this principal's transactions. A prepare stores it, and so stores the owner.
+    /// Returns the client name of this principal's transactions. A prepare stores it, and so stores
+    /// the owner.
     pub fn client_name(&self, client_id: &Arc<str>) -> Arc<str> {
         let owner = match self.user() {
             Some(user) => &**user,
-            // An empty owner keeps a client id that starts with the mark from naming an owner of its choice.
+            // An empty owner keeps a client id that starts with the mark from naming an owner of
+            // its choice.
             None if client_id.starts_with(OWNER_MARK) => "",
             None => return client_id.clone(),
         };

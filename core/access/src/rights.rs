@@ -58,12 +58,14 @@ pub enum Right {
     Delete,
     /// Purge or change the queue, and decide other users' XA branches in it.
     Manage,
-    /// Publish to the exchange of this name, and bind the queue or exchange. [`Right::Send`] allows that too.
+    /// Publish to the exchange of this name, and bind the queue or exchange. [`Right::Send`] allows
+    /// that too.
     Route,
 }
 
 impl Right {
-    /// The rights that `all` stands for. They allow everything, so they need not include [`Right::Route`].
+    /// The rights that `all` stands for. They allow everything, so they need not include
+    /// [`Right::Route`].
     pub const ALL: &[Right] = &[
         Right::Send,
         Right::Receive,

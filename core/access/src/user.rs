@@ -23,7 +23,8 @@ pub struct PasswordHash {
 }
 
 impl PasswordHash {
-    /// The prefix of a hash that was imported from RabbitMQ, which follows in base64. Its SCRAM verifier matches nothing.
+    /// The prefix of a hash that was imported from RabbitMQ, which follows in base64. Its SCRAM
+    /// verifier matches nothing.
     pub const IMPORTED: &str = "$rabbitmq$";
 }
 
@@ -80,7 +81,8 @@ pub struct User {
 }
 
 impl User {
-    /// Returns the rights that the role gives on every address, and the permissions that add to them.
+    /// Returns the rights that the role gives on every address, and the permissions that add to
+    /// them.
     fn base_rights_and_permissions(&self) -> (Rights, Option<&BTreeMap<Pattern, Rights>>) {
         match (self.role, &self.permissions) {
             (Role::Admin, _) => (Rights::of(Right::ALL), None),
@@ -92,7 +94,8 @@ impl User {
 
     /// Returns the user's rights on an address.
     ///
-    /// `send` that is granted for exactly `amq.default` applies to every queue of that virtual host.
+    /// `send` that is granted for exactly `amq.default` applies to every queue of that virtual
+    /// host.
     pub fn rights(&self, address: &str) -> Rights {
         let granted = self.granted_rights(address);
         if !granted.contains(Right::Send) && self.sends_by_default_exchange(address) {
@@ -101,7 +104,8 @@ impl User {
         granted
     }
 
-    /// Returns whether `send` on the default exchange of the address's virtual host lets the user send to the address.
+    /// Returns whether `send` on the default exchange of the address's virtual host lets the user
+    /// send to the address.
     fn sends_by_default_exchange(&self, address: &str) -> bool {
         let (Role::User, Some(permissions)) = (self.role, &self.permissions) else {
             return false;
@@ -163,7 +167,8 @@ impl User {
         self.role == Role::User && self.permissions.is_none()
     }
 
-    /// Adds rights. The first grant replaces the default permissions, which would otherwise make it meaningless.
+    /// Adds rights. The first grant replaces the default permissions, which would otherwise make it
+    /// meaningless.
     pub fn grant(&mut self, pattern: Pattern, rights: Rights) -> Result<(), Error> {
         self.check_takes_permissions()?;
 
@@ -173,7 +178,8 @@ impl User {
         Ok(())
     }
 
-    /// Removes rights that were granted under exactly this pattern. Fails if that would change nothing.
+    /// Removes rights that were granted under exactly this pattern. Fails if that would change
+    /// nothing.
     pub fn revoke(&mut self, pattern: &Pattern, rights: Rights) -> Result<(), Error> {
         self.check_takes_permissions()?;
 

@@ -22,7 +22,8 @@ impl Users {
         }
     }
 
-    /// Returns the key from which the SCRAM salts of unknown users derive, so that they survive a restart.
+    /// Returns the key from which the SCRAM salts of unknown users derive, so that they survive a
+    /// restart.
     pub fn secret(&self) -> &Key {
         &self.secret
     }

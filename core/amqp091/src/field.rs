@@ -2,7 +2,8 @@
 
 use crate::Error;
 
-/// A type with an AMQP 0-9-1 encoding. `read` advances its input, and `write` appends to its output.
+/// A type with an AMQP 0-9-1 encoding. `read` advances its input, and `write` appends to its
+/// output.
 pub(crate) trait Field<'a>: Sized {
     fn read(input: &mut &'a [u8]) -> Result<Self, Error>;
     fn write(&self, out: &mut Vec<u8>);
@@ -69,7 +70,8 @@ impl<'a> Field<'a> for &'a [u8] {
     }
 }
 
-/// A boolean in a table, where it takes a whole byte. The flags of a method are packed into bits instead.
+/// A boolean in a table, where it takes a whole byte. The flags of a method are packed into bits
+/// instead.
 impl Field<'_> for bool {
     fn read(input: &mut &[u8]) -> Result<bool, Error> {
         Ok(u8::read(input)? != 0)

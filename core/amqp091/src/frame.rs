@@ -7,7 +7,8 @@ use crate::{Error, Method, Properties};
 pub const PROTOCOL_HEADER: &[u8; 8] = b"AMQP\0\0\x09\x01";
 /// The lowest limit on frames that peers can agree on.
 pub const MIN_FRAME_BYTES: usize = 4096;
-/// The bytes of a frame beside its payload: the type (1), the channel (2), the payload's length (4) and the end marker (1).
+/// The bytes of a frame beside its payload: the type (1), the channel (2), the payload's length (4)
+/// and the end marker (1).
 pub const FRAME_OVERHEAD: usize = 8;
 
 const METHOD_FRAME: u8 = 1;
@@ -36,8 +37,8 @@ impl<'a> Frame<'a> {
     /// Takes a frame and its channel off `input`, unless it is incomplete.
     ///
     /// # Errors
-    /// If the frame is malformed, or as soon as its payload is known to exceed `max_bytes`. Like RabbitMQ, this does not
-    /// count the overhead, because some clients do not.
+    /// If the frame is malformed, or as soon as its payload is known to exceed `max_bytes`. Like
+    /// RabbitMQ, this does not count the overhead, because some clients do not.
     #[inline]
     pub fn decode(
         input: &mut &'a [u8],

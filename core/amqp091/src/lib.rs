@@ -1,10 +1,12 @@
 //! A codec for AMQP 0-9-1 with RabbitMQ's extensions and field types, for both roles.
 //!
-//! It does no I/O. Decoded values borrow their input, and nothing allocates but the caller's output buffer.
+//! It does no I/O. Decoded values borrow their input, and nothing allocates but the caller's output
+//! buffer.
 //!
-//! Start at [`Frame::decode`]. A [`Frame`] carries a [`Method`], a content header with [`Properties`], or a part of a body.
-//! Arguments and headers are a [`Table`] of [`Value`]s. Methods, properties and value types are each one list in their
-//! module, from which a macro generates the type and its codec.
+//! Start at [`Frame::decode`]. A [`Frame`] carries a [`Method`], a content header with
+//! [`Properties`], or a part of a body. Arguments and headers are a [`Table`] of [`Value`]s.
+//! Methods, properties and value types are each one list in their module, from which a macro
+//! generates the type and its codec.
 
 mod field;
 mod frame;

@@ -9,7 +9,8 @@ use crate::{Error, Table};
 /// CLASS_ID METHOD_ID Name (RESERVED_TYPE) { arguments [flags] later arguments };
 /// ```
 ///
-/// A reserved first argument is skipped when read, and written as its default. The flags are booleans that share one byte.
+/// A reserved first argument is skipped when read, and written as its default. The flags are
+/// booleans that share one byte.
 macro_rules! methods {
     ($($class:literal $id:literal $name:ident $(($reserved:ty))?
         $({ $($field:ident: $type:ty),* $([$($flag:ident),+] $($late:ident: $late_type:ty),*)? })?;)*) => {

@@ -3,7 +3,8 @@
 use crate::field::{Field, read_short, write_short};
 use crate::{Error, Table};
 
-/// Generates [`Properties`] and its codec from one row per property, in wire order: `BIT name: type = read, write;`.
+/// Generates [`Properties`] and its codec from one row per property, in wire order:
+/// `BIT name: type = read, write;`.
 ///
 /// On the wire, 16 flag bits say which properties are present, and the values of those follow.
 macro_rules! properties {

@@ -14,7 +14,8 @@ pub struct Table<'a>(pub &'a [u8]);
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Array<'a>(pub &'a [u8]);
 
-/// Generates [`Value`] and its codec from one row per simple type: the tag on the wire, the variant and its content.
+/// Generates [`Value`] and its codec from one row per simple type: the tag on the wire, the variant
+/// and its content.
 macro_rules! values {
     ($($(#[$doc:meta])* $tag:literal $name:ident($type:ty),)*) => {
         /// A value in a table or an array.
@@ -129,7 +130,8 @@ impl<'a> Value<'a> {
         std::iter::from_fn(move || Value::read(&mut rest).ok())
     }
 
-    /// Validates the content of a table or an array, which may nest `levels_left` deep, counting itself.
+    /// Validates the content of a table or an array, which may nest `levels_left` deep, counting
+    /// itself.
     fn check(self, levels_left: usize) -> Result<(), Error> {
         let (Value::Table(Table(mut rest)) | Value::Array(Array(mut rest))) = self else {
             return Ok(());

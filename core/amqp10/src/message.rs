@@ -678,6 +678,7 @@ impl Layout {
                     exactly(value, section, |cursor| Header::read_fields(cursor, parsed))?;
                 self.has_header = true;
             }
+
             Section::DeliveryAnnotations => {
                 keys::check(value, section, Keys::Annotations, Bounds::skipped(limits))?;
                 self.delivery_annotations = span;
@@ -686,6 +687,7 @@ impl Layout {
                 keys::check(value, section, Keys::Annotations, parsed)?;
                 self.message_annotations = span;
             }
+
             Section::Properties => {
                 let properties = exactly(value, section, |cursor| {
                     Properties::read_fields(cursor, parsed)
@@ -694,11 +696,13 @@ impl Layout {
                 self.has_group = properties.group_id.is_some();
                 self.properties = span;
             }
+
             _ => {
                 keys::check(value, section, Keys::Properties, parsed)?;
                 self.application_properties = span;
             }
         }
+
         Ok(())
     }
 }

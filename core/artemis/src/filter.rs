@@ -68,7 +68,8 @@ fn words(mut text: &str) -> impl Iterator<Item = &str> {
 
 /// Translates a Core filter into a JMS selector.
 fn core_to_jms(filter: &str) -> String {
-    // Unless the filter tests the delivery mode, a literal such as 'DURABLE' is the value of some property.
+    // Unless the filter tests the delivery mode, a literal such as 'DURABLE' is the value of some
+    // property.
     let tests_delivery_mode = words(filter).any(|word| word == DURABLE_HEADER);
     let literals: &[Synonym] = if tests_delivery_mode {
         &DELIVERY_MODES
@@ -98,7 +99,8 @@ fn jms_to_core(selector: &str) -> String {
         .collect()
 }
 
-/// Splits a filter that ends with the `noLocal` term into the selector before that term and the connection id in it.
+/// Splits a filter that ends with the `noLocal` term into the selector before that term and the
+/// connection id in it.
 fn split_no_local(filter: &str) -> Option<(&str, &str)> {
     let (before, after) = filter.rsplit_once(NO_LOCAL)?;
     let selector = if before.is_empty() {
@@ -148,7 +150,8 @@ impl Filter {
         self.with_no_local(self.selector.clone())
     }
 
-    /// Returns whether a filter's text must be stored in order to show every client the same text again.
+    /// Returns whether a filter's text must be stored in order to show every client the same text
+    /// again.
     pub fn is_ambiguous(text: &str) -> bool {
         let filter = Filter::parse(text);
         let is_blank = !filter.selector.is_empty() && filter.selector.trim().is_empty();
@@ -202,7 +205,8 @@ pub struct SubscriptionName {
 }
 
 impl SubscriptionName {
-    /// Reads `[CLIENT.]NAME`, with dots escaped by a backslash. Any other text is a name as a whole.
+    /// Reads `[CLIENT.]NAME`, with dots escaped by a backslash. Any other text is a name as a
+    /// whole.
     pub fn parse(queue: &str, durable: bool) -> SubscriptionName {
         let escaped = if durable {
             queue

@@ -1,10 +1,12 @@
 //! A codec for Core, the native protocol of ActiveMQ Artemis, for both roles and without I/O.
 //!
-//! A client sends [`HANDSHAKE`], and then both sides send frames: a length, a packet type, a channel and the packet's fields.
-//! Decoded packets borrow from the input. No value nests, and no stated count is trusted for an allocation.
+//! A client sends [`HANDSHAKE`], and then both sides send frames: a length, a packet type, a
+//! channel and the packet's fields. Decoded packets borrow from the input. No value nests, and no
+//! stated count is trusted for an allocation.
 //!
-//! Start at [`Frame::decode`] and the list of [`Packet`]s. Each field implements [`Wire`]. A [`Message`] has a body and a
-//! [`Header`] with [`Properties`]. [`Filter`] and [`SubscriptionName`] translate between the terms of Core and those of JMS.
+//! Start at [`Frame::decode`] and the list of [`Packet`]s. Each field implements [`Wire`]. A
+//! [`Message`] has a body and a [`Header`] with [`Properties`]. [`Filter`] and [`SubscriptionName`]
+//! translate between the terms of Core and those of JMS.
 
 mod filter;
 pub mod fuzz;

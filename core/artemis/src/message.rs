@@ -72,7 +72,8 @@ pub struct Message<'a> {
     pub header: Header<'a>,
 }
 
-/// The size of a frame's length, type and channel. The length that a message states for its body includes it.
+/// The size of a frame's length, type and channel. The length that a message states for its body
+/// includes it.
 pub(crate) const FRAME_HEADER_BYTES: u32 = 13;
 
 impl<'a> Wire<'a> for Message<'a> {

@@ -42,7 +42,8 @@ records! {
     /// A request for a consumer or a browser.
     NewConsumer<'a> { id: i64, queue: Text<'a>, filter: Option<Text<'a>>, browses: bool, responds: bool, priority: i32 }
 
-    /// A description of a queue. A client repeats it after a reconnect, unless the queue is durable.
+    /// A description of a queue. A client repeats it after a reconnect, unless the queue is
+    /// durable.
     QueueInfo<'a> {
         exists: bool, durable: bool, temporary: bool, consumers: i32, messages: i64, filter: Option<Text<'a>>,
         address: Option<Text<'a>>, name: Option<Text<'a>>, auto_create: bool, auto_created: bool, purges: bool, routing: i8,
@@ -157,9 +158,11 @@ impl Wire<'_> for BodyEnd {
     }
 }
 
-/// Generates [`Packet`] and its codec from one row per packet: `TYPE | ALIAS Name { fields in wire order }`.
+/// Generates [`Packet`] and its codec from one row per packet:
+/// `TYPE | ALIAS Name { fields in wire order }`.
 ///
-/// An alias is another packet type that starts with the same fields. It is decoded, but never encoded.
+/// An alias is another packet type that starts with the same fields. It is decoded, but never
+/// encoded.
 macro_rules! packets {
     ($($code:literal $(| $alias:literal)* $name:ident $({ $($field:ident: $type:ty),* })?,)*) => {
         /// A packet. `responds` says whether the sender wants a response.
@@ -306,6 +309,7 @@ impl Packet<'_> {
                 ..
             } => responds.then_some(correlation),
             Commit { correlation } => correlation.0,
+
             Metadata { responds, .. }
             | CreateAddress { responds, .. }
             | CreateQueue { responds, .. }
@@ -315,6 +319,7 @@ impl Packet<'_> {
             }
             | Acknowledge { responds, .. }
             | AcknowledgeOne { responds, .. } => responds.then_some(UNCORRELATED),
+
             Confirmed { .. }
             | Start
             | SendLarge { .. }

@@ -1,9 +1,11 @@
-//! The start of a packet that carries a body, so that a server can take a large body off it as it arrives.
+//! The start of a packet that carries a body, so that a server can take a large body off it as it
+//! arrives.
 
 use crate::Wire;
 use crate::message::FRAME_HEADER_BYTES;
 
-/// The types of [`Packet::Send`](crate::Packet::Send) and [`Packet::SendChunk`](crate::Packet::SendChunk).
+/// The types of [`Packet::Send`](crate::Packet::Send) and
+/// [`Packet::SendChunk`](crate::Packet::SendChunk).
 const SEND: u8 = 71;
 const SEND_CHUNK: u8 = 73;
 
@@ -31,7 +33,8 @@ impl SendStart {
         input.len() < SendStart::BYTES && matches!(input.get(4), None | Some(&(SEND | SEND_CHUNK)))
     }
 
-    /// Decodes the start of a frame. Returns `None` for any other packet, and if the body does not fit into the frame.
+    /// Decodes the start of a frame. Returns `None` for any other packet, and if the body does not
+    /// fit into the frame.
     #[inline]
     pub fn decode(mut input: &[u8]) -> Option<SendStart> {
         let frame_length = size_of::<u32>() + u32::get(&mut input).ok()? as usize;

@@ -279,9 +279,11 @@ const MODIFIED_UTF8_FROM: u32 = 9;
 /// The number of code units from which a `String` is encoded as a [`Text`].
 const TEXT_FROM: u32 = 0xfff;
 
-/// A Java `String`: its number of UTF-16 code units, then one of three encodings that depends on that number.
+/// A Java `String`: its number of UTF-16 code units, then one of three encodings that depends on
+/// that number.
 ///
-/// A short string is its code units with the high byte first, a medium one is modified UTF-8, and a long one is a [`Text`].
+/// A short string is its code units with the high byte first, a medium one is modified UTF-8, and a
+/// long one is a [`Text`].
 impl Wire<'_> for String {
     fn get(input: &mut &[u8]) -> Result<Self, Error> {
         let count = u32::get(input)?;
@@ -308,7 +310,8 @@ impl Wire<'_> for String {
     }
 }
 
-/// Appends a 16-bit length and Java's modified UTF-8, which encodes each surrogate separately and NUL as two bytes.
+/// Appends a 16-bit length and Java's modified UTF-8, which encodes each surrogate separately and
+/// NUL as two bytes.
 fn put_modified_utf8(text: &str, out: &mut Vec<u8>) {
     let mut bytes = Vec::new();
     for unit in text.encode_utf16() {

@@ -264,6 +264,7 @@ impl Executor<'_> {
                     "only queue commands can run as a user".into(),
                 ))
             }
+
             Command::Network(NetworkCommand::Catalog) => {
                 self.continue_on(REGISTRY, ClusterMail::Report(id).into())
             }
@@ -282,6 +283,7 @@ impl Executor<'_> {
                 );
                 Ok(None)
             }
+
             Command::Topics(command) => self.run_topic_command(id, &user, command),
             Command::QueueList { after, limit } => {
                 Ok(Some(self.list_queues(&user, after.as_deref(), limit)))
@@ -295,6 +297,7 @@ impl Executor<'_> {
                 self.move_messages(id, &user, from, to, limit)
             }
             Command::QueueChange { name, limits } => self.change_limits(id, &name, limits),
+
             Command::TxList {
                 after,
                 states,
@@ -303,6 +306,7 @@ impl Executor<'_> {
                 self.list_branches(after, &states, limit),
             ))),
             Command::TxLocals { limit } => Ok(Some(Reply::Transactions(self.list_locals(limit)))),
+
             Command::Messages { queue, command } => {
                 self.on_message_command(id, &user, queue, command)
             }
@@ -318,6 +322,7 @@ impl Executor<'_> {
                 let spans = self.cx.spans.as_mut().map(std::mem::take);
                 Ok(Some(Reply::Spans(spans.unwrap_or_default())))
             }
+
             Command::TxShow { xid } => self.show_branch(&xid),
             Command::TxPart {
                 txn,
@@ -337,6 +342,7 @@ impl Executor<'_> {
             Command::Network(
                 NetworkCommand::ResolveConflicts { .. } | NetworkCommand::Management(_),
             ) => REGISTRY,
+
             // Another node may just have deleted the queue, which only the registry's catalog
             // shows.
             Command::QueueDelete { name, .. }
@@ -344,6 +350,7 @@ impl Executor<'_> {
             {
                 REGISTRY
             }
+
             Command::Network(_) | Command::Survey(_) | Command::TakeSpans => here,
             Command::QueueList { .. } | Command::QueuesPaused(_) | Command::DeadLetterQueues => {
                 here
@@ -355,6 +362,7 @@ impl Executor<'_> {
             }
             Command::Topics(_) | Command::Publish { .. } => REGISTRY,
             Command::TxPart { queue, .. } => self.cx.outbox.owner(*queue),
+
             // An insert creates a missing queue, and any shard can request that.
             Command::Messages {
                 queue,

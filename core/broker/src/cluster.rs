@@ -112,8 +112,10 @@ impl Cluster {
                 self.membership.set_neighbors(from, nodes);
                 self.update_members(cx);
             }
+
             ClusterFrame::Call(call) => calls::on_call(cx, Some(from), call),
             ClusterFrame::Response(response) => self.calls.on_response(cx, response),
+
             ClusterFrame::Forward {
                 connection,
                 circuit,
@@ -130,6 +132,7 @@ impl Cluster {
                     send(cx, to, forwarded);
                 }
             }
+
             ClusterFrame::Forwarded {
                 connection,
                 circuit,
@@ -142,6 +145,7 @@ impl Cluster {
                 self.circuits
                     .on_segment(cx, &self.membership, hop, circuit, segment);
             }
+
             frame => self.replication.on_frame(cx, from, frame),
         }
     }

@@ -109,6 +109,7 @@ impl Reconciler<'_> {
                 self.topology.set_evicting(id, false);
                 self.on_step_done(id, Some(is_used));
             }
+
             DefinitionsMail::Updated(id) => self.write_record(id, Change::Explicit),
             DefinitionsMail::Idle(id) => self.on_idle(id),
             DefinitionsMail::SetSettings(id, own, choosers) => {
@@ -119,6 +120,7 @@ impl Reconciler<'_> {
                         .send(REGISTRY, DefinitionsMail::Done { id, is_used: true }.into());
                 }
             }
+
             DefinitionsMail::CheckUse { id, check, visited } => {
                 steps::check_use(self.cx, self.queues, self.links, id, check, visited)
             }

@@ -1,6 +1,7 @@
 //! Chooses the front end of a connection, and calls it.
 //!
-//! The shard sees only [`AnyFrontend`], which `detect` constructs. `test.rs` is a minimal front end.
+//! The shard sees only [`AnyFrontend`], which `detect` constructs. `test.rs` is a minimal front
+//! end.
 
 mod any;
 mod detect;

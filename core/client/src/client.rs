@@ -266,6 +266,7 @@ impl Client {
         now_ms: u64,
     ) -> Result<Event<'i>, Failure> {
         use engine::Event as E;
+
         Ok(match event {
             E::SaslMechanisms(frame) => {
                 self.log_in(frame.decode().sasl_server_mechanisms)?;
@@ -288,6 +289,8 @@ impl Client {
                 self.answer_challenge(challenge)?;
                 Event::Other
             }
+
+            // The connection and its sessions.
             E::Opened(frame) => Event::Opened(frame),
             E::SessionBegun {
                 session,
@@ -330,6 +333,8 @@ impl Client {
                 token,
                 reason: Reason::Fault(fault),
             },
+
+            // Links. The client refuses those that the broker initiates.
             E::Attach(attach) if !attach.answer => {
                 let _ = self.connection.refuse_link(attach.link, &NOT_WANTED);
                 Event::Other
@@ -354,6 +359,7 @@ impl Client {
                 if !answered {
                     let _ = self.connection.detach(link, closed, None);
                 }
+
                 let refused = self.refused.iter().position(|other| *other == link);
                 if let Some(at) = refused {
                     self.refused.swap_remove(at);
@@ -374,6 +380,8 @@ impl Client {
                     reason: Reason::Fault(fault),
                 })
             }
+
+            // Flow control.
             E::Credit {
                 link,
                 token,
@@ -404,6 +412,8 @@ impl Client {
             } => Event::Room {
                 session: Some(session),
             },
+
+            // Deliveries and their outcomes.
             E::Transfer(transfer) => Event::Message(transfer),
             E::Disposition {
                 session,
@@ -419,6 +429,7 @@ impl Client {
                 self.connection.take_outcomes(&mut self.outcomes);
                 Event::Confirmed
             }
+
             E::Closed { error, answered } => {
                 if !answered {
                     let _ = self.connection.close(None, now_ms);

@@ -58,6 +58,7 @@ impl Client {
         let coordinator = Coordinator {
             capabilities: Symbols::from_slice(wanted),
         };
+
         let attach = Attach {
             name: options.name,
             role: Role::Sender,

@@ -223,6 +223,7 @@ impl Fields for MessageFields<'_> {
                 .overlay
                 .and_then(|overlay| self.added_property(overlay, name))
                 .unwrap_or_else(|| self.property(name)),
+
             Field::DeliveryMode => {
                 let is_persistent =
                     self.head.persistent() || self.head.flags.has(HeadFlags::DURABLE_SAID);
@@ -233,10 +234,12 @@ impl Fields for MessageFields<'_> {
                 };
                 Value::Text(mode.into())
             }
+
             Field::Priority => Value::Integer(self.head.shown_priority().min(9).into()),
             Field::Redelivered => Value::Bool(self.deliveries > 0),
             Field::DeliveryCount => Value::Integer(i64::from(self.deliveries) + 1),
             Field::Destination => self.destination(),
+
             Field::Expiration if let Some(location) = self.location => {
                 Value::Integer(derived::expiration(
                     &self.head,
@@ -244,6 +247,7 @@ impl Fields for MessageFields<'_> {
                     location.wall_offset_ms,
                 ))
             }
+
             Field::MessageId => match (self.stored(field), self.location) {
                 (Value::Null, Some(Location { broker, entry, .. })) => {
                     let mut buffer = String::new();
@@ -252,6 +256,7 @@ impl Fields for MessageFields<'_> {
                 }
                 (id, _) => id,
             },
+
             _ => self.stored(field),
         }
     }

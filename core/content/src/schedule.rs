@@ -174,8 +174,8 @@ impl Schedule {
         self.repeat > 0 || self.cron.is_some()
     }
 
-    /// Returns the delay for the message's head. A message that repeats always has one, by which
-    /// the broker notices it.
+    /// Returns the delay for the message's head. It is at least 1 ms for a repeating message,
+    /// because the broker looks for a schedule only in delayed messages.
     pub(crate) fn head_delay_ms(&self) -> u64 {
         let minimum_ms = if self.repeats() { 1 } else { 0 };
         self.delay_ms.max(minimum_ms)

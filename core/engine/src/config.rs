@@ -216,6 +216,7 @@ impl Config {
             u64::from(self.max_frame_before_open_bytes),
             512..=1 << 20,
         )?;
+
         check_range("limits.max_links", u64::from(self.max_links), 1..=1 << 20)?;
         check_range(
             "limits.max_sessions",
@@ -232,12 +233,14 @@ impl Config {
             self.link_credit_bytes,
             1..=1 << 40,
         )?;
+
         check_range("limits.memory_bytes", self.memory_bytes, 16 << 20..=1 << 50)?;
         check_range(
             "limits.max_output_bytes",
             self.max_output_bytes as u64,
             64 << 10..=1 << 30,
         )?;
+
         check_range(
             "limits.idle_timeout_ms",
             u64::from(self.idle_timeout_ms),

@@ -133,6 +133,7 @@ impl Greeting {
                 "turn it off in the load balancer, or for a messaging port add its address to proxy.trusted",
             ),
         };
+
         format!("the client speaks {name}, but this port serves {served}; {advice}")
     }
 }

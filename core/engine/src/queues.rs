@@ -593,6 +593,7 @@ impl QueueSet {
             QueuesMail::Topics(mail) => self.subscriptions(cx, topology).on_topics_mail(mail),
             QueuesMail::Target(mail) => self.subscriptions(cx, topology).on_target_mail(mail),
             QueuesMail::Round(mail) => self.copier().on_mail(cx, mail),
+
             QueuesMail::Create(queue) => self.create(cx, topology, queue),
             QueuesMail::CreateTemporary(new) => self.create_temporary(cx, topology, new),
             // This link did not create the destination, so it must not delete it.
@@ -607,6 +608,7 @@ impl QueueSet {
                     );
                 }
             }
+
             QueuesMail::DeadLetterRole {
                 queue,
                 is_dead_letter_queue,
@@ -624,6 +626,7 @@ impl QueueSet {
                 }
             }
             QueuesMail::NoProducers(id) => self.delete_if_unused(cx, id),
+
             QueuesMail::ConnectionClosed(connection) => self
                 .backpressure
                 .overflows
@@ -633,6 +636,7 @@ impl QueueSet {
                     .overflows
                     .release_producer(cx, &mut self.driver.slots, link)
             }
+
             QueuesMail::PrefixRead(key, start) => {
                 if let Some(is_read) = self.driver.prefixes.on_read(cx, key, start) {
                     self.driver.change(cx, key.queue, |queue, turn, out| {
@@ -640,6 +644,8 @@ impl QueueSet {
                     });
                 }
             }
+
+            // The steps of an entry's relocation to another queue.
             QueuesMail::Route(from) => self.driver.route_relocation(cx, topology, from),
             QueuesMail::Reserve { from, to, entry } => {
                 self.driver.reserve_position(cx, from, to, entry)

@@ -400,6 +400,7 @@ impl Topology {
                     self.on_redeclared(cx, &name);
                 }
             }
+
             TopologyMail::Create {
                 address,
                 from,
@@ -414,6 +415,7 @@ impl Topology {
                     cx.outbox.send(from, refusal);
                 }
             }
+
             TopologyMail::Refused {
                 address,
                 user,
@@ -425,6 +427,7 @@ impl Topology {
                     self.waiters.insert(address, waiters);
                 }
             }
+
             TopologyMail::Creator { id, user } => self.creators.insert(id, user),
             TopologyMail::Created(queue) => self.insert(cx, &queue),
             TopologyMail::Subscription(id, binding) => self.define_subscription(cx, id, binding),
@@ -580,18 +583,21 @@ impl Topology {
                 (Waiter::Link(link), Err(error)) => {
                     cx.outbox.answer(link, Answer::Ended(error.clone()))
                 }
+
                 (Waiter::DeadLetter(entry), Ok(_)) => {
                     cx.outbox.post(Body::Queues(QueuesMail::Route(entry)))
                 }
                 (Waiter::DeadLetter(entry), Err(_)) => {
                     cx.outbox.post(Body::Queues(QueuesMail::NotReserved(entry)))
                 }
+
                 (Waiter::Advert(session, advert), _) => cx
                     .outbox
                     .post(Body::Lanes(LanesMail::Resolved(session, advert))),
                 (Waiter::Relay(link), _) => cx.outbox.post(Body::Links(
                     LinksMail::DestinationCreated(link, result.err().cloned().map(Box::new)),
                 )),
+
                 (Waiter::Receipt(receipt), Ok(queue)) if cx.must_propagate(queue.id) => {
                     cx.when_propagated(queue.id, None, Due::Settled(receipt))
                 }
@@ -601,6 +607,7 @@ impl Topology {
                 (Waiter::Receipt(receipt), Err(error)) => cx
                     .outbox
                     .answer(receipt.link, receipt.refusal(error.clone())),
+
                 (Waiter::Nobody, _) => {}
                 (Waiter::Command(id), _) => {
                     let result = result.cloned().map_err(Error::clone);

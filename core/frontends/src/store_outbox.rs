@@ -84,12 +84,14 @@ impl StoreOutbox {
     ) {
         match event {
             _ if self.stopped => {}
+
             OutboxEvent::Offer => match broker.unknown_topic(&address) {
                 Some(name) => self
                     .requests
                     .push_back((address, OutboxRequest::LookUp(name.to_string()))),
                 None => self.open(broker, address),
             },
+
             OutboxEvent::Found { queue, topic } => match broker.unknown_topic(&address) {
                 // The store knows a topic that this broker does not have yet. Copy the topic and
                 // close the offer. The store offers the address again later.
@@ -102,12 +104,14 @@ impl StoreOutbox {
                 }
                 _ => self.open(broker, address),
             },
+
             OutboxEvent::Rows(rows) => {
                 let Some(&link) = self.links.get(&address) else {
                     return;
                 };
                 self.update(broker, link, |feed, broker| feed.publish(broker, rows));
             }
+
             OutboxEvent::TopicRows(rows, nodes) => {
                 let Some(&link) = self.links.get(&address) else {
                     return;
@@ -285,6 +289,7 @@ impl Feed {
                 *unanswered -= last - first + 1
             }
             (Answer::Rejected { tag, error }, state, _) => state.on_refused(tag, error),
+
             (Answer::Producer(signal), state, Some(producer)) => {
                 self.credit = broker
                     .on_signal(producer, &TxnWork::default(), signal, self.credit)
@@ -298,6 +303,7 @@ impl Feed {
                     }
                 }
             }
+
             (Answer::Ended(error), ..) => {
                 self.end = Some(FeedEnd {
                     error: refusal(error),

@@ -229,6 +229,7 @@ impl Decoder {
             at += 1;
             let key = Key::from_number(byte & !SET)
                 .ok_or_else(|| format!("unknown field, number {}", byte & !SET))?;
+
             let value = match shape(key) {
                 Shape::Flag => Value::Flag(byte & SET != 0),
                 _ if byte & SET != 0 => {
@@ -250,6 +251,7 @@ impl Decoder {
             };
             fields.push(key, value)?;
         }
+
         Ok(())
     }
 
@@ -297,15 +299,18 @@ fn shape(key: Key) -> Shape {
         | Key::Broker
         | Key::Reasons
         | Key::Topic => Shape::Text,
+
         Key::Persistent | Key::Presettled | Key::Filtered | Key::Redelivered | Key::CrcOk => {
             Shape::Flag
         }
         Key::Confirmed | Key::DeliveryFailed | Key::UndeliverableHere | Key::Orderly => Shape::Flag,
         Key::Quiet | Key::Start | Key::Deletes | Key::Commit => Shape::Flag,
+
         Key::Depth | Key::Ready | Key::Acquired | Key::Enqueued | Key::Acknowledged => {
             Shape::Signed
         }
         Key::DeadLettered | Key::Code => Shape::Signed,
+
         Key::PackhorseHistory
         | Key::Pid
         | Key::Incarnation

@@ -79,6 +79,7 @@ pub(crate) fn fields(out: &mut impl Encoder, event: &Event<'_>) {
             put_message(out, message);
             out.text(Key::Reason, reason);
         }
+
         Event::Attach {
             consumer,
             queue,
@@ -111,6 +112,7 @@ pub(crate) fn fields(out: &mut impl Encoder, event: &Event<'_>) {
             out.flag(Key::CrcOk, crc_ok);
             out.optional_number(Key::Tx, tx);
         }
+
         Event::Ack {
             message,
             consumer,
@@ -149,6 +151,7 @@ pub(crate) fn fields(out: &mut impl Encoder, event: &Event<'_>) {
             out.flag_if(Key::UndeliverableHere, undeliverable_here);
             out.optional_number(Key::Tx, tx);
         }
+
         Event::Detach {
             consumer,
             orderly,
@@ -159,6 +162,7 @@ pub(crate) fn fields(out: &mut impl Encoder, event: &Event<'_>) {
             out.flag_if(Key::Confirmed, confirmed);
         }
         Event::Detached { consumer } => out.number(Key::Consumer, u64::from(consumer)),
+
         Event::Drained { queue } => out.text(Key::Queue, queue),
         Event::Counters { queue, counters } => {
             out.text(Key::Queue, queue);
@@ -195,6 +199,7 @@ pub(crate) fn fields(out: &mut impl Encoder, event: &Event<'_>) {
             out.number(Key::Value, value);
             out.number(Key::Most, most);
         }
+
         Event::Purge {
             operation,
             queue,
@@ -217,6 +222,7 @@ pub(crate) fn fields(out: &mut impl Encoder, event: &Event<'_>) {
             out.text(Key::Target, target);
             out.optional_number(Key::Messages, messages);
         }
+
         Event::Browser { consumer, queue } => {
             out.number(Key::Consumer, u64::from(consumer));
             out.text(Key::Queue, queue);
@@ -230,6 +236,7 @@ pub(crate) fn fields(out: &mut impl Encoder, event: &Event<'_>) {
             out.number(Key::Consumer, u64::from(consumer));
             out.flag(Key::CrcOk, crc_ok);
         }
+
         Event::Fault {
             kind,
             target,
@@ -241,6 +248,7 @@ pub(crate) fn fields(out: &mut impl Encoder, event: &Event<'_>) {
         }
         Event::Tick | Event::End => {}
         Event::Clock { wall_ns } => out.number(Key::WallNs, wall_ns),
+
         Event::TxBegin { tx, xid, broker } => {
             out.number(Key::Tx, tx);
             out.optional_text(Key::Xid, xid);
@@ -258,6 +266,7 @@ pub(crate) fn fields(out: &mut impl Encoder, event: &Event<'_>) {
             out.optional_text(Key::Xids, xids);
             out.optional_text(Key::Broker, broker);
         }
+
         Event::Policy {
             delivery_limit,
             client_limit,

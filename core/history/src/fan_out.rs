@@ -187,6 +187,8 @@ impl FanOut {
         let intact = numbers
             .clone()
             .filter(|number| !self.damaged.contains(number));
+
+        // Count what each subscription should have received, and what it did receive.
         let owed: Vec<_> = all
             .clone()
             .map(|subscription| {
@@ -204,10 +206,12 @@ impl FanOut {
                     .count()
             })
             .collect();
+
         let may_be_partial =
             self.has_separate_copies && stored.is_none() && numbers.end - numbers.start == 1;
         let got_all = got == owed;
         let got_none = got.iter().all(|count| *count == 0);
+
         let answer = match stored {
             Some(true) if !got_all => "confirmed",
             Some(false) if !got_none => "refused or rolled back",

@@ -278,6 +278,7 @@ impl Report {
                     .map(|(invariant, n)| format!(r#""{}":{n}"#, invariant.code())),
             )
         };
+
         let total = self.violation_count();
         let invariants = by_code(&self.counts);
         let judged = by_code(&self.judged);
@@ -289,6 +290,7 @@ impl Report {
         );
         let violations = json_list(self.violations.iter().map(Violation::to_json));
         let notes = json_list(self.notes.iter().map(|note| json_string(note)));
+
         let counts =
             format!(r#""invariants":{{{invariants}}},"judged":{{{judged}}},"totals":{{{totals}}}"#);
         format!(

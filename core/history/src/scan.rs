@@ -167,6 +167,7 @@ fn event<'l>(kind: &str, take: &mut FieldReader<'_, 'l>) -> Result<Event<'l>, St
         "sent_unknown" => Event::SentUnknown {
             message: take.message()?,
         },
+
         "attach" => Event::Attach {
             consumer: take.number_u32("consumer")?,
             queue: take.text("queue")?,
@@ -186,6 +187,7 @@ fn event<'l>(kind: &str, take: &mut FieldReader<'_, 'l>) -> Result<Event<'l>, St
             crc_ok: take.flag("crc_ok")?,
             tx: take.optional_number("tx")?,
         },
+
         "ack" => Event::Ack {
             message: take.message()?,
             consumer: take.number_u32("consumer")?,
@@ -209,6 +211,7 @@ fn event<'l>(kind: &str, take: &mut FieldReader<'_, 'l>) -> Result<Event<'l>, St
             undeliverable_here: take.optional_flag("undeliverable_here")?,
             tx: take.optional_number("tx")?,
         },
+
         "detach" => Event::Detach {
             consumer: take.number_u32("consumer")?,
             orderly: take.flag("orderly")?,
@@ -224,6 +227,7 @@ fn event<'l>(kind: &str, take: &mut FieldReader<'_, 'l>) -> Result<Event<'l>, St
             message: take.message()?,
             reason: take.text("reason")?,
         },
+
         "drained" => Event::Drained {
             queue: take.text("queue")?,
         },
@@ -266,6 +270,7 @@ fn event<'l>(kind: &str, take: &mut FieldReader<'_, 'l>) -> Result<Event<'l>, St
             value: take.number("value")?,
             most: take.number("most")?,
         },
+
         "purge" => Event::Purge {
             operation: take.number("operation")?,
             queue: take.text("queue")?,
@@ -278,6 +283,7 @@ fn event<'l>(kind: &str, take: &mut FieldReader<'_, 'l>) -> Result<Event<'l>, St
             target: take.text("target")?,
             messages: take.optional_number("messages")?,
         },
+
         "browser" => Event::Browser {
             consumer: take.number_u32("consumer")?,
             queue: take.text("queue")?,
@@ -287,6 +293,7 @@ fn event<'l>(kind: &str, take: &mut FieldReader<'_, 'l>) -> Result<Event<'l>, St
             consumer: take.number_u32("consumer")?,
             crc_ok: take.flag("crc_ok")?,
         },
+
         "fault" => Event::Fault {
             kind: take.text("kind")?,
             target: take.text("target")?,
@@ -297,6 +304,7 @@ fn event<'l>(kind: &str, take: &mut FieldReader<'_, 'l>) -> Result<Event<'l>, St
             wall_ns: take.number("wall_ns")?,
         },
         "end" => Event::End,
+
         "tx_begin" => Event::TxBegin {
             tx: take.number("tx")?,
             xid: take.optional_text("xid")?,
@@ -329,6 +337,7 @@ fn event<'l>(kind: &str, take: &mut FieldReader<'_, 'l>) -> Result<Event<'l>, St
             commit: take.flag("commit")?,
             code: take.code()?,
         },
+
         "policy" => Event::Policy {
             delivery_limit: take.number_u32("delivery_limit")?,
             client_limit: take.number_u32("client_limit")?,
@@ -351,6 +360,7 @@ fn event<'l>(kind: &str, take: &mut FieldReader<'_, 'l>) -> Result<Event<'l>, St
             message: take.message()?,
             queue: take.text("queue")?,
         },
+
         other => return Err(format!("unknown kind of event `{other}`")),
     })
 }

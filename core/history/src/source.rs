@@ -53,9 +53,11 @@ impl<R: BufRead> Source<R> {
             cut: false,
             decoder: None,
         };
+
         if source.is_binary()? {
             return source.open_binary();
         }
+
         if !source.read_line()? {
             // Tell a header that was cut short from a file that is no history.
             let compared = source.line.len().min(BEGINNING.len());
@@ -66,6 +68,7 @@ impl<R: BufRead> Source<R> {
                 Err(source.error("not a history: it has no first line"))
             };
         }
+
         source.header = source
             .fields
             .header(&source.line)

@@ -432,6 +432,7 @@ impl Index {
     ) -> Result<(), ApplyError> {
         match record {
             Record::Batch { content } => batch.advance(content)?,
+
             Record::Enqueue {
                 queue,
                 sequence,
@@ -443,6 +444,7 @@ impl Index {
                 let stored = content.at(batch.start);
                 self.enqueue(key, head, stored, volatile, unlinks)?;
             }
+
             Record::Acknowledge { queue, ranges } => {
                 if self.is_behind() {
                     self.catch_up_for_entries(queue, ranges.clone(), unlinks)?;
@@ -451,6 +453,7 @@ impl Index {
                     self.acknowledge(queue, ranges, unlinks);
                 }
             }
+
             Record::Redeliver {
                 entry,
                 deliveries,
@@ -465,6 +468,7 @@ impl Index {
                 };
                 self.redeliver(entry.queue, entry.sequence, redelivery);
             }
+
             Record::Relocate {
                 from,
                 to,
@@ -482,6 +486,7 @@ impl Index {
                 };
                 self.relocate(from, to, head, note, unlinks);
             }
+
             Record::DispatchMark {
                 queue,
                 first,
@@ -498,6 +503,7 @@ impl Index {
                 last,
                 at_ms,
             } => self.mark_suspects(queue, first, last, at_ms),
+
             Record::QueueCreate {
                 id,
                 name,
@@ -515,10 +521,12 @@ impl Index {
                     queue.facts.reserved = queue.facts.reserved.max(up_to);
                 }
             }
+
             // Only recovery acts on these: see `Fold::restart` and `Scan`.
             Record::Start { .. } | Record::Stop => {}
             // The log has already added the page with `place_pages`.
             Record::Page { .. } => {}
+
             Record::Producer(numbering) => {
                 self.catch_up_for_deduplication(unlinks)?;
                 let (queue, ..) = &numbering.key;
@@ -531,6 +539,7 @@ impl Index {
                 let exists = self.queues.contains_key(queue);
                 self.transactions.record_duplicate_id(key, at_ms, exists);
             }
+
             Record::Reinsert {
                 entry,
                 head,
@@ -538,6 +547,7 @@ impl Index {
             } => {
                 self.reinsert(entry, head, body.at(batch.start)?, unlinks)?;
             }
+
             Record::Lane(op) => self.apply_lane(op.0, op.1),
             Record::Value(meta) => self.values.apply(*meta),
             Record::Transaction(record) => {
@@ -545,6 +555,7 @@ impl Index {
                 *slice = self.catch_up(*slice, unlinks)?;
             }
         }
+
         Ok(())
     }
 

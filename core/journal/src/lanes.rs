@@ -47,6 +47,7 @@ impl Lanes {
                     );
                 }
             }
+
             LaneOp::Leave {
                 epoch,
                 floor,
@@ -62,6 +63,7 @@ impl Lanes {
                     open.handovers.remove(numbers);
                 }
             }
+
             LaneOp::Arrive {
                 epoch,
                 floor,
@@ -72,6 +74,7 @@ impl Lanes {
                 }
                 return origins;
             }
+
             LaneOp::Close { up_to } => {
                 if let Some(lane) = self.lanes.get_mut(&id) {
                     lane.open.retain(|open| open.epoch > up_to);
@@ -81,6 +84,7 @@ impl Lanes {
                 self.lanes.remove(&id);
             }
         }
+
         Vec::new()
     }
 

@@ -347,9 +347,11 @@ fn put_op(out: &mut Vec<u8>, op: &Op, bodies: &Content<'_>, large: &mut Vec<Larg
             }
             put_message(out, code::REINSERT, 0, *entry, head, content, bodies);
         }
+
         Op::Lane(op) => lanes::put_lane(out, op.0, &op.1),
         Op::Meta(meta) => lanes::put_value(out, meta),
         Op::Acknowledge { .. } => unreachable!("acknowledgements are encoded in runs"),
+
         Op::Redeliver {
             entry,
             deliveries,
@@ -365,6 +367,7 @@ fn put_op(out: &mut Vec<u8>, op: &Op, bodies: &Content<'_>, large: &mut Vec<Larg
             }
             close(out, start);
         }
+
         Op::Relocate {
             from,
             to,
@@ -380,6 +383,7 @@ fn put_op(out: &mut Vec<u8>, op: &Op, bodies: &Content<'_>, large: &mut Vec<Larg
             put_u32(out, *attempts);
             put_overlay(out, overlay);
         }),
+
         Op::DispatchMark {
             queue,
             first,
@@ -402,6 +406,7 @@ fn put_op(out: &mut Vec<u8>, op: &Op, bodies: &Content<'_>, large: &mut Vec<Larg
         } => put_record(out, code::EXACT_MARK, 0, |out| {
             put_u64s(out, &[queue.0, *first, *last, *at_ms])
         }),
+
         Op::QueueCreate {
             id,
             name,
@@ -425,6 +430,7 @@ fn put_op(out: &mut Vec<u8>, op: &Op, bodies: &Content<'_>, large: &mut Vec<Larg
         Op::Reserve { queue, up_to } => put_record(out, code::META, meta::RESERVE, |out| {
             put_u64s(out, &[queue.0, *up_to])
         }),
+
         Op::Producer {
             queue,
             producer,
@@ -450,6 +456,7 @@ fn put_op(out: &mut Vec<u8>, op: &Op, bodies: &Content<'_>, large: &mut Vec<Larg
             out.extend_from_slice(&id.0);
             put_u64(out, *at_ms);
         }),
+
         Op::TxOps(_)
         | Op::TxDrop { .. }
         | Op::Commit(_)
@@ -473,9 +480,11 @@ fn put_message(
 ) {
     let in_file = matches!(content, Stored::Large { .. });
     let start = open(out, code, flags | flag_if(in_file, LARGE));
+
     put_u64(out, key.queue.0);
     put_u64(out, key.sequence);
     put_head(out, head);
+
     match content {
         Stored::Body(body) => {
             bodies.put(out, body);
@@ -486,6 +495,7 @@ fn put_message(
             put_u64(out, *length);
         }
     }
+
     close(out, start);
 }
 
@@ -739,11 +749,13 @@ fn decode(code: u8, flags: u8, body: &[u8]) -> Result<Record<'_>, Malformed> {
         code::BATCH => Record::Batch {
             content: reader.u32()?,
         },
+
         code::ENQUEUE | code::REINSERT => {
             let queue = QueueId(reader.u64()?);
             let sequence = reader.u64()?;
             let head = read_head(&mut reader)?;
             let content = read_content(&mut reader, flags & LARGE != 0)?;
+
             if code == code::REINSERT {
                 return Ok(Record::Reinsert {
                     entry: EntryKey { queue, sequence },
@@ -759,6 +771,7 @@ fn decode(code: u8, flags: u8, body: &[u8]) -> Result<Record<'_>, Malformed> {
                 volatile: flags & VOLATILE != 0,
             }
         }
+
         code::ACKNOWLEDGE => Record::Acknowledge {
             queue: QueueId(reader.u64()?),
             ranges: Ranges::new(reader)?,
@@ -781,6 +794,7 @@ fn decode(code: u8, flags: u8, body: &[u8]) -> Result<Record<'_>, Malformed> {
             attempts: reader.u32()?,
             overlay: Box::new(read_overlay(&mut reader)?),
         },
+
         code::DISPATCH_MARK if flags & CLEARS_MARKS != 0 => Record::ClearMarks {
             queue: QueueId(reader.u64()?),
         },
@@ -795,6 +809,7 @@ fn decode(code: u8, flags: u8, body: &[u8]) -> Result<Record<'_>, Malformed> {
             last: reader.u64()?,
             at_ms: reader.u64()?,
         },
+
         code::META => decode_meta(flags, reader)?,
         code::PRODUCER => {
             let key = (
@@ -815,6 +830,7 @@ fn decode(code: u8, flags: u8, body: &[u8]) -> Result<Record<'_>, Malformed> {
                 at_ms,
             })
         }
+
         code::DUPLICATE_ID => {
             let key = (
                 QueueId(reader.u64()?),
@@ -825,6 +841,7 @@ fn decode(code: u8, flags: u8, body: &[u8]) -> Result<Record<'_>, Malformed> {
                 at_ms: reader.u64()?,
             }
         }
+
         code::LANE_OPEN..=code::LANE_FORGET => {
             Record::Lane(lanes::read_lane(code, flags, &mut reader)?)
         }
@@ -863,6 +880,7 @@ fn decode_meta(kind: u8, mut reader: Reader<'_>) -> Result<Record<'_>, Malformed
             queue: QueueId(reader.u64()?),
             up_to: reader.u64()?,
         },
+
         meta::START => {
             let _run = reader.u64()?;
             let jump = reader.u64()?;
@@ -976,6 +994,7 @@ pub(crate) fn read_overlay(reader: &mut Reader<'_>) -> Result<Overlay, Malformed
             leaving: reason & LEAVING != 0,
         })),
     };
+
     Ok(Overlay {
         annotations,
         dead_letter,

@@ -143,6 +143,7 @@ impl<'a> Inspection<'a> {
     ) -> Result<Findings, JournalError> {
         let is_wanted =
             |id: &QueueId| only.is_none_or(|name| self.fold.queue_name(*id).as_str() == name);
+
         for id in self.fold.queue_ids().filter(is_wanted).collect::<Vec<_>>() {
             let is_complete = self.walk(&[id], &mut |fold, item| {
                 let queue = fold.queue_name(id);
@@ -164,10 +165,12 @@ impl<'a> Inspection<'a> {
                     Item::Large(_) => true,
                 })
             })?;
+
             if !is_complete {
                 break;
             }
         }
+
         Ok(self.finish())
     }
 

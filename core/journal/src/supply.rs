@@ -522,6 +522,7 @@ impl Supply {
                 job,
             } => {
                 job.running = false;
+
                 // A failure of either of the last two steps, which both sync, ends the log.
                 let can_abandon = job.steps.len() >= 2;
                 match result {
@@ -540,12 +541,14 @@ impl Supply {
                     Err(error) => return Err(error),
                 }
             }
+
             Next::Full { job, .. } => {
                 job.running = false;
                 result?;
             }
             Next::Idle | Next::Ready(_) => unreachable!("nothing was running for the next segment"),
         }
+
         Ok(())
     }
 

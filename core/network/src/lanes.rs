@@ -229,6 +229,7 @@ impl Lanes {
             topology,
             queues,
         } = host;
+
         match mail {
             LanesMail::Configure(options) => {
                 let before = std::mem::replace(&mut cx.network, options);
@@ -239,10 +240,12 @@ impl Lanes {
                 }
                 self.review();
             }
+
             LanesMail::HomeWanted(name, node) => homes::request(cx, name, node),
             LanesMail::HomeYielded(name, node) => homes::hand_over(cx, name, node),
             LanesMail::HomeChanged(name, node) => self.on_home_changed(host, name, node),
             LanesMail::RemoteHome(queue, is_remote) => cx.remote_homes.set(queue, is_remote),
+
             LanesMail::Draining(draining) => {
                 self.shared.draining = draining;
                 self.shared.homes.maintain_arbiter(cx, draining);
@@ -256,6 +259,7 @@ impl Lanes {
                 self.topics.set_standing(standing);
                 queues.publisher().set_routing(cx, routing);
             }
+
             LanesMail::Propagate(acknowledgement) => {
                 self.topics.propagation.hold(cx, queues, acknowledgement)
             }
@@ -267,10 +271,12 @@ impl Lanes {
                 cx.send_when_durable(REGISTRY, Body::Lanes(LanesMail::SyncStored { from, relay }))
             }
             LanesMail::SyncStored { from, relay } => self.on_sync_stored(cx, from, relay),
+
             LanesMail::Missed(nodes) => self.on_missed(host, &nodes),
             LanesMail::TopicsChanged(pattern) => self.route_topics(host, &pattern),
             LanesMail::PairingsChanged(ids) => self.renew_pairings(cx, ids),
             LanesMail::Unsubscribed(key) => self.on_unsubscribed(key),
+
             LanesMail::BridgeRemoved {
                 name,
                 may_be_renamed,
@@ -278,6 +284,7 @@ impl Lanes {
             LanesMail::RemoveBridge(removal) => self.remove_bridge(cx, queues, *removal),
             LanesMail::Defined(defined) => self.topics.defined = Some(defined),
             LanesMail::DiscardStranded(id) => self.discard_stranded(cx, queues, id),
+
             LanesMail::Received(session, bytes) => self.on_received(host, session, bytes),
             LanesMail::Accepted(session) => self.on_accepted(cx, queues, session),
             LanesMail::Up(session) => {
@@ -292,6 +299,7 @@ impl Lanes {
                 }
             }
             LanesMail::Ending(session) => self.on_ending(cx, session),
+
             LanesMail::Resolved(session, advert) => self.on_resolved(host, session, *advert),
             LanesMail::Lookup(session, advert) => self.on_lookup(host, session, *advert),
             LanesMail::Large(id, event) => self.at(host, id, |queue_lanes, env| {
@@ -300,6 +308,7 @@ impl Lanes {
             LanesMail::Plain(session, id, role, status) => self.at(host, id, |queue_lanes, env| {
                 queue_lanes.on_plain_status(env, session, role, *status)
             }),
+
             LanesMail::Survey(mut survey) => {
                 self.survey(cx, queues, &mut survey);
                 match next_shard(cx) {

@@ -95,11 +95,13 @@ impl Peers {
     /// Handles mail about peers.
     pub fn on_mail(&mut self, cx: &mut Context, mail: PeersMail) {
         self.wake();
+
         match mail {
             PeersMail::Command(id, command) => self.on_command(cx, id, *command),
             PeersMail::Opened(opened) => self.on_opened(cx, *opened),
             PeersMail::Control(session, control) => self.on_control(cx, session, control),
             PeersMail::Up(session) => self.on_up(cx, session),
+
             PeersMail::Heard(session, standing) => {
                 if let Some(connection) = self.connections.get_mut(&session) {
                     connection.standing = Some(standing);
@@ -118,12 +120,14 @@ impl Peers {
                 }
             }
             PeersMail::Closed { session, dial, why } => self.on_closed(cx, session, dial, *why),
+
             // This mail only has to wake the peers.
             PeersMail::InForce => {}
             PeersMail::Forget(node) => self.forget(cx, node),
             PeersMail::Conflict(peer) => {
                 self.conflicts.insert(peer);
             }
+
             PeersMail::BridgeReleased(removal, discarded) => {
                 self.on_bridge_released(cx, &removal, discarded)
             }

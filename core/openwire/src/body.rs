@@ -72,7 +72,8 @@ fn inflate(kind: MessageKind, content: &[u8], limit: usize) -> Result<Vec<u8>, E
         return Err(Error::InflatedTooLarge(limit));
     }
 
-    // The Java client compresses the spare capacity of a bytes message too, so the stream can exceed the stated length.
+    // The Java client compresses the spare capacity of a bytes message too, so the stream can
+    // exceed the stated length.
     let max_bytes = stated_length.unwrap_or(limit);
     let inflated = match decompress_to_vec_zlib_with_limit(reader.rest(), max_bytes) {
         Ok(inflated) => inflated,
@@ -93,7 +94,8 @@ fn inflate(kind: MessageKind, content: &[u8], limit: usize) -> Result<Vec<u8>, E
 pub struct Inflater(Box<InflateState>);
 
 impl Inflater {
-    /// Appends at most `limit` bytes to `out`, and advances `input`. Returns whether the stream has ended.
+    /// Appends at most `limit` bytes to `out`, and advances `input`. Returns whether the stream has
+    /// ended.
     ///
     /// # Errors
     /// [`Error::InvalidCompression`].

@@ -161,7 +161,8 @@ structures! {
     RemoveInfo<'a> = 12 {
         /// What to close.
         object_id: ObjectId<'a>,
-        /// The `broker_sequence_id` of the last message that the application saw; -1 for none, -2 if unknown.
+        /// The `broker_sequence_id` of the last message that the application saw; -1 for none, -2
+        /// if unknown.
         last_delivered_sequence_id: i64,
     }
 

@@ -12,7 +12,8 @@ const FLUSH_COMMAND: u8 = 15;
 /// The size of a frame's size prefix, and of the length that precedes a message's content.
 const LENGTH_BYTES: usize = size_of::<i32>();
 
-/// Returns the length of the first frame in `input`, including its size prefix, once that prefix is complete.
+/// Returns the length of the first frame in `input`, including its size prefix, once that prefix is
+/// complete.
 ///
 /// The caller compares the length with its limit before it buffers the frame.
 ///
@@ -103,7 +104,8 @@ impl MessageDispatch<'_> {
     /// # Panics
     /// If there is no message, or if the frame has 2 GiB or more.
     pub fn encode_advisory(&self, subject: Command<'_>, out: &mut Vec<u8>) {
-        // `Message` cannot hold an arbitrary command. So encode the frame without one, and splice the subject in.
+        // `Message` cannot hold an arbitrary command. So encode the frame without one, and splice
+        // the subject in.
         let message = Message {
             data_structure: None,
             ..self.message.expect("a message")
@@ -115,7 +117,8 @@ impl MessageDispatch<'_> {
         let mut plain = Vec::new();
         Frame::new(dispatch).encode(&mut plain);
 
-        // The content is followed by the properties and the data structure, which take one byte each if absent.
+        // The content is followed by the properties and the data structure, which take one byte
+        // each if absent.
         let without_properties = Message {
             marshalled_properties: None,
             ..message
@@ -132,8 +135,8 @@ impl MessageDispatch<'_> {
         });
     }
 
-    /// Encodes the frame for a message whose content of `length` bytes is sent separately. Appends what precedes the
-    /// content to `out`, and returns what follows it.
+    /// Encodes the frame for a message whose content of `length` bytes is sent separately. Appends
+    /// what precedes the content to `out`, and returns what follows it.
     ///
     /// # Panics
     /// If there is no message, or if the frame has 2 GiB or more.
@@ -166,7 +169,8 @@ fn overwrite_length(out: &mut [u8], offset: usize, length: usize) {
     out[offset..offset + LENGTH_BYTES].copy_from_slice(&length.to_be_bytes());
 }
 
-/// Generates [`Command`], its codec and its `From` conversions from the structures that are commands.
+/// Generates [`Command`], its codec and its `From` conversions from the structures that are
+/// commands.
 macro_rules! commands {
     ($($name:ident $(<$life:lifetime>)?,)*) => {
         /// Any command.

@@ -48,7 +48,8 @@ structures! {
         value: Text<'a>,
     }
 
-    /// Identifies a message by its producer and that producer's sequence number. It displays as the `JMSMessageID`.
+    /// Identifies a message by its producer and that producer's sequence number. It displays as the
+    /// `JMSMessageID`.
     MessageId<'a> = 110 {
         /// The id that applications see, if the message came from another protocol.
         text_view: Option<Text<'a>>,
@@ -195,7 +196,8 @@ impl<'a> Nullable<'a> for Destination<'a> {
 /// A Java exception.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Throwable<'a> {
-    /// A Java peer instantiates this class, so never send a name that came from another peer (CVE-2023-46604).
+    /// A Java peer instantiates this class, so never send a name that came from another peer
+    /// (CVE-2023-46604).
     pub class: Text<'a>,
     /// The exception's text.
     pub message: Option<Text<'a>>,

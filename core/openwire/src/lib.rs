@@ -1,12 +1,14 @@
-//! A codec for OpenWire versions 10 to 12, the protocol of ActiveMQ Classic, for both brokers and clients.
+//! A codec for OpenWire versions 10 to 12, the protocol of ActiveMQ Classic, for both brokers and
+//! clients.
 //!
-//! It implements the loose encoding with a size prefix, and without the cache or stack traces. A peer uses that as soon
-//! as one side asks for it, which [`WireFormatInfo`] does. Decoded values borrow from the input and allocate nothing.
-//! Class names are only text, and object bodies only bytes.
+//! It implements the loose encoding with a size prefix, and without the cache or stack traces. A
+//! peer uses that as soon as one side asks for it, which [`WireFormatInfo`] does. Decoded values
+//! borrow from the input and allocate nothing. Class names are only text, and object bodies only
+//! bytes.
 //!
-//! Start at [`Frame`], which carries one [`Command`]. `commands`, `ids` and `message` declare the structures with their
-//! fields in wire order, and the macros in `wire` derive the codecs from those declarations. A [`Message`] decodes its
-//! [`Body`] and its [`Map`] of properties on demand.
+//! Start at [`Frame`], which carries one [`Command`]. `commands`, `ids` and `message` declare the
+//! structures with their fields in wire order, and the macros in `wire` derive the codecs from
+//! those declarations. A [`Message`] decodes its [`Body`] and its [`Map`] of properties on demand.
 //!
 //! ```
 //! use packhorse_openwire::{Frame, Response, frame_length};

@@ -122,7 +122,8 @@ message! {
     content: Option<&'a [u8]>,
     /// The encoded properties, see [`Message::properties`].
     marshalled_properties: Option<&'a [u8]>,
-    /// The subject of an advisory. Other structures are refused, because they could carry a class name to consumers.
+    /// The subject of an advisory. Other structures are refused, because they could carry a class
+    /// name to consumers.
     data_structure: Option<DestinationInfo<'a>>,
     /// The only consumer that an advisory is for.
     target_consumer_id: Option<ConsumerId<'a>>,
@@ -167,9 +168,11 @@ impl<'a> Message<'a> {
         size.try_into().unwrap_or(i32::MAX)
     }
 
-    /// Appends the stored form: the type code, the fields with an empty content, and then the content.
+    /// Appends the stored form: the type code, the fields with an empty content, and then the
+    /// content.
     ///
-    /// On the wire the properties follow the content, so a selector would have to read all of a large message.
+    /// On the wire the properties follow the content, so a selector would have to read all of a
+    /// large message.
     pub fn store(&self, out: &mut Vec<u8>) {
         self.store_fields(out);
         out.extend_from_slice(self.content.unwrap_or_default());
@@ -179,7 +182,8 @@ impl<'a> Message<'a> {
     pub fn store_fields(&self, out: &mut Vec<u8>) {
         self.kind.write(out);
 
-        // An empty content, unlike an absent one, tells `from_stored` that the content follows the fields.
+        // An empty content, unlike an absent one, tells `from_stored` that the content follows the
+        // fields.
         let mut fields = *self;
         if fields.content.is_some() {
             fields.content = Some(&[]);
@@ -246,7 +250,8 @@ impl<'a> Field<'a> for Blob<'a> {
     }
 }
 
-/// The first fields of a message frame, which are enough to refuse a message that is too large to buffer.
+/// The first fields of a message frame, which are enough to refuse a message that is too large to
+/// buffer.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct MessageStart<'a> {
     /// See [`Frame::command_id`](crate::Frame::command_id).
@@ -262,8 +267,8 @@ pub struct MessageStart<'a> {
 }
 
 impl<'a> MessageStart<'a> {
-    /// Returns where the content lies in a message frame, given the start of the frame. The 32-bit length of the content
-    /// precedes it.
+    /// Returns where the content lies in a message frame, given the start of the frame. The 32-bit
+    /// length of the content precedes it.
     ///
     /// # Errors
     /// As [`MessageStart::decode`].
@@ -288,7 +293,8 @@ impl<'a> MessageStart<'a> {
     /// Decodes the start of a frame, including its size prefix.
     ///
     /// # Errors
-    /// [`Error::Truncated`] if more bytes are needed, and another error if the frame is not a message.
+    /// [`Error::Truncated`] if more bytes are needed, and another error if the frame is not a
+    /// message.
     pub fn decode(bytes: &'a [u8]) -> Result<Self, Error> {
         let mut reader = Reader::new(bytes);
         let _size: i32 = reader.read()?;

@@ -9,7 +9,8 @@ pub const VERSION: i32 = 12;
 pub const MIN_VERSION: i32 = 10;
 
 const MAGIC: &[u8] = b"ActiveMQ";
-/// The options that this codec does not implement. An option takes effect only if both sides enable it.
+/// The options that this codec does not implement. An option takes effect only if both sides enable
+/// it.
 const DISABLED_OPTIONS: [&str; 4] = [
     "TightEncodingEnabled",
     "CacheEnabled",
@@ -22,11 +23,13 @@ const DISABLED_OPTIONS: [&str; 4] = [
 pub struct WireFormatInfo<'a> {
     /// The sender's newest version. The lower of the two applies.
     pub version: i32,
-    /// Milliseconds of silence after which a connection is dead. The lower value applies, and 0 means never.
+    /// Milliseconds of silence after which a connection is dead. The lower value applies, and 0
+    /// means never.
     pub max_inactivity_duration: i64,
     /// Milliseconds before the first check for silence.
     pub max_inactivity_initial_delay: i64,
-    /// The largest frame in bytes, or 0 if not stated. A Java client applies it to the frames that it receives.
+    /// The largest frame in bytes, or 0 if not stated. A Java client applies it to the frames that
+    /// it receives.
     pub max_frame_size: i64,
     /// The sender's product.
     pub provider_name: Option<Text<'a>>,

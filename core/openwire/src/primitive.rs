@@ -72,7 +72,8 @@ impl<'a> Primitive<'a> {
         Ok((value, length))
     }
 
-    /// Appends a string value in standard UTF-8, which is how the Java client reads the values of an outermost map.
+    /// Appends a string value in standard UTF-8, which is how the Java client reads the values of
+    /// an outermost map.
     ///
     /// That client writes them in modified UTF-8, which is all that the .NET and C++ clients read.
     pub fn encode_utf8(value: &str, out: &mut Vec<u8>) {
@@ -146,7 +147,8 @@ impl<'a> Primitive<'a> {
     }
 }
 
-/// The start of a value that may be too long to decode at once: its type, with its length in bytes or items.
+/// The start of a value that may be too long to decode at once: its type, with its length in bytes
+/// or items.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 #[expect(missing_docs, reason = "the variants are named after the Java types")]
 pub enum ValueStart {
@@ -203,7 +205,8 @@ pub struct Map<'a> {
 }
 
 impl<'a> Map<'a> {
-    /// Decodes properties or the content of a map message. No bytes, or a null map, give an empty map.
+    /// Decodes properties or the content of a map message. No bytes, or a null map, give an empty
+    /// map.
     ///
     /// # Errors
     /// Why the map is malformed.
@@ -241,7 +244,8 @@ impl<'a> Map<'a> {
         })
     }
 
-    /// Returns the value of a key. Of repeated keys the last one counts, as it does for a Java consumer.
+    /// Returns the value of a key. Of repeated keys the last one counts, as it does for a Java
+    /// consumer.
     pub fn get(&self, key: &str) -> Option<Primitive<'a>> {
         self.iter()
             .filter(|(name, _)| *name == key)
@@ -293,7 +297,8 @@ impl<'o> MapWriter<'o> {
         }
     }
 
-    /// Counts a new entry and writes its key. Returns the buffer to which its value must be appended.
+    /// Counts a new entry and writes its key. Returns the buffer to which its value must be
+    /// appended.
     fn entry(&mut self, key: Text<'_>) -> &mut Vec<u8> {
         self.count += 1;
         self.out[self.start..][..4].copy_from_slice(&self.count.to_be_bytes());

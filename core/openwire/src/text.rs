@@ -1,4 +1,5 @@
-//! Strings in Java's modified UTF-8, which encodes each UTF-16 unit separately and U+0000 in two bytes.
+//! Strings in Java's modified UTF-8, which encodes each UTF-16 unit separately and U+0000 in two
+//! bytes.
 
 use crate::Error;
 use crate::wire::{Field, Nullable, Reader, write_sized};
@@ -7,7 +8,8 @@ use std::fmt;
 
 /// A borrowed string, either from the wire or made from a `&str` with `into()`.
 ///
-/// A field holds 65,535 encoded bytes. A longer string is cut when it is encoded, see [`Text::fits_field`].
+/// A field holds 65,535 encoded bytes. A longer string is cut when it is encoded, see
+/// [`Text::fits_field`].
 #[derive(Clone, Copy, Default, Eq)]
 pub struct Text<'a>(&'a [u8]);
 
@@ -121,7 +123,8 @@ impl<'a> Nullable<'a> for Text<'a> {
         let length: u16 = reader.read()?;
         let text = Text::from_bytes(reader.take(length.into())?)?;
 
-        // Standard UTF-8 can double in length when it is encoded again, and must still fit in a field then.
+        // Standard UTF-8 can double in length when it is encoded again, and must still fit in a
+        // field then.
         if length <= u16::MAX / 2 || text.fits_field() {
             Ok(text)
         } else {

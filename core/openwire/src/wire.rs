@@ -45,7 +45,8 @@ impl<'a> Reader<'a> {
 
     /// Validates `count` items one level deeper, and returns their bytes.
     ///
-    /// `skip_item` must consume input, so that a false count ends in an error and not in a long loop.
+    /// `skip_item` must consume input, so that a false count ends in an error and not in a long
+    /// loop.
     pub(crate) fn items(
         &mut self,
         count: i32,
@@ -247,8 +248,8 @@ impl<'a, T: Field<'a>> Nullable<'a> for Array<'a, T> {
 /// The command id and response flag, which mean nothing in a command that is nested in another.
 pub(crate) const NESTED_HEADER: [u8; 5] = [0; 5];
 
-/// Declares structures with their type codes, and their fields in wire order. `$header` is what separates the code of a
-/// nested structure from its fields.
+/// Declares structures with their type codes, and their fields in wire order. `$header` is what
+/// separates the code of a nested structure from its fields.
 macro_rules! structures {
     ($header:expr; $(
         $(#[$meta:meta])*

@@ -254,15 +254,19 @@ static TABLE: [[Option<Transition>; Event::VARIANTS.len()]; State::ALL.len()] = 
 const fn decide(state: State, event: Event) -> Option<Transition> {
     use Event as E;
     use State as S;
+
     Some(match (state, event) {
         (S::Staged, E::Durable) => to(state, S::Available),
         (S::Staged, E::Abandon) => gone(state, Reason::Abandoned, Record::None),
+
+        // Delivery and settlement.
         (S::Available, E::Dispatch) => to(state, S::Acquired),
         (S::Acquired, E::Acknowledge) => gone(state, Reason::Acknowledged, Record::Acknowledge),
         (S::Acquired, E::ReturnUnseen) => to(state, S::Available),
         (S::Acquired, E::ReturnModified) => back(state, 0, 0),
         (S::Acquired, E::ReturnSeen) => back(state, 1, 1),
         (S::Acquired | S::Removing, E::ReturnLost) => back(state, 1, 0),
+
         // The entry stays scheduled until the other queue has it.
         (S::Available | S::Removing, E::Divert) => to(state, S::Scheduled),
         (S::Scheduled, E::Stay) => to(state, S::Available),
@@ -271,12 +275,15 @@ const fn decide(state: State, event: Event) -> Option<Transition> {
         (S::Acquired | S::Scheduled, E::DeadLetter) => {
             gone(state, Reason::DeadLettered, Record::Relocate)
         }
+
         // Damage is found when a ready entry is loaded, or when a large message is streamed to its
         // consumer. A relocation does not read the body, and so finds none.
         (S::Available | S::Acquired, E::Damage) => to(state, S::Damaged),
         (S::Available | S::Scheduled | S::Damaged, E::Purge) => {
             gone(state, Reason::Purged, Record::Acknowledge)
         }
+
+        // Transactions.
         (S::Available | S::Acquired, E::Remove) => to(state, S::Removing),
         (S::Staged, E::Commit) => to(state, S::Available),
         (S::Staged, E::Rollback) => gone(state, Reason::Abandoned, Record::None),
@@ -299,16 +306,21 @@ const fn decide(state: State, event: Event) -> Option<Transition> {
             record: Record::Decided,
             ..back(state, 1, 1)
         },
+
+        // Transfers to another broker.
         (S::Available, E::Leave) => to(state, S::Moving),
         (S::Moving, E::Left) => gone(state, Reason::Moved, Record::Acknowledge),
         (S::Moving, E::Reclaim) => to(state, S::Available),
         (S::Moving, E::ReclaimInDoubt) => back(state, 1, 0),
+
+        // Delays and expiry.
         (S::Available, E::Delay) => to(state, S::Scheduled),
         (S::Scheduled, E::Due) => to(state, S::Available),
         (S::Scheduled, E::Expire) => gone(state, Reason::Expired, Record::Relocate),
         (S::Available | S::Scheduled, E::Discard) => {
             gone(state, Reason::Expired, Record::Acknowledge)
         }
+
         (
             S::Staged
             | S::Available

@@ -340,7 +340,8 @@ pub enum Input<'a> {
     RecoveredProducer(Box<RecoveredProducer>),
     /// A duplicate id from before this start, and the broker time of its message, ms.
     RecoveredId(DuplicateId, u64),
-    /// An operation of a branch in doubt from before this start, after all entries.
+    /// An operation of an in-doubt branch, recovered from the store. The caller must pass all
+    /// recovered entries first.
     RecoveredOp(Box<RecoveredOp>),
     /// The queue is deleted, with all its entries. The caller drops the value afterwards.
     Delete,

@@ -89,6 +89,7 @@ impl Settlement<'_, '_> {
     fn verdict(&self, outcome: Outcome) -> Verdict {
         Verdict::Back(match outcome {
             Outcome::Acknowledge => return Verdict::Acknowledged,
+
             Outcome::ReturnUnseen => Return::plain(Event::ReturnUnseen),
             Outcome::ReturnLost { attempted: true } => Return::plain(Event::ReturnSeen),
             Outcome::ReturnLost { attempted: false } => Return::plain(Event::ReturnLost),
@@ -115,6 +116,7 @@ impl Settlement<'_, '_> {
                     ..Return::plain(event)
                 }
             }
+
             // A queue with a redelivery delay retries a failed message instead of rejecting it.
             Outcome::Fail { detail, is_charged }
                 if self.cx.entries.policy().redelivery_delay_ms > 0
@@ -131,6 +133,7 @@ impl Settlement<'_, '_> {
                     ..Return::plain(event)
                 }
             }
+
             // A rejected message stays in a dead-letter queue. Its consumer is excluded, because it
             // would reject the message forever.
             Outcome::Reject { .. } | Outcome::Fail { .. }

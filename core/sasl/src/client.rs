@@ -140,7 +140,8 @@ pub struct Negotiator {
 }
 
 impl Negotiator {
-    /// Chooses the strongest usable mechanism and returns its initial response. `nonce` must be random.
+    /// Chooses the strongest usable mechanism and returns its initial response. `nonce` must be
+    /// random.
     pub fn start<'a>(
         credentials: &Credentials,
         offered: impl IntoIterator<Item = &'a str>,
@@ -195,7 +196,8 @@ impl Negotiator {
         }
     }
 
-    /// Checks the additional data of a successful outcome. After an error, the connection must not be used.
+    /// Checks the additional data of a successful outcome. After an error, the connection must not
+    /// be used.
     pub fn finish(&self, additional_data: Option<&[u8]>) -> Result<(), ClientError> {
         match (&self.state, additional_data) {
             (State::Complete, _) => Ok(()),

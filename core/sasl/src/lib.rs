@@ -1,11 +1,11 @@
 //! SASL mechanisms without I/O: ANONYMOUS, PLAIN, SCRAM-SHA-256 and EXTERNAL.
 //!
-//! A server starts with [`parse`], which turns a client's first message into a [`Claim`] that the server must then verify.
-//! A client starts with [`Negotiator`], which chooses a [`Mechanism`] for its [`Credentials`]. [`scram`] has both sides of
-//! SCRAM.
+//! A server starts with [`parse`], which turns a client's first message into a [`Claim`] that the
+//! server must then verify. A client starts with [`Negotiator`], which chooses a [`Mechanism`] for
+//! its [`Credentials`]. [`scram`] has both sides of SCRAM.
 //!
-//! This crate knows nothing of the broker's model, of sockets or of any protocol's frames. The caller decides which
-//! mechanisms a connection is offered.
+//! This crate knows nothing of the broker's model, of sockets or of any protocol's frames. The
+//! caller decides which mechanisms a connection is offered.
 #![no_std]
 
 extern crate alloc;
@@ -32,7 +32,8 @@ pub enum Mechanism {
 }
 
 impl Mechanism {
-    /// Every mechanism, strongest first. AMQP 1.0 (5.3.3.1) asks a server to offer them in order of preference.
+    /// Every mechanism, strongest first. AMQP 1.0 (5.3.3.1) asks a server to offer them in order of
+    /// preference.
     pub const SUPPORTED: &[Mechanism] = &[
         Mechanism::External,
         Mechanism::ScramSha256,

@@ -1,7 +1,8 @@
 //! SCRAM-SHA-256 (RFC 5802, RFC 7677) without channel binding. The caller supplies all randomness.
 //!
 //! 1. The client names its user and sends a nonce: [`ClientFirst`].
-//! 2. The server extends the nonce, and sends the salt and iteration count of the user's [`Verifier`].
+//! 2. The server extends the nonce, and sends the salt and iteration count of the user's
+//!    [`Verifier`].
 //! 3. The client proves that it knows the password. [`Server::finish`] checks the proof.
 //! 4. The server signs the exchange, which proves that it has the verifier.
 
@@ -39,7 +40,8 @@ pub fn keys_equal(a: &Key, b: &Key) -> bool {
     a.ct_eq(b).into()
 }
 
-/// Applies SASLprep (RFC 4013). A text that it prohibits, such as one with an emoji, is used unchanged.
+/// Applies SASLprep (RFC 4013). A text that it prohibits, such as one with an emoji, is used
+/// unchanged.
 pub fn normalize(text: &str) -> Cow<'_, str> {
     stringprep::saslprep(text).unwrap_or(Cow::Borrowed(text))
 }
@@ -69,7 +71,8 @@ fn derive_keys(password: &str, salt: &[u8], iterations: u32) -> DerivedKeys {
     }
 }
 
-/// `StoredKey` of RFC 5802: the hash of the client key, which is all that a server keeps of that key.
+/// `StoredKey` of RFC 5802: the hash of the client key, which is all that a server keeps of that
+/// key.
 fn stored_key_of(client_key: Key) -> Key {
     Sha256::digest(client_key).into()
 }
@@ -95,7 +98,8 @@ impl Verifier {
         }
     }
 
-    /// Returns a verifier that no password matches. Like a real one, it shows the same salt at each attempt.
+    /// Returns a verifier that no password matches. Like a real one, it shows the same salt at each
+    /// attempt.
     pub fn decoy(secret: &[u8], user: &str) -> Verifier {
         let salt = hmac(secret, user.as_bytes())[..16].into();
         Verifier {
@@ -199,7 +203,8 @@ impl ClientFirst {
         &self.user
     }
 
-    /// Returns the server's state and its challenge. `nonce` must be unpredictable and never repeat.
+    /// Returns the server's state and its challenge. `nonce` must be unpredictable and never
+    /// repeat.
     pub fn challenge(self, verifier: Verifier, nonce: &[u8]) -> (Server, Vec<u8>) {
         self.challenge_with(verifier, &STANDARD.encode(nonce))
     }
@@ -215,7 +220,8 @@ impl ClientFirst {
     }
 }
 
-/// Returns the values of the leading attributes, which must have these prefixes and not be empty. Extensions may follow.
+/// Returns the values of the leading attributes, which must have these prefixes and not be empty.
+/// Extensions may follow.
 fn attributes<'a, const N: usize>(message: &'a str, prefixes: [&str; N]) -> Option<[&'a str; N]> {
     let mut parts = message.split(',');
     let mut values = [""; N];

@@ -456,6 +456,7 @@ impl<'a> Broker<'a> {
                 connection,
                 verdict,
             } => deliver(self, connection, Event::Login(verdict)),
+
             LinksMail::Forwarded { id, request } => self.branches().on_forwarded(id, &request),
             LinksMail::Restricted { user, input } => self.branches().on_restricted(&user, *input),
             LinksMail::Opening { link, step } => {
@@ -463,6 +464,7 @@ impl<'a> Broker<'a> {
                     deliver(self, link.connection, event);
                 }
             }
+
             LinksMail::Backlog { link, signal } => self.resume_backlog(link, signal, deliver),
             LinksMail::DestinationCreated(link, error) => {
                 self.resume_backlog(link, ProducerSignal::DestinationCreated(error), deliver)
@@ -470,12 +472,14 @@ impl<'a> Broker<'a> {
             LinksMail::Served(link, error) => {
                 self.resume_backlog(link, ProducerSignal::Committed(error), deliver)
             }
+
             LinksMail::Declared(link, result) => {
                 deliver(self, link.connection, Event::Declared(result))
             }
             LinksMail::Advisory(connection, delivery) => {
                 deliver(self, connection, Event::Advisory(delivery))
             }
+
             LinksMail::ClientIds(client_id, mail) => {
                 self.links.client_ids.on_mail(self.cx, client_id, mail)
             }
@@ -485,18 +489,22 @@ impl<'a> Broker<'a> {
                 deliver(self, connection, Event::ClientId(event))
             }
             LinksMail::Peer { connection, event } => deliver(self, connection, Event::Peer(event)),
+
             LinksMail::Pause(link, reason) => self.links.pauses.insert(self.cx, link, reason),
             LinksMail::Resume(link, reason) => self.links.pauses.remove(self.cx, link, reason),
             LinksMail::CatchUp(link) => {
                 let resume = LinksMail::Resume(link, Pause::Shard(self.cx.shard()));
                 self.cx.outbox.send(link.shard, Body::Links(resume));
             }
+
             LinksMail::ImplicitXa {
                 user,
                 input,
                 replays,
             } => self.branches().on_implicit(&user, *input, replays),
             LinksMail::Barrier(receipt) => self.cx.when_durable(Due::Settled(receipt)),
+
+            // Changes to the set of queues and to their settings.
             LinksMail::QueueCreated(queue) => {
                 if let Some(created) = self.topology.directory().by_id(queue)
                     && is_system_queue(created.name.as_str())
@@ -520,11 +528,13 @@ impl<'a> Broker<'a> {
             LinksMail::QueueChanged(queue) => self.links.tell_producers(self.cx, queue, || {
                 Answer::Producer(ProducerSignal::SettingsChanged)
             }),
+
             LinksMail::LetterReceived(ids) => self.on_letter_received(ids),
             // The probe asks whether the queue is unused and can be deleted. A binding counts as a
             // use, because it would be deleted with the queue.
             LinksMail::Probe(queue) if self.is_bound(queue) => {}
             LinksMail::Probe(queue) => self.links.pass_probe(self.cx, queue),
+
             LinksMail::CloseOthers { session, but } => {
                 let kept = but.control.connection;
                 for id in self.links.other_connections(session, kept) {

@@ -7,7 +7,8 @@ use std::ops::Range;
 
 /// Headers whose text must match that of other clients, such as the name of a destination.
 ///
-/// Version 1.0 has no escapes, but some clients escape a colon anyway. It is decoded only in these headers.
+/// Version 1.0 has no escapes, but some clients escape a colon anyway. It is decoded only in these
+/// headers.
 const REFERENCE_HEADERS: [&str; 4] = ["destination", "reply-to", "correlation-id", "selector"];
 
 /// Limits on one frame.
@@ -101,7 +102,8 @@ impl Decoder {
     /// Consumes `input` up to the next event, or all of it. Pass the same `frame` each time.
     ///
     /// # Errors
-    /// The input is malformed or exceeds a limit. `frame` then has the headers that were read so far.
+    /// The input is malformed or exceeds a limit. `frame` then has the headers that were read so
+    /// far.
     pub fn next<'a>(
         &mut self,
         input: &mut &'a [u8],
@@ -130,7 +132,8 @@ impl Decoder {
         Ok(None)
     }
 
-    /// Moves input into `self.line`, up to and without the line feed. Returns whether the line is complete.
+    /// Moves input into `self.line`, up to and without the line feed. Returns whether the line is
+    /// complete.
     fn read_line(&mut self, input: &mut &[u8]) -> Result<bool, Error> {
         let end = input.iter().position(|byte| matches!(byte, b'\n' | 0));
         let (piece, rest) = input.split_at(end.map_or(input.len(), |at| at + 1));
@@ -139,7 +142,8 @@ impl Decoder {
         if self.head_bytes > self.limits.head_bytes {
             return Err(Error::HeadTooLarge(self.limits.head_bytes));
         }
-        // Stopping at NUL also refuses a client of a binary protocol at once, although it may never send a line feed.
+        // Stopping at NUL also refuses a client of a binary protocol at once, although it may never
+        // send a line feed.
         if piece.ends_with(&[0]) {
             return Err(Error::NotText);
         }
@@ -213,11 +217,13 @@ impl Decoder {
         Ok(())
     }
 
-    /// Decodes a header's name or value into `frame.text` and returns its place there, or `None` for an undefined escape.
+    /// Decodes a header's name or value into `frame.text` and returns its place there, or `None`
+    /// for an undefined escape.
     fn append_text(&self, text: &str, frame: &mut Frame) -> Option<Range<usize>> {
         let start = frame.text.len();
         match frame.command.syntax(self.version) {
-            // Clients of version 1.0 pad their values, but the version of a `CONNECT` is not known yet.
+            // Clients of version 1.0 pad their values, but the version of a `CONNECT` is not known
+            // yet.
             Version::V1_0 if frame.command == Command::Connect => frame.text.push_str(text),
             Version::V1_0 => frame.text.push_str(text.trim()),
             version => unescape(text, version, &mut frame.text)?,
@@ -234,7 +240,8 @@ impl Decoder {
         }
     }
 
-    /// Returns the next piece of the body, or consumes the NUL that ends the frame. `input` must not be empty.
+    /// Returns the next piece of the body, or consumes the NUL that ends the frame. `input` must
+    /// not be empty.
     fn read_body<'a>(
         &mut self,
         input: &mut &'a [u8],
@@ -275,9 +282,11 @@ fn parse_content_length(text: &str) -> Result<u64, Error> {
         .map_err(|_| Error::InvalidLength(format!("{text:.30}")))
 }
 
-/// Decodes a value that looks escaped although it should not be: go-stomp also escapes `CONNECT` and version 1.0.
+/// Decodes a value that looks escaped although it should not be: go-stomp also escapes `CONNECT`
+/// and version 1.0.
 ///
-/// Returns `None` if the value has no escapes, cannot be the result of escaping, or would contain a line break.
+/// Returns `None` if the value has no escapes, cannot be the result of escaping, or would contain a
+/// line break.
 pub fn guess_unescaped(text: &str) -> Option<String> {
     if !text.contains('\\') || text.contains(':') {
         return None;
@@ -291,7 +300,8 @@ pub fn guess_unescaped(text: &str) -> Option<String> {
     Some(plain)
 }
 
-/// Appends `text` with its escape sequences decoded. Returns `None` at a sequence that `version` does not define.
+/// Appends `text` with its escape sequences decoded. Returns `None` at a sequence that `version`
+/// does not define.
 fn unescape(mut text: &str, version: Version, out: &mut String) -> Option<()> {
     while let Some((plain, rest)) = text.split_once('\\') {
         out.push_str(plain);

@@ -35,7 +35,8 @@ impl<'a> FrameWriter<'a> {
         FrameWriter { end, ..self }
     }
 
-    /// Writes a header. NUL becomes U+FFFD, and in version 1.0 a line break stays visible as its escape sequence.
+    /// Writes a header. NUL becomes U+FFFD, and in version 1.0 a line break stays visible as its
+    /// escape sequence.
     pub fn header(&mut self, name: &str, value: impl Display) -> &mut Self {
         // Writing to memory cannot fail.
         let mut name_writer = EscapingWriter {
@@ -64,7 +65,8 @@ impl<'a> FrameWriter<'a> {
         }
     }
 
-    /// Ends the headers and writes the start of the body. The caller must append the rest and [`FRAME_END`].
+    /// Ends the headers and writes the start of the body. The caller must append the rest and
+    /// [`FRAME_END`].
     pub fn begin_body(&mut self, start: &[u8]) {
         // Also make room for the empty line and the end of the frame.
         self.out.reserve(start.len() + 3);
@@ -122,7 +124,8 @@ impl ServerEncoder {
             .finish(&[]);
     }
 
-    /// Writes an `ERROR`. Before the login, set `lists_versions` to tell the client which versions are supported.
+    /// Writes an `ERROR`. Before the login, set `lists_versions` to tell the client which versions
+    /// are supported.
     pub fn error(
         &self,
         out: &mut Vec<u8>,
@@ -134,7 +137,8 @@ impl ServerEncoder {
             .header("message", text)
             .optional("receipt-id", receipt)
             .optional("version", lists_versions.then_some("1.0,1.1,1.2"))
-            // Without the charset, stompit 1.0 throws an exception that the application cannot catch.
+            // Without the charset, stompit 1.0 throws an exception that the application cannot
+            // catch.
             .header("content-type", "text/plain;charset=utf-8")
             .header("content-length", text.len())
             .finish(text.as_bytes());

@@ -38,7 +38,8 @@ pub enum Command {
     Error,
 }
 
-/// The commands in the order of the variants, which [`Command::name`] relies on. The alias `STOMP` comes last.
+/// The commands in the order of the variants, which [`Command::name`] relies on. The alias `STOMP`
+/// comes last.
 const NAMES: [(&str, Command); 15] = [
     ("CONNECT", Command::Connect),
     ("CONNECTED", Command::Connected),
@@ -70,7 +71,8 @@ impl Command {
             .map(|(_, command)| *command)
     }
 
-    /// Returns the version whose rules apply to the headers. The frames that negotiate a version have no escapes.
+    /// Returns the version whose rules apply to the headers. The frames that negotiate a version
+    /// have no escapes.
     pub(crate) fn syntax(self, version: Version) -> Version {
         if matches!(self, Command::Connect | Command::Connected) {
             Version::V1_0
@@ -132,7 +134,8 @@ impl Frame {
         self.headers.clear();
     }
 
-    /// Sorts the headers by name and keeps the first occurrence of each, as the specification requires.
+    /// Sorts the headers by name and keeps the first occurrence of each, as the specification
+    /// requires.
     pub(crate) fn drop_repeated_headers(&mut self) {
         let text = &self.text;
         self.headers

@@ -90,7 +90,8 @@ impl Frame {
         }
     }
 
-    /// Parses a boolean header as clients spell it. ActiveMQ Classic refuses no value, so an unknown one is `None`.
+    /// Parses a boolean header as clients spell it. ActiveMQ Classic refuses no value, so an
+    /// unknown one is `None`.
     pub fn flag(&self, header: &str) -> Option<bool> {
         let text = self.get(header)?.trim();
         let is_one_of = |words: [&str; 4]| words.iter().any(|word| word.eq_ignore_ascii_case(text));
@@ -125,7 +126,8 @@ impl Frame {
             .ok_or_else(|| HeaderError::invalid("heart-beat", "two numbers of milliseconds", text))
     }
 
-    /// Returns whether a destination without a prefix means a topic, according to the headers that Artemis defines.
+    /// Returns whether a destination without a prefix means a topic, according to the headers that
+    /// Artemis defines.
     pub fn is_multicast(&self) -> Result<bool, HeaderError> {
         let says_multicast = |header| match self.get(header).map(str::trim) {
             Some(kind) if kind.eq_ignore_ascii_case("MULTICAST") => Ok(true),
@@ -146,7 +148,8 @@ impl Frame {
         }
     }
 
-    /// Returns the name of a durable subscription, from the header of ActiveMQ Classic or those of Artemis.
+    /// Returns the name of a durable subscription, from the header of ActiveMQ Classic or those of
+    /// Artemis.
     pub fn durable_name(&self) -> Result<Option<&str>, HeaderError> {
         for header in DURABLE_NAME_HEADERS {
             if let Some(name) = self.identifier(header)? {
@@ -175,7 +178,8 @@ impl Frame {
 pub fn is_composite(text: &str) -> bool {
     let has_scheme = |part: &str| part.starts_with("queue://") || part.starts_with("topic://");
 
-    // After a scheme, a comma separates destinations only if the next part has a scheme or a prefix of its own.
+    // After a scheme, a comma separates destinations only if the next part has a scheme or a prefix
+    // of its own.
     let mut later_parts = text.split(',').skip(1).map(str::trim_start);
     later_parts.any(|part| !has_scheme(text) || has_scheme(part) || part.starts_with('/'))
 }

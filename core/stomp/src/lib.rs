@@ -1,8 +1,9 @@
 //! A codec for STOMP 1.0 to 1.2, for either role and without I/O.
 //!
-//! The [`Decoder`] buffers only a frame's command and headers, in a [`Frame`], and passes its body through. A frame may
-//! therefore be larger than memory. [`FrameWriter`] writes any frame, and [`ServerEncoder`] those of one server connection.
-//! [`Version`] and [`HeartBeat`] are what the two sides negotiate.
+//! The [`Decoder`] buffers only a frame's command and headers, in a [`Frame`], and passes its body
+//! through. A frame may therefore be larger than memory. [`FrameWriter`] writes any frame, and
+//! [`ServerEncoder`] those of one server connection. [`Version`] and [`HeartBeat`] are what the two
+//! sides negotiate.
 //!
 //! Start at [`Decoder::next`]. `headers` then interprets the header values that clients send.
 

@@ -61,7 +61,8 @@ impl HeartBeat {
         })
     }
 
-    /// Returns the header with which the other side accepts these intervals, raising any that is below `min_ms`.
+    /// Returns the header with which the other side accepts these intervals, raising any that is
+    /// below `min_ms`.
     #[must_use]
     pub fn answer(self, min_ms: u64) -> HeartBeat {
         let accept = |ms: u64| if ms == 0 { 0 } else { ms.max(min_ms) };

@@ -250,6 +250,7 @@ fn bodies<S: StoreUnderTest>(
         if loaded.bodies.is_empty() {
             return out;
         }
+
         for LoadedBody { sequence, range } in loaded.bodies {
             assert!(
                 out.last().is_none_or(|(last, _)| *last < sequence),

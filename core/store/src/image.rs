@@ -37,8 +37,9 @@ struct Entry {
     attempts: u32,
     overlay: Option<Box<Overlay>>,
     suspect: Option<Suspect>,
-    /// Whether an in-doubt branch removes this entry. A held entry is not loaded, and dispatch
-    /// marks do not change its counts.
+    /// Whether an in-doubt branch has acknowledged this entry. It cannot be delivered until the
+    /// branch is decided, so reads of bodies skip it and a restart does not raise its delivery
+    /// count.
     held: bool,
     origin: Option<Origin>,
 }
@@ -476,6 +477,7 @@ impl Image {
                 assert!(before.is_none(), "a large message's id is used once");
                 Some(0)
             }
+
             LargeOp::Chunk { id, bytes } => {
                 let file = self.files.get_mut(id)?;
                 file.bytes.extend_from_slice(bytes);
@@ -486,6 +488,7 @@ impl Image {
                 file.synced = true;
                 Some(file.bytes.len() as u64)
             }
+
             LargeOp::Abort { id } => {
                 self.files.remove(id);
                 None

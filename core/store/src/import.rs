@@ -239,6 +239,7 @@ impl<T: ImportTarget> Importer<T> {
                     runs,
                     used_ms: at_ms,
                 } = *producer;
+
                 // The first operation has no number, which registers the producer.
                 let stored = [None].into_iter().chain(numbers(runs).map(Some));
                 self.extend(stored.map(|stored| Op::Producer {
@@ -249,9 +250,11 @@ impl<T: ImportTarget> Importer<T> {
                     at_ms,
                 }))
             }
+
             Recovered::DuplicateId { queue, id, at_ms } => {
                 self.extend([Op::DuplicateId { queue, id, at_ms }])
             }
+
             Recovered::Branch(branch) => self.add_branch(*branch),
             Recovered::Completed {
                 xid,
@@ -259,6 +262,7 @@ impl<T: ImportTarget> Importer<T> {
                 at_ms,
             } => self.add_outcome(xid, committed, at_ms),
             Recovered::Session(session) => self.add_session(*session),
+
             Recovered::Origins { queue, run } => self.add_origins(queue, run),
             Recovered::Page(_) => unreachable!("a migration opens its stores unpaged"),
             Recovered::Lane(lane) => self.add_lane(*lane),

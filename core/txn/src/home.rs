@@ -320,12 +320,15 @@ impl<P> Home<P> {
             Verb::Start | Verb::Join | Verb::Resume if start.is_none() => {
                 answer(to, crate::Code::Invalid, out)
             }
+
+            // Only an operator or the broker itself may use these verbs.
             Verb::OperatorCommit
             | Verb::OperatorRollback
             | Verb::OperatorForget
             | Verb::Force
             | Verb::Lose
             | Verb::Timeout => answer(to, crate::Code::Invalid, out),
+
             _ => {
                 let request = BranchRequest::Xa {
                     to: Some(to),

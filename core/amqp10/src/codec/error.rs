@@ -105,6 +105,7 @@ impl fmt::Display for Fault {
                     "expected type {expected}, got constructor 0x{constructor:02x}"
                 )
             }
+
             Self::Missing => f.write_str("mandatory value is null or missing"),
             Self::BadChoice { expected } => write!(f, "invalid value for {expected}"),
             Self::BadUtf8 => f.write_str("string is not valid UTF-8"),
@@ -113,6 +114,7 @@ impl fmt::Display for Fault {
             Self::BadChar(value) => {
                 write!(f, "char must be a Unicode scalar value, got 0x{value:x}")
             }
+
             Self::SizeTooSmall { size } => {
                 write!(
                     f,
@@ -145,6 +147,7 @@ impl fmt::Display for Fault {
                 )
             }
             Self::TooDeep { limit } => write!(f, "values are nested deeper than {limit} levels"),
+
             Self::BadDescriptor { constructor } => {
                 write!(
                     f,

@@ -272,6 +272,7 @@ pub(crate) fn data<'a>(code: u8, cursor: &mut Cursor<'a>) -> Result<Data<'a>, Fa
         cursor::TRUE => Data::Boolean(true),
         cursor::FALSE => Data::Boolean(false),
         cursor::BOOLEAN => Data::Boolean(cursor.u8()? != 0),
+
         cursor::UBYTE => Data::Ubyte(cursor.u8()?),
         cursor::USHORT => Data::Ushort(cursor.u16()?),
         cursor::UINT => Data::Uint(cursor.u32()?),
@@ -280,12 +281,14 @@ pub(crate) fn data<'a>(code: u8, cursor: &mut Cursor<'a>) -> Result<Data<'a>, Fa
         cursor::ULONG => Data::Ulong(cursor.u64()?),
         cursor::ULONG8 => Data::Ulong(cursor.u8()?.into()),
         cursor::ULONG0 => Data::Ulong(0),
+
         cursor::BYTE => Data::Byte(i8::from_be_bytes(cursor.array()?)),
         cursor::SHORT => Data::Short(i16::from_be_bytes(cursor.array()?)),
         cursor::INT => Data::Int(i32::from_be_bytes(cursor.array()?)),
         cursor::INT8 => Data::Int(i8::from_be_bytes(cursor.array()?).into()),
         cursor::LONG => Data::Long(i64::from_be_bytes(cursor.array()?)),
         cursor::LONG8 => Data::Long(i8::from_be_bytes(cursor.array()?).into()),
+
         cursor::FLOAT => Data::Float(f32::from_be_bytes(cursor.array()?)),
         cursor::DOUBLE => Data::Double(f64::from_be_bytes(cursor.array()?)),
         cursor::DECIMAL32 => Data::Decimal32(cursor.array()?),
@@ -294,6 +297,7 @@ pub(crate) fn data<'a>(code: u8, cursor: &mut Cursor<'a>) -> Result<Data<'a>, Fa
         cursor::CHAR => Data::Char(cursor::char(cursor.u32()?)?),
         cursor::TIMESTAMP => Data::Timestamp(i64::from_be_bytes(cursor.array()?)),
         cursor::UUID => Data::Uuid(cursor.array()?),
+
         cursor::BINARY8 | cursor::BINARY32 => {
             Data::Binary(cursor.variable(code == cursor::BINARY32)?)
         }
@@ -303,6 +307,7 @@ pub(crate) fn data<'a>(code: u8, cursor: &mut Cursor<'a>) -> Result<Data<'a>, Fa
         cursor::SYMBOL8 | cursor::SYMBOL32 => {
             Data::Symbol(cursor::ascii(cursor.variable(code == cursor::SYMBOL32)?)?)
         }
+
         cursor::LIST0 => Data::List(List {
             items: &[],
             count: 0,
@@ -325,6 +330,7 @@ pub(crate) fn data<'a>(code: u8, cursor: &mut Cursor<'a>) -> Result<Data<'a>, Fa
             let (count, body) = cursor.compound(code)?;
             Data::Array(Array::of(count, body)?)
         }
+
         _ => return Err(Fault::UnknownConstructor(code)),
     })
 }

@@ -258,12 +258,14 @@ impl Connection {
                     header_size(bytes, wanted, self.uses_sasl)
                 })
             }
+
             Expect::Sasl => {
                 let limit = self.settings.limits.sasl_frame_bytes;
                 input.next_unit(&mut self.taken, |bytes| {
                     frame_size(bytes, limit, FrameKind::Sasl).map_err(|error| sasl_fault(&error))
                 })
             }
+
             Expect::Frames => {
                 let limit = if self.open_sent && self.open_seen {
                     self.settings.limits.frame_bytes
@@ -281,6 +283,7 @@ impl Connection {
     fn fail(&mut self, fault: Fault, now_ms: u64) -> Fault {
         match fault.told {
             Told::Silence => self.ended = true,
+
             Told::Header | Told::TlsHello => {
                 if self.is_server && !self.out.has_sent_amqp_header() {
                     let wanted = if self.expect == Expect::FirstHeader {
@@ -292,6 +295,7 @@ impl Connection {
                 }
                 self.ended = true;
             }
+
             Told::Frame => {
                 let error = Error {
                     condition: fault.condition,
@@ -302,6 +306,7 @@ impl Connection {
                 self.timer.wait(now_ms, Wait::Close, self.settings.close_ms);
             }
         }
+
         fault
     }
 
@@ -825,6 +830,7 @@ fn wrong_header(bytes: &[u8], wanted: &str) -> Fault {
                 bytes[..bytes.len().min(8)].escape_ascii()
             ),
         };
+
         Fault::told(
             "amqp:connection:framing-error",
             format!("{text}: expected the {wanted} header"),

@@ -112,6 +112,7 @@ impl Unsettled {
             self.incoming.len(),
             "a tag for each delivery"
         );
+
         self.tags.insert(tag_hash, id);
         self.incoming.insert(
             id,

@@ -131,12 +131,14 @@ impl Executor<'_> {
         let entry = queue.entry(message.sequence)?;
         let cause = match entry.state {
             State::Damaged => Some(Cause::Damaged(entry.sequence)),
+
             // The message was ready during the scan too, but its content could not be read.
             State::Available if message.state == State::Available && message.content.is_none() => {
                 Some(Cause::Damaged(entry.sequence))
             }
             State::Available if queue.is_paused() => Some(Cause::Paused),
             State::Available => self.obstacle(queue, &entry, message),
+
             State::Acquired => self.holder(&entry).map(Cause::Held),
             State::Scheduled if message.due_in_ms.is_some() => {
                 message.due_in_ms.map(Cause::Scheduled)
@@ -152,6 +154,7 @@ impl Executor<'_> {
                 .map(|lane| Cause::Moving(outgoing_lane_id(lane))),
             State::Staged | State::Gone => None,
         };
+
         Some(cause.unwrap_or(Cause::Delivering))
     }
 

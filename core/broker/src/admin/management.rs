@@ -38,6 +38,7 @@ impl Management {
                 let is_joining = has_seeds && names.is_empty() && !cx.members.is_complete;
                 reply(cx, id, ManagementReply::Nodes { names, is_joining });
             }
+
             ManagementCommand::Ask { payload, .. } if payload.len() > MAX_MANAGEMENT_BYTES => {
                 reply(cx, id, ManagementReply::Response(Err(NoResponse::TooLarge)));
             }
@@ -62,6 +63,7 @@ impl Management {
                     ManagementReply::Response(Err(NoResponse::Unreachable)),
                 ),
             },
+
             ManagementCommand::Accept => {
                 self.acceptor = Some(id);
                 self.hand_over(cx);
@@ -74,6 +76,7 @@ impl Management {
                 }
                 reply(cx, id, ManagementReply::Sent);
             }
+
             _ => unreachable!("every ManagementCommand has an arm"),
         }
     }
@@ -90,6 +93,7 @@ impl Management {
                 self.unaccepted.push_back((self.last_number, payload));
                 self.hand_over(cx);
             }
+
             ServiceEvent::Response { token, result, .. } => {
                 let result = match result {
                     Ok(payload) if payload.is_empty() => Err(NoResponse::Busy),

@@ -209,6 +209,7 @@ impl Executor<'_> {
     ) -> Step {
         let source = self.local_queue(&from)?.id();
         let name = self.topology.queue_name(&to)?;
+
         match self.find(&to) {
             Ok(target) if target == source => return Err(same_queue(&from)),
             Ok(target) => {

@@ -112,6 +112,7 @@ fn query(topology: &Topology, command: &RoutingCommand) -> Result<Option<Routing
         RoutingCommand::RuleList => {
             RoutingReply::Rules(topology.forwarding().definitions().collect())
         }
+
         RoutingCommand::ExchangeList(after, limit) => {
             // Appending a zero byte gives the first possible name after `after`.
             let page = exchanges
@@ -127,6 +128,7 @@ fn query(topology: &Topology, command: &RoutingCommand) -> Result<Option<Routing
             let is_new = false;
             RoutingReply::Exchange(find_exchange(topology, name)?, is_new)
         }
+
         RoutingCommand::BindingList(name, part) => {
             let page = exchanges
                 .bindings_from(&find_exchange(topology, name)?.name)
@@ -140,6 +142,7 @@ fn query(topology: &Topology, command: &RoutingCommand) -> Result<Option<Routing
                 .map(|binding| BindingDefinition::of(binding))
                 .collect(),
         ),
+
         RoutingCommand::Route(name, key, headers) => {
             let headers = shapes::encode(headers).map_err(invalid_exchange)?;
             let mut queues = SortedSet::new();
@@ -155,6 +158,7 @@ fn query(topology: &Topology, command: &RoutingCommand) -> Result<Option<Routing
             );
             RoutingReply::Queues(queues.into_iter().collect())
         }
+
         RoutingCommand::HostList => {
             let mut hosts = Vec::from_iter(
                 topology
@@ -166,6 +170,7 @@ fn query(topology: &Topology, command: &RoutingCommand) -> Result<Option<Routing
             sort_by(&mut hosts, |a, b| a.name.cmp(&b.name));
             RoutingReply::Hosts(hosts)
         }
+
         RoutingCommand::Declarations(names) => RoutingReply::Declarations(
             names
                 .iter()

@@ -21,6 +21,7 @@ impl Executor<'_> {
         command: &SettingsCommand,
     ) -> Result<(), Error> {
         let need = |right, name: &str| self.need(user, right, name);
+
         match command {
             SettingsCommand::Declare { name, own } => {
                 need(Right::Create, name)?;
@@ -31,6 +32,7 @@ impl Executor<'_> {
                 own.targets()
                     .try_for_each(|target| self.need_target(user, target))
             }
+
             SettingsCommand::Update { name, set, .. } => {
                 need(Right::Manage, name)?;
                 if set.get("auto_delete") == Some("true") {
@@ -39,6 +41,7 @@ impl Executor<'_> {
                 set.targets()
                     .try_for_each(|target| self.need_target(user, target))
             }
+
             SettingsCommand::Show { name }
                 if self.is_visible(user, self.address_name(name)?.as_str()) =>
             {
@@ -47,6 +50,7 @@ impl Executor<'_> {
             SettingsCommand::Show { name } => {
                 need(Right::Browse, self.address_name(name)?.as_str())
             }
+
             SettingsCommand::Rules | SettingsCommand::SetRules(_) => Err(Error::new(
                 ErrorKind::Unauthorized,
                 "this command needs the role admin",

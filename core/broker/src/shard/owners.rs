@@ -140,6 +140,7 @@ impl Owners {
             queues,
             ..
         } = self;
+
         match body {
             Body::Access(access) => {
                 self.lanes.review();
@@ -150,6 +151,7 @@ impl Owners {
                 connections
                     .for_each(|_, frontend| frontend.on_event(&mut broker, Event::AccessChanged));
             }
+
             Body::Agent(mail) => connections.agent.on_mail(&mut self.broker(), *mail),
             Body::Definitions(mail) => self.reconciler().on_mail(*mail),
             Body::Closure(closure) => {
@@ -158,6 +160,7 @@ impl Owners {
                     frontend.on_event(&mut self.broker(), Event::AccessChanged)
                 });
             }
+
             Body::Topology(mail) => topology.on_mail(cx, mail),
             Body::Queues(mail) => queues.on_mail(cx, topology, mail),
             Body::Transactions(mail) => self.transactions.on_mail(cx, queues, mail),
@@ -169,9 +172,11 @@ impl Owners {
                 },
                 mail,
             ),
+
             Body::Peers(mail) => self.peers.on_mail(cx, mail),
             Body::Cluster(mail) => self.cluster.on_mail(cx, *mail),
             Body::Service(service, event) => self.serve(connections, service, *event),
+
             Body::Links(mail) => self.broker().on_mail(mail, |broker, id, event| {
                 connections.notify(broker, id, event)
             }),
@@ -190,6 +195,7 @@ impl Owners {
             Service::Users | Service::Lifecycle => self.peers.serve(&mut self.cx, service, event),
             Service::Transactions => ClusterXa::of(&mut self.broker()).on_event(event),
             Service::ClientIds => self.links.serve_client_ids(&mut self.cx, event),
+
             Service::Homes => {
                 let Owners {
                     cx,
@@ -206,6 +212,7 @@ impl Owners {
                     event,
                 );
             }
+
             Service::Browsing => Browsing(&mut self.broker()).on_event(event),
             Service::Temporary => TemporaryService(&mut self.broker())
                 .on_event(event, |broker, id, event| {

@@ -345,6 +345,7 @@ impl Machine {
             }),
             Event::Outcomes { state } => self.on_outcomes(state.as_ref()),
             Event::Confirmed => self.on_confirmed(),
+
             Event::Attached {
                 link: id,
                 token,
@@ -359,6 +360,7 @@ impl Machine {
                     session.on_detached(cx, link, &Error::ended(&lost.reason))
                 });
             }
+
             Event::Begun { session: id, token } => {
                 if let Some(session) = self.sessions.get_mut(&SessionKey(token as u32)) {
                     session.channel = Channel::Begun(id);
@@ -371,6 +373,7 @@ impl Machine {
                     session.fail(&mut self.cx, &Error::ended(&reason));
                 }
             }
+
             Event::Opened(frame) if !announces_failure(&frame) => {
                 self.cx.broker = BrokerInfo::read(&frame);
                 self.transport = Transport::Online;
@@ -387,6 +390,7 @@ impl Machine {
             }
             _ => {}
         }
+
         Ok(())
     }
 

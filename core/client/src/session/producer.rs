@@ -134,6 +134,7 @@ impl Producer {
     ) -> Producer {
         let first_number = options.resume.map_or(0, |opening| opening.lowest);
         let unused_number = options.resume.map_or(0, |opening| opening.next);
+
         Producer {
             link,
             address,

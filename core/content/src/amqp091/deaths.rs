@@ -12,7 +12,8 @@ use packhorse_model::Reason;
 const HEADER: &str = "x-death";
 /// Older entries are dropped, so that the headers keep fitting into a frame.
 const MAX_ENTRIES: usize = 64;
-/// For the same reason, an entry lists only so many keys of the header `CC`, and none that is too long to match.
+/// For the same reason, an entry lists only so many keys of the header `CC`, and none that is too
+/// long to match.
 const MAX_COPY_KEYS: usize = 16;
 const MAX_KEY_BYTES: usize = 255;
 /// The headers that describe the first and the last death: its queue, reason and exchange.

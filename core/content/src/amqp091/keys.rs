@@ -1,7 +1,9 @@
-//! The routing keys that a message has besides its first, which route it again when it becomes a dead letter.
+//! The routing keys that a message has besides its first, which route it again when it becomes a
+//! dead letter.
 //!
-//! They are usually those in the header `CC`. If they differ, the content begins with a delivery-annotations section that
-//! has them. No client can store that section, and no consumer gets it, so `BCC` stays blind.
+//! They are usually those in the header `CC`. If they differ, the content begins with a
+//! delivery-annotations section that has them. No client can store that section, and no consumer
+//! gets it, so `BCC` stays blind.
 
 use super::{ROUTING_KEY, extras};
 use packhorse_amqp10::codec::{self, ValueWriter};
@@ -33,7 +35,8 @@ pub fn stored_routing_keys<'a>(content: &'a [u8], queue: &'a str) -> Vec<&'a str
     Vec::from_iter(routing_keys(in_force(&view)).chain([first]))
 }
 
-/// Returns the encoded headers by which stored content is routed, given those that its consumers see.
+/// Returns the encoded headers by which stored content is routed, given those that its consumers
+/// see.
 pub fn routing_headers(content: &[u8], shown: Table<'_>) -> Vec<u8> {
     let others = shown
         .iter()
@@ -61,7 +64,8 @@ pub(crate) fn has_hidden(content: &[u8]) -> bool {
     matches!(content, [0x00, 0x53, 0x71, ..])
 }
 
-/// Writes the section that puts the `CC` and `BCC` of `headers` in force. It must be the first of its content.
+/// Writes the section that puts the `CC` and `BCC` of `headers` in force. It must be the first of
+/// its content.
 pub(super) fn put_hidden(out: &mut Vec<u8>, headers: Table<'_>) {
     codec::put_descriptor(out, Section::DeliveryAnnotations.code().into());
     ValueWriter::map(out, |map| {

@@ -60,6 +60,7 @@ pub(crate) fn put_amqp10(out: &mut Vec<u8>, value: Primitive<'_>) {
         Primitive::Float(number) => codec::put_float(out, number),
         Primitive::String(text) => codec::put_string(out, &text.to_str()),
         Primitive::Bytes(bytes) => codec::put_binary(out, bytes),
+
         Primitive::List(list) => ValueWriter::list(out, |writer| {
             for item in list.iter() {
                 put_amqp10(writer.next(), item);
@@ -92,6 +93,7 @@ pub(crate) fn display(value: Primitive<'_>) -> Cow<'_, str> {
         Primitive::Double(number) => format!("{number:?}"),
         Primitive::Float(number) => format!("{number:?}"),
         Primitive::Bytes(bytes) => hex(bytes),
+
         Primitive::List(list) => {
             let items: Vec<_> = list.iter().map(display).collect();
             format!("[{}]", items.join(", "))
@@ -135,6 +137,7 @@ pub(crate) fn body_scalar(data: Data<'_>) -> Option<Scalar<'_>> {
 /// strings.
 pub(crate) fn property(data: Data<'_>) -> Scalar<'_> {
     use Scalar::{Text, Typed};
+
     match data {
         Data::Null => Typed(Primitive::Null),
         Data::Boolean(value) => Typed(Primitive::Boolean(value)),
@@ -142,6 +145,8 @@ pub(crate) fn property(data: Data<'_>) -> Scalar<'_> {
         Data::Short(number) => Typed(Primitive::Short(number)),
         Data::Int(number) => Typed(Primitive::Int(number)),
         Data::Long(number) => Typed(Primitive::Long(number)),
+
+        // Java has no unsigned types, so these take the next wider one, if there is one.
         Data::Ubyte(number) => Typed(Primitive::Short(number.into())),
         Data::Ushort(number) => Typed(Primitive::Int(number.into())),
         Data::Uint(number) => Typed(Primitive::Long(number.into())),
@@ -149,8 +154,10 @@ pub(crate) fn property(data: Data<'_>) -> Scalar<'_> {
             Ok(long) => Typed(Primitive::Long(long)),
             Err(_) => Text(number.to_string().into()),
         },
+
         Data::Float(number) => Typed(Primitive::Float(number)),
         Data::Double(number) => Typed(Primitive::Double(number)),
+
         Data::String(text) | Data::Symbol(text) => Text(text.into()),
         Data::Char(character) => Text(character.to_string().into()),
         Data::Timestamp(ms) => Text(ms.to_string().into()),
@@ -159,6 +166,7 @@ pub(crate) fn property(data: Data<'_>) -> Scalar<'_> {
         Data::Decimal32(bytes) => Text(decimal(&bytes, 8, 101).into()),
         Data::Decimal64(bytes) => Text(decimal(&bytes, 10, 398).into()),
         Data::Decimal128(bytes) => Text(decimal(&bytes, 14, 6176).into()),
+
         Data::Described(_, value) => property(value.data()),
         // AMQP does not allow these in properties.
         Data::List(list) => Text(hex(list.items()).into()),

@@ -90,6 +90,7 @@ impl Part {
                 map_key(input, out)?;
             }
             Part::MapValue => map_value(input, out)?,
+
             Part::Stream { may_be_value } => match next_section(input) {
                 Some(Section::Sequence) => out.then([ToCore(Part::Sequences)]),
                 Some(Section::Value) if may_be_value => {
@@ -107,11 +108,13 @@ impl Part {
                 out.then([ToCore(Part::Items(left - 1))]);
                 stream_item(input, out)?;
             }
+
             Part::EndUnits { slot, start } => {
                 let code_units = (out.position() - start) / 2;
                 out.fill(slot, code_units as u32);
             }
         }
+
         Ok(())
     }
 }

@@ -91,6 +91,7 @@ impl Part {
                     Run(Some(length.into()), Coding::Copy),
                 ]);
             }
+
             Part::Text => text(input, out)?,
             Part::OptionalText => {
                 let is_present: bool = read(input)?;
@@ -101,6 +102,7 @@ impl Part {
                 };
                 out.then([text]);
             }
+
             Part::Map => {
                 let count = read::<Option<u32>>(input)?.unwrap_or(0);
                 // AMQP counts keys and values.
@@ -112,6 +114,7 @@ impl Part {
                 out.then([Part::Text, Part::Value, Part::Entries(left - 1)].map(FromCore))
             }
             Part::Value => value(input, out)?,
+
             Part::Stream => {
                 let slot = out.reserve();
                 out.then([FromCore(Part::Items { slot, count: 0 })]);
@@ -124,9 +127,11 @@ impl Part {
                 })]);
                 stream_item(input, out)?;
             }
+
             Part::End if input.is_empty() => {}
             Part::End => return Err(inexact()),
         }
+
         Ok(())
     }
 }

@@ -213,7 +213,8 @@ impl Importer {
         is_last: bool,
     ) -> Result<ImportStep, Error> {
         if pass.push(chunk, is_last).is_err() {
-            // The last form takes any bytes, so only their decompression can have failed.
+            // If no fallback is left, the form that failed was the one that accepts any bytes. The
+            // error must then come from decompression.
             self.form = self.fallback.take().ok_or_else(incomplete_zlib)?;
             return self.start();
         }

@@ -18,7 +18,8 @@ const SEQUENCER: ShardId = ShardId(0);
 /// The order in which target shards see the offers of different rounds.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum OfferOrder {
-    /// The offers go straight to the targets, so only those of one publishing shard keep their order.
+    /// The offers go straight to the targets, so only those of one publishing shard keep their
+    /// order.
     PerPublisher,
     /// The offers pass through one shard, so all targets see such rounds in the same order.
     Total,
@@ -120,8 +121,8 @@ impl Draft {
 
     /// Returns whether a message needs its duplicate id to be free in several queues at once.
     ///
-    /// Such a round needs [`OfferOrder::Total`]. Otherwise two shards that publish the same id could
-    /// each claim it in some of the queues, and both messages would be abandoned.
+    /// Such a round needs [`OfferOrder::Total`]. Otherwise two shards that publish the same id
+    /// could each claim it in some of the queues, and both messages would be abandoned.
     pub(super) fn claims_ids_atomically(&self) -> bool {
         self.messages.iter().any(|message| match &message.source {
             CopySource::Producer(send) => {

@@ -1,8 +1,8 @@
 //! Turns the votes on a round into its record.
 //!
 //! Routed messages are written after the votes, which decide whether they are stored at all. The
-//! copies of a topic must share a batch with the topic's own changes, such as its duplicate id. They
-//! are therefore written at once, as [`Placeholders`], and that batch waits for the votes.
+//! copies of a topic must share a batch with the topic's own changes, such as its duplicate id.
+//! They are therefore written at once, as [`Placeholders`], and that batch waits for the votes.
 
 use super::Outcome;
 use super::draft::Offered;

@@ -150,6 +150,7 @@ impl Driver {
     /// Carries out the effects that the queue in `slot` has just produced.
     pub(super) fn run_effects(&mut self, cx: &mut Context, slot: usize) {
         let queue = &self.slots[slot];
+
         // An `Overlay` effect belongs to the `Deliver` that follows it.
         let mut overlay = None;
         for effect in self.effects.drain(..) {
@@ -160,6 +161,7 @@ impl Driver {
                 }
                 Effect::Overlay(next) => overlay = Some(next),
                 Effect::Load(load) => cx.storage.load(load),
+
                 Effect::Relocate(relocation) => self.relocations.begin(cx, queue.id(), relocation),
                 Effect::Purged { token, count } => {
                     self.relocations.settle_removed(cx, queue);
@@ -167,11 +169,13 @@ impl Driver {
                 }
                 Effect::Moved { token, .. } => cx.outbox.post(CommandStep::Moved.of(token)),
                 Effect::Discard(file) => cx.storage.large().abort(file),
+
                 Effect::Ahead(ops) => self.staged.write_ahead(cx, ops),
                 Effect::Gathered(part) => {
                     self.staged
                         .hand_over(cx, queue.id(), *part, self.sources.get_mut(slot))
                 }
+
                 Effect::Damaged { sequence, .. } => {
                     let text = format!(
                         "queue {}: entry {sequence} is damaged: its body failed its checksum or could not be read",

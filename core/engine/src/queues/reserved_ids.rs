@@ -60,11 +60,13 @@ impl ReservedIds {
     ) -> Result<Option<Reservation>, Error> {
         let connection_id = alias.rsplit_once(':').map_or(alias, |(id, _)| id);
         let id = DuplicateId::of(connection_id.as_bytes());
+
         match (self.users.get(&id), user) {
             (Some(holder), _) if Some(holder) != user => {
                 let text = "another user has created temporary destinations under this connection id; use another id";
                 Err(Error::new(ErrorKind::Unauthorized, text))
             }
+
             (None, Some(user)) => {
                 let displaced = self.make_room(user);
                 let serial = self.next_serial;

@@ -297,6 +297,9 @@ impl Consumers<'_> {
     /// queue's expiry (`x-expires`) or automatic deletion.
     fn on_role_ended(&mut self, slot: usize, role: Option<ConsumerRole>) {
         let queue = &self.driver.slots[slot];
+
+        // An idle consumer only holds unacknowledged messages. That keeps a quorum queue in use, so
+        // its `x-expires` period starts again now.
         if role == Some(ConsumerRole::Passive(Passive::Idle))
             && queue.policy().queue_type == Some(QueueType::Quorum)
         {
@@ -305,6 +308,7 @@ impl Consumers<'_> {
                 .send(REGISTRY, AgentMail::Used(queue.id()).into());
         }
 
+        // An auto-delete queue may end with its last active consumer.
         let was_active = role.is_some_and(|role| !role.is_passive());
         if was_active && self.driver.subscribers.active(slot).next().is_none() {
             self.cx.outbox.send(

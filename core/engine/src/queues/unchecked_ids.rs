@@ -44,7 +44,8 @@ impl UncheckedIds {
         }
     }
 
-    /// Begins the marking, unless the store has done so before. `has_queues` is false for a new store.
+    /// Begins the marking, unless the store has done so before. `has_queues` is false for a new
+    /// store.
     pub fn finish_recovery(&mut self, cx: &mut Context, has_queues: bool) {
         if self.marked_since_ms.is_some() {
             return;

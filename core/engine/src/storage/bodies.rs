@@ -52,10 +52,12 @@ impl Storage {
                 Content::Large { id, length },
                 Some(Stored::Large { id, length }),
             ),
+
             Payload::Slice(bytes) => self.copy(bytes, persistent),
             Payload::Shared(bytes) if bytes.len() < SHARE_FROM_BYTES => {
                 self.copy(&bytes, persistent)
             }
+
             Payload::Shared(bytes) if persistent => {
                 let body = self.batch.share_body(bytes);
                 self.in_batch(body)

@@ -74,6 +74,7 @@ impl Channel {
     ) -> Result<(), Stop> {
         let consumers = &mut self.consumers;
         let defers = self.is_transacted;
+
         match *frame {
             Frame::Method(Method::ChannelClose { .. }) if shared.streaming.is_some() => {
                 return shared.retry_after(Wait::Streaming);
@@ -84,6 +85,7 @@ impl Channel {
                 if self.state == State::Open && self.publisher.owes_confirms() {
                     shared.synchronize(broker)?;
                 }
+
                 self.shut(broker, shared, CloseReason::Clean);
                 shared.synchronize(broker)?;
                 shared.write(self.id, Method::ChannelCloseOk);
@@ -92,8 +94,11 @@ impl Channel {
             Frame::Method(Method::ChannelCloseOk) if self.state == State::Closing => {
                 self.state = State::Closed
             }
+
             _ if self.state != State::Open => {}
             _ if let Some(error) = failed => return Err(error),
+
+            // A method is valid only between messages.
             Frame::Method(method) if self.publisher.is_idle() => match method {
                 Method::Publish {
                     immediate: true, ..
@@ -108,6 +113,7 @@ impl Channel {
                     self.publisher
                         .begin(broker, shared, exchange, key, mandatory)?;
                 }
+
                 Method::Ack { tag, multiple } => {
                     let outcome = Outcome::Acknowledge;
                     consumers.acknowledge(broker, shared, tag, multiple, &outcome, defers)?
@@ -125,9 +131,12 @@ impl Channel {
                     let multiple = false;
                     consumers.acknowledge(broker, shared, tag, multiple, &outcome, defers)?
                 }
+
                 _ if shared.streaming.is_some() => return shared.retry_after(Wait::Streaming),
                 _ => self.request(broker, shared, method)?,
             },
+
+            // Any other frame must continue the message that is being published.
             _ => self.publisher.on_content(
                 broker,
                 shared,
@@ -136,6 +145,7 @@ impl Channel {
                 self.txn,
             )?,
         }
+
         Ok(())
     }
 

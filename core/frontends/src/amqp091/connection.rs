@@ -145,6 +145,7 @@ impl Connection {
     ) -> Result<(), Stop> {
         let failure = self.shared.failure.take();
         let shared = &mut self.shared;
+
         match (self.phase, id, frame) {
             (Phase::Open, 1.., _) if let Some(channel) = self.channels.get_mut(&id) => {
                 channel.run(broker, shared, frame, failure)?;
@@ -152,8 +153,11 @@ impl Connection {
                     self.channels.remove(&id);
                 }
             }
+
             (_, 0, Frame::Heartbeat)
             | (Phase::Open, 1.., Frame::Method(Method::ChannelCloseOk)) => {}
+
+            // The close handshake. A closing connection ignores all other frames.
             (Phase::Closing(_), 0, Frame::Method(Method::CloseOk)) => self.phase = Phase::Closed,
             (_, 0, Frame::Method(Method::Close { .. })) => {
                 if self.phase == Phase::Open {
@@ -163,6 +167,7 @@ impl Connection {
                 self.shut(broker, CloseReason::Clean);
             }
             (Phase::Closing(_), ..) => {}
+
             _ if let Some(failure) = failure => return Err(failure),
             (Phase::Handshake, 0, Frame::Method(method)) => {
                 let is_open = self.login.run(broker, shared, *method)?;
@@ -170,6 +175,7 @@ impl Connection {
                     self.phase = Phase::Open;
                 }
             }
+
             (Phase::Open, 1.., Frame::Method(Method::ChannelOpen)) => {
                 let limit = self.login.max_channel;
                 if id > limit {
@@ -182,12 +188,14 @@ impl Connection {
                     .insert(id, Box::new(Channel::new(id, shared.next_link(id)?)));
                 shared.write(id, Method::ChannelOpenOk);
             }
+
             (Phase::Open, 1.., _) => return refuse(CHANNEL_ERROR, "expected 'channel.open'"),
             _ => {
                 let text = format!("the frame is out of place on channel {id}");
                 return refuse(COMMAND_INVALID, text);
             }
         }
+
         Ok(())
     }
 
@@ -490,6 +498,7 @@ impl Frontend for Connection {
     fn on_notice(&mut self, broker: &mut Broker<'_>, notice: Notice) {
         let text = match notice {
             _ if self.is_closing() => return,
+
             Notice::Login(step) => {
                 let result = self.login.advance(broker, &mut self.shared, step);
                 if !matches!(result, Err(Stop::Again)) {
@@ -498,10 +507,13 @@ impl Frontend for Connection {
                 }
                 return self.receive(broker, &[]);
             }
+
             Notice::HeartbeatDue if self.shared.output.fill().is_empty => {
                 Frame::Heartbeat.encode(0, self.shared.output.next_frame());
                 return;
             }
+
+            // These notices close the connection.
             Notice::Revoked(error) => error.text,
             Notice::LoginTimeout => {
                 format!(
@@ -515,6 +527,7 @@ impl Frontend for Connection {
             ),
             _ => return,
         };
+
         self.fail(broker, CONNECTION_FORCED, &text, NO_METHOD);
     }
 

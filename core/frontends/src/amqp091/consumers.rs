@@ -464,8 +464,10 @@ impl Consumers {
             Answer::Deliver(_) | Answer::LargeLoaded(_) => {
                 self.run(broker, shared, link.generation, Some(answer))
             }
+
             Answer::Drained { .. } => {
                 self.run(broker, shared, link.generation, Some(answer));
+
                 // The drain has used up the link's credit at the queue. A consumer still wants
                 // messages, so it runs again to renew the credit.
                 if self
@@ -476,10 +478,12 @@ impl Consumers {
                     self.run(broker, shared, link.generation, None);
                 }
             }
+
             Answer::Halted if let Some(subscriber) = self.all.get_mut(&link.generation) => {
                 subscriber.on_halted(broker, shared, &mut self.ledger);
                 self.run(broker, shared, link.generation, None);
             }
+
             Answer::Ended(error) => {
                 match self.remove(broker, shared, link.generation, CloseReason::Stolen) {
                     Some(Mode::Fetching(_)) => return Err(error.into()),
@@ -491,12 +495,14 @@ impl Consumers {
                     }
                     _ => {}
                 }
+
                 if self.ledger.has_released_claim {
                     self.run_all(broker, shared);
                 }
             }
             _ => {}
         }
+
         Ok(())
     }
 

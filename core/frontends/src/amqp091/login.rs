@@ -216,11 +216,13 @@ impl Login {
 
 fn credentials<'a>(mechanism: &str, response: &'a [u8]) -> Result<Credentials<'a>, Stop> {
     let field = |name| Table(response).get(name)?.as_text();
+
     // A PLAIN response is `authzid NUL user NUL password`. The first part is ignored.
     let mut parts = str::from_utf8(response)
         .unwrap_or_default()
         .splitn(3, '\0')
         .skip(1);
+
     Ok(match mechanism {
         "PLAIN" => Credentials::Password {
             user: parts.next(),

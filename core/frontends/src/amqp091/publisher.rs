@@ -486,6 +486,7 @@ impl Publisher {
         match answer {
             Answer::Confirmed { first, last } => self.confirm(shared, first, last),
             Answer::Rejected { tag, error } => self.on_refused(broker, shared, Some(tag), &error),
+
             Answer::Producer(ProducerSignal::SpoolRead(chunk)) => {
                 return self.on_return_read(broker, shared, chunk);
             }
@@ -500,9 +501,11 @@ impl Publisher {
                     }
                 }
             }
+
             Answer::Ended(error) => return Err(error.into()),
             _ => {}
         }
+
         Ok(())
     }
 

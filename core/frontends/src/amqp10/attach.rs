@@ -265,6 +265,7 @@ impl Connection {
         let Opening {
             termini, numbering, ..
         } = self.take_opening(token);
+
         let answer = match (numbering, floor) {
             (Some(numbering), Some(floor)) => Some(producer::answer(numbering.producer.0, floor)),
             _ => None,
@@ -272,6 +273,7 @@ impl Connection {
         let properties = answer
             .as_deref()
             .and_then(|bytes| Map::from_encoded(bytes, &self.limits).ok());
+
         self.accept(
             broker,
             token,

@@ -184,6 +184,8 @@ impl Connection {
                 state,
                 ..
             } => self.on_disposition(broker, session, state.as_ref()),
+
+            // Flow control.
             Event::Credit {
                 link,
                 token,
@@ -208,6 +210,7 @@ impl Connection {
                 window_opened: true,
                 ..
             } => self.unblock(broker, Some(session)),
+
             Event::Attach(attach) => self.on_attach(broker, &attach),
             Event::Detached {
                 token,
@@ -217,6 +220,7 @@ impl Connection {
                 ..
             } => self.on_detach(broker, token, closed, error.as_ref(), answered),
             Event::LinkFailed { token, fault, .. } => self.on_link_failed(broker, token, &fault),
+
             Event::SessionBegun { session, .. } => self.visible.add_session(session),
             Event::SessionEnded {
                 session,
@@ -227,6 +231,7 @@ impl Connection {
             Event::SessionFailed { session, fault, .. } => {
                 self.on_session_failed(broker, session, &fault)
             }
+
             Event::Closed { error, answered } => self.on_close(broker, error.as_ref(), answered),
             Event::SaslInit {
                 mechanism,
@@ -249,10 +254,12 @@ impl Connection {
             } => self.on_unsubscribe_refused(broker, token, error),
             Answer::Rejected { tag, error } => self.on_rejected(broker, token, tag, error),
             Answer::Producer(signal) => self.on_signal(broker, token, signal),
+
             Answer::Deliver(_) | Answer::Drained { .. } | Answer::LargeLoaded(_) => {
                 self.run_pump(broker, token, Some(answer))
             }
             Answer::Halted => self.on_halted(broker, token),
+
             Answer::Settled {
                 tag: CONNECTION_BARRIER,
             } => self.teardown.on_barrier(),
@@ -266,6 +273,7 @@ impl Connection {
                     link.wire.answered(1);
                 }
             }
+
             Answer::Ended(error) | Answer::Discarded(error) => self.on_ended(broker, token, error),
         }
     }
@@ -339,16 +347,19 @@ impl Frontend for Connection {
                 self.accept_producer(broker, producer, floor)
             }
             links::Event::ConsumerOpened(consumer) => self.accept_consumer(broker, consumer.into()),
+
             links::Event::Transaction(answer) => {
                 self.on_txn_event(broker, TxnEvent::Answer(answer))
             }
             links::Event::Peer(event) => self.on_peer_event(broker, event),
+
             links::Event::Login(_)
             | links::Event::AccessChanged
             | links::Event::ClientId(_)
             | links::Event::Advisory(_)
             | links::Event::Declared(..)
             | links::Event::Directory(_) => {}
+
             links::Event::Superseded => {
                 let why =
                     "another connection of the same client session asks for a commit's outcome";

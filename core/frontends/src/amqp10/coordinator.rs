@@ -218,6 +218,7 @@ impl Connection {
                     }
                     return;
                 }
+
                 Err(BadRequest::Refused(why)) => self.refuse_request(broker, token, tag, &why),
                 Err(BadRequest::InvalidXa(why)) => {
                     if let Some(link) = self.links.get(token) {

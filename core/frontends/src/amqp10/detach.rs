@@ -326,9 +326,11 @@ impl Connection {
         let Some(Link { wire, kind, .. }) = self.links.get(token) else {
             return;
         };
+
         match kind {
             Kind::Closed => {}
             Kind::Opening(_) => self.refuse_attach(broker, token, &error.into()),
+
             _ if error.kind == ErrorKind::Stolen => {
                 let id = wire.id;
                 let text = format!(
@@ -337,9 +339,11 @@ impl Connection {
                     error.text
                 );
                 broker.log(Level::Info, self.id, text);
+
                 self.close_link(broker, token, CloseReason::Stolen);
                 let _ = self.engine.steal(id);
             }
+
             // Close cleanly, so that no transaction fails. Work that is still on its way would have
             // been deleted with the queue anyway.
             _ if error.kind == ErrorKind::Lapsed => {
@@ -381,6 +385,7 @@ impl Connection {
         let Some(link) = self.links.get(token) else {
             return;
         };
+
         match std::mem::replace(&mut link.kind, Kind::Closed) {
             Kind::Opening(_) | Kind::Attaching => {
                 self.session.close_link(
@@ -390,6 +395,7 @@ impl Connection {
                 );
             }
             Kind::Producer(inbound) => self.close_inbound(broker, token, inbound, reason),
+
             Kind::Consumer(outbound) => {
                 let state = outbound.pump.consumer.state();
                 self.teardown.has_consumed |= state.has_consumed;
@@ -401,6 +407,7 @@ impl Connection {
                 self.session
                     .close_link(broker, session::Link::Consumer(outbound.pump), reason);
             }
+
             Kind::Coordinator(coordinator) => {
                 // Requests that were never submitted get no answer.
                 link.wire.answered(coordinator.requests.len() as u32);

@@ -217,6 +217,7 @@ pub(super) fn outcome_of(state: &DeliveryState<'_>) -> Option<Outcome> {
     Some(match state {
         DeliveryState::Accepted => Outcome::Acknowledge,
         DeliveryState::Released => Outcome::ReturnUnseen,
+
         DeliveryState::Rejected(rejected) => {
             let mut detail =
                 rejected
@@ -228,6 +229,7 @@ pub(super) fn outcome_of(state: &DeliveryState<'_>) -> Option<Outcome> {
             detail.truncate(detail.floor_char_boundary(DETAIL_BYTES));
             Outcome::Reject { detail }
         }
+
         DeliveryState::Modified(state) => {
             let mut annotations = Vec::new();
             if let Some(map) = state.message_annotations.filter(|map| !map.is_empty()) {

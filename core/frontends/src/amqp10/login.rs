@@ -69,6 +69,7 @@ impl Connection {
                 let _ = self.engine.sasl_challenge(&challenge);
             }
             Ok(LoginStep::Pending) => self.pipelined = Some(Vec::new()),
+
             Ok(LoginStep::Accepted(_, final_data)) => {
                 // Ignore a failed admission here, because a SASL outcome cannot carry the reason.
                 // The admission is repeated at the peer's `open` or at the login timeout.
@@ -78,12 +79,14 @@ impl Connection {
                     .engine
                     .sasl_outcome(SaslCode::Ok, final_data.as_deref());
             }
+
             Err(error) => {
                 let text = format!(
                     "login from {} refused: {}",
                     self.session.peer.address, error.text
                 );
                 broker.log(Level::Warn, self.id, text);
+
                 let code = if error.kind == ErrorKind::Limit {
                     SaslCode::SysTemp
                 } else {
@@ -101,12 +104,14 @@ impl Connection {
                 self.on_login_step(broker, step);
                 self.resume_input(broker);
             }
+
             // The user was over its connection limit, and may be within it by now.
             Notice::LoginTimeout => {
                 if let Err(error) = self.session.admit_client(broker, Introduction::default()) {
                     self.expel(broker, &error.into());
                 }
             }
+
             Notice::Revoked(Error {
                 kind: ErrorKind::NotJoined,
                 text,
@@ -114,10 +119,12 @@ impl Connection {
                 self.expel(broker, &Refused::new("amqp:connection:forced", text));
             }
             Notice::Revoked(error) => self.expel(broker, &error.into()),
+
             Notice::ClientIdGranted => {
                 self.accept_open(broker, &super::open::CAPABILITIES);
                 self.resume_input(broker);
             }
+
             // The connection that holds the id keeps it until its idle timeout, even if it is dead.
             // The broker cannot probe it, because even a healthy Qpid JMS answers no `echo`.
             Notice::ClientIdInUse => {
@@ -131,6 +138,7 @@ impl Connection {
                     });
                 self.refuse_open(broker, &why);
             }
+
             Notice::ClientIdUnavailable(error) => {
                 let why = Refused::new("amqp:connection:forced", error.text);
                 let awaits_open_reply = self.pipelined.is_some();
@@ -140,6 +148,7 @@ impl Connection {
                     self.expel(broker, &why)
                 }
             }
+
             Notice::Evicted => {
                 let container = clip(&self.session.peer.client_id);
                 let text = format!("a newer connection took over the container id \"{container}\"");
@@ -149,6 +158,7 @@ impl Connection {
                     });
                 self.expel(broker, &why);
             }
+
             Notice::HeartbeatDue => self.engine.heartbeat(),
             // The engine has its own idle timeout.
             Notice::IdleTimeout => {}

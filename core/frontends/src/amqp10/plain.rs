@@ -600,6 +600,7 @@ impl Connection {
     ) -> Option<LinkFlow> {
         let Link { wire, kind, .. } = self.links.get(token)?;
         let window = window(&self.engine, wire.id);
+
         let moving = match kind {
             Kind::Consumer(outbound) => {
                 outbound
@@ -614,6 +615,7 @@ impl Connection {
             }
             _ => return None,
         };
+
         Some(LinkFlow {
             credit: window.credit.into(),
             moving,

@@ -202,6 +202,7 @@ impl Connection {
     ) {
         match (result, confirm) {
             (Published::Pending, _) | (Published::Staged(..), None) => return,
+
             (Published::Staged(txn, handle), Some(tag)) => {
                 let state = TransactionalState {
                     txn_id: &txn_id::encode(txn, handle),
@@ -216,10 +217,12 @@ impl Connection {
                     );
                 }
             }
+
             (Published::Refused(error), _) => {
                 self.reject(broker, token, confirm, txn, &error.into())
             }
         }
+
         self.links.answered(token, u32::from(confirm.is_some()));
     }
 

@@ -579,6 +579,7 @@ impl Channel {
                     }
                 }
             }
+
             Answer::Confirmed { first, last } => {
                 for tag in first..=last {
                     self.replies.answer(shared, tag);
@@ -588,6 +589,7 @@ impl Channel {
             Answer::Rejected { tag, error } => {
                 self.replies.answer_with(shared, tag, refusal(&error))
             }
+
             Answer::Halted if let Some(Wait::Halts(count)) = shared.wait => {
                 shared.wait = if count > 1 {
                     Some(Wait::Halts(count - 1))
@@ -598,6 +600,7 @@ impl Channel {
             Answer::Ended(error) if let Some(id) = self.consumers.id_of(link.generation) => {
                 self.end_consumer(broker, shared, names, id, &error)
             }
+
             Answer::Producer(signal)
                 if let Some(relay) = &mut self.sender.relay
                     && relay.producer_state().link == link =>
@@ -609,6 +612,7 @@ impl Channel {
             }
             _ => {}
         }
+
         Ok(())
     }
 

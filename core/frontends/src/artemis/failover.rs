@@ -65,7 +65,10 @@ impl Subscription {
         self.backups = backups;
     }
 
-    /// Sets a member's backup or, without one, sets its primary to the address that was dialed.
+    /// Sends the client a topology update for one member.
+    ///
+    /// The update never names a primary. If it has no `backup` either, the client takes the address
+    /// that it dialed as the member's primary.
     fn announce(
         &mut self,
         broker: &Broker<'_>,

@@ -139,6 +139,7 @@ impl Subscriber {
         let state = pump.consumer.state();
         let browses = state.subscription.browses;
         let needs_no_acks = pre_acknowledges || browses;
+
         let flow = Flow {
             channel: state.link.link,
             consumer,
@@ -461,6 +462,8 @@ impl Writer<'_> {
                 is_topic: self.source.is_subscription(),
             },
             alias_of: &|name| self.names.client_name(broker, self.user, name),
+            // The head's times are in the broker time of the node that stores the message. That is
+            // this node, unless a browser reads the message from another one, its `holder`.
             wall_offset_ms: env.wall_ms.saturating_sub_unsigned(
                 delivery
                     .holder

@@ -236,12 +236,14 @@ impl Connection {
     ) -> Result<(), Error> {
         match (self.transactions.work_in(id, WorkKind::Ack), range) {
             (Ok(Some(handle)), Some(range)) => self.enlist(broker, key, range, handle),
+
             // Advisories are no deliveries, so their acks cover nothing.
             (Ok(Some(_)), None) if self.listeners.contains(key) => {}
             (Ok(Some(handle)), None) => self
                 .session
                 .txns
                 .mark_txn(broker, TxnMark::Failed(handle, Cause::Stale)),
+
             // The transaction takes no work, so the ack only shows that the messages were seen.
             (no_work @ (Ok(None) | Err(_)), range) => {
                 if let Some(range) = range {
@@ -254,6 +256,7 @@ impl Connection {
                 no_work?;
             }
         }
+
         Ok(())
     }
 

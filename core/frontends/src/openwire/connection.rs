@@ -84,6 +84,7 @@ impl Connection {
             if encrypted { "ssl" } else { "tcp" },
             endpoint.local
         );
+
         Connection {
             id: origin.connection,
             phase: Phase::Negotiating,

@@ -342,6 +342,7 @@ impl Connection {
                 spec(browses, &wildcards.options, TopicSpec::default()),
             )
         });
+
         for (key, spec) in specs.collect::<Vec<_>>() {
             if let Err(error) = self.open_link(
                 broker,
@@ -455,6 +456,7 @@ impl Connection {
         let by_wildcard = source
             .zip(self.consumers.wildcards.get(&key))
             .is_some_and(|(source, wildcards)| wildcards.matches(&source.member.name));
+
         if !by_wildcard || error.kind != ErrorKind::Deleted {
             self.revoke_consumer(broker, key, error);
         } else if let Some(source) = self

@@ -298,6 +298,7 @@ impl Connection {
                 broker,
                 &violation("WireFormatInfo must be sent first, and only once"),
             ),
+
             (Command::KeepAliveInfo, _) => {
                 let wants_answer = self.replies.take_over() != Expects::Nothing;
                 if wants_answer {
@@ -306,6 +307,7 @@ impl Connection {
                     self.output.probe.on_answer();
                 }
             }
+
             (Command::ShutdownInfo, _) => self.begin_close(broker, CloseReason::Lost),
             (Command::BrokerInfo(info), _) => self.on_broker_info(broker, info),
             (Command::ConnectionInfo(info), Phase::LoggedOut) => self.log_in(broker, info)?,
@@ -315,6 +317,7 @@ impl Connection {
                 | Command::ExceptionResponse(_),
                 _,
             ) => {}
+
             (_, Phase::Open) => self.execute_for_client(broker, command)?,
             (Command::RemoveInfo(_), _) => {}
             _ => {
@@ -324,6 +327,7 @@ impl Connection {
                 ));
             }
         }
+
         Ok(())
     }
 
@@ -340,6 +344,7 @@ impl Connection {
                     .pull(&mut self.output, pull, broker.env().mono_ms)
             }
             Command::TransactionInfo(info) => self.on_transaction_info(broker, info)?,
+
             Command::SessionInfo(info) => self
                 .links
                 .open_session(broker.env().config, info.session_id.value)?,
@@ -351,11 +356,13 @@ impl Connection {
                 self.remove_subscriptions(broker, info.subscription_name.unwrap_or_default(), 0)
             }
             Command::RemoveInfo(info) => self.remove(broker, info),
+
             Command::ConnectionInfo(info)
                 if info.connection_id.value == &*self.output.connection_id => {}
             Command::ConnectionInfo(_) => {
                 return Err(violation("a socket carries one connection at a time"));
             }
+
             Command::FlushCommand
             | Command::ControlCommand(_)
             | Command::ConnectionError(_)
@@ -367,6 +374,7 @@ impl Connection {
                 )));
             }
         }
+
         Ok(())
     }
 

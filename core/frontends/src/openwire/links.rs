@@ -194,7 +194,9 @@ impl Connection {
             .consumers
             .wake(key)
             .expect("closing a consumer cancels its links");
-        // No command waits for a link that a wildcard adds later.
+
+        // `tag` identifies the client's command that waits for this link. A link that a wildcard
+        // adds later has no such command.
         let is_initial = tag.is_some();
         subscriber.attach(link.generation, pump, member, is_initial);
     }

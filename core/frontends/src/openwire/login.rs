@@ -111,6 +111,7 @@ impl Connection {
 
     pub(super) fn handle_notice(&mut self, broker: &mut Broker<'_>, notice: Notice) {
         let was_stalled = self.is_stalled();
+
         match (notice, self.phase) {
             (_, Phase::Closed) => {}
             (Notice::Login(step), _) => self.advance_login(broker, step),
@@ -118,6 +119,7 @@ impl Connection {
                 self.on_lost(broker, "the peer sent no OpenWire WireFormatInfo in time")
             }
             (Notice::Revoked(error), Phase::Open) => self.fail(broker, &error),
+
             (Notice::ClientIdGranted, Phase::Fencing) => {
                 self.session.claim_client_id(
                     broker,
@@ -136,6 +138,7 @@ impl Connection {
                 let text = "a newer connection of the same client has taken over";
                 self.fail(broker, &Error::new(ErrorKind::Stolen, text));
             }
+
             // No heartbeat is sent during a large message, because it could not interrupt that
             // frame.
             (Notice::HeartbeatDue, _) if self.streams_to().is_none() => {
@@ -148,6 +151,7 @@ impl Connection {
             }
             (Notice::Revoked(_) | Notice::HeartbeatDue, _) => {}
         }
+
         self.resume(broker, was_stalled);
     }
 

@@ -290,6 +290,7 @@ impl Subscriber {
             member,
             is_exhausted,
         } = self.sources.get_mut(&link).expect("the link is attached");
+
         let mut dispatcher = Dispatcher {
             key: self.key,
             link: pump.consumer.state().link,
@@ -305,6 +306,7 @@ impl Subscriber {
             output: outlet.output,
         };
         pump.pump(outlet.broker, outlet.txns, answer, &mut dispatcher);
+
         let has_pending = pump.consumer.state().has_pending;
         let has_answered_pull = had_pull && self.demand.pull.is_none();
         if has_answered_pull {

@@ -539,6 +539,7 @@ impl Channel {
         match event {
             Event::Link(link, answer) => return self.on_answer(broker, link, answer),
             Event::Transaction(answer) => self.on_txn_answer(broker, answer),
+
             _ if self.is_closing => {}
             Event::ProducerOpened { mut producer, .. } => {
                 if broker.env().stomp_rabbitmq_topics && producer.producer_state().is_relay {
@@ -547,6 +548,7 @@ impl Channel {
                 self.wait = None;
                 self.producers.add(producer, &mut self.temporaries);
             }
+
             Event::Declared(result) if self.wait == Some(Wait::Declaration) => {
                 return result.and_then(|_| self.continue_binding(broker));
             }
@@ -554,6 +556,7 @@ impl Channel {
                 (*result)?;
                 self.wait = None;
             }
+
             Event::ConsumerOpened(consumer) => {
                 if self.has_subscribed_to_exchange() {
                     // An auto-delete queue is deleted after its last consumer only if that consumer
@@ -562,6 +565,7 @@ impl Channel {
                 }
                 self.add_subscriber(broker, consumer.into())
             }
+
             Event::Directory(DirectoryEvent::Ordinary {
                 name,
                 is_topic: false,
@@ -569,6 +573,7 @@ impl Channel {
             }) => self.extend_groups(broker, &name),
             _ => {}
         }
+
         Ok(())
     }
 
@@ -580,6 +585,7 @@ impl Channel {
     ) -> Result<(), Error> {
         let is_awaited =
             matches!(self.wait, Some(Wait::Open(other) | Wait::Removal(other)) if other == link);
+
         match answer {
             Answer::LargeLoaded(_) if self.session.peer.is_lost => {}
             Answer::Deliver(_) | Answer::Drained { .. } | Answer::LargeLoaded(_) => {
@@ -594,22 +600,26 @@ impl Channel {
                     }
                 }
             }
+
             Answer::Confirmed { first, last } => {
                 for command in first..=last {
                     self.receipts.on_answer(command);
                 }
             }
+
             Answer::Settled { tag } if link == self.session.peer.origin => {
                 self.receipts.on_barrier(tag);
                 self.flush(broker);
             }
             Answer::Settled { .. } if is_awaited => self.wait = None,
             Answer::Settled { tag } => self.receipts.on_answer(tag),
+
             Answer::Rejected { error, .. } | Answer::Ended(error) if is_awaited => {
                 return Err(error);
             }
             Answer::Rejected { tag, error } => self.refuse(broker, Some(tag), &error),
             Answer::Discarded(error) => self.refuse(broker, None, &error),
+
             Answer::Producer(signal)
                 if let Some(relay) = &mut self.producers.relay
                     && relay.producer_state().link == link =>
@@ -620,9 +630,11 @@ impl Channel {
                     return check(resumed.result);
                 }
             }
+
             Answer::Ended(error) => return self.on_link_ended(broker, link.generation, error),
             _ => {}
         }
+
         Ok(())
     }
 

@@ -139,12 +139,14 @@ impl Connection {
         match self.input.decoder.next(input, &mut self.frame) {
             Ok(Some(Event::End)) if step == Step::Skip => Ok(Step::Finish),
             Ok(_) if step == Step::Skip => Ok(Step::Skip),
+
             Ok(Some(Event::Head)) => Ok(Step::Prepare),
             Ok(Some(Event::Body(piece))) if self.frame.command() == Command::Send => {
                 self.on_body(broker, piece).map(|()| Step::Decode)
             }
             Ok(Some(Event::End)) => Ok(Step::Run),
             Ok(_) => Ok(Step::Decode),
+
             Err(error @ packhorse_stomp::Error::BodyTooLarge { .. })
                 if self.phase == Phase::Open =>
             {
@@ -187,6 +189,7 @@ impl Connection {
             Command::Subscribe => self.subscribe(broker)?,
             Command::Unsubscribe => self.unsubscribe()?,
             Command::Ack | Command::Nack => self.acknowledge()?,
+
             Command::Begin => channel::Command::Begin(transaction()?),
             Command::Commit => channel::Command::End {
                 name: transaction()?,
@@ -196,6 +199,7 @@ impl Connection {
                 name: transaction()?,
                 commits: false,
             },
+
             Command::Disconnect => channel::Command::Close,
             command => {
                 return Err(self.fatal(
@@ -204,6 +208,7 @@ impl Connection {
                 ));
             }
         };
+
         self.channel
             .run_command(broker, command, self.frame.get("receipt"))
     }

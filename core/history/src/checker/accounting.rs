@@ -316,6 +316,7 @@ impl Known<'_> {
                 _ => {}
             }
         }
+
         if known == Certainty::No && self.lost_presettled() {
             known = Certainty::Maybe;
         }

@@ -396,6 +396,8 @@ impl Judge<'_, '_> {
                 continue;
             };
             atomic.note_work(first.tx);
+
+            // Look for a sign that the message outlived this acknowledgement.
             let again = receipts
                 .iter()
                 .find(|again| again.place != first.place && self.sent_after(first, again));
@@ -404,12 +406,14 @@ impl Judge<'_, '_> {
             let Some((at, place)) = again.or(fate) else {
                 continue;
             };
+
             if self
                 .record
                 .may_have_purged_work(transaction, first.queue, first.end_at, at)
             {
                 continue;
             }
+
             atomic.note_redelivered(
                 first.tx,
                 Proof::new(
@@ -418,6 +422,7 @@ impl Judge<'_, '_> {
                     [("acknowledged", first.end_place), ("again", place)],
                 ),
             );
+
             let events = [
                 ("received", first.place),
                 ("acknowledged", first.end_place),
@@ -432,6 +437,7 @@ impl Judge<'_, '_> {
                 atomic.defer_violation(first.tx, Invariant::Duplicate, self.case, &events, what);
             }
         }
+
         is_violation
     }
 

@@ -62,6 +62,7 @@ impl Operations {
             messages,
             ..
         } = event;
+
         match (self.all.iter_mut().find(|known| known.id == id), messages) {
             (None, None) => self.all.push(event),
             (Some(_), None) => {
@@ -69,6 +70,7 @@ impl Operations {
                     "operation {id} begins again; operation numbers must be unique"
                 ));
             }
+
             (Some(known), Some(_)) if (known.what, known.queue) == (what, queue) => {
                 if known.messages.is_some() {
                     return Err(format!("a second answer to operation {id}"));
@@ -82,6 +84,7 @@ impl Operations {
                 ));
             }
         }
+
         Ok(())
     }
 

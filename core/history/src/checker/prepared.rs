@@ -265,6 +265,7 @@ fn report_violation(
         ])
     });
     events.push(event);
+
     record.violation(
         report,
         Invariant::Prepared,

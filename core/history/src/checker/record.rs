@@ -731,18 +731,22 @@ impl Record {
                 "an answer for message {message}, which has not been sent"
             ));
         };
+
         if sent.answer_place.is_some() {
             if sent.answer != Answer::Unknown {
                 return Err(format!("a second answer for message {message}"));
             }
             sent.is_resent = true;
         }
+
         if answer == Answer::Refused {
             self.queues.get_mut(sent.queue).refuses = true;
         }
+
         sent.answer = answer;
         sent.answer_at = at;
         sent.answer_place = place;
+
         match answer {
             // The reply to a transactional send does not mean that the message is stored.
             Answer::Confirmed if sent.in_tx() => {}

@@ -137,6 +137,7 @@ impl<'a> Items<'a> {
 fn decode(code: u8, flags: u8, body: &[u8]) -> Result<Item<'_>, Malformed> {
     let mut reader = Reader::new(body);
     let queue = |reader: &mut Reader<'_>| reader.u64().map(QueueId);
+
     Ok(match code {
         code::QUEUE => {
             let id = queue(&mut reader)?;
@@ -161,6 +162,7 @@ fn decode(code: u8, flags: u8, body: &[u8]) -> Result<Item<'_>, Malformed> {
             queue: queue(&mut reader)?,
             ranges: Ranges::new(reader)?,
         },
+
         code::ENTRY => {
             let key = record::read_key(&mut reader)?;
             let stored = read_stored(&mut reader, flags & LARGE != 0)?;
@@ -188,6 +190,7 @@ fn decode(code: u8, flags: u8, body: &[u8]) -> Result<Item<'_>, Malformed> {
             key: record::read_key(&mut reader)?,
             stored: read_stored(&mut reader, flags & LARGE != 0)?,
         },
+
         code::SEGMENT => {
             let id = reader.u32()?;
             let salt = reader.u32()?;
@@ -199,6 +202,7 @@ fn decode(code: u8, flags: u8, body: &[u8]) -> Result<Item<'_>, Malformed> {
                 whole: reader.u64()?,
             })
         }
+
         code::ORIGINS => Item::Origins {
             queue: queue(&mut reader)?,
             runs: record::lanes::read_origins(&mut reader)?,

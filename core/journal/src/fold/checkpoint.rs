@@ -84,10 +84,12 @@ impl Fold {
             } if index.get(queue).is_none() => {
                 return Err(Malformed);
             }
+
             Item::Queue { id, facts } => index.restore_queue(id, facts, Runs::default()),
             Item::Listed { queue, ranges } => {
                 self.listed.ranges.entry(queue).or_default().extend(ranges)
             }
+
             Item::Entry {
                 key,
                 head,
@@ -106,12 +108,14 @@ impl Fold {
                 self.listed.notes.insert(key, note);
             }
             Item::Moved { key, stored } => index.record_source(key, stored),
+
             Item::Origins { queue, runs } => {
                 index.queue(queue).ok_or(Malformed)?.origins.extend(runs)
             }
             Item::Lane(op) => index.apply_lane(op.0, op.1),
             Item::Value(meta) => index.values.apply(*meta),
             Item::Segment(segment) => held.push(segment),
+
             Item::Branch { txn, branch } => index.transactions.restore(txn, branch),
             Item::Ahead {
                 txn,
@@ -142,11 +146,13 @@ impl Fold {
                 let branch = index.transactions.branches.get_mut(&txn).ok_or(Malformed)?;
                 branch.parts.entry(queue).or_default().push(works);
             }
+
             Item::Completed { xid, outcome } => index.transactions.completed.restore(xid, outcome),
             Item::Session { id, session } => index.transactions.sessions.insert(id, session),
             Item::Producer { key, producer } => index.transactions.producers.insert(key, producer),
             Item::DuplicateId { key, at_ms } => index.transactions.ids.insert(key, at_ms),
         }
+
         Ok(())
     }
 
@@ -187,6 +193,7 @@ impl Fold {
             let Some(numbers) = part.numbers else {
                 continue;
             };
+
             for work in &part.works {
                 let Work::Add {
                     index,
@@ -196,6 +203,7 @@ impl Fold {
                 else {
                     continue;
                 };
+
                 let sequence = numbers.first.saturating_add(u64::from(index));
                 let key = EntryKey {
                     queue: part.queue,
@@ -204,6 +212,7 @@ impl Fold {
                 found += u64::from(self.fill_entry(key, head, content, batch.start)?);
             }
         }
+
         Ok(found)
     }
 

@@ -294,6 +294,7 @@ fn recovered_work(work: &StoredWork, survived: &mut Figures) -> RecoveredWork {
                 content,
             }
         }
+
         Work::Remove {
             sequence,
             deliveries,
@@ -308,6 +309,7 @@ fn recovered_work(work: &StoredWork, survived: &mut Figures) -> RecoveredWork {
                 redelivery,
             }
         }
+
         Work::Number {
             producer,
             number,

@@ -278,6 +278,7 @@ impl Fold {
                         let is_free = self.index.get(lane.id.queue).is_some_and(|queue| {
                             queue.contains(sequence) && !queue.held.contains(&sequence)
                         });
+
                         if !is_free || !moving.insert((lane.id.queue, sequence)) {
                             self.index.lanes.apply(
                                 lane.id,

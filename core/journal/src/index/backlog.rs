@@ -190,6 +190,8 @@ impl Index {
                 self.release_held(id, works);
                 self.add_committed(id, works, numbers, unlinks)?;
                 self.acknowledge(id, acknowledged_ranges(works), unlinks);
+
+                // A removal with a redelivery returns its entry to the queue.
                 for work in works {
                     if let Work::Remove {
                         sequence,
@@ -201,9 +203,11 @@ impl Index {
                     }
                 }
             }
+
             Resolution::Rollback => {
                 self.release_held(id, works);
                 self.drop_works(works, unlinks);
+
                 for work in works {
                     if let Work::Remove {
                         sequence,
@@ -224,6 +228,7 @@ impl Index {
                     }
                 }
             }
+
             Resolution::Drop => self.drop_works(works, unlinks),
             Resolution::Hold => {
                 if let Some(queue) = self.queues.get_mut(&id) {
@@ -231,6 +236,7 @@ impl Index {
                 }
             }
         }
+
         Ok(())
     }
 

@@ -108,6 +108,7 @@ impl Refresher {
                 None => {}
             }
         }
+
         has_deferred
     }
 

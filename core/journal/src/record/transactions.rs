@@ -309,6 +309,7 @@ pub(super) fn decode(
             txn: read_txn(reader)?,
             queue: QueueId(reader.u64()?),
         },
+
         code::COMMIT => {
             let txn = read_txn(reader)?;
             let at_ms = reader.u64()?;
@@ -330,6 +331,7 @@ pub(super) fn decode(
                 at_ms,
             })
         }
+
         code::PREPARE => {
             let txn = read_txn(reader)?;
             let at_ms = reader.u64()?;
@@ -345,6 +347,7 @@ pub(super) fn decode(
                 at_ms,
             })
         }
+
         code::DECIDE => {
             let at_ms = reader.u64()?;
             let xid = read_xid(reader)?;
@@ -356,6 +359,7 @@ pub(super) fn decode(
                 at_ms,
             })
         }
+
         code::HEURISTIC => TxnRecord::Heuristic(read_heuristic(reader, flags & COMMIT != 0)?),
         code::FORGET => TxnRecord::Forget {
             xid: read_xid(reader)?,
@@ -603,6 +607,7 @@ fn put_ops(out: &mut Vec<u8>, ops: &[TxnOp], content: &Content<'_>, large: &mut 
                     }
                 }
             }
+
             TxnOp::Acknowledge {
                 sequence,
                 deliveries,
@@ -617,6 +622,7 @@ fn put_ops(out: &mut Vec<u8>, ops: &[TxnOp], content: &Content<'_>, large: &mut 
                     redelivery.as_deref(),
                 );
             }
+
             TxnOp::Number {
                 producer,
                 number,
@@ -690,6 +696,7 @@ pub(crate) fn read_works<C>(
     let count = reader.u32()? as usize;
     // Bound the allocation by the input size, because the count may be corrupt.
     let mut works = Vec::with_capacity(count.min(reader.left() / REMOVE_BYTES));
+
     for _ in 0..count {
         works.push(match reader.u8()? {
             kind @ (ADD | ADD_LARGE) => Work::Add {
@@ -697,6 +704,7 @@ pub(crate) fn read_works<C>(
                 head: read_head(reader)?,
                 content: content(reader, kind == ADD_LARGE)?,
             },
+
             REMOVE => {
                 let (sequence, deliveries, attempts) = read_remove(reader)?;
                 Work::Remove {
@@ -716,6 +724,7 @@ pub(crate) fn read_works<C>(
                     redelivery,
                 }
             }
+
             DUPLICATE_ID => Work::DuplicateId(DuplicateId(read_id(reader)?)),
             NUMBER => Work::Number {
                 producer: ProducerId(read_id(reader)?),
@@ -725,6 +734,7 @@ pub(crate) fn read_works<C>(
             _ => return Err(Malformed),
         });
     }
+
     Ok(works)
 }
 

@@ -27,8 +27,10 @@ pub(crate) struct Replayed {
     pub(crate) corrected: Vec<(u32, u64)>,
 }
 
-/// Reads a store exactly as a start does, but checks the covered blocks whatever their size. `disk`
-/// must absorb the writes.
+/// Replays a store as a broker's start does. It also verifies all blocks from before the
+/// checkpoint, which a start does only up to a size limit.
+///
+/// A replay may write repairs, so `disk` must keep writes in memory and leave the files unchanged.
 pub(crate) fn replay_as_start(disk: &mut dyn BlockingDisk) -> Result<Replayed, JournalError> {
     let mut disk = Disk {
         inner: disk,

@@ -72,9 +72,10 @@ struct Walk<'w, 'a> {
 }
 
 impl Inspection<'_> {
-    /// Visits the entries of `queues`, each queue in order, and then the work of branches in them.
-    /// Afterwards the fold lacks the damaged entries. Returns false if `visit` has stopped the
-    /// walk.
+    /// Visits the entries of `queues`, each queue in order, and then the operations that prepared
+    /// XA branches have on these queues. Returns false if `visit` has stopped the walk.
+    ///
+    /// Entries that turn out to be damaged are removed from the replayed state, `self.fold`.
     pub(super) fn walk(
         &mut self,
         queues: &[QueueId],

@@ -393,6 +393,7 @@ fn open(
         checkpoints,
         ..
     } = *workload;
+
     // Use tiny slices, so that the index applies each transaction in several.
     let options = Options {
         segment_bytes,
@@ -409,6 +410,7 @@ fn open(
         mono_us: 5_000_000,
         wall_ms: 1_700_000_000_000,
     };
+
     Sim::open_with(disk, &options, safeguards, now, UncleanExit::Crash)
 }
 

@@ -145,11 +145,13 @@ impl Model {
                         "the workload draws each number once"
                     );
                 }
+
                 Op::Acknowledge { queue, first, last } => {
                     self.entries.retain(|key, _| {
                         key.queue != *queue || !(*first..=*last).contains(&key.sequence)
                     });
                 }
+
                 Op::Redeliver {
                     entry,
                     deliveries,
@@ -165,6 +167,7 @@ impl Model {
                         }
                     }
                 }
+
                 Op::Relocate {
                     from,
                     to,
@@ -183,6 +186,7 @@ impl Model {
                         self.entries.insert(*to, entry);
                     }
                 }
+
                 Op::DispatchMark {
                     queue,
                     first,
@@ -216,6 +220,7 @@ impl Model {
                         }
                     }
                 }
+
                 Op::QueueCreate {
                     id,
                     name,
@@ -254,6 +259,7 @@ impl Model {
                         .expect("the workload reserves for queues that exist");
                     queue.reserved = queue.reserved.max(*up_to);
                 }
+
                 Op::Producer {
                     queue,
                     producer,
@@ -266,6 +272,7 @@ impl Model {
                 Op::DuplicateId { queue, id, at_ms } => {
                     self.ids.insert((*queue, *id), *at_ms);
                 }
+
                 Op::TxOps(_)
                 | Op::TxDrop { .. }
                 | Op::Commit(_)
@@ -273,6 +280,7 @@ impl Model {
                 | Op::Decide(_)
                 | Op::Heuristic(_)
                 | Op::Forget { .. } => self.apply_transaction(op, pieces),
+
                 Op::Reinsert {
                     entry,
                     head,
@@ -286,6 +294,7 @@ impl Model {
                         "the workload reinserts only entries that are gone"
                     );
                 }
+
                 Op::Lane(op) => self.apply_lane(op.0, op.1.clone()),
                 Op::Meta(meta) => self.values.apply((**meta).clone()),
             }

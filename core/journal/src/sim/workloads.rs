@@ -50,12 +50,14 @@ pub fn workloads() -> Vec<Workload> {
         turns: 24,
         turn: small_confirms,
     };
+
     // Use slices so small that many changes happen between them.
     let often = |every_bytes, slice_entries| Checkpoints {
         every_bytes,
         slice_entries,
         ..checkpoints
     };
+
     let mut all = vec![
         Workload {
             name: "small-confirms",
@@ -180,6 +182,7 @@ pub fn workloads() -> Vec<Workload> {
             ..base
         },
     ];
+
     all.push(Workload {
         name: "paging",
         segment_bytes: 16 * 1024,

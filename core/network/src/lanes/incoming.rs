@@ -492,6 +492,7 @@ impl Incoming {
             return;
         }
 
+        // The pairing `via` decides who may send. Without one, the chunk is refused below.
         if upload.received == 0
             && via.is_some_and(|via| {
                 !via.allows_sender(env, &upload.transfer.head, bytes, upload.length)
@@ -504,6 +505,9 @@ impl Incoming {
             upload.id = stored_duplicate_id(&upload.transfer.head, bytes, upload.length);
         }
         upload.received += bytes.len() as u64;
+
+        // `Busy` makes the source try again later. It covers a missing pairing, a chunk that is
+        // empty or overruns the message or the window, and a full store.
         let limit = upload.length.min(upload.written + 2 * STREAM_WINDOW_BYTES);
         if via.is_none()
             || bytes.is_empty()

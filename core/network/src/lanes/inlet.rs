@@ -242,12 +242,14 @@ impl Lanes {
             } => self.at(host, source, |queue_lanes, env| {
                 queue_lanes.on_target_frame(env, from, target, body)
             }),
+
             Frame::Advert(advert) => match to.filter(|id| host.queues.get(*id).is_some()) {
                 Some(id) => self.at(host, id, |queue_lanes, env| {
                     queue_lanes.on_advert(env, from.id, advert)
                 }),
                 None => self.answer_missing(from, advert, LaneRefusal::NotFound),
             },
+
             Frame::Custody {
                 source,
                 target,
@@ -255,10 +257,12 @@ impl Lanes {
             } => self.at(host, target, |queue_lanes, env| {
                 queue_lanes.on_report(env, from.id, source, report)
             }),
+
             Frame::DuplicateIds { target, ids } if from.is_cluster() => {
                 self.at(host, target, |_, env| duplicate_ids::import(env, &ids))
             }
             Frame::DuplicateIds { .. } => {}
+
             Frame::Refresh => {
                 for queue_lanes in self.by_queue.values_mut() {
                     if let Some(pairing) = queue_lanes.pairing(from.id) {
@@ -267,6 +271,7 @@ impl Lanes {
                 }
                 self.review();
             }
+
             Frame::Control(_) | Frame::Ready | Frame::Topic(_) => {
                 unreachable!("it is not for a queue")
             }

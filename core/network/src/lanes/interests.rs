@@ -432,6 +432,7 @@ impl Interests {
             if !is_usable(neighbor) || !table.received.allows(cx, topic) {
                 continue;
             }
+
             for interest in table.received.matching(topic) {
                 let rank = Rank {
                     is_interrupted: table.is_interrupted(interest),
@@ -445,6 +446,7 @@ impl Interests {
                     durable: false,
                 };
                 let way = ways.entry(interest.audience).or_insert(new);
+
                 if let Audience::Subscription { key, .. } = interest.audience
                     && neighbor.is_node()
                     && interest.hops == 0
@@ -456,6 +458,7 @@ impl Interests {
                 way.selectors.push(interest.selector.as_deref());
             }
         }
+
         ways
     }
 

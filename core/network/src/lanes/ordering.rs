@@ -271,6 +271,7 @@ impl OrderState {
     fn apply_role(&mut self, visit: &mut Visit<'_, '_>, is_homed: bool) {
         match &mut self.role {
             Role::Home(_) => {}
+
             &mut Role::Follower {
                 home,
                 ref mut is_exclusive,
@@ -284,12 +285,14 @@ impl OrderState {
                     self.request_home(visit);
                 }
             }
+
             Role::NoHome if !is_homed => {
                 visit.lend_groups();
                 self.loans.restrain(visit);
                 self.drain.update(visit, &self.loans);
                 self.borrowings.return_messages(visit, None);
             }
+
             Role::NoHome | Role::Yielded => {
                 // Nothing moves until the catalog names a home.
                 visit.gate = Gate::closed();

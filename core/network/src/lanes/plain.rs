@@ -46,6 +46,7 @@ impl PlainLinks {
                 link.window = window;
                 link.status.get_or_insert_default();
                 link.meter.label = Some(session.label.clone());
+
                 let event = PeerEvent::Window {
                     queue: env.id,
                     name: name.clone(),

@@ -369,8 +369,10 @@ impl QueueLanes {
             .outgoing
             .iter_mut()
             .find(|lane| (lane.id.peer, lane.id.peer_queue) == (from.peer(), target));
+
         match (lane.filter(|lane| lane.is_open()), body) {
             (Some(lane), body) => lane.on_frame(env, from.id, body),
+
             // The target takes the lane to be open, so the frame that closed it was lost with its
             // connection. Send that again.
             (None, ToSource::Release { epoch, .. }) => {

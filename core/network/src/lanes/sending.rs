@@ -484,12 +484,14 @@ fn rules(env: &Env<'_>, pairing: &Pairing, lane: Option<&Outgoing>, activity: &A
         evacuates,
         ..
     } = pairing;
+
     // A message needs enough hops left to get from the peer to the consumers behind it.
     let hops_beyond = if pairing.pushes() {
         0
     } else {
         remote.demand.len().saturating_sub(1) as u8
     };
+
     Rules {
         own: env.broker(),
         peer: session.peer(),

@@ -320,6 +320,7 @@ impl Lanes {
             TopicFrame::Interests(interests) if !self.topics.withdrawn.contains(&from.id) => {
                 self.on_interests(host, from, interests)
             }
+
             TopicFrame::Hearsay { node, interests }
                 if from.is_cluster() && node != host.cx.storage.broker_id() =>
             {
@@ -334,13 +335,16 @@ impl Lanes {
                     self.route_topics(host, &Pattern::any());
                 }
             }
+
             TopicFrame::VirtualQueues(names) if from.is_cluster() => {
                 self.topics.gossip.on_virtual_queues(host, from, names)
             }
+
             TopicFrame::Sync { relay } if from.is_cluster() => {
                 self.topics.propagation.on_sync(host.cx, from.id, relay)
             }
             TopicFrame::Synced { relay } => self.topics.propagation.on_synced(from.id, relay),
+
             TopicFrame::Standing(standing) if from.is_cluster() => {
                 // A node sends this frame after its initial gossip, so that gossip is now complete.
                 let untracked = &mut self.topics.interests.untracked;
@@ -351,6 +355,7 @@ impl Lanes {
                     .outbox
                     .post(Body::Peers(PeersMail::Heard(from.id, standing)))
             }
+
             TopicFrame::Advert { audience, advert } => {
                 self.on_forwarder_advert(host, from, audience, advert)
             }

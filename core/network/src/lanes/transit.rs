@@ -45,8 +45,10 @@ fn is_delayed(head: &Head) -> bool {
     head.due_ms().is_some()
 }
 
-/// Makes the times of a head relative to now, for a transfer. In the result, `arrived_ms` is the
-/// message's age, or its remaining delay if it is delayed. The time to live is what remains of it.
+/// Replaces the instants in a head with durations, because the peer has a different clock.
+///
+/// The result reuses `arrived_ms` for a duration: the remaining delay of a delayed message, or the
+/// age of any other. Its time to live is the time that is left.
 pub(super) fn relative(head: &Head, now_ms: u64) -> Head {
     if is_delayed(head) {
         return Head {
@@ -55,6 +57,8 @@ pub(super) fn relative(head: &Head, now_ms: u64) -> Head {
         };
     }
 
+    // The time to live counts from `arrived_ms`. Moving the arrival to now, with the same expiry,
+    // therefore leaves the remaining time to live.
     let mut from_now = Head {
         arrived_ms: now_ms,
         ..*head
@@ -62,6 +66,8 @@ pub(super) fn relative(head: &Head, now_ms: u64) -> Head {
     if let Some(at_ms) = head.expires_ms() {
         from_now.expire_at(at_ms);
     }
+
+    // Only then can the age take the place of the arrival.
     Head {
         arrived_ms: now_ms.saturating_sub(head.arrived_ms),
         ..from_now

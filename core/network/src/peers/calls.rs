@@ -27,6 +27,7 @@ pub(super) fn call(cx: &mut Context, node: BrokerId, id: u64, request: &Request)
 impl Peers {
     pub(super) fn on_lifecycle_event(&mut self, cx: &mut Context, event: ServiceEvent) {
         self.wake();
+
         match event {
             ServiceEvent::Started => {
                 self.import_bridges(cx);
@@ -35,6 +36,7 @@ impl Peers {
             ServiceEvent::Defined(Kind::Node, name) => self.on_node_defined(cx, &name),
             ServiceEvent::Defined(..) | ServiceEvent::MembersChanged(_) => {}
             ServiceEvent::Timer(_) => self.begin_survey(cx, Subject::Departure),
+
             ServiceEvent::Request(caller, payload) => match Request::decode(&payload) {
                 Ok(Request::Leave) => self.on_leave(cx, caller),
                 Ok(Request::Bridges) => self.begin_survey(cx, Subject::BridgesFor(caller)),

@@ -69,10 +69,13 @@ impl Peers {
                     session.frame(&Frame::Control(Control::Bridges(hashes.to_vec()))),
                 );
             }
+
+            // A bridge is shared only if every connected node has it too.
             for (is_shared, hash) in shared.iter_mut().zip(hashes) {
                 *is_shared &= node.bridges.contains(hash);
             }
         }
+
         shared
     }
 

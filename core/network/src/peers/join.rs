@@ -193,6 +193,7 @@ impl Peers {
         let is_new = old.is_none_or(|(name, seeds)| {
             name != cluster.name || (!has_joined && seeds != cluster.seeds)
         });
+
         if is_new {
             self.join.started_ms = cx.now.mono_ms();
             if cx
@@ -207,6 +208,7 @@ impl Peers {
                 cx.outbox.post(JoinState::WAITING.mail());
             }
         }
+
         is_new
     }
 

@@ -79,6 +79,7 @@ impl Peers {
             Subject::BridgesFor(caller) => {
                 return remote_bridges::respond(cx, *caller, self.bridge_reports(cx, &survey));
             }
+
             Subject::Departure => return self.on_departure_surveyed(cx, &survey),
             Subject::Lanes(filter) => {
                 let limit = filter.limit.unwrap_or(usize::MAX);
@@ -91,6 +92,7 @@ impl Peers {
             }
             Subject::Cluster => NetworkReply::Cluster(Box::new(self.cluster_report(cx, &survey))),
         };
+
         cx.outbox.reply(survey.id, Reply::Network(reply));
     }
 

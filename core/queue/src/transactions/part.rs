@@ -82,6 +82,7 @@ impl OnCommit {
             ..
         } = *history;
         let overlay = self.overlay.clone();
+
         match &self.destination {
             Destination::Back(Event::CommitSeen) => Redelivery {
                 deliveries: deliveries.saturating_add(1),
@@ -93,6 +94,7 @@ impl OnCommit {
                 attempts,
                 overlay,
             },
+
             Destination::DeadLetter { reason, detail } => {
                 let mut overlay = overlay
                     .or_else(|| history.overlay.clone())

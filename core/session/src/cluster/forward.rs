@@ -136,6 +136,7 @@ impl Branches<'_> {
                 self.transactions
                     .tell_sessions(self.cx, SessionInput::Status { to, token });
             }
+
             (verb, xid, user) => {
                 let (_, verb) = VERBS.into_iter().find(|(name, _)| *name == verb)?;
                 let user = if user.is_empty() {
@@ -143,6 +144,7 @@ impl Branches<'_> {
                 } else {
                     self.cx.access.principal_from_node(user)?
                 };
+
                 let input = Input::Xa {
                     to,
                     xid: Xid::parse(xid).ok()?,
@@ -155,6 +157,7 @@ impl Branches<'_> {
                 }
             }
         }
+
         Some(())
     }
 

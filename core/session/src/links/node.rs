@@ -177,6 +177,7 @@ impl Broker<'_> {
                     ..FoundNode::default()
                 }
             }
+
             NodeQuery::Temporary { link, is_topic } => {
                 let address = Some(self.name_temporary(link, is_topic).to_string());
                 FoundNode {
@@ -186,6 +187,7 @@ impl Broker<'_> {
                     ..FoundNode::default()
                 }
             }
+
             NodeQuery::Subscription { key, user } => self.find_subscription_node(user, &key),
         }
     }

@@ -267,6 +267,7 @@ impl Producer {
     fn update_backlog(&mut self, signal: ProducerSignal) {
         match signal {
             ProducerSignal::Backlogged => self.awaits_retry = false,
+
             ProducerSignal::LargeWritten { id, written } => {
                 if let Some(upload) = &mut self.upload {
                     upload.on_written(id, written);
@@ -289,6 +290,7 @@ impl Producer {
                     waiting.unsynced.retain(|other| *other != id);
                 }
             }
+
             ProducerSignal::DestinationCreated(error)
                 if let Some(first) = self.backlog.front_mut() =>
             {
@@ -298,6 +300,7 @@ impl Producer {
                     Plan::Import(_) | Plan::Request(_) | Plan::Served(_) => {}
                 }
             }
+
             ProducerSignal::Committed(error) => {
                 if let Some(first) = self.backlog.front_mut()
                     && matches!(first.to, Plan::Request(_))
@@ -510,7 +513,8 @@ impl Broker<'_> {
             unsynced.extend(&copies.files);
         }
 
-        // The first message needs a signal to take its next step. A file sends one when it is synced.
+        // The first message needs a signal to take its next step. A file sends one when it is
+        // synced.
         if from.backlog.is_empty() && unsynced.is_empty() {
             self.cx
                 .outbox
@@ -773,10 +777,12 @@ impl Broker<'_> {
             | ProducerSignal::DestinationCreated(_)
             | ProducerSignal::Backlogged
             | ProducerSignal::Committed(_) => producer.update_backlog(signal),
+
             ProducerSignal::BridgeWindow(window) => {
                 producer.credit.window = window;
                 return (credit > window).then_some(window);
             }
+
             _ if producer.closed => {}
             ProducerSignal::StoreChanged => return self.renew_credit(producer, credit),
             ProducerSignal::Capacity { share } => return producer.on_capacity(self, credit, share),
@@ -790,6 +796,7 @@ impl Broker<'_> {
                 }
             }
         }
+
         None
     }
 
@@ -868,12 +875,13 @@ impl Broker<'_> {
     }
 
     /// Takes over the backlog of a producer whose connection is lost. Messages in transactions are
-    /// discarded.
+    /// discarded, except for requests that the agent is already serving.
     fn orphan(&mut self, mut producer: Producer, txns: &mut TxnWork) {
         for mut waiting in std::mem::take(&mut producer.backlog) {
             txns.count_backlog(waiting.message.txn, -1);
             if let Plan::Request(None) = waiting.to {
-                // The agent has the request already, so the entry must stay for its answer.
+                // This request has been sent to the agent, whose answer needs the entry. Take it
+                // out of its transaction, so that it is kept below.
                 waiting.message.txn = None;
             }
             if waiting.message.txn.is_some() {
@@ -883,7 +891,8 @@ impl Broker<'_> {
             }
         }
 
-        // The closing connection may have dropped the signal.
+        // A pending `ProducerSignal::Backlogged` may have been lost with the connection, so allow
+        // another one to be requested.
         producer.awaits_retry = false;
         self.publish_orphaned(producer);
     }

@@ -32,8 +32,9 @@ pub(crate) struct Temporaries {
     feeds: feeds::Feeds,
     last_question: u64,
     questions: SortedMap<u64, Question>,
-    /// In a cluster, the destination deleted last and its connection. That connection's next
-    /// barrier waits until the other nodes know of the deletion.
+    /// In a cluster, the most recently deleted destination and its connection. When that connection
+    /// next waits for its earlier work to take effect (`Broker::barrier`), it also waits until the
+    /// other nodes know of the deletion.
     deleted: Option<(ConnectionId, QueueName)>,
 }
 

@@ -557,6 +557,7 @@ fn respond(
         (QuestionKind::Begin(None) | QuestionKind::Discharge { .. }, Reply::InDoubt) => {
             return None;
         }
+
         (QuestionKind::Begin(xid), Reply::Declared(txn) | Reply::Started(txn)) => {
             TxnResponse::Begun(txn, txns.associate(txn, question.asker.link.control(), xid))
         }
@@ -568,6 +569,7 @@ fn respond(
             TxnResponse::Begun(txn, handle)
         }
         (QuestionKind::Begin(None), reply) => TxnResponse::Failed(failure(reply)),
+
         (QuestionKind::Discharge { handle, fail }, reply) => {
             let succeeded = reply.code() == Code::Ok;
             let rolled_back = matches!(reply, Reply::RolledBack(_))
@@ -576,12 +578,14 @@ fn respond(
                 deliveries: txns.remove(handle),
                 committed: succeeded && !fail,
             };
+
             if succeeded || (fail && rolled_back) {
                 TxnResponse::Discharged
             } else {
                 TxnResponse::Failed(failure(reply))
             }
         }
+
         (QuestionKind::Begin(Some(_)) | QuestionKind::Rejoin(_) | QuestionKind::Other, reply) => {
             TxnResponse::Xa(reply)
         }

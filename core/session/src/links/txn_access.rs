@@ -49,12 +49,14 @@ impl Branches<'_> {
                 to: *to,
                 reply: Reply::Xids(Box::new(self.recoverable(user, after.clone(), *max))),
             },
+
             // Deny instead of answering with an XA code. From a code, a transaction manager with
             // the wrong login would conclude that the branch is finished.
             Input::Xa { to, xid, .. } if self.is_foreign(user, xid) => TxnAnswer::Denied {
                 to: *to,
                 error: not_owner(user, xid),
             },
+
             _ => {
                 return self.transactions.on_mail(
                     self.cx,
@@ -63,6 +65,7 @@ impl Branches<'_> {
                 );
             }
         };
+
         self.cx.outbox.answer_txn(answer);
     }
 

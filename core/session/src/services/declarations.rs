@@ -515,6 +515,7 @@ impl Declarations {
         let from = Requester::Link(link);
         match request {
             Declaration::Queue(name, action) => self.on_action(broker, from, user, name, action),
+
             Declaration::Enter(prefix) => {
                 let result = self.connections.enter(broker, link, &user, prefix);
                 let result = result.map(|()| QueueCounts::default());
@@ -522,11 +523,13 @@ impl Declarations {
                 answer(broker, from, result, may_have_changed);
             }
             Declaration::Leave(prefix) => self.connections.leave(link, &prefix),
+
             Declaration::Release => {
                 self.release_exclusive_queues(broker, link);
                 let may_have_changed = true;
                 answer(broker, from, Ok(QueueCounts::default()), may_have_changed);
             }
+
             Declaration::Exchange(
                 change @ (ExchangeChange::Unbind(_) | ExchangeChange::Delete { .. }),
             ) => self.removals.add(broker, Removal { link, user, change }),

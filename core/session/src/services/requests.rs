@@ -276,6 +276,7 @@ impl Requests {
                 }
                 Err(_) => respond(broker, caller, failure("a node does not know this request")),
             },
+
             ServiceEvent::Response {
                 token,
                 from,
@@ -285,6 +286,7 @@ impl Requests {
                     .ok()
                     .and_then(|payload| Response::get(&mut &*payload).ok());
                 call.record(broker, from, response);
+
                 if call.unanswered == 0
                     && let Some(call) = self.calls.remove(&token)
                 {

@@ -118,6 +118,7 @@ impl RouteRemovals {
             }
             LetterProbe::Source(id) => follow_letters(broker, id),
             LetterProbe::Waiting(id, queue) => measure(broker, id, queue),
+
             LetterProbe::Early(id) => {
                 self.waits.get_mut(&id)?.round.is_early = true;
                 return self.on_answered(broker, id);
@@ -129,6 +130,7 @@ impl RouteRemovals {
                 return self.on_answered(broker, id);
             }
         }
+
         None
     }
 

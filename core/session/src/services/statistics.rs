@@ -178,6 +178,7 @@ fn subscriptions(broker: &Broker<'_>, user: &Principal) -> impl Iterator<Item = 
         .presence
         .all()
         .filter(|link| link.kind == AdvisoryKind::Consumer);
+
     consumers
         .filter(|link| {
             may_inspect(broker, user, link.user.as_deref())
@@ -188,6 +189,7 @@ fn subscriptions(broker: &Broker<'_>, user: &Principal) -> impl Iterator<Item = 
                 .connection_id
                 .clone()
                 .unwrap_or_else(|| format!("ID:{}-{}", hex(broker.env().id), link.key.0));
+
             let texts = [
                 (DESTINATION, Some(link.shown_destination())),
                 ("clientId", Some(link.client_id)),

@@ -129,6 +129,7 @@ impl Login {
     ) -> Result<LoginStep, Error> {
         let access = broker.access();
         let channel = &self.channel;
+
         match (user.unwrap_or_default(), password.unwrap_or_default()) {
             (user, "") if access.offers(Mechanism::External, channel) => {
                 self.authenticate(broker, Mechanism::External, Some(user.as_bytes()))
@@ -136,6 +137,7 @@ impl Login {
             ("", password) if access.provider_for("", password) != Some(Provider::Oidc) => {
                 self.authenticate(broker, Mechanism::Anonymous, None)
             }
+
             _ if !access.is_open() && !access.admits_secrets(channel) => Err(refusal(
                 "a password from beyond loopback needs TLS, unless auth.allow_plaintext is set",
             )),
@@ -259,6 +261,7 @@ fn not_offered(access: &Access, mechanism: Mechanism, channel: &Channel) -> Erro
         }
         _ => "see auth.mechanisms and auth.anonymous",
     };
+
     refusal(format!(
         "mechanism \"{}\" is not offered: {why}",
         mechanism.name()

@@ -76,11 +76,13 @@ impl Found {
                 );
             }
             Recovered::NextQueueId(id) => self.next_queue = id.0,
+
             Recovered::Entry(entry) => {
                 let previous = self.entries.insert(entry.key, *entry);
                 assert!(previous.is_none(), "an entry comes once");
             }
             Recovered::Page(_) => unreachable!("a page is added as its entries"),
+
             Recovered::BranchOp(op) => self
                 .parts
                 .entry((op.txn, op.queue))
@@ -95,6 +97,7 @@ impl Found {
                 committed,
                 at_ms,
             } => self.completed.push((xid, committed, at_ms)),
+
             Recovered::Producer(producer) => {
                 let previous = self
                     .producers
@@ -109,6 +112,7 @@ impl Found {
                 let previous = self.sessions.insert(session.session, *session);
                 assert!(previous.is_none(), "a session comes once");
             }
+
             Recovered::Origins { queue, run } => self.origins.push((queue, run)),
             Recovered::Lane(lane) => {
                 let previous = self.lanes.insert(lane.id, *lane);

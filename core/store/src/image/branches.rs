@@ -346,6 +346,7 @@ impl Image {
             },
             TxnOp::DuplicateId(id) => Work::DuplicateId(id),
         });
+
         (work.collect(), bytes)
     }
 
@@ -395,6 +396,7 @@ impl Image {
                         Entry::durable(head, content),
                     );
                 }
+
                 Work::Acknowledge {
                     sequence,
                     redelivery: Some(redelivery),
@@ -423,6 +425,7 @@ impl Image {
                         self.drop_content(&entry.content);
                     }
                 }
+
                 Work::Number {
                     producer,
                     number,
@@ -501,6 +504,7 @@ impl Branches {
                 .map(|(queue, work)| (branch.txn, *queue, work))
         });
         let parts = parts.filter(move |(_, queue, _)| owned(*queue));
+
         parts.flat_map(|(txn, queue, work)| {
             work.iter().map(move |work| {
                 let op = match work {

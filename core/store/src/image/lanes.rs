@@ -30,6 +30,7 @@ impl Image {
                 lane.label = label.clone();
                 lane.open.entry(*epoch).or_default();
             }
+
             LaneOp::Leave {
                 epoch,
                 floor,
@@ -49,6 +50,7 @@ impl Image {
                     .handovers
                     .retain(|number, _| !numbers.contains(number));
             }
+
             LaneOp::Arrive {
                 epoch,
                 floor,
@@ -56,6 +58,7 @@ impl Image {
             } => {
                 let open = self.open_epoch(id, *epoch);
                 open.floor = open.floor.max(*floor);
+
                 for run in origins {
                     for sequence in run.keys() {
                         let key = EntryKey {
@@ -70,6 +73,7 @@ impl Image {
                     }
                 }
             }
+
             LaneOp::Close { up_to } => {
                 if let Some(lane) = self.lanes.get_mut(&id) {
                     lane.open.retain(|epoch, _| epoch > up_to);

@@ -35,6 +35,7 @@ impl Image {
             last,
             count,
         } = load;
+
         let range = self
             .queues
             .get(&queue)
@@ -47,6 +48,7 @@ impl Image {
                     suspect: None,
                     ..entry.recovered(EntryKey { queue, sequence })
                 });
+
         LoadedEntries {
             load,
             entries: entries.take(count as usize).collect(),

@@ -410,6 +410,7 @@ impl<P> Home<P> {
             } = request
         {
             let id = self.begin(xid, control, start, step.to, turn);
+
             if step.to == State::Starting
                 && let Some(txn) = self.txns.get_mut(&id)
             {

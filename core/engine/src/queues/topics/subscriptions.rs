@@ -114,6 +114,7 @@ impl Subscriptions<'_> {
                     self.end_subscription(id, DiscardReason::SubscriberLeft);
                 }
             }
+
             TopicsMail::EndUnused(id, user, receipt) => self.end_unused(id, &user, receipt),
             TopicsMail::Remove(key, user, receipt) => {
                 match self.removable_subscription(&user, &key) {
@@ -125,6 +126,7 @@ impl Subscriptions<'_> {
                 }
             }
             TopicsMail::End(id, reason) => self.delete_subscription(id, reason),
+
             TopicsMail::Synchronized(request) => {
                 let (key, request) = *request;
                 let detours = &mut self.queues.topics_mut().topics.detours;
@@ -134,6 +136,7 @@ impl Subscriptions<'_> {
                     self.on_topics_mail(request);
                 }
             }
+
             TopicsMail::CreateVirtual(queue) => {
                 let id = queue.id;
                 let name = queue.name.clone();
@@ -143,6 +146,7 @@ impl Subscriptions<'_> {
                     .bind_virtual(self.cx, self.topology, id, name);
             }
             TopicsMail::Deleted(id) => self.queues.topics_mut().unbind(self.cx, id),
+
             TopicsMail::Poll(id) => self
                 .queues
                 .topics_mut()

@@ -129,8 +129,10 @@ impl Judge<'_, '_> {
                 self.add(report, Invariant::SilentDuplicate, &events, what);
                 return true;
             }
+
             before = Some(receipt);
         }
+
         false
     }
 
@@ -163,6 +165,7 @@ impl Judge<'_, '_> {
                 let lower = later.count < first.count || (first.redelivered && !later.redelivered);
                 if lower && self.certainly_after(first, later) {
                     let events = [("received", first.place), ("received again", later.place)];
+
                     let flag = |receipt: &Receipt| {
                         if receipt.redelivered {
                             "redelivered"
@@ -172,6 +175,7 @@ impl Judge<'_, '_> {
                     };
                     let [before, after] = [first, later]
                         .map(|receipt| format!("{} ({})", receipt.count, flag(receipt)));
+
                     let what = format!("its delivery count was {before} and later {after}");
                     self.add(report, Invariant::Counts, &events, &what);
                     return;

@@ -249,6 +249,7 @@ impl Model {
                     let before = self.entries.insert(key, Entry::new(head, content, false));
                     assert!(before.is_none(), "the workload draws each number once");
                 }
+
                 Work::Remove(sequence, .., None) => {
                     self.entries.remove(&EntryKey { queue, sequence });
                 }
@@ -261,6 +262,7 @@ impl Model {
                         entry.overlay = redelivery.overlay.clone().or(entry.overlay.take());
                     }
                 }
+
                 Work::Number(producer, number, floor) => {
                     self.record_producer(queue, producer, floor, Some(number), at_ms)
                 }
@@ -289,6 +291,8 @@ impl Model {
                 self.commit_part(queue, works, numbers, at_ms);
                 continue;
             }
+
+            // A rollback releases the entries that the branch held.
             for work in works {
                 if let Work::Remove(sequence, deliveries, attempts, _) = work
                     && let Some(entry) = self.entries.get_mut(&EntryKey { queue, sequence })

@@ -22,6 +22,7 @@ pub(super) fn workloads(base: Workload) -> Vec<Workload> {
         turns: 96,
         ..base
     };
+
     vec![
         Workload {
             name: "compaction-shared-bodies",

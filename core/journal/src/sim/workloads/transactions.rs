@@ -30,6 +30,7 @@ pub(super) fn workloads(base: Workload) -> Vec<Workload> {
         turns: 26,
         ..base
     };
+
     vec![
         Workload {
             name: "local-commits",

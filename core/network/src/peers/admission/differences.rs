@@ -128,6 +128,7 @@ impl Overlap {
                         }
                     }
                 }
+
                 Verdict::KeepOwn => {
                     // Define the local value again, with a version that beats the cluster's
                     // tombstone.
@@ -142,6 +143,7 @@ impl Overlap {
                     };
                     cx.catalog.merge(cx.storage.batch(), wall_ms, revived, None);
                 }
+
                 Verdict::Merge | Verdict::Conflict(_) => {}
             }
         }
@@ -279,6 +281,7 @@ fn difference(kind: Kind, own: &[u8], theirs: &[u8]) -> Option<&'static str> {
             }
             (settings(&own) != settings(&theirs)).then_some("has other settings in the cluster")
         }
+
         Kind::Exchange => {
             let read = |value| {
                 Exchange::decode(value)
@@ -291,6 +294,7 @@ fn difference(kind: Kind, own: &[u8], theirs: &[u8]) -> Option<&'static str> {
             (read(own) != read(theirs))
                 .then_some("has another type or other arguments in the cluster")
         }
+
         // `is_declared_differently` compares declarations.
         Kind::DeclaredQueue => None,
         _ => (own != theirs).then_some("is defined differently in the cluster"),

@@ -141,6 +141,7 @@ impl Source {
     ) -> Result<Option<Option<Bytes>>, String> {
         self.has_answered = true;
         self.missed_ms = None;
+
         match Response::decode(payload).map_err(|why| why.to_string())? {
             Response::Done => self.has_cursor = true,
             Response::Page(page) => self.on_page(cx, &page)?,
@@ -150,6 +151,7 @@ impl Source {
                     return Ok(Some(bytes));
                 }
             }
+
             Response::NoQueue => {
                 self.has_cursor = false;
                 self.is_at_end = true;
@@ -163,6 +165,7 @@ impl Source {
             }
             Response::Refused(reason) => return Err(reason),
         }
+
         Ok(None)
     }
 

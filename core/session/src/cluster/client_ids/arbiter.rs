@@ -293,6 +293,7 @@ impl Arbiter {
                     self.update_alarm(cx);
                 }
             }
+
             ServiceEvent::Timer(UPDATE) => self.resend(cx, table),
             ServiceEvent::Timer(FENCE) if self.nodes.fence_at_ms().is_some() => {
                 for rivals in leased(table) {
@@ -309,6 +310,7 @@ impl Arbiter {
                     self.poll(cx, &id, rivals);
                 }
             }
+
             ServiceEvent::Request(caller, payload) => {
                 let response = match Request::decode(&payload) {
                     Ok(request) if !self.nodes.is_stale(caller) => {
@@ -318,6 +320,7 @@ impl Arbiter {
                 };
                 cx.respond(caller, response.encode());
             }
+
             ServiceEvent::Response {
                 token,
                 from,
@@ -441,6 +444,7 @@ impl Arbiter {
                 return Response::Busy;
             }
             Request::Claim(theirs) => return self.answer_claim(cx, table, caller.node, &theirs),
+
             Request::Hold(mut tenures) => {
                 tenures.retain(|theirs| self.overrules(cx, table, caller.node, theirs));
                 return Response::Overruled(
@@ -450,10 +454,12 @@ impl Arbiter {
                         .collect(),
                 );
             }
+
             Request::Release(id) => self.nodes.remove(caller.node, &id),
             Request::Reset => self.nodes.reset(caller),
             Request::Renew => {}
         }
+
         Response::Agreed
     }
 

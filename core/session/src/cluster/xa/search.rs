@@ -216,8 +216,8 @@ impl Search {
             replays: *mode == XaMode::Replaying,
         };
 
-        // An owner fails its open branch when a replaying client begins that branch elsewhere. So
-        // the request to fail a branch poses as such a replay.
+        // Nodes have no separate request for failing a branch. But the owner fails an open branch
+        // when it hears that a client is replaying it on another node, so `fail` reports a replay.
         let fail = |client, xid: &Xid| Request::Locate {
             client: Client {
                 replays: true,
@@ -251,6 +251,7 @@ impl Search {
             }
             XaQuery::Branch { xid, verb, .. } => {
                 let xid = WireXid(xid.clone());
+                // A verb's wire code is its index in `VERBS`.
                 let verb = VERBS.iter().take_while(|known| *known != verb).count() as u8;
                 match self.phase {
                     Phase::Survey => Request::Locate {

@@ -33,7 +33,8 @@ pub(super) struct Copies {
     pub(super) missing: VecDeque<MissingTarget>,
     /// For a large message in a transaction, the files of all copies but one.
     pub(super) files: Vec<LargeId>,
-    /// The delay in the head is only for the copy in the queue of delayed messages.
+    /// Whether a delayed exchange holds back one copy, in the queue of delayed messages. The other
+    /// copies then ignore the message's delay.
     pub(super) is_delayed_by_exchange: bool,
     /// The address from which the message's duplicate id was derived, if it was.
     pub(super) id_source: Option<Address>,

@@ -362,8 +362,8 @@ impl Producer {
             _ if broker.cx.config.duplicate_ids.max == 0 => return None,
             Some(Identity::Id(id)) => (id.0, 0),
             Some(Identity::Number(numbered)) => (numbered.producer.0, numbered.number),
-            // Version 0.2.0 deletes the row after storing its copies. If it crashes in between, this
-            // id keeps its successor from storing them again.
+            // Version 0.2.0 deletes the row after storing its copies. If it crashes in between,
+            // this id keeps its successor from storing them again.
             None if self.link.connection == STORE_OUTBOX => {
                 (DuplicateId::of(self.fields_of(message)).0, message.confirm?)
             }

@@ -238,6 +238,7 @@ impl TemporaryService<'_, '_> {
         let cx = &mut *self.0.cx;
         let state = &mut self.0.links.temporaries;
         let own = cx.storage.broker_id();
+
         match Request::decode(&payload) {
             Ok(Request::Find(name)) => {
                 let exists = state
@@ -250,6 +251,7 @@ impl TemporaryService<'_, '_> {
                     cx.respond(caller, false.encode());
                 }
             }
+
             Ok(Request::Update(update)) if caller.node != own && state.index.admit(caller) => {
                 // Every shard has its own index, so the update visits each. The last one responds.
                 let next = cx.shard().0 + 1;
@@ -260,8 +262,10 @@ impl TemporaryService<'_, '_> {
                     cx.outbox
                         .send(ShardId(next), Service::Temporary.event(request));
                 }
+
                 self.apply(caller.node, update, events);
             }
+
             _ => cx.respond(caller, Vec::new()),
         }
     }

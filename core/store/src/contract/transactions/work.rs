@@ -118,6 +118,7 @@ pub(in crate::contract) fn as_recovered(work: &[Do]) -> Vec<RecoveredWork> {
                 content,
             }
         }
+
         Do::Remove(sequence, deliveries, attempts) => RecoveredWork::Acknowledge {
             sequence: *sequence,
             deliveries: *deliveries,
@@ -130,6 +131,7 @@ pub(in crate::contract) fn as_recovered(work: &[Do]) -> Vec<RecoveredWork> {
             attempts: *attempts,
             redelivery: Some(redelivery.clone()),
         },
+
         Do::Number(producer, number, floor) => RecoveredWork::Number {
             producer: *producer,
             number: *number,
@@ -137,6 +139,7 @@ pub(in crate::contract) fn as_recovered(work: &[Do]) -> Vec<RecoveredWork> {
         },
         Do::Id(id) => RecoveredWork::DuplicateId(*id),
     };
+
     work.iter().map(one).collect()
 }
 
@@ -195,6 +198,7 @@ impl Build {
                     content,
                 }
             }
+
             Do::Remove(sequence, deliveries, attempts) => TxnOp::Acknowledge {
                 sequence: *sequence,
                 deliveries: *deliveries,
@@ -207,6 +211,7 @@ impl Build {
                 attempts: *attempts,
                 redelivery: Some(redelivery.clone()),
             },
+
             Do::Number(producer, number, floor) => TxnOp::Number {
                 producer: *producer,
                 number: *number,
@@ -214,6 +219,7 @@ impl Build {
             },
             Do::Id(id) => TxnOp::DuplicateId(*id),
         };
+
         work.iter().map(one).collect()
     }
 
