@@ -22,7 +22,8 @@ pub trait Replica: Send + Sync {
     /// Returns whether the broker is in a cluster. Otherwise the other methods are not called.
     fn is_shared(&self) -> bool;
 
-    /// Merges the stored users with the cluster's, and passes the result to `install`, even if storing it fails.
+    /// Merges the stored users with the cluster's, and passes the result to `install`, even if
+    /// storing it fails.
     fn merge(&self, install: &mut dyn FnMut(Option<Users>)) -> Result<(), Error>;
 
     /// Waits until what was merged is in force on all reachable nodes.
@@ -75,9 +76,11 @@ impl Accounts {
         lock(&self.current).clone()
     }
 
-    /// Applies `change` to the stored users, blocking on the store. After an error the old users stay in force.
+    /// Applies `change` to the stored users, blocking on the store. After an error the old users
+    /// stay in force.
     ///
-    /// In a cluster it also waits for the other nodes. If only that fails, the change stays and reaches them later.
+    /// In a cluster it also waits for the other nodes. If only that fails, the change stays and
+    /// reaches them later.
     pub fn edit<T>(&self, change: impl FnOnce(&mut Users) -> Result<T, Error>) -> Result<T, Error> {
         let Some(replica) = self.replica() else {
             return self.edit_store(change);
@@ -114,7 +117,8 @@ impl Accounts {
         Ok(result)
     }
 
-    /// Reads the store again, and replaces the policy if one is given. Returns whether anything has changed.
+    /// Reads the store again, and replaces the policy if one is given. Returns whether anything has
+    /// changed.
     pub fn reload(&self, policy: Option<Policy>) -> Result<bool, Error> {
         let store = lock(&self.store);
         let Some(replica) = self.replica() else {
@@ -126,7 +130,8 @@ impl Accounts {
         Ok(changed)
     }
 
-    /// Publishes a snapshot with these users and this policy, if it differs. `None` keeps the present value.
+    /// Publishes a snapshot with these users and this policy, if it differs. `None` keeps the
+    /// present value.
     fn install(&self, users: Option<Users>, policy: Option<Policy>) -> bool {
         let old = self.access();
         let policy = policy.unwrap_or_else(|| old.policy().clone());

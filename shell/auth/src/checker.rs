@@ -1,7 +1,8 @@
 //! Checks login attempts on one thread, which bounds the CPU and memory that hashing can take.
 //!
-//! Attempts that need a hash wait in a fair queue. The rest are decided on arrival. Guessing is slowed only afterwards,
-//! by [`Throttle`], so that a right password does not wait for the penalties of wrong ones.
+//! Attempts that need a hash wait in a fair queue. The rest are decided on arrival. Guessing is
+//! slowed only afterwards, by [`Throttle`], so that a right password does not wait for the
+//! penalties of wrong ones.
 
 use crate::fair::FairQueue;
 use crate::providers::{BrowserLogin, IdentityProvider, Pool};
@@ -26,8 +27,8 @@ const MAX_WAITING_PER_SOURCE: usize = 1 << 14;
 const MAX_CACHED: usize = 1 << 16;
 /// From this many held answers on, an attempt that is known to be wrong is not hashed.
 ///
-/// Below that it is hashed anyway, so that its timing does not show whether the user exists. In a flood, the throttle's
-/// pacing hides that difference.
+/// Below that it is hashed anyway, so that its timing does not show whether the user exists. In a
+/// flood, the throttle's pacing hides that difference.
 const FLOOD: usize = 16;
 /// Wrong passwords may keep the thread busy for this long, and from then on for half of the time.
 const BURST: Duration = Duration::from_secs(3);
@@ -35,7 +36,8 @@ const BURST: Duration = Duration::from_secs(3);
 const REPORT_INTERVAL: Duration = Duration::from_secs(1);
 
 type Reply = Box<dyn FnOnce(Verdict) + Send>;
-/// Where an attempt comes from: an IPv4 address or an IPv6 /64 network, or `None` if the peer has no IP address.
+/// Where an attempt comes from: an IPv4 address or an IPv6 /64 network, or `None` if the peer has
+/// no IP address.
 pub(crate) type Source = Option<IpAddr>;
 
 /// A submitted attempt.
@@ -46,7 +48,8 @@ pub(crate) struct Job {
     pub(crate) arrived: Instant,
 }
 
-/// The attempts for one user name from one source. A failure delays the successes with the same key.
+/// The attempts for one user name from one source. A failure delays the successes with the same
+/// key.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 struct ThrottleKey {
     source: Source,
@@ -77,7 +80,8 @@ impl Checker {
             .name("logins".into())
             .spawn(move || {
                 let mut worker = Worker::new(failure_delay);
-                // A panic loses only the attempt at hand, whose connection runs into its login timeout.
+                // A panic loses only the attempt at hand, whose connection runs into its login
+                // timeout.
                 while catch_unwind(AssertUnwindSafe(|| worker.run(&jobs, &has_backlog))).is_err() {}
             })?;
         Ok(checker)
@@ -134,7 +138,8 @@ impl Checker {
 struct Cache {
     /// A random key for the fingerprints, which never leaves the process.
     key: Key,
-    /// The fingerprint of each verified password, by its salted hash, so that a changed password is never found.
+    /// The fingerprint of each verified password, by its salted hash, so that a changed password is
+    /// never found.
     passwords: BTreeMap<String, Key>,
 }
 
@@ -170,7 +175,8 @@ struct Worker {
     /// Each stored hash has a lane, so all invented names share one.
     waiting: FairQueue<Source, String, Job>,
     throttle: Throttle<ThrottleKey, Job>,
-    /// No password is hashed before this time. It lags the clock by up to [`BURST`], which is the budget for failures.
+    /// No password is hashed before this time. It lags the clock by up to [`BURST`], which is the
+    /// budget for failures.
     paused_until: Instant,
     /// Unreported failures whose clients did not wait for the answer.
     abandoned: u64,
@@ -232,7 +238,8 @@ impl Worker {
         };
         let source = source_of(&attempt.peer);
 
-        // A guess that is certain to fail delays right answers from now on, even if it is abandoned before its hash.
+        // A guess that is certain to fail delays right answers from now on, even if it is abandoned
+        // before its hash.
         if attempt.provider.is_none()
             && let Proof::Password(password) = &attempt.proof
             && self.cache.get(password, &attempt.hash) == Some(false)
@@ -281,7 +288,8 @@ impl Worker {
         self.conclude(&attempt, is_right, job);
     }
 
-    /// Hashes the attempt's password. A right one is cached, and a wrong one is charged to the budget for failures.
+    /// Hashes the attempt's password. A right one is cached, and a wrong one is charged to the
+    /// budget for failures.
     fn check_by_hash(
         &mut self,
         attempt: &Attempt,
@@ -335,7 +343,8 @@ impl Worker {
         }
     }
 
-    /// Logs a failure whose connection has ended before the answer. Any other connection logs its own failure.
+    /// Logs a failure whose connection has ended before the answer. Any other connection logs its
+    /// own failure.
     fn report_abandoned(&mut self, source: Source, now: Instant) {
         self.abandoned += 1;
 
@@ -357,7 +366,8 @@ fn full_budget(now: Instant) -> Instant {
     now.checked_sub(BURST).unwrap_or(now)
 }
 
-/// Returns whether an attempt is right, or `None` if it must be hashed. `held_answers` counts those in the throttle.
+/// Returns whether an attempt is right, or `None` if it must be hashed. `held_answers` counts those
+/// in the throttle.
 fn decide_without_hash(cache: &Cache, held_answers: usize, attempt: &Attempt) -> Option<bool> {
     if attempt.provider.is_some() {
         return Some(matches!(attempt.identity.get(), Some(Ok(_))));
@@ -374,7 +384,8 @@ fn decide_without_hash(cache: &Cache, held_answers: usize, attempt: &Attempt) ->
     }
 }
 
-/// Returns the source of a peer. One IPv6 host can use a whole /64 network, so that counts as one source.
+/// Returns the source of a peer. One IPv6 host can use a whole /64 network, so that counts as one
+/// source.
 pub(crate) fn source_of(peer: &str) -> Source {
     let peer: SocketAddr = peer.parse().ok()?;
     match peer.ip().to_canonical() {
@@ -417,7 +428,8 @@ mod tests {
         (attempt, verdict)
     }
 
-    /// Runs in virtual time until `pending` is answered. Returns the verdict, the number of hashes and the time.
+    /// Runs in virtual time until `pending` is answered. Returns the verdict, the number of hashes
+    /// and the time.
     fn answer(worker: &mut Worker, pending: &Pending) -> (Verdict, usize, Duration) {
         let started = worker.paused_until;
         let mut now = started;

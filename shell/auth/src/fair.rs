@@ -53,7 +53,8 @@ impl<S: Copy + Ord, L: Eq, T> FairQueue<S, L, T> {
         self.len += 1;
     }
 
-    /// Takes the next item. If that `is_free`, meaning that it costs no work, its source and its lane keep their turn.
+    /// Takes the next item. If that `is_free`, meaning that it costs no work, its source and its
+    /// lane keep their turn.
     pub(crate) fn pop(&mut self, is_free: impl FnOnce(&T) -> bool) -> Option<T> {
         let source = *self.turns.front()?;
         let lanes = self.sources.get_mut(&source)?;

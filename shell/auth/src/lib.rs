@@ -1,10 +1,12 @@
-//! The part of authentication that needs threads, time and randomness (`docs/decisions/0019-users.md`).
+//! The part of authentication that needs threads, time and randomness
+//! (`docs/decisions/0019-users.md`).
 //!
-//! [`Accounts`] holds the live users and changes them through a [`UserStore`]. [`Checker`] hashes passwords and
-//! throttles failures, for AMQP and HTTP together. It passes the logins of other users to their [`IdentityProvider`].
+//! [`Accounts`] holds the live users and changes them through a [`UserStore`]. [`Checker`] hashes
+//! passwords and throttles failures, for AMQP and HTTP together. It passes the logins of other
+//! users to their [`IdentityProvider`].
 //!
-//! Start at [`Checker::check`] for a login, and at [`Accounts::edit`] for a change to the users. `fair` decides which
-//! attempt is checked next, and `throttle` when it is answered.
+//! Start at [`Checker::check`] for a login, and at [`Accounts::edit`] for a change to the users.
+//! `fair` decides which attempt is checked next, and `throttle` when it is answered.
 
 mod accounts;
 mod checker;

@@ -1,4 +1,5 @@
-//! Asks an identity provider on threads of its own, so that an outage delays no other kind of login.
+//! Asks an identity provider on threads of its own, so that an outage delays no other kind of
+//! login.
 
 use crate::checker::{Job, Source, source_of};
 use crate::fair::FairQueue;
@@ -20,7 +21,8 @@ const MAX_WAITING_PER_SOURCE: usize = 1 << 12;
 const MAX_WAIT: Duration = Duration::from_secs(10);
 const POISONED: &str = "nothing panics under this lock";
 
-/// Checks credentials elsewhere. Its methods block, and fail with [`ErrorKind::Unavailable`] if they get no answer.
+/// Checks credentials elsewhere. Its methods block, and fail with [`ErrorKind::Unavailable`] if
+/// they get no answer.
 pub trait IdentityProvider: Send + Sync {
     /// Returns the kind of provider.
     fn kind(&self) -> Provider;
@@ -36,12 +38,14 @@ pub trait IdentityProvider: Send + Sync {
 
 /// The OAuth authorization code flow.
 ///
-/// `secret` is random, and known only to one browser. `callback` is the URL to which the provider sends that browser back.
+/// `secret` is random, and known only to one browser. `callback` is the URL to which the provider
+/// sends that browser back.
 pub trait BrowserLogin: Send + Sync {
     /// Returns the provider's page that the browser must visit.
     fn begin(&self, secret: &str, callback: &str) -> Result<String, Error>;
 
-    /// Exchanges the authorization `code` that the browser has brought back for the user's identity.
+    /// Exchanges the authorization `code` that the browser has brought back for the user's
+    /// identity.
     fn finish(
         &self,
         secret: &str,
@@ -112,7 +116,8 @@ impl Pool {
         waiting.pop(|_| false).expect("the queue is not empty")
     }
 
-    /// A library may panic at an answer that it cannot parse. That counts as a refusal, so that guesses stay throttled.
+    /// A library may panic at an answer that it cannot parse. That counts as a refusal, so that
+    /// guesses stay throttled.
     fn verify(&self, user: &str, secret: &str, arrived: Instant) -> Result<Identity, Error> {
         let verify = AssertUnwindSafe(|| self.provider.verify(user, secret, arrived));
         catch_unwind(verify).unwrap_or_else(|_| {

@@ -93,7 +93,8 @@ pub fn is_argon2id(text: &str) -> bool {
     hash.algorithm == argon2::ARGON2ID_IDENT && hash.hash.is_some() && is_bounded
 }
 
-/// Decodes an imported hash: a salt, followed by the SHA-256 or SHA-512 of that salt and the password.
+/// Decodes an imported hash: a salt, followed by the SHA-256 or SHA-512 of that salt and the
+/// password.
 fn decode_imported(text: &str) -> Option<Vec<u8>> {
     let encoded = text.strip_prefix(PasswordHash::IMPORTED)?;
     let bytes = STANDARD.decode(encoded).ok()?;

@@ -1,16 +1,19 @@
 //! Decides when each checked login is answered.
 //!
-//! Failures are answered late and one at a time. A success waits only for the delay of the latest failure with the
-//! same key: otherwise a guesser could take a short silence for a failure, and hang up.
+//! Failures are answered late and one at a time. A success waits only for the delay of the latest
+//! failure with the same key: otherwise a guesser could take a short silence for a failure, and
+//! hang up.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::time::{Duration, Instant};
 
 /// The time between the answers to two failures.
 const INTERVAL: Duration = Duration::from_millis(20);
-/// Pacing holds no answer longer than this, so that the answer comes before the default SASL timeout.
+/// Pacing holds no answer longer than this, so that the answer comes before the default SASL
+/// timeout.
 const MAX_PACING: Duration = Duration::from_secs(8);
-/// Maximum held answers, and maximum remembered failures. Beyond that, the earliest are answered or forgotten at once.
+/// Maximum held answers, and maximum remembered failures. Beyond that, the earliest are answered or
+/// forgotten at once.
 const CAPACITY: usize = 1 << 16;
 
 /// The result of a check, which the throttle holds until it is due.
@@ -93,7 +96,8 @@ impl<K: Copy + Ord, T> Throttle<K, T> {
         }
     }
 
-    /// Records a failure and returns when to answer it: after the delay, and one interval after the previous failure.
+    /// Records a failure and returns when to answer it: after the delay, and one interval after the
+    /// previous failure.
     fn schedule_failure(&mut self, key: K, arrived: Instant) -> Instant {
         self.note_failure(key, arrived);
 

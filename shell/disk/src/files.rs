@@ -200,6 +200,7 @@ impl Files {
                     allocate(&file, length)?;
                 }
             }
+
             DiskOp::Write {
                 name,
                 offset,
@@ -211,6 +212,7 @@ impl Files {
                 packhorse_os::evict_cached_pages(&*self.descriptors.file(name)?)
             }
             DiskOp::SyncDir { dir } => self.descriptors.directory(dir)?.sync_all()?,
+
             DiskOp::Rename { from, to } => {
                 let root = self.descriptors.root()?;
                 // If somebody has deleted the file, its descriptor would keep the space.
@@ -230,6 +232,7 @@ impl Files {
                 }
             }
             DiskOp::Truncate { name, length } => self.descriptors.file(name)?.set_len(length)?,
+
             DiskOp::Measure => return self.measure(),
             DiskOp::Read {
                 name,
@@ -239,6 +242,7 @@ impl Files {
                 return read_at(&*self.descriptors.file(name)?, offset, length).map(IoDone::Read);
             }
         }
+
         Ok(IoDone::Done)
     }
 

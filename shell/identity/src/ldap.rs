@@ -78,7 +78,8 @@ impl Server {
         })
     }
 
-    /// Opens a connection, and spawns the task that drives it. With TLS, an `ldap://` URL uses StartTLS.
+    /// Opens a connection, and spawns the task that drives it. With TLS, an `ldap://` URL uses
+    /// StartTLS.
     async fn connect(&self) -> Result<ldap3::Ldap, Error> {
         let mut settings = LdapConnSettings::new();
         if let Some(tls) = &self.tls {
@@ -117,7 +118,8 @@ impl Ldap {
             ));
         }
 
-        // The user's DN is not known yet when the user filter runs, so `{dn}` does not count as a placeholder there.
+        // The user's DN is not known yet when the user filter runs, so `{dn}` does not count as a
+        // placeholder there.
         if !is_filter_template(&options.user_filter, "{dn}") {
             return Err((
                 "ldap.user_filter",
@@ -223,7 +225,8 @@ impl IdentityProvider for Ldap {
     }
 
     fn verify(&self, user: &str, password: &str, _: Instant) -> Result<Identity, Error> {
-        // A bind without a password succeeds as an anonymous one, and a server may end a password at a NUL.
+        // A bind without a password succeeds as an anonymous one, and a server may end a password
+        // at a NUL.
         if password.is_empty() || password.contains('\0') {
             return Err(denied("an LDAP password must not be empty or contain NUL"));
         }
@@ -294,19 +297,22 @@ async fn search(
     Ok(entries.collect())
 }
 
-/// Returns a group's common names and its DN. A common name with `=` is left out, so that it cannot pose as another DN.
+/// Returns a group's common names and its DN. A common name with `=` is left out, so that it cannot
+/// pose as another DN.
 fn group_names(group: Entry) -> impl Iterator<Item = String> {
     let common_names = group.names.into_iter().filter(|name| !name.contains('='));
     common_names.chain([group.dn])
 }
 
-/// Returns whether filling in a user and `sample_dn` changes `filter`, and gives a valid LDAP filter.
+/// Returns whether filling in a user and `sample_dn` changes `filter`, and gives a valid LDAP
+/// filter.
 fn is_filter_template(filter: &str, sample_dn: &str) -> bool {
     let filled = fill(filter, "x", sample_dn);
     filled != filter && parse_filter(filled).is_ok()
 }
 
-/// Replaces `{user}` and `{dn}` with escaped values. It takes one pass, so that a value cannot introduce a placeholder.
+/// Replaces `{user}` and `{dn}` with escaped values. It takes one pass, so that a value cannot
+/// introduce a placeholder.
 fn fill(filter: &str, user: &str, dn: &str) -> String {
     let parts: Vec<String> = filter
         .split("{dn}")

@@ -135,7 +135,8 @@ impl Oidc {
     }
 }
 
-/// Parses `oidc.algorithms`. Returns `None` if the list is empty, or has an unknown or symmetric algorithm.
+/// Parses `oidc.algorithms`. Returns `None` if the list is empty, or has an unknown or symmetric
+/// algorithm.
 ///
 /// With a symmetric one, anybody could sign a token with the issuer's public key as the secret.
 fn parse_algorithms(names: &[String]) -> Option<Vec<Algorithm>> {
@@ -164,7 +165,8 @@ fn describe_token_error(error: TokenError, audience: &[String]) -> String {
     }
 }
 
-/// Returns the groups in one claim: an array of names, OAuth scopes separated by spaces, or a single name.
+/// Returns the groups in one claim: an array of names, OAuth scopes separated by spaces, or a
+/// single name.
 fn groups_in_claim<'a>(claims: &'a Value, path: &str) -> Vec<&'a str> {
     match claim(claims, path) {
         Value::Array(names) => names.iter().filter_map(Value::as_str).collect(),

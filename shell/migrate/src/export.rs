@@ -82,8 +82,8 @@ fn find_body(page: &Loaded, sequence: Sequence) -> Option<Bytes> {
 }
 
 impl Walk<'_> {
-    /// Merges the queues by arrival time. That brings the copies of a topic's message together, so that the target can
-    /// store their content once.
+    /// Merges the queues by arrival time. That brings the copies of a topic's message together, so
+    /// that the target can store their content once.
     fn entries(&mut self) -> Result<(), Error> {
         let queues = &self.snapshot.entries;
         let cursor = |queue: QueueId, index: usize| {
@@ -132,7 +132,8 @@ impl Walk<'_> {
         Ok(())
     }
 
-    /// Reads and counts the content of a message. With `txn`, `number` is its index among that branch's additions.
+    /// Reads and counts the content of a message. With `txn`, `number` is its index among that
+    /// branch's additions.
     fn content(
         &mut self,
         txn: Option<TxnId>,

@@ -1,11 +1,13 @@
 //! Moves a stopped broker from one store to another.
 //!
-//! The target is marked incomplete, filled and verified. Then the source is sealed, and last the target is activated. So
-//! at most one of them can be served at any time, and running again finishes an interrupted migration.
+//! The target is marked incomplete, filled and verified. Then the source is sealed, and last the
+//! target is activated. So at most one of them can be served at any time, and running again
+//! finishes an interrupted migration.
 //!
 //! This crate owns that sequence, for any pair of stores. A [`Location`] names a store,
-//! and [`Progress`] reports each step. Start reading at [`migrate`]. It claims each store as a `Side` and opens it as a
-//! `Session`, reads the source's state into a `Snapshot`, and has `export.rs` pass every message to the `Target`.
+//! and [`Progress`] reports each step. Start reading at [`migrate`]. It claims each store as a
+//! `Side` and opens it as a `Session`, reads the source's state into a `Snapshot`, and has
+//! `export.rs` pass every message to the `Target`.
 
 mod export;
 mod session;
@@ -52,7 +54,8 @@ pub struct Tally {
     pub total: u64,
 }
 
-/// Migrates a broker. Returns what was copied, or `None` if an earlier run had already sealed the source.
+/// Migrates a broker. Returns what was copied, or `None` if an earlier run had already sealed the
+/// source.
 ///
 /// # Errors
 /// Either store is in use, unsuitable or failing. The source stays usable unless it was sealed.
@@ -99,8 +102,8 @@ pub fn migrate(
     Ok(tally)
 }
 
-/// Takes the record of a source that is not active. Returns the target's record, if the source was sealed by a migration
-/// to that target.
+/// Takes the record of a source that is not active. Returns the target's record, if the source was
+/// sealed by a migration to that target.
 fn resume(
     source: Migration,
     target: Option<Migration>,
@@ -195,7 +198,8 @@ fn read_digest(
     Ok(digest)
 }
 
-/// The target's own users are kept, unless they are only what this broker left behind when it moved out.
+/// The target's own users are kept, unless they are only what this broker left behind when it moved
+/// out.
 fn copy_users(
     source: &Side,
     target: &Side,

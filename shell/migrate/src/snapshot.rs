@@ -72,7 +72,8 @@ impl Snapshot {
         }
     }
 
-    /// Keeps the move to another database from counting as a restore, unless the source is a `backup` that was never served.
+    /// Keeps the move to another database from counting as a restore, unless the source is a
+    /// `backup` that was never served.
     ///
     /// `docs/formats/node-life-cycle.md` describes the keys.
     pub(crate) fn prepare_move(&mut self, backup: Option<&str>) {

@@ -61,6 +61,7 @@ impl Handshake {
             peer,
         } = incoming;
         let may_send_proxy_header = layers.proxies.contains(peer.ip());
+
         let transport = match &layers.tls {
             Some(tls) => {
                 let connection =
@@ -69,6 +70,7 @@ impl Handshake {
             }
             None => Transport::Tcp(tcp),
         };
+
         Ok(Handshake {
             transport,
             endpoint,

@@ -344,11 +344,13 @@ impl<M: Machine, H: Host> Reactor<M, H> {
     fn take_mail(&mut self, now: Now) -> io::Result<()> {
         let mut posts = std::mem::take(&mut self.posts);
         self.mailboxes[usize::from(self.shard.0)].take(&mut posts);
+
         for post in posts.drain(..) {
             match post {
                 Post::Listen(listeners) => self.acceptor.serve(listeners, self.poll.registry())?,
                 Post::Accepted(accepted) => self.on_accepted(*accepted, now),
                 Post::Dialed(dialed) => self.on_dialed(*dialed, now),
+
                 Post::Mail(mail) => self
                     .machine
                     .handle(Input::Mail(mail), now, &mut self.effects),
@@ -356,6 +358,7 @@ impl<M: Machine, H: Host> Reactor<M, H> {
                     self.machine
                         .handle(Input::Admin { id, command }, now, &mut self.effects);
                 }
+
                 Post::Stop => {
                     self.acceptor.close();
                     self.machine.handle(Input::Stop, now, &mut self.effects);
@@ -363,6 +366,7 @@ impl<M: Machine, H: Host> Reactor<M, H> {
                 Post::Exit => self.exit_at_us = Some(now.mono_us + self.linger_us()),
             }
         }
+
         self.posts = posts;
         Ok(())
     }

@@ -212,6 +212,7 @@ impl Kind {
             Kind::Bytes(..) => Value::Number(parse_size(text).ok()?),
             Kind::Millis(..) => Value::Number(parse_millis(text).ok()?),
             Kind::Flag => Value::Flag(parse_flag(text)?),
+
             // A variable that is filled from a file often ends in a newline.
             Kind::Secret if !text.is_empty() => {
                 Value::Secret(SecretText(text.trim_end_matches(['\r', '\n']).into()))
@@ -223,6 +224,7 @@ impl Kind {
                 };
                 Value::Text(words.iter().find(matches)?.to_string())
             }
+
             Kind::Endpoint | Kind::Node => Value::Text(text.trim().into()),
             Kind::Endpoints | Kind::Nodes | Kind::List => {
                 Value::List(items(text).map(String::from).collect())

@@ -41,7 +41,8 @@ impl Certificate {
         self.public_key().is_some_and(|own| own == spki)
     }
 
-    /// Returns the most specific common name, which is the last: directories issue `CN=Users` followed by `CN=alice`.
+    /// Returns the most specific common name, which is the last: directories issue `CN=Users`
+    /// followed by `CN=alice`.
     pub(crate) fn common_name(&self) -> Option<String> {
         let subject = self.0.tbs_certificate().subject();
         let attribute = subject
@@ -63,7 +64,8 @@ impl Certificate {
     }
 }
 
-/// Returns the name in the peer's verified certificate: its common name, or else its first DNS or email name.
+/// Returns the name in the peer's verified certificate: its common name, or else its first DNS or
+/// email name.
 pub fn peer_identity(connection: &rustls::CommonState) -> Option<String> {
     let der = connection.peer_certificates()?.first()?;
     let certificate = Certificate::parse(der).ok()?;

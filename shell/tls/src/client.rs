@@ -17,7 +17,8 @@ use std::sync::Arc;
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct ClientOptions {
-    /// Trusted issuers, or the server's own certificate. Without this, the system's roots are trusted.
+    /// Trusted issuers, or the server's own certificate. Without this, the system's roots are
+    /// trusted.
     pub ca_file: Option<PathBuf>,
     /// The client certificate and any intermediate certificates.
     pub cert_file: Option<PathBuf>,
@@ -25,7 +26,8 @@ pub struct ClientOptions {
     pub key_file: Option<PathBuf>,
     /// What is checked of the server's certificate.
     pub verification: Verification,
-    /// Certificate revocation lists. If there are any, each issuer in the server's chain must have a current one.
+    /// Certificate revocation lists. If there are any, each issuer in the server's chain must have
+    /// a current one.
     pub crl_files: Vec<PathBuf>,
 }
 
@@ -46,7 +48,8 @@ impl ClientOptions {
     /// Reads the files.
     ///
     /// # Errors
-    /// A file is unreadable or invalid, the key does not match the certificate, or there is no root to trust.
+    /// A file is unreadable or invalid, the key does not match the certificate, or there is no root
+    /// to trust.
     pub fn load(&self) -> Result<Arc<ClientConfig>, Error> {
         let builder = ClientConfig::builder_with_provider(provider())
             .with_safe_default_protocol_versions()
@@ -136,7 +139,8 @@ fn system_roots() -> pem::Roots {
 
 /// Standard verification, except that a certificate that is itself in the CA file needs no issuer.
 ///
-/// `openssl req -x509` marks its certificates as CAs and gives them only a common name. WebPKI rejects both.
+/// `openssl req -x509` marks its certificates as CAs and gives them only a common name. WebPKI
+/// rejects both.
 #[derive(Debug)]
 struct Verifier {
     /// `None` accepts any certificate.
@@ -165,7 +169,8 @@ impl ServerCertVerifier for Verifier {
         };
 
         match result {
-            // Both verifiers check the name last, so a wrong name means that all other checks have passed.
+            // Both verifiers check the name last, so a wrong name means that all other checks have
+            // passed.
             Err(rustls::Error::InvalidCertificate(
                 CertificateError::NotValidForName | CertificateError::NotValidForNameContext { .. },
             )) if !self.checks_name => {}
@@ -181,7 +186,8 @@ impl ServerCertVerifier for Verifier {
         signature: &DigitallySignedStruct,
     ) -> Result<HandshakeSignatureValid, rustls::Error> {
         match version_1_key(cert) {
-            // rustls verifies with a raw key only for TLS 1.3. Its signature schemes are also the preferred ones of TLS 1.2.
+            // rustls verifies with a raw key only for TLS 1.3. Its signature schemes are also the
+            // preferred ones of TLS 1.2.
             Some(key) => {
                 verify_tls13_signature_with_raw_key(message, &key, signature, &self.algorithms)
             }
@@ -212,8 +218,8 @@ impl ServerCertVerifier for Verifier {
     }
 }
 
-/// Returns the key of an X.509 version 1 certificate. WebPKI cannot read those, so only an unverified or pinned one gets
-/// as far as the handshake's signature.
+/// Returns the key of an X.509 version 1 certificate. WebPKI cannot read those, so only an
+/// unverified or pinned one gets as far as the handshake's signature.
 fn version_1_key(der: &CertificateDer<'_>) -> Option<SubjectPublicKeyInfoDer<'static>> {
     let certificate = Certificate::parse(der).ok()?;
     if !certificate.is_version_1() {
@@ -223,7 +229,8 @@ fn version_1_key(der: &CertificateDer<'_>) -> Option<SubjectPublicKeyInfoDer<'st
     certificate.public_key().map(Into::into)
 }
 
-/// Checks the validity period and the name. As in OpenSSL, the common name counts only without alternative names.
+/// Checks the validity period and the name. As in OpenSSL, the common name counts only without
+/// alternative names.
 fn verify_pinned(
     der: &CertificateDer<'_>,
     name: &ServerName<'_>,

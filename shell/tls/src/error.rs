@@ -15,7 +15,8 @@ impl Error {
     }
 }
 
-/// Describes an error of a TLS connection, with advice for the common causes. Other errors keep their text.
+/// Describes an error of a TLS connection, with advice for the common causes. Other errors keep
+/// their text.
 pub fn explain(error: &io::Error) -> String {
     let tls_error = error.get_ref().and_then(|inner| inner.downcast_ref());
     match tls_error.and_then(advice) {

@@ -1,9 +1,12 @@
-//! TLS for the broker and its clients: PEM files become rustls configurations, and errors say what to do.
+//! TLS for the broker and its clients: PEM files become rustls configurations, and errors say what
+//! to do.
 //!
-//! Start at [`ServerOptions::load`] or [`ClientOptions::load`]. A [`Session`] then encrypts for a socket that its caller
-//! polls, and [`explain`] adds advice to a failure. [`Pending`] decides which unfinished handshake a busy server drops.
+//! Start at [`ServerOptions::load`] or [`ClientOptions::load`]. A [`Session`] then encrypts for a
+//! socket that its caller polls, and [`explain`] adds advice to a failure. [`Pending`] decides
+//! which unfinished handshake a busy server drops.
 //!
-//! This crate depends on no other crate of the workspace, so that clients can use it without the broker.
+//! This crate depends on no other crate of the workspace, so that clients can use it without the
+//! broker.
 
 mod certificate;
 mod client;

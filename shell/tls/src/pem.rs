@@ -1,4 +1,5 @@
-//! Loads certificates and keys from PEM files, and recognizes the formats that are mistaken for them.
+//! Loads certificates and keys from PEM files, and recognizes the formats that are mistaken for
+//! them.
 
 use crate::Error;
 use crate::certificate::Certificate;
@@ -35,7 +36,8 @@ pub(crate) struct Roots {
     pub(crate) certificates: Vec<CertificateDer<'static>>,
 }
 
-/// Loads a certificate chain and its key. Without `key_file`, the key must be in the certificate's file.
+/// Loads a certificate chain and its key. Without `key_file`, the key must be in the certificate's
+/// file.
 pub(crate) fn identity(cert_file: &Path, key_file: Option<&Path>) -> Result<Identity, Error> {
     let in_file = certificates(cert_file)?;
     let key_file = key_file.unwrap_or(cert_file);
@@ -56,7 +58,8 @@ pub(crate) fn identity(cert_file: &Path, key_file: Option<&Path>) -> Result<Iden
         }
     }
 
-    // A renewal may have been appended to the file. Prefer a certificate that is already valid, then the last to expire.
+    // A renewal may have been appended to the file. Prefer a certificate that is already valid,
+    // then the last to expire.
     let now = UnixTime::now();
     let best = own
         .into_iter()
@@ -198,9 +201,11 @@ fn read(path: &Path) -> Result<String, Error> {
     Ok(normalize(&bytes))
 }
 
-/// Undoes what editors and `cat` do to PEM: byte order marks, UTF-16, indentation and blocks joined on one line.
+/// Undoes what editors and `cat` do to PEM: byte order marks, UTF-16, indentation and blocks joined
+/// on one line.
 fn normalize(bytes: &[u8]) -> String {
-    // Dropping NUL and all bytes beyond ASCII removes byte order marks, and turns UTF-16 into ASCII.
+    // Dropping NUL and all bytes beyond ASCII removes byte order marks, and turns UTF-16 into
+    // ASCII.
     let ascii: String = bytes
         .iter()
         .filter(|byte| (1..128).contains(*byte))

@@ -10,9 +10,11 @@ struct Entry<T> {
     value: T,
 }
 
-/// Connections that a server has not admitted yet. The caller's ids must ascend with the time of arrival.
+/// Connections that a server has not admitted yet. The caller's ids must ascend with the time of
+/// arrival.
 ///
-/// Refusing new connections at a limit would let stalled ones lock everybody out, so a server evicts instead.
+/// Refusing new connections at a limit would let stalled ones lock everybody out, so a server
+/// evicts instead.
 pub struct Pending<T> {
     entries: BTreeMap<usize, Entry<T>>,
     /// The ids of each source's entries.

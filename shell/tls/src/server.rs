@@ -32,8 +32,8 @@ impl ServerOptions {
     pub fn load(&self) -> Result<ServerTls, Error> {
         let identity = pem::identity(&self.cert_file, self.key_file.as_deref())?;
 
-        // rustls chooses P-384 whenever both sides support it, in any order. Clients send an X25519 share, so that would
-        // cost each of them a second round trip and the slowest key exchange.
+        // rustls chooses P-384 whenever both sides support it, in any order. Clients send an X25519
+        // share, so that would cost each of them a second round trip and the slowest key exchange.
         let mut provider = Arc::unwrap_or_clone(provider());
         provider
             .kx_groups
@@ -87,7 +87,8 @@ pub struct ServerTls {
     pub expires: SystemTime,
 }
 
-/// The configuration that listeners share. Established connections are unaffected when it is replaced.
+/// The configuration that listeners share. Established connections are unaffected when it is
+/// replaced.
 #[derive(Clone)]
 pub struct SharedServerTls(Arc<Mutex<ServerTls>>);
 

@@ -7,7 +7,8 @@ use std::io::{self, BufRead, ErrorKind, IoSlice, Read, Write};
 const READ_BYTES: usize = 64 << 10;
 
 thread_local! {
-    /// By itself rustls reads 4 KiB per system call. A buffer per thread avoids that and costs a connection nothing.
+    /// By itself rustls reads 4 KiB per system call. A buffer per thread avoids that and costs a
+    /// connection nothing.
     static CIPHERTEXT: RefCell<Vec<u8>> = RefCell::new(vec![0; READ_BYTES]);
 }
 
@@ -42,7 +43,8 @@ impl Session {
                 ));
             }
 
-            // Flush even after a failure, because the output is then the alert that tells the peer why.
+            // Flush even after a failure, because the output is then the alert that tells the peer
+            // why.
             let processed = self.process();
             let flushed = self.flush(socket);
             processed?;
@@ -63,7 +65,8 @@ impl Session {
 
     /// Reads the socket at most once, and fails with `WouldBlock` if that completes no record.
     ///
-    /// `Ok(0)` is the end of the stream, with or without `close_notify`: the protocol above must detect truncation.
+    /// `Ok(0)` is the end of the stream, with or without `close_notify`: the protocol above must
+    /// detect truncation.
     pub fn read(&mut self, socket: &mut impl Read, buffer: &mut [u8]) -> io::Result<usize> {
         let mut filled = self.take_plaintext(buffer);
         if filled == 0 && self.connection.wants_read() {
@@ -80,7 +83,8 @@ impl Session {
         Ok(filled)
     }
 
-    /// Copies the next bytes of input without consuming them. Returns their number, which is 0 at the end of the stream.
+    /// Copies the next bytes of input without consuming them. Returns their number, which is 0 at
+    /// the end of the stream.
     pub fn peek(&mut self, socket: &mut impl Read, buffer: &mut [u8]) -> io::Result<usize> {
         while self.connection.wants_read() && self.connection.read_tls(socket)? > 0 {
             self.process()?;
@@ -92,9 +96,11 @@ impl Session {
         plaintext.read(buffer)
     }
 
-    /// Decrypts into `buffer`, and returns the number of bytes there. Empty `ciphertext` is the end of the stream.
+    /// Decrypts into `buffer`, and returns the number of bytes there. Empty `ciphertext` is the end
+    /// of the stream.
     ///
-    /// `ciphertext` must be no longer than `buffer`, so that the excess is at most the one record that rustls can hold.
+    /// `ciphertext` must be no longer than `buffer`, so that the excess is at most the one record
+    /// that rustls can hold.
     fn decrypt(&mut self, mut ciphertext: &[u8], buffer: &mut [u8]) -> io::Result<usize> {
         if ciphertext.is_empty() {
             return Ok(0);
@@ -126,7 +132,8 @@ impl Session {
             .map_err(|error| io::Error::new(ErrorKind::InvalidData, error))
     }
 
-    /// Encrypts as much as the output buffer takes, possibly nothing, and writes as much as the socket takes.
+    /// Encrypts as much as the output buffer takes, possibly nothing, and writes as much as the
+    /// socket takes.
     pub fn write(&mut self, socket: &mut impl Write, slices: &[IoSlice<'_>]) -> io::Result<usize> {
         let accepted = self.connection.writer().write_vectored(slices)?;
         match self.flush(socket) {

@@ -1,5 +1,5 @@
-//! The authorization code flow with PKCE. State, nonce and verifier derive from the browser's secret, so an unfinished
-//! login takes no memory here.
+//! The authorization code flow with PKCE. State, nonce and verifier derive from the browser's
+//! secret, so an unfinished login takes no memory here.
 
 use super::Oidc;
 use super::issuer::{Metadata, secure_url};
@@ -86,7 +86,8 @@ impl CodeFlow {
         issuer.request(&metadata.token_endpoint, authorization, &form)
     }
 
-    /// Returns the claims of the ID token among `tokens`, which must have been issued for this login.
+    /// Returns the claims of the ID token among `tokens`, which must have been issued for this
+    /// login.
     fn verify_id_token(&self, tokens: &Value, secret: &str) -> Result<Value, Error> {
         let client_id = &self.oidc.options.client_id;
         let id_token = tokens["id_token"]
@@ -105,7 +106,8 @@ impl CodeFlow {
         Ok(claims)
     }
 
-    /// Adds the claims that the UserInfo endpoint has and `claims` lacks, unless they are about another subject.
+    /// Adds the claims that the UserInfo endpoint has and `claims` lacks, unless they are about
+    /// another subject.
     fn add_user_info(
         &self,
         claims: &mut Value,

@@ -148,7 +148,8 @@ impl Issuer {
         })
     }
 
-    /// Returns the cached keys if they are recent and `suffices` accepts them, or else a download that ended after `arrived`.
+    /// Returns the cached keys if they are recent and `suffices` accepts them, or else a download
+    /// that ended after `arrived`.
     pub(super) fn published(
         &self,
         arrived: Instant,
@@ -169,7 +170,8 @@ impl Issuer {
                 return download.result.clone();
             }
 
-            // After taking the lock, look at the cache again: another thread may have downloaded in the meantime.
+            // After taking the lock, look at the cache again: another thread may have downloaded in
+            // the meantime.
             if download_lock.is_none() {
                 download_lock = Some(lock(&self.downloading));
             } else {

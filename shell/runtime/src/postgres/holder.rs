@@ -144,11 +144,13 @@ async fn ask(relay: &Relay, forward: Forward) -> Box<Mail> {
                 .await;
             scan.answer(xids.ok())
         }
+
         Forward::Request(request) => {
             let recipient = match request.owner.clone() {
                 TxnOwner::OfBranch(xid) => Recipient::OwnerOf(xid),
                 TxnOwner::Broker(broker) => Recipient::Broker(broker),
             };
+
             match relay
                 .ask(recipient, format!("shard {}", request.text))
                 .await

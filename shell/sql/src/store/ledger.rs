@@ -100,6 +100,7 @@ impl Ledger {
                 head,
                 content,
             } => self.enqueue(entry, &head, content, false),
+
             Op::Acknowledge { queue, first, last } => {
                 self.block.delete(Span::new(queue, first, last))
             }
@@ -116,6 +117,7 @@ impl Ledger {
                 });
                 self.block.change(entry, Change::Redeliver(redelivery));
             }
+
             Op::Relocate { from, to, .. }
                 if !self.queues.contains(from.queue) || !self.queues.contains(to.queue) =>
             {
@@ -140,6 +142,7 @@ impl Ledger {
                 };
                 self.block.change(from, relocate);
             }
+
             Op::DispatchMark {
                 queue,
                 first,
@@ -158,6 +161,7 @@ impl Ledger {
                     Change::ExactMark { marked_ms },
                 );
             }
+
             Op::QueueCreate {
                 id,
                 name,
@@ -173,6 +177,7 @@ impl Ledger {
             Op::QueueChange { id, settings } => self.queues.change(id, settings),
             Op::QueueDelete { id } => self.delete_queue(id),
             Op::Reserve { queue, up_to } => self.queues.reserve(queue, up_to),
+
             Op::Producer { queue, .. } | Op::DuplicateId { queue, .. }
                 if !self.queues.contains(queue) => {}
             Op::Producer {
@@ -186,6 +191,7 @@ impl Ledger {
                     .record_number(queue, producer.0, floor, stored, at_ms);
             }
             Op::DuplicateId { queue, id, at_ms } => self.history.record_id(queue, id.0, at_ms),
+
             Op::TxOps(ops) => self.write_work(ops.txn, ops.queue, ops.ops),
             Op::TxDrop { txn, queue } => self.parts.drop_open(txn, queue..=queue, &mut self.block),
             Op::Commit(commit) => self.commit(*commit),
@@ -196,6 +202,7 @@ impl Ledger {
                 self.branches.remove(&xid);
                 self.history.forget(&xid);
             }
+
             Op::Lane(op) => self.lanes.apply(op.0, op.1, &mut self.block),
             Op::Meta(meta) => self.define(*meta),
         }

@@ -142,6 +142,8 @@ impl Recovery {
     pub(super) fn push(&mut self, item: Recovered) {
         match item {
             Recovered::Entry(entry) => self.push_entry(*entry),
+
+            // Every shard needs the definitions.
             Recovered::Queue { .. } | Recovered::NextQueueId(_) => {
                 for shard in &mut self.shards {
                     shard.queues.push_back(item.clone());
@@ -152,9 +154,12 @@ impl Recovery {
                     shard.rest.push_back(item.clone());
                 }
             }
+
             Recovered::Branch(_) | Recovered::Completed { .. } | Recovered::Session(_) => {
                 self.shards[0].rest.push_back(item);
             }
+
+            // The rest goes to the shard that owns the queue.
             Recovered::Page(ref page) => {
                 self.messages += page.count();
                 self.owner(page.queue).rest.push_back(item);

@@ -179,6 +179,7 @@ impl Lanes {
         let states = self.states.entry(id.queue).or_default();
         match op {
             LaneOp::Open { epoch, label } => self.open(id, epoch, label),
+
             LaneOp::Leave {
                 epoch,
                 floor,
@@ -195,6 +196,7 @@ impl Lanes {
                     lane.raise_floor(epoch, 0).release(numbers, states)
                 });
             }
+
             LaneOp::Arrive {
                 epoch,
                 floor,
@@ -207,6 +209,7 @@ impl Lanes {
                     record_origin(id.queue, run, block);
                 }
             }
+
             LaneOp::Close { up_to } => self.lanes.update(&id, |lane| lane.close(up_to, states)),
             LaneOp::Forget => {
                 if let Some(mut lane) = self.lanes.remove(&id) {

@@ -60,6 +60,7 @@ impl Work {
                     body,
                 }
             }
+
             TxnOp::Acknowledge {
                 sequence,
                 deliveries,
@@ -76,6 +77,7 @@ impl Work {
                     redelivery,
                 }
             }
+
             TxnOp::Number {
                 producer,
                 number,
@@ -102,6 +104,7 @@ impl Work {
                 head: head.0,
                 content: content(Some(body), length),
             },
+
             Work::Remove {
                 sequence,
                 deliveries,
@@ -116,6 +119,7 @@ impl Work {
                     redelivery,
                 }
             }
+
             Work::Number { id, number, floor } => RecoveredWork::Number {
                 producer: ProducerId(id.0),
                 number,
