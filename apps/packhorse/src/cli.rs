@@ -181,35 +181,42 @@ pub(crate) fn run(verb: Verb) -> CommandResult {
         Verb::Serve(args) => serve::serve(&args),
         Verb::Config(verb) => config::run(verb),
         Verb::Status(online) => status::run(&online),
+
         Verb::Queue(verb) => queue::run(verb),
         Verb::Address(verb) => address::run(&verb),
         Verb::Message(verb) => messages::run(verb),
         Verb::Definitions(verb) => definitions::run(&verb),
         Verb::Import(import) => import::run(&import),
         Verb::Operation(verb) => operation::run(&verb),
+
         Verb::Connection(verb) => clients::run::<ConnectionPage, _>(&verb, |_| None),
         Verb::Session(verb) => clients::run::<SessionPage, _>(&verb, |_| None),
         Verb::Link(verb) => clients::run::<LinkPage, _>(&verb, |filters| filters.queue.as_deref()),
         Verb::Tx(Tx::Unknown(words)) => unknown("tx", &words),
         Verb::Tx(verb) => tx::run(&verb),
+
         Verb::Exchange(verb) => exchange::run(verb),
         Verb::Vhost(verb) => vhost::run(verb),
         Verb::Forward(verb) => forward::run(verb),
         Verb::Topic(verb) => topics::topic(&verb),
         Verb::Subscription(verb) => topics::subscription(&verb),
+
         Verb::Bridge(verb) => network::bridge::run(&verb),
         Verb::Store(verb) => store::run(&verb),
         Verb::Journal(verb) => journal::run(&verb),
         Verb::Backup(args) => backup::run(&args),
         Verb::Lane(verb) => network::lane::run(&verb),
         Verb::Cluster(verb) => network::cluster::run(&verb),
+
         Verb::User(verb) => users::run(&verb),
         Verb::Permission(verb) => users::permission::run(&verb),
         Verb::Token(verb) => users::token::run(&verb),
+
         Verb::Send(args) => send::run(&args),
         Verb::Receive(args) => receive::run(&args),
         Verb::Request(args) => request::run(&args),
         Verb::Bench(args) => bench::run(&args),
+
         Verb::Checker { files, json } => checker::run(&files, json),
         Verb::Completions { shell } => generate::completions(Cli::command(), shell),
         Verb::Reference { page } => reference::print(Cli::command(), page),

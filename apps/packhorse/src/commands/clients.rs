@@ -192,6 +192,7 @@ pub(crate) fn run<P: Page<Item: Resource>, F: Args>(
 ) -> CommandResult {
     let noun = P::Item::NOUN;
     let path = format!("/api/v1/{noun}s");
+
     match verb {
         Verb::List {
             filters,
@@ -206,6 +207,7 @@ pub(crate) fn run<P: Page<Item: Resource>, F: Args>(
                 ("user", of_user.as_deref()),
                 ("queue", queue(filters)),
             ];
+
             let mut rows = Vec::new();
             let nodes = get_node_pages(
                 online,
@@ -217,11 +219,13 @@ pub(crate) fn run<P: Page<Item: Resource>, F: Args>(
                     rows.extend(page.into_items().iter().map(Resource::row));
                 },
             )?;
+
             nodes
                 .table(P::Item::HEADINGS, rows)
                 .print_unless_json(online.json);
             Ok(())
         }
+
         Verb::Show { id, online } => get(
             online,
             &format!("{path}/{}", encode(id)),
@@ -229,6 +233,7 @@ pub(crate) fn run<P: Page<Item: Resource>, F: Args>(
                 print_fields("ID", P::Item::ID_FIELD, &item.json);
             },
         ),
+
         Verb::Close { id, reason, online } => {
             let path = format!(
                 "{path}/{}{}",

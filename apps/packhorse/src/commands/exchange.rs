@@ -162,6 +162,7 @@ pub(crate) fn run(verb: ExchangeVerb) -> CommandResult {
                 ]
             },
         ),
+
         ExchangeVerb::Create {
             exchange,
             kind,
@@ -180,6 +181,7 @@ pub(crate) fn run(verb: ExchangeVerb) -> CommandResult {
             exchange.change(Method::PUT, &body(&arguments), "exists")
         }
         ExchangeVerb::Delete(exchange) => exchange.change(Method::DELETE, "", "deleted"),
+
         ExchangeVerb::Bindings { name, list } => list.print::<BindingPage>(
             &format!("{PATH}/{}/bindings", encode(&name)),
             &[],

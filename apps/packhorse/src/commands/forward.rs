@@ -80,6 +80,7 @@ pub(crate) fn run(verb: ForwardVerb) -> CommandResult {
                 ]
             },
         ),
+
         ForwardVerb::Create {
             rule,
             from,
@@ -96,6 +97,7 @@ pub(crate) fn run(verb: ForwardVerb) -> CommandResult {
             }),
             "replaced",
         ),
+
         ForwardVerb::Delete(rule) => rule.change(Method::DELETE, "", "deleted"),
     }
 }

@@ -128,6 +128,7 @@ pub(crate) fn run_queue(verb: QueueVerb) -> CommandResult {
             }
             Ok(())
         }
+
         QueueVerb::Browse(browse) => browse.run(),
         QueueVerb::Search { mut browse, text } => {
             browse.filter.search = Some(text);
@@ -138,6 +139,7 @@ pub(crate) fn run_queue(verb: QueueVerb) -> CommandResult {
             browse.run()
         }
         QueueVerb::DeadLetters(queue) => browse::dead_letters(&queue),
+
         QueueVerb::Move { bulk, to } => bulk.run("move", Some(to), None),
         QueueVerb::Retry { bulk, to } => bulk.run("retry", to, None),
         QueueVerb::Pause(queue) => queue.change("pause", "paused"),
@@ -158,6 +160,7 @@ pub(crate) fn run(verb: Verb) -> CommandResult {
             &message.path(),
             browse::print_message,
         ),
+
         Verb::Delete {
             bulk, mut messages, ..
         } if messages.len() == 1 => {
@@ -187,6 +190,7 @@ pub(crate) fn run(verb: Verb) -> CommandResult {
             bulk.sequence.extend(messages);
             bulk.run("delete", None, Some(all))
         }
+
         Verb::Retry(retry) => retry.run(),
         Verb::Transfer(verb) => transfer::run(&verb),
     }

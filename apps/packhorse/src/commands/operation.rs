@@ -61,6 +61,7 @@ fn print(operations: &[Operation]) {
         "ID", "KIND", "QUEUE", "TARGET", "USER", "STATE", "SCANNED", "TOTAL", "MESSAGES",
         "SKIPPED", "DETAIL",
     ]);
+
     for Operation {
         id,
         kind,
@@ -82,5 +83,6 @@ fn print(operations: &[Operation]) {
             id, kind, queue, target, user, state, scanned, total, messages, skipped, detail
         ]);
     }
+
     table.print();
 }

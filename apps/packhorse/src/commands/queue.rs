@@ -93,12 +93,14 @@ pub(crate) fn run(verb: Queue) -> CommandResult {
     match verb {
         Queue::List(args) => list::run(&args),
         Queue::Show { name, online } => queue_show(&name, &online),
+
         Queue::Create {
             name,
             settings,
             online,
         } => queue_create(&name, &settings, &online),
         Queue::Update(update) => queue_update(&update),
+
         Queue::Delete {
             name,
             force,
@@ -113,6 +115,7 @@ pub(crate) fn run(verb: Queue) -> CommandResult {
             who,
             online,
         } => queue_purge(&name, &audit_query(force, reason.as_deref(), who), &online),
+
         Queue::Messages(verb) => messages::run_queue(verb),
         Queue::Unknown(words) => unknown("queue", &words),
     }

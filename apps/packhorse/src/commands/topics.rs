@@ -171,6 +171,7 @@ pub(crate) fn subscription(verb: &SubscriptionVerb) -> CommandResult {
                 subscription_row,
             )
         }
+
         SubscriptionVerb::Show(named) => get(
             &named.online,
             &named.path(),
@@ -182,6 +183,7 @@ pub(crate) fn subscription(verb: &SubscriptionVerb) -> CommandResult {
                 )
             },
         ),
+
         SubscriptionVerb::Create {
             subscription,
             topic,
@@ -198,6 +200,7 @@ pub(crate) fn subscription(verb: &SubscriptionVerb) -> CommandResult {
                 no_local: Some(*no_local),
                 ..SubscriptionArguments::default()
             });
+
             let show = |answer: Answer<api::Subscription>| {
                 outln!(
                     "subscription {} {}",
@@ -213,6 +216,7 @@ pub(crate) fn subscription(verb: &SubscriptionVerb) -> CommandResult {
                 show,
             )
         }
+
         SubscriptionVerb::Delete {
             subscription,
             force,

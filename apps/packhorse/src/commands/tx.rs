@@ -111,9 +111,11 @@ pub(crate) fn run(verb: &Tx) -> CommandResult {
             after,
             online,
         } => show(xid, queue.as_deref(), *limit, after.as_deref(), online),
+
         Tx::Prepare(args) => prepare::run(args),
         Tx::Commit(decision) => decide("commit", decision),
         Tx::Rollback(decision) => decide("rollback", decision),
+
         Tx::Forget { xid, who, online } => {
             let body = body(&ForgetArguments {
                 reason: None,
@@ -129,6 +131,7 @@ pub(crate) fn run(verb: &Tx) -> CommandResult {
                 },
             )
         }
+
         Tx::Unknown(_) => Err(End::Usage(
             "unknown subcommand; see `packhorse tx --help`".into(),
         )),

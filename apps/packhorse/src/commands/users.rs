@@ -238,11 +238,13 @@ pub(crate) fn run(verb: &User) -> CommandResult {
             &settings.body(Some(password.read()?)),
             &|user| describe("added", user),
         ),
+
         User::Set { subject, settings } => {
             subject.put("?exists=true", &settings.body(None), &|user| {
                 describe("updated", user)
             })
         }
+
         User::Password { subject, password } => {
             let (rest, body, done) = match password.read()? {
                 Some(password) => (
@@ -259,10 +261,12 @@ pub(crate) fn run(verb: &User) -> CommandResult {
                     "removed",
                 ),
             };
+
             subject.put(rest, &body, &|user| {
                 outln!("password of user {} {done}", escape(&user.name))
             })
         }
+
         User::Remove(subject) => subject.request(
             Method::DELETE,
             &subject.path("users", ""),
@@ -271,6 +275,7 @@ pub(crate) fn run(verb: &User) -> CommandResult {
                 outln!("user {} removed", escape(&user.name));
             },
         ),
+
         User::List {
             limit,
             after,

@@ -66,6 +66,7 @@ pub(crate) fn run(verb: VhostVerb) -> CommandResult {
                 ]
             },
         ),
+
         VhostVerb::Create {
             name,
             max_connections,
@@ -78,6 +79,7 @@ pub(crate) fn run(verb: VhostVerb) -> CommandResult {
                 max_queues,
                 default_queue_type,
             });
+
             request(
                 &online,
                 Method::PUT,
@@ -100,6 +102,7 @@ pub(crate) fn run(verb: VhostVerb) -> CommandResult {
                 },
             )
         }
+
         VhostVerb::Delete {
             name,
             force,

@@ -194,6 +194,7 @@ impl Connection {
     fn read(&mut self, plan: &Plan<'_>, buffer: &mut [u8], moved: &mut Moved) -> Result<(), End> {
         let Connection { wire, workers, .. } = self;
         let mut outcomes = Vec::new();
+
         wire.read(buffer, false, |client: &mut Client, event, now| {
             match event {
                 Event::Message(transfer) => {
@@ -201,6 +202,7 @@ impl Connection {
                         worker.on_message(plan, moved, &transfer)?;
                     }
                 }
+
                 Event::Outcomes { state } => {
                     outcomes.clear();
                     outcomes.extend_from_slice(client.outcomes());
@@ -220,6 +222,7 @@ impl Connection {
             }
             Ok(())
         })?;
+
         Ok(())
     }
 }

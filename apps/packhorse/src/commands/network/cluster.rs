@@ -81,6 +81,7 @@ pub(crate) enum Verb {
 pub(crate) fn run(verb: &Verb) -> CommandResult {
     match verb {
         Verb::Status(online) => get(online, STATUS, print_status),
+
         Verb::Drain {
             cancel: true,
             online,
@@ -94,6 +95,7 @@ pub(crate) fn run(verb: &Verb) -> CommandResult {
         Verb::Drain {
             timeout, online, ..
         } => drain(timeout.unwrap_or(Duration::MAX), online),
+
         Verb::Remove {
             name,
             timeout,
@@ -108,6 +110,7 @@ pub(crate) fn run(verb: &Verb) -> CommandResult {
                 outln!("{} discarded", count_is(answer.body.discarded));
             },
         ),
+
         Verb::Catalog(online) => get(online, "/api/v1/cluster/catalog", print_catalog),
         Verb::Resolve { name, from, online } => {
             let body = body(&ResolveArguments {
@@ -122,6 +125,7 @@ pub(crate) fn run(verb: &Verb) -> CommandResult {
                 print_catalog,
             )
         }
+
         Verb::AbandonPeer { peer, online } => {
             let body = body(&AbandonArguments {
                 peer: Some(peer.clone()),

@@ -67,6 +67,7 @@ pub(crate) fn run(verb: &Token) -> CommandResult {
                 },
             )
         }
+
         Token::List(subject) => subject.target.list(&["TOKEN", "EXPIRES"], |online, table| {
             get(
                 online,
@@ -81,6 +82,7 @@ pub(crate) fn run(verb: &Token) -> CommandResult {
                 },
             )
         }),
+
         Token::Revoke { subject, label } => {
             let path = subject.path("users", &format!("/tokens/{}", encode(label)));
             subject.request(Method::DELETE, &path, "", |_: &User| {
