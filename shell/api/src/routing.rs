@@ -100,6 +100,11 @@ pub struct ExchangeArguments {
     pub alternate: Option<String>,
 }
 
+impl ExchangeArguments {
+    /// The JSON name of `kind`. [`field!`] cannot supply it, because an attribute renames it.
+    pub const KIND_FIELD: &str = "type";
+}
+
 /// A binding from an exchange.
 #[derive(Default, Deserialize, Serialize)]
 #[cfg_attr(feature = "schema", derive(utoipa::ToSchema))]
@@ -184,3 +189,17 @@ pages!(ForwardPage.forwards: Forward);
 pages!(ExchangePage.exchanges: Exchange);
 pages!(BindingPage.bindings: Binding);
 pages!(VhostPage.vhosts: Vhost);
+
+#[cfg(test)]
+mod tests {
+    use super::ExchangeArguments;
+
+    #[test]
+    fn the_constant_for_the_exchange_kind_is_its_json_name() {
+        let json = crate::to_json(&ExchangeArguments {
+            kind: Some("topic".into()),
+            ..ExchangeArguments::default()
+        });
+        assert_eq!(json[ExchangeArguments::KIND_FIELD], "topic");
+    }
+}

@@ -2,7 +2,8 @@
 //!
 //! A route that the console or RabbitMQ's API uses also has a signature, such as
 //! `get_queue(name) -> Queue`. That declares the function [`get_queue`] in this module, which
-//! builds a typed request for a [`Client`](crate::service::Client).
+//! builds a typed request for a [`Client`](crate::service::Client). In
+//! `put_queue(name; Settings)`, the type after the semicolon is the request's JSON body.
 
 use crate::access::Rule;
 use crate::api::App;
@@ -20,20 +21,25 @@ use packhorse_api::clients::{Connection, ConnectionPage, Link, LinkPage};
 use packhorse_api::config::Reloaded;
 use packhorse_api::definitions::Imported;
 use packhorse_api::messages::{
-    DeadLetterGroups, DeadLetterQueues, Enqueued, Explanation, Message, MessageCount, MessagePage,
-    Published,
+    BulkArguments, DeadLetterGroups, DeadLetterQueues, Enqueued, Explanation, Message,
+    MessageCount, MessageFields, MessagePage, Published,
 };
-use packhorse_api::network::{Bridge, BridgePage, Cluster, LanePage, RemovedBridge};
+use packhorse_api::network::{
+    Bridge, BridgeArguments, BridgePage, Cluster, LanePage, RemovedBridge,
+};
 use packhorse_api::operations::{Operation, OperationList};
 use packhorse_api::queues::{Paused, Queue, QueuePage, Removed};
 use packhorse_api::routing::{
-    Binding, BindingPage, Exchange, ExchangePage, Forward, ForwardPage, Route, Vhost, VhostPage,
+    Binding, BindingPage, Exchange, ExchangeArguments, ExchangePage, Forward, ForwardArguments,
+    ForwardPage, Route, Vhost, VhostArguments, VhostPage,
 };
-use packhorse_api::settings::AddressSettings;
+use packhorse_api::settings::{AddressSettings, Settings};
 use packhorse_api::status::Status;
-use packhorse_api::topics::{Subscription, SubscriptionPage, Topic, TopicPage};
-use packhorse_api::transactions::{Decided, TransactionPage};
-use packhorse_api::users::{NewToken, User, UserPage};
+use packhorse_api::topics::{
+    Subscription, SubscriptionArguments, SubscriptionPage, Topic, TopicPage,
+};
+use packhorse_api::transactions::{Decided, DecisionArguments, TransactionPage};
+use packhorse_api::users::{NewToken, TokenArguments, User, UserArguments, UserPage};
 use serde_json::Value;
 use std::sync::Arc;
 
@@ -42,8 +48,9 @@ use std::sync::Arc;
 /// It compiles only if the parameters are those of the path, and the handler returns that body.
 macro_rules! request_builder {
     ($method:ident $path:literal $module:ident::$handler:ident) => {};
-    ($method:ident $path:literal $module:ident::$handler:ident($($name:ident),*) -> $body:ty) => {
-        pub(crate) fn $handler($($name: &str),*) -> Request<$body> {
+    ($method:ident $path:literal
+        $module:ident::$handler:ident($($name:ident),* $(; $takes:ty)?) -> $body:ty) => {
+        pub(crate) fn $handler($($name: &str),*) -> Request<$body $(, $takes)?> {
             let path = format!($path $(, $name = encode($name))*);
             Request::new(axum::http::Method::$method, path, $module::$handler)
         }
@@ -55,7 +62,7 @@ macro_rules! request_builder {
 macro_rules! routes {
     ($(fn $group:ident() -> $router:ty, at $prefix:literal {
         $($method:ident $path:literal $rule:ident
-            => $module:ident::$handler:ident $(($($name:ident),*) -> $body:ty)?;)+
+            => $module:ident::$handler:ident $(($($parameters:tt)*) -> $body:ty)?;)+
     })+) => {
         $(pub(crate) fn $group() -> $router {
             let routes = [$(($path, MethodFilter::$method, erase($module::$handler))),+];
@@ -67,7 +74,7 @@ macro_rules! routes {
             router
         })+
 
-        $($(request_builder!($method $path $module::$handler $(($($name),*) -> $body)?);)+)+
+        $($(request_builder!($method $path $module::$handler $(($($parameters)*) -> $body)?);)+)+
 
         /// The method, full path and rule of each route.
         pub(crate) const RULES: &[(&str, &str, Rule)] =
@@ -96,19 +103,21 @@ routes! {
         POST "/backup" Admin => backup::backup;
         GET "/addresses" Viewer => settings::list_rules;
         GET "/addresses/{name}" Login => settings::get_address(name) -> AddressSettings;
-        POST "/addresses/{name}/messages" Permission => messages::publish(name) -> Published;
+        POST "/addresses/{name}/messages" Permission
+            => messages::publish(name; MessageFields) -> Published;
         GET "/queues" Login => queues::list_queues() -> QueuePage;
         GET "/queues/{name}" Login => queues::get_queue(name) -> Queue;
-        PUT "/queues/{name}" Permission => queues::put_queue(name) -> Queue;
+        PUT "/queues/{name}" Permission => queues::put_queue(name; Settings) -> Queue;
         DELETE "/queues/{name}" Permission => queues::delete_queue(name) -> Removed;
-        PATCH "/queues/{name}" Permission => settings::update_queue(name) -> Queue;
+        PATCH "/queues/{name}" Permission => settings::update_queue(name; Settings) -> Queue;
         DELETE "/queues/{name}/messages" Permission => purge::purge_queue(name) -> Untyped;
         GET "/topics" Login => topics::list_topics() -> TopicPage;
         GET "/topics/{name}" Login => topics::get_topic(name) -> Topic;
         PUT "/topics/{name}" Permission => topics::put_topic(name) -> Topic;
         DELETE "/topics/{name}" Permission => topics::delete_topic(name) -> Removed;
         GET "/subscriptions" Login => topics::list_subscriptions() -> SubscriptionPage;
-        POST "/subscriptions" Permission => topics::create_subscription() -> Subscription;
+        POST "/subscriptions" Permission
+            => topics::create_subscription(; SubscriptionArguments) -> Subscription;
         GET "/subscriptions/{name}" Login => topics::get_subscription;
         DELETE "/subscriptions/{name}" Permission => topics::delete_subscription(name) -> Removed;
         GET "/queues/{name}/explain" Login => explain::explain_queue(name) -> Explanation;
@@ -118,11 +127,14 @@ routes! {
         POST "/queues/{name}/pause" Permission => pause::pause(name) -> Paused;
         POST "/queues/{name}/resume" Permission => pause::resume(name) -> Paused;
         GET "/queues/{name}/messages" Login => messages::browse(name) -> MessagePage;
-        POST "/queues/{name}/messages" Permission => messages::send(name) -> Enqueued;
-        POST "/queues/{name}/messages/move" Permission => bulk::move_messages(name) -> Operation;
-        POST "/queues/{name}/messages/retry" Permission => bulk::retry_messages(name) -> Operation;
+        POST "/queues/{name}/messages" Permission
+            => messages::send(name; MessageFields) -> Enqueued;
+        POST "/queues/{name}/messages/move" Permission
+            => bulk::move_messages(name; BulkArguments) -> Operation;
+        POST "/queues/{name}/messages/retry" Permission
+            => bulk::retry_messages(name; BulkArguments) -> Operation;
         POST "/queues/{name}/messages/delete" Permission
-            => bulk::delete_messages(name) -> Operation;
+            => bulk::delete_messages(name; BulkArguments) -> Operation;
         GET "/queues/{name}/messages/export" Login => transfer::export;
         POST "/queues/{name}/messages/import" Permission => transfer::import;
         GET "/queues/{name}/messages/{sequence}" Login
@@ -134,7 +146,7 @@ routes! {
         GET "/queues/{name}/messages/{sequence}/explain" Login
             => explain::explain_message(name, sequence) -> Explanation;
         POST "/queues/{name}/messages/{sequence}/retry" Permission
-            => single::retry_message(name, sequence) -> Enqueued;
+            => single::retry_message(name, sequence; MessageFields) -> Enqueued;
         GET "/dead-letters" Login => dead_letters::list_dead_letter_queues() -> DeadLetterQueues;
         GET "/definitions" Viewer => definitions::export_definitions() -> Untyped;
         POST "/definitions" Admin => definitions::import_definitions() -> Imported;
@@ -151,22 +163,23 @@ routes! {
         GET "/links/{id}" Viewer => clients::get_link;
         DELETE "/links/{id}" Admin => clients::close_link(id) -> Link;
         GET "/vhosts" Login => vhosts::list_vhosts() -> VhostPage;
-        PUT "/vhosts/{name}" Admin => vhosts::put_vhost(name) -> Vhost;
+        PUT "/vhosts/{name}" Admin => vhosts::put_vhost(name; VhostArguments) -> Vhost;
         DELETE "/vhosts/{name}" Admin => vhosts::delete_vhost(name) -> Vhost;
         GET "/exchanges" Viewer => exchanges::list_exchanges() -> ExchangePage;
         GET "/exchanges/{name}" Viewer => exchanges::get_exchange(name) -> Exchange;
         GET "/exchanges/{name}/explain" Viewer => exchanges::explain_route(name) -> Route;
-        PUT "/exchanges/{name}" Admin => exchanges::put_exchange(name) -> Exchange;
+        PUT "/exchanges/{name}" Admin
+            => exchanges::put_exchange(name; ExchangeArguments) -> Exchange;
         DELETE "/exchanges/{name}" Admin => exchanges::delete_exchange(name) -> Exchange;
         GET "/exchanges/{name}/bindings" Viewer => exchanges::list_bindings(name) -> BindingPage;
-        POST "/exchanges/{name}/bind" Admin => exchanges::bind(name) -> Binding;
-        POST "/exchanges/{name}/unbind" Admin => exchanges::unbind(name) -> Binding;
+        POST "/exchanges/{name}/bind" Admin => exchanges::bind(name; Binding) -> Binding;
+        POST "/exchanges/{name}/unbind" Admin => exchanges::unbind(name; Binding) -> Binding;
         GET "/forwards" Viewer => forwards::list_forwards() -> ForwardPage;
-        PUT "/forwards/{name}" Admin => forwards::put_forward(name) -> Forward;
+        PUT "/forwards/{name}" Admin => forwards::put_forward(name; ForwardArguments) -> Forward;
         DELETE "/forwards/{name}" Admin => forwards::delete_forward(name) -> Forward;
         GET "/bridges" Viewer => network::list_bridges() -> BridgePage;
         GET "/bridges/{bridge}" Viewer => network::get_bridge(bridge) -> Bridge;
-        PUT "/bridges/{bridge}" Admin => network::put_bridge(bridge) -> Bridge;
+        PUT "/bridges/{bridge}" Admin => network::put_bridge(bridge; BridgeArguments) -> Bridge;
         DELETE "/bridges/{bridge}" Admin => network::delete_bridge(bridge) -> RemovedBridge;
         POST "/bridges/{bridge}/start" Admin => network::start_bridge(bridge) -> Bridge;
         POST "/bridges/{bridge}/stop" Admin => network::stop_bridge(bridge) -> Bridge;
@@ -186,20 +199,23 @@ routes! {
     fn transactions() -> Router<Arc<App>>, at "/api/v1" {
         GET "/transactions" Viewer => transactions::list_transactions() -> TransactionPage;
         GET "/transactions/{xid}" Viewer => transactions::get_transaction;
-        POST "/transactions/{xid}/commit" Admin => transactions::commit(xid) -> Decided;
-        POST "/transactions/{xid}/rollback" Admin => transactions::rollback(xid) -> Decided;
-        POST "/transactions/{xid}/forget" Admin => transactions::forget(xid) -> Decided;
+        POST "/transactions/{xid}/commit" Admin
+            => transactions::commit(xid; DecisionArguments) -> Decided;
+        POST "/transactions/{xid}/rollback" Admin
+            => transactions::rollback(xid; DecisionArguments) -> Decided;
+        POST "/transactions/{xid}/forget" Admin
+            => transactions::forget(xid; DecisionArguments) -> Decided;
     }
 
     // These also work without a running broker.
     fn users() -> Router, at "/api/v1" {
         GET "/users" Admin => users::list_users() -> UserPage;
         GET "/users/{user}" Owner => users::get_user(user) -> User;
-        PUT "/users/{user}" Admin => users::put_user(user) -> User;
+        PUT "/users/{user}" Admin => users::put_user(user; UserArguments) -> User;
         DELETE "/users/{user}" Admin => users::delete_user(user) -> User;
         PUT "/users/{user}/password" Owner => users::set_password;
         GET "/users/{user}/tokens" Owner => tokens::list_tokens;
-        POST "/users/{user}/tokens" Owner => tokens::create_token(user) -> NewToken;
+        POST "/users/{user}/tokens" Owner => tokens::create_token(user; TokenArguments) -> NewToken;
         DELETE "/users/{user}/tokens/{token}" Owner => tokens::revoke_token(user, token) -> User;
         GET "/permissions" Admin => permissions::list_permissions;
         GET "/permissions/{user}" Owner => permissions::get_permissions;

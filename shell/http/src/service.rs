@@ -11,10 +11,12 @@
 //!
 //! A [`Service`] can only be built with all of them, and has no method that enters below the first.
 
+mod draft;
 mod request;
 #[cfg(test)]
 mod tests;
 
+pub(crate) use draft::{Draft, Field, body_field};
 pub(crate) use request::{Request, Untyped, encode};
 
 use crate::api::{App, limit_time, no_method, no_route};
@@ -179,6 +181,7 @@ pub(crate) struct Reply<T> {
 
 impl<T> Reply<T> {
     /// Returns the body as JSON, for what it says about each node. See [`packhorse_api::nodes`].
+    /// Name its fields with [`packhorse_api::field!`], so that the compiler checks them.
     pub(crate) fn json(&self) -> &Value {
         &self.json
     }

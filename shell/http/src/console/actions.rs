@@ -19,7 +19,7 @@ use super::sessions::check_csrf;
 use super::visit::Visit;
 use crate::problem::Problem;
 use crate::routes;
-use crate::service::{Request, Untyped};
+use crate::service::{Draft, Request, Untyped};
 use askama::Template;
 use axum::body::Body;
 use axum::extract::Path;
@@ -41,18 +41,20 @@ const FORM_BYTES: usize = 4 << 20;
 const MAX_NOTICES: usize = 64;
 
 /// One request to the API, and the words that describe it.
-struct Action {
+///
+/// `B` is the body that the route takes. An input for a field of another body does not compile.
+struct Action<B = Untyped> {
     title: String,
     consequence: String,
     button: &'static str,
     destructive: bool,
-    inputs: Vec<Input>,
+    inputs: Vec<Input<B>>,
     /// Empty unless the action is about a user.
     rights: rights::Grid,
     preview: Option<definitions::Preview>,
-    request: Request<Untyped>,
+    request: Request<Untyped, B>,
     /// The fixed part of the request's body, to which the inputs are added.
-    body: Value,
+    body: Draft<B>,
     /// The notice after success.
     done: &'static str,
     /// The page to return to.
@@ -72,39 +74,43 @@ struct Dialog<'a> {
 async fn describe(visit: &Visit, name: &str, form: &Fields) -> Result<Action, Problem> {
     let query = &visit.query;
     let mut action = match name {
-        "create-queue" => queues::create(form),
-        "limit-queue" => queues::limit(visit).await?,
-        "configure-queue" => queues::configure(visit).await?,
+        "create-queue" => queues::create(form).untyped(),
+        "limit-queue" => queues::limit(visit).await?.untyped(),
+        "configure-queue" => queues::configure(visit).await?.untyped(),
         "pause-queue" => queues::pause(query),
         "resume-queue" => queues::resume(query),
         "purge-queue" => queues::purge(visit).await?,
         "delete-queue" => queues::delete(visit).await?,
         "create-topic" => queues::create_topic(form),
         "delete-topic" => queues::delete_topic(query),
-        "create-subscription" => queues::create_subscription(query),
+        "create-subscription" => queues::create_subscription(query).untyped(),
         "delete-subscription" => queues::delete_subscription(query),
-        "create-vhost" => routing::create_vhost(form),
+        "create-vhost" => routing::create_vhost(form).untyped(),
         "delete-vhost" => routing::delete_vhost(query),
-        "create-exchange" => routing::create_exchange(form),
+        "create-exchange" => routing::create_exchange(form).untyped(),
         "delete-exchange" => routing::delete_exchange(query),
-        "bind" => routing::bind(query),
-        "unbind" => routing::unbind(query),
-        "create-forward" => routing::create_forward(form),
-        "edit-forward" => routing::edit_forward(visit).await?,
+        "bind" => routing::bind(query).untyped(),
+        "unbind" => routing::unbind(query).untyped(),
+        "create-forward" => routing::create_forward(form).untyped(),
+        "edit-forward" => routing::edit_forward(visit).await?.untyped(),
         "delete-forward" => routing::delete_forward(query),
-        "create-bridge" => routing::create_bridge(form),
-        "edit-bridge" => routing::edit_bridge(visit, form).await?,
+        "create-bridge" => routing::create_bridge(form).untyped(),
+        "edit-bridge" => routing::edit_bridge(visit, form).await?.untyped(),
         "delete-bridge" => routing::delete_bridge(query),
-        "send" => messages::send(query),
-        "publish-to-topic" => messages::publish_to_topic(query),
-        "publish-to-exchange" => messages::publish_to_exchange(query, form),
-        "retry-message" => messages::edit_and_retry(visit).await?,
-        "retry-messages" => messages::retry(query),
-        "move-messages" => messages::relocate(query),
-        "delete-messages" => messages::delete(query),
-        "commit" => broker::on_branch(query, routes::commit, "Commit", "Branch committed"),
-        "rollback" => broker::on_branch(query, routes::rollback, "Roll back", "Branch rolled back"),
-        "forget" => broker::forget(query),
+        "send" => messages::send(query).untyped(),
+        "publish-to-topic" => messages::publish_to_topic(query).untyped(),
+        "publish-to-exchange" => messages::publish_to_exchange(query, form).untyped(),
+        "retry-message" => messages::edit_and_retry(visit).await?.untyped(),
+        "retry-messages" => messages::retry(query).untyped(),
+        "move-messages" => messages::relocate(query).untyped(),
+        "delete-messages" => messages::delete(query).untyped(),
+        "commit" => {
+            broker::on_branch(query, routes::commit, "Commit", "Branch committed").untyped()
+        }
+        "rollback" => {
+            broker::on_branch(query, routes::rollback, "Roll back", "Branch rolled back").untyped()
+        }
+        "forget" => broker::forget(query).untyped(),
         "start-bridge" => broker::on_bridge(query, routes::start_bridge, "Start", "Bridge started"),
         "stop-bridge" => broker::stop_bridge(query),
         "close-connection" => broker::close("connection", routes::close_connection, query, form),
@@ -112,9 +118,9 @@ async fn describe(visit: &Visit, name: &str, form: &Fields) -> Result<Action, Pr
         "cancel-operation" => broker::cancel(query),
         definitions::IMPORT => definitions::import(),
         "reload" => broker::reload(),
-        "add-user" => users::add(visit, form),
-        "edit-user" => users::edit(visit, form).await?,
-        "create-token" => users::create_token(query),
+        "add-user" => users::add(visit, form).untyped(),
+        "edit-user" => users::edit(visit, form).await?.untyped(),
+        "create-token" => users::create_token(query).untyped(),
         "revoke-token" => users::revoke_token(query),
         "remove-user" => users::remove(query),
         _ => {
@@ -188,9 +194,9 @@ enum Outcome {
     Previewed,
 }
 
-impl Action {
+impl<B> Action<B> {
     /// Begins an action that has no texts and no inputs yet.
-    fn new<T>(request: Request<T>) -> Action {
+    fn new<T>(request: Request<T, B>) -> Self {
         Action {
             title: String::new(),
             consequence: String::new(),
@@ -199,13 +205,32 @@ impl Action {
             inputs: Vec::new(),
             rights: rights::Grid::default(),
             preview: None,
-            request: request.untyped(),
-            body: Value::Null,
+            request: request.any_response(),
+            body: Draft::empty(),
             done: "",
             back: String::new(),
         }
     }
 
+    /// Forgets the type of the body, so that all actions share the code that shows and runs them.
+    fn untyped(self) -> Action {
+        Action {
+            title: self.title,
+            consequence: self.consequence,
+            button: self.button,
+            destructive: self.destructive,
+            inputs: self.inputs.into_iter().map(Input::untyped).collect(),
+            rights: self.rights,
+            preview: self.preview,
+            request: self.request.untyped(),
+            body: self.body.untyped(),
+            done: self.done,
+            back: self.back,
+        }
+    }
+}
+
+impl Action {
     fn has_advanced(&self) -> bool {
         self.inputs.iter().any(|input| input.advanced)
     }
@@ -246,11 +271,11 @@ impl Action {
             let invalid =
                 |rule| Problem::bad("invalid-argument", format!("{} must {rule}", input.label));
             if let Some(value) = input.parse(form.get(input.name)).map_err(invalid)? {
-                body[input.name] = value;
+                body.set(input.field(), value);
             }
         }
 
-        let reply = visit.call(self.request.clone().json(&body)).await?;
+        let reply = visit.call(self.request.clone().draft(&body)).await?;
         let continues = Operation::from_json(reply.json())
             .is_ok_and(|operation| operation.state != OperationState::Done);
         Ok(if continues {

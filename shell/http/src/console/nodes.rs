@@ -8,7 +8,7 @@ use crate::nodes::Nodes;
 use crate::nodes::survey::{NodeSurvey, of_others};
 use crate::problem::Problem;
 use packhorse_api::field;
-use packhorse_api::nodes::{by_node, items, parts};
+use packhorse_api::nodes::{NodePart, by_node, items, parts};
 use packhorse_api::topics::{Subscription, SubscriptionPage, Topic, TopicPage};
 use packhorse_broker::{QueueFilter, QueueOrder, Survey, SurveyQuery};
 use packhorse_model::{SortedMap, sort_by};
@@ -24,6 +24,23 @@ pub(super) struct NodeNotes {
     unknown: SortedMap<String, String>,
     /// The main statistic of each node, by the name of a queue or topic.
     shares: SortedMap<String, String>,
+}
+
+/// A column of the table that has a row for each node.
+pub(super) struct NodeColumn {
+    pub(super) heading: &'static str,
+    /// The fields that lead from a node's entry to the statistic, each named with [`field!`].
+    path: &'static [&'static str],
+}
+
+impl NodeColumn {
+    pub(super) const fn new(heading: &'static str, path: &'static [&'static str]) -> NodeColumn {
+        NodeColumn { heading, path }
+    }
+
+    pub(super) fn cell(&self, node: &NodePart<'_>) -> String {
+        node.figure(&self.path.join("/"))
+    }
 }
 
 /// This node's part of a queue.

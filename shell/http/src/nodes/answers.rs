@@ -5,24 +5,26 @@ use crate::problem::Problem;
 use axum::Json;
 use axum::http::{StatusCode, header};
 use axum::response::{IntoResponse, Response};
+use packhorse_api::field;
 use packhorse_api::nodes::{CLUSTER, NODE, NODES};
+use packhorse_api::status::Status;
 use serde_json::{Map, Value, json};
 
 /// The fields of the status that are listed for each node.
 const STATUS: &[&str] = &[
-    "version",
-    "broker_id",
-    "state",
-    "uptime_ms",
-    "connections",
-    "sessions",
-    "links",
-    "queues",
-    "totals",
-    "memory_bytes",
-    "transactions",
-    "blocked",
-    "alarms",
+    field!(Status.version),
+    field!(Status.broker_id),
+    field!(Status.state),
+    field!(Status.uptime_ms),
+    field!(Status.connections),
+    field!(Status.sessions),
+    field!(Status.links),
+    field!(Status.queues),
+    field!(Status.totals),
+    field!(Status.memory_bytes),
+    field!(Status.transactions),
+    field!(Status.blocked),
+    field!(Status.alarms),
 ];
 
 #[derive(Clone)]

@@ -4,10 +4,9 @@ use super::{Call, queues};
 use crate::exchanges::{self, binding_shape, read_arguments, show_arguments};
 use crate::problem::Problem;
 use crate::routes;
-use crate::service::encode;
+use crate::service::{Draft, body_field, encode};
 use axum::http::StatusCode;
 use packhorse_access::Role;
-use packhorse_api::field;
 use packhorse_api::routing::{Binding, Exchange, ExchangeArguments};
 use packhorse_broker::{BindingDefinition, ExchangeDefinition, RoutingCommand};
 use packhorse_model::{DuplicateId, FullName, Host, host_prefix};
@@ -213,13 +212,14 @@ pub(super) async fn bind(
     let to = call.qualify(host, to).await?;
 
     // The routing key stays JSON, so that the service reports one of the wrong type.
-    let body = Value::from_iter([
-        (field!(Binding.destination), to.into()),
-        (field!(Binding.to_exchange), (kind == "e").into()),
-        (field!(Binding.key), call.body["routing_key"].clone()),
-        (field!(Binding.arguments), call.arguments().into()),
-    ]);
-    call.client.execute(routes::bind(&from).json(&body)).await?;
+    let body = Draft::empty()
+        .with(body_field!(Binding.destination), to)
+        .with(body_field!(Binding.to_exchange), kind == "e")
+        .with(body_field!(Binding.key), call.body["routing_key"].clone())
+        .with(body_field!(Binding.arguments), call.arguments());
+    call.client
+        .execute(routes::bind(&from).draft(&body))
+        .await?;
     Ok(StatusCode::CREATED)
 }
 

@@ -5,11 +5,12 @@ use super::Call;
 use crate::exchanges::{self, read_arguments};
 use crate::problem::Problem;
 use crate::routes;
+use crate::service::{Draft, Field, body_field};
 use axum::http::StatusCode;
 use base64::prelude::{BASE64_STANDARD, Engine};
 use packhorse_access::Right;
-use packhorse_api::field;
-use packhorse_api::messages::{Message, MessageFields};
+use packhorse_api::messages::{Binary, Message, MessageFields};
+use packhorse_api::{field, to_json};
 use packhorse_model::FullName;
 use serde_json::{Map, Value, json};
 
@@ -17,16 +18,19 @@ const MAX_COUNT: u64 = 100;
 /// The management API returns at most this much of a body.
 const MAX_BODY_BYTES: u64 = 1 << 20;
 /// Properties, and the fields of the management API that have the same values.
-const FIELDS: [(&str, &str); 9] = [
-    ("headers", field!(MessageFields.properties)),
-    ("type", field!(MessageFields.subject)),
-    ("priority", field!(MessageFields.priority)),
-    ("message_id", field!(MessageFields.message_id)),
-    ("correlation_id", field!(MessageFields.correlation_id)),
-    ("reply_to", field!(MessageFields.reply_to)),
-    ("user_id", field!(MessageFields.user_id)),
-    ("content_type", field!(MessageFields.content_type)),
-    ("content_encoding", field!(MessageFields.content_encoding)),
+const FIELDS: [(&str, Field<MessageFields>); 9] = [
+    ("headers", body_field!(MessageFields.properties)),
+    ("type", body_field!(MessageFields.subject)),
+    ("priority", body_field!(MessageFields.priority)),
+    ("message_id", body_field!(MessageFields.message_id)),
+    ("correlation_id", body_field!(MessageFields.correlation_id)),
+    ("reply_to", body_field!(MessageFields.reply_to)),
+    ("user_id", body_field!(MessageFields.user_id)),
+    ("content_type", body_field!(MessageFields.content_type)),
+    (
+        "content_encoding",
+        body_field!(MessageFields.content_encoding),
+    ),
 ];
 
 fn invalid(field: &str, value: &Value, rule: &str) -> Problem {
@@ -45,7 +49,7 @@ fn text<'a>(body: &'a Value, field: &str) -> Result<&'a str, Problem> {
 }
 
 /// Converts the body of a `publish` request to a message of the management API.
-fn compose(body: &Value, exchange: &str, key: &str) -> Result<Value, Problem> {
+fn compose(body: &Value, exchange: &str, key: &str) -> Result<Draft<MessageFields>, Problem> {
     const UNSUPPORTED: &str = "not supported over HTTP; use an AMQP client";
     let payload = match text(body, "payload_encoding")? {
         "string" => BASE64_STANDARD.encode(text(body, "payload")?),
@@ -60,19 +64,19 @@ fn compose(body: &Value, exchange: &str, key: &str) -> Result<Value, Problem> {
     };
 
     let annotations = json!({ "x-exchange": exchange, "x-routing-key": key });
-    let mut message = Value::from_iter([
-        (field!(MessageFields.body), json!({ "base64": payload })),
-        (field!(MessageFields.annotations), annotations),
-    ]);
+    let binary = to_json(&Binary { base64: payload });
+    let mut message = Draft::empty()
+        .with(body_field!(MessageFields.body), binary)
+        .with(body_field!(MessageFields.annotations), annotations);
 
     for (name, value) in body["properties"].as_object().into_iter().flatten() {
         let (field, value) = match (name.as_str(), number(value)) {
             ("delivery_mode", Some(mode @ (1 | 2))) => {
-                (field!(MessageFields.durable), json!(mode == 2))
+                (body_field!(MessageFields.durable), json!(mode == 2))
             }
-            ("expiration", Some(ms @ 1..)) => (field!(MessageFields.ttl_ms), json!(ms)),
+            ("expiration", Some(ms @ 1..)) => (body_field!(MessageFields.ttl_ms), json!(ms)),
             ("timestamp", Some(seconds)) => (
-                field!(MessageFields.creation_time),
+                body_field!(MessageFields.creation_time),
                 json!(seconds.saturating_mul(1000)),
             ),
             (name, _) if let Some((_, field)) = FIELDS.iter().find(|(known, _)| *known == name) => {
@@ -80,7 +84,7 @@ fn compose(body: &Value, exchange: &str, key: &str) -> Result<Value, Problem> {
             }
             _ => return Err(invalid(name, value, UNSUPPORTED)),
         };
-        message[field] = value;
+        message.set(field, value);
     }
 
     let headers = &body["properties"]["headers"];
@@ -131,7 +135,8 @@ pub(super) async fn publish(call: &Call, host: &str, exchange: &str) -> Result<V
             return Err(invalid("exchange", &exchange.into(), "is internal"));
         }
 
-        let headers = message[field!(MessageFields.properties)]
+        let headers = message
+            .get(body_field!(MessageFields.properties))
             .as_object()
             .cloned()
             .unwrap_or_default();
@@ -144,7 +149,7 @@ pub(super) async fn publish(call: &Call, host: &str, exchange: &str) -> Result<V
             // The send alone would create a missing queue.
             call.client.execute(routes::get_queue(&queue)).await?;
             call.client
-                .execute(routes::send(&queue).json(&message))
+                .execute(routes::send(&queue).draft(&message))
                 .await
         };
         match send.await {
@@ -201,8 +206,9 @@ fn show(request: &Value, queue: &str, message: Message) -> Result<Value, Problem
 fn show_properties(fields: &Value) -> Map<String, Value> {
     let mut properties = Map::new();
     for (name, field) in FIELDS {
-        if !fields[field].is_null() {
-            properties.insert(name.into(), fields[field].clone());
+        let value = &fields[field.name()];
+        if !value.is_null() {
+            properties.insert(name.into(), value.clone());
         }
     }
 

@@ -1,6 +1,6 @@
-//! A request to the service, whose type names the body that its handler returns.
+//! A request to the service, whose type names the bodies that its handler takes and returns.
 
-use super::PREFIX;
+use super::{Draft, PREFIX};
 use crate::problem::Problem;
 use axum::Json;
 use axum::http::{self, Method, StatusCode, header};
@@ -9,14 +9,16 @@ use percent_encoding::{AsciiSet, NON_ALPHANUMERIC, PercentEncode, utf8_percent_e
 use serde::Serialize;
 use std::marker::PhantomData;
 
-/// Stands for a response that is a file, or that may have one of several types.
+/// Stands for a body that is absent, is a file, or may have one of several types.
 pub(crate) enum Untyped {}
 
 /// A request whose response has a body of type `T`. The functions of [`crate::routes`] begin one.
+///
+/// `B` is the JSON body that the request still needs. A client accepts it once that is set.
 #[must_use]
-pub(crate) struct Request<T> {
+pub(crate) struct Request<T, B = Untyped> {
     parts: Parts,
-    response: PhantomData<fn() -> T>,
+    bodies: PhantomData<fn(B) -> T>,
 }
 
 #[derive(Clone)]
@@ -28,13 +30,13 @@ struct Parts {
     body: String,
 }
 
-impl<T> Clone for Request<T> {
+impl<T, B> Clone for Request<T, B> {
     fn clone(&self) -> Self {
         Request::from_parts(self.parts.clone())
     }
 }
 
-impl<T> Request<T> {
+impl<T, B> Request<T, B> {
     /// Begins a request for a route. The handler only determines `T`, and is not called here.
     pub(crate) fn new<Extractors>(
         method: Method,
@@ -52,7 +54,7 @@ impl<T> Request<T> {
     fn from_parts(parts: Parts) -> Self {
         Request {
             parts,
-            response: PhantomData,
+            bodies: PhantomData,
         }
     }
 
@@ -87,13 +89,18 @@ impl<T> Request<T> {
         self.query("limit", &crate::request::PAGE_MAX.to_string())
     }
 
-    /// Sets a JSON body, unless `body` is null.
-    pub(crate) fn json(mut self, body: &impl Serialize) -> Self {
-        let json = packhorse_api::to_json(body);
-        if !json.is_null() {
-            self.parts.body = json.to_string();
-        }
-        self
+    /// Sets the JSON body.
+    pub(crate) fn json(self, body: &B) -> Request<T>
+    where
+        B: Serialize,
+    {
+        self.draft(&Draft::of(body))
+    }
+
+    /// Sets a JSON body that was built field by field.
+    pub(crate) fn draft(mut self, body: &Draft<B>) -> Request<T> {
+        self.parts.body = body.encode();
+        Request::from_parts(self.parts)
     }
 
     /// Sets a TOML body.
@@ -103,7 +110,12 @@ impl<T> Request<T> {
         self
     }
 
-    /// Forgets the type of the response, for code that handles many routes alike.
+    /// Forgets the type of the response, and keeps that of the request's body.
+    pub(crate) fn any_response(self) -> Request<Untyped, B> {
+        Request::from_parts(self.parts)
+    }
+
+    /// Forgets both types, for code that handles many routes alike.
     pub(crate) fn untyped(self) -> Request<Untyped> {
         Request::from_parts(self.parts)
     }

@@ -56,7 +56,8 @@ async fn a_client_is_subject_to_the_access_rules() {
 
 #[tokio::test]
 async fn a_client_is_subject_to_the_body_limit() {
-    let request = routes::put_queue("orders").json(&"x".repeat(BODY_BYTES));
+    let body = Draft::empty().with(Field::setting("dead_letter"), "x".repeat(BODY_BYTES));
+    let request = routes::put_queue("orders").draft(&body);
 
     let problem = client("admin").execute(request).await.unwrap_err();
     assert_eq!(problem.status, StatusCode::PAYLOAD_TOO_LARGE);

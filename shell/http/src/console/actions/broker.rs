@@ -3,17 +3,16 @@
 use super::{Action, Input, Kind};
 use crate::console::form::Fields;
 use crate::routes;
-use crate::service::Request;
-use packhorse_api::field;
+use crate::service::{Request, body_field};
 use packhorse_api::network::Bridge;
 use packhorse_api::transactions::{Decided, DecisionArguments};
 
 pub(super) fn on_branch(
     query: &Fields,
-    route: fn(&str) -> Request<Decided>,
+    route: fn(&str) -> Request<Decided, DecisionArguments>,
     button: &'static str,
     done: &'static str,
-) -> Action {
+) -> Action<DecisionArguments> {
     Action {
         title: format!("{button} the branch {}?", query.get("xid")),
         consequence: "This cannot be undone. If the transaction manager decided otherwise, \
@@ -23,7 +22,7 @@ pub(super) fn on_branch(
         button,
         destructive: true,
         inputs: vec![
-            Input::new(field!(DecisionArguments.reason), "Reason", Kind::Text)
+            Input::new(body_field!(DecisionArguments.reason), "Reason", Kind::Text)
                 .required()
                 .hint("Stored with the branch and your name."),
         ],
@@ -33,7 +32,7 @@ pub(super) fn on_branch(
     }
 }
 
-pub(super) fn forget(query: &Fields) -> Action {
+pub(super) fn forget(query: &Fields) -> Action<DecisionArguments> {
     Action {
         consequence: "Its transaction manager can then no longer learn how it was decided.".into(),
         inputs: Vec::new(),
@@ -78,7 +77,7 @@ pub(super) fn close<T>(
             "Its unacknowledged messages return to their queues. The client may reconnect.".into(),
         button: "Close",
         destructive: true,
-        inputs: vec![Input::new("reason", "Reason", Kind::Parameter).hint("Sent to the client.")],
+        inputs: vec![Input::named("reason", "Reason", Kind::Parameter).hint("Sent to the client.")],
         done: "Closed",
         back: "/console/connections".into(),
         ..Action::new(route(query.get("id")).optional("reason", form.get("reason")))

@@ -26,7 +26,7 @@ pub(super) fn import() -> Action {
             "An import creates what is missing, updates what differs, and deletes nothing.".into(),
         button: "Preview",
         inputs: vec![
-            Input::new("document", "Definitions", Kind::Document)
+            Input::named("document", "Definitions", Kind::Document)
                 .required()
                 .hint("TOML, as an export has it."),
         ],

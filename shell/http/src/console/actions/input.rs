@@ -1,10 +1,12 @@
 //! The fields of an action's form, and their conversion to the API's JSON.
 
+use crate::service::{Field, Untyped};
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
 use packhorse_api::messages::Binary;
 use packhorse_api::to_json;
 use serde_json::{Map, Value};
+use std::marker::PhantomData;
 
 #[derive(Clone, Copy, PartialEq)]
 pub(super) enum Kind {
@@ -35,7 +37,8 @@ pub(super) enum Kind {
 
 pub(super) const FLAG: Kind = Kind::Choice(&["no", "yes"]);
 
-pub(super) struct Input {
+/// A field of a form whose request has the body `B`.
+pub(super) struct Input<B = Untyped> {
     pub(super) name: &'static str,
     pub(super) label: &'static str,
     pub(super) kind: Kind,
@@ -44,10 +47,16 @@ pub(super) struct Input {
     /// Whether the input is among the options that the form folds away.
     pub(super) advanced: bool,
     pub(super) value: String,
+    body: PhantomData<fn(B)>,
 }
 
-impl Input {
-    pub(super) fn new(name: &'static str, label: &'static str, kind: Kind) -> Input {
+impl<B> Input<B> {
+    pub(super) fn new(field: Field<B>, label: &'static str, kind: Kind) -> Self {
+        Input::named(field.name(), label, kind)
+    }
+
+    /// Creates an input that the action reads itself, and that is no field of the JSON body.
+    pub(super) fn named(name: &'static str, label: &'static str, kind: Kind) -> Self {
         Input {
             name,
             label,
@@ -56,28 +65,46 @@ impl Input {
             required: false,
             advanced: false,
             value: String::new(),
+            body: PhantomData,
         }
     }
 
-    pub(super) fn required(self) -> Input {
+    pub(super) fn field(&self) -> Field<B> {
+        Field::unchecked(self.name)
+    }
+
+    pub(super) fn untyped(self) -> Input {
+        Input {
+            name: self.name,
+            label: self.label,
+            kind: self.kind,
+            hint: self.hint,
+            required: self.required,
+            advanced: self.advanced,
+            value: self.value,
+            body: PhantomData,
+        }
+    }
+
+    pub(super) fn required(self) -> Self {
         Input {
             required: true,
             ..self
         }
     }
 
-    pub(super) fn advanced(self) -> Input {
+    pub(super) fn advanced(self) -> Self {
         Input {
             advanced: true,
             ..self
         }
     }
 
-    pub(super) fn hint(self, hint: &'static str) -> Input {
+    pub(super) fn hint(self, hint: &'static str) -> Self {
         Input { hint, ..self }
     }
 
-    pub(super) fn value(self, value: impl Into<String>) -> Input {
+    pub(super) fn value(self, value: impl Into<String>) -> Self {
         Input {
             value: value.into(),
             ..self
@@ -154,7 +181,7 @@ mod tests {
     #[test]
     fn editing_keeps_line_endings_and_sends_only_changes() {
         let edit = |before: &str, typed| {
-            Input::new("body", "Body", Kind::TextBody)
+            Input::<Untyped>::named("body", "Body", Kind::TextBody)
                 .value(before)
                 .parse(typed)
                 .unwrap()

@@ -4,31 +4,31 @@ use super::queues::on_queue;
 use super::{Action, Input, Kind};
 use crate::console::form::Fields;
 use crate::console::format::Number;
-use crate::console::pages::message::{self, Body, FILTERS};
+use crate::console::pages::message::{self, Body, FILTERS, filter_names};
 use crate::console::visit::Visit;
 use crate::problem::Problem;
 use crate::routes;
-use crate::service::{Request, encode};
+use crate::service::{Draft, Request, body_field, encode};
+use packhorse_api::field;
 use packhorse_api::messages::{BulkArguments, MessageCount, MessageFields, SequenceNumber};
 use packhorse_api::nodes::by_node;
 use packhorse_api::operations::Operation;
 use packhorse_api::queues::Counts;
-use packhorse_api::{field, to_json};
 use serde_json::Value;
 
 /// How long a bulk operation may run before its progress is shown instead of its result.
 const WAIT_MS: u32 = 2000;
 
-fn properties() -> Input {
+fn properties() -> Input<MessageFields> {
     Input::new(
-        field!(MessageFields.properties),
+        body_field!(MessageFields.properties),
         "Properties",
         Kind::Properties,
     )
     .hint("A JSON object, or one name=value per line.")
 }
 
-pub(super) fn send(query: &Fields) -> Action {
+pub(super) fn send(query: &Fields) -> Action<MessageFields> {
     Action {
         title: format!("Send a message to {}", query.get("name")),
         consequence:
@@ -36,49 +36,58 @@ pub(super) fn send(query: &Fields) -> Action {
                 .into(),
         button: "Send",
         inputs: vec![
-            Input::new(field!(MessageFields.body), "Body", Kind::TextBody),
+            Input::new(body_field!(MessageFields.body), "Body", Kind::TextBody),
             properties(),
-            Input::new(field!(MessageFields.reply_to), "Reply to", Kind::Text),
+            Input::new(body_field!(MessageFields.reply_to), "Reply to", Kind::Text),
             Input::new(
-                field!(MessageFields.correlation_id),
+                body_field!(MessageFields.correlation_id),
                 "Correlation ID",
                 Kind::Text,
             ),
-            Input::new(field!(MessageFields.ttl_ms), "Time to live", Kind::Duration)
-                .hint("Such as 30s or 2h."),
-            Input::new(field!(MessageFields.delay_ms), "Delay", Kind::Duration)
-                .hint("Such as 30s or 2h."),
-            Input::new(field!(MessageFields.group_id), "Group", Kind::Text).advanced(),
-            Input::new(field!(MessageFields.message_id), "Message ID", Kind::Text).advanced(),
             Input::new(
-                field!(MessageFields.content_type),
+                body_field!(MessageFields.ttl_ms),
+                "Time to live",
+                Kind::Duration,
+            )
+            .hint("Such as 30s or 2h."),
+            Input::new(body_field!(MessageFields.delay_ms), "Delay", Kind::Duration)
+                .hint("Such as 30s or 2h."),
+            Input::new(body_field!(MessageFields.group_id), "Group", Kind::Text).advanced(),
+            Input::new(
+                body_field!(MessageFields.message_id),
+                "Message ID",
+                Kind::Text,
+            )
+            .advanced(),
+            Input::new(
+                body_field!(MessageFields.content_type),
                 "Content type",
                 Kind::Text,
             )
             .advanced(),
-            Input::new(field!(MessageFields.priority), "Priority", Kind::Count)
+            Input::new(body_field!(MessageFields.priority), "Priority", Kind::Count)
                 .hint("0 to 9. The default is 4.")
                 .advanced(),
         ],
-        body: Value::from_iter([(field!(MessageFields.body), "")]),
+        body: Draft::empty().with(body_field!(MessageFields.body), ""),
         done: "Sent",
         ..on_queue(query, routes::send)
     }
 }
 
-fn publish(query: &Fields, address: &str, page: &str) -> Action {
+fn publish(query: &Fields, address: &str, page: &str) -> Action<MessageFields> {
     Action {
         title: format!("Publish a message to {}", query.get("name")),
         consequence: String::new(),
         button: "Publish",
-        request: routes::publish(address).untyped(),
+        request: routes::publish(address).any_response(),
         done: "Published",
         back: query.forward(page, &["name"]),
         ..send(query)
     }
 }
 
-pub(super) fn publish_to_topic(query: &Fields) -> Action {
+pub(super) fn publish_to_topic(query: &Fields) -> Action<MessageFields> {
     publish(
         query,
         &format!("/topics/{}", encode(query.get("name"))),
@@ -86,7 +95,7 @@ pub(super) fn publish_to_topic(query: &Fields) -> Action {
     )
 }
 
-pub(super) fn publish_to_exchange(query: &Fields, form: &Fields) -> Action {
+pub(super) fn publish_to_exchange(query: &Fields, form: &Fields) -> Action<MessageFields> {
     let address = format!(
         "/exchanges/{}/{}",
         encode(query.get("name")),
@@ -95,17 +104,21 @@ pub(super) fn publish_to_exchange(query: &Fields, form: &Fields) -> Action {
     let mut action = publish(query, &address, "/console/exchange");
     action
         .inputs
-        .insert(0, Input::new("key", "Routing key", Kind::Parameter));
+        .insert(0, Input::named("key", "Routing key", Kind::Parameter));
     action
 }
 
 /// Says how many messages the filters of a bulk action select now.
 pub(super) async fn count(visit: &Visit) -> Result<String, Problem> {
     let queue = visit.query.get("name");
-    let is_filtered = FILTERS.iter().any(|name| !visit.query.get(name).is_empty());
+    let is_filtered = filter_names()
+        .iter()
+        .any(|name| !visit.query.get(name).is_empty());
 
     let (count, shares) = if is_filtered {
-        let request = visit.query.add_to(routes::count_matches(queue), FILTERS);
+        let request = visit
+            .query
+            .add_to(routes::count_matches(queue), &filter_names());
         let reply = visit.call(request).await?;
         (
             reply.body()?,
@@ -130,7 +143,7 @@ pub(super) async fn count(visit: &Visit) -> Result<String, Problem> {
     Ok(format!("This selects {at_least}{messages}{shares}. "))
 }
 
-pub(super) async fn edit_and_retry(visit: &Visit) -> Result<Action, Problem> {
+pub(super) async fn edit_and_retry(visit: &Visit) -> Result<Action<MessageFields>, Problem> {
     let message = message::get(visit).await?;
     let fields = message.content();
     let origin = fields
@@ -167,8 +180,8 @@ pub(super) async fn edit_and_retry(visit: &Visit) -> Result<Action, Problem> {
 }
 
 /// Chooses a notation that keeps the body's type.
-fn body(body: &Body<'_>) -> Input {
-    let input = |kind| Input::new(field!(MessageFields.body), "Body", kind);
+fn body(body: &Body<'_>) -> Input<MessageFields> {
+    let input = |kind| Input::new(body_field!(MessageFields.body), "Body", kind);
     match (body.value, body.text()) {
         (Value::String(text), _) => input(Kind::TextBody).value(text),
         (value, _) if body.is_structured() => input(Kind::JsonBody)
@@ -182,31 +195,35 @@ fn body(body: &Body<'_>) -> Input {
 }
 
 /// Begins a bulk action on one message, or on those that the query's filters select.
-fn bulk(query: &Fields, verb: &'static str, route: fn(&str) -> Request<Operation>) -> Action {
-    let filters = FILTERS
-        .iter()
-        .map(|name| (*name, query.get(name)))
-        .filter(|(_, value)| !value.is_empty());
-    let conditions = Vec::from_iter(
-        filters
-            .clone()
-            .map(|(name, value)| format!(" with {name} “{value}”")),
-    )
-    .join(" and");
+fn bulk(
+    query: &Fields,
+    verb: &'static str,
+    route: fn(&str) -> Request<Operation, BulkArguments>,
+) -> Action<BulkArguments> {
+    let mut filters = Draft::of(&BulkArguments::default());
+    let mut conditions = Vec::new();
+    for field in FILTERS {
+        let value = query.get(field.name());
+        if !value.is_empty() {
+            filters.set(field, value);
+            conditions.push(format!(" with {} “{value}”", field.name()));
+        }
+    }
+    let conditions = conditions.join(" and");
 
     let queue = query.get("name");
     let sequence = query.get("sequence");
     let (number, node) = packhorse_api::nodes::split_id(sequence).unwrap_or((sequence, ""));
     let (subject, body) = if sequence.is_empty() {
         let subject = format!("all messages in {queue}{conditions}");
-        (subject, Value::from_iter(filters))
+        (subject, filters)
     } else {
         let subject = format!("message {sequence} in {queue}");
         let arguments = BulkArguments {
             sequences: Some(vec![SequenceNumber::Text(number.into())]),
             ..BulkArguments::default()
         };
-        (subject, to_json(&arguments))
+        (subject, Draft::of(&arguments))
     };
 
     let request = |queue: &str| {
@@ -222,7 +239,7 @@ fn bulk(query: &Fields, verb: &'static str, route: fn(&str) -> Request<Operation
     }
 }
 
-pub(super) fn retry(query: &Fields) -> Action {
+pub(super) fn retry(query: &Fields) -> Action<BulkArguments> {
     Action {
         consequence: "Each dead letter goes to the end of the queue that it came from.".into(),
         done: "Retried",
@@ -231,18 +248,20 @@ pub(super) fn retry(query: &Fields) -> Action {
     }
 }
 
-pub(super) fn relocate(query: &Fields) -> Action {
+pub(super) fn relocate(query: &Fields) -> Action<BulkArguments> {
     Action {
         consequence: "Messages go to the end of the target queue. Those that a consumer or \
                       transaction holds stay."
             .into(),
-        inputs: vec![Input::new(field!(BulkArguments.to), "Target queue", Kind::Text).required()],
+        inputs: vec![
+            Input::new(body_field!(BulkArguments.to), "Target queue", Kind::Text).required(),
+        ],
         done: "Moved",
         ..bulk(query, "Move", routes::move_messages)
     }
 }
 
-pub(super) fn delete(query: &Fields) -> Action {
+pub(super) fn delete(query: &Fields) -> Action<BulkArguments> {
     Action {
         consequence: "This cannot be undone. Messages that a consumer or transaction holds stay."
             .into(),

@@ -6,8 +6,7 @@ use crate::console::format::{Json, Number};
 use crate::console::visit::Visit;
 use crate::problem::Problem;
 use crate::routes;
-use crate::service::Request;
-use packhorse_api::field;
+use crate::service::{Field, Request, body_field};
 use packhorse_api::queues::{Counts, Queue};
 use packhorse_api::settings::{AddressSettings, Settings};
 use packhorse_api::topics::SubscriptionArguments;
@@ -16,8 +15,15 @@ use packhorse_model::{PolicySetting, SettingKind};
 const SETTINGS_HINT: &str = "An empty setting follows the address patterns or the default. Sizes \
                              and times take units, as in 500 MiB or 30s.";
 
+const MAX_MESSAGES: Field<Settings> = Field::setting("max_messages");
+const MAX_BYTES: Field<Settings> = Field::setting("max_bytes");
+const FULL: Field<Settings> = Field::setting("full");
+
 /// Begins an action on the queue that the query names. `route` gets the name of that queue.
-pub(super) fn on_queue<T>(query: &Fields, route: impl FnOnce(&str) -> Request<T>) -> Action {
+pub(super) fn on_queue<T, B>(
+    query: &Fields,
+    route: impl FnOnce(&str) -> Request<T, B>,
+) -> Action<B> {
     Action {
         back: query.forward("/console/queue", &["name"]),
         ..Action::new(route(query.get("name")))
@@ -28,20 +34,20 @@ async fn current(visit: &Visit) -> Result<Queue, Problem> {
     visit.get(routes::get_queue(visit.query.get("name"))).await
 }
 
-fn name() -> Input {
-    Input::new("name", "Name", Kind::Parameter).required()
+fn name<B>() -> Input<B> {
+    Input::named("name", "Name", Kind::Parameter).required()
 }
 
 /// Returns a field for each setting of a queue. Those that are neither common nor set are folded
 /// away.
-fn settings(own: &Settings) -> impl Iterator<Item = Input> {
-    const COMMON: [&str; 6] = [
-        "max_messages",
-        "max_bytes",
-        "full",
-        "max_deliveries",
-        "dead_letter",
-        "ttl_ms",
+fn settings(own: &Settings) -> impl Iterator<Item = Input<Settings>> {
+    const COMMON: [Field<Settings>; 6] = [
+        MAX_MESSAGES,
+        MAX_BYTES,
+        FULL,
+        Field::setting("max_deliveries"),
+        Field::setting("dead_letter"),
+        Field::setting("ttl_ms"),
     ];
 
     PolicySetting::ALL.iter().map(|setting| {
@@ -51,17 +57,15 @@ fn settings(own: &Settings) -> impl Iterator<Item = Input> {
             _ => Kind::Text,
         };
         let value = own.0.get(setting.name).unwrap_or_default().plain();
-        let advanced = value.is_empty() && !COMMON.contains(&setting.name);
-        Input {
-            advanced,
-            ..Input::new(setting.name, setting.name, kind)
-                .hint(setting.help)
-                .value(value)
-        }
+        let is_common = COMMON.iter().any(|field| field.name() == setting.name);
+
+        let mut input = Input::new(Field::of_setting(setting), setting.name, kind);
+        input.advanced = value.is_empty() && !is_common;
+        input.hint(setting.help).value(value)
     })
 }
 
-pub(super) async fn configure(visit: &Visit) -> Result<Action, Problem> {
+pub(super) async fn configure(visit: &Visit) -> Result<Action<Settings>, Problem> {
     let AddressSettings { name, own, .. } = visit
         .get(routes::get_address(visit.query.get("name")))
         .await?;
@@ -75,7 +79,7 @@ pub(super) async fn configure(visit: &Visit) -> Result<Action, Problem> {
     })
 }
 
-pub(super) fn create(form: &Fields) -> Action {
+pub(super) fn create(form: &Fields) -> Action<Settings> {
     Action {
         title: "Create a queue".into(),
         consequence: SETTINGS_HINT.into(),
@@ -90,21 +94,23 @@ pub(super) fn create(form: &Fields) -> Action {
     }
 }
 
-pub(super) async fn limit(visit: &Visit) -> Result<Action, Problem> {
+pub(super) async fn limit(visit: &Visit) -> Result<Action<Settings>, Problem> {
     let Queue { name, settings, .. } = current(visit).await?;
-    let input = |name, label, kind| {
-        Input::new(name, label, kind).value(settings.0.get(name).unwrap_or_default().plain())
+    let input = |field: Field<Settings>, label, kind| {
+        let value = settings.0.get(field.name()).unwrap_or_default();
+        Input::new(field, label, kind).value(value.plain())
     };
+
     Ok(Action {
         title: format!("Change the limits of {name}"),
         button: "Save",
         inputs: vec![
-            input("max_messages", "Maximum messages", Kind::Count)
+            input(MAX_MESSAGES, "Maximum messages", Kind::Count)
                 .hint("Empty for the default. With 0, the queue is always full."),
-            input("max_bytes", "Maximum size", Kind::Size)
+            input(MAX_BYTES, "Maximum size", Kind::Size)
                 .hint("Such as 500 MiB. Empty for the default."),
             input(
-                "full",
+                FULL,
                 "When full",
                 Kind::Choice(&["block", "reject", "drop-oldest"]),
             )
@@ -206,37 +212,41 @@ pub(super) fn delete_topic(query: &Fields) -> Action {
     }
 }
 
-pub(super) fn create_subscription(query: &Fields) -> Action {
+pub(super) fn create_subscription(query: &Fields) -> Action<SubscriptionArguments> {
     Action {
         title: "Create a durable subscription".into(),
         consequence: "It collects the topic's messages from now on, also while it has no consumer."
             .into(),
         button: "Create",
         inputs: vec![
-            Input::new(field!(SubscriptionArguments.topic), "Topic", Kind::Text)
-                .required()
-                .value(query.get("name"))
-                .hint("A name, or a pattern such as prices.#"),
-            Input::new(field!(SubscriptionArguments.name), "Name", Kind::Text).required(),
             Input::new(
-                field!(SubscriptionArguments.client_id),
+                body_field!(SubscriptionArguments.topic),
+                "Topic",
+                Kind::Text,
+            )
+            .required()
+            .value(query.get("name"))
+            .hint("A name, or a pattern such as prices.#"),
+            Input::new(body_field!(SubscriptionArguments.name), "Name", Kind::Text).required(),
+            Input::new(
+                body_field!(SubscriptionArguments.client_id),
                 "Client ID",
                 Kind::Text,
             )
             .hint("Empty to share it among the clients that set none."),
             Input::new(
-                field!(SubscriptionArguments.selector),
+                body_field!(SubscriptionArguments.selector),
                 "Selector",
                 Kind::Text,
             ),
             Input::new(
-                field!(SubscriptionArguments.shared),
+                body_field!(SubscriptionArguments.shared),
                 "Shared",
                 Kind::Choice(&["", "no", "yes"]),
             )
             .advanced(),
             Input::new(
-                field!(SubscriptionArguments.no_local),
+                body_field!(SubscriptionArguments.no_local),
                 "Skip the client's own messages",
                 FLAG,
             )

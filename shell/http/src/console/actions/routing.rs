@@ -5,22 +5,22 @@ use crate::console::form::Fields;
 use crate::console::visit::Visit;
 use crate::problem::Problem;
 use crate::routes;
-use crate::service::Request;
+use crate::service::{Draft, Field, Request, body_field};
 use packhorse_api::field;
-use packhorse_api::network::BridgeArguments;
+use packhorse_api::network::{Bridge, BridgeArguments, Patterns};
 use packhorse_api::routing::{Binding, ExchangeArguments, ForwardArguments, VhostArguments};
 use serde_json::Value;
 
-fn create<T>(
+fn create<T, B>(
     what: &str,
-    route: fn(&str) -> Request<T>,
+    route: fn(&str) -> Request<T, B>,
     form: &Fields,
-    inputs: impl IntoIterator<Item = Input>,
-) -> Action {
+    inputs: impl IntoIterator<Item = Input<B>>,
+) -> Action<B> {
     Action {
         title: format!("Create {what}"),
         button: "Create",
-        inputs: [Input::new("name", "Name", Kind::Parameter).required()]
+        inputs: [Input::named("name", "Name", Kind::Parameter).required()]
             .into_iter()
             .chain(inputs)
             .collect(),
@@ -31,10 +31,11 @@ fn create<T>(
 
 /// Fills the form that creates a definition with its `current` fields. The request replaces it, so
 /// it repeats them all.
-fn edit(what: &str, mut action: Action, current: &Value) -> Action {
+fn edit<B>(what: &str, name: &str, mut action: Action<B>, current: &Draft<B>) -> Action<B> {
     action.inputs.retain(|input| input.kind != Kind::Parameter);
     for input in &mut action.inputs {
-        input.value = match &current[input.name] {
+        let value = current.get(input.field());
+        input.value = match value {
             Value::Null => continue,
             Value::Bool(flag) => if *flag { "yes" } else { "no" }.into(),
             Value::String(text) => text.clone(),
@@ -43,15 +44,11 @@ fn edit(what: &str, mut action: Action, current: &Value) -> Action {
             }
             number => number.to_string(),
         };
-        action.body[input.name] = current[input.name].clone();
+        action.body.set(input.field(), value.clone());
     }
 
-    let title = format!(
-        "Edit the {what} {}",
-        current["name"].as_str().unwrap_or_default()
-    );
     Action {
-        title,
+        title: format!("Edit the {what} {name}"),
         consequence: String::new(),
         button: "Save",
         ..action
@@ -74,22 +71,22 @@ fn delete<T>(
     }
 }
 
-pub(super) fn create_vhost(form: &Fields) -> Action {
+pub(super) fn create_vhost(form: &Fields) -> Action<VhostArguments> {
     let inputs = [
         Input::new(
-            field!(VhostArguments.max_connections),
+            body_field!(VhostArguments.max_connections),
             "Connection limit",
             Kind::Count,
         )
         .hint("On each node. Empty for none."),
         Input::new(
-            field!(VhostArguments.max_queues),
+            body_field!(VhostArguments.max_queues),
             "Queue limit",
             Kind::Count,
         )
         .hint("Empty for none."),
         Input::new(
-            field!(VhostArguments.default_queue_type),
+            body_field!(VhostArguments.default_queue_type),
             "Default queue type",
             Kind::Choice(&["classic", "quorum"]),
         ),
@@ -110,27 +107,31 @@ pub(super) fn delete_vhost(query: &Fields) -> Action {
     }
 }
 
-pub(super) fn create_exchange(form: &Fields) -> Action {
+pub(super) fn create_exchange(form: &Fields) -> Action<ExchangeArguments> {
     let inputs = [
         Input::new(
-            "type",
+            Field::EXCHANGE_KIND,
             "Type",
             Kind::Choice(&["direct", "fanout", "topic", "headers"]),
         ),
         Input::new(
-            field!(ExchangeArguments.alternate),
+            body_field!(ExchangeArguments.alternate),
             "Alternate exchange",
             Kind::Text,
         )
         .hint("Gets what matches no binding."),
-        Input::new(field!(ExchangeArguments.delayed), "Delayed", FLAG)
+        Input::new(body_field!(ExchangeArguments.delayed), "Delayed", FLAG)
             .hint("Honors the header x-delay."),
-        Input::new(field!(ExchangeArguments.internal), "Internal", FLAG)
+        Input::new(body_field!(ExchangeArguments.internal), "Internal", FLAG)
             .hint("Only other exchanges can reach it."),
-        Input::new(field!(ExchangeArguments.auto_delete), "Auto-delete", FLAG)
-            .hint("Ends with its last binding."),
         Input::new(
-            field!(ExchangeArguments.durable),
+            body_field!(ExchangeArguments.auto_delete),
+            "Auto-delete",
+            FLAG,
+        )
+        .hint("Ends with its last binding."),
+        Input::new(
+            body_field!(ExchangeArguments.durable),
             "Durable",
             Kind::Choice(&["yes", "no"]),
         )
@@ -155,23 +156,23 @@ pub(super) fn delete_exchange(query: &Fields) -> Action {
     }
 }
 
-fn on_binding(query: &Fields, route: fn(&str) -> Request<Binding>) -> Action {
+fn on_binding(query: &Fields, route: fn(&str) -> Request<Binding, Binding>) -> Action<Binding> {
     Action {
         back: query.forward("/console/exchange", &["name"]),
         ..Action::new(route(query.get("name")))
     }
 }
 
-pub(super) fn bind(query: &Fields) -> Action {
+pub(super) fn bind(query: &Fields) -> Action<Binding> {
     Action {
         title: format!("Add a binding from {}", query.get("name")),
         button: "Bind",
         inputs: vec![
-            Input::new(field!(Binding.destination), "Destination", Kind::Text).required(),
-            Input::new(field!(Binding.to_exchange), "It is an exchange", FLAG),
-            Input::new(field!(Binding.key), "Routing key", Kind::Text)
+            Input::new(body_field!(Binding.destination), "Destination", Kind::Text).required(),
+            Input::new(body_field!(Binding.to_exchange), "It is an exchange", FLAG),
+            Input::new(body_field!(Binding.key), "Routing key", Kind::Text)
                 .hint("A topic exchange takes the wildcards * and #."),
-            Input::new(field!(Binding.arguments), "Headers", Kind::Properties)
+            Input::new(body_field!(Binding.arguments), "Headers", Kind::Properties)
                 .hint("For a headers exchange: name=value on each line."),
         ],
         done: "Binding added",
@@ -179,7 +180,7 @@ pub(super) fn bind(query: &Fields) -> Action {
     }
 }
 
-pub(super) fn unbind(query: &Fields) -> Action {
+pub(super) fn unbind(query: &Fields) -> Action<Binding> {
     let binding: Binding = serde_json::from_str(query.get("binding")).unwrap_or_default();
     Action {
         title: format!("Unbind {} from {}?", binding.destination, query.get("name")),
@@ -189,23 +190,27 @@ pub(super) fn unbind(query: &Fields) -> Action {
         ),
         button: "Unbind",
         destructive: true,
-        body: packhorse_api::to_json(&binding),
+        body: Draft::of(&binding),
         done: "Binding removed",
         ..on_binding(query, routes::unbind)
     }
 }
 
-pub(super) fn create_forward(form: &Fields) -> Action {
+pub(super) fn create_forward(form: &Fields) -> Action<ForwardArguments> {
     let inputs = [
-        Input::new(field!(ForwardArguments.from), "From", Kind::Text)
+        Input::new(body_field!(ForwardArguments.from), "From", Kind::Text)
             .required()
             .hint("A queue, or topic://NAME. It may have wildcards."),
-        Input::new(field!(ForwardArguments.to), "To", Kind::List)
+        Input::new(body_field!(ForwardArguments.to), "To", Kind::List)
             .required()
             .hint("One queue or topic per line."),
-        Input::new(field!(ForwardArguments.selector), "Selector", Kind::Text)
-            .hint("Empty for all messages."),
-        Input::new(field!(ForwardArguments.redirect), "Redirect", FLAG)
+        Input::new(
+            body_field!(ForwardArguments.selector),
+            "Selector",
+            Kind::Text,
+        )
+        .hint("Empty for all messages."),
+        Input::new(body_field!(ForwardArguments.redirect), "Redirect", FLAG)
             .hint("With no, the source keeps a copy."),
     ];
 
@@ -217,7 +222,7 @@ pub(super) fn create_forward(form: &Fields) -> Action {
     }
 }
 
-pub(super) async fn edit_forward(visit: &Visit) -> Result<Action, Problem> {
+pub(super) async fn edit_forward(visit: &Visit) -> Result<Action<ForwardArguments>, Problem> {
     let name = visit.query.get("name");
     let rules = visit
         .list_all(routes::list_forwards().largest_pages())
@@ -227,19 +232,21 @@ pub(super) async fn edit_forward(visit: &Visit) -> Result<Action, Problem> {
         Problem::not_found("unknown-path", detail)
     };
     let rule = rules
-        .iter()
+        .into_iter()
         .find(|rule| rule.name == name)
         .ok_or_else(missing)?;
 
     let action = Action {
-        request: routes::put_forward(name).untyped(),
+        request: routes::put_forward(name).any_response(),
         ..create_forward(&visit.query)
     };
-    Ok(edit(
-        "forwarding rule",
-        action,
-        &packhorse_api::to_json(rule),
-    ))
+    let current = Draft::of(&ForwardArguments {
+        from: rule.from,
+        to: rule.to,
+        selector: rule.selector,
+        redirect: Some(rule.redirect),
+    });
+    Ok(edit("forwarding rule", name, action, &current))
 }
 
 pub(super) fn delete_forward(query: &Fields) -> Action {
@@ -256,75 +263,84 @@ pub(super) fn delete_forward(query: &Fields) -> Action {
     }
 }
 
-pub(super) fn create_bridge(form: &Fields) -> Action {
+pub(super) fn create_bridge(form: &Fields) -> Action<BridgeArguments> {
     const FILE: &str = "A PEM file on the broker's machine.";
     let common = [
-        Input::new(field!(BridgeArguments.peer), "Peer", Kind::Text)
+        Input::new(body_field!(BridgeArguments.peer), "Peer", Kind::Text)
             .required()
             .hint("amqp://HOST:PORT or amqps://HOST:PORT"),
-        Input::new(field!(BridgeArguments.include), "Include", Kind::List)
+        Input::new(body_field!(BridgeArguments.include), "Include", Kind::List)
             .required()
             .hint("One queue or pattern per line."),
         Input::new(
-            field!(BridgeArguments.direction),
+            body_field!(BridgeArguments.direction),
             "Direction",
             Kind::Choice(&["push", "pull", "both"]),
         ),
         Input::new(
-            field!(BridgeArguments.mode),
+            body_field!(BridgeArguments.mode),
             "Mode",
             Kind::Choice(&["static", "dynamic"]),
         )
         .hint("A dynamic bridge moves messages only to consumers."),
-        Input::new(field!(BridgeArguments.user), "User", Kind::Text),
-        Input::new(field!(BridgeArguments.password), "Password", Kind::Password),
+        Input::new(body_field!(BridgeArguments.user), "User", Kind::Text),
+        Input::new(
+            body_field!(BridgeArguments.password),
+            "Password",
+            Kind::Password,
+        ),
     ];
 
     let advanced = [
-        Input::new(field!(BridgeArguments.exclude), "Exclude", Kind::List),
+        Input::new(body_field!(BridgeArguments.exclude), "Exclude", Kind::List),
         Input::new(
-            field!(BridgeArguments.protocol),
+            body_field!(BridgeArguments.protocol),
             "Protocol",
             Kind::Choice(&["auto", "lanes", "amqp"]),
         ),
         Input::new(
-            field!(BridgeArguments.max_hops),
+            body_field!(BridgeArguments.max_hops),
             "Maximum hops",
             Kind::Count,
         ),
-        Input::new(field!(BridgeArguments.window), "Window", Kind::Count)
+        Input::new(body_field!(BridgeArguments.window), "Window", Kind::Count)
             .hint("Unconfirmed messages per queue."),
         Input::new(
-            field!(BridgeArguments.prefer_local),
+            body_field!(BridgeArguments.prefer_local),
             "Prefer local consumers",
             Kind::Choice(&["", "no", "yes"]),
         ),
         Input::new(
-            field!(BridgeArguments.ca_file),
+            body_field!(BridgeArguments.ca_file),
             "Trusted authorities",
             Kind::Text,
         )
         .hint(FILE),
         Input::new(
-            field!(BridgeArguments.cert_file),
+            body_field!(BridgeArguments.cert_file),
             "Client certificate",
             Kind::Text,
         )
         .hint(FILE),
-        Input::new(field!(BridgeArguments.key_file), "Client key", Kind::Text).hint(FILE),
         Input::new(
-            field!(BridgeArguments.address_prefix),
+            body_field!(BridgeArguments.key_file),
+            "Client key",
+            Kind::Text,
+        )
+        .hint(FILE),
+        Input::new(
+            body_field!(BridgeArguments.address_prefix),
             "Address prefix",
             Kind::Text,
         )
         .hint("For a plain AMQP peer."),
         Input::new(
-            field!(BridgeArguments.hostname),
+            body_field!(BridgeArguments.hostname),
             "Host name in the open frame",
             Kind::Text,
         ),
         Input::new(
-            field!(BridgeArguments.enabled),
+            body_field!(BridgeArguments.enabled),
             "Enabled",
             Kind::Choice(&["yes", "no"]),
         ),
@@ -343,11 +359,14 @@ pub(super) fn create_bridge(form: &Fields) -> Action {
     }
 }
 
-pub(super) async fn edit_bridge(visit: &Visit, form: &Fields) -> Result<Action, Problem> {
+pub(super) async fn edit_bridge(
+    visit: &Visit,
+    form: &Fields,
+) -> Result<Action<BridgeArguments>, Problem> {
     let name = visit.query.get("name");
     let bridge = visit.get(routes::get_bridge(name)).await?;
     let mut action = Action {
-        request: routes::put_bridge(name).untyped(),
+        request: routes::put_bridge(name).any_response(),
         ..create_bridge(&visit.query)
     };
 
@@ -360,7 +379,34 @@ pub(super) async fn edit_bridge(visit: &Visit, form: &Fields) -> Result<Action, 
         password.hint = "With a user, enter it again.";
         password.required = !form.get(field!(BridgeArguments.user)).trim().is_empty();
     }
-    Ok(edit("bridge", action, &packhorse_api::to_json(&bridge)))
+
+    let name = bridge.name.clone();
+    let current = Draft::of(&bridge_arguments(bridge));
+    Ok(edit("bridge", &name, action, &current))
+}
+
+/// Returns the arguments that define `bridge`, without the password, which the API never reveals.
+fn bridge_arguments(bridge: Bridge) -> BridgeArguments {
+    BridgeArguments {
+        name: Some(bridge.name),
+        peer: Some(bridge.peer),
+        include: Some(Patterns::List(bridge.include)),
+        exclude: Some(Patterns::List(bridge.exclude)),
+        mode: Some(bridge.mode),
+        direction: Some(bridge.direction),
+        protocol: Some(bridge.protocol),
+        max_hops: Some(bridge.max_hops.into()),
+        window: Some(bridge.window.into()),
+        prefer_local: Some(bridge.prefer_local),
+        user: bridge.user,
+        password: None,
+        ca_file: bridge.ca_file,
+        cert_file: bridge.cert_file,
+        key_file: bridge.key_file,
+        address_prefix: bridge.address_prefix,
+        hostname: bridge.hostname,
+        enabled: Some(bridge.enabled),
+    }
 }
 
 pub(super) fn delete_bridge(query: &Fields) -> Action {

@@ -37,7 +37,7 @@ pub(super) async fn offer(
         "Figures cover the whole cluster. On one node, the action affects only that node's part.";
     action
         .inputs
-        .push(Input::new(FIELD, "Act on", Kind::Choice(CHOICES)).hint(hint));
+        .push(Input::named(FIELD, "Act on", Kind::Choice(CHOICES)).hint(hint));
 
     if form.get(FIELD) == ALL_NODES {
         action.request = action.request.clone().query(CLUSTER, "true");

@@ -6,13 +6,13 @@ use crate::console::form::Fields;
 use crate::console::visit::Visit;
 use crate::problem::Problem;
 use crate::routes;
-use crate::service::Request;
+use crate::service::{Draft, Request, body_field};
+use packhorse_api::field;
 use packhorse_api::users::{TokenArguments, User, UserArguments};
-use packhorse_api::{field, to_json};
 
 const ROLES: &[&str] = &["user", "viewer", "admin"];
 
-fn on_user<T>(request: Request<T>) -> Action {
+fn on_user<T, B>(request: Request<T, B>) -> Action<B> {
     Action {
         back: "/console/users".into(),
         ..Action::new(request)
@@ -20,20 +20,27 @@ fn on_user<T>(request: Request<T>) -> Action {
 }
 
 /// Adds the fields for the limits and rights of a user, who may be new.
-fn with_access(mut action: Action, user: Option<User>, form: &Fields) -> Action {
+fn with_access(
+    mut action: Action<UserArguments>,
+    user: Option<User>,
+    form: &Fields,
+) -> Action<UserArguments> {
     let current = user.as_ref().map_or([None; 3], |user| {
         [user.max_connections, user.max_links, user.max_queues]
     });
     let limits = [
-        (field!(UserArguments.max_connections), "Connection limit"),
-        (field!(UserArguments.max_links), "Link limit"),
-        (field!(UserArguments.max_queues), "Queue limit"),
+        (
+            body_field!(UserArguments.max_connections),
+            "Connection limit",
+        ),
+        (body_field!(UserArguments.max_links), "Link limit"),
+        (body_field!(UserArguments.max_queues), "Queue limit"),
     ];
 
-    for ((name, label), limit) in limits.into_iter().zip(current) {
+    for ((field, label), limit) in limits.into_iter().zip(current) {
         let value = limit.map(|limit| limit.to_string()).unwrap_or_default();
         action.inputs.push(
-            Input::new(name, label, Kind::Count)
+            Input::new(field, label, Kind::Count)
                 .value(value)
                 .hint("Empty for none.")
                 .advanced(),
@@ -50,7 +57,7 @@ fn with_access(mut action: Action, user: Option<User>, form: &Fields) -> Action 
     // grant replaces.
     let is_default = is_new && typed == Some(Grid::of_new_user());
     if form.get(field!(UserArguments.role)) == "user" && typed != stored && !is_default {
-        action.body = to_json(&UserArguments {
+        action.body = Draft::of(&UserArguments {
             permissions: typed.as_ref().map(Grid::permissions),
             ..UserArguments::default()
         });
@@ -62,7 +69,7 @@ fn with_access(mut action: Action, user: Option<User>, form: &Fields) -> Action 
     }
 }
 
-pub(super) fn add(visit: &Visit, form: &Fields) -> Action {
+pub(super) fn add(visit: &Visit, form: &Fields) -> Action<UserArguments> {
     // A first user with another role would lock everyone out of administration.
     let is_first = visit.console.app.node.access().is_open();
     let (roles, consequence) = if is_first {
@@ -79,19 +86,23 @@ pub(super) fn add(visit: &Visit, form: &Fields) -> Action {
         )
     };
 
-    let password = Input::new(field!(UserArguments.password), "Password", Kind::Password);
+    let password = Input::new(
+        body_field!(UserArguments.password),
+        "Password",
+        Kind::Password,
+    );
     let action = Action {
         title: "Add a user".into(),
         consequence: consequence.into(),
         button: "Add",
         inputs: vec![
-            Input::new("name", "Name", Kind::Parameter).required(),
+            Input::named("name", "Name", Kind::Parameter).required(),
             if is_first {
                 password.required()
             } else {
                 password.hint("Empty for logins by certificate or token only.")
             },
-            Input::new(field!(UserArguments.role), "Role", Kind::Choice(roles)),
+            Input::new(body_field!(UserArguments.role), "Role", Kind::Choice(roles)),
         ],
         done: "User added",
         ..on_user(routes::put_user(form.get("name").trim()).query("exists", "false"))
@@ -104,16 +115,17 @@ pub(super) fn add(visit: &Visit, form: &Fields) -> Action {
     }
 }
 
-pub(super) async fn edit(visit: &Visit, form: &Fields) -> Result<Action, Problem> {
+pub(super) async fn edit(visit: &Visit, form: &Fields) -> Result<Action<UserArguments>, Problem> {
     let name = visit.query.get("name");
     let user = visit.get(routes::get_user(name)).await?;
     let action = Action {
         title: format!("Edit the user {name}"),
         button: "Save",
         inputs: vec![
-            Input::new(field!(UserArguments.role), "Role", Kind::Choice(ROLES)).value(&user.role),
+            Input::new(body_field!(UserArguments.role), "Role", Kind::Choice(ROLES))
+                .value(&user.role),
             Input::new(
-                field!(UserArguments.password),
+                body_field!(UserArguments.password),
                 "New password",
                 Kind::Password,
             )
@@ -136,17 +148,21 @@ pub(super) fn remove(query: &Fields) -> Action {
     }
 }
 
-pub(super) fn create_token(query: &Fields) -> Action {
+pub(super) fn create_token(query: &Fields) -> Action<TokenArguments> {
     Action {
         title: format!("Create a token for {}", query.get("name")),
         consequence: "A token gives access to the management API with the rights of its user."
             .into(),
         button: "Create",
         inputs: vec![
-            Input::new(field!(TokenArguments.name), "Name", Kind::Text)
+            Input::new(body_field!(TokenArguments.name), "Name", Kind::Text)
                 .hint("Empty for a generated one."),
-            Input::new(field!(TokenArguments.ttl_ms), "Lifetime", Kind::Duration)
-                .hint("Such as 30d. Empty for no limit."),
+            Input::new(
+                body_field!(TokenArguments.ttl_ms),
+                "Lifetime",
+                Kind::Duration,
+            )
+            .hint("Such as 30d. Empty for no limit."),
         ],
         ..on_user(routes::create_token(query.get("name")))
     }

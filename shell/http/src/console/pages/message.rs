@@ -6,16 +6,27 @@ use crate::console::visit::Visit;
 use crate::database::unless_unavailable;
 use crate::problem::Problem;
 use crate::routes;
+use crate::service::{Field, body_field};
 use askama::Template;
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
 use packhorse_api::field;
-use packhorse_api::messages::{Binary, Explanation, Message, MessageFields};
+use packhorse_api::messages::{Binary, BulkArguments, Explanation, Message, MessageFields};
 use serde_json::{Map, Value};
 
 /// The parameters that select messages, in the console and in the API.
-pub(crate) const FILTERS: &[&str] = &["state", "search", "selector", "reason", "origin"];
+pub(crate) const FILTERS: [Field<BulkArguments>; 5] = [
+    body_field!(BulkArguments.state),
+    body_field!(BulkArguments.search),
+    body_field!(BulkArguments.selector),
+    body_field!(BulkArguments.reason),
+    body_field!(BulkArguments.origin),
+];
 const HEX_BYTES: usize = 64 << 10;
+
+pub(crate) fn filter_names() -> [&'static str; FILTERS.len()] {
+    FILTERS.map(Field::name)
+}
 
 /// Gets the message that the query names.
 pub(in crate::console) async fn get(visit: &Visit) -> Result<Message, Problem> {

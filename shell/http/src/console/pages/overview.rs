@@ -5,6 +5,7 @@ use crate::access::hide_temporary_names;
 use crate::console::chart::Chart;
 use crate::console::format::{Number, Text, amounts};
 use crate::console::layout::Page;
+use crate::console::nodes::NodeColumn;
 use crate::console::snapshot::{OFFLINE, QueueRow, Snapshot};
 use crate::console::visit::Visit;
 use crate::database::{outage, unless_unavailable};
@@ -16,12 +17,28 @@ use packhorse_api::config::{Config, Setting};
 use packhorse_api::field;
 use packhorse_api::messages::Explanation;
 use packhorse_api::nodes::{NodePart, items, parts};
+use packhorse_api::queues::Counts;
 use packhorse_api::status::{AlarmLine, BlockedProducers, DiskStatus, Redundancy, Status, Store};
+use packhorse_api::transactions::Figures;
 use packhorse_model::{SortedMap, sort_by_key};
 use std::cmp::Reverse;
 
 /// Maximum full destinations that are named.
 const CAUSES: usize = 3;
+
+const NODE_COLUMNS: &[NodeColumn] = &[
+    NodeColumn::new("State", &[field!(Status.state)]),
+    NodeColumn::new("Messages", &[field!(Status.totals), field!(Counts.depth)]),
+    NodeColumn::new(
+        "Consumers",
+        &[field!(Status.totals), field!(Counts.consumers)],
+    ),
+    NodeColumn::new("Connections", &[field!(Status.connections)]),
+    NodeColumn::new(
+        "In doubt",
+        &[field!(Status.transactions), field!(Figures.in_doubt)],
+    ),
+];
 
 /// The queues that have one symptom.
 struct Finding<'a> {

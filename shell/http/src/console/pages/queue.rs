@@ -1,12 +1,13 @@
 //! One queue: why it is stuck, its statistics, its links and its messages.
 
-use super::message::FILTERS;
+use super::message::filter_names;
 use super::table::Table;
 use crate::console::chart::Chart;
 use crate::console::client::List;
 use crate::console::form::url;
 use crate::console::format::{Json, Number, Text};
 use crate::console::layout::Page;
+use crate::console::nodes::NodeColumn;
 use crate::console::snapshot::QueueRow;
 use crate::console::visit::Visit;
 use crate::database::{outage, unless_unavailable};
@@ -14,13 +15,22 @@ use crate::problem::Problem;
 use crate::routes;
 use askama::Template;
 use packhorse_api::clients::Link;
+use packhorse_api::field;
 use packhorse_api::messages::{Explanation, Finding, Message};
 use packhorse_api::nodes::{NodePart, parts};
-use packhorse_api::queues;
+use packhorse_api::queues::{self, Counts};
 use packhorse_broker::{Alarm, QueueFilter};
 use serde_json::{Map, Value};
 
 const MESSAGES: usize = 25;
+
+const NODE_COLUMNS: &[NodeColumn] = &[
+    NodeColumn::new("Depth", &[field!(Counts.depth)]),
+    NodeColumn::new("Ready", &[field!(Counts.ready)]),
+    NodeColumn::new("Unacked", &[field!(Counts.acquired)]),
+    NodeColumn::new("Consumers", &[field!(Counts.consumers)]),
+    NodeColumn::new("Paused", &[field!(queues::Queue.paused)]),
+];
 
 /// The value and label of each choice in the state filter.
 const STATES: [(&str, &str); 7] = [
@@ -72,7 +82,7 @@ struct Queue<'a> {
 
 impl Queue<'_> {
     fn is_filtered(&self) -> bool {
-        FILTERS
+        filter_names()
             .iter()
             .any(|name| !self.visit.query.get(name).is_empty())
     }
@@ -83,7 +93,7 @@ impl Queue<'_> {
             &format!("/console/actions/{verb}-messages"),
             &[("name", &self.queue.name)],
         );
-        self.visit.query.forward(&action, FILTERS)
+        self.visit.query.forward(&action, &filter_names())
     }
 }
 
@@ -130,7 +140,7 @@ async fn browse(visit: &Visit, address: &str) -> Option<Result<List<Message>, Pr
     let request = routes::browse(address).query("limit", &MESSAGES.to_string());
     let request = visit
         .query
-        .add_to(request, FILTERS)
+        .add_to(request, &filter_names())
         .optional("after", visit.query.get("after"));
     Some(unless_unavailable(&visit.console.app.node, visit.list(request)).await)
 }
