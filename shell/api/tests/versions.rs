@@ -21,6 +21,7 @@ fn fields_that_the_previous_release_lacks_have_defaults() {
         "sessions": 1,
         "links": 2,
     });
+
     assert!(!Connection::from_json(&connection).unwrap().blocked.blocked);
     assert_eq!(
         RemovedBridge::from_json(&json!({ "name": "b", "held": 3 }))

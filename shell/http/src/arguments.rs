@@ -95,6 +95,7 @@ fn invalid(
         .next()
         .map(ToString::to_string)
         .unwrap_or_default();
+
     if let Some(rule) = find_rule(rules, &key) {
         let value = if secret.contains(&key.as_str()) {
             "(hidden)".into()

@@ -84,6 +84,7 @@ pub(crate) fn read_arguments(
         };
         Ok((name, argument))
     };
+
     all.into_iter().map(read).collect()
 }
 

@@ -355,6 +355,7 @@ fn queues(out: &mut DescriptorEncoder<'_>, report: &ShardReport) -> fmt::Result 
     ] {
         metric(out, name, &format!("{help}, summed over all queues"), value)?;
     }
+
     prepared_messages(out, report)
 }
 
@@ -399,6 +400,7 @@ fn transactions(out: &mut DescriptorEncoder<'_>, report: &ShardReport) -> fmt::R
     let stats = &report.transactions.0;
     let age = stats.in_doubt_age_ms as f64 / 1e3;
     let decisions = stats.heuristic_decisions;
+
     metric(
         out,
         "transactions_local",
@@ -447,6 +449,7 @@ fn store(out: &mut DescriptorEncoder<'_>, report: &ShardReport) -> fmt::Result {
     let store = &report.store;
     let total = store.flush_us_total as f64 / 1e6;
     let longest = store.flush_us_max as f64 / 1e6;
+
     metric(
         out,
         "store_segments",

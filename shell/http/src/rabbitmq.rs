@@ -226,5 +226,6 @@ async fn read(call: &Call, path: &[&str]) -> Result<Option<serde_json::Value>, P
         }
         _ => return Ok(None),
     };
+
     lists::select(items, &call.query).map(Some)
 }

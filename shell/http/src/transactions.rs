@@ -367,6 +367,7 @@ fn states(text: &str) -> Result<Vec<TxState>, Problem> {
             }
         }
     }
+
     Ok(states)
 }
 

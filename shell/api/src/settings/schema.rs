@@ -21,6 +21,7 @@ impl PartialSchema for Settings {
                  configuration file, such as \"1GiB\" and \"30s\".",
             ))
             .additional_properties(Some(AdditionalProperties::FreeForm(false)));
+
         let add = |object: ObjectBuilder, setting: &PolicySetting| {
             let types = SchemaType::from_iter([json_type(setting.kind), Type::Null]);
             let words = (setting.kind == SettingKind::Overflow).then_some([
@@ -37,6 +38,7 @@ impl PartialSchema for Settings {
                     .description(Some(setting.help)),
             )
         };
+
         PolicySetting::ALL.iter().fold(object, add).into()
     }
 }

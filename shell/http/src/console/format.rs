@@ -210,10 +210,12 @@ pub(super) fn hex_dump(bytes: &[u8]) -> String {
 pub(super) fn indent_json(text: &str) -> Option<String> {
     // This also limits the depth, and thereby the size of the result.
     serde_json::from_str::<Value>(text).ok()?;
+
     let mut out = String::new();
     let mut depth = 0;
     let mut in_string = false;
     let mut escaped = false;
+
     for c in text.chars() {
         if in_string {
             in_string = escaped || c != '"';

@@ -238,6 +238,7 @@ pub(super) fn table(definition: Definition) -> Option<String> {
             network::bridge_fields(*bridge),
         ),
     };
+
     Some(format_table(kind, name, fields))
 }
 

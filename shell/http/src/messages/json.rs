@@ -79,9 +79,11 @@ pub(super) fn fields(message: &StoredMessage<'_>, with_body: bool) -> Object {
         Ok(Some(view)) => head_json(&view),
         _ => Object::new(),
     };
+
     object.insert("durable".into(), message.head.persistent().into());
     object.insert("priority".into(), message.head.shown_priority().into());
     object.insert("delivery_count".into(), message.deliveries.into());
+
     if let Some(letter) = &message.overlay.dead_letter {
         let letter = json!({
             "reason": letter.reason.as_str(),

@@ -23,6 +23,7 @@ pub(super) fn describe(
         per_second(enqueued),
         per_second(acknowledged)
     );
+
     let slow = |outlook: &str| {
         finding(
             "slow-consumer",
@@ -39,6 +40,7 @@ pub(super) fn describe(
             NO_ACTION,
         )
     };
+
     if queue.full.is_some() || queue.counters.blocked_producers > 0 {
         slow("and it is full now")
     } else if enqueued > acknowledged * TOLERANCE {

@@ -165,6 +165,7 @@ impl Circumstances<'_> {
         let counters = &self.diagnosis.queue.counters;
         let queue = quoted(name);
         let next = self.next_message();
+
         match cause {
             Cause::Empty if self.has_other_nodes => {
                 let remedy =

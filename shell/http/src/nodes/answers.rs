@@ -170,6 +170,7 @@ fn qualify(json: &mut Value, node: &str) {
     let keeps_id = ["shard", "xid", "epoch"]
         .iter()
         .any(|field| json.get(field).is_some());
+
     match json {
         Value::String(id) => *id = format!("{id}@{node}"),
         Value::Array(items) => {

@@ -30,6 +30,7 @@ pub(super) fn transaction(report: TxReport) -> Transaction {
     let sum = |statistic: fn(&packhorse_broker::Part) -> u64| {
         report.parts.iter().map(|work| statistic(&work.part)).sum()
     };
+
     Transaction {
         id: view.txn.to_string(),
         node: None,

@@ -323,6 +323,7 @@ fn queues_are_created_shown_and_deleted() {
 fn refusals_are_problem_documents_with_stable_codes() {
     let broker = start(HttpLimits::default());
     let large = format!("{{\"dead_letter\": \"{}\"}}", "x".repeat(70_000));
+
     for (method, path, body, expected) in [
         (
             "GET",
@@ -485,6 +486,7 @@ fn refusals_are_problem_documents_with_stable_codes() {
             "{method} {path}"
         );
     }
+
     broker.server.stop();
 }
 

@@ -13,6 +13,7 @@ pub(crate) fn play(command: NetworkCommand) -> NetworkReply {
         report.traffic.sent_total = 7;
         report
     };
+
     match command {
         NetworkCommand::RemoveNode(_) => NetworkReply::Removal { obstacle: None },
         NetworkCommand::BridgeList | NetworkCommand::ClusterBridges => {

@@ -77,6 +77,7 @@ pub(crate) fn play(shard: ShardId, command: Command) -> Reply {
             detail: "in some words".into(),
         })
     };
+
     match command {
         Command::TxLocals { limit } => {
             let local = |n: u64| {

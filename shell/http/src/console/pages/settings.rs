@@ -30,7 +30,8 @@ struct Settings<'a> {
 
 pub(super) async fn page(visit: &Visit) -> Result<Page, Problem> {
     let table = Table::new(visit);
-    // The runtime supplies this document as JSON, so its handler names no other type.
+
+    // The handler returns the configuration as plain JSON, so `Reply::body` cannot decode it.
     let reply = visit.call(routes::config()).await?;
     let Config { mut settings } = Config::from_json(reply.json()).map_err(unreadable)?;
 

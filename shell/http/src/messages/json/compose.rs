@@ -210,10 +210,11 @@ impl Fields {
         let view = MessageView::parse(original, &lenient_limits())
             .map_err(|error| format!("amqp is not a message: {error}"))?;
 
-        // A field that reads as in the original keeps the original's bytes, and thereby its type.
-        let unchanged = head_json(&view);
+        // Drop the edits that only repeat the original's value. Encoding such a field from JSON
+        // could change its AMQP type.
+        let original_fields = head_json(&view);
         self.0
-            .retain(|key, value| unchanged.get(key) != Some(&*value));
+            .retain(|key, value| original_fields.get(key) != Some(&*value));
 
         let layout = view.layout();
         let mut out = Vec::new();
@@ -221,11 +222,11 @@ impl Fields {
         self.put_section(&mut out, Section::MessageAnnotations, &view)?;
 
         let properties = self.properties(view.properties())?;
-        let application = layout.application_properties();
         if properties == view.properties() {
-            out.extend_from_slice(
-                &original[layout.bare_start()..layout.body_start() - application.len()],
-            );
+            // The bare message has the properties, the application properties and then the body.
+            let properties_start = layout.bare_start();
+            let properties_end = layout.body_start() - layout.application_properties().len();
+            out.extend_from_slice(&original[properties_start..properties_end]);
         } else {
             properties.encode(&mut out);
         }
@@ -487,6 +488,7 @@ fn put_like(out: &mut Vec<u8>, json: &Json, model: Data<'_>) -> Option<()> {
         Json::Number(number) => &number.to_string(),
         _ => return None,
     };
+
     match model {
         Data::Boolean(_) => codec::put_boolean(out, text.parse().ok()?),
         Data::Ubyte(_) => codec::put_ubyte(out, text.parse().ok()?),
