@@ -15,16 +15,17 @@ use packhorse_api::messages::{Binary, BulkArguments, Explanation, Message, Messa
 use serde_json::{Map, Value};
 
 /// The parameters that select messages, in the console and in the API.
-pub(crate) const FILTERS: [Field<BulkArguments>; 5] = [
+pub(crate) const FILTERS: [Field<BulkArguments>; FILTER_COUNT] = [
     body_field!(BulkArguments.state),
     body_field!(BulkArguments.search),
     body_field!(BulkArguments.selector),
     body_field!(BulkArguments.reason),
     body_field!(BulkArguments.origin),
 ];
+const FILTER_COUNT: usize = 5;
 const HEX_BYTES: usize = 64 << 10;
 
-pub(crate) fn filter_names() -> [&'static str; FILTERS.len()] {
+pub(crate) fn filter_names() -> [&'static str; FILTER_COUNT] {
     FILTERS.map(Field::name)
 }
 
