@@ -23,6 +23,9 @@ use packhorse_queue::{Arrival, Arrived, Enqueue};
 use packhorse_store::{LaneOp, RecoveredLane, Ticket};
 use std::collections::VecDeque;
 
+/// The first lane version whose sources exempt messages from the home's duplicate check.
+const EXEMPTIONS_VERSION: u16 = 6;
+
 #[derive(Debug)]
 pub(super) struct Incoming {
     pub(super) id: LaneId,
@@ -235,9 +238,7 @@ impl Incoming {
                 transfer.route.split_off_last();
             }
         }
-        let checks_duplicate = via
-            .is_some_and(|via| via.restrictions.intake == Intake::Deduplicated)
-            && is_new(&transfer);
+        let checks_duplicate = via.is_some_and(drops_duplicates) && is_new(&transfer);
 
         // The source adds an empty overlay only to exempt a message from the duplicate check.
         if transfer
@@ -646,4 +647,11 @@ fn is_new(transfer: &Transfer<'_>) -> bool {
     transfer.overlay.is_none()
         && transfer.deliveries == 0
         && Route::decode(transfer.route).is_ok_and(|route| route.transfers() == 1)
+}
+
+/// Returns whether the duplicate ids of this peer's messages are checked. An older node does not
+/// say which ids different messages may share, so checking them could lose a message.
+fn drops_duplicates(via: &Pairing) -> bool {
+    via.restrictions.intake == Intake::Deduplicated
+        && via.session.lane_version >= EXEMPTIONS_VERSION
 }

@@ -590,6 +590,14 @@ fn the_home_keeps_a_backlog_of_a_version_without_marks() {
 }
 
 #[test]
+fn the_home_keeps_equal_ids_from_an_older_node() {
+    check_backlog_with_equal_ids(|mesh| {
+        restart_with_marks(mesh, Some(&[0; 8]), None);
+        mesh.lane_version = Some(5);
+    });
+}
+
+#[test]
 fn the_first_stored_format_of_marks_still_opens() {
     check_backlog_with_equal_ids(|mesh| restart_with_marks(mesh, Some(&[0; 8]), Some(&[1])));
     check_backlog_with_equal_ids(|mesh| {
