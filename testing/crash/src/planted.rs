@@ -16,14 +16,19 @@ use std::time::{Duration, Instant};
 
 /// The environment variable that selects the planted fault.
 const VARIABLE: &str = "PACKHORSE_PLANTED";
-/// The one fault that `kill -9` cannot expose, because the page cache survives a kill.
+/// A fault that `kill -9` cannot expose, because the page cache survives a kill.
 const SKIP_FLUSH: &str = "skip-flush";
+/// A fault that `kill -9` rarely exposes. The broker submits a batch before it sends the turn's
+/// confirms, so even an early confirm seldom leaves before its message has reached the kernel.
+const CONFIRM_EARLY: &str = "confirm-early";
+/// The faults that are run with power cuts instead of kills.
+const NEED_POWER_CUTS: [&str; 2] = [SKIP_FLUSH, CONFIRM_EARLY];
 
 /// The faults that this harness must detect. The simulator must detect all (`cargo xtask sim --planted`). The others
 /// are too rare within twenty kills, or need measurements that no client makes.
 const REQUIRED_FAULTS: [&str; 8] = [
     SKIP_FLUSH,
-    "confirm-early",
+    CONFIRM_EARLY,
     "drop-last-record",
     "forget-acknowledgement",
     "swap-messages",
@@ -35,8 +40,9 @@ const REQUIRED_FAULTS: [&str; 8] = [
 /// The harness's message when a broker refuses to start on damaged data. After a power cut, that is as serious as a
 /// lost message.
 const REFUSED: &str = "did not become ready (exit status: 65)";
-/// The number of kills in an ordinary CI run, and the number of power cuts within which a fault must be detected. Most
-/// cuts end in a refused start before any invariant is violated, because a later block refers to the missing one.
+/// The number of kills in an ordinary CI run, and the number of power cuts within which a fault
+/// must be detected. With skipped flushes, most cuts end in a refused start before any invariant is
+/// violated, because a later block refers to the missing one.
 const KILLS: u64 = 20;
 const CUTS: u64 = 20;
 /// Number of kills for the control, which has no fault and must be clean.
@@ -94,8 +100,8 @@ pub fn run(pattern: &Campaign) -> Result<bool, String> {
     }
     let mut rows = vec![run_fault(pattern, None, &mut KillNine)?];
     let mut skipped = Vec::new();
-    for fault in &REQUIRED_FAULTS.map(str::to_owned) {
-        if fault != SKIP_FLUSH {
+    for fault in REQUIRED_FAULTS {
+        if !NEED_POWER_CUTS.contains(&fault) {
             rows.push(run_fault(pattern, Some(fault), &mut KillNine)?);
         } else if let Err(why) = Layer::probe() {
             skipped.push(format!(
@@ -151,7 +157,7 @@ fn run_fault(
     println!("── {name}");
     let most = match fault {
         None => CONTROL_KILLS,
-        Some(SKIP_FLUSH) => CUTS,
+        Some(fault) if NEED_POWER_CUTS.contains(&fault) => CUTS,
         Some(_) => KILLS,
     };
     let mut campaign = Campaign {

@@ -3,7 +3,7 @@
 use super::{Cuts, Fault, Faulty, Layer, Moment, Options, Pages, Side, Traffic};
 use crate::Random;
 use crate::harness::{Death, Setup};
-use packhorse_test_support::wait_for_exit;
+use packhorse_test_support::{pause, wait_for_exit};
 use std::fmt;
 use std::fs;
 use std::path::{Path, PathBuf};
@@ -13,6 +13,9 @@ use std::time::Duration;
 
 /// Maximum time that a cut waits for its chosen request. Directory changes are rare, so that request may not come.
 const REQUEST_TIMEOUT: Duration = Duration::from_millis(150);
+/// How long the broker outlives its disk in a power cut. Nothing becomes durable in this time, so
+/// a broker that does not wait for the disk confirms messages that the cut is certain to lose.
+const TIME_WITHOUT_DISK: Duration = Duration::from_millis(200);
 /// Maximum time until a fault must have triggered. The slowest clients send only a few messages per second.
 const FAULT_TIMEOUT: Duration = Duration::from_secs(30);
 /// Time within which a broker must exit after a failed flush.
@@ -131,6 +134,8 @@ impl Death for PowerCut {
         let came = layer.freeze_at(moment, side, more, REQUEST_TIMEOUT)
             || layer.freeze_at(Moment::Sync, Side::Before, 0, REQUEST_TIMEOUT);
         layer.freeze();
+        pause(TIME_WITHOUT_DISK);
+
         broker
             .kill()
             .map_err(|e| format!("cannot kill the broker: {e}"))?;
