@@ -74,7 +74,10 @@ impl Recovery {
                 | Recovered::BranchOp(_)
                 | Recovered::Origins { .. }
                 | Recovered::Producer(_)
-                | Recovered::DuplicateId { .. } => queues.recovery().recover(cx, item),
+                | Recovered::DuplicateId { .. } => {
+                    queues.unchecked_ids().note_delayed(&item);
+                    queues.recovery().recover(cx, item);
+                }
                 Recovered::Branch(_) | Recovered::Completed { .. } | Recovered::Session(_) => {
                     transactions.recover(cx, queues, item)
                 }

@@ -10,7 +10,7 @@ use crate::mail::REGISTRY;
 use crate::storage::Storage;
 use packhorse_lane::wire::Wire;
 use packhorse_model::{Head, QueueId, SortedSet};
-use packhorse_store::{Meta, MetaKind};
+use packhorse_store::{Meta, MetaKind, Recovered, RecoveredWork};
 
 /// A stored set of this shard's queues. A queue leaves it only by its deletion.
 #[derive(Debug, Default)]
@@ -18,6 +18,8 @@ pub struct UncheckedIds {
     queues: SortedSet<QueueId>,
     /// The broker time since which this store marks queues. It is stored under the empty key.
     marked_since_ms: Option<u64>,
+    /// The queues in which the running recovery has found a delayed message.
+    with_delayed: SortedSet<QueueId>,
 }
 
 impl UncheckedIds {
@@ -44,11 +46,37 @@ impl UncheckedIds {
         }
     }
 
+    /// Remembers the queue of a recovered item that contains a delayed message.
+    pub fn note_delayed(&mut self, item: &Recovered) {
+        let queue = match item {
+            Recovered::Entry(entry) if entry.head.due_ms().is_some() => entry.key.queue,
+            Recovered::Page(page) if page.levels.iter().any(|level| level.delayed > 0) => {
+                page.queue
+            }
+            Recovered::BranchOp(branch) => match &branch.op {
+                RecoveredWork::Enqueue { head, .. } if head.due_ms().is_some() => branch.queue,
+                _ => return,
+            },
+            _ => return,
+        };
+
+        if !queue.is_transient() {
+            self.with_delayed.insert(queue);
+        }
+    }
+
     /// Begins the marking, unless the store has done so before. `has_queues` is false for a new
     /// store.
     pub fn finish_recovery(&mut self, cx: &mut Context, has_queues: bool) {
+        let with_delayed = std::mem::take(&mut self.with_delayed);
         if self.marked_since_ms.is_some() {
             return;
+        }
+
+        // A delayed message counts as arriving when it falls due, so its time of arrival does not
+        // show that it was stored before the marking began.
+        for queue in with_delayed.iter() {
+            self.add_queue(&mut cx.storage, *queue);
         }
 
         // The clock resumes at the time of the last write, which may be that of a message.

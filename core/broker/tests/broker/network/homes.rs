@@ -80,7 +80,19 @@ fn heal(mesh: &mut Mesh) {
 }
 
 fn identified(number: u64, id: &str) -> Msg {
+    identified_with_delay(number, id, None)
+}
+
+fn identified_with_delay(number: u64, id: &str, delay_ms: Option<i64>) -> Msg {
     let mut sections = Vec::new();
+    if let Some(delay_ms) = delay_ms {
+        codec::put_descriptor(&mut sections, Section::MessageAnnotations.code().into());
+        ValueWriter::map(&mut sections, |map| {
+            codec::put_symbol(map.next(), "x-opt-delivery-delay");
+            codec::put_long(map.next(), delay_ms);
+        });
+    }
+
     codec::put_descriptor(&mut sections, Section::ApplicationProperties.code().into());
     ValueWriter::map(&mut sections, |map| {
         ["_AMQ_DUPL_ID", id]
@@ -547,10 +559,19 @@ fn the_home_keeps_messages_of_two_sources_that_state_the_same_id() {
 /// Gives a single broker a backlog of two messages that state the same id, calls `meanwhile`, and
 /// checks that both reach a home on another node.
 fn check_backlog_with_equal_ids(meanwhile: impl Fn(&mut Mesh)) {
+    check_delayed_backlog_with_equal_ids(None, meanwhile);
+}
+
+fn check_delayed_backlog_with_equal_ids(delay_ms: Option<i64>, meanwhile: impl Fn(&mut Mesh)) {
     meshes(2, |mesh| {
         mesh.execute(A, crate::forwarding::rule("in.* > q"));
         for (number, source) in [(1, "in.1"), (2, "in.2")] {
-            send(mesh, A, source, [identified(number, "x")]);
+            send(
+                mesh,
+                A,
+                source,
+                [identified_with_delay(number, "x", delay_ms)],
+            );
             mesh.pass(100);
         }
         meanwhile(mesh);
@@ -587,6 +608,17 @@ fn the_home_keeps_a_backlog_from_before_the_cluster() {
 #[test]
 fn the_home_keeps_a_backlog_of_a_version_without_marks() {
     check_backlog_with_equal_ids(|mesh| restart_with_marks(mesh, None, None));
+}
+
+#[test]
+fn the_home_keeps_messages_that_fall_due_after_an_upgrade() {
+    check_delayed_backlog_with_equal_ids(Some(10_000), |mesh| {
+        restart_with_marks(mesh, None, None);
+
+        // The exemption must outlast the first run of the new version.
+        mesh.pass(1_000);
+        mesh.crash(A);
+    });
 }
 
 #[test]
