@@ -1,0 +1,349 @@
+//! A running replica: it passes proposals and messages to Raft, and reports Raft's status.
+
+use crate::Host;
+use crate::leader::{self, Roster};
+use crate::machine::StateMachine;
+use crate::message::{Announcement, Request};
+use crate::rpc::{self, INSTALL_TIMEOUT, Network, WRITE_TIMEOUT};
+use crate::storage::{Identity, Storage};
+use crate::transport::{PART_BYTES, Transport};
+use crate::types::{Metrics, Proposal, Raft, ReplicaId};
+use bytes::Bytes;
+use openraft::async_runtime::watch::WatchReceiver;
+use openraft::{Config, Instant as _, SnapshotPolicy};
+use packhorse_catalog::log::{LogEvent, LogRequest, LogStatus};
+use packhorse_model::BrokerId;
+use std::io;
+use std::sync::Arc;
+use std::time::{Duration, Instant};
+use tokio::sync::Notify;
+use tokio::sync::mpsc::UnboundedReceiver;
+use tokio::task::JoinHandle;
+use tokio::time::MissedTickBehavior;
+
+const TICK: Duration = Duration::from_millis(100);
+const ANNOUNCE_INTERVAL: Duration = Duration::from_millis(500);
+/// The majority counts as lost after this time without a leader, which is longer than an election.
+const LEADERLESS_TIMEOUT: Duration = Duration::from_secs(2);
+const HAND_OVER_TIMEOUT: Duration = Duration::from_secs(2);
+/// Entries between two compactions.
+const SNAPSHOT_ENTRIES: u64 = if cfg!(test) { 30 } else { 2000 };
+
+fn config() -> Config {
+    let config = Config {
+        heartbeat_interval: 100,
+        // A follower waits for the maximum and then for a random timeout: 0.9 to 1.2 s in all.
+        election_timeout_min: 300,
+        election_timeout_max: 600,
+        enable_pre_vote: Some(true),
+        backoff: Some("100ms 100ms 100ms".into()),
+        snapshot_policy: SnapshotPolicy::LogsSinceLast(SNAPSHOT_ENTRIES),
+        max_in_snapshot_log_to_keep: SNAPSHOT_ENTRIES / 10,
+        ..Config::default()
+    };
+    config.validate().expect("the constants are consistent")
+}
+
+/// What a node keeps from one replica to the next.
+pub(crate) struct Local {
+    pub(crate) host: Arc<Host>,
+    pub(crate) storage: Storage,
+    pub(crate) name: String,
+    pub(crate) peers: Vec<BrokerId>,
+}
+
+pub(crate) struct Replica<'a> {
+    identity: Identity,
+    local: &'a mut Local,
+    raft: Raft,
+    machine: StateMachine,
+    transport: Arc<Transport>,
+    /// Asks for an [`update`](Self::update) before the next tick.
+    changed: Arc<Notify>,
+    lost_entries: Arc<Notify>,
+    /// Sends a large proposal to the leader.
+    forwarding: Option<JoinHandle<()>>,
+
+    roster: Roster,
+    announced_at: Instant,
+    membership_step: Option<JoinHandle<()>>,
+    is_stopping: bool,
+    hand_over_deadline: Option<Instant>,
+
+    /// When this replica last heard from a leader or, as the leader, from a majority.
+    led_at: Option<Instant>,
+    reported: Option<LogStatus>,
+}
+
+impl<'a> Replica<'a> {
+    /// Recovers the catalog from the storage, reports it, and starts Raft.
+    pub(crate) async fn start(identity: Identity, local: &'a mut Local) -> io::Result<Replica<'a>> {
+        let transport = Arc::new(Transport::new(identity, Arc::clone(&local.host))?);
+        transport.set_peers(&local.peers);
+
+        let changed = Arc::new(Notify::new());
+        let machine = StateMachine::new(local.storage.clone(), Arc::clone(&changed))?;
+        let network = Network::new(Arc::clone(&transport));
+        let raft = Raft::build(
+            identity.replica,
+            Arc::new(config()),
+            network,
+            local.storage.clone(),
+            machine.clone(),
+        )
+        .await
+        .map_err(io::Error::other)?;
+        machine.report_to(Arc::clone(&local.host));
+        raft.run();
+
+        Ok(Replica {
+            identity,
+            local,
+            raft,
+            machine,
+            transport,
+            changed,
+            lost_entries: Arc::default(),
+            forwarding: None,
+            roster: Roster::default(),
+            announced_at: Instant::now(),
+            membership_step: None,
+            is_stopping: false,
+            hand_over_deadline: None,
+            led_at: None,
+            reported: None,
+        })
+    }
+
+    /// Runs until the requests end, or until one ends this replica. Returns that request.
+    pub(crate) async fn run(
+        mut self,
+        requests: &mut UnboundedReceiver<LogRequest>,
+    ) -> io::Result<Option<LogRequest>> {
+        let mut ticks = tokio::time::interval(TICK);
+        ticks.set_missed_tick_behavior(MissedTickBehavior::Delay);
+        self.announce();
+
+        loop {
+            tokio::select! {
+                request = requests.recv() => match request {
+                    Some(LogRequest::Propose(bytes)) => self.propose(Proposal(bytes)),
+                    Some(LogRequest::Received { from, bytes }) => self.receive(from, bytes),
+                    Some(LogRequest::Peers(peers)) => self.set_peers(peers),
+                    Some(LogRequest::HandOver) => self.hand_over(),
+                    Some(LogRequest::Follow(log_id)) if log_id == self.identity.log_id => {}
+                    other => return Ok(other),
+                },
+                _ = ticks.tick() => self.update().await?,
+                () = self.changed.notified() => self.update().await?,
+                () = self.lost_entries.notified() => break,
+            }
+        }
+
+        tracing::warn!(
+            "the catalog log has lost entries that it had stored, as after a rollback of the disk: this node votes again once it has fetched the log from its cluster"
+        );
+        Ok(Some(LogRequest::Follow(self.identity.log_id)))
+    }
+
+    /// Passes a proposal to the leader, if one is known. The broker repeats it if it is lost.
+    fn propose(&mut self, proposal: Proposal) {
+        let Some(leader) = self.raft.metrics().borrow_watched().current_leader else {
+            return;
+        };
+
+        if leader == self.identity.replica {
+            let raft = self.raft.clone();
+            tokio::spawn(async move { raft.client_write_ff(proposal, None).await.is_ok() });
+        } else if proposal.0.len() < PART_BYTES / 2 {
+            self.transport
+                .notify(leader.broker, &Request::Propose(proposal));
+        } else if !is_running(&self.forwarding) {
+            let transport = Arc::clone(&self.transport);
+            self.forwarding = Some(tokio::spawn(async move {
+                transport
+                    .call(leader, Request::Propose(proposal), WRITE_TIMEOUT)
+                    .await;
+            }));
+        }
+    }
+
+    fn receive(&mut self, from: BrokerId, bytes: Bytes) {
+        let Some((caller, request)) = self.transport.receive(from, bytes) else {
+            return;
+        };
+        if let Request::Announce(announcement) = request {
+            if self.roster.insert(caller.replica, announcement) {
+                // The sender may have started after this replica's last announcement.
+                self.announce();
+                self.changed.notify_one();
+            }
+            return;
+        }
+
+        let raft = self.raft.clone();
+        let transport = Arc::clone(&self.transport);
+        let lost_entries = Arc::clone(&self.lost_entries);
+        let serve = async move {
+            if let Some(response) = rpc::serve(&raft, request, &lost_entries).await {
+                transport.respond(caller, response);
+            }
+        };
+        // No caller waits longer, and requests must not pile up behind a full disk.
+        tokio::spawn(tokio::time::timeout(INSTALL_TIMEOUT, serve));
+    }
+
+    fn set_peers(&mut self, peers: Vec<BrokerId>) {
+        self.transport.set_peers(&peers);
+        self.roster.retain(&peers);
+        self.local.peers = peers;
+        self.announce();
+        self.changed.notify_one();
+    }
+
+    fn hand_over(&mut self) {
+        self.is_stopping = true;
+        self.hand_over_deadline = Some(Instant::now() + HAND_OVER_TIMEOUT);
+        self.announce();
+        self.changed.notify_one();
+    }
+
+    fn announce(&mut self) {
+        let announcement = Announcement {
+            name: self.local.name.clone(),
+            is_stopping: self.is_stopping,
+        };
+        self.roster
+            .insert(self.identity.replica, announcement.clone());
+
+        let request = Request::Announce(announcement);
+        for peer in &self.local.peers {
+            self.transport.notify(*peer, &request);
+        }
+        self.announced_at = Instant::now();
+    }
+
+    /// Acts on Raft's state and on the passing of time.
+    async fn update(&mut self) -> io::Result<()> {
+        // Lets Raft's task publish the change that asked for this update.
+        tokio::task::yield_now().await;
+        let metrics = self.raft.metrics().borrow_watched().clone();
+        metrics.running_state.clone().map_err(io::Error::other)?;
+
+        if self.announced_at.elapsed() >= ANNOUNCE_INTERVAL {
+            self.announce();
+            self.transport.expire();
+        }
+        if metrics.state.is_leader() {
+            self.adjust_membership(&metrics);
+        }
+
+        let status = self.status(&metrics);
+        if self.reported.as_ref() != Some(&status) {
+            self.reported = Some(status.clone());
+            self.local.host.emit(LogEvent::Status(status.clone()));
+        }
+
+        if let Some(deadline) = self.hand_over_deadline
+            && (!status.has_majority
+                || self.has_handed_over(&metrics)
+                || Instant::now() >= deadline)
+        {
+            self.hand_over_deadline = None;
+            self.local.host.emit(LogEvent::HandedOver);
+        }
+        Ok(())
+    }
+
+    fn adjust_membership(&mut self, metrics: &Metrics) {
+        if is_running(&self.membership_step) || !is_settled(metrics) {
+            return;
+        }
+        let Some(step) = self.roster.next_step(metrics, &self.machine.members()) else {
+            return;
+        };
+
+        tracing::debug!("catalog log: {step:?}");
+        let raft = self.raft.clone();
+        let changed = Arc::clone(&self.changed);
+        self.membership_step = Some(tokio::spawn(async move {
+            if leader::take_step(&raft, step).await {
+                changed.notify_one();
+            }
+        }));
+    }
+
+    /// Returns whether the other replicas depend on this one as little as they can.
+    fn has_handed_over(&self, metrics: &Metrics) -> bool {
+        if !is_settled(metrics) {
+            return false;
+        }
+        if metrics.state.is_leader() {
+            return !is_running(&self.membership_step);
+        }
+
+        let voters: Vec<_> = metrics.membership_config.voter_ids().collect();
+        voters.len() != 2 || !voters.contains(&self.identity.replica)
+    }
+
+    fn status(&mut self, metrics: &Metrics) -> LogStatus {
+        // A vote of this broker's earlier replica is not this node's.
+        let is_own_predecessor = |voter: &ReplicaId| {
+            voter.broker == self.identity.replica.broker && *voter != self.identity.replica
+        };
+        let membership = &metrics.membership_config;
+        let voters: Vec<_> = membership
+            .voter_ids()
+            .filter(|voter| !is_own_predecessor(voter))
+            .map(|voter| voter.broker)
+            .collect();
+        let own = self.identity.replica.broker;
+
+        if metrics.state.is_leader() && voters == [own] {
+            self.led_at = Some(Instant::now());
+        } else if let Some(contact) = metrics.last_quorum_acked.or(metrics.last_leader_contact) {
+            self.led_at = Instant::now().checked_sub(contact.into_inner().elapsed());
+        }
+
+        // A leader without a majority keeps sending heartbeats, so those alone prove nothing.
+        let is_reachable = |broker: &BrokerId| *broker == own || self.local.peers.contains(broker);
+        let reachable = voters.iter().copied().filter(is_reachable).count();
+        let has_majority = reachable * 2 > membership.voter_ids().count()
+            && self
+                .led_at
+                .is_some_and(|time| time.elapsed() < LEADERLESS_TIMEOUT);
+
+        // The broker repeats its proposal at each new status, so a leader must take it by then.
+        let mut leader = None;
+        if has_majority && is_leader_established(metrics) {
+            leader = metrics
+                .current_leader
+                .map(|leader| leader.broker)
+                .filter(is_reachable);
+        }
+        LogStatus {
+            leader,
+            voters,
+            has_majority,
+            tolerated_outage_ms: 0,
+        }
+    }
+}
+
+/// Returns whether this replica has applied an entry of the current leader, and so all earlier
+/// ones.
+fn is_leader_established(metrics: &Metrics) -> bool {
+    metrics
+        .last_applied
+        .is_some_and(|entry| entry.leader_id == metrics.vote.leader_id)
+}
+
+/// Returns whether neither an election nor a change of the membership is under way.
+fn is_settled(metrics: &Metrics) -> bool {
+    is_leader_established(metrics)
+        && metrics.membership_config.log_id() == metrics.committed_membership_config.log_id()
+}
+
+fn is_running(task: &Option<JoinHandle<()>>) -> bool {
+    task.as_ref().is_some_and(|task| !task.is_finished())
+}

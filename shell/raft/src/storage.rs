@@ -1,0 +1,254 @@
+//! Raft's vote, entries and snapshot. All are kept in memory, and changes are recorded in files.
+
+mod content;
+mod files;
+#[cfg(test)]
+mod tests;
+mod writer;
+
+pub(crate) use content::Identity;
+
+use crate::codec::Codec;
+use crate::types::{
+    Entry, EntryId, LeaderId, Membership, Snapshot, SnapshotMeta, StoredMembership, Types, Vote,
+};
+use crate::{Host, lock};
+use bytes::Bytes;
+use content::{Content, Record};
+use files::{Files, Found};
+use openraft::storage::{IOFlushed, RaftLogStorage};
+use openraft::{LogState, RaftLogReader};
+use std::collections::BTreeMap;
+use std::io;
+use std::ops::{Bound, RangeBounds};
+use std::path::Path;
+use std::sync::{Arc, Mutex};
+use tokio::sync::oneshot;
+use writer::{OnDurable, Write, Writer};
+
+/// A shared handle on a replica's storage.
+#[derive(Clone, Default)]
+pub(crate) struct Storage(Arc<Mutex<Inner>>);
+
+#[derive(Default)]
+struct Inner {
+    content: Content,
+    /// Records that have been applied to `content`, and join the next write.
+    unwritten: Vec<u8>,
+    /// Whether the next write replaces all records.
+    must_compact: bool,
+    /// `None` if the log is kept only in memory.
+    writer: Option<Writer>,
+}
+
+impl Inner {
+    fn record(&mut self, record: Record) {
+        record.encode(&mut self.unwritten);
+        self.content.apply(record);
+    }
+
+    fn write(&mut self, on_durable: OnDurable) {
+        let unwritten = std::mem::take(&mut self.unwritten);
+        let replaces = std::mem::take(&mut self.must_compact);
+        let Some(writer) = &self.writer else {
+            return on_durable();
+        };
+
+        let records = if replaces {
+            self.content.compact()
+        } else {
+            unwritten
+        };
+        writer.submit(Write {
+            records,
+            replaces,
+            on_durable,
+        });
+    }
+}
+
+impl Storage {
+    /// Reads the log in `dir`. A log that may have lost a write is treated as missing.
+    pub(crate) fn open(dir: &Path, host: &Arc<Host>) -> io::Result<Storage> {
+        let (files, found) = writer::retry_while_full(host, || Files::open(dir))?;
+        let content = match found {
+            Found::Nothing => Content::default(),
+            Found::Original(records) => Content::replay(records).ok_or_else(|| {
+                io::Error::new(
+                    io::ErrorKind::InvalidData,
+                    "it holds an unknown record; use the version that wrote it",
+                )
+            })?,
+            Found::Copy(_) => {
+                tracing::warn!(
+                    "the catalog log in {} is a copy and may be outdated: this node votes again once it has fetched the log from its cluster",
+                    dir.display()
+                );
+                Content::default()
+            }
+            Found::Damaged => {
+                tracing::error!(
+                    "the catalog log in {} is damaged: this node votes again once it has fetched the log from its cluster; check the disk",
+                    dir.display()
+                );
+                Content::default()
+            }
+        };
+
+        let inner = Inner {
+            must_compact: content.identity.is_none(),
+            content,
+            unwritten: Vec::new(),
+            writer: Some(Writer::start(files, Arc::clone(host))?),
+        };
+        Ok(Storage(Arc::new(Mutex::new(inner))))
+    }
+
+    pub(crate) fn identity(&self) -> Option<Identity> {
+        lock(&self.0).content.identity
+    }
+
+    pub(crate) fn snapshot(&self) -> Option<Snapshot> {
+        lock(&self.0).content.snapshot.clone()
+    }
+
+    /// Forgets everything, from the next write on.
+    pub(crate) fn reset(&self, identity: Option<Identity>) {
+        let mut inner = lock(&self.0);
+        inner.content = Content {
+            identity,
+            ..Content::default()
+        };
+        inner.must_compact = true;
+    }
+
+    /// Begins a log at the encoded catalog `state`, with this replica as the only voter. The first
+    /// entry counts as purged, so every other replica starts from a snapshot.
+    pub(crate) fn found(&self, identity: Identity, name: &str, state: Bytes) {
+        let replica = identity.replica;
+        let first = EntryId::new(
+            LeaderId {
+                term: 1,
+                node_id: replica,
+            },
+            0,
+        );
+        let membership = Membership::from(BTreeMap::from([(replica, name.to_owned())]));
+        let meta = SnapshotMeta {
+            last_log_id: Some(first),
+            last_membership: StoredMembership::new(Some(first), membership),
+        };
+
+        self.reset(Some(identity));
+        let content = &mut lock(&self.0).content;
+        content.vote = Some(Vote::new_committed(1, replica));
+        content.snapshot = Some(Snapshot {
+            meta,
+            snapshot: state,
+        });
+        content.purged = Some(first);
+    }
+
+    /// Stores a snapshot with the next write, which is never later than the purge that it allows.
+    pub(crate) fn set_snapshot(&self, snapshot: Snapshot) {
+        let mut inner = lock(&self.0);
+        inner.content.apply(Record::Snapshot(snapshot));
+        inner.must_compact = true;
+    }
+
+    /// Starts to write all changes.
+    pub(crate) fn write(&self) {
+        lock(&self.0).write(Box::new(|| {}));
+    }
+
+    /// Makes all changes durable.
+    pub(crate) async fn flush(&self) -> io::Result<()> {
+        let (sender, durable) = oneshot::channel();
+        lock(&self.0).write(Box::new(move || {
+            // The replica may have stopped meanwhile.
+            let _ = sender.send(());
+        }));
+        durable
+            .await
+            .map_err(|_| io::Error::other("a write has failed"))
+    }
+}
+
+impl RaftLogReader<Types> for Storage {
+    async fn try_get_log_entries<R: RangeBounds<u64> + Send>(
+        &mut self,
+        range: R,
+    ) -> io::Result<Vec<Entry>> {
+        // `BTreeMap::range` would panic on a range that ends before it starts.
+        let inner = lock(&self.0);
+        let from_start = inner
+            .content
+            .entries
+            .range((range.start_bound().cloned(), Bound::Unbounded));
+        let entries = from_start.take_while(|(index, _)| range.contains(*index));
+        Ok(entries.map(|(_, entry)| entry.clone()).collect())
+    }
+
+    async fn read_vote(&mut self) -> io::Result<Option<Vote>> {
+        Ok(lock(&self.0).content.vote)
+    }
+}
+
+impl RaftLogStorage<Types> for Storage {
+    type LogReader = Storage;
+
+    async fn get_log_state(&mut self) -> io::Result<LogState<Types>> {
+        let content = &lock(&self.0).content;
+        let last = content
+            .entries
+            .values()
+            .next_back()
+            .map(|entry| entry.log_id);
+        Ok(LogState {
+            last_purged_log_id: content.purged,
+            last_log_id: last.or(content.purged),
+        })
+    }
+
+    async fn get_log_reader(&mut self) -> Storage {
+        self.clone()
+    }
+
+    async fn save_vote(&mut self, vote: &Vote) -> io::Result<()> {
+        lock(&self.0).record(Record::Vote(*vote));
+        self.flush().await
+    }
+
+    /// Costs no flush: a replica that loses this record learns it from the next leader.
+    async fn save_committed(&mut self, committed: Option<EntryId>) -> io::Result<()> {
+        lock(&self.0).record(Record::Committed(committed));
+        Ok(())
+    }
+
+    async fn read_committed(&mut self) -> io::Result<Option<EntryId>> {
+        Ok(lock(&self.0).content.committed)
+    }
+
+    async fn append<I>(&mut self, entries: I, callback: IOFlushed<Types>) -> io::Result<()>
+    where
+        I: IntoIterator<Item = Entry> + Send,
+    {
+        let mut inner = lock(&self.0);
+        for entry in entries {
+            inner.record(Record::Entry(entry));
+        }
+        inner.write(Box::new(move || callback.io_completed(Ok(()))));
+        Ok(())
+    }
+
+    async fn truncate_after(&mut self, last: Option<EntryId>) -> io::Result<()> {
+        lock(&self.0).record(Record::Truncate(last));
+        self.flush().await
+    }
+
+    async fn purge(&mut self, last: EntryId) -> io::Result<()> {
+        lock(&self.0).record(Record::Purge(last));
+        self.write();
+        Ok(())
+    }
+}

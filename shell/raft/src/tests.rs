@@ -1,0 +1,207 @@
+//! Several real logs together: the catalog's contract, and what only Raft has.
+
+mod cluster;
+
+use crate::codec::Codec;
+use crate::message::{Body, Message, Request};
+use crate::transport::PART_BYTES;
+use cluster::{Cluster, LOG_ID, RealLogs};
+use packhorse_catalog::contract::{self, Logs, node_id};
+use packhorse_catalog::log::LogRequest;
+use packhorse_catalog::{Command, Kind};
+use std::fs;
+use std::path::PathBuf;
+
+fn cluster(size: usize) -> Cluster {
+    Cluster::new(RealLogs::on_disk(), size)
+}
+
+fn read_files(cluster: &Cluster, node: usize) -> Vec<(PathBuf, Vec<u8>)> {
+    let entries = fs::read_dir(cluster.logs.dir(node).unwrap()).unwrap();
+    entries
+        .flatten()
+        .map(|entry| (entry.path(), fs::read(entry.path()).unwrap()))
+        .collect()
+}
+
+#[test]
+fn raft_keeps_the_contract_of_a_log() {
+    contract::run(&mut RealLogs::on_disk());
+}
+
+#[test]
+fn either_of_two_voters_leaves_the_other_a_majority() {
+    for (stopping, staying) in [(0, 1), (1, 0)] {
+        let mut cluster = cluster(2);
+        cluster.stop(stopping);
+        cluster.create(staying, "alone");
+
+        cluster.kill(staying);
+        cluster.start(staying);
+        cluster.create(staying, "restarted");
+
+        cluster.start(stopping);
+        cluster.await_queue("restarted");
+        cluster.await_voters(&[0, 1]);
+    }
+}
+
+#[test]
+fn a_wiped_node_takes_the_vote_of_its_name() {
+    let mut cluster = cluster(3);
+    cluster.kill(2);
+    cluster.join(3, "c");
+    cluster.await_voters(&[0, 1, 3]);
+
+    cluster.kill(0);
+    cluster.create(3, "q");
+}
+
+#[test]
+fn a_removed_leader_learns_of_it_and_loses_its_vote() {
+    let mut cluster = cluster(3);
+    cluster.commit(0, Command::new().remove_node(node_id(0)));
+    cluster.await_voters(&[1, 2]);
+}
+
+#[test]
+fn a_copied_log_helps_no_outdated_node_to_a_majority() {
+    let mut cluster = cluster(3);
+    cluster.kill(1);
+    let old = read_files(&cluster, 2);
+    cluster.create(0, "known to a and c");
+    cluster.kill(0);
+    cluster.kill(2);
+    for (path, content) in old {
+        fs::write(path.with_extension("copy"), content).unwrap();
+        fs::rename(path.with_extension("copy"), path).unwrap();
+    }
+
+    cluster.start(1);
+    cluster.start(2);
+    assert!(cluster.nodes[&2].is_missing);
+    cluster.logs.request(2, LogRequest::Follow(LOG_ID));
+    cluster.messages.clear();
+    cluster.until("failed elections", |cluster| cluster.messages.len() > 16);
+    assert!(!cluster.nodes[&1].status.has_majority);
+
+    cluster.start(0);
+    cluster.await_queue("known to a and c");
+    cluster.await_voters(&[0, 1, 2]);
+    cluster.kill(0);
+    cluster.create(2, "with the new vote");
+}
+
+#[test]
+fn a_log_that_was_rolled_back_in_place_starts_over() {
+    let mut cluster = cluster(3);
+    let old = read_files(&cluster, 2);
+    for queue in ["first", "second"] {
+        cluster.create(2, queue);
+    }
+    cluster.kill(2);
+    for (path, content) in old {
+        fs::write(path, content).unwrap();
+    }
+
+    cluster.start(2);
+    cluster.await_queue("second");
+    assert!(cluster.nodes[&2].snapshots > 1);
+    cluster.await_voters(&[0, 1, 2]);
+}
+
+#[test]
+fn the_log_beside_a_restored_or_foreign_store_is_dropped_for_good() {
+    for (node, is_restored) in [(node_id(0), true), (node_id(1), false)] {
+        let mut cluster = cluster(1);
+        cluster.kill(0);
+        cluster.open(
+            0,
+            LogRequest::Open {
+                node,
+                name: "a".into(),
+                is_restored,
+            },
+        );
+        assert!(cluster.nodes[&0].is_missing);
+
+        cluster.kill(0);
+        cluster.start(0);
+        assert!(cluster.nodes[&0].is_missing);
+    }
+}
+
+#[test]
+fn a_new_log_replaces_a_running_one() {
+    let mut cluster = cluster(3);
+    cluster.create(1, "old");
+    cluster.kill(2);
+
+    cluster.found(1, LOG_ID + 1);
+    cluster.create(1, "new");
+    cluster.follow(0, LOG_ID + 1);
+    cluster.await_voters(&[0, 1]);
+    cluster.await_queue("old");
+    cluster.await_queue("new");
+}
+
+#[test]
+fn a_leader_whose_messages_are_lost_knows_it_and_catches_up() {
+    let mut cluster = Cluster::new(RealLogs::default(), 3);
+    cluster.silenced = Some(0);
+    cluster.create(1, "q");
+    cluster.until("the loss of the majority", |cluster| {
+        !cluster.nodes[&0].status.has_majority
+    });
+
+    cluster.silenced = None;
+    cluster.await_queue("q");
+}
+
+#[test]
+fn large_proposals_and_snapshots_travel_in_parts() {
+    let mut cluster = cluster(2);
+    cluster.commit(
+        1,
+        Command::new().put(Kind::Queue, "large", vec![7; 4 * PART_BYTES]),
+    );
+    for _ in 0..contract::COMPACTION_ENTRIES {
+        cluster.commit(0, Command::new());
+    }
+
+    cluster.start(2);
+    cluster.follow(2, LOG_ID);
+    assert!(cluster.nodes[&2].state.get(Kind::Queue, "large").is_some());
+    assert!(
+        cluster
+            .messages
+            .iter()
+            .all(|message| message.len() < PART_BYTES + 100)
+    );
+}
+
+#[test]
+fn truncated_messages_are_refused_and_altered_ones_do_not_panic_the_decoder() {
+    let mut cluster = cluster(2);
+    cluster.stop(0);
+
+    for message in &cluster.messages {
+        assert_eq!(
+            Message::from_bytes(message.clone()).unwrap().to_bytes(),
+            message
+        );
+        for offset in 0..message.len() {
+            assert!(Message::from_bytes(message.slice(..offset)).is_none());
+
+            let mut altered = message.to_vec();
+            altered[offset] ^= 0xff;
+            if let Some(Message {
+                body: Body::Part(part),
+                ..
+            }) = Message::from_bytes(altered.into())
+            {
+                Request::from_bytes(part.bytes);
+            }
+        }
+    }
+}
