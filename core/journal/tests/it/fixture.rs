@@ -19,6 +19,38 @@ use std::sync::Arc;
 
 /// The files that the current version writes for [`history`].
 const FILES: [(FileName, &[u8]); 5] = [
+    (FileName::Store, include_bytes!("../fixtures/v9/STORE")),
+    (
+        FileName::Segment(1),
+        include_bytes!("../fixtures/v9/00000001.seg"),
+    ),
+    (
+        FileName::Segment(3),
+        include_bytes!("../fixtures/v9/00000003.seg"),
+    ),
+    (
+        FileName::Segment(5),
+        include_bytes!("../fixtures/v9/00000005.seg"),
+    ),
+    (
+        FileName::Large(0x1_0000_0001),
+        include_bytes!("../fixtures/v9/0000000100000001"),
+    ),
+];
+
+const CHECKPOINTS: [(FileName, &[u8]); 2] = [
+    (
+        FileName::Checkpoint(Slot::A),
+        include_bytes!("../fixtures/v9/ckpt.A"),
+    ),
+    (
+        FileName::Checkpoint(Slot::B),
+        include_bytes!("../fixtures/v9/ckpt.B"),
+    ),
+];
+
+/// The files that version 8 wrote for the same history.
+const FILES_8: [(FileName, &[u8]); 5] = [
     (FileName::Store, include_bytes!("../fixtures/v8/STORE")),
     (
         FileName::Segment(1),
@@ -38,7 +70,7 @@ const FILES: [(FileName, &[u8]); 5] = [
     ),
 ];
 
-const CHECKPOINTS: [(FileName, &[u8]); 2] = [
+const CHECKPOINTS_8: [(FileName, &[u8]); 2] = [
     (
         FileName::Checkpoint(Slot::A),
         include_bytes!("../fixtures/v8/ckpt.A"),
@@ -965,6 +997,27 @@ const PAGED: [(FileName, &[u8]); 5] = [
     FILES[0],
     (
         FileName::Segment(1),
+        include_bytes!("../fixtures/v9/paged/00000001.seg"),
+    ),
+    (
+        FileName::Segment(2),
+        include_bytes!("../fixtures/v9/paged/00000002.seg"),
+    ),
+    (
+        FileName::Segment(4),
+        include_bytes!("../fixtures/v9/paged/00000004.seg"),
+    ),
+    (
+        FileName::Checkpoint(Slot::B),
+        include_bytes!("../fixtures/v9/paged/ckpt.B"),
+    ),
+];
+
+/// The files that version 8 wrote for [`paged_history`].
+const PAGED_8: [(FileName, &[u8]); 5] = [
+    FILES_8[0],
+    (
+        FileName::Segment(1),
         include_bytes!("../fixtures/v8/paged/00000001.seg"),
     ),
     (
@@ -1055,6 +1108,7 @@ fn paged_history() -> SimDisk {
 fn pages_are_written_and_read() {
     same_bytes(&paged_history(), &PAGED);
     check_pages(&PAGED);
+    check_pages(&PAGED_8);
     check_pages(&PAGED_7);
 }
 
@@ -1093,13 +1147,14 @@ fn every_version_verifies_and_is_salvaged_unchanged() {
         (FILES_5, CHECKPOINTS_5),
         (FILES_6, CHECKPOINTS_6),
         (FILES_7, CHECKPOINTS_7),
+        (FILES_8, CHECKPOINTS_8),
         (FILES, CHECKPOINTS),
     ];
 
     let stores = versions
         .iter()
         .flat_map(|(files, checkpoints)| [files.to_vec(), [&files[..], checkpoints].concat()]);
-    for files in stores.chain([PAGED_7.to_vec(), PAGED.to_vec()]) {
+    for files in stores.chain([PAGED_7.to_vec(), PAGED_8.to_vec(), PAGED.to_vec()]) {
         let (findings, saved) = crate::repair::salvage(planted(&files));
         assert!(
             !findings.is_damaged() && findings.messages > 0,
@@ -1113,10 +1168,22 @@ fn every_version_verifies_and_is_salvaged_unchanged() {
 }
 
 #[test]
-fn version_8_is_read() {
+fn version_9_is_read() {
     check(open(planted(&FILES)), 4, (3, None), LIMITS, 7);
     check(
         open(planted(&[&FILES[..], &CHECKPOINTS].concat())),
+        4,
+        (3, None),
+        LIMITS,
+        7,
+    );
+}
+
+#[test]
+fn version_8_is_read() {
+    check(open(planted(&FILES_8)), 4, (3, None), LIMITS, 7);
+    check(
+        open(planted(&[&FILES_8[..], &CHECKPOINTS_8].concat())),
         4,
         (3, None),
         LIMITS,
