@@ -8,7 +8,7 @@ pub(crate) const USAGE: &str = "\
 cargo xtask campaign [--record] [PART…]
 
 Runs all parts, which takes hours, or the named ones. A failed part does not stop the others.
-The part `upgrade` needs PACKHORSE_OLD_BIN, the path of a broker without the catalog.
+The part `upgrade` needs PACKHORSE_OLD_BIN, the path of a broker of version 0.2.0.
 
   --list     list the parts and their commands
   --record   replace the results in docs/reference/durability-report.md and docs/internals/mutants.md
@@ -55,6 +55,7 @@ const PARTS: &[Part] = &[
     ("balanced", "crash --balanced 100", true),
     ("balanced", "crash --balanced 100 --store postgres", true),
     ("upgrade", "crash --upgrade 6", true),
+    ("upgrade", "crash --upgrade 6 --store postgres", false),
     ("catalog", "bench bridge catalog --profile release", false),
     ("bridges", "crash --nodes 2 --bridges --kills 200", true),
     ("postgres", "test postgres", false),

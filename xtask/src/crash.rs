@@ -24,7 +24,7 @@ cargo xtask crash --kills N | --power N | --flushes N | --xa N | --pipeline N | 
                  --messages [default: 10000 per kill], and --bridges for a ring of static bridges instead
   --balanced N   kill nodes of a cluster N times, and separate and replace them, while clients pick nodes at random;
                  takes --store [default: journal] and --wait-limit-ms [default: 2000]
-  --upgrade N    upgrade N clusters node by node under load; takes --from BINARY [default: $PACKHORSE_OLD_BIN]
+  --upgrade N    upgrade N clusters node by node under load; takes --store and --from BINARY [default: $PACKHORSE_OLD_BIN]
   --postgres N   kill and pause the holder of a node N times and its database N/5 times, while Qpid JMS and the Rust
                  client fail over; takes --lease-ms [default: 2000]
   --store postgres  the same, with N from --kills [default: 50]
@@ -83,7 +83,11 @@ impl Wanted {
         let store = command::take(&mut rest, "--store")?;
         let on_postgres = store.as_deref() == Some("postgres");
         match store.as_deref() {
-            Some("postgres") if rest.iter().any(|word| word == "--balanced") => {
+            Some("postgres")
+                if rest
+                    .iter()
+                    .any(|word| word == "--balanced" || word == "--upgrade") =>
+            {
                 rest.push("--store=postgres".to_owned())
             }
             Some("postgres") => {

@@ -153,7 +153,10 @@ struct Balanced {
 struct Upgrade {
     #[command(flatten)]
     run: Branches,
-    /// A broker binary of a version without the catalog
+    /// The store of the nodes
+    #[arg(long, default_value = "journal", value_parser = ["journal", "postgres"])]
+    store: String,
+    /// A broker binary of version 0.2.0
     #[arg(long, env = "PACKHORSE_OLD_BIN")]
     from: PathBuf,
 }
@@ -176,9 +179,15 @@ fn main() -> ExitCode {
         Verb::Giant(options) => branches(&options, "giant", giant::run),
         Verb::Nodes(options) => network(&options),
         Verb::Balanced(options) => behind_balancer(&options),
-        Verb::Upgrade(Upgrade { run, from }) => branches(&run, "upgrade", |dir, count, seed| {
-            balanced::upgrade(dir, &from, count, seed)
-        }),
+        Verb::Upgrade(Upgrade { run, store, from }) => {
+            branches(&run, "upgrade", |dir, count, seed| {
+                if store == "postgres" {
+                    balanced::upgrade_on_postgres(dir, &from, count, seed)
+                } else {
+                    balanced::upgrade(dir, &from, count, seed)
+                }
+            })
+        }
         Verb::Postgres(Postgres { run, lease_ms }) => {
             branches(&run, "postgres", |dir, faults, seed| {
                 postgres::run(

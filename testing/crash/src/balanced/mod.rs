@@ -8,4 +8,4 @@ mod upgrade;
 
 pub use campaign::{Plan, run};
 pub use patroni::patroni;
-pub use upgrade::upgrade;
+pub use upgrade::{upgrade, upgrade_on_postgres};

@@ -1,9 +1,10 @@
-//! Upgrades a cluster whose nodes have different users and settings, one node at a time and under load.
+//! Upgrades a cluster of version 0.2.0, one node at a time and under load.
 
 use super::cluster::{Cluster, node};
 use crate::nodes::Node;
 use crate::transact::Figures;
-use packhorse_workload::client::Role;
+use packhorse_postgres::Postgres;
+use packhorse_test_support::serve_with;
 use packhorse_workload::cluster;
 use serde_json::Value;
 use std::collections::BTreeSet;
@@ -81,33 +82,93 @@ impl Behavior {
     }
 }
 
-/// Upgrades `count` clusters of three nodes in `dir`. Six clusters cover every order of the nodes. The binary `old` must
-/// be of a version whose nodes keep their own definitions.
+/// Upgrades `count` clusters of three journal nodes in `dir` from the binary `old`. Six clusters
+/// cover every order of the nodes. With an odd seed, the nodes have different users and settings.
 ///
 /// # Panics
-/// If a broker ends by itself, messages are stuck, or the conflicts are not reported or cannot be resolved.
+/// If a broker ends by itself, messages are stuck, or the upgrade does not complete.
 pub fn upgrade(dir: &Path, old: &Path, count: u64, seed: u64) -> Figures {
     (seed..seed + count).fold(Figures::new(seed), |figures, seed| {
-        upgrade_one(&dir.join(seed.to_string()), old, seed, figures)
+        let plan = Plan {
+            dir: &dir.join(seed.to_string()),
+            old,
+            database: None,
+            has_conflicts: seed % 2 == 1,
+            seed,
+        };
+        plan.run(figures)
     })
 }
 
-fn upgrade_one(dir: &Path, old: &Path, seed: u64, figures: Figures) -> Figures {
-    let mut cluster = Cluster {
-        figures,
-        ..start(dir, old, seed)
-    };
-    let before: Vec<_> = cluster.nodes.iter().map(Behavior::of).collect();
-    assert!(
-        before[0].access != before[1].access && before[0].settings != before[1].settings,
-        "{before:?}"
-    );
-    // The last step restarts an upgraded node, which must have stored the conflicts.
-    for (step, index) in
-        (0..4).map(|step| (step, ((seed % 3 + step * (1 + seed / 3 % 2)) % 3) as usize))
-    {
+/// As [`upgrade`], for nodes that share a database.
+///
+/// # Panics
+/// Also if PostgreSQL's server programs are missing.
+pub fn upgrade_on_postgres(dir: &Path, old: &Path, count: u64, seed: u64) -> Figures {
+    (seed..seed + count).fold(Figures::new(seed), |figures, seed| {
+        let server = Postgres::start().expect("PostgreSQL's server programs are installed");
+        let plan = Plan {
+            dir: &dir.join(seed.to_string()),
+            old,
+            database: Some(&server),
+            has_conflicts: false,
+            seed,
+        };
+        plan.run(figures)
+    })
+}
+
+/// The upgrade of one cluster.
+struct Plan<'a> {
+    dir: &'a Path,
+    old: &'a Path,
+    database: Option<&'a Postgres>,
+    /// Each node has had users and settings of its own before it joined.
+    has_conflicts: bool,
+    seed: u64,
+}
+
+impl Plan<'_> {
+    fn run(&self, figures: Figures) -> Figures {
+        let mut cluster = Cluster {
+            figures,
+            ..self.start()
+        };
+        let before = Vec::from_iter(cluster.nodes.iter().map(Behavior::of));
+        assert_eq!(before[0] != before[1], self.has_conflicts, "{before:?}");
+
+        let stride = 1 + self.seed / 3 % 2;
+        let [first, second, last] =
+            [0, 1, 2].map(|step| ((self.seed % 3 + step * stride) % 3) as usize);
+
+        // The first node is also killed twice: among old nodes, and when the upgrade is complete.
+        for (step, index) in [first, first, second, last, first].into_iter().enumerate() {
+            cluster.nodes[second].cli(&format!("send topic://backlog {step}"));
+            if cluster.nodes[last].binary.is_some() {
+                cluster.nodes[last].cli(&format!("exchange create step-{step} --type fanout"));
+            }
+            self.restart(&mut cluster, index);
+
+            let now = Vec::from_iter(cluster.nodes.iter().map(Behavior::of));
+            assert_eq!(now, before, "after step {step}");
+        }
+
+        if self.has_conflicts {
+            resolve(&cluster, &before[0]);
+        }
+        check_upgraded(&mut cluster, first);
+        cluster.finish(self.dir)
+    }
+
+    /// Upgrades an old node, or kills and starts one that is upgraded.
+    fn restart(&self, cluster: &mut Cluster, index: usize) {
+        let is_old = cluster.nodes[index].binary.is_some();
         cluster.await_traffic(TRAFFIC);
-        cluster.end(index, step < 3);
+        cluster.end(index, is_old);
+        if !is_old {
+            self.check_refused(&cluster.nodes[index]);
+        }
+
         cluster.nodes[index].binary = None;
         cluster.start(index);
         cluster.admit(index);
@@ -115,21 +176,98 @@ fn upgrade_one(dir: &Path, old: &Path, seed: u64, figures: Figures) -> Figures {
         cluster.await_traffic(TRAFFIC);
         cluster
             .figures
-            .fault(if step < 3 { "upgrades" } else { "kills" });
-        for (node, (now, before)) in cluster
-            .nodes
-            .iter()
-            .map(Behavior::of)
-            .zip(&before)
-            .enumerate()
-        {
-            if now != *before {
-                cluster.figures.found.push(format!(
-                    "after step {step}, node {node} has {now:?} instead of {before:?}"
+            .fault(if is_old { "upgrades" } else { "kills" });
+    }
+
+    /// Checks that the old release refuses the data of an upgraded node, and names the reason.
+    fn check_refused(&self, node: &Node) {
+        let flags = Vec::from_iter(node.flags.iter().map(String::as_str));
+        let old = std::path::absolute(self.old).expect("a path");
+        let mut command = serve_with(&old, &node.dir, &flags);
+        command.envs(node.environment.clone());
+
+        let Err(ended) = crate::Broker::from_command(&node.dir, command) else {
+            panic!("the old release has started on upgraded data");
+        };
+        let reason = if self.database.is_some() {
+            "schema"
+        } else {
+            "holds format"
+        };
+        assert!(ended.log.contains(reason), "{}", ended.log);
+    }
+
+    fn start(&self) -> Cluster {
+        let mut cluster = Cluster::new(self.seed);
+        for index in 0..USERS.len() {
+            let node = self.prepare(index, cluster.nodes.first());
+            cluster.nodes.push(node);
+            cluster.start(index);
+            cluster.admit(index);
+        }
+        cluster.await_mesh();
+        cluster.nodes[0].cli("subscription create backlog --topic backlog");
+
+        cluster.clients.with(|clients| {
+            let mut roles = cluster::subscribers(&mut clients.books.topics, true);
+            roles.extend(cluster::workers(&mut clients.draw, 1 << 40, 10_000));
+            for role in roles {
+                clients.add(role, None);
+            }
+        });
+        cluster.until("topic messages", || {
+            cluster
+                .clients
+                .with(|clients| clients.books.topics.oracle.sent() > 0)
+        });
+        cluster
+    }
+
+    /// Returns a node of the old release, with the definitions that it brings to the cluster.
+    fn prepare(&self, index: usize, seed: Option<&Node>) -> Node {
+        // The clients of the workload have no account. HTTP needs a login all the same.
+        let mut node = node(self.dir, index).with(&[
+            "--set=auth.anonymous=loopback",
+            "--set=auth.failure_delay_ms=10",
+        ]);
+        node.binary = Some(self.old.into());
+        node.login = Some(ADMIN);
+
+        let mut store = "--data=data".to_owned();
+        if let Some(server) = self.database {
+            store = format!("--store={}", server.url());
+            let address = node.address();
+            node = node.with(&[&store, "--advertise", &address]);
+        }
+
+        if index == 0 || self.has_conflicts {
+            for (name, password, flags) in [(ADMIN.0, ADMIN.1, "--role admin")]
+                .iter()
+                .chain(USERS[index])
+            {
+                std::fs::write(node.dir.join("password"), password)
+                    .expect("the directory is writable");
+                node.cli(&format!(
+                    "user add {name} {flags} --password-file password {store}"
                 ));
             }
+
+            node.start();
+            node.cli(&format!("queue create orders {}", SETTINGS[index]));
+            node.cli("queue create payroll");
+            node.kill();
+        }
+
+        if self.database.is_some() {
+            node
+        } else {
+            node.member(seed)
         }
     }
+}
+
+/// Gives all nodes the definitions of the first.
+fn resolve(cluster: &Cluster, expected: &Behavior) {
     let has_alarm = |node: &Node| {
         node.get("status")["alarms"]
             .to_string()
@@ -138,6 +276,7 @@ fn upgrade_one(dir: &Path, old: &Path, seed: u64, figures: Figures) -> Figures {
     cluster.until("the alarm catalog-conflict", || {
         cluster.nodes.iter().all(has_alarm)
     });
+
     cluster.nodes[1].cli("cluster resolve --from n0");
     cluster.until("the end of the alarm", || {
         !cluster.nodes.iter().any(has_alarm)
@@ -147,55 +286,27 @@ fn upgrade_one(dir: &Path, old: &Path, seed: u64, figures: Figures) -> Figures {
             .nodes
             .iter()
             .map(Behavior::of)
-            .find(|now| *now != before[0])?;
+            .find(|now| now != expected)?;
         Some(format!(
-            "after the resolution, a node has {other:?} instead of {:?}",
-            before[0]
+            "after the resolution, a node has {other:?} instead of {expected:?}"
         ))
     });
-    cluster.await_equal_catalogs();
-    cluster.finish(dir)
 }
 
-fn start(dir: &Path, old: &Path, seed: u64) -> Cluster {
-    let mut cluster = Cluster::new(seed);
-    for (index, users) in USERS.into_iter().enumerate() {
-        // The clients of the workload have no account. HTTP needs a login all the same.
-        let flags = [
-            "--set=auth.anonymous=loopback",
-            "--set=auth.failure_delay_ms=10",
-        ];
-        let mut node = node(dir, index).member(cluster.nodes.first()).with(&flags);
-        node.binary = Some(old.into());
-        for (name, password, flags) in [(ADMIN.0, ADMIN.1, "--role admin")].iter().chain(users) {
-            std::fs::write(node.dir.join("password"), password).expect("the directory is writable");
-            node.cli(&format!(
-                "user add {name} {flags} --password-file password --data data"
-            ));
-        }
-        node.login = Some(ADMIN);
-        cluster.nodes.push(node);
-        cluster.start(index);
-        cluster.admit(index);
-        cluster.nodes[index].cli(&format!("queue create orders {}", SETTINGS[index]));
-        cluster.nodes[index].cli("queue create payroll");
-    }
-    cluster.await_mesh();
-    cluster.clients.with(|clients| {
-        // An old node knows only its own transactions and subscriptions, so their clients keep their nodes.
-        for (node, role) in (1..).zip(cluster::subscribers(&mut clients.books.topics, false)) {
-            clients.add(role, Some(node));
-        }
-        for role in cluster::workers(&mut clients.draw, 1 << 40, 10_000) {
-            let node = clients.draw.below(USERS.len());
-            let roams = matches!(role, Role::Produce(_) | Role::Consume(_));
-            clients.add(role, (!roams).then_some(node));
-        }
+/// Checks that changes work again, and that what was defined and sent during the upgrade is there.
+fn check_upgraded(cluster: &mut Cluster, index: usize) {
+    let node = &cluster.nodes[index];
+    cluster.until("the log", || {
+        node.try_cli("exchange create upgraded --type fanout")
+            .status
+            .success()
     });
-    cluster.until("topic messages", || {
-        cluster
-            .clients
-            .with(|clients| clients.books.topics.oracle.sent() > 0)
-    });
-    cluster
+
+    let exchanges = node.cli("exchange list");
+    assert_eq!(exchanges.matches("step-").count(), 4, "{exchanges}");
+    let backlog =
+        node.cli("receive topic://backlog --subscription backlog --count 5 --timeout 1min");
+    assert_eq!(backlog, "0\n1\n2\n3\n4\n");
+
+    cluster.await_equal_catalogs();
 }
