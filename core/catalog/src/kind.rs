@@ -1,11 +1,13 @@
 //! The kinds of definitions.
 
+use packhorse_lane::wire::{Malformed, Wire};
+
 /// The namespace of a definition in the catalog.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Kind {
-    /// A member of the cluster.
+    /// A member of the cluster, named by its broker id. A name with a colon is a mark on a node.
     Node = 1,
-    /// A user's account, or an amendment to it.
+    /// A user's account.
     User = 2,
     /// The home node of a queue.
     Home = 3,
@@ -27,6 +29,8 @@ pub enum Kind {
     DeclaredQueue = 11,
     /// A virtual host.
     VirtualHost = 12,
+    /// A client id that a connection has claimed.
+    ClientId = 13,
 }
 
 impl Kind {
@@ -45,6 +49,7 @@ impl Kind {
             Kind::Binding,
             Kind::DeclaredQueue,
             Kind::VirtualHost,
+            Kind::ClientId,
         ];
         all.into_iter().find(|kind| *kind as u8 == number)
     }
@@ -62,6 +67,11 @@ impl Kind {
         )
     }
 
+    /// Returns whether nodes store messages for a definition of this kind.
+    pub fn has_messages(self) -> bool {
+        matches!(self, Kind::Queue | Kind::Topic | Kind::Subscription)
+    }
+
     /// Returns the kind's name for operators.
     pub fn name(self) -> &'static str {
         match self {
@@ -77,6 +87,17 @@ impl Kind {
             Kind::Binding => "binding",
             Kind::DeclaredQueue => "queue declaration",
             Kind::VirtualHost => "virtual host",
+            Kind::ClientId => "client id",
         }
+    }
+}
+
+impl Wire<'_> for Kind {
+    fn put(&self, out: &mut Vec<u8>) {
+        out.push(*self as u8);
+    }
+
+    fn get(input: &mut &[u8]) -> Result<Kind, Malformed> {
+        Kind::from_number(u8::get(input)?).ok_or(Malformed("Kind"))
     }
 }

@@ -10,7 +10,7 @@ mod patterns;
 mod session;
 mod topics;
 
-pub use cluster::{ClusterFrame, Definition, Envelope, Neighbor, Segment};
+pub use cluster::{ClusterFrame, Definition, Envelope, Neighbor, Progress, Segment};
 pub use codec::{Malformed, Wire};
 pub use custody::CustodyReport;
 pub use lane::{
@@ -26,9 +26,9 @@ use alloc::vec::Vec;
 use packhorse_model::QueueId;
 
 /// The version in [`Hello`].
-pub const VERSION: u16 = 6;
-/// The first version with [`Control::Compare`].
-pub const COMPARISON_VERSION: u16 = 6;
+pub const VERSION: u16 = 7;
+/// The first version whose catalog follows an ordered log.
+pub const LOG_VERSION: u16 = 7;
 /// The first version with [`ClusterFrame`].
 pub const CATALOG_VERSION: u16 = 5;
 /// The first version in which the nodes of a cluster tell each other their [`Standing`].
@@ -76,7 +76,8 @@ impl<'a> Frame<'a> {
     }
 
     /// Like [`Frame::write`], with the sender's monotonic time in milliseconds after the last
-    /// field. Only `Ready` and `Transfer` may have such a stamp.
+    /// field. Only `Ready` and `Transfer` may have such a stamp. An `Advert` between nodes has its
+    /// queue's generation in the stamp's place.
     pub fn write_stamped(&self, stamp_ms: Option<u64>, out: &mut Vec<u8>) {
         // Reserve space for the length, which is known only after encoding.
         let start = out.len();
@@ -107,7 +108,7 @@ impl<'a> Frame<'a> {
         Ok(Some((frame, bytes)))
     }
 
-    /// Returns the stamp in the bytes that [`Frame::read`] returned for a `Ready` or a `Transfer`.
+    /// Returns the stamp in the bytes that [`Frame::read`] returned for a frame.
     pub fn stamp_ms(bytes: &[u8]) -> Option<u64> {
         let mut rest = bytes.get(LENGTH_BYTES..)?;
         // The stamp follows the frame's last field, so decode the frame to skip it.

@@ -46,7 +46,7 @@ meta_kinds! {
     BridgeSwitch = 19,
     /// The name of the cluster, and whether this node has joined it.
     JoinedCluster = 20,
-    /// A record of the cluster's catalog. The key is its position.
+    /// A record of a catalog without a log. The key is its position.
     Catalog = 21,
     /// How much of another node's catalog this node has.
     CatalogCursor = 22,
@@ -88,6 +88,22 @@ meta_kinds! {
     Paused = 52,
     /// Only ever deleted, to remove a row from the store's outbox.
     OutboxRow = 56,
+    /// A record of the catalog. The key is its revision.
+    CatalogRecord = 60,
+    /// The catalog's log, position and table of nodes.
+    CatalogHeader = 61,
+    /// What becomes of the messages of a definition whose deletion may not be in force yet.
+    CatalogDisposal = 62,
+    /// The generation of a queue's record in the catalog.
+    Generation = 63,
+    /// Which messages a queue had when its node stopped being current.
+    LapseMark = 64,
+    /// Marks a deleted queue that still has messages or prepared work.
+    Defunct = 65,
+    /// The progress of an upgrade from a catalog without a log.
+    Upgrade = 66,
+    /// This node has begun to give up being a queue's home.
+    HomeRelease = 67,
 }
 
 /// Sets or deletes one value. All changes of one key must come from the same shard, because only

@@ -30,6 +30,25 @@ wire_enum! {
         9 => Forward { connection: u64, circuit: u64, segment: Segment },
         /// A segment that the sender has got over its connection with this number.
         10 => Forwarded { connection: u64, circuit: u64, segment: Segment },
+        /// A message between the logs of two nodes, from version 7 on.
+        11 => Log(message: Bytes),
+        /// How far the sender has got in its log, from version 7 on.
+        12 => Progress(progress: Progress),
+    }
+}
+
+wire_struct! {
+    /// How far a node has got in its log.
+    #[derive(Copy)]
+    pub struct Progress {
+        /// The log of the node's catalog, or 0 if it has none.
+        pub log_id: u64,
+        /// The position of the last change that the node has applied.
+        pub applied: u64,
+        /// The position of the last change that is durable and in force there.
+        pub in_force: u64,
+        /// The node has a lease, with all earlier changes in force.
+        pub is_current: bool,
     }
 }
 
@@ -77,7 +96,7 @@ wire_struct! {
 }
 
 wire_struct! {
-    /// One record of the catalog.
+    /// One record of a catalog without a log.
     pub struct Definition {
         /// The namespace of the name.
         pub kind: u8,

@@ -1,0 +1,126 @@
+//! This node's lease. It counts from when a proposal was first sent, which is before any other node
+//! can have seen it.
+
+use crate::Lease;
+use std::collections::VecDeque;
+
+/// Until when a node may rely on its catalog, in monotonic milliseconds.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct Currency {
+    /// Before this time, no change is acknowledged that is not in force on the node.
+    pub current_until_ms: u64,
+    /// Before this time, no other node gets the node's claims.
+    pub claims_until_ms: u64,
+}
+
+impl Currency {
+    /// The currency of a broker that needs no renewals.
+    pub const UNLIMITED: Currency = Currency {
+        current_until_ms: u64::MAX,
+        claims_until_ms: u64::MAX,
+    };
+
+    fn of(lease: Lease, start_ms: u64) -> Currency {
+        match lease {
+            Lease::None => Currency {
+                current_until_ms: start_ms,
+                claims_until_ms: start_ms,
+            },
+            Lease::Limited {
+                current_ms,
+                claims_ms,
+            } => Currency {
+                current_until_ms: start_ms.saturating_add(current_ms),
+                claims_until_ms: start_ms.saturating_add(claims_ms),
+            },
+            Lease::Unlimited => Currency::UNLIMITED,
+        }
+    }
+}
+
+/// A renewal that counts once this version of the catalog is in force.
+#[derive(Debug)]
+struct Renewal {
+    version: u64,
+    until_ms: u64,
+}
+
+#[derive(Debug, Default)]
+pub(super) struct OwnLease {
+    currency: Currency,
+    renewals: VecDeque<Renewal>,
+}
+
+impl OwnLease {
+    pub(super) fn currency(&self) -> Currency {
+        self.currency
+    }
+
+    pub(super) fn is_unlimited(&self) -> bool {
+        self.currency.claims_until_ms == u64::MAX
+    }
+
+    /// Takes in a proposal that was first sent at `sent_ms`, and applied at this version.
+    pub(super) fn renew(&mut self, lease: Lease, sent_ms: u64, version: u64) {
+        let granted = Currency::of(lease, sent_ms);
+        self.currency.claims_until_ms = granted.claims_until_ms;
+
+        self.renewals
+            .retain(|renewal| renewal.version < version && renewal.until_ms > sent_ms);
+        self.renewals.push_back(Renewal {
+            version,
+            until_ms: granted.current_until_ms,
+        });
+    }
+
+    pub(super) fn on_in_force(&mut self, version: u64) {
+        while let Some(renewal) = self
+            .renewals
+            .pop_front_if(|renewal| renewal.version <= version)
+        {
+            self.currency.current_until_ms = renewal.until_ms;
+        }
+    }
+
+    /// Gives up whatever exceeds a `lease` that starts now. This must precede proposing that lease,
+    /// because it replaces the earlier ones as soon as another node applies it.
+    pub(super) fn limit(&mut self, lease: Lease, now_ms: u64) {
+        let limit = Currency::of(lease, now_ms);
+        let currency = &mut self.currency;
+        currency.current_until_ms = currency.current_until_ms.min(limit.current_until_ms);
+        currency.claims_until_ms = currency.claims_until_ms.min(limit.claims_until_ms);
+
+        for renewal in &mut self.renewals {
+            renewal.until_ms = renewal.until_ms.min(limit.current_until_ms);
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_renewal_counts_from_its_sending_and_only_once_earlier_changes_are_in_force() {
+        let mut lease = OwnLease::default();
+        lease.renew(Lease::DEFAULT, 1_000, 5);
+        lease.renew(Lease::DEFAULT, 1_500, 6);
+
+        lease.on_in_force(4);
+        assert_eq!(lease.currency().current_until_ms, 0);
+        assert_eq!(lease.currency().claims_until_ms, 8_500);
+
+        lease.on_in_force(5);
+        assert_eq!(lease.currency().current_until_ms, 3_400);
+    }
+
+    #[test]
+    fn a_limit_also_applies_to_a_renewal_that_does_not_count_yet() {
+        let mut lease = OwnLease::default();
+        lease.renew(Lease::Unlimited, 0, 1);
+        lease.limit(Lease::DEFAULT, 100);
+        lease.on_in_force(1);
+
+        assert_eq!(lease.currency(), Currency::of(Lease::DEFAULT, 100));
+    }
+}

@@ -1,0 +1,225 @@
+//! Gets each proposal applied exactly once, over a log that loses and repeats requests.
+//!
+//! One proposal is in flight, and is repeated until the log's state shows it.
+
+use super::RequestId;
+use crate::{Command, Holder, Lease, Outcome, Proposal, State};
+use bytes::Bytes;
+use packhorse_lane::wire::Wire;
+
+const REPEAT_MS: u64 = 250;
+/// A large proposal takes longer to commit, and gets one more millisecond per this many bytes.
+const BYTES_PER_MS: u64 = 2_000;
+const MAX_COMMANDS: usize = 1024;
+/// A proposal ends with the command that takes it to this size.
+const MAX_BYTES: usize = 256 << 10;
+
+/// Who waits for the outcome of a command.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Origin {
+    Request(RequestId),
+    OwnRecord(u64),
+    Participant,
+}
+
+/// The commands of the next proposal.
+#[derive(Debug, Default)]
+pub(super) struct Draft {
+    commands: Vec<Command>,
+    origins: Vec<Origin>,
+    bytes: usize,
+}
+
+impl Draft {
+    /// Adds a command, and returns whether there was room.
+    pub(super) fn add(&mut self, origin: Origin, command: &Command) -> bool {
+        if self.commands.len() >= MAX_COMMANDS || self.bytes >= MAX_BYTES {
+            return false;
+        }
+
+        self.bytes += command.encode().len();
+        self.commands.push(command.clone());
+        self.origins.push(origin);
+        true
+    }
+
+    pub(super) fn is_empty(&self) -> bool {
+        self.commands.is_empty()
+    }
+}
+
+#[derive(Debug)]
+struct InFlight {
+    proposal: Proposal,
+    origins: Vec<Origin>,
+    repeat_ms: u64,
+}
+
+/// The proposals of one run to one log.
+#[derive(Debug, Default)]
+pub(super) struct Proposer {
+    in_flight: Option<InFlight>,
+    /// When the latest proposal was first sent.
+    sent_ms: u64,
+    /// The number of this run's last applied proposal.
+    applied_sequence: Option<u64>,
+    is_superseded: bool,
+}
+
+impl Proposer {
+    pub(super) fn can_begin(&self) -> bool {
+        self.in_flight.is_none() && !self.is_superseded
+    }
+
+    pub(super) fn has_applied(&self) -> bool {
+        self.applied_sequence.is_some()
+    }
+
+    /// Returns whether another run of this node has proposed after this one.
+    pub(super) fn is_superseded(&self) -> bool {
+        self.is_superseded
+    }
+
+    pub(super) fn sent_ms(&self) -> u64 {
+        self.sent_ms
+    }
+
+    pub(super) fn begin(
+        &mut self,
+        state: &State,
+        own: Holder,
+        applied: u64,
+        lease: Lease,
+        draft: Draft,
+        now_ms: u64,
+    ) {
+        let last_in_state = state.node(own.node).map_or(0, |node| node.sequence);
+        let proposal = Proposal {
+            log_id: state.log_id(),
+            node: own.node,
+            run: own.run,
+            sequence: self.applied_sequence.unwrap_or(last_in_state) + 1,
+            applied,
+            lease,
+            commands: draft.commands,
+        };
+
+        self.sent_ms = now_ms;
+        self.in_flight = Some(InFlight {
+            proposal,
+            origins: draft.origins,
+            repeat_ms: now_ms,
+        });
+    }
+
+    /// Takes in the log's state. Returns the outcomes if it shows the proposal in flight.
+    pub(super) fn observe(&mut self, state: &State, own: Holder) -> Option<Vec<(Origin, Outcome)>> {
+        let node = state.node(own.node)?;
+        if node.run != own.run
+            && self
+                .applied_sequence
+                .is_some_and(|last| last < node.sequence)
+        {
+            self.is_superseded = true;
+            self.in_flight = None;
+        }
+
+        let done = self
+            .in_flight
+            .take_if(|sent| sent.proposal.sequence <= node.sequence)?;
+        if node.run != own.run {
+            // An earlier run has taken the number, so this run must begin its first proposal again.
+            return None;
+        }
+
+        self.applied_sequence = Some(node.sequence);
+        Some(
+            done.origins
+                .into_iter()
+                .zip(node.outcomes.iter().copied())
+                .collect(),
+        )
+    }
+
+    /// Returns the encoded proposal if it is time to send it.
+    pub(super) fn take_due(&mut self, now_ms: u64) -> Option<Bytes> {
+        let in_flight = self.in_flight.as_mut()?;
+        if now_ms < in_flight.repeat_ms {
+            return None;
+        }
+
+        let bytes = in_flight.proposal.encode();
+        in_flight.repeat_ms = now_ms + REPEAT_MS + bytes.len() as u64 / BYTES_PER_MS;
+        Some(bytes.into())
+    }
+
+    pub(super) fn repeat_now(&mut self) {
+        if let Some(in_flight) = &mut self.in_flight {
+            in_flight.repeat_ms = 0;
+        }
+    }
+
+    pub(super) fn repeat_ms(&self) -> Option<u64> {
+        Some(self.in_flight.as_ref()?.repeat_ms)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::Kind;
+    use crate::contract::node_id;
+
+    fn run(run: u64) -> Holder {
+        Holder {
+            node: node_id(0),
+            run,
+        }
+    }
+
+    fn propose(proposer: &mut Proposer, state: &State, own: Holder) -> Bytes {
+        let mut draft = Draft::default();
+        let create = Command::new()
+            .if_absent(Kind::Queue, "q")
+            .put(Kind::Queue, "q", "");
+        draft.add(Origin::Participant, &create);
+        proposer.begin(state, own, 0, Lease::DEFAULT, draft, 0);
+        proposer.take_due(0).unwrap()
+    }
+
+    #[test]
+    fn a_repeated_proposal_has_the_outcome_of_the_first() {
+        let mut state = State::default();
+        let mut proposer = Proposer::default();
+        let first = propose(&mut proposer, &state, run(1));
+        assert_eq!(proposer.take_due(REPEAT_MS - 1), None);
+
+        state.apply(&first);
+        state.apply(&proposer.take_due(REPEAT_MS).unwrap());
+        let snapshot = State::decode(&state.encode()).unwrap();
+
+        assert_eq!(
+            proposer.observe(&snapshot, run(1)),
+            Some(vec![(Origin::Participant, Outcome::Accepted)])
+        );
+        assert_eq!(proposer.sent_ms(), 0);
+    }
+
+    #[test]
+    fn a_new_run_takes_the_next_free_number_and_supersedes_the_old_one() {
+        let mut state = State::default();
+        let mut old = Proposer::default();
+        let mut new = Proposer::default();
+        let too_late = propose(&mut new, &state, run(2));
+        state.apply(&propose(&mut old, &state, run(1)));
+        assert!(state.apply(&too_late).is_none());
+        assert!(old.observe(&state, run(1)).is_some());
+        assert!(new.observe(&state, run(2)).is_none());
+
+        assert!(new.can_begin());
+        state.apply(&propose(&mut new, &state, run(2)));
+        assert!(new.observe(&state, run(2)).is_some());
+        old.observe(&state, run(1));
+        assert!(old.is_superseded());
+    }
+}

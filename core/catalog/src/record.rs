@@ -1,0 +1,58 @@
+//! A record of the catalog, and its key.
+
+use crate::Kind;
+use bytes::Bytes;
+use packhorse_lane::wire_struct;
+use packhorse_model::BrokerId;
+
+/// The generation of every record that was taken over from a release without a log.
+pub const LEGACY_GENERATION: u64 = 1;
+
+wire_struct! {
+    /// Identifies a record.
+    #[derive(PartialOrd, Ord)]
+    pub struct Key {
+        /// The namespace of the name.
+        pub kind: Kind,
+        /// What is defined.
+        pub name: String,
+    }
+}
+
+impl Key {
+    /// Creates a key.
+    pub fn new(kind: Kind, name: &str) -> Key {
+        Key {
+            kind,
+            name: name.to_owned(),
+        }
+    }
+}
+
+wire_struct! {
+    /// A definition or a claim.
+    pub struct Record {
+        /// The encoding depends on the kind.
+        pub value: Bytes,
+        /// Identifies this creation of the name, and is higher for a later one. It is 0 for an own
+        /// record that the log does not have.
+        pub generation: u64,
+        /// Rises with each put, even of an equal value. No two records of a state share one.
+        pub revision: u64,
+        /// The log's position at the last put.
+        pub position: u64,
+        /// Makes the record a *claim*, which ends with its holder's run or lease.
+        pub holder: Option<Holder>,
+    }
+}
+
+wire_struct! {
+    /// One run of a node.
+    #[derive(Copy)]
+    pub struct Holder {
+        /// The node.
+        pub node: BrokerId,
+        /// The node's incarnation. Runs have no order.
+        pub run: u64,
+    }
+}

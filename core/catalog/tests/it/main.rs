@@ -1,0 +1,7 @@
+//! The state machine, and whole nodes on the model of the log.
+
+mod cluster;
+mod contract;
+mod faults;
+mod nodes;
+mod state;
