@@ -212,6 +212,28 @@ impl Forwarders {
         queues.delete(cx, id, reason);
     }
 
+    /// Gives a forwarder's messages to another audience, which has no forwarder for the topic yet.
+    pub(super) fn readdress(
+        &mut self,
+        cx: &mut Context,
+        topic: &QueueName,
+        id: QueueId,
+        audience: Audience,
+        next_hop: BrokerId,
+    ) {
+        let forwarder = Forwarder {
+            next_hop: Some(next_hop),
+            is_kept: true,
+            ..Forwarder::new(audience)
+        };
+        forwarder.store(cx, id);
+        self.by_id.insert(id, forwarder);
+
+        let audiences = self.by_topic.entry(topic.clone()).or_default();
+        audiences.retain(|_, other| *other != id);
+        audiences.insert(audience, id);
+    }
+
     /// Keeps the messages of a forwarder even if its audience becomes unreachable.
     pub(super) fn keep(&mut self, cx: &mut Context, id: QueueId) {
         if let Some(forwarder) = self.by_id.get_mut(&id)

@@ -4,22 +4,17 @@
 //! database. It may be out of date, so it only adds durable interests, and only while that node is
 //! not connected. The node's next list corrects them.
 
-use super::interests::{Interests, MAX_LIST_BYTES, interest_of_node};
+use super::interests::{Interests, interest_of_node};
 use super::outlet::Outlets;
-use super::topics::has_catalog;
 use super::untracked::GossipSource;
 use super::{Host, Lanes};
 use packhorse_catalog::stable_hash;
 use packhorse_engine::context::Context;
 use packhorse_engine::mail::{Binding, REGISTRY, Session, SessionRef};
-use packhorse_engine::queues::QueueSet;
 use packhorse_engine::topology::{Topology, Waiter, virtual_topic_of};
 use packhorse_lane::wire::{Interest, TopicFrame, Wire};
 use packhorse_model::{BrokerId, Pattern, QueueName, SortedMap, SortedSet};
 use packhorse_store::OtherNode;
-
-/// Limit on the names in one frame.
-const MAX_VIRTUAL_QUEUES: usize = 1 << 16;
 
 #[derive(Debug, Default)]
 pub(super) struct Gossip {
@@ -30,16 +25,8 @@ pub(super) struct Gossip {
     pending: SortedMap<BrokerId, (Vec<Interest>, GossipSource)>,
     /// Nodes that an operator has abandoned here, and perhaps not yet on the other nodes.
     abandoned: SortedSet<BrokerId>,
-    by_session: SortedMap<SessionRef, SessionGossip>,
-}
-
-/// The gossip that was last sent and received over one session.
-#[derive(Debug, Default)]
-struct SessionGossip {
-    /// The hash of what was last sent about each node.
-    sent: SortedMap<BrokerId, u64>,
-    sent_queues: Vec<QueueName>,
-    received_queues: SortedSet<QueueName>,
+    /// For each session, the hash of what was last sent about each node.
+    sent: SortedMap<SessionRef, SortedMap<BrokerId, u64>>,
 }
 
 impl Gossip {
@@ -92,68 +79,27 @@ impl Gossip {
         known: &mut Interests,
         is_up: impl Fn(SessionRef) -> bool,
     ) {
-        self.by_session.retain(|session, _| is_up(*session));
+        self.sent.retain(|session, _| is_up(*session));
         for (node, _) in self.reporting.extract_if(.., |_, session| !is_up(*session)) {
             let (list, from) = self.pending.remove(&node).unwrap_or_default();
             known.add(cx, node, list, from);
         }
     }
 
-    /// Tells a node what has changed about the other nodes, and about the queues of virtual topics.
-    pub(super) fn send(
-        &mut self,
-        outlets: &mut Outlets,
-        to: &Session,
-        known: &Interests,
-        queues: &QueueSet,
-    ) {
-        let gossip = self.by_session.entry(to.id).or_default();
+    /// Tells a node what has changed about the other nodes.
+    pub(super) fn send(&mut self, outlets: &mut Outlets, to: &Session, known: &Interests) {
+        let sent = self.sent.entry(to.id).or_default();
         // A node whose interests have all ended gets an empty list. For any other node, the current
         // list replaces that.
-        let former = gossip.sent.keys().map(|node| (*node, Vec::new()));
+        let former = sent.keys().map(|node| (*node, Vec::new()));
         let current = known
             .durable_of_nodes()
             .filter(|(node, list)| *node != to.peer() && !list.is_empty());
         for (node, interests) in SortedMap::from_iter(former.chain(current)) {
             let hash = stable_hash(&interests.encode());
-            if gossip.sent.insert(node, hash) != Some(hash) {
+            if sent.insert(node, hash) != Some(hash) {
                 outlets.send_topic(to.id, TopicFrame::Hearsay { node, interests });
             }
-        }
-
-        // A node with a catalog learns of the queues from there.
-        if has_catalog(to) {
-            return;
-        }
-
-        let mut bytes = 0;
-        let names = queues
-            .topics()
-            .virtual_queues()
-            .take(MAX_VIRTUAL_QUEUES)
-            .take_while(|name| {
-                bytes += name.as_str().len();
-                bytes <= 4 * MAX_LIST_BYTES
-            });
-        let names: Vec<_> = names.cloned().collect();
-        if names != gossip.sent_queues {
-            gossip.sent_queues.clone_from(&names);
-            outlets.send_topic(to.id, TopicFrame::VirtualQueues(names));
-        }
-    }
-
-    /// Creates the queues of virtual topics that a node has added to its list. Queues that were
-    /// listed before are not created again, so that an operator can delete one node by node.
-    pub(super) fn on_virtual_queues(
-        &mut self,
-        host: &mut Host<'_>,
-        from: &Session,
-        names: Vec<QueueName>,
-    ) {
-        let known = &mut self.by_session.entry(from.id).or_default().received_queues;
-        let old = std::mem::replace(known, SortedSet::from_iter(names));
-        for name in known.difference(&old) {
-            require_virtual_queue(host.cx, host.topology, name.as_str());
         }
     }
 }

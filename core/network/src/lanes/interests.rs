@@ -4,19 +4,19 @@
 //! themselves to each one's path, which prevents loops. Durable interests are stored, so that
 //! messages are kept for a peer that is down.
 
-use super::topics::has_catalog;
+use super::topics::AwaitedBridges;
 use super::untracked::{GossipSource, Untracked};
 use packhorse_access::Right;
 use packhorse_catalog::stable_hash;
 use packhorse_engine::context::Context;
-use packhorse_engine::mail::{Binding, Session, SessionRef, cluster_terms};
+use packhorse_engine::mail::{Binding, Defined, Session, SessionRef, cluster_terms};
 use packhorse_engine::queues::QueueSet;
-use packhorse_engine::topology::is_uniform;
 use packhorse_lane::wire::{Audience, Interest, MAX_FRAME_BYTES, Terms, Wire};
 use packhorse_lane::{Tag, wire_struct};
 use packhorse_model::{BrokerId, Pattern, QueueName, SortedMap, SortedSet, sort_by};
 use packhorse_routing::subscribes_to;
 use packhorse_store::{Meta, MetaKind};
+use std::sync::Arc;
 
 /// How long non-durable interests outlast their session, and unused forwarders their last use.
 pub(super) const GRACE_MS: u64 = 60_000;
@@ -171,6 +171,21 @@ pub(super) struct Way<'a> {
 }
 
 impl Way<'_> {
+    /// Returns the way over a bridge that has never connected, which takes every message.
+    fn awaiting(next_hop: BrokerId) -> Self {
+        let rank = Rank {
+            is_interrupted: true,
+            path_length: 1,
+            next_hop,
+        };
+        Way {
+            cluster_key: None,
+            rank,
+            durable: false,
+            selectors: vec![None],
+        }
+    }
+
     pub(super) fn next_hop(&self) -> BrokerId {
         self.rank.next_hop
     }
@@ -184,11 +199,19 @@ impl Way<'_> {
 pub(super) struct Interests {
     tables: SortedMap<Neighbor, Table>,
     pub(super) untracked: Untracked,
+    pub(super) awaited: AwaitedBridges,
 }
 
 impl Interests {
     pub(super) fn is_empty(&self) -> bool {
-        self.tables.is_empty() && self.untracked.is_empty()
+        self.tables.is_empty() && self.untracked.is_empty() && self.awaited.is_empty()
+    }
+
+    /// Follows the registry's list of bridges that have never connected. Returns whether routes
+    /// have changed.
+    #[inline]
+    pub(super) fn await_bridges(&mut self, defined: Option<&Arc<Defined>>) -> bool {
+        defined.is_some_and(|defined| self.awaited.update(defined, self.tables.keys()))
     }
 
     /// Returns whether a durable subscription is missing from the tables, so that no message can be
@@ -459,6 +482,11 @@ impl Interests {
             }
         }
 
+        for (neighbor, audience) in self.awaited.covering(topic) {
+            if is_usable(&neighbor) {
+                ways.insert(audience, Way::awaiting(neighbor.peer));
+            }
+        }
         ways
     }
 
@@ -491,12 +519,12 @@ impl Interests {
                     .contains(Right::Send)
         };
 
-        // A subscription that is the same throughout the catalog has its own queue on every node,
-        // so a node with the catalog need not forward messages for it.
+        // A durable subscription has its own queue on every node, so no node forwards messages
+        // for it.
         let local = queues
             .topics()
             .bindings()
-            .filter(|(_, binding)| !(has_catalog(session) && is_uniform(cx, binding)));
+            .filter(|(_, binding)| !(session.is_cluster() && binding.is_durable()));
         let local = local.map(|(_, binding)| local_interest(cx, binding));
         let mut wanted: Vec<_> = local
             .chain(self.relayed_to(cx, session))

@@ -63,6 +63,12 @@ struct Progress {
     answered: u64,
 }
 
+/// Returns whether a node has reported that it is not current. It routes no topic message then.
+fn is_excused(cx: &Context, node: &Session) -> bool {
+    let member = cx.members.others.get(&node.peer());
+    member.is_some_and(|member| member.has_lapsed && !member.is_synchronizing)
+}
+
 impl<T> Default for Waiters<T> {
     fn default() -> Self {
         Waiters {
@@ -135,7 +141,7 @@ impl<T> Waiters<T> {
         let first = self.queue.front()?;
         let late = outlets
             .sessions()
-            .find(|node| self.awaits(first, node))
+            .find(|node| self.awaits(first, node) && !is_excused(cx, node))
             .map(|node| &**node);
         if (is_held || late.is_some()) && cx.now.mono_ms() < first.deadline_ms {
             return None;

@@ -1,9 +1,12 @@
 //! Keeps interests and forwarders up to date with subscriptions, sessions and the frames of peers.
 //! Registry only.
 
+mod awaited;
+
+pub(super) use awaited::AwaitedBridges;
+
 use super::gossip::Gossip;
 use super::interests::{Interests, MAX_LIST_BYTES, Neighbor};
-use super::outlet::Outlets;
 use super::pairing::{refusal_of, wants_answer};
 use super::propagation::Propagation;
 use super::{Env, Host, Lanes};
@@ -11,13 +14,10 @@ use packhorse_access::Right;
 use packhorse_engine::context::Context;
 use packhorse_engine::mail::{Binding, Body, Defined, PeersMail, REGISTRY, Session, SessionRef};
 use packhorse_engine::queues::QueueSet;
-use packhorse_engine::topology::{Waiter, is_uniform};
 use packhorse_lane::wire::{
-    Advert, Audience, CATALOG_VERSION, Interest, LaneRefusal, NamedSubscription, Standing,
-    TopicFrame, Wire,
+    Advert, Audience, Interest, LaneRefusal, NamedSubscription, Standing, TopicFrame,
 };
-use packhorse_model::{Address, Pattern, QueueId, QueueKind, QueueName, SortedMap, SortedSet};
-use packhorse_queue::DiscardReason;
+use packhorse_model::{Pattern, QueueId, QueueKind, QueueName, SortedMap, SortedSet};
 use packhorse_store::{Meta, MetaKind};
 use std::cell::LazyCell;
 use std::sync::Arc;
@@ -40,13 +40,12 @@ pub(super) struct TopicExchange {
     standing: Standing,
     /// Sessions of bridges that were removed.
     withdrawn: SortedSet<SessionRef>,
-    /// Hashes of subscriptions that are being removed because another node said so, which needs no
-    /// echo.
-    removing: SortedSet<u64>,
     /// The generation of the sessions and permissions that the forwarders were last routed for.
     generation: u64,
     is_outdated: bool,
     paused_until_ms: u64,
+    /// Until when topic messages wait for this node to be current again.
+    lapse_ends_ms: Option<u64>,
 }
 
 /// What a session was last told.
@@ -67,6 +66,7 @@ impl TopicExchange {
         let lists_ms = self.is_outdated.then_some(self.paused_until_ms);
         [
             lists_ms,
+            self.lapse_ends_ms,
             self.interests.next_expiry_ms(),
             self.propagation.next_due_ms(),
         ]
@@ -163,11 +163,14 @@ impl Lanes {
             .interests
             .next_expiry_ms()
             .is_some_and(|at_ms| at_ms <= now_ms);
-        if topics.generation != self.shared.generation || has_expired {
+        let awaits_others = topics.interests.await_bridges(topics.defined.as_ref());
+        if topics.generation != self.shared.generation || has_expired || awaits_others {
             topics.generation = self.shared.generation;
             self.forget_ended_sessions(host, now_ms);
             self.route_topics(host, &Pattern::any());
         }
+
+        self.topics.lapse_ends_ms = host.queues.publisher().update_lapse(host.cx);
 
         while let Some(id) = self.shared.forwarders.pop_due(now_ms) {
             self.shared.agenda.push(id);
@@ -210,15 +213,10 @@ impl Lanes {
     fn send_interests(&mut self, cx: &Context, queues: &QueueSet) {
         let topics = &mut self.topics;
         let mut work = 0;
-        let all_names = LazyCell::new(|| {
+        let names = LazyCell::new(|| {
             queues
                 .topics()
-                .named_subscriptions(MAX_LIST_BYTES, &|_| false)
-        });
-        let names_outside_catalog = LazyCell::new(|| {
-            queues
-                .topics()
-                .named_subscriptions(MAX_LIST_BYTES, &|binding| is_uniform(cx, binding))
+                .named_subscriptions(MAX_LIST_BYTES, &Binding::is_durable)
         });
 
         let outlets = &mut self.shared.outlets;
@@ -230,13 +228,6 @@ impl Lanes {
             if is_synchronizing(cx, &session) {
                 continue;
             }
-            let names = || {
-                if has_catalog(&session) {
-                    &*names_outside_catalog
-                } else {
-                    &*all_names
-                }
-            };
 
             let sent = topics.sent.entry(session.id).or_default();
             let receives = session.terms.receives && !topics.withdrawn.contains(&session.id);
@@ -252,22 +243,17 @@ impl Lanes {
             work += wanted.len().max(queues.topics().bindings().count());
 
             // The names go first, because they say which of the interests are no-local.
-            if session.is_cluster() && sent.names.as_ref() != Some(names()) {
-                sent.names = Some(names().clone());
-                outlets.send_topic(session.id, TopicFrame::Named(names().clone()));
+            if session.is_cluster() && sent.names.as_ref() != Some(&*names) {
+                sent.names = Some(names.clone());
+                outlets.send_topic(session.id, TopicFrame::Named(names.clone()));
             }
             if sent.interests.as_ref() != Some(&wanted) {
-                if self.shared.draining && session.is_cluster() && !has_catalog(&session) {
-                    hand_over_subscriptions(outlets, queues, session.id);
-                }
                 sent.interests = Some(wanted.clone());
                 outlets.send_topic(session.id, TopicFrame::Interests(wanted));
             }
 
             if session.reports_standing {
-                topics
-                    .gossip
-                    .send(outlets, &session, &topics.interests, queues);
+                topics.gossip.send(outlets, &session, &topics.interests);
                 if sent.standing != Some(topics.standing) {
                     sent.standing = Some(topics.standing);
                     outlets.send_topic(session.id, TopicFrame::Standing(topics.standing));
@@ -291,23 +277,6 @@ impl Lanes {
         }
         self.topics.paused_until_ms = 0;
         self.review();
-    }
-
-    /// Tells the nodes without a catalog to remove a durable subscription too.
-    pub(super) fn on_unsubscribed(&mut self, key: u64) {
-        let came_from_node = self.topics.removing.remove(&key);
-        if came_from_node {
-            return;
-        }
-
-        let nodes = self.shared.outlets.sessions().filter(|session| {
-            session.is_cluster() && session.carries_topics && !has_catalog(session)
-        });
-        for session in nodes.map(|session| session.id).collect::<Vec<_>>() {
-            self.shared
-                .outlets
-                .send_topic(session, TopicFrame::Unsubscribed { key });
-        }
     }
 
     pub(super) fn on_topic_frame(
@@ -336,10 +305,6 @@ impl Lanes {
                 }
             }
 
-            TopicFrame::VirtualQueues(names) if from.is_cluster() => {
-                self.topics.gossip.on_virtual_queues(host, from, names)
-            }
-
             TopicFrame::Sync { relay } if from.is_cluster() => {
                 self.topics.propagation.on_sync(host.cx, from.id, relay)
             }
@@ -359,45 +324,22 @@ impl Lanes {
             TopicFrame::Advert { audience, advert } => {
                 self.on_forwarder_advert(host, from, audience, advert)
             }
-            TopicFrame::Unsubscribed { key } if from.is_cluster() => {
-                self.on_node_unsubscribed(host, key)
-            }
             TopicFrame::Named(names) if from.is_cluster() => {
-                let changed =
-                    host.subscriptions()
-                        .set_names_of(from.peer(), !has_catalog(from), names);
+                let changed = host.subscriptions().set_names_of(from.peer(), names);
                 self.renew_pairings(host.cx, changed);
-            }
-            TopicFrame::Handover(definition) if from.is_cluster() => {
-                take_over(host, from, &definition)
             }
             _ => {}
         }
     }
 
-    /// Removes a durable subscription that another node has removed, unless it has consumers here.
-    fn on_node_unsubscribed(&mut self, host: &mut Host<'_>, key: u64) {
-        let named = host
-            .queues
-            .topics()
-            .bindings()
-            .find(|(_, binding)| binding.digest() == Some(key));
-        if let Some((id, _)) = named
-            && host.queues.topics().consumers(id) == 0
-        {
-            self.topics.removing.insert(key);
-            host.subscriptions()
-                .end_subscription(id, DiscardReason::Unsubscribed);
-        }
-    }
-
     /// Replaces a peer's interests, and routes the affected topics again.
     fn on_interests(&mut self, host: &mut Host<'_>, from: &Session, interests: Vec<Interest>) {
+        let was_awaited = self.end_wait_for_bridge(host, from, &interests);
         let changed = self.topics.interests.replace(host.cx, from, interests);
         let is_renamed = self.forget_former_names(host.cx, from);
 
         let wildcards = changed.iter().filter(|pattern| pattern.has_wildcards());
-        if is_renamed || wildcards.count() > 1 {
+        if is_renamed || was_awaited || wildcards.count() > 1 {
             self.route_topics(host, &Pattern::any());
         } else {
             for pattern in changed.iter() {
@@ -407,13 +349,6 @@ impl Lanes {
 
         if from.is_cluster() {
             self.topics.gossip.on_own_list(from);
-            // An older version does not report how far it has joined, so its list counts as that
-            // report.
-            if !from.reports_standing {
-                host.cx
-                    .outbox
-                    .post(Body::Peers(PeersMail::Heard(from.id, Standing::Joined)));
-            }
         }
     }
 
@@ -448,7 +383,7 @@ impl Lanes {
 
         if let Some(id) = self.shared.forwarders.find(topic, audience) {
             self.at(host, id, |queue_lanes, env| {
-                queue_lanes.on_advert(env, from.id, advert)
+                queue_lanes.on_advert(env, from.id, advert, None)
             });
         } else if wants_answer(&advert) {
             let refusal = if may_send {
@@ -464,48 +399,6 @@ impl Lanes {
     }
 }
 
-/// Returns whether the session leads to a node that shares this one's catalog.
-pub(super) fn has_catalog(session: &Session) -> bool {
-    session.is_cluster() && session.lane_version >= CATALOG_VERSION
-}
-
 pub(super) fn is_synchronizing(cx: &Context, session: &Session) -> bool {
-    has_catalog(session) && !cx.members.is_synchronized(session.peer(), session.id)
-}
-
-/// Sends the durable subscriptions of this draining node to a node without a catalog.
-fn hand_over_subscriptions(outlets: &mut Outlets, queues: &QueueSet, to: SessionRef) {
-    for (_, binding) in queues.topics().bindings() {
-        if binding.is_durable() {
-            outlets.send_topic(to, TopicFrame::Handover(binding.encode().into()));
-        }
-    }
-}
-
-/// Creates a durable subscription of a draining node here. Lanes then bring its messages.
-fn take_over(host: &mut Host<'_>, from: &Session, definition: &[u8]) {
-    let Ok(binding) = Binding::decode(definition) else {
-        return;
-    };
-    let Some(key) = &binding.key else { return };
-    let topics = host.queues.topics();
-    if !key.durable || topics.find_subscription(host.topology, key).is_some() {
-        return;
-    }
-
-    let mut subscriptions = host.subscriptions();
-    if let Err(error) = subscriptions.create_subscription(&from.principal, &binding, REGISTRY) {
-        let text = format!(
-            "cannot take over {key} from a draining node: {}",
-            error.text
-        );
-        return host.cx.outbox.warn(text);
-    }
-
-    let directory = host.topology.directory();
-    if !binding.topic.has_wildcards() && directory.topic(binding.topic.as_str()).is_none() {
-        let topic = Address::Topic(binding.topic.as_name().clone());
-        host.topology
-            .require_address(host.cx, &from.principal, topic, Waiter::Nobody);
-    }
+    session.is_cluster() && !cx.members.is_synchronized(session.peer(), session.id)
 }

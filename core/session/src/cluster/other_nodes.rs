@@ -50,6 +50,6 @@ impl Broker<'_> {
             self.cx.outbox.post(Body::Lanes(LanesMail::Missed(nodes)));
             return false;
         }
-        !self.queues.topics().awaits_routes(topic)
+        !self.queues.topics().awaits_routes(self.cx, topic)
     }
 }

@@ -41,7 +41,7 @@ impl TopicsMut<'_> {
 
         // A topic that waits for routes from the cluster may do so for long. It does not count as
         // backlogged meanwhile, so that it neither retries on a timer nor delays drain requests.
-        let may_pass_on = !self.topics.awaits_routes(self.driver.slots[slot].id());
+        let may_pass_on = !self.topics.awaits_routes(cx, self.driver.slots[slot].id());
         if may_pass_on && self.driver.slots[slot].has_backlog() {
             self.topics.backlogged.insert(slot);
         } else {
@@ -53,8 +53,8 @@ impl TopicsMut<'_> {
 
     /// Fans out the entries that wait in a source, as far as this turn's budget allows.
     pub(super) fn pass_on_backlog(&mut self, cx: &mut Context, slot: usize) {
-        if self.topics.awaits_routes(self.driver.slots[slot].id()) {
-            return;
+        if self.topics.awaits_routes(cx, self.driver.slots[slot].id()) {
+            return self.topics.deferred.note_lapse(cx);
         }
 
         let queue = &mut self.driver.slots[slot];

@@ -231,15 +231,7 @@ impl TopicsMut<'_> {
 impl Subscriptions<'_> {
     /// Replaces the list of named subscriptions that `node` has. Returns the subscriptions of this
     /// shard for which [`TopicView::may_pair`] may now give another answer.
-    ///
-    /// `is_legacy` says that the node has no catalog. Only then can its list replace a durable
-    /// subscription here.
-    pub fn set_names_of(
-        &mut self,
-        node: BrokerId,
-        is_legacy: bool,
-        list: Vec<NamedSubscription>,
-    ) -> Vec<QueueId> {
+    pub fn set_names_of(&mut self, node: BrokerId, list: Vec<NamedSubscription>) -> Vec<QueueId> {
         let elsewhere = &mut self.queues.topics_mut().topics.elsewhere;
         let old = elsewhere.0.remove(&node).unwrap_or_default().by_key;
         let no_local = list
@@ -263,7 +255,7 @@ impl Subscriptions<'_> {
 
             // The other node's definition replaces an unused local one only if a consumer has just
             // attached to it. Otherwise there is no telling which of the two is newer.
-            let is_replaceable = is_legacy || !binding.is_durable();
+            let is_replaceable = !binding.is_durable();
             let has_new_consumer = now.is_some_and(|name| name.active) && now != before;
             if is_replaceable && has_new_consumer && self.queues.topics().consumers(id) == 0 {
                 replaced.push(id);

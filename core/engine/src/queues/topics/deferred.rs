@@ -1,5 +1,5 @@
 //! Messages for topics that cannot be routed, mostly because this node does not know the
-//! subscriptions on other nodes yet.
+//! subscriptions on other nodes: it has yet to join, or it is not current.
 //!
 //! For a short time they wait in memory, unconfirmed, and after that they are refused. Those whose
 //! producer would not learn of a refusal are stored in their topic's queue, which passes nothing on
@@ -18,10 +18,24 @@ use packhorse_txn::Cause;
 const MEMORY_DIVISOR: u64 = 8;
 /// Estimated memory of a deferred message without its body.
 const OVERHEAD_BYTES: u64 = 256;
+/// How long messages wait for this node to be current again, before they are refused.
+const LAPSE_WAIT_MS: u64 = 10_000;
+
+/// A time in which this node is not current, and so may lack a subscription.
+#[derive(Clone, Copy, Debug)]
+enum Lapse {
+    /// Messages wait until this monotonic time.
+    Waiting {
+        until_ms: u64,
+    },
+    Refusing,
+}
 
 #[derive(Debug, Default)]
 pub(super) struct Deferred {
-    routing: Routing,
+    /// The rule that follows from this node's progress in joining its cluster.
+    joining: Routing,
+    lapse: Option<Lapse>,
     messages: Vec<(QueueId, Message<'static>)>,
     bytes: u64,
     /// The producers of `messages`, whose later messages must not overtake them.
@@ -32,6 +46,24 @@ pub(super) struct Deferred {
 }
 
 impl Deferred {
+    /// Returns the rule for the messages that await their routes.
+    fn routing(&self) -> Routing {
+        match (self.joining, self.lapse) {
+            (Routing::Open, Some(Lapse::Waiting { .. })) => Routing::Deferred,
+            (Routing::Open, Some(Lapse::Refusing)) => Routing::Refused,
+            (joining, _) => joining,
+        }
+    }
+
+    /// Begins a lapse if the node's lease has run out. The first message to wait does this, so
+    /// that no later one overtakes it when the lease is renewed.
+    pub(super) fn note_lapse(&mut self, cx: &Context) {
+        if self.lapse.is_none() && !cx.is_current() {
+            let until_ms = cx.now.mono_ms() + LAPSE_WAIT_MS;
+            self.lapse = Some(Lapse::Waiting { until_ms });
+        }
+    }
+
     pub(super) fn forget(&mut self, topic: QueueId) {
         self.without_forwarder.remove(&topic);
     }
@@ -42,14 +74,16 @@ impl Topics {
     /// not know the cluster's subscriptions, or the topic lacks a forwarder. The first reason does
     /// not apply to a temporary topic.
     #[inline]
-    pub(in crate::queues) fn awaits_routes(&self, id: QueueId) -> bool {
-        let Deferred {
-            routing,
-            without_forwarder,
-            ..
-        } = &self.deferred;
-        id.kind() == QueueKind::Topic
-            && (*routing != Routing::Open && !id.is_transient() || without_forwarder.contains(&id))
+    pub(in crate::queues) fn awaits_routes(&self, cx: &Context, id: QueueId) -> bool {
+        if id.kind() != QueueKind::Topic {
+            return false;
+        }
+
+        let deferred = &self.deferred;
+        let knows_subscriptions = deferred.routing() == Routing::Open && cx.is_current();
+        let must_wait =
+            !knows_subscriptions && !id.is_transient() && !planted(Planted::RouteBeforeJoin);
+        must_wait || deferred.without_forwarder.contains(&id)
     }
 
     /// Checks whether a topic that awaits its routes accepts its copy of a message with several
@@ -64,7 +98,11 @@ impl Topics {
         let Completion::Enqueue { from, confirm } = copy.completion else {
             unreachable!("a copy in a transaction is staged like any other message")
         };
-        let routing = self.deferred.routing;
+        let routing = match self.deferred.routing() {
+            // The lease has run out in this turn, and no message has noted that yet.
+            Routing::Open if self.deferred.without_forwarder.is_empty() => Routing::Deferred,
+            routing => routing,
+        };
 
         let may_refuse = confirm.is_some() && !copy.pacing.is_unrefusable();
         let would_overtake = self.deferred.links.contains(&from);
@@ -79,8 +117,8 @@ impl Topics {
 }
 
 impl TopicView<'_> {
-    pub fn awaits_routes(self, id: QueueId) -> bool {
-        self.topics.awaits_routes(id)
+    pub fn awaits_routes(self, cx: &Context, id: QueueId) -> bool {
+        self.topics.awaits_routes(cx, id)
     }
 
     pub fn lacks_forwarders(self) -> bool {
@@ -104,12 +142,33 @@ impl Publisher<'_> {
     /// Changes how topics treat new messages, and publishes the deferred messages again under the
     /// new rule.
     pub fn set_routing(&mut self, cx: &mut Context, routing: Routing) {
-        if self.topics.deferred.routing == routing || planted(Planted::RouteBeforeJoin) {
+        if self.topics.deferred.joining == routing || planted(Planted::RouteBeforeJoin) {
             return;
         }
 
+        self.topics.deferred.joining = routing;
+        self.publish_deferred(cx);
+    }
+
+    /// Publishes the deferred messages once this node is current again, or refuses them if that
+    /// takes too long. Returns the monotonic time at which their wait ends.
+    #[inline]
+    pub fn update_lapse(&mut self, cx: &mut Context) -> Option<u64> {
         let deferred = &mut self.topics.deferred;
-        deferred.routing = routing;
+        deferred.note_lapse(cx);
+
+        deferred.lapse = match deferred.lapse? {
+            _ if cx.is_current() => None,
+            Lapse::Waiting { until_ms } if cx.now.mono_ms() < until_ms => return Some(until_ms),
+            Lapse::Waiting { .. } => Some(Lapse::Refusing),
+            Lapse::Refusing => return None,
+        };
+        self.publish_deferred(cx);
+        None
+    }
+
+    fn publish_deferred(&mut self, cx: &mut Context) {
+        let deferred = &mut self.topics.deferred;
         deferred.bytes = 0;
         deferred.links = SortedSet::new();
         let messages = std::mem::take(&mut deferred.messages);
@@ -130,9 +189,17 @@ impl Publisher<'_> {
     }
 
     fn refuse_deferred(&mut self, cx: &mut Context) {
-        if !self.topics.deferred.messages.is_empty() {
-            self.set_routing(cx, Routing::Refused);
+        let deferred = &mut self.topics.deferred;
+        if deferred.messages.is_empty() {
+            return;
         }
+
+        if deferred.joining == Routing::Open {
+            deferred.lapse = Some(Lapse::Refusing);
+        } else {
+            deferred.joining = Routing::Refused;
+        }
+        self.publish_deferred(cx);
     }
 
     /// Handles a message for a topic that awaits its routes. The message waits in memory, is
@@ -141,6 +208,8 @@ impl Publisher<'_> {
     pub(in crate::queues) fn defer(&mut self, cx: &mut Context, slot: usize, message: Message<'_>) {
         let id = self.driver.slots[slot].id();
         let deferred = &mut self.topics.deferred;
+        deferred.note_lapse(cx);
+
         let mut link = None;
         let mut may_refuse = true;
         if let Completion::Enqueue { from, confirm } = message.completion {
@@ -150,7 +219,7 @@ impl Publisher<'_> {
 
         // A message must not overtake an earlier one of its link that waits in memory.
         let must_follow = link.is_some_and(|link| deferred.links.contains(&link));
-        if deferred.routing == Routing::Deferred && (may_refuse || must_follow) {
+        if deferred.routing() == Routing::Deferred && (may_refuse || must_follow) {
             deferred.links.extend(link);
             deferred.bytes += message.payload.bytes_in_memory() + OVERHEAD_BYTES;
             deferred.messages.push((id, message.into_owned()));
@@ -158,7 +227,7 @@ impl Publisher<'_> {
                 self.refuse_deferred(cx);
             }
         } else if may_refuse {
-            let error = describe(deferred.routing, self.driver.slots[slot].name());
+            let error = describe(deferred.routing(), self.driver.slots[slot].name());
             let cause = Cause::OperationFailed;
             Rejection { error, cause }.send(cx, self.driver, id, &message);
         } else {
@@ -179,8 +248,8 @@ fn describe(routing: Routing, topic: &QueueName) -> Error {
     }
 
     let text = format!(
-        "this node has not joined its cluster, so it does not know the subscriptions of topic \"{topic}\"; try again \
-         later, or use another node"
+        "this node has not joined its cluster or is cut off from it, so it does not know the subscriptions of topic \
+         \"{topic}\"; try again later, or use another node"
     );
     Error::new(ErrorKind::NotJoined, text)
 }

@@ -56,7 +56,7 @@ impl TopicsMut<'_> {
         if needs_entry
             || queue.has_backlog()
             || !self.may_fan_out(cx)
-            || self.topics.awaits_routes(id)
+            || self.topics.awaits_routes(cx, id)
         {
             self.note_next_publisher(cx, slot, message.publisher);
             enqueue_copy(
