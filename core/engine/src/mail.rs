@@ -35,15 +35,19 @@ pub use cluster::{
 pub use declarations::{
     ConsumerRole, Declaration, ExchangeChange, HostLimits, QueueAction, QueueCounts, Requester,
 };
-pub use definitions::{DefinitionsMail, UseCheck};
+pub use definitions::{
+    Attempt, DefinitionsMail, Deleter, Deletion, DeletionTerms, Eviction, Inquiry,
+    ROLLBACK_COMMANDS, StoredGeneration, UsageRules,
+};
 pub use link::{
     Answer, DecidedBy, Deliver, LetterIds, LinkName, LinkRef, LinkRole, OpenStep, Overdraft, Pause,
     ProducerSignal, TxnAnswer, TxnHandle,
 };
 pub use network::{
     AbandonCause, Abandonment, Acknowledgement, BridgeRemoval, Defined, DialPlan, HEARTBEAT_MS,
-    Label, LanesMail, LargeEvent, Opened, PeerEvent, PeersMail, PlainStatus, Routing, Session,
-    SessionRef, Subject, Survey, cluster_terms,
+    HomeChange, HomeRecord, HomeRequest, HomeTenure, HomesMail, Label, LanesMail, LargeEvent,
+    Opened, PeerEvent, PeersMail, PlainStatus, Routing, Session, SessionRef, Subject, Survey,
+    cluster_terms,
 };
 pub use packhorse_access::Principal;
 pub(crate) use queue::RelocatedEntry;
@@ -113,6 +117,8 @@ pub enum Body {
     Access(Arc<Access>),
     /// To every shard: the node closes to clients, or opens again.
     Closure(Option<Closure>),
+    /// From the shell: the store does not answer, so another process may have taken the node over.
+    StoreSilent,
     Topology(TopologyMail),
     Queues(QueuesMail),
     Transactions(TransactionsMail),
@@ -176,6 +182,10 @@ pub enum TopologyMail {
     Subscription(QueueId, Option<Arc<Binding>>),
     /// The deletion is durable.
     Deleted(QueueId),
+    /// The cluster has deleted the queue. Its name is free, but it still has contents.
+    Defunct(QueueId),
+    /// From the registry: the queue has this generation, or is provisional again.
+    Generation(QueueId, Option<StoredGeneration>),
     /// An operator has declared or updated the queue.
     OwnSettings {
         id: QueueId,
@@ -314,9 +324,6 @@ pub enum LinksMail {
     ClientIds(Arc<str>, ClientIdMail),
     /// To the registry: an XA request that may concern another node.
     Xa(Box<XaMail>),
-    /// On the registry: this node has said that it is stopping, so it has closed its clients'
-    /// connections.
-    NodeStopped(packhorse_model::BrokerId),
     ClientId {
         connection: ConnectionId,
         event: ClientIdEvent,
@@ -371,6 +378,8 @@ pub enum AdminMail {
 #[derive(Debug)]
 pub enum CommandStep {
     Run(Command),
+    /// Runs a command again, after the cluster has created what it asks for.
+    Created(Command),
     /// A reply that waited for durability.
     Reply(Reply),
     /// To the queue's shard: reply with a report on the queue.

@@ -13,9 +13,13 @@ mod connection;
 mod dials;
 mod drain;
 mod facts;
+mod founding;
+mod frames;
+mod hand_over;
 mod handshake;
 mod join;
 mod placement;
+mod proposals;
 mod readiness;
 mod records;
 mod remote_bridges;
@@ -28,12 +32,12 @@ use bridges::Bridges;
 use connection::{Connection, Stage};
 use dials::{DialKey, Dials};
 use join::Join;
-use packhorse_engine::command::Stall;
+use packhorse_engine::command::{CatalogConflict, Stall};
 use packhorse_engine::context::Context;
 use packhorse_engine::io::Level;
 use packhorse_engine::mail::{
-    Body, ClusterMail, Defined, DialPlan, KnownNodes, LanesMail, LinksMail, PeerEvent, PeersMail,
-    REGISTRY, Service, ServiceEvent, SessionRef, hex,
+    Body, ClusterMail, Defined, DialPlan, KnownNodes, LanesMail, PeerEvent, PeersMail, REGISTRY,
+    Service, ServiceEvent, SessionRef, hex,
 };
 use packhorse_engine::options::HostPort;
 use packhorse_lane::Lineage;
@@ -46,16 +50,15 @@ use std::sync::Arc;
 const ENDING_MS: u64 = 5_000;
 /// Replaces [`ENDING_MS`] while the broker shuts down.
 const SHUTDOWN_ENDING_MS: u64 = 1_500;
-/// The reason by which other nodes recognize a graceful shutdown.
-const STOPPING: &str = "the broker is stopping";
 
 /// The other brokers that this one knows, dials and accepts.
 #[derive(Debug, Default)]
 pub struct Peers {
     /// The ids of this broker's runs, by which peers detect a copied or restored data directory.
     lineage: Lineage,
-    /// Why this broker stays out of its cluster, as of the latest comparison.
-    join_conflicts: Vec<String>,
+    admission: admission::Admission,
+    founding: founding::Founding,
+    proposals: proposals::Proposals,
     bridges: Bridges,
     dials: Dials,
     join: Join,
@@ -78,12 +81,15 @@ pub struct Peers {
     /// Peers whose lane state contradicts this broker's. An operator may abandon them even while
     /// they are connected.
     conflicts: SortedSet<BrokerId>,
+    /// Known nodes that have come back with an older data directory.
+    restored: SortedSet<BrokerId>,
     /// The latest refusal of a peer that dialed this broker, and its time.
     refusal: Option<(String, u64)>,
     draining: bool,
     /// While draining: the bridges whose queues stay on this node.
     retaining: Arc<[Terms]>,
     stopping: bool,
+    hand_over: hand_over::HandOver,
     /// Whether this run has logged the bridges and the cluster that stay disconnected after a
     /// restore.
     has_checked_restore: bool,
@@ -123,6 +129,7 @@ impl Peers {
 
             // This mail only has to wake the peers.
             PeersMail::InForce => {}
+            PeersMail::HomesReleased => self.hand_over.on_homes_released(),
             PeersMail::Forget(node) => self.forget(cx, node),
             PeersMail::Conflict(peer) => {
                 self.conflicts.insert(peer);
@@ -169,7 +176,12 @@ impl Peers {
         self.dials.fail(cx, token, Stall::new("unreachable", error));
     }
 
-    /// Stops dialing, and ends all sessions.
+    /// Returns the conflicts that keep this broker out of its cluster, or another out of this one's.
+    pub fn conflicts(&self, cx: &Context) -> Vec<CatalogConflict> {
+        self.admission.list_conflicts(cx)
+    }
+
+    /// Stops dialing, leaves the log, and then ends all sessions.
     pub fn stop(&mut self) {
         self.stopping = true;
         self.wake();
@@ -184,19 +196,35 @@ impl Peers {
     #[inline]
     pub fn tick(&mut self, cx: &mut Context) {
         if self.due_ms.is_some_and(|due| due <= cx.now.mono_ms()) {
-            self.update(cx);
+            self.run(cx);
         }
     }
 
-    fn update(&mut self, cx: &mut Context) {
+    fn run(&mut self, cx: &mut Context) {
+        self.due_ms = None;
+        let mut log_deadline = None;
+        if cx.shard() == REGISTRY {
+            self.update_restore(cx);
+            log_deadline = self.update_log(cx);
+        }
+
+        let deadline = self.update(cx);
+        self.due_ms = [self.due_ms, log_deadline, deadline]
+            .into_iter()
+            .flatten()
+            .min();
+    }
+
+    /// Opens and closes connections to match the tables. Returns when that is next due.
+    fn update(&mut self, cx: &mut Context) -> Option<u64> {
         self.bridges.prune(cx);
-        let verification_deadline = if cx.shard() == REGISTRY {
+        let life_cycle_deadline = if cx.shard() == REGISTRY {
             self.update_life_cycle(cx)
         } else {
             None
         };
         self.plan_dials(cx);
-        self.report_defined(cx);
+        let awaited_deadline = self.report_defined(cx);
 
         for session in self.select(&|_| true) {
             self.update_connection(cx, session);
@@ -206,14 +234,14 @@ impl Peers {
         let join_deadline = self.update_join(cx);
         self.report_connecting(cx);
 
-        self.due_ms = self
-            .connections
+        self.connections
             .values()
             .filter_map(|connection| connection.deadline_ms)
             .chain(next_dial)
             .chain(join_deadline)
-            .chain(verification_deadline)
-            .min();
+            .chain(life_cycle_deadline)
+            .chain(awaited_deadline)
+            .min()
     }
 
     /// Dials the bridges and nodes that have no direct connection. Returns when the next attempt is
@@ -238,19 +266,31 @@ impl Peers {
         self.dials.connect(cx, is_connected)
     }
 
-    /// Updates this node's place in its cluster. Returns when readiness must be checked again.
+    /// Updates this node's place in its cluster. Returns when a wait ends.
     fn update_life_cycle(&mut self, cx: &mut Context) -> Option<u64> {
-        self.update_admission(cx);
         self.update_restore(cx);
+        if self.stopping || removal::is_recorded(cx) {
+            self.hand_over.begin(cx);
+        }
+        let hand_over_deadline = self.hand_over.update(cx);
+
         self.update_removal(cx);
         self.place_bridges(cx);
+        let upkeep_deadline = self.propose_upkeep(cx);
+
         // Readiness depends on the dials to nodes, and the dials of bridges depend on readiness.
         self.plan_dials(cx);
-        self.update_readiness(cx)
+        let verification_deadline = self.update_readiness(cx);
+        [hand_over_deadline, upkeep_deadline, verification_deadline]
+            .into_iter()
+            .flatten()
+            .min()
     }
 
-    /// Tells the lanes which bridges and nodes exist, if that has changed.
-    fn report_defined(&mut self, cx: &mut Context) {
+    /// Tells the lanes which bridges and nodes exist, if that has changed. Returns when topic
+    /// messages stop waiting for a bridge.
+    fn report_defined(&mut self, cx: &mut Context) -> Option<u64> {
+        let (awaited, deadline) = self.bridges.awaited(cx, &self.known, &self.dials);
         let met = self
             .known
             .iter()
@@ -265,12 +305,14 @@ impl Peers {
         let defined = Arc::new(Defined {
             bridges: SortedSet::from_iter(self.bridges.all(cx).keys().cloned()),
             nodes,
+            awaited,
         });
 
         let previous = self.defined.replace(defined.clone());
         if previous.as_ref() != Some(&defined) {
             cx.outbox.post(Body::Lanes(LanesMail::Defined(defined)));
         }
+        deadline
     }
 
     /// Decides which bridges and nodes this broker should dial.
@@ -295,7 +337,6 @@ impl Peers {
     /// Advances a connection that is waiting, and ends one that has timed out or is no longer
     /// wanted.
     fn update_connection(&mut self, cx: &mut Context, session: SessionRef) {
-        self.send_comparison_frames(cx, session);
         let Some(connection) = self.connections.get(&session) else {
             return;
         };
@@ -319,11 +360,16 @@ impl Peers {
                     .any(|other| other.is_circuit() && *other > session)
         };
 
+        // The log needs the sessions to other nodes until it is closed.
+        let carries_log = !is_bridge && connection.stage == Stage::Up && cx.log.is_open();
+        let has_left = !is_bridge && self.facts.has(facts::FORGOTTEN);
+        let must_end = (self.stopping && !carries_log) || is_dropped || has_left;
+
         match connection.stage {
             Stage::Ending { shards } if (shards == 0 && !may_carry_circuit()) || is_late => {
                 self.close(cx, session, self.ending_reason())
             }
-            _ if self.stopping || is_dropped => self.end(cx, session),
+            _ if must_end => self.end(cx, session),
             Stage::Contested => self.resolve_contest(cx, session, is_late),
             _ if is_late => self.close(
                 cx,
@@ -336,7 +382,7 @@ impl Peers {
 
     fn ending_reason(&self) -> Stall {
         let text = if self.stopping {
-            STOPPING
+            "the broker is stopping"
         } else {
             "an operator stopped or changed the connection"
         };
@@ -389,11 +435,12 @@ impl Peers {
         self.note_refusal(cx, member.is_some(), &why);
 
         if let Some(node) = member {
-            let has_shut_down =
-                why.text.starts_with(Stall::BY_PEER) && why.text.ends_with(STOPPING);
-            if has_shut_down {
-                cx.outbox.post(Body::Links(LinksMail::NodeStopped(node)));
+            if why.code == "forked-or-restored" && self.known.contains_key(&node) {
+                self.restored.insert(node);
             }
+            // Only a node of an existing cluster is refused for its release.
+            self.founding.has_met_cluster |= why.code == "node-outdated";
+
             self.report_connecting(cx);
             cx.outbox.post(ClusterMail::Down(session).into());
             self.announce_members(cx);

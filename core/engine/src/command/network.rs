@@ -76,6 +76,9 @@ pub enum NetworkCommand {
     ClusterBridges,
     /// Shares users with the other nodes.
     Users(super::UserCommand),
+    /// As `AbandonPeer`. If the cluster has no majority, the reachable nodes continue under a new
+    /// log. The other nodes must not be running.
+    ForceAbandonPeer(String),
 }
 
 /// Selects lanes. A field that is `None` matches all.
@@ -143,6 +146,11 @@ pub enum NetworkReply {
         /// Messages that became available again.
         messages: u64,
     },
+    /// A change is in force on every current node.
+    Acknowledged {
+        /// The names of the nodes that have not applied it.
+        behind: Vec<String>,
+    },
 }
 
 /// The state of a bridge, of a lane, or of the connection to a node.
@@ -191,7 +199,9 @@ impl Stall {
     /// Codes with which one broker refuses another's connection, as opposed to a failure of the
     /// network.
     #[doc(hidden)]
-    pub const REFUSALS: [&str; 10] = [
+    pub const REFUSALS: [&str; 12] = [
+        "other-log",
+        "node-outdated",
         "definition-conflict",
         "node-removed",
         "login-refused",
@@ -374,6 +384,8 @@ pub struct ClusterReport {
     pub peers: Vec<PeerReport>,
     /// Sums over all lanes of the node, including those of bridges that peers dial.
     pub traffic: Traffic,
+    /// The health of the cluster's log.
+    pub log: super::LogReport,
 }
 
 /// Another node of the cluster.

@@ -1,6 +1,10 @@
 //! Messages about other brokers: between the front end of a connection, the lanes of each shard,
 //! and the registry.
 
+mod homes;
+
+pub use homes::{HomeChange, HomeRecord, HomeRequest, HomeTenure, HomesMail};
+
 use super::{Body, ClusterMail, Due, LinkRef, LinkRole, LinksMail, Principal, REGISTRY};
 use crate::command::{
     LaneFilter, LaneReport, LinkState, NetworkCommand, NetworkReply, Stall, Traffic,
@@ -216,12 +220,12 @@ pub enum LanesMail {
     },
     Configure(Arc<NetworkOptions>),
     Draining(bool),
-    /// Registry only: the queue needs a home node, and the given node is proposed.
-    HomeWanted(QueueName, BrokerId),
-    /// Registry only: this node has stopped being the queue's home. Carries the successor, if any.
-    HomeYielded(QueueName, Option<BrokerId>),
-    /// The queue's home node has changed, and the change is durable in the catalog.
-    HomeChanged(QueueName, Option<BrokerId>),
+    /// The broker is shutting down. Answered by [`PeersMail::HomesReleased`].
+    Stopping,
+    Homes(Box<HomesMail>),
+    /// Registry only: a shard has stored which of its queues are exempt from a home's duplicate
+    /// check. Carries the broker time since which it marks them.
+    MarksStored(u64),
     /// Whether replies to the producers of a queue wait for another node.
     RemoteHome(QueueId, bool),
     /// The bridges whose queues keep their messages on this node while it is being drained.
@@ -232,10 +236,8 @@ pub enum LanesMail {
     /// Registry only: topics that match the pattern, or their local subscriptions, have come or
     /// gone.
     TopicsChanged(Pattern),
-    /// The set of nodes with which these subscriptions may exchange messages may have changed.
+    /// The set of nodes with which these queues may exchange messages may have changed.
     PairingsChanged(Vec<QueueId>),
-    /// Registry only: the durable subscription whose key has this hash has ended.
-    Unsubscribed(u64),
     /// Registry only: a reload has removed a bridge, and may have added it under another name.
     BridgeRemoved {
         name: String,
@@ -297,6 +299,8 @@ pub struct BridgeRemoval {
 pub struct Defined {
     pub bridges: SortedSet<String>,
     pub nodes: SortedSet<BrokerId>,
+    /// The sending bridges that have never connected, and for which topic messages are kept.
+    pub awaited: Vec<Terms>,
 }
 
 /// Progress of a lane's large message.
@@ -333,6 +337,8 @@ pub enum PeersMail {
     InForce,
     /// One shard has closed the session's lanes.
     Quiet(SessionRef),
+    /// At a shutdown, one shard has given up the homes that can move.
+    HomesReleased,
     /// A connection to another broker has closed. `dial` is the token of the connection attempt, if
     /// this broker dialed.
     Closed {

@@ -274,6 +274,9 @@ pub struct Cluster {
     pub redistribute: bool,
     /// How long a queue keeps its messages after its consumers have left or fallen behind.
     pub redistribution_delay_ms: u64,
+    /// How long a node without a log waits before it founds one. If it has lost its disk, its
+    /// former peers dial it meanwhile.
+    pub founding_delay_ms: u64,
 }
 
 impl Cluster {
@@ -288,6 +291,7 @@ impl Cluster {
             tls: None,
             redistribute: true,
             redistribution_delay_ms: 100,
+            founding_delay_ms: 1_200,
         }
     }
 

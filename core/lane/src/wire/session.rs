@@ -1,10 +1,11 @@
 //! The frames that set up a *session* between two brokers, and pair their queues by name.
 
-use super::{ClusterFrame, Definition, LaneRefusal, Patterns};
+use super::{ClusterFrame, LaneRefusal, Patterns};
 use crate::{Lineage, Tag, wire_enum, wire_struct};
 use alloc::boxed::Box;
 use alloc::string::String;
 use alloc::vec::Vec;
+use bytes::Bytes;
 use packhorse_model::{BrokerId, Host, QueueId, QueueName};
 
 wire_enum! {
@@ -26,15 +27,11 @@ wire_enum! {
         6 => Bridges(hashes: Vec<u64>),
         /// Between nodes of a cluster, from version 5 on.
         7 => Cluster(frame: Box<ClusterFrame>),
-        /// From a broker that joins a cluster, before its `Welcome` and from version 6 on: asks for
-        /// the definitions after this position of the receiver's catalog, which the sender does not
-        /// merge.
+        /// From a broker of version 6 that wants to join a cluster. It is refused.
         8 => Compare { after: u64 },
-        /// Answers `Compare` with the definitions up to a position.
-        9 => Definitions { definitions: Vec<Definition>, through: u64, is_last: bool },
-        /// Answers `Compare` if the sender is a new node, which has not joined either and has
-        /// nothing to compare.
-        10 => NothingToCompare,
+        /// Between nodes of a cluster, from version 7 on: which log the sender has, or a step of
+        /// its admission. `docs/formats/node-life-cycle.md` describes the payload.
+        11 => Joining(payload: Bytes),
     }
 }
 

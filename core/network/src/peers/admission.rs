@@ -1,277 +1,334 @@
-//! Keeps a broker out of a cluster while merging their definitions could remove messages or lock a
-//! user out.
+//! Keeps a broker out of a cluster while joining could remove messages or lock a user out.
 //!
-//! An *applicant* is a broker that has served on its own, and now joins. It reads a node's catalog
-//! during the handshake, before either side has recorded the other. After a conflict it closes the
-//! connection, and compares again at the next.
+//! An *applicant* is a broker that has served on its own, and now joins. During the handshake it
+//! offers its definitions to a member, which proposes them in one command. Only then does the
+//! applicant follow the log. After a conflict it closes the connection, and applies again later.
 
 mod differences;
+mod disputes;
+pub(super) mod own_definitions;
 
-use super::connection::Connection;
-use super::handshake::send;
+pub(super) use disputes::CONFLICT;
+
+use super::connection::Stage;
+use super::frames::{Conflict, JoinFrame, Offer};
+use super::handshake::protocol_error;
+use super::proposals::Purpose;
 use super::{Peers, facts};
-use differences::Overlap;
-use packhorse_catalog::Page;
-use packhorse_engine::command::{Alarm, Stall, StoredUsers};
+use differences::Contribution;
+use disputes::Dispute;
+use packhorse_catalog::{Decision, Key, Kind, LogId, Mode, stable_hash};
+use packhorse_engine::command::Stall;
 use packhorse_engine::context::Context;
 use packhorse_engine::mail::SessionRef;
-use packhorse_lane::wire::{COMPARISON_VERSION, Control};
-use packhorse_model::BrokerId;
+use packhorse_lane::wire::Wire;
+use packhorse_model::{BrokerId, SortedMap};
 
-/// The code of the refusal, of the alarm and of readiness.
-pub(super) const CONFLICT: &str = "definition-conflict";
-/// How many conflicts a refusal names. The log has more.
-const MAX_NAMED: usize = 8;
-const MAX_LOGGED: usize = 1000;
+/// How many conflicts are reported at a time.
+const MAX_CONFLICTS: usize = 1000;
+/// A frame of offers ends with the one that takes it to this size.
+const PAGE_BYTES: usize = 256 << 10;
 
-/// The progress of comparing catalogs over one connection.
 #[derive(Debug, Default)]
-pub(super) struct Comparison {
-    /// The catalog position after which the peer has requested a page, until that page is sent.
-    to_answer: Option<u64>,
-    /// The position in the peer's catalog after which to request the next page.
-    to_ask: Option<u64>,
-    overlap: Overlap,
-    has_passed: bool,
+pub(super) struct Admission {
+    pub(super) applicant: Applicant,
+    /// The applicants that this node has kept out.
+    refused: SortedMap<BrokerId, Dispute>,
 }
 
-impl Comparison {
-    pub(super) fn on_request(&mut self, after: u64) {
-        self.to_answer = Some(after);
+/// This broker's own attempts to join.
+#[derive(Debug, Default)]
+pub(super) struct Applicant {
+    sent: Option<SentApplication>,
+    dispute: Dispute,
+}
+
+#[derive(Debug)]
+struct SentApplication {
+    session: SessionRef,
+    log: LogId,
+    /// The hash of the offers.
+    digest: u64,
+    is_admitted: bool,
+}
+
+/// What an applicant has sent over one connection.
+#[derive(Debug, Default)]
+pub(super) struct ReceivedApplication {
+    offers: Vec<Offer>,
+    is_restored: bool,
+    /// The offers are complete, and no command for them is in flight.
+    awaits_judgment: bool,
+}
+
+impl Applicant {
+    pub(super) fn reset(&mut self) {
+        *self = Applicant::default();
+    }
+
+    fn offers(&self, cx: &Context) -> Vec<Offer> {
+        let mut values = SortedMap::new();
+        for (key, value) in own_definitions::collect(cx) {
+            if key.kind == Kind::Queue {
+                values
+                    .entry(Key::new(Kind::DeclaredQueue, &key.name))
+                    .or_insert(None);
+            }
+            values.insert(key, Some(value));
+        }
+
+        let offer = |(key, value)| Offer {
+            gives_way: self.dispute.conceded.contains(&key),
+            key,
+            value,
+        };
+        values.into_iter().map(offer).collect()
+    }
+}
+
+fn send_offers(cx: &mut Context, session: SessionRef, offers: Vec<Offer>) {
+    let mut page = Vec::new();
+    let mut bytes = 0;
+    for offer in offers {
+        bytes += offer.encode().len();
+        page.push(offer);
+        if bytes >= PAGE_BYTES {
+            JoinFrame::Offers(std::mem::take(&mut page)).send(cx, session);
+            bytes = 0;
+        }
+    }
+    JoinFrame::Offers(page).send(cx, session);
+}
+
+fn contribution(cx: &Context, node: BrokerId, name: &str, is_restored: bool) -> Contribution {
+    let was_member = cx.catalog.state().node(node).is_some();
+    let replaces_member = cx
+        .members
+        .others
+        .iter()
+        .any(|(other, member)| *other != node && member.name == name && member.path.is_none());
+
+    let replaces_abandoned = cx
+        .catalog
+        .get(Kind::Node, &facts::abandoned(name))
+        .is_some();
+
+    if was_member && is_restored {
+        Contribution::Nothing
+    } else if was_member || replaces_member || replaces_abandoned {
+        Contribution::AllButUsers
+    } else {
+        Contribution::All
     }
 }
 
 impl Peers {
-    /// At startup, records whether this broker is new to its cluster and has definitions or users
-    /// of its own, which must be compared before it joins.
-    ///
-    /// Definitions that a node made only while waiting to join do not count, because the cluster's
-    /// override them.
+    /// At a start, records whether a broker that has never been in a log has definitions of its
+    /// own. The plain queues that clients have used while it waited to join do not count.
     pub(super) fn note_own_definitions(&mut self, cx: &mut Context) {
-        let Some(cluster) = &cx.network.cluster else {
+        // The nodes of a database share their definitions without meeting.
+        let is_node_of_database = cx.network.shares_database
+            && (!self.join.is_first_run || self.known.values().any(|peer| peer.cluster.is_some()));
+        if cx.catalog.state().log_id() != 0 || cx.mode() == Mode::Upgrading || is_node_of_database {
             return;
-        };
-        let is_new = if cx.network.shares_database {
-            // The nodes of a database share their definitions without meeting.
-            self.join.is_first_run && self.known.values().all(|peer| peer.cluster.is_none())
+        }
+
+        let has_waited = self.facts.has(facts::NEW);
+        let has_definitions = own_definitions::collect(cx)
+            .iter()
+            .filter(|(key, _)| key.kind != Kind::User || !key.name.starts_with(':'))
+            .any(|(key, value)| !has_waited || !own_definitions::is_plain(key, value));
+        let fact = if has_definitions {
+            facts::ALONE
         } else {
-            !self.has_met(cluster)
+            facts::NEW
         };
-
-        let has_users = cx.network.shares_users
-            && cx.access.users().is_some_and(|users| {
-                users
-                    .iter()
-                    .any(|(_, user)| user.id != StoredUsers::FIRST_ADMIN_ID)
-            });
-        if is_new && (has_users || cx.catalog.has_deliberate_definitions()) {
-            self.facts.insert(cx, facts::ALONE);
-        }
-        self.update_admission(cx);
+        self.facts.insert(cx, fact);
     }
 
-    /// Records whether this broker has served alone, and keeps its catalog apart while it is an
-    /// applicant.
-    pub(super) fn update_admission(&mut self, cx: &mut Context) {
-        let network = cx.network.clone();
-        if let Some(cluster) = &network.cluster {
-            if network.shares_database {
-                if network.other_nodes.is_empty() {
-                    self.facts.remove(cx, facts::ALONE);
-                }
-            } else if self.is_routing() && !self.has_met(cluster) {
-                self.facts.insert(cx, facts::ALONE);
-            }
-        }
-
-        let is_applicant = self.is_applicant(cx);
-        cx.catalog.set_apart(is_applicant);
-        if !is_applicant {
-            self.join_conflicts.clear();
-        }
-    }
-
-    fn is_applicant(&self, cx: &Context) -> bool {
+    /// Returns whether this broker has served alone, and its settings name a cluster to join.
+    pub(super) fn is_applicant(&self, cx: &Context) -> bool {
         let Some(cluster) = &cx.network.cluster else {
             return false;
         };
         self.facts.has(facts::ALONE) && (cx.network.shares_database || !self.is_first_seed(cluster))
     }
 
-    /// Returns whether the peer may be welcomed only after a comparison.
-    pub(super) fn must_compare(&self, cx: &Context, connection: &Connection) -> bool {
-        let Some(node) = connection.opened.member else {
-            return false;
+    pub(super) fn on_join_frame(
+        &mut self,
+        cx: &mut Context,
+        session: SessionRef,
+        payload: &[u8],
+    ) -> Result<(), Stall> {
+        let Some(connection) = self.connections.get_mut(&session) else {
+            return Ok(());
         };
-        let can_compare = connection
-            .hello
+        let frame = JoinFrame::decode(payload)
+            .map_err(|_| protocol_error("received a malformed handshake frame"))?;
+        let sent = self
+            .admission
+            .applicant
+            .sent
+            .as_mut()
+            .filter(|sent| sent.session == session);
+
+        match (frame, sent) {
+            (JoinFrame::Summary(summary), _) => connection.summary = Some(summary),
+            // The applicant has entered the log by way of another connection.
+            _ if connection.stage != Stage::Comparing => {}
+            (JoinFrame::Offers(offers), _) => connection.application.offers.extend(offers),
+            (JoinFrame::Apply { is_restored }, _) => {
+                connection.application.is_restored = is_restored;
+                connection.application.awaits_judgment = true;
+            }
+            (JoinFrame::Admitted, Some(sent)) => sent.is_admitted = true,
+            (JoinFrame::Conflicts(conflicts), Some(_)) => {
+                return Err(self.stay_out(cx, session, conflicts));
+            }
+            (JoinFrame::Admitted | JoinFrame::Conflicts(_), None) => {}
+        }
+        Ok(())
+    }
+
+    /// Offers this broker's definitions to a member, and enters its log once it has taken them in.
+    pub(super) fn apply(
+        &mut self,
+        cx: &mut Context,
+        session: SessionRef,
+        member: BrokerId,
+        log: LogId,
+    ) {
+        let applicant = &mut self.admission.applicant;
+        applicant
+            .sent
+            .take_if(|sent| !self.connections.contains_key(&sent.session));
+        if applicant
+            .sent
             .as_ref()
-            .is_some_and(|hello| hello.version >= COMPARISON_VERSION);
-        // A peer from a cluster that was merely renamed already shares this broker's catalog.
-        let is_former_peer = self
-            .known
-            .get(&node)
-            .is_some_and(|peer| peer.cluster.is_some());
-        self.is_applicant(cx) && can_compare && !is_former_peer && !connection.comparison.has_passed
-    }
-
-    pub(super) fn begin_comparison(&mut self, cx: &mut Context, session: SessionRef) {
-        if let Some(connection) = self.connections.get_mut(&session) {
-            connection.comparison.to_ask = Some(0);
-        }
-        self.send_comparison_frames(cx, session);
-    }
-
-    /// Sends a pending request for a page of the catalog, and answers the peer's. Both wait until
-    /// this broker's users are in its catalog.
-    pub(super) fn send_comparison_frames(&mut self, cx: &mut Context, session: SessionRef) {
-        let must_wait = self
-            .connections
-            .get(&session)
-            .is_some_and(|connection| connection.comparison.to_answer.is_some())
-            && self.is_catching_up(cx);
-        let Some(connection) = self.connections.get_mut(&session) else {
-            return;
-        };
-        if !cx.catalog.was_in_force() {
+            .is_some_and(|sent| sent.session != session || !sent.is_admitted)
+        {
             return;
         }
 
-        if let Some(after) = connection.comparison.to_ask.take() {
-            send(cx, session, Control::Compare { after });
+        // Clients may have changed a definition since the last offers, which are then repeated.
+        let offers = applicant.offers(cx);
+        let digest = stable_hash(&offers.encode());
+        if applicant
+            .sent
+            .as_ref()
+            .is_none_or(|sent| sent.digest != digest || sent.log != log)
+        {
+            applicant.sent = Some(SentApplication {
+                session,
+                log,
+                digest,
+                is_admitted: false,
+            });
+            send_offers(cx, session, offers);
+            let is_restored = self.was_restored();
+            return JoinFrame::Apply { is_restored }.send(cx, session);
         }
 
-        if must_wait {
-            return;
-        }
-        let Some(after) = connection.comparison.to_answer.take() else {
-            return;
-        };
-        let answer = if self.is_new_node(cx) {
-            Control::NothingToCompare
+        applicant.reset();
+        if cx.network.shares_database {
+            self.facts.remove(cx, facts::ALONE);
+            cx.open_log(self.facts.has(facts::STALE_LOG));
         } else {
-            let Page {
-                definitions,
-                through,
-                is_last,
-            } = cx.catalog.page(after, &|_, _| false);
-            Control::Definitions {
-                definitions,
-                through,
-                is_last,
-            }
-        };
-        send(cx, session, answer);
+            self.founding.follow(cx, log, member);
+        }
+        own_definitions::claim_exclusive_queues(cx);
+        self.wake();
     }
 
-    /// Returns whether this node is still reading another node's catalog. Until then its own is
-    /// incomplete, and an applicant could miss a conflict.
-    fn is_catching_up(&self, cx: &Context) -> bool {
-        let is_unread =
-            |node: &Connection| node.is_accepted() && !node.is_caught_up && !node.is_legacy();
-        let mut nodes = self
-            .connections
-            .values()
-            .filter(|connection| connection.is_node());
-        !cx.members.is_complete && nodes.any(is_unread)
-    }
-
-    /// Returns whether this node has yet to join, and brings no definitions of its own.
-    fn is_new_node(&self, cx: &Context) -> bool {
-        let is_joining = |cluster| !self.has_met(cluster) && !self.is_first_seed(cluster);
-        !self.facts.has(facts::ALONE) && cx.network.cluster.as_ref().is_some_and(is_joining)
-    }
-
-    /// Takes in a page of the peer's catalog. After the last page, welcomes the peer or fails with
-    /// the conflicts.
-    pub(super) fn on_definitions(
+    /// Records the conflicts that a member has found, and returns the reason for closing.
+    fn stay_out(
         &mut self,
         cx: &mut Context,
         session: SessionRef,
-        page: Page,
-    ) -> Result<(), Stall> {
-        let is_applicant = self.is_applicant(cx);
-        let Some(Connection { comparison, .. }) = self.connections.get_mut(&session) else {
-            return Ok(());
-        };
-        // Another node may have accepted this broker meanwhile.
-        if !is_applicant {
-            return self.welcome(cx, session);
+        conflicts: Vec<Conflict>,
+    ) -> Stall {
+        // Without a log of its own, the broker could neither serve nor change what conflicts.
+        if cx.catalog.state().log_id() == 0 || cx.network.shares_database {
+            cx.set_mode(Mode::Alone);
         }
 
-        comparison.overlap.extend(cx, page.definitions);
-        if !page.is_last {
-            comparison.to_ask = Some(page.through);
-            return Ok(());
+        let connection = &self.connections[&session];
+        let dispute = &mut self.admission.applicant.dispute;
+        if let Some(member) = connection.opened.member {
+            dispute.others.insert(member, connection.node());
         }
-
-        let conflicts = comparison.overlap.conflicts(cx);
-        if conflicts.is_empty() {
-            comparison.has_passed = true;
-            return self.welcome(cx, session);
-        }
-
-        if conflicts != self.join_conflicts {
-            for conflict in conflicts.iter().take(MAX_LOGGED) {
+        if conflicts != dispute.conflicts {
+            for conflict in &conflicts {
                 cx.outbox
-                    .warn(format!("cannot join the cluster: {conflict}"));
+                    .warn(format!("cannot join the cluster: {}", conflict.describe()));
             }
-            self.join_conflicts = conflicts;
+            dispute.conflicts = conflicts;
         }
-        Err(self.refusal_for_conflicts())
+        dispute.refusal()
     }
 
-    /// Handles a peer that is new itself and has nothing to compare. It is refused while this
-    /// broker has conflicts, because it would copy the conflicting definitions and carry them into
-    /// the cluster.
-    pub(super) fn on_new_node(
-        &mut self,
-        cx: &mut Context,
-        session: SessionRef,
-    ) -> Result<(), Stall> {
-        if !self.join_conflicts.is_empty() {
-            return Err(self.refusal_for_conflicts());
-        }
-        if let Some(connection) = self.connections.get_mut(&session) {
-            connection.comparison.has_passed = true;
-        }
-        self.welcome(cx, session)
-    }
-
-    /// Prepares the catalog for the merge, when this broker and another node have welcomed each
-    /// other.
-    pub(super) fn admit(&mut self, cx: &mut Context, session: SessionRef, node: BrokerId) {
+    /// Answers a complete application with its conflicts, or proposes its definitions.
+    pub(super) fn judge_application(&mut self, cx: &mut Context, session: SessionRef) {
         let Some(connection) = self.connections.get_mut(&session) else {
             return;
         };
-        let overlap = std::mem::take(&mut connection.comparison.overlap);
-        if self.facts.has(facts::ALONE) {
-            overlap.reconcile(cx, node);
+        let Some(node) = connection.opened.member else {
+            return;
+        };
+        if !connection.application.awaits_judgment || !cx.is_current() {
+            return;
         }
 
-        self.facts.remove(cx, facts::ALONE);
-        self.join_conflicts.clear();
-        cx.catalog.set_apart(false);
-    }
+        let name = connection.node();
+        let application = &mut connection.application;
+        application.awaits_judgment = false;
+        let contribution = contribution(cx, node, &name, application.is_restored);
 
-    fn refusal_for_conflicts(&self) -> Stall {
-        let conflicts = &self.join_conflicts;
-        let mut list = conflicts[..conflicts.len().min(MAX_NAMED)].join("; ");
-        if conflicts.len() > MAX_NAMED {
-            list += &format!("; and {} more in its log", conflicts.len() - MAX_NAMED);
+        let refused = &mut self.admission.refused;
+        refused.retain(|_, dispute| dispute.is_recent(cx));
+        let dispute = refused.entry(node).or_default();
+        match differences::compare(cx, &application.offers, contribution, &dispute.conceded) {
+            // This needs no majority, which may depend on the applicant itself.
+            Ok(command) if command.operations.is_empty() => self.admit(cx, session),
+            Ok(command) => self
+                .proposals
+                .propose(cx, command, Purpose::Admission(session)),
+            Err(mut conflicts) => {
+                application.offers.clear();
+                conflicts.truncate(MAX_CONFLICTS);
+                dispute.others.insert(node, name);
+                dispute.conflicts.clone_from(&conflicts);
+                dispute.compared_ms = cx.now.mono_ms();
+                JoinFrame::Conflicts(conflicts).send(cx, session);
+            }
         }
-        Stall::new(
-            CONFLICT,
-            format!(
-                "the joining broker stays out until these are changed or removed on it: {list}"
-            ),
-        )
     }
 
-    pub(super) fn conflict_alarm(&self) -> Option<Alarm> {
-        (!self.join_conflicts.is_empty()).then(|| Alarm {
-            code: CONFLICT,
-            text: self.refusal_for_conflicts().text,
-        })
+    pub(super) fn on_admission_decided(
+        &mut self,
+        cx: &mut Context,
+        session: SessionRef,
+        decision: Decision,
+    ) {
+        let Some(connection) = self.connections.get_mut(&session) else {
+            return;
+        };
+        match decision {
+            Decision::Acknowledged { .. } => self.admit(cx, session),
+            Decision::Rejected(_) => connection.application.awaits_judgment = true,
+            Decision::Unavailable(why) => {
+                self.close(cx, session, Stall::new("connection-lost", why.to_string()))
+            }
+        }
+    }
+
+    fn admit(&mut self, cx: &mut Context, session: SessionRef) {
+        if let Some(connection) = self.connections.get_mut(&session)
+            && let Some(node) = connection.opened.member
+        {
+            connection.application = ReceivedApplication::default();
+            self.admission.refused.remove(&node);
+            JoinFrame::Admitted.send(cx, session);
+        }
     }
 }

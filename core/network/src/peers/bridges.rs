@@ -1,19 +1,26 @@
 //! The definitions of bridges: those of the configuration, those that operators added, and which
 //! are stopped.
 
-use super::records::encode_bridge;
+use super::dials::{DialKey, Dials};
+use super::records::{KnownPeer, encode_bridge};
 use packhorse_engine::context::Context;
 use packhorse_engine::mail::{Body, LanesMail};
-use packhorse_engine::options::{Bridge, BridgeDirection, BridgeMode};
+use packhorse_engine::options::{Bridge, BridgeDirection, BridgeMode, BridgeProtocol};
 use packhorse_lane::wire::{Terms, Wire};
-use packhorse_model::{Pattern, QueueName, SortedMap};
+use packhorse_model::{BrokerId, Pattern, QueueName, SortedMap};
 use packhorse_store::MetaKind;
+
+/// How long topic messages wait for the first connection of a bridge.
+const FIRST_CONNECTION_MS: u64 = 600_000;
 
 #[derive(Debug, Default)]
 pub(super) struct Bridges {
     stored: SortedMap<String, Bridge>,
     /// Overrides of `Bridge::enabled`, for the bridges that an operator has started or stopped.
     switched: SortedMap<String, bool>,
+    /// Until when topic messages wait for each bridge's first connection, in monotonic
+    /// milliseconds.
+    awaited_until_ms: SortedMap<String, u64>,
 }
 
 impl Bridges {
@@ -39,6 +46,47 @@ impl Bridges {
 
     pub(super) fn get<'a>(&'a self, cx: &'a Context, name: &str) -> Option<&'a Bridge> {
         configured(cx, name).or_else(|| self.stored.get(name))
+    }
+
+    /// Returns the terms of the bridges for whose first connection topic messages wait, and when
+    /// the first of these waits ends.
+    pub(super) fn awaited(
+        &mut self,
+        cx: &Context,
+        known: &SortedMap<BrokerId, KnownPeer>,
+        dials: &Dials,
+    ) -> (Vec<Terms>, Option<u64>) {
+        let now_ms = cx.now.mono_ms();
+        let mut bridges = self.all(cx);
+        bridges.retain(|name, bridge| {
+            let found = dials
+                .get(&DialKey::Bridge(name.clone()))
+                .and_then(|dial| dial.peer.as_ref());
+            let protocol = found.map_or(bridge.protocol, |(_, protocol)| *protocol);
+            bridge.enabled
+                && bridge.direction != BridgeDirection::Pull
+                && protocol != BridgeProtocol::Amqp
+        });
+        self.awaited_until_ms
+            .retain(|name, _| bridges.contains_key(name));
+
+        let mut awaited = Vec::new();
+        for (name, bridge) in bridges {
+            let until_ms = self.awaited_until_ms.entry(name).or_insert_with(|| {
+                let has_connected = known.values().any(|peer| peer.is_behind(&bridge.name));
+                if has_connected {
+                    now_ms
+                } else {
+                    now_ms + FIRST_CONNECTION_MS
+                }
+            });
+            if now_ms < *until_ms {
+                awaited.push(terms(&bridge));
+            }
+        }
+
+        let deadlines = self.awaited_until_ms.values().copied();
+        (awaited, deadlines.filter(|at_ms| now_ms < *at_ms).min())
     }
 
     pub(super) fn len(&self) -> usize {

@@ -29,12 +29,14 @@ impl Peers {
         self.wake();
 
         match event {
-            ServiceEvent::Started => {
-                self.import_bridges(cx);
-                self.note_own_definitions(cx);
-            }
+            ServiceEvent::Decided { token, result } => self.on_decided(cx, token, result),
             ServiceEvent::Defined(Kind::Node, name) => self.on_node_defined(cx, &name),
-            ServiceEvent::Defined(..) | ServiceEvent::MembersChanged(_) => {}
+            ServiceEvent::Started
+            | ServiceEvent::Defined(..)
+            | ServiceEvent::MembersChanged(_)
+            | ServiceEvent::LogChanged
+            | ServiceEvent::CurrencyChanged
+            | ServiceEvent::ClaimsLost => {}
             ServiceEvent::Timer(_) => self.begin_survey(cx, Subject::Departure),
 
             ServiceEvent::Request(caller, payload) => match Request::decode(&payload) {

@@ -1,18 +1,21 @@
 //! Operators' commands about bridges and the cluster.
 
 use super::connection::Stage;
+use super::founding::Abandoning;
 use super::handshake::MAX_PEERS;
+use super::proposals::{Purpose, takes_commands};
 use super::readiness::Waiter;
 use super::records::KnownPeer;
 use super::{DialKey, Peers, bridges, facts, hex, placement};
-use packhorse_catalog::{Change, Kind};
+use packhorse_catalog::{Command, Mode, Unavailable};
 use packhorse_engine::command::{
     NetworkCommand, NetworkReply, Refusal, Reply, Stall, conflict, invalid, missing,
 };
 use packhorse_engine::context::Context;
+use packhorse_engine::error::Error;
 use packhorse_engine::mail::{
-    AbandonCause, Abandonment, Body, BridgeRemoval, CommandStep, Due, LanesMail, LinksMail,
-    REGISTRY, Subject, parse_hex,
+    AbandonCause, Abandonment, Body, BridgeRemoval, ClusterMail, CommandStep, Due, LanesMail,
+    LinksMail, REGISTRY, Subject, parse_hex,
 };
 use packhorse_engine::options::{Bridge, NetworkOptions};
 use packhorse_lane::wire::Wire;
@@ -34,11 +37,6 @@ impl Peers {
         id: u64,
         command: NetworkCommand,
     ) -> Result<(), Refusal> {
-        // Reports do not wait for the store, so that they work while it is stuck.
-        let is_change = matches!(
-            command,
-            NetworkCommand::BridgePut(_) | NetworkCommand::BridgeEnable { .. }
-        );
         let subject = match command {
             NetworkCommand::Configure(options) => return self.configure(cx, id, *options),
             NetworkCommand::BridgeRemove(name) => {
@@ -53,7 +51,25 @@ impl Peers {
                 cx.outbox.post(Body::Lanes(LanesMail::DiscardStranded(id)));
                 return Ok(());
             }
-            NetworkCommand::AbandonPeer(name) => return self.abandon_named(cx, id, &name),
+            NetworkCommand::AbandonPeer(name) => {
+                let force = false;
+                return self.abandon_named(cx, id, &name, force);
+            }
+            NetworkCommand::ForceAbandonPeer(name) => {
+                let force = true;
+                return self.abandon_named(cx, id, &name, force);
+            }
+            NetworkCommand::ResolveConflicts { from, name } if cx.mode() == Mode::Upgrading => {
+                cx.outbox
+                    .post(ClusterMail::Resolve { id, from, name }.into());
+                return Ok(());
+            }
+            NetworkCommand::ResolveConflicts { from, name } => {
+                self.admission.resolve(cx, &from, name.as_deref())?;
+                self.dials.retry_now();
+                cx.outbox.post(ClusterMail::Report(id).into());
+                return Ok(());
+            }
             NetworkCommand::Forwarded(request) => {
                 cx.outbox
                     .post(Body::Links(LinksMail::Forwarded { id, request }));
@@ -79,14 +95,12 @@ impl Peers {
             NetworkCommand::BridgeList => Subject::LocalBridges,
             NetworkCommand::ClusterBridges => Subject::Bridges,
             NetworkCommand::BridgeGet(name) => Subject::Bridge { name, new: false },
-            NetworkCommand::BridgePut(bridge) => self.put_bridge(cx, *bridge)?,
+            NetworkCommand::BridgePut(bridge) => return self.put_bridge(cx, id, bridge),
             NetworkCommand::BridgeEnable { name, enabled } => {
-                self.switch_bridge(cx, name, enabled)?
+                return self.switch_bridge(cx, id, name, enabled);
             }
             NetworkCommand::LaneList(filter) => Subject::Lanes(filter),
-            NetworkCommand::Catalog
-            | NetworkCommand::Management(_)
-            | NetworkCommand::ResolveConflicts { .. } => {
+            NetworkCommand::Catalog | NetworkCommand::Management(_) => {
                 unreachable!("`Executor` runs it")
             }
             NetworkCommand::ClusterStatus => Subject::Cluster,
@@ -94,38 +108,80 @@ impl Peers {
             _ => unreachable!("every NetworkCommand has an arm"),
         };
 
-        // The remaining commands reply with a report, for which all shards are surveyed.
+        // The remaining commands reply with a report, for which all shards are surveyed. It does
+        // not wait for the store, so that it works while that is stuck.
         self.update(cx);
-        let survey = Body::Lanes(LanesMail::Survey(Box::new(self.survey(cx, id, subject))));
-        if is_change {
-            cx.when_defined(Due::mail(REGISTRY, survey));
-        } else {
-            cx.outbox.post(survey);
-        }
+        let survey = self.survey(cx, id, subject);
+        cx.outbox
+            .post(Body::Lanes(LanesMail::Survey(Box::new(survey))));
         Ok(())
     }
 
     fn switch_bridge(
         &mut self,
         cx: &mut Context,
+        id: u64,
         name: String,
         enabled: bool,
-    ) -> Result<Subject, Refusal> {
+    ) -> Result<(), Refusal> {
         if !self.has_bridge(cx, &name) {
             return Err(no_bridge(&name));
         }
 
+        let is_new = false;
+        let command = NetworkCommand::BridgeEnable {
+            name: name.clone(),
+            enabled,
+        };
         if self.shares_bridges() && bridges::configured(cx, &name).is_none() {
-            placement::switch(cx, &name, enabled);
+            let change = placement::switch(cx, &name, enabled);
+            self.proposals.propose(
+                cx,
+                change,
+                Purpose::Bridge {
+                    id,
+                    command,
+                    is_new,
+                },
+            );
         } else {
             self.bridges.switch(cx, &name, enabled);
+            self.on_bridge_changed(cx, id, command, is_new);
         }
-        self.set_started(cx, &name, enabled);
-        self.dials.retry_now();
+        Ok(())
+    }
 
-        let action = if enabled { "started" } else { "stopped" };
-        cx.outbox.info(format!("bridge \"{name}\" {action}"));
-        Ok(Subject::Bridge { name, new: false })
+    /// Completes a command that has added, replaced, started or stopped a bridge.
+    pub(super) fn on_bridge_changed(
+        &mut self,
+        cx: &mut Context,
+        id: u64,
+        command: NetworkCommand,
+        is_new: bool,
+    ) {
+        let name = match command {
+            NetworkCommand::BridgePut(bridge) => {
+                let action = if is_new { "added" } else { "replaced" };
+                cx.outbox.info(format!(
+                    "bridge \"{}\" to {} {action}",
+                    bridge.name, bridge.peer
+                ));
+                self.set_started(cx, &bridge.name, true);
+                bridge.name
+            }
+            NetworkCommand::BridgeEnable { name, enabled } => {
+                let action = if enabled { "started" } else { "stopped" };
+                cx.outbox.info(format!("bridge \"{name}\" {action}"));
+                self.set_started(cx, &name, enabled);
+                self.dials.retry_now();
+                name
+            }
+            _ => unreachable!("no other command changes a bridge"),
+        };
+
+        self.update(cx);
+        let survey = self.survey(cx, id, Subject::Bridge { name, new: is_new });
+        cx.send_when_durable(REGISTRY, Body::Lanes(LanesMail::Survey(Box::new(survey))));
     }
 
     fn configure(
@@ -163,33 +219,42 @@ impl Peers {
         Ok(())
     }
 
-    fn put_bridge(&mut self, cx: &mut Context, bridge: Bridge) -> Result<Subject, Refusal> {
+    fn put_bridge(
+        &mut self,
+        cx: &mut Context,
+        id: u64,
+        bridge: Box<Bridge>,
+    ) -> Result<(), Refusal> {
         bridge
             .check()
             .map_err(|error| invalid("invalid-bridge", error.to_string()))?;
         check_not_configured(cx, &bridge.name)?;
 
-        let name = bridge.name.clone();
-        let new = !self.has_bridge(cx, &name);
-        if new && self.bridges.len().max(placement::list(cx, None).len()) >= MAX_PEERS {
+        let is_new = !self.has_bridge(cx, &bridge.name);
+        if is_new && self.bridges.len().max(placement::list(cx, None).len()) >= MAX_PEERS {
             return Err(conflict(
                 "bridge-limit",
                 format!("a broker has at most {MAX_PEERS} bridges; remove one first"),
             ));
         }
 
-        cx.outbox.info(format!(
-            "bridge \"{name}\" to {} {}",
-            bridge.peer,
-            if new { "added" } else { "replaced" }
-        ));
-        self.set_started(cx, &name, true);
+        let command = NetworkCommand::BridgePut(bridge.clone());
         if self.shares_bridges() {
-            placement::put(cx, bridge);
+            let change = placement::put(cx, *bridge);
+            self.proposals.propose(
+                cx,
+                change,
+                Purpose::Bridge {
+                    id,
+                    command,
+                    is_new,
+                },
+            );
         } else {
-            self.bridges.put(cx, bridge);
+            self.bridges.put(cx, *bridge);
+            self.on_bridge_changed(cx, id, command, is_new);
         }
-        Ok(Subject::Bridge { name, new })
+        Ok(())
     }
 
     /// Begins the removal of a bridge by asking the lanes to release it. Without `force`, they
@@ -206,14 +271,20 @@ impl Peers {
         }
         check_not_configured(cx, &name)?;
 
-        let is_peer = |peer: &KnownPeer| match &peer.bridge {
-            Some((bridge, is_local)) => *is_local && bridge.as_str() == name,
-            None => false,
-        };
+        // The lanes release the bridge before the log decides, and cannot take that back.
+        if self.shares_bridges() && !takes_commands(cx) {
+            let why = if cx.mode() == Mode::Upgrading {
+                Unavailable::Upgrading
+            } else {
+                Unavailable::NotSent
+            };
+            return Err(Error::from(why).into());
+        }
+
         let peers = self
             .known
             .iter()
-            .filter(|(_, peer)| is_peer(peer))
+            .filter(|(_, peer)| peer.is_behind(&name))
             .map(|(id, _)| *id)
             .collect();
         cx.outbox.post(Body::Lanes(LanesMail::RemoveBridge(Box::new(
@@ -234,8 +305,6 @@ impl Peers {
         removal: &BridgeRemoval,
         discarded: u64,
     ) {
-        self.bridges.remove(cx, &removal.name);
-        placement::remove(cx, &removal.name);
         self.set_started(cx, &removal.name, false);
         cx.outbox
             .info(format!("bridge \"{}\" removed", removal.name));
@@ -245,7 +314,15 @@ impl Peers {
         } else {
             NetworkReply::Done
         };
-        reply_when_replicated(cx, removal.id, reply);
+        let id = removal.id;
+        if self.shares_bridges() {
+            let command = placement::remove(cx, &removal.name);
+            self.proposals
+                .register(cx, command, Purpose::BridgeRemoval { id, reply });
+        } else {
+            self.bridges.remove(cx, &removal.name);
+            reply_when_durable(cx, id, reply);
+        }
     }
 
     fn drain(&mut self, cx: &mut Context, draining: bool) -> Result<Subject, Refusal> {
@@ -281,11 +358,52 @@ impl Peers {
             .send_to_all(|| Body::Lanes(LanesMail::Draining(draining)));
     }
 
-    /// Abandons the peer with this node name, bridge name or broker id.
+    /// Abandons the peer with this name. If it is a member that is not connected, it first leaves
+    /// the log, or the log is replaced by one without it.
+    fn abandon_named(
+        &mut self,
+        cx: &mut Context,
+        id: u64,
+        name: &str,
+        force: bool,
+    ) -> Result<(), Refusal> {
+        let node = self.find_abandonable(cx, name)?;
+        let state = cx.catalog.state();
+        if !state.is_member(node) || facts::is_reachable(cx, node) {
+            self.abandon(cx, node, AbandonCause::Command(Some(id)));
+            return Ok(());
+        }
+
+        // Of two voters, neither can change the log without the other.
+        let status = cx.log.status();
+        let needs_its_vote =
+            !status.has_majority || (status.voters.len() == 2 && status.voters.contains(&node));
+        let is_survivor = state.members().count() == 2 && cx.is_current();
+
+        let abandoning = Abandoning { id, node };
+        if cx.mode() != Mode::Log || cx.network.shares_database || !needs_its_vote {
+            let command = abandoning.add_to(cx, Command::new());
+            self.proposals
+                .propose(cx, command, Purpose::Abandon(abandoning));
+        } else if force || is_survivor {
+            self.refound_without(cx, abandoning)?;
+        } else if self.restored.contains(&node) {
+            // The node runs, and helps to regain the majority once it is accepted.
+            self.abandon(cx, node, AbandonCause::Command(Some(id)));
+        } else {
+            let detail = "this node reaches no majority of its cluster, which may go on without it; start more nodes, \
+                          or make sure that all unreachable ones are stopped and repeat the command with --force \
+                          (force=true)";
+            return Err(conflict("no-majority", detail.into()));
+        }
+        Ok(())
+    }
+
+    /// Finds the peer with this node name, bridge name or broker id.
     ///
     /// A name may match several peers, such as a lost node and its replacement. Connected peers are
     /// skipped unless their lanes are in conflict, and exactly one peer must remain.
-    fn abandon_named(&mut self, cx: &mut Context, id: u64, name: &str) -> Result<(), Refusal> {
+    fn find_abandonable(&self, cx: &Context, name: &str) -> Result<BrokerId, Refusal> {
         let by_id = parse_hex(name);
         let by_bridge = self
             .dials
@@ -301,6 +419,13 @@ impl Peers {
             .filter(is_named)
             .map(|(id, _)| *id)
             .collect();
+        // A member may have been lost before this node ever met it.
+        for (node, member) in cx.catalog.state().members() {
+            let is_other = node != cx.storage.broker_id() && !peers.contains(&node);
+            if is_other && (member == name || by_id == Some(node)) {
+                peers.push(node);
+            }
+        }
         if peers.is_empty() {
             let detail = format!(
                 "no peer {name:?} has connected; give a node name, bridge name or broker id"
@@ -330,8 +455,7 @@ impl Peers {
             );
             return Err(conflict("peer-ambiguous", detail));
         };
-        self.abandon(cx, peer, AbandonCause::Command(Some(id)));
-        Ok(())
+        Ok(peer)
     }
 
     /// Closes the connections to a peer, and makes all shards forget their lanes to it. A session
@@ -383,9 +507,6 @@ impl Peers {
         if let Some(known) = self.known.remove(&done.peer) {
             cx.storage
                 .set_meta(MetaKind::Peer, done.peer.encode(), None);
-            if known.cluster.is_some() && is_by_operator {
-                cx.define(Kind::Node, &hex(done.peer), None, Change::Explicit);
-            }
             cx.outbox.info(format!(
                 "peer \"{}\" {}",
                 known.node,

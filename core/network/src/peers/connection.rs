@@ -1,10 +1,11 @@
 //! What the registry knows about one connection to another broker.
 
-use super::admission::Comparison;
+use super::admission::ReceivedApplication;
 use super::dials::DialKey;
+use super::frames::LogSummary;
 use packhorse_engine::mail::{Label, Opened, Session};
 use packhorse_lane::wire::{
-    CATALOG_VERSION, Hello, Member, STANDING_VERSION, Standing, TOPICS_VERSION, Terms,
+    Hello, LOG_VERSION, Member, STANDING_VERSION, Standing, TOPICS_VERSION, Terms,
 };
 use packhorse_model::BrokerId;
 use std::sync::Arc;
@@ -16,7 +17,7 @@ pub(super) enum Stage {
     AwaitingToken,
     /// Another incarnation of the peer is connected, and has been pinged.
     Contested,
-    /// This broker reads the peer's definitions before it joins.
+    /// The peer is a verified node, which is welcomed once both are in the same log.
     Comparing,
     /// This broker has sent `Welcome` with the given token.
     Welcomed(u64),
@@ -59,7 +60,10 @@ pub(super) struct Connection {
     pub(super) terms: Option<Terms>,
     pub(super) hello: Option<Box<Hello>>,
     pub(super) peer_token: Option<u64>,
-    pub(super) comparison: Comparison,
+    /// What the node has last said about its log.
+    pub(super) summary: Option<LogSummary>,
+    pub(super) sent_summary: Option<LogSummary>,
+    pub(super) application: ReceivedApplication,
 }
 
 impl Connection {
@@ -86,17 +90,29 @@ impl Connection {
         Some(self.opened.principal.user().map_or("", |user| user))
     }
 
-    /// Returns whether the peer's version has no catalog.
-    pub(super) fn is_legacy(&self) -> bool {
-        self.hello
-            .as_ref()
-            .is_none_or(|hello| hello.version < CATALOG_VERSION)
+    /// Returns the peer's version of the lane protocol, or 0 before its hello.
+    pub(super) fn version(&self) -> u16 {
+        self.hello.as_ref().map_or(0, |hello| hello.version)
+    }
+
+    /// Returns whether the peer is a verified node whose release has a log.
+    pub(super) fn takes_summaries(&self) -> bool {
+        let is_verified = matches!(
+            self.stage,
+            Stage::Comparing | Stage::Welcomed(_) | Stage::AwaitingReady | Stage::Up
+        );
+        is_verified && self.is_node() && self.version() >= LOG_VERSION
+    }
+
+    /// Returns whether the peer is a node that has yet to say which log it has.
+    pub(super) fn awaits_summary(&self) -> bool {
+        self.is_node() && self.summary.is_none()
     }
 
     /// Returns how far the node has got in joining, once its subscriptions and definitions have
     /// arrived.
     pub(super) fn heard(&self) -> Option<Standing> {
-        if self.is_caught_up || self.is_legacy() {
+        if self.is_caught_up {
             self.standing
         } else {
             None
@@ -199,7 +215,7 @@ impl Connection {
             is_local,
         });
 
-        let lane_version = self.hello.as_ref().map_or(0, |hello| hello.version);
+        let lane_version = self.version();
         Arc::new(Session {
             id: self.opened.session,
             label,

@@ -10,11 +10,15 @@ use packhorse_store::MetaKind;
 
 /// This node was removed from its cluster. `shell/sql/src/other_nodes.rs` reads this key.
 pub(super) const REMOVED: &str = "removed";
-/// Another node has stored this node's removal, so this node no longer connects to announce it.
+/// The log has this node's removal and goes on without it, so this node no longer connects.
 pub(super) const FORGOTTEN: &str = "forgotten";
 /// The broker has served on its own, and no node has accepted it since. `shell/sql` reads this key
 /// too.
 pub(super) const ALONE: &str = "alone";
+/// The broker had no definitions when it first tried to join, and has not joined yet.
+pub(super) const NEW: &str = "new";
+/// The store was restored, and the local copy of the log has not been dropped since.
+pub(super) const STALE_LOG: &str = "stale-log";
 /// Another node has refused this data directory as a copy.
 pub(super) const COPY: &str = "copy";
 /// A short hash of the last secret that another node accepted.
@@ -87,8 +91,18 @@ pub(super) fn mark(prefix: &str, node: BrokerId) -> String {
     format!("{prefix}{}", hex(node))
 }
 
+/// Returns the name of the catalog record that says that a node of this name was abandoned.
+pub(super) fn abandoned(name: &str) -> String {
+    format!("abandoned:{name}")
+}
+
 pub(super) fn is_marked(cx: &Context, prefix: &str, node: BrokerId) -> bool {
     cx.catalog.value(Kind::Node, &mark(prefix, node)).is_some()
+}
+
+pub(super) fn is_reachable(cx: &Context, node: BrokerId) -> bool {
+    let member = cx.members.others.get(&node);
+    member.is_some_and(|member| member.path.is_some())
 }
 
 /// Returns the other nodes that can take over from a draining one.
@@ -97,7 +111,7 @@ pub(super) fn active_nodes(cx: &Context) -> impl Iterator<Item = BrokerId> {
         .members
         .others
         .iter()
-        .filter(|(_, member)| member.path.is_some() && !member.is_legacy);
+        .filter(|(_, member)| member.path.is_some());
     reachable
         .map(|(node, _)| *node)
         .filter(|node| !is_marked(cx, DRAINING_NODE, *node))

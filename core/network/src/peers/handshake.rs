@@ -9,8 +9,8 @@
 use super::connection::{Connection, Stage};
 use super::dials::DialKey;
 use super::records::KnownPeer;
-use super::{Peers, bridges, facts, hex};
-use packhorse_catalog::Page;
+use super::{Peers, bridges, facts, founding, hex, removal};
+use packhorse_catalog::Mode;
 use packhorse_engine::command::Stall;
 use packhorse_engine::context::Context;
 use packhorse_engine::io::Level;
@@ -19,7 +19,9 @@ use packhorse_engine::mail::{
     cluster_terms,
 };
 use packhorse_engine::options::{Bridge, BridgeProtocol};
-use packhorse_lane::wire::{Control, Frame, Hello, Terms, VERSION, Wire};
+use packhorse_lane::wire::{
+    CATALOG_VERSION, Control, Frame, Hello, LOG_VERSION, Terms, VERSION, Wire,
+};
 use packhorse_model::{BrokerId, Planted, Seed, planted};
 use packhorse_sasl::scram::hmac;
 use packhorse_store::MetaKind;
@@ -39,7 +41,7 @@ pub(super) fn send(cx: &mut Context, session: SessionRef, control: Control) {
     cx.send_when_durable(session.shard, session.frame(&Frame::Control(control)));
 }
 
-fn protocol_error(text: &str) -> Stall {
+pub(super) fn protocol_error(text: &str) -> Stall {
     Stall::new("protocol-error", text)
 }
 
@@ -56,6 +58,27 @@ pub(super) fn removed() -> Stall {
         "node-removed",
         "the node was removed from the cluster, and can join again only with an empty store",
     )
+}
+
+/// Refuses a node whose release cannot share this node's catalog.
+fn check_version(cx: &Context, connection: &Connection) -> Result<(), Stall> {
+    let oldest = if cx.mode() == Mode::Upgrading {
+        CATALOG_VERSION
+    } else {
+        LOG_VERSION
+    };
+    if connection.version() >= oldest {
+        return Ok(());
+    }
+
+    let text = format!(
+        "node \"{}\" runs an older release with lane protocol {}, and node \"{}\" needs at least {oldest}; upgrade \
+         the older node",
+        connection.node(),
+        connection.version(),
+        cx.config.broker_name
+    );
+    Err(Stall::new("node-outdated", text))
 }
 
 /// Enters a node's cluster and address in its record.
@@ -102,7 +125,9 @@ impl Peers {
             terms,
             hello: None,
             peer_token: None,
-            comparison: Default::default(),
+            summary: None,
+            sent_summary: None,
+            application: Default::default(),
         };
         self.connections.insert(session, connection);
 
@@ -200,26 +225,10 @@ impl Peers {
                 cx.outbox.post(ClusterMail::Frame(session, *frame).into());
                 Ok(())
             }
-            Control::Compare { after } if is_node && connection.hello.is_some() => {
-                connection.comparison.on_request(after);
-                Ok(())
+            Control::Joining(payload) if is_node && connection.hello.is_some() => {
+                self.on_join_frame(cx, session, &payload)
             }
-            Control::Definitions {
-                definitions,
-                through,
-                is_last,
-            } if connection.stage == Stage::Comparing => self.on_definitions(
-                cx,
-                session,
-                Page {
-                    definitions,
-                    through,
-                    is_last,
-                },
-            ),
-            Control::NothingToCompare if connection.stage == Stage::Comparing => {
-                self.on_new_node(cx, session)
-            }
+            Control::Compare { .. } if is_node => Err(founding::upgrade_in_progress()),
             Control::Ping => {
                 let pong = session.frame(&Frame::Control(Control::Pong));
                 cx.outbox.send(session.shard, pong);
@@ -383,20 +392,31 @@ impl Peers {
         }
     }
 
-    /// Verifies the peer and sends it this broker's token. A broker that is joining compares the
-    /// catalogs first.
-    pub(super) fn welcome(&mut self, cx: &mut Context, session: SessionRef) -> Result<(), Stall> {
+    /// Verifies the peer and welcomes it. Two nodes compare their logs first.
+    fn welcome(&mut self, cx: &mut Context, session: SessionRef) -> Result<(), Stall> {
+        let new = &self.connections[&session];
+        if !new.is_node() || new.version() < LOG_VERSION {
+            return self.send_welcome(cx, session);
+        }
+
+        self.verify(cx, new)?;
+        self.set_stage(
+            session,
+            Stage::Comparing,
+            Some(cx.now.mono_ms() + HANDSHAKE_MS),
+        );
+        self.wake();
+        Ok(())
+    }
+
+    /// Verifies the peer and sends it this broker's token.
+    pub(super) fn send_welcome(
+        &mut self,
+        cx: &mut Context,
+        session: SessionRef,
+    ) -> Result<(), Stall> {
         let new = &self.connections[&session];
         let known_token = self.verify(cx, new)?;
-        if self.must_compare(cx, new) {
-            self.set_stage(
-                session,
-                Stage::Comparing,
-                Some(cx.now.mono_ms() + HANDSHAKE_MS),
-            );
-            self.begin_comparison(cx, session);
-            return Ok(());
-        }
 
         let key = self
             .token_key
@@ -421,7 +441,8 @@ impl Peers {
             if let Some(stall) = self.apart_stall(cx) {
                 return Err(stall);
             }
-            if facts::is_marked(cx, facts::REMOVED_NODE, hello.broker) {
+            check_version(cx, connection)?;
+            if removal::is_complete(cx, hello.broker) {
                 return Err(removed());
             }
             if self.facts.has(facts::FORGOTTEN) {
@@ -509,10 +530,7 @@ impl Peers {
         }
 
         self.supersede(cx, session)?;
-        let is_node = accepted.label.bridge.is_none();
-        if is_node {
-            self.admit(cx, session, peer);
-        }
+        self.restored.remove(&peer);
         cx.storage
             .set_meta(MetaKind::Peer, peer.encode(), Some(known.encode()));
         self.known.insert(peer, known);
@@ -592,7 +610,8 @@ impl Peers {
                 node,
                 incarnation,
                 token: own_token ^ peer_token,
-                is_legacy: connection.is_legacy(),
+
+                version: connection.version().min(VERSION),
             };
             cx.outbox.post(ClusterMail::Up(session, up).into());
             if connection.node() == cx.config.broker_name {

@@ -7,6 +7,7 @@
 use super::connection::Stage;
 use super::dials::{Dial, DialKey};
 use super::{Peers, host_port};
+use packhorse_catalog::Mode;
 use packhorse_engine::command::{Alarm, Refusal, RefusalKind};
 use packhorse_engine::context::Context;
 use packhorse_engine::mail::{Body, ClusterMail, KnownNodes, LanesMail, REGISTRY, Routing};
@@ -67,7 +68,7 @@ impl JoinState {
 enum SeedState {
     /// The seed is this node's own address.
     Own,
-    /// The node there has sent its subscriptions and definitions.
+    /// The node there has said which log it has.
     Answered,
     Unreachable,
     /// A broker is there, but one side has refused the other.
@@ -87,6 +88,7 @@ impl Peers {
         let state = match &network.cluster {
             Some(cluster) => self.advance_join(cx, cluster),
             None => {
+                self.admission.applicant.reset();
                 self.join.settings = None;
                 JoinState::JOINED
             }
@@ -138,7 +140,7 @@ impl Peers {
                 .collect(),
             advertised: self.advertised_addresses(),
             is_connecting,
-            has_joined: self.join.state.routing == Routing::Open,
+            has_joined: self.check_joined(cx).is_ok(),
         });
         if self.reported != known {
             self.reported.clone_from(&known);
@@ -214,87 +216,78 @@ impl Peers {
 
     /// Decides whether a node that does not route topic messages yet may begin to.
     fn assess(&self, cx: &Context, cluster: &Cluster, has_joined: bool) -> JoinState {
-        use SeedState::{Answered, Own, Refused, Unreachable};
         let waited_ms = cx.now.mono_ms() - self.join.started_ms;
-        let seeds: Vec<_> = cluster
-            .seeds
-            .iter()
-            .map(|seed| self.seed_state(cluster, seed))
-            .collect();
-        let all_seeds_are = |states: &[SeedState]| seeds.iter().all(|seed| states.contains(seed));
 
-        // Nodes that all start for the first time form the cluster once each has heard from all.
-        let mut reported = self
-            .connections
-            .values()
-            .flat_map(|connection| &connection.members);
-        let all_are_new = all_seeds_are(&[Own, Answered])
-            && self
-                .standings()
-                .all(|standing| standing == Standing::SeedsAnswered)
-            && reported.all(|member| {
-                member.broker == cx.storage.broker_id() || self.has_heard(member.broker)
-            });
-
-        // The first seed founds the cluster, even if the other seeds are down.
-        let is_founder = seeds.first().is_none_or(|seed| *seed == Own)
-            && all_seeds_are(&[Own, Answered, Unreachable]);
         // A broker that stays out because of conflicts goes on serving its own subscriptions.
-        let serves_alone = is_founder || !self.join_conflicts.is_empty();
-        let has_joined_peer = self
-            .standings()
-            .any(|standing| standing == Standing::Joined);
-        if has_joined || serves_alone || all_are_new || has_joined_peer {
-            if waited_ms < WAIT_MS && self.awaits_subscriptions(cx, cluster) {
+        let is_member = cx.is_current() && cx.mode() != Mode::Single && !self.is_applicant(cx);
+        if has_joined || is_member || self.admission.stays_out() {
+            if waited_ms < WAIT_MS && self.awaits_subscriptions(cx, cluster, waited_ms) {
                 return JoinState::WAITING;
             }
             return JoinState::JOINED;
         }
 
         // The node cannot join yet. Topic messages wait for a while, and are then refused.
-        let wait_ms = if all_seeds_are(&[Own, Unreachable, Refused]) {
-            FAILED_WAIT_MS
-        } else {
-            WAIT_MS
-        };
+        use SeedState::{Own, Refused, Unreachable};
+        let has_failed = self.all_seeds_are(cluster, &[Own, Unreachable, Refused])
+            && !self.is_first_seed(cluster);
+        let wait_ms = if has_failed { FAILED_WAIT_MS } else { WAIT_MS };
         let was_refusing = waited_ms > 0 && self.join.state.routing == Routing::Refused;
         let routing = if waited_ms >= wait_ms || was_refusing {
             Routing::Refused
         } else {
             Routing::Deferred
         };
-        let standing = if all_seeds_are(&[Own, Answered]) {
-            Standing::SeedsAnswered
-        } else {
-            Standing::Searching
-        };
-        JoinState { routing, standing }
+        JoinState {
+            routing,
+            standing: Standing::Searching,
+        }
     }
 
-    /// Returns whether subscriptions may still arrive, from the local catalog or from a known node.
-    /// Nodes that share this one's database are not waited for.
-    fn awaits_subscriptions(&self, cx: &Context, cluster: &Cluster) -> bool {
-        let is_in_database = |node| {
-            cx.network
-                .other_nodes
-                .iter()
-                .any(|other| other.broker == node)
-        };
+    /// Returns whether subscriptions may still arrive, from the local catalog or from another node.
+    fn awaits_subscriptions(&self, cx: &Context, cluster: &Cluster, waited_ms: u64) -> bool {
         let is_relayed = |node| cx.members.awaiting_circuit().any(|other| other == node);
-        let is_awaited =
-            |node| !is_in_database(node) && (self.may_answer(node) || is_relayed(node));
+        let is_answering = self
+            .connections
+            .values()
+            .filter_map(|connection| connection.opened.member)
+            .any(|node| {
+                let is_member =
+                    self.known.contains_key(&node) || cx.catalog.state().is_member(node);
+                is_member && !self.has_heard(node)
+            });
 
-        !cx.catalog.was_in_force() || self.known_members(cluster).any(is_awaited)
+        // A database has the durable subscriptions, so a silent node gets less time there.
+        let awaits_dials = !cx.network.shares_database || waited_ms < FAILED_WAIT_MS;
+        let known = self
+            .known_members(cluster)
+            .filter(|node| !self.has_heard(*node));
+        let is_dialing = known
+            .filter_map(|node| self.known[&node].address.as_ref().map(host_port))
+            .chain(cluster.discovered.iter().cloned())
+            .any(|address| self.is_untried(address));
+
+        !cx.catalog.was_in_force()
+            || is_answering
+            || (awaits_dials && is_dialing)
+            || self.known_members(cluster).any(is_relayed)
     }
 
-    /// Returns whether this node has ever been accepted by another node of the cluster.
-    pub(super) fn has_met(&self, cluster: &Cluster) -> bool {
-        let has_joined = self
-            .join
-            .stored
-            .as_ref()
-            .is_some_and(|(name, joined)| *name == cluster.name && *joined);
-        has_joined || self.known_members(cluster).next().is_some()
+    fn all_seeds_are(&self, cluster: &Cluster, states: &[SeedState]) -> bool {
+        cluster
+            .seeds
+            .iter()
+            .all(|seed| states.contains(&self.seed_state(cluster, seed)))
+    }
+
+    pub(super) fn reaches_seeds(&self, cluster: &Cluster) -> bool {
+        self.all_seeds_are(cluster, &[SeedState::Own, SeedState::Answered])
+    }
+
+    /// Returns whether each seed has answered or is down.
+    pub(super) fn has_tried_seeds(&self, cluster: &Cluster) -> bool {
+        use SeedState::{Answered, Own, Unreachable};
+        self.all_seeds_are(cluster, &[Own, Answered, Unreachable])
     }
 
     /// Returns whether the settings make this node the one that others join.
@@ -303,11 +296,6 @@ impl Peers {
             .seeds
             .first()
             .is_none_or(|seed| self.seed_state(cluster, seed) == SeedState::Own)
-    }
-
-    /// Returns whether this node routes topic messages in its cluster.
-    pub(super) fn is_routing(&self) -> bool {
-        self.join.settings.is_some() && self.join.state.routing == Routing::Open
     }
 
     /// Returns how far each node that has answered has got in joining.
@@ -327,19 +315,11 @@ impl Peers {
         self.dials.get(&DialKey::Node(address))
     }
 
-    /// Returns whether a known node has not sent its subscriptions yet, and has not been found to
-    /// be down.
-    fn may_answer(&self, node: BrokerId) -> bool {
-        let is_untried = |address| {
-            self.dial_to(host_port(address))
-                .is_none_or(|dial| dial.failures == 0)
-        };
-        let is_connected = self
-            .connections
-            .values()
-            .any(|connection| connection.opened.member == Some(node));
-        !self.has_heard(node)
-            && (is_connected || self.known[&node].address.as_ref().is_some_and(is_untried))
+    /// Returns whether the node at an address has neither answered nor been found to be down.
+    fn is_untried(&self, address: HostPort) -> bool {
+        self.dial_to(address).is_none_or(|dial| {
+            dial.failures == 0 && !dial.broker.is_some_and(|node| self.has_heard(node))
+        })
     }
 
     fn seed_state(&self, cluster: &Cluster, seed: &HostPort) -> SeedState {
@@ -350,13 +330,17 @@ impl Peers {
             return SeedState::Pending;
         };
 
-        if dial.broker.is_some_and(|node| self.has_heard(node)) {
+        if self.summaries().any(|(node, _)| Some(node) == dial.broker) {
             return SeedState::Answered;
         }
         if dial.is_own_seed() && dial.failures >= OWN_SEED_ATTEMPTS {
             return SeedState::Own;
         }
-        if dial.is_own_seed() || dial.broker.is_some() {
+        let is_down = dial
+            .stall
+            .as_ref()
+            .is_some_and(|stall| stall.code == "unreachable");
+        if dial.is_own_seed() || (dial.broker.is_some() && !is_down) {
             return SeedState::Pending;
         }
 
@@ -391,9 +375,13 @@ impl Peers {
 
     /// Fails until this node routes topic messages. The refusal names no address, because the
     /// readiness check needs no login.
-    pub(super) fn check_joined(&self) -> Result<(), Refusal> {
+    pub(super) fn check_joined(&self, cx: &Context) -> Result<(), Refusal> {
         let detail = match self.join.state.routing {
             Routing::Open => return Ok(()),
+            // After a take-over, only topic messages wait for the other nodes.
+            Routing::Deferred if cx.network.shares_database && cx.log.has_entered() => {
+                return Ok(());
+            }
             Routing::Deferred => {
                 "this node is waiting for the subscriptions of the other nodes; try again soon"
             }

@@ -4,12 +4,12 @@
 use super::facts::{self, active_nodes};
 use super::records::{decode_bridge, encode_bridge};
 use super::{Peers, bridges};
-use packhorse_catalog::{Change, Kind};
+use packhorse_catalog::{Command, Disposal, Kind};
 use packhorse_engine::context::Context;
 use packhorse_engine::mail::{Body, LanesMail, hex};
 use packhorse_engine::options::{Bridge, BridgeDirection, BridgeMode};
 use packhorse_lane::wire::Wire;
-use packhorse_model::{BrokerId, SortedMap};
+use packhorse_model::{BrokerId, SortedMap, SortedSet};
 
 /// A bridge's record in the catalog: its definition, and where it runs.
 pub(super) struct Placement {
@@ -25,14 +25,19 @@ pub(super) struct Placement {
 }
 
 impl Placement {
-    /// Writes the placement to the catalog.
-    fn define(&self, cx: &mut Context, change: Change) {
-        let value = [
+    fn encode(&self) -> Vec<u8> {
+        [
             (self.node, self.drained_node).encode(),
             encode_bridge(&self.bridge),
         ]
-        .concat();
-        cx.define(Kind::Bridge, &self.key, Some(value), change);
+        .concat()
+    }
+
+    /// Adds the placement to a command, which fails if another node changes it first.
+    fn add_to(&self, cx: &Context, command: Command) -> Command {
+        command
+            .require(cx.catalog.unchanged(Kind::Bridge, &self.key))
+            .put(Kind::Bridge, &self.key, self.encode())
     }
 }
 
@@ -47,14 +52,14 @@ fn runs_everywhere(cx: &Context, bridge: &Bridge) -> bool {
 /// Returns the placements of one bridge, or of all.
 pub(super) fn list(cx: &Context, only: Option<&str>) -> Vec<Placement> {
     let records = cx.catalog.list(Kind::Bridge, only.unwrap_or_default());
-    Vec::from_iter(records.filter_map(|record| {
+    Vec::from_iter(records.filter_map(|(key, record)| {
         // A record is named `BRIDGE@` or `BRIDGE@NODE`.
-        let (name, _) = record.name.rsplit_once('@')?;
+        let (name, _) = key.rsplit_once('@')?;
         if only.is_some_and(|only| only != name) {
             return None;
         }
 
-        let input = &mut &cx.catalog.value_of(record)?[..];
+        let input = &mut &record.value[..];
         let (node, drained_node): (Option<BrokerId>, _) = Wire::get(input).ok()?;
         let bridge = decode_bridge(name.into(), input)
             .ok()
@@ -64,7 +69,7 @@ pub(super) fn list(cx: &Context, only: Option<&str>) -> Vec<Placement> {
         let is_visible =
             cx.network.cluster.is_some() || node.is_none_or(|node| node == cx.storage.broker_id());
         is_visible.then(|| Placement {
-            key: record.name.clone(),
+            key: key.into(),
             node,
             drained_node,
             bridge,
@@ -72,9 +77,9 @@ pub(super) fn list(cx: &Context, only: Option<&str>) -> Vec<Placement> {
     }))
 }
 
-/// Adds or replaces a bridge in the catalog. Unless it runs everywhere, a new bridge is placed on
-/// this node, and a replaced one stays where it is.
-pub(super) fn put(cx: &mut Context, bridge: Bridge) {
+/// Returns the command that adds or replaces a bridge. Unless it runs everywhere, a new bridge is
+/// placed on this node, and a replaced one stays where it is.
+pub(super) fn put(cx: &Context, bridge: Bridge) -> Command {
     let node = if runs_everywhere(cx, &bridge) {
         None
     } else {
@@ -88,32 +93,33 @@ pub(super) fn put(cx: &mut Context, bridge: Bridge) {
             drained_node: None,
             bridge,
         };
-        placement.define(cx, Change::Explicit);
-        return;
+        return placement.add_to(cx, Command::new());
     }
 
-    for old in old {
-        let node = node.map(|own| old.node.unwrap_or(own));
-        Placement {
-            node,
-            bridge: bridge.clone(),
-            ..old
-        }
-        .define(cx, Change::Explicit);
+    let mut command = Command::new();
+    for mut placement in old {
+        placement.node = node.map(|own| placement.node.unwrap_or(own));
+        placement.bridge = bridge.clone();
+        command = placement.add_to(cx, command);
     }
+    command
 }
 
-pub(super) fn switch(cx: &mut Context, name: &str, enabled: bool) {
+pub(super) fn switch(cx: &Context, name: &str, enabled: bool) -> Command {
+    let mut command = Command::new();
     for mut placement in list(cx, Some(name)) {
         placement.bridge.enabled = enabled;
-        placement.define(cx, Change::Explicit);
+        command = placement.add_to(cx, command);
     }
+    command
 }
 
-pub(super) fn remove(cx: &mut Context, name: &str) {
+pub(super) fn remove(cx: &Context, name: &str) -> Command {
+    let mut command = Command::new();
     for placement in list(cx, Some(name)) {
-        cx.define(Kind::Bridge, &placement.key, None, Change::Explicit);
+        command = command.delete(Kind::Bridge, &placement.key, Disposal::Discard);
     }
+    command
 }
 
 impl Peers {
@@ -131,42 +137,75 @@ impl Peers {
         all
     }
 
-    /// Copies this node's stored bridges into the catalog, unless that was done before.
-    pub(super) fn import_bridges(&mut self, cx: &mut Context) {
-        if !self.shares_bridges() {
-            self.facts.insert(cx, facts::BRIDGES_IMPORTED);
-            let own = cx.storage.broker_id();
-            for (name, bridge) in self.stored_bridges(cx) {
-                let key = format!("{name}@{}", hex(own));
-                Placement {
-                    key,
-                    node: Some(own),
-                    drained_node: None,
-                    bridge,
-                }
-                .define(cx, Change::Implicit);
-            }
-        }
+    /// Returns the stored bridges from before this broker's cluster that the catalog lacks.
+    fn unimported_bridges(&self, cx: &Context) -> Vec<Placement> {
+        let own = cx.storage.broker_id();
+        let placements = self
+            .stored_bridges(cx)
+            .into_values()
+            .map(|bridge| Placement {
+                key: format!("{}@{}", bridge.name, hex(own)),
+                node: Some(own),
+                drained_node: None,
+                bridge,
+            });
+        placements
+            .filter(|placement| cx.catalog.get(Kind::Bridge, &placement.key).is_none())
+            .collect()
     }
 
-    /// Moves bridges away from draining and lost nodes, and runs those that are placed here.
-    pub(super) fn place_bridges(&mut self, cx: &mut Context) {
+    /// Adds to `command` what imports this broker's bridges, and what moves bridges away from
+    /// draining and lost nodes.
+    pub(super) fn update_placements(&self, cx: &Context, mut command: Command) -> Command {
         if !self.shares_bridges() {
-            return;
+            if cx.network.cluster.is_some() {
+                for placement in self.unimported_bridges(cx) {
+                    command = placement.add_to(cx, command);
+                }
+            }
+            return command;
         }
 
-        let own = Some(cx.storage.broker_id());
-        let mut wanted = SortedMap::new();
+        let mut moved = SortedSet::new();
         for mut placement in list(cx, None) {
             // The configuration file overrides the catalog.
             if bridges::configured(cx, &placement.bridge.name).is_some() {
-                if placement.node == own {
-                    cx.define(Kind::Bridge, &placement.key, None, Change::Implicit);
+                if placement.node == Some(cx.storage.broker_id()) {
+                    command = command
+                        .require(cx.catalog.unchanged(Kind::Bridge, &placement.key))
+                        .delete(Kind::Bridge, &placement.key, Disposal::Discard);
                 }
                 continue;
             }
 
-            self.relocate(cx, &mut placement);
+            // Bridges of one name move one at a time, so that they go to different nodes.
+            if let Some(next) = self.successor(cx, &placement)
+                && moved.insert(placement.bridge.name.clone())
+            {
+                placement.drained_node = placement.node;
+                placement.node = (!runs_everywhere(cx, &placement.bridge)).then_some(next);
+                command = placement.add_to(cx, command);
+            }
+        }
+        command
+    }
+
+    /// Runs the bridges that are placed here, once the catalog has this broker's own.
+    pub(super) fn place_bridges(&mut self, cx: &mut Context) {
+        if !self.shares_bridges() {
+            if cx.network.cluster.is_none() || !self.unimported_bridges(cx).is_empty() {
+                return;
+            }
+            self.facts.insert(cx, facts::BRIDGES_IMPORTED);
+        }
+
+        let own = Some(cx.storage.broker_id());
+        let mut wanted = SortedMap::new();
+        for placement in list(cx, None) {
+            if bridges::configured(cx, &placement.bridge.name).is_some() {
+                continue;
+            }
+
             let Placement {
                 node,
                 drained_node,
@@ -206,42 +245,27 @@ impl Peers {
         }
     }
 
-    /// Moves a bridge off this node if it drains, or off another node that was removed. The active
-    /// node with the lowest id takes it.
-    fn relocate(&self, cx: &mut Context, placement: &mut Placement) {
-        let Some(node) = placement.node else { return };
-        if !cx.members.is_complete {
-            return;
-        }
-
+    /// Returns the node that takes a bridge over from this one if it drains, or from a former
+    /// member. That is the active node with the lowest id.
+    fn successor(&self, cx: &Context, placement: &Placement) -> Option<BrokerId> {
+        let node = placement.node?;
         let own = cx.storage.broker_id();
-        let is_lost = || {
-            cx.catalog
-                .get(Kind::Node, &hex(node))
-                .is_some_and(|record| cx.catalog.value_of(record).is_none())
-        };
+        let state = cx.catalog.state();
+        // An applicant's bridges enter the catalog before it does.
+        let is_lost = state.node(node).is_some() && !state.is_member(node);
         let must_move = if self.draining {
             node == own
         } else {
-            node != own && is_lost()
+            node != own && is_lost
         };
-        if !must_move {
-            return;
+        if !must_move || !cx.members.is_complete {
+            return None;
         }
 
         // A node cannot run two bridges with the same name.
         let namesakes = list(cx, Some(&placement.bridge.name));
         let is_free = |node: &BrokerId| namesakes.iter().all(|other| other.node != Some(*node));
         let this_node = if self.draining { None } else { Some(own) };
-        if let Some(next) = active_nodes(cx).chain(this_node).filter(is_free).min() {
-            placement.node = if runs_everywhere(cx, &placement.bridge) {
-                None
-            } else {
-                Some(next)
-            };
-            placement.drained_node = Some(node);
-            // The change is implicit, so that an operator's concurrent change or removal wins.
-            placement.define(cx, Change::Implicit);
-        }
+        active_nodes(cx).chain(this_node).filter(is_free).min()
     }
 }

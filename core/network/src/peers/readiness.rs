@@ -2,7 +2,8 @@
 
 use super::connection::Stage;
 use super::dials::{Dial, DialKey};
-use super::{Peers, admission, facts};
+use super::{Peers, admission, facts, founding};
+use packhorse_catalog::LogPhase;
 use packhorse_engine::command::{Alarm, NetworkReply, Refusal, RefusalKind, Reply, Stall};
 use packhorse_engine::context::Context;
 use packhorse_engine::mail::{Body, Closure};
@@ -34,8 +35,13 @@ pub(super) struct Waiter {
 }
 
 impl Readiness {
+    /// Returns whether this node was removed or is a copy, and so must not act for the cluster.
+    pub(super) fn is_closed(&self) -> bool {
+        !matches!(self.closure, None | Some(Closure::Leaving))
+    }
+
     pub(super) fn may_run_bridges(&self) -> bool {
-        self.is_verified && matches!(self.closure, None | Some(Closure::Leaving))
+        self.is_verified && !self.is_closed()
     }
 }
 
@@ -143,11 +149,26 @@ impl Peers {
         // A broker without known peers and without messages need not wait.
         let is_verified = self.readiness.is_verified;
         let is_new = self.known.is_empty();
-        let is_due = |waiter: &mut Waiter| is_verified || (is_new && !waiter.has_messages);
+        let must_wait = self.is_entering_log(cx) && cx.now.mono_ms() < deadline_ms;
+        let is_due =
+            |waiter: &mut Waiter| !must_wait && (is_verified || (is_new && !waiter.has_messages));
         for Waiter { id, .. } in self.readiness.waiters.extract_if(.., is_due) {
             cx.outbox.reply(id, Reply::Network(NetworkReply::Done));
         }
-        (!is_verified).then_some(deadline_ms)
+        (!is_verified || must_wait).then_some(deadline_ms)
+    }
+
+    /// Returns whether this node is about to be current, without any peer having to dial it.
+    fn is_entering_log(&self, cx: &Context) -> bool {
+        if cx.is_current() || self.readiness.is_closed() {
+            return false;
+        }
+
+        let has_own_log = cx.catalog.state().log_id() != 0
+            && !founding::has_other_members(cx)
+            && cx.log.phase() != LogPhase::Missing;
+        let has_majority = self.summaries().any(|(_, peer)| peer.has_majority);
+        cx.network.shares_database || has_own_log || has_majority
     }
 
     /// Returns whether this node has the wrong cluster secret. Both ends of a connection see the
@@ -171,7 +192,7 @@ impl Peers {
                 "draining",
                 "this node is draining or drained; connect to another node",
             ),
-            None if !self.join_conflicts.is_empty() => (
+            None if self.admission.stays_out() => (
                 admission::CONFLICT,
                 "this broker's definitions keep it out of its cluster; `packhorse status` lists them",
             ),
@@ -179,7 +200,16 @@ impl Peers {
                 "wrong-secret",
                 "the other nodes refuse this node's cluster.secret",
             ),
-            None => return self.check_joined(),
+            None => {
+                self.check_joined(cx)?;
+                if cx.is_current() {
+                    return Ok(());
+                }
+                (
+                    "not-current",
+                    "this node is cut off from its cluster, or is catching up with it; connect to another node",
+                )
+            }
         };
         Err(Refusal {
             kind: RefusalKind::Unavailable,

@@ -33,6 +33,15 @@ wire_struct! {
     }
 }
 
+impl KnownPeer {
+    /// Returns whether this broker's bridge `name` was the latest to lead to the peer.
+    pub(super) fn is_behind(&self, name: &str) -> bool {
+        self.bridge
+            .as_ref()
+            .is_some_and(|(bridge, is_local)| *is_local && bridge.as_str() == name)
+    }
+}
+
 impl Peers {
     /// Restores a stored value. Kinds of values that do not concern peers are ignored.
     pub fn recover(&mut self, cx: &mut Context, kind: MetaKind, meta: &Meta) {

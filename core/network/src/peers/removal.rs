@@ -1,12 +1,15 @@
 //! The removal of a node from its cluster. The node closes its clients' connections, drains, and
 //! only then records its own removal in the catalog. So the others never forget a node that still
-//! has messages.
+//! has messages. It then hands over its vote and disconnects, and another node ends its membership.
 
 use super::calls::{Request, call};
 use super::commands::reply_when_replicated;
-use super::facts::{self, DRAINING_NODE, REMOVED_NODE, active_nodes, is_marked, mark};
+use super::facts::{
+    self, DRAINING_NODE, REMOVED_NODE, active_nodes, is_marked, is_reachable, mark,
+};
+use super::proposals::takes_commands;
 use super::{Peers, host_port};
-use packhorse_catalog::{Change, Kind};
+use packhorse_catalog::{Command, Disposal, Kind, LogPhase, Mode};
 use packhorse_engine::command::{LinkState, NetworkReply, Refusal, Reply, conflict, missing};
 use packhorse_engine::context::Context;
 use packhorse_engine::mail::{
@@ -52,11 +55,21 @@ pub(super) struct Departure {
 fn removed_nodes(cx: &Context) -> impl Iterator<Item = (BrokerId, RemovedNode)> {
     cx.catalog
         .list(Kind::Node, REMOVED_NODE)
-        .filter_map(|record| {
-            let id = parse_hex(&record.name[REMOVED_NODE.len()..])?;
-            let node = RemovedNode::decode(cx.catalog.value_of(record)?).ok()?;
+        .filter_map(|(name, record)| {
+            let id = parse_hex(&name[REMOVED_NODE.len()..])?;
+            let node = RemovedNode::decode(&record.value).ok()?;
             Some((id, node))
         })
+}
+
+/// Returns whether the log has this node's removal, and can take its hand-over.
+pub(super) fn is_recorded(cx: &Context) -> bool {
+    is_marked(cx, REMOVED_NODE, cx.storage.broker_id()) && takes_commands(cx)
+}
+
+/// Returns whether a node was removed, and the log no longer needs it.
+pub(super) fn is_complete(cx: &Context, node: BrokerId) -> bool {
+    is_marked(cx, REMOVED_NODE, node) && !cx.catalog.state().is_member(node)
 }
 
 /// Returns whether a seed's address, or the broker last seen there, is that of a removed node.
@@ -94,9 +107,10 @@ impl Removal {
         nodes.retain(|id, node| is_named(*id, node) && !is_marked(cx, REMOVED_NODE, *id));
         let nodes = Vec::from_iter(nodes.keys().copied());
 
-        // This node's own removal is complete only when another node knows of it.
-        let is_unannounced =
-            is_marked(cx, REMOVED_NODE, own) && !is_forgotten && !cx.network.shares_database;
+        let is_leaving = removed_nodes(cx).any(|(id, node)| {
+            let has_left = is_complete(cx, id) || (id == own && is_forgotten);
+            is_named(id, &node.name) && !has_left
+        });
         let is_unreachable = |node| {
             cx.members
                 .others
@@ -104,7 +118,7 @@ impl Removal {
                 .is_some_and(|member| member.path.is_none())
         };
         match nodes[..] {
-            [] if is_unannounced && is_named(own, &cx.config.broker_name) => {
+            [] if is_leaving => {
                 cx.outbox.reply(
                     id,
                     Reply::Network(NetworkReply::Removal {
@@ -155,7 +169,7 @@ impl Removal {
         if !self.asked.remove(&id) {
             return;
         }
-        if is_marked(cx, REMOVED_NODE, node) && node != cx.storage.broker_id() {
+        if is_complete(cx, node) {
             return reply_when_replicated(cx, id, NetworkReply::Removal { obstacle: None });
         }
 
@@ -174,42 +188,55 @@ impl Removal {
 }
 
 fn check_versions(cx: &Context) -> Result<(), Refusal> {
-    let Some(old) = cx.members.others.values().find(|member| member.is_legacy) else {
+    if cx.mode() != Mode::Upgrading {
         return Ok(());
-    };
-    let detail = format!(
-        "node {:?} has a version without this command; upgrade it, or use `packhorse cluster drain` and `abandon-peer`",
-        old.name
-    );
+    }
+    let detail = "a node runs an older release; upgrade it, or use `packhorse cluster drain` and `abandon-peer`".into();
     Err(conflict("node-outdated", detail))
 }
 
 const UNANNOUNCED: &str =
-    "the node is empty, and must keep running until it has told another node of its removal";
+    "the node is empty, and must keep running until the cluster has recorded its removal";
 const NO_SUCCESSOR: &str =
     "no other node is reachable and active, so none can take over; start one or cancel its drain";
+
+/// Returns why the cluster cannot do without this node now, if it cannot.
+fn why_needed(cx: &Context) -> Option<&'static str> {
+    if active_nodes(cx).next().is_none() {
+        return Some(NO_SUCCESSOR);
+    }
+
+    // One of two voters hands its vote over, and a database needs no votes.
+    let voters = &cx.log.status().voters;
+    let remaining = voters
+        .iter()
+        .filter(|voter| is_reachable(cx, **voter))
+        .count();
+    (voters.len() > 2 && remaining * 2 <= voters.len()).then_some(
+        "the other reachable nodes would have no majority; start or abandon the unreachable ones first",
+    )
+}
 
 impl Peers {
     /// Begins this node's removal unless it is under way, and tells the caller what it waits for.
     pub(super) fn on_leave(&mut self, cx: &mut Context, caller: Caller) {
         if self.removal.departure.is_none() && !self.facts.has(facts::REMOVED) {
-            if active_nodes(cx).next().is_none() {
-                return cx.respond(caller, Response::Refused(NO_SUCCESSOR.into()).encode());
+            if let Some(reason) = why_needed(cx) {
+                return cx.respond(caller, Response::Refused(reason.into()).encode());
             }
             self.removal.departure = Some(Departure::default());
             self.update(cx);
             cx.set_timer(Service::Lifecycle, 0, Some(cx.now.mono_ms()));
         }
 
-        let obstacle = self
-            .removal
-            .departure
-            .as_ref()
-            .and_then(|departure| departure.obstacle.clone());
-        cx.respond(
-            caller,
-            Response::Leaving(obstacle.unwrap_or_else(|| "the node is draining".into())).encode(),
-        );
+        let obstacle = match &self.removal.departure {
+            Some(departure) => departure
+                .obstacle
+                .as_deref()
+                .unwrap_or("the node is draining"),
+            None => UNANNOUNCED,
+        };
+        cx.respond(caller, Response::Leaving(obstacle.into()).encode());
     }
 
     /// Records this node's removal if it has drained, and otherwise schedules the next survey.
@@ -233,39 +260,54 @@ impl Peers {
             );
         }
 
-        self.record_own_removal(cx);
-    }
-
-    /// Marks this node as removed, in its own store and in the catalog.
-    fn record_own_removal(&mut self, cx: &mut Context) {
         self.removal.departure = None;
         self.facts.insert(cx, facts::REMOVED);
-        let address = cx
-            .network
-            .cluster
-            .as_ref()
-            .and_then(|cluster| cluster.advertise.clone())
-            .map(|at| (at.host, at.port));
-        let own = cx.storage.broker_id();
-        let node = RemovedNode {
-            name: cx.config.broker_name.clone(),
-            address,
-        };
-        cx.define(Kind::Node, &hex(own), None, Change::Explicit);
-        cx.define(
-            Kind::Node,
-            &mark(REMOVED_NODE, own),
-            Some(node.encode()),
-            Change::Explicit,
-        );
         self.update_readiness(cx);
+    }
+
+    /// Adds to `command` what tells the other nodes of this one's drain or removal, and what ends
+    /// the membership of the removed nodes that have disconnected.
+    pub(super) fn update_marks(&self, cx: &Context, mut command: Command) -> Command {
+        let Some(cluster) = &cx.network.cluster else {
+            return command;
+        };
+        let own = cx.storage.broker_id();
+        if is_marked(cx, REMOVED_NODE, own) {
+            return command;
+        }
+
+        let draining = mark(DRAINING_NODE, own);
+        command = match (self.draining, is_marked(cx, DRAINING_NODE, own)) {
+            (true, false) => command.put(Kind::Node, &draining, Vec::new()),
+            (false, true) => command.delete(Kind::Node, &draining, Disposal::Discard),
+            _ => command,
+        };
+
+        if self.facts.has(facts::REMOVED) {
+            let node = RemovedNode {
+                name: cx.config.broker_name.clone(),
+                address: cluster.advertise.clone().map(|at| (at.host, at.port)),
+            };
+            command = command.put(Kind::Node, &mark(REMOVED_NODE, own), node.encode());
+        }
+
+        for (node, _) in removed_nodes(cx) {
+            if !is_complete(cx, node) && !is_reachable(cx, node) {
+                command = command.remove_node(node).delete(
+                    Kind::Node,
+                    &mark(DRAINING_NODE, node),
+                    Disposal::Discard,
+                );
+            }
+        }
+        command
     }
 
     /// Describes what keeps this node from leaving, or returns `None` if it may leave.
     fn removal_obstacle(&self, cx: &Context, survey: &Survey) -> Option<String> {
         let report = self.cluster_report(cx, survey);
-        if active_nodes(cx).next().is_none() {
-            return Some(NO_SUCCESSOR.into());
+        if let Some(reason) = why_needed(cx) {
+            return Some(reason.into());
         } else if report.drained {
             return None;
         }
@@ -296,15 +338,16 @@ impl Peers {
 
     /// Acts on a node record of the catalog if it marks this node, or a known one, as removed.
     pub(super) fn on_node_defined(&mut self, cx: &mut Context, name: &str) {
-        match name.strip_prefix(REMOVED_NODE).and_then(parse_hex) {
-            Some(node) if node == cx.storage.broker_id() => self.facts.insert(cx, facts::REMOVED),
-            Some(node) if self.known.contains_key(&node) => {
-                // The removed node stops announcing its removal as soon as one node refuses it. So
-                // the record must be durable here before this node does that.
-                cx.catalog.hold();
-                cx.send_when_durable(REGISTRY, Body::Peers(PeersMail::Forget(node)));
-            }
-            _ => {}
+        let Some(node) = parse_hex(name.strip_prefix(REMOVED_NODE).unwrap_or(name)) else {
+            return;
+        };
+
+        if node == cx.storage.broker_id() && is_marked(cx, REMOVED_NODE, node) {
+            self.facts.insert(cx, facts::REMOVED);
+        } else if is_complete(cx, node) && self.known.contains_key(&node) {
+            // The record must be durable first, or a crash would let the node connect as a new one.
+            cx.catalog.hold();
+            cx.send_when_durable(REGISTRY, Body::Peers(PeersMail::Forget(node)));
         }
     }
 
@@ -315,7 +358,7 @@ impl Peers {
         self.abandon(cx, node, AbandonCause::Command(None));
     }
 
-    /// Drains a node that leaves or has left, and tells the other nodes of any drain.
+    /// Drains a node that leaves or has left, and notes when it has left the log.
     pub(super) fn update_removal(&mut self, cx: &mut Context) {
         if cx.network.cluster.is_none() {
             return;
@@ -327,15 +370,9 @@ impl Peers {
             }
         }
 
-        let own = cx.storage.broker_id();
-        if is_marked(cx, DRAINING_NODE, own) != self.draining {
-            // An empty value sets the mark, and a tombstone clears it.
-            cx.define(
-                Kind::Node,
-                &mark(DRAINING_NODE, own),
-                self.draining.then(Vec::new),
-                Change::Explicit,
-            );
+        if cx.log.phase() == LogPhase::Closed && is_marked(cx, REMOVED_NODE, cx.storage.broker_id())
+        {
+            self.facts.insert(cx, facts::FORGOTTEN);
         }
     }
 }

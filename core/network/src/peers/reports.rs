@@ -225,6 +225,7 @@ impl Peers {
         report.drain_obstacle = self.drain_obstacle(survey);
         report.messages = survey.messages;
         report.peers = peers;
+        report.log = cx.log_report();
         report.traffic = sum(survey, &|_| true).0;
         report
     }
@@ -341,7 +342,7 @@ impl Peers {
         });
 
         self.closure_alarm()
-            .or_else(|| self.conflict_alarm())
+            .or_else(|| self.admission.alarm())
             .or_else(|| self.join_alarm(cx))
             .into_iter()
             .chain(self.restore_alarms(cx))

@@ -5,7 +5,7 @@
 //! send old ones again, and in a cluster it would take the place of an original that is down.
 //! `docs/formats/node-life-cycle.md` lists the facts.
 
-use super::Peers;
+use super::{Peers, facts};
 use packhorse_catalog::stable_hash;
 use packhorse_engine::command::{Alarm, Refusal, RefusalKind, Stall};
 use packhorse_engine::context::Context;
@@ -71,6 +71,7 @@ impl Peers {
             self.facts.replace(cx, RESTORED, Some(&short_hash(source)));
             self.facts.replace(cx, STARTED, None);
             self.facts.insert(cx, APART);
+            self.facts.insert(cx, facts::STALE_LOG);
         }
     }
 
@@ -89,16 +90,21 @@ impl Peers {
         }
     }
 
+    /// Returns whether this broker's store has ever been restored from a backup.
+    pub(super) fn was_restored(&self) -> bool {
+        self.facts.value_of(RESTORED).is_some()
+    }
+
     /// Returns whether a bridge is enabled, but has not been started since a restore.
     pub(super) fn is_held(&self, bridge: &Bridge) -> bool {
         bridge.enabled
-            && self.facts.value_of(RESTORED).is_some()
+            && self.was_restored()
             && !self.facts.has(&format!("{STARTED}{}", bridge.name))
     }
 
     /// Notes that an operator has started, added or removed a bridge.
     pub(super) fn set_started(&mut self, cx: &mut Context, name: &str, is_started: bool) {
-        if self.facts.value_of(RESTORED).is_some() {
+        if self.was_restored() {
             self.facts
                 .set(cx, &format!("{STARTED}{name}"), is_started.then_some(1));
         }

@@ -1,0 +1,350 @@
+//! Decides which log this node is in: whether it opens its own, founds one, or follows a peer's.
+//!
+//! Nodes exchange a [`LogSummary`] during the handshake, and welcome each other only when they are
+//! in the same log, or neither has one.
+
+mod meeting;
+mod refounding;
+
+pub(super) use meeting::upgrade_in_progress;
+pub(super) use refounding::Abandoning;
+
+use super::admission::own_definitions;
+use super::connection::{Connection, Stage};
+use super::frames::{JoinFrame, LogSummary};
+use super::{Peers, facts};
+use meeting::Step;
+use packhorse_catalog::{Command, LogId, LogPhase, Mode};
+use packhorse_engine::command::Stall;
+use packhorse_engine::context::Context;
+use packhorse_engine::mail::SessionRef;
+use packhorse_engine::options::Cluster;
+use packhorse_model::BrokerId;
+use refounding::Refounding;
+
+/// How long new nodes without a first seed must agree on their founder. They learn of further
+/// nodes meanwhile.
+const AGREEMENT_MS: u64 = 1_000;
+
+#[derive(Debug, Default)]
+pub(super) struct Founding {
+    /// When this run first looked for its cluster, in monotonic milliseconds.
+    started_ms: Option<u64>,
+    /// The log that this node has been told to follow, until it has entered it.
+    following: Option<Followed>,
+    /// This node has dropped its copy of the log, for another that then was not founded.
+    has_dropped_log: bool,
+    /// The log that this node has founded, until its catalog follows a log.
+    founded: Option<LogId>,
+    /// Since when this node has been the one that its new peers expect to found the log.
+    chosen_since_ms: Option<u64>,
+    /// The catalog came from a release without a log.
+    was_upgrading: bool,
+    /// A node of an existing cluster has connected, so this node must not found another.
+    pub(super) has_met_cluster: bool,
+    refounding: Refounding,
+}
+
+#[derive(Clone, Copy, Debug)]
+struct Followed {
+    log: LogId,
+    /// The node that has named the log.
+    source: BrokerId,
+}
+
+impl Founding {
+    pub(super) fn follow(&mut self, cx: &mut Context, log: LogId, source: BrokerId) {
+        self.following = Some(Followed { log, source });
+        self.has_dropped_log = false;
+        self.founded = None;
+        cx.follow_log(log);
+    }
+
+    fn found(&mut self, cx: &mut Context, log: LogId, command: Command) {
+        self.following = None;
+        self.has_dropped_log = false;
+        self.founded = Some(log);
+        cx.log.found(&cx.catalog, log, command, cx.now.mono_ms());
+        cx.set_mode(Mode::Log);
+    }
+
+    fn found_from_catalog(&mut self, cx: &mut Context) {
+        let log = new_log_id(cx);
+        self.found(cx, log, Command::new());
+    }
+
+    fn lacks_log(&self, cx: &Context) -> bool {
+        cx.log.phase() == LogPhase::Missing || self.has_dropped_log
+    }
+}
+
+fn new_log_id(cx: &mut Context) -> LogId {
+    cx.random().max(1)
+}
+
+pub(super) fn has_other_members(cx: &Context) -> bool {
+    let own = cx.storage.broker_id();
+    cx.catalog.state().members().any(|(node, _)| node != own)
+}
+
+impl Peers {
+    /// Takes the next steps towards one log for all nodes. Returns when a wait ends.
+    pub(super) fn update_log(&mut self, cx: &mut Context) -> Option<u64> {
+        let network = cx.network.clone();
+        let cluster = network.cluster.as_ref()?;
+        if self.stopping || self.facts.has(facts::FORGOTTEN) || !cx.catalog.was_in_force() {
+            return None;
+        }
+
+        self.founding.was_upgrading |= cx.mode() == Mode::Upgrading;
+        if self.founding.started_ms.is_none() {
+            self.founding.started_ms = Some(cx.now.mono_ms());
+            self.note_own_definitions(cx);
+        }
+        self.open_log(cx);
+        self.note_progress(cx);
+        if cx.log.phase() == LogPhase::Opening && !network.shares_database {
+            return None;
+        }
+
+        for session in self.select(&|connection| connection.summary.is_some()) {
+            if let Err(why) = self.meet(cx, cluster, session) {
+                self.close(cx, session, why);
+            }
+        }
+
+        let deadline = if cx.mode() == Mode::Upgrading || !cx.log.is_open() {
+            None
+        } else if network.shares_database {
+            if cx.log.phase() == LogPhase::Missing {
+                self.founding.found_from_catalog(cx);
+            }
+            None
+        } else {
+            let founding = self.update_founding(cx, cluster);
+            let refounding = self.update_refounding(cx, cluster);
+            founding.into_iter().chain(refounding).min()
+        };
+
+        self.send_summaries(cx, cluster);
+        deadline
+    }
+
+    /// Opens the log, unless this node must stay away from it.
+    fn open_log(&mut self, cx: &mut Context) {
+        if cx.log.phase() != LogPhase::Unopened {
+            return;
+        }
+        if self.apart_stall(cx).is_some() {
+            if cx.mode() == Mode::Log {
+                cx.set_mode(Mode::Alone);
+            }
+            return;
+        }
+
+        // Opening a database's log means entering it, which an applicant must not do.
+        if cx.network.shares_database && self.facts.has(facts::ALONE) {
+            if !cx.network.other_nodes.is_empty() {
+                return;
+            }
+            self.facts.remove(cx, facts::ALONE);
+
+            // Nodes that have all left may have left a log behind.
+            let command = own_definitions::additions(cx);
+            cx.register_then(command, |_, _| {});
+        }
+        cx.open_log(self.facts.has(facts::STALE_LOG));
+
+        // The only member keeps what it has changed while it ran without its cluster's settings.
+        let is_ahead_of_log = cx.catalog.state().log_id() != 0 && cx.catalog.has_local_changes();
+        if is_ahead_of_log && !has_other_members(cx) && !cx.network.shares_database {
+            self.founding.found_from_catalog(cx);
+        }
+    }
+
+    /// Records how far this node has got into the log that it has opened, founded or followed.
+    fn note_progress(&mut self, cx: &mut Context) {
+        if !matches!(cx.log.phase(), LogPhase::Unopened | LogPhase::Opening) {
+            self.facts.remove(cx, facts::STALE_LOG);
+        }
+
+        if cx.log.has_entered() {
+            let log = cx.catalog.state().log_id();
+            let shares_database = cx.network.shares_database;
+            self.founding
+                .founded
+                .take_if(|founded| *founded == log || shares_database);
+            self.founding
+                .following
+                .take_if(|followed| followed.log == log);
+            self.facts.remove(cx, facts::NEW);
+            if has_other_members(cx) {
+                self.facts.remove(cx, facts::ALONE);
+                self.admission.applicant.reset();
+            }
+        }
+
+        let Some(Followed { log, source }) = self.founding.following else {
+            return;
+        };
+        let has_source_left = self
+            .summaries()
+            .any(|(node, peer)| node == source && peer.log != log && peer.next_log != Some(log));
+        if has_source_left {
+            self.founding.following = None;
+            self.founding.has_dropped_log = true;
+        }
+    }
+
+    /// Returns the summaries of the connected nodes, including those in a handshake.
+    pub(super) fn summaries(&self) -> impl Iterator<Item = (BrokerId, &LogSummary)> {
+        self.connections.values().filter_map(|connection| {
+            Some((connection.opened.member?, connection.summary.as_ref()?))
+        })
+    }
+
+    fn summary(&self, cx: &Context, cluster: &Cluster) -> LogSummary {
+        let state = cx.catalog.state();
+        let followed = self.founding.following.map(|followed| followed.log);
+        let log = followed.or(self.founding.founded).unwrap_or(state.log_id());
+        let has_follower = self
+            .summaries()
+            .any(|(_, peer)| log != 0 && peer.log == log);
+
+        // A database's status says nothing about the catalog until the node has entered its log.
+        let has_majority =
+            cx.log.status().has_majority && (cx.log.has_entered() || !cx.network.shares_database);
+
+        LogSummary {
+            log,
+            catalog_log: state.log_id(),
+            position: if has_majority { 0 } else { state.last_change() },
+            predecessors: refounding::predecessors(cx),
+            next_log: self.founding.refounding.next_log(),
+            has_majority,
+            is_sole_member: !has_other_members(cx) && !has_follower,
+            has_served_alone: self.facts.has(facts::ALONE),
+            is_first_seed: self.is_first_seed(cluster),
+            reaches_seeds: self.reaches_seeds(cluster),
+            is_upgrading: self.founding.was_upgrading && log == 0,
+            shares_database: cx.network.shares_database,
+        }
+    }
+
+    fn send_summaries(&mut self, cx: &mut Context, cluster: &Cluster) {
+        let summary = self.summary(cx, cluster);
+        for (session, connection) in self.connections.iter_mut() {
+            if connection.takes_summaries() && connection.sent_summary.as_ref() != Some(&summary) {
+                connection.sent_summary = Some(summary.clone());
+                JoinFrame::Summary(summary.clone()).send(cx, *session);
+            }
+        }
+    }
+
+    /// Compares this node's log with a peer's, and takes this node's step.
+    fn meet(
+        &mut self,
+        cx: &mut Context,
+        cluster: &Cluster,
+        session: SessionRef,
+    ) -> Result<(), Stall> {
+        let Some(connection) = self
+            .connections
+            .get(&session)
+            .filter(|connection| connection.takes_summaries())
+        else {
+            return Ok(());
+        };
+        let (Some(node), Some(peer)) = (connection.opened.member, connection.summary.clone())
+        else {
+            return Ok(());
+        };
+        let is_comparing = connection.stage == Stage::Comparing;
+        self.founding.has_met_cluster |= peer.has_cluster();
+
+        let own = self.summary(cx, cluster);
+        match meeting::next_step(&own, &peer, cx.storage.broker_id() < node) {
+            Step::Welcome => {
+                if let Some(log) = refounding::successor_to_follow(&own, &peer) {
+                    self.founding.follow(cx, log, node);
+                } else if own.log != 0
+                    && own.log == peer.log
+                    && !own.shares_database
+                    && self.founding.lacks_log(cx)
+                {
+                    self.founding.follow(cx, own.log, node);
+                }
+                if is_comparing {
+                    return self.send_welcome(cx, session);
+                }
+            }
+            Step::Follow => {
+                self.founding.follow(cx, peer.log, node);
+                self.wake();
+            }
+            Step::Apply if is_comparing => self.apply(cx, session, node, peer.log),
+            Step::Apply => return Err(Stall::new("closing", "the node applies to another log")),
+            Step::Wait => self.judge_application(cx, session),
+            Step::Refuse(why) => return Err(why),
+        }
+        Ok(())
+    }
+
+    /// Starts the cluster if this node is to do that. Returns when its wait for other nodes ends.
+    fn update_founding(&mut self, cx: &mut Context, cluster: &Cluster) -> Option<u64> {
+        let own = self.summary(cx, cluster);
+        // A log that this node was entering when it last stopped belongs to a cluster too.
+        let is_entering = own.log == 0 && !self.founding.lacks_log(cx);
+        let knows_cluster = own.has_cluster() || is_entering || self.founding.has_met_cluster;
+        if knows_cluster || !self.is_founder(cx, cluster) {
+            self.founding.chosen_since_ms = None;
+            return None;
+        }
+
+        let now_ms = cx.now.mono_ms();
+        let mut due_ms = self.founding.started_ms? + cluster.founding_delay_ms;
+        if !own.is_first_seed {
+            due_ms =
+                due_ms.max(*self.founding.chosen_since_ms.get_or_insert(now_ms) + AGREEMENT_MS);
+        }
+        if now_ms < due_ms {
+            return Some(due_ms);
+        }
+        if self.connections.values().any(Connection::awaits_summary) {
+            return None;
+        }
+
+        if own.is_first_seed {
+            self.facts.insert(cx, facts::ALONE);
+        } else {
+            self.facts.remove(cx, facts::ALONE);
+        }
+        if own.log == 0 {
+            self.founding.found_from_catalog(cx);
+        }
+        None
+    }
+
+    /// Returns whether this node starts the cluster, given that no connected node has one.
+    fn is_founder(&self, cx: &Context, cluster: &Cluster) -> bool {
+        let own = cx.storage.broker_id();
+        if self.is_first_seed(cluster) {
+            let has_rival = self
+                .summaries()
+                .any(|(node, peer)| peer.is_first_seed && node < own);
+            return self.has_tried_seeds(cluster) && !has_rival;
+        }
+
+        // Without a first seed, the lowest id founds once every node has heard from all.
+        let is_connected = |node| node == own || self.summaries().any(|(other, _)| other == node);
+        let mut reported = self
+            .connections
+            .values()
+            .flat_map(|connection| &connection.members);
+        self.reaches_seeds(cluster)
+            && reported.all(|member| is_connected(member.broker))
+            && self
+                .summaries()
+                .all(|(node, peer)| peer.reaches_seeds && !peer.is_first_seed && own < node)
+    }
+}
