@@ -1,31 +1,31 @@
 //! What the services of a cluster build on: its members, calls and circuits between them, and
-//! replication of the catalog.
+//! the log of the catalog.
 //!
 //! Every shard runs the timers of its own services. All other state is on the registry, shard 0.
 
 mod calls;
 mod circuits;
+mod driver;
+mod legacy;
 mod membership;
-mod replication;
+mod progress;
 
-use crate::definitions::list_conflicts;
 use calls::Calls;
 use circuits::{Circuits, Hop};
+use driver::LogDriver;
+use legacy::Legacy;
 use membership::Membership;
-use packhorse_catalog::Kind;
+use packhorse_catalog::log::{LogEvent, LogRequest};
+use packhorse_catalog::{Mode, RequestId};
 use packhorse_engine::command::{Alarm, CatalogReport, NetworkReply, Reply};
-use packhorse_engine::context::Context;
+use packhorse_engine::context::{Context, ShardCurrency};
 use packhorse_engine::mail::{
-    Body, ClusterMail, PeersMail, REGISTRY, Service, ServiceEvent, SessionRef,
+    Body, ClusterMail, Due, PeersMail, REGISTRY, Service, ServiceEvent, SessionRef,
 };
-use packhorse_lane::wire::{ClusterFrame, Control, Definition, Frame};
-use packhorse_model::{BrokerId, SortedMap, SortedSet};
-use packhorse_store::Meta;
-use replication::Replication;
-
-/// Maximum changed definitions that are passed to their services per turn, so that a large catalog
-/// does not delay other work.
-const DEFINITIONS_PER_TURN: usize = 256;
+use packhorse_lane::wire::{ClusterFrame, Control, Frame};
+use packhorse_model::{SortedMap, SortedSet};
+use packhorse_network::peers::Peers;
+use progress::PeerProgress;
 
 /// This node's view of its cluster, and its traffic with the other nodes apart from messages.
 #[derive(Debug, Default)]
@@ -33,16 +33,17 @@ pub(crate) struct Cluster {
     membership: Membership,
     calls: Calls,
     circuits: Circuits,
-    replication: Replication,
+    driver: LogDriver,
+    progress: PeerProgress,
+    pub(crate) legacy: Legacy,
+    /// The last command that was offered to `legacy`.
+    last_offered: RequestId,
     /// When each timer expires, in monotonic milliseconds, by its service and token.
     timers: SortedMap<(Service, u64), u64>,
     /// The same timers, ordered by their expiry.
     deadlines: SortedSet<(u64, Service, u64)>,
     /// The text of each alarm that a service has raised, by its code.
     alarms: SortedMap<&'static str, String>,
-    /// Other nodes' records that were read from the shared database. They are merged only after the
-    /// services have started and imported this node's own definitions.
-    unmerged: Vec<(BrokerId, Vec<Definition>)>,
     /// The services have been sent [`ServiceEvent::Started`].
     has_started: bool,
     /// When [`Cluster::tick`] is due, in monotonic milliseconds.
@@ -50,13 +51,42 @@ pub(crate) struct Cluster {
 }
 
 impl Cluster {
-    pub(crate) fn recover_cursor(&mut self, meta: &Meta) {
-        self.replication.recover_cursor(meta);
+    /// Changes the catalog's mode if new settings have added or dropped the cluster.
+    pub(crate) fn on_configured(&mut self, cx: &mut Context) {
+        let was_single = cx.mode() == Mode::Single;
+        if cx.network.cluster.is_none() != was_single {
+            self.reset_mode(cx);
+        }
     }
 
-    pub(crate) fn on_mail(&mut self, cx: &mut Context, mail: ClusterMail) {
-        // Any mail can create work for `update`.
-        self.due_ms = Some(0);
+    /// Chooses the mode in which the catalog starts.
+    pub(crate) fn reset_mode(&mut self, cx: &mut Context) {
+        let mode = if cx.network.cluster.is_some() {
+            Mode::Log
+        } else {
+            Mode::Single
+        };
+        cx.currency = ShardCurrency::new(mode);
+        cx.log.set_mode(&cx.catalog, mode, cx.now.mono_ms());
+
+        if cx.shard() == REGISTRY && mode == Mode::Log && self.legacy.is_upgrading() {
+            cx.set_mode(Mode::Upgrading);
+        }
+    }
+
+    pub(crate) fn take_log_requests(&mut self, cx: &mut Context) -> Vec<LogRequest> {
+        self.driver.take_requests(cx)
+    }
+
+    pub(crate) fn on_mail(&mut self, cx: &mut Context, peers: &Peers, mail: ClusterMail) {
+        // Any mail can create work for `update`, except what only passes between two logs.
+        let is_passing = matches!(
+            mail,
+            ClusterMail::Log(LogEvent::Send { .. }) | ClusterMail::Frame(_, ClusterFrame::Log(_))
+        );
+        if !is_passing {
+            self.due_ms = Some(0);
+        }
 
         match mail {
             // Only the registry knows the nodes. Other shards report an empty list when they stop.
@@ -65,36 +95,47 @@ impl Cluster {
                 self.membership.known = known;
                 if cx.network.cluster.is_some() && !self.has_started {
                     self.has_started = true;
-                    for service in Service::ALL {
-                        cx.outbox.post(service.event(ServiceEvent::Started));
-                    }
+                    cx.tell_services(|| ServiceEvent::Started);
                 }
             }
             ClusterMail::Up(session, node) => {
                 self.membership.insert(cx, session, node);
-                self.replication.insert(cx, session, node);
+                self.progress.insert(session, node);
+                self.legacy.insert(cx, session, node);
                 self.update_members(cx);
             }
             ClusterMail::Down(session) => {
                 self.membership.remove(cx, session);
-                self.replication.remove(session);
+                self.progress.remove(session);
+                self.legacy.remove(session);
                 self.update_members(cx);
             }
             ClusterMail::Circuit(session, event) => self.circuits.on_event(cx, session, event),
             ClusterMail::Frame(from, frame) => self.on_frame(cx, from, frame),
-            ClusterMail::Stored(node, definitions) => self.unmerged.push((node, definitions)),
+            ClusterMail::Stored(node, definitions) => self.legacy.on_stored(node, definitions),
             ClusterMail::Call(call) => {
                 self.calls
                     .begin(cx, call, self.membership.known.is_connecting)
             }
             ClusterMail::Respond(caller, payload) => self.calls.respond(cx, caller, payload),
             ClusterMail::Report(id) => {
-                let report = self.catalog_report(cx);
+                let report = self.catalog_report(cx, peers);
                 cx.outbox
                     .reply(id, Reply::Network(NetworkReply::Catalog(Box::new(report))));
             }
+            ClusterMail::Resolve { id, from, name } => {
+                match self.legacy.resolve(cx, &from, name.as_deref()) {
+                    Ok(()) => cx.when_defined(Due::mail(REGISTRY, ClusterMail::Report(id).into())),
+                    Err(refusal) => cx.outbox.reply(id, Reply::Refused(refusal)),
+                }
+            }
             ClusterMail::WhenReplicated(due) if cx.shard() != REGISTRY => cx.when_replicated(due),
-            ClusterMail::WhenReplicated(due) => self.replication.wait(cx, due),
+            ClusterMail::WhenReplicated(due) => self.legacy.await_replication(cx, due),
+            ClusterMail::Log(event) => self.driver.on_event(cx, &self.progress, event),
+            ClusterMail::Wake => {}
+            ClusterMail::Decided(id, decision) => cx.on_decided(id, decision),
+            ClusterMail::InForce { mark, next } => driver::pass_mark(cx, mark, next),
+            ClusterMail::Currency(mode, deadlines) => cx.set_currency(mode, deadlines),
             ClusterMail::Alarm(code, Some(text)) => {
                 self.alarms.insert(code, text);
             }
@@ -146,20 +187,28 @@ impl Cluster {
                     .on_segment(cx, &self.membership, hop, circuit, segment);
             }
 
-            frame => self.replication.on_frame(cx, from, frame),
+            ClusterFrame::Log(bytes) => {
+                if let Some(from) = self.progress.node(from) {
+                    cx.log.send(LogRequest::Received { from, bytes });
+                }
+            }
+            ClusterFrame::Progress(progress) => self.progress.on_progress(from, progress),
+
+            frame => self.legacy.on_frame(cx, from, frame),
         }
     }
 
-    fn catalog_report(&self, cx: &Context) -> CatalogReport {
+    fn catalog_report(&self, cx: &Context, peers: &Peers) -> CatalogReport {
         let (definitions, digest) = cx.catalog.digest();
-        let (sent_total, received_total) = self.replication.totals();
 
         let mut report = CatalogReport::default();
         report.definitions = definitions;
         report.digest = digest;
-        report.sent_total = sent_total;
-        report.received_total = received_total;
-        report.conflicts = list_conflicts(cx);
+        report.sent_total = self.driver.sent_total;
+        report.received_total = self.driver.received_total;
+        report.conflicts = self.legacy.conflicts(cx);
+        report.conflicts.extend(peers.conflicts(cx));
+        report.log = cx.log_report();
         report
     }
 
@@ -206,12 +255,26 @@ impl Cluster {
 
     /// Does all work that is due, and computes when to run again.
     fn update(&mut self, cx: &mut Context) {
-        if self.has_started {
-            self.merge_stored(cx);
-        }
         cx.catalog.clear_changed();
+        let catalog_ms = if self.has_started {
+            self.update_catalog(cx)
+        } else {
+            None
+        };
         self.fire_timers(cx);
 
+        let is_connecting = self.membership.known.is_connecting;
+        let call_ms = self.calls.update(cx, is_connecting);
+        let circuit_ms = self.circuits.update(cx, &self.membership);
+        let timer_ms = self.deadlines.first().map(|(at_ms, ..)| *at_ms);
+        self.due_ms = [catalog_ms, call_ms, circuit_ms, timer_ms]
+            .into_iter()
+            .flatten()
+            .min();
+    }
+
+    /// Advances the catalog, and returns when that is due again.
+    fn update_catalog(&mut self, cx: &mut Context) -> Option<u64> {
         // A service that needs time to apply a change calls `Catalog::hold` when it gets the event.
         // While events are queued, the catalog may thus only seem to be in force, so acknowledge
         // nothing yet and look again in the next turn.
@@ -219,37 +282,37 @@ impl Cluster {
         let awaits_events = cx.catalog.is_in_force() && !is_in_force;
         let recheck_ms = awaits_events.then_some(0);
 
-        let is_connecting = self.membership.known.is_connecting;
-        let waiter_ms =
-            self.replication
-                .update(cx, is_in_force || !self.has_started, is_connecting);
-
-        if self.has_started {
-            if is_in_force && cx.catalog.set_was_in_force() {
+        if is_in_force {
+            self.driver.on_services_done(cx);
+            if cx.catalog.set_was_in_force() {
                 cx.outbox.post(Body::Peers(PeersMail::InForce));
             }
-            membership::define_own_node(cx);
-            self.update_members(cx);
-            notify_services(cx);
         }
 
-        let call_ms = self.calls.update(cx, is_connecting);
-        let circuit_ms = self.circuits.update(cx, &self.membership);
-        let timer_ms = self.deadlines.first().map(|(at_ms, ..)| *at_ms);
-        self.due_ms = [recheck_ms, waiter_ms, call_ms, circuit_ms, timer_ms]
+        self.update_legacy(cx, is_in_force);
+        let log_ms = self.driver.update(cx, &self.progress);
+        let progress_ms = self.progress.update(cx);
+        self.update_members(cx);
+        [recheck_ms, log_ms, progress_ms, self.legacy.next_deadline()]
             .into_iter()
             .flatten()
-            .min();
+            .min()
     }
 
-    /// Merges the other nodes' records from the shared database into the catalog.
-    fn merge_stored(&mut self, cx: &mut Context) {
-        for (node, definitions) in self.unmerged.drain(..) {
-            // A broker that has yet to be admitted to the cluster drops these records. It gets
-            // them later from the node that admits it.
-            if !cx.catalog.is_apart() {
-                replication::merge(cx, node, definitions);
+    /// While the cluster is upgrading, lets the old catalog carry out the commands that it can.
+    fn update_legacy(&mut self, cx: &mut Context, is_in_force: bool) {
+        while cx.mode() == Mode::Upgrading
+            && let Some((id, command)) = cx.log.next_command(self.last_offered)
+        {
+            self.last_offered = id;
+            if self.legacy.execute(cx, &command) {
+                cx.log.accept(&cx.catalog, id);
             }
+        }
+
+        let must_found = self.legacy.update(cx, is_in_force);
+        if must_found {
+            cx.found_log(packhorse_catalog::Command::new());
         }
     }
 
@@ -257,41 +320,33 @@ impl Cluster {
     fn update_members(&mut self, cx: &mut Context) {
         self.circuits.remove_broken(cx, &self.membership);
 
-        let is_synchronizing = |session| self.replication.is_synchronizing(session);
-        let has_changed = self.membership.publish(cx, &is_synchronizing);
+        let has_changed = self.membership.publish(cx, &self.progress, &self.legacy);
         if has_changed {
             self.calls.fail_broken(cx);
         }
     }
 
-    pub(crate) fn alarms(&self) -> impl Iterator<Item = Alarm> {
-        self.alarms.iter().map(|(code, text)| Alarm {
+    pub(crate) fn alarms(&self, cx: &Context) -> impl Iterator<Item = Alarm> {
+        let raised = self.alarms.iter().map(|(code, text)| Alarm {
             code,
             text: text.clone(),
-        })
+        });
+        raised.chain(driver::alarm(cx))
     }
 
-    pub(crate) fn table_sizes(&self) -> [(&'static str, usize); 3] {
+    pub(crate) fn table_sizes(&self, cx: &Context) -> [(&'static str, usize); 3] {
+        // Without a majority, registrations rightly outlive the connections that caused them.
+        let is_blocked = cx.mode() != Mode::Single && !cx.log.status().has_majority;
+        let requests = if is_blocked {
+            0
+        } else {
+            cx.log.pending_requests()
+        };
         [
             ("calls to other nodes", self.calls.len()),
             ("circuits", self.circuits.len()),
-            ("replication waiters", self.replication.waiters()),
+            ("requests to the log", requests),
         ]
-    }
-}
-
-/// Tells the services about the next changed definitions, which they must apply.
-fn notify_services(cx: &mut Context) {
-    for _ in 0..DEFINITIONS_PER_TURN {
-        let Some((kind, name)) = cx.catalog.pop_unapplied() else {
-            break;
-        };
-
-        // An unknown kind is from a later release. This node only stores and replicates it.
-        if let Some(kind) = Kind::from_number(kind) {
-            cx.outbox
-                .post(Service::of(kind).event(ServiceEvent::Defined(kind, name)));
-        }
     }
 }
 

@@ -23,6 +23,7 @@ mod shard;
 
 pub use node::Node;
 pub use packhorse_access::Verdict;
+pub use packhorse_catalog::log::{LogEvent, LogRequest};
 pub use packhorse_engine::command::{
     Alarm, By, Command, Counters, ListPage, QUEUES_IN_DOUBT, QueueInDoubt, QueuePatch, QueueReport,
     Refusal, RefusalKind, Reply, ShardReport, TxAct, TxContents, TxFigures, TxLost, TxMessage,
@@ -40,7 +41,7 @@ pub use packhorse_engine::command::{
     BridgeReport, ClusterReport, LaneFilter, LaneReport, LinkState, NetworkCommand, NetworkReply,
     PeerReport, Stall, Traffic,
 };
-pub use packhorse_engine::command::{CatalogConflict, CatalogReport};
+pub use packhorse_engine::command::{CatalogConflict, CatalogReport, LogMember, LogReport};
 pub use packhorse_engine::command::{
     Cause, Diagnosis, Holder, MessageCommand, MessageReply, MessageReport, NewMessage, Rates,
     Removal, Scan, Slice,

@@ -14,6 +14,7 @@ use crate::admin::reports;
 use crate::frontend::AnyFrontend;
 use connections::Connections;
 use owners::Owners;
+use packhorse_catalog::log::LogRequest;
 use packhorse_engine::command::{Command, Counters, Reply, ShardReport};
 use packhorse_engine::config::Config;
 use packhorse_engine::delivery_marker::DeliveryMarker;
@@ -22,6 +23,7 @@ use packhorse_engine::mail::{Body, CommandStep, FrontendMail, REGISTRY};
 use packhorse_engine::options::Options;
 use packhorse_model::{ConnectionId, Now, Seed, ShardId};
 use packhorse_network::lanes::Host;
+use packhorse_session::cluster::ClusterXa;
 use packhorse_session::frontend::Closing;
 use packhorse_store::Store;
 use std::sync::Arc;
@@ -31,6 +33,8 @@ use store_events::StoreEvents;
 const ROUNDS: usize = 64;
 /// How long a graceful shutdown waits for peers to answer the close.
 const CLOSE_TIMEOUT_US: u64 = 2_000_000;
+/// Replaces [`CLOSE_TIMEOUT_US`] in a cluster, where a node leaves the log before it closes lanes.
+const CLUSTER_CLOSE_TIMEOUT_US: u64 = 4_500_000;
 /// Items recovered per step.
 const RECOVER_PAGE: usize = 4096;
 
@@ -106,6 +110,7 @@ impl<S: Store> Shard<S> {
         cx.crashed_queue = options.crashed_queue;
         cx.spans = options.tracing.then(Default::default);
         cx.network = Arc::new(options.network);
+        self.owners.cluster.on_configured(cx);
         self
     }
 
@@ -146,7 +151,7 @@ impl<S: Store> Shard<S> {
             connections,
             ..
         } = self;
-        owners.cx.now = now;
+        owners.set_time(connections, now);
 
         match input {
             Input::Received { connection, bytes } => {
@@ -256,7 +261,7 @@ impl<S: Store> Shard<S> {
             connections,
             ..
         } = self;
-        owners.cx.now = now;
+        owners.set_time(connections, now);
 
         // Timers and the store's events can make entries ready.
         connections.tick(&mut owners.broker());
@@ -295,7 +300,7 @@ impl<S: Store> Shard<S> {
             topology,
             queues,
         });
-        lanes.end_turn(cx, queues);
+        lanes.end_turn(cx, topology, queues);
         queues.consumers(cx).answer_drains();
         owners.deliver_all(connections);
 
@@ -316,6 +321,12 @@ impl<S: Store> Shard<S> {
         self.owners.take_effects(out);
     }
 
+    /// Takes the requests for the cluster's log. Only shard 0 has any, and it must be asked after
+    /// each turn. The log answers by [`Mail::log`](crate::Mail::log).
+    pub fn take_log_requests(&mut self) -> Vec<LogRequest> {
+        self.owners.cluster.take_log_requests(&mut self.owners.cx)
+    }
+
     /// Stops the services and asks every connection to close.
     fn begin_shutdown(&mut self, now: Now) {
         let Shard {
@@ -324,9 +335,15 @@ impl<S: Store> Shard<S> {
             ..
         } = self;
         if self.phase == Phase::Running {
-            self.phase = Phase::Closing {
-                until_us: now.mono_us + CLOSE_TIMEOUT_US,
+            let timeout_us = if owners.cx.network.cluster.is_some() {
+                CLUSTER_CLOSE_TIMEOUT_US
+            } else {
+                CLOSE_TIMEOUT_US
             };
+            self.phase = Phase::Closing {
+                until_us: now.mono_us + timeout_us,
+            };
+            ClusterXa::of(&mut owners.broker()).stop();
             owners.peers.stop();
             owners.queues.excuse_rollbacks();
             connections.store_outbox.stop();
@@ -347,7 +364,7 @@ impl<S: Store> Shard<S> {
             ..
         } = &mut self.owners;
         if let Phase::Closing { until_us } = self.phase
-            && (!self.connections.any_open() || cx.now.mono_us >= until_us)
+            && (!(self.connections.any_open() || cx.log.is_open()) || cx.now.mono_us >= until_us)
         {
             self.phase = Phase::Returning { until_us };
             self.connections
@@ -386,6 +403,7 @@ impl<S: Store> Shard<S> {
             && !links.has_orphans()
         {
             self.phase = Phase::Stopped;
+            cx.log.close();
             cx.flush_notices();
             cx.outbox.effect(Effect::Stopped);
         }
@@ -414,6 +432,7 @@ impl<S: Store> Shard<S> {
             self.connections.next_deadline(),
             queues.next_deadline(),
             self.owners.cx.notices_deadline(),
+            self.owners.cx.currency.next_deadline(),
             transactions.home().next_deadline(),
             lanes.next_deadline(),
             peers.next_deadline(),
@@ -468,8 +487,7 @@ impl<S: Store> Shard<S> {
         alarms.extend(owners.names.alarms(cx.now.mono_ms()));
         alarms.extend(owners.peers.alarms(cx));
         alarms.extend(owners.lanes.alarms(cx, &owners.queues));
-        alarms.extend(owners.cluster.alarms());
-        alarms.extend(crate::definitions::alarm(cx));
+        alarms.extend(owners.cluster.alarms(cx));
 
         for connection in self.connections.reports() {
             report.connections += 1;
@@ -513,7 +531,7 @@ impl<S: Store> Shard<S> {
             &admin.table_sizes(),
             &links.table_sizes(),
             &peers.table_sizes(),
-            &cluster.table_sizes(),
+            &cluster.table_sizes(cx),
             &lanes.table_sizes(),
             &transactions.table_sizes(),
             &queues.table_sizes(),

@@ -13,7 +13,7 @@ mod topics;
 mod transactions;
 mod users;
 
-pub use catalog::{CatalogConflict, CatalogReport};
+pub use catalog::{CatalogConflict, CatalogReport, LogMember, LogReport};
 pub use clients::{
     Blocked, ClientCommand, ClientFilter, ClientId, ClientKind, ClientReport, ConnectionReport,
     LinkReport,

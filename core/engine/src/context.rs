@@ -1,11 +1,15 @@
 //! The [`Context`]: the time, settings, storage and outbox that all modules of a shard share.
 
 mod advisories;
+mod catalog;
 mod cluster;
+mod currency;
 mod homes;
 mod notices;
 mod tallies;
 
+pub use catalog::Continuations;
+pub use currency::ShardCurrency;
 pub(crate) use notices::Notice;
 pub use notices::Notices;
 pub use tallies::{CREDIT_TAG, Tallies};
@@ -18,8 +22,8 @@ use crate::options::NetworkOptions;
 use crate::outbox::Outbox;
 use crate::storage::{Due, Storage};
 use packhorse_access::{Access, Principal, Role};
-use packhorse_catalog::Catalog;
-use packhorse_model::{Host, Now, QueueId, QueueKind, QueueName, Seed, ShardId};
+use packhorse_catalog::{Catalog, Participant};
+use packhorse_model::{Host, Now, QueueId, QueueKind, QueueName, Seed, ShardId, SortedSet};
 use std::hash::BuildHasher;
 use std::sync::Arc;
 
@@ -37,6 +41,14 @@ pub struct Context {
     pub members: Arc<Members>,
     /// The definitions that the cluster shares.
     pub catalog: Catalog,
+    /// Registry only: this node's part in its cluster's log.
+    pub log: Participant,
+    /// Registry only: what waits for the decisions of `log`.
+    pub continuations: Continuations,
+    /// Until when this node may rely on its catalog.
+    pub currency: ShardCurrency,
+    /// Registry only, during an upgrade: the users whose definition differs between nodes.
+    pub disputed_users: SortedSet<String>,
     /// Why this node refuses clients, or `None` while it accepts them.
     pub closure: Option<Closure>,
     /// Whether this broker has ever had a session with another.

@@ -22,7 +22,7 @@ pub enum ErrorKind {
     Full,
     /// The store is short of space.
     DiskFull,
-    /// This node has not joined its cluster.
+    /// This node has not joined its cluster, or cannot use the cluster's log for now.
     NotJoined,
     /// A limit of the broker was reached.
     Limit,
@@ -189,6 +189,7 @@ impl From<Error> for Refusal {
             ErrorKind::Deleted => (RefusalKind::NotFound, "queue-not-found"),
             ErrorKind::Unauthorized => (RefusalKind::Forbidden, "forbidden"),
             ErrorKind::DiskFull => (RefusalKind::Unavailable, "disk-full"),
+            ErrorKind::NotJoined => (RefusalKind::Unavailable, "not-joined"),
             _ => (RefusalKind::Invalid, "invalid-name"),
         };
         Refusal {

@@ -9,6 +9,7 @@ use crate::command::{Command, Reply};
 use crate::mail::{Body, ClusterMail, LinksMail};
 use crate::options::{DialTls, HostPort};
 use packhorse_access::{Access, Attempt, Verdict};
+use packhorse_catalog::log::LogEvent;
 use packhorse_lane::wire::Wire;
 use packhorse_model::{BrokerId, ConnectionId, ShardId};
 use std::sync::{Arc, Weak};
@@ -155,6 +156,17 @@ pub enum Input<'a> {
 pub struct Mail(#[doc(hidden)] pub Body);
 
 impl Mail {
+    /// Returns mail for shard 0 with an event of the cluster's log.
+    pub fn log(event: LogEvent) -> Box<Mail> {
+        Box::new(Mail(ClusterMail::Log(event).into()))
+    }
+
+    /// Returns mail for every shard, which then delivers no persistent message until a write has
+    /// succeeded.
+    pub fn store_silent() -> Box<Mail> {
+        Box::new(Mail(Body::StoreSilent))
+    }
+
     /// Returns mail for shard 0 with records that another node has stored in a shared database.
     pub fn definitions(node: BrokerId, records: &[Vec<u8>]) -> Box<Mail> {
         let definitions = records

@@ -85,9 +85,6 @@ impl Calls {
         if let Some(member) = cx.members.others.get(&to)
             && let Some(current_path) = member.path
         {
-            if member.is_legacy {
-                return self.finish(cx, number, Err(CallError::Legacy));
-            }
             *path = Some(current_path);
             send(cx, current_path.session, ClusterFrame::Call(envelope()));
         } else if is_connecting {
@@ -205,7 +202,6 @@ pub(super) fn on_call(cx: &mut Context, session: Option<SessionRef>, call: Envel
 /// caller then sees from this node's list of neighbors that the path is broken.
 fn relay(cx: &mut Context, to: BrokerId, frame: ClusterFrame) {
     if let Some(member) = cx.members.others.get(&to)
-        && !member.is_legacy
         && let Some(path) = member.path
         && path.relay.is_none()
     {

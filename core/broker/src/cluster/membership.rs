@@ -1,14 +1,15 @@
 //! Derives the members of the cluster, and the path to each, from the catalog and the sessions.
 
 use super::circuits::Hop;
+use super::legacy::Legacy;
+use super::progress::PeerProgress;
 use super::send;
-use packhorse_catalog::{Change, Kind};
+use packhorse_catalog::Mode;
 use packhorse_engine::context::Context;
 use packhorse_engine::mail::{
-    ClusterMail, KnownNodes, Member, Members, NodeSession, Path, Service, ServiceEvent, SessionRef,
-    hex, parse_hex,
+    ClusterMail, KnownNodes, Member, Members, NodeSession, Path, ServiceEvent, SessionRef, hex,
 };
-use packhorse_lane::wire::{ClusterFrame, Neighbor, Wire};
+use packhorse_lane::wire::{ClusterFrame, Neighbor};
 use packhorse_model::{BrokerId, SortedMap};
 use std::sync::Arc;
 
@@ -50,17 +51,15 @@ impl Membership {
 
     /// Finds a session by the connection number that this node has announced for it.
     pub(super) fn session(&self, connection: u64) -> Option<SessionRef> {
-        self.relayable_sessions()
+        self.peers()
             .map(|(session, _)| session)
             .find(|session| session.connection.0 == connection)
     }
 
-    /// Returns the sessions to nodes whose release understands relayed frames.
-    fn relayable_sessions(&self) -> impl Iterator<Item = (SessionRef, NodeSession)> {
+    fn peers(&self) -> impl Iterator<Item = (SessionRef, NodeSession)> {
         self.sessions
             .iter()
             .map(|(session, connected)| (*session, connected.peer))
-            .filter(|(_, peer)| !peer.is_legacy)
     }
 
     /// Returns the relay of a hop and the node at its far end, or `None` if the session on either
@@ -76,13 +75,13 @@ impl Membership {
 
     /// Tells each neighbor which nodes it can reach through this one.
     fn announce(&self, cx: &mut Context) {
-        let neighbors = Vec::from_iter(self.relayable_sessions().map(|(session, peer)| Neighbor {
+        let neighbors = Vec::from_iter(self.peers().map(|(session, peer)| Neighbor {
             broker: peer.node,
             incarnation: peer.incarnation,
             connection: session.connection.0,
         }));
 
-        for (session, _) in self.relayable_sessions() {
+        for (session, _) in self.peers() {
             send(cx, session, ClusterFrame::Neighbors(neighbors.clone()));
         }
     }
@@ -91,10 +90,11 @@ impl Membership {
     pub(super) fn publish(
         &self,
         cx: &mut Context,
-        is_synchronizing: &dyn Fn(SessionRef) -> bool,
+        progress: &PeerProgress,
+        legacy: &Legacy,
     ) -> bool {
         let members = if cx.network.cluster.is_some() {
-            self.derive(cx, is_synchronizing)
+            self.derive(cx, progress, legacy)
         } else {
             Members::default()
         };
@@ -110,8 +110,7 @@ impl Membership {
     }
 
     /// Computes the members from four sources. Each overrides the ones before it.
-    fn derive(&self, cx: &Context, is_synchronizing: &dyn Fn(SessionRef) -> bool) -> Members {
-        // 1. Handshakes. A node that no other source lists runs a release without a catalog.
+    fn derive(&self, cx: &Context, progress: &PeerProgress, legacy: &Legacy) -> Members {
         let named = |node| Member {
             name: self
                 .known
@@ -119,29 +118,27 @@ impl Membership {
                 .get(&node)
                 .cloned()
                 .unwrap_or_else(|| hex(node)),
-            is_legacy: true,
             ..Member::default()
         };
-        let mut others =
-            SortedMap::from_iter(self.known.names.keys().map(|node| (*node, named(*node))));
+        let mut others = SortedMap::new();
 
-        // 2. The catalog, in which a tombstone removes a node.
-        for definition in cx.catalog.list(Kind::Node, "") {
-            // A member's record is named by its broker id. Skip others, such as `removed:ID`.
-            let Some(node) = parse_hex(&definition.name) else {
-                continue;
+        // 1. Handshakes, until there is a log.
+        if cx.catalog.state().log_id() == 0 {
+            let met = self
+                .known
+                .names
+                .keys()
+                .filter(|node| !legacy.is_removed(**node));
+            others.extend(met.map(|node| (*node, named(*node))));
+        }
+
+        // 2. The catalog.
+        for (node, name) in cx.catalog.state().members() {
+            let member = Member {
+                name: name.to_owned(),
+                ..Member::default()
             };
-            if let Some(value) = cx.catalog.value_of(definition)
-                && let Ok(name) = String::decode(value)
-            {
-                let member = Member {
-                    name,
-                    ..Member::default()
-                };
-                others.insert(node, member);
-            } else {
-                others.remove(&node);
-            }
+            others.insert(node, member);
         }
 
         // 3. Paths through a relay. The order is reversed so that the first session wins.
@@ -158,7 +155,6 @@ impl Membership {
                     relay: Some((relay.peer.node, connection)),
                     incarnation,
                 });
-                member.is_legacy = false;
             }
         }
 
@@ -173,9 +169,17 @@ impl Membership {
                 relay: None,
                 incarnation: direct.incarnation,
             });
-            member.is_legacy = direct.is_legacy;
-            member.is_synchronizing = is_synchronizing(session);
+            member.version = direct.version;
             member.advertised = self.known.advertised.get(&direct.node).cloned();
+
+            member.is_synchronizing = match cx.mode() {
+                Mode::Upgrading => legacy.is_synchronizing(session),
+                _ => progress.is_synchronizing(session),
+            };
+            if let Some(reported) = progress.received(session) {
+                member.log_id = reported.log_id;
+                member.has_lapsed = !reported.is_current;
+            }
         }
 
         others.remove(&cx.storage.broker_id());
@@ -190,28 +194,5 @@ impl Membership {
 pub(super) fn install(cx: &mut Context, members: Arc<Members>) {
     cx.catalog.set_stored();
     let before = std::mem::replace(&mut cx.members, members);
-    for service in Service::ALL {
-        cx.outbox
-            .post(service.event(ServiceEvent::MembersChanged(before.clone())));
-    }
-}
-
-/// Writes this node's record to the catalog if it is missing or has another name. A node that was
-/// abandoned thus becomes a member again, but one that was removed does not.
-pub(super) fn define_own_node(cx: &mut Context) {
-    let id = hex(cx.storage.broker_id());
-    let value = cx.config.broker_name.encode();
-    let is_removed = cx
-        .catalog
-        .value(Kind::Node, &format!("removed:{id}"))
-        .is_some();
-
-    if is_removed {
-        return;
-    }
-
-    let stored = cx.catalog.value(Kind::Node, &id);
-    if stored.is_none_or(|stored| *stored != value) {
-        cx.define(Kind::Node, &id, Some(value), Change::Implicit);
-    }
+    cx.tell_services(|| ServiceEvent::MembersChanged(before.clone()));
 }

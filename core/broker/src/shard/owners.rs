@@ -5,11 +5,11 @@ use super::connections::Connections;
 use crate::admin::{Admin, Executor};
 use crate::cluster::Cluster;
 use crate::definitions::{Definitions, Reconciler};
-use packhorse_catalog::Catalog;
+use packhorse_catalog::{Catalog, Holder, Mode, Participant};
 use packhorse_engine::config::Config;
-use packhorse_engine::context::{Context, Notices};
+use packhorse_engine::context::{Context, Notices, ShardCurrency};
 use packhorse_engine::io::Effect;
-use packhorse_engine::mail::{AGENT, Answer, Body, LinkRef, Service, ServiceEvent};
+use packhorse_engine::mail::{AGENT, Answer, Body, LanesMail, LinkRef, Service, ServiceEvent};
 use packhorse_engine::outbox::Outbox;
 use packhorse_engine::queues::QueueSet;
 use packhorse_engine::storage::Storage;
@@ -43,17 +43,25 @@ pub(super) struct Owners {
 impl Owners {
     pub(super) fn new(config: Arc<Config>, id: ShardId, seed: Seed, store: &impl Store) -> Owners {
         let shards = config.shards;
+        let holder = Holder {
+            node: store.broker(),
+            run: seed.hash_one((store.broker(), store.run())).max(1),
+        };
         let cx = Context {
             now: Now::default(),
             access: Arc::default(),
             network: Arc::default(),
             members: Arc::default(),
             catalog: Catalog::new(store.broker()),
+            log: Participant::new(holder, &config.broker_name),
+            continuations: Default::default(),
+            currency: ShardCurrency::new(Mode::Single),
+            disputed_users: Default::default(),
             closure: None,
             has_peers: false,
             remote_homes: Default::default(),
             tallies: Default::default(),
-            incarnation: seed.hash_one((store.broker(), store.run())).max(1),
+            incarnation: holder.run,
             entropy: (seed, 0),
             javax_exceptions: false,
             populates_user_id: false,
@@ -161,20 +169,27 @@ impl Owners {
                 });
             }
 
+            Body::StoreSilent => queues.require_new_marks(),
             Body::Topology(mail) => topology.on_mail(cx, mail),
             Body::Queues(mail) => queues.on_mail(cx, topology, mail),
             Body::Transactions(mail) => self.transactions.on_mail(cx, queues, mail),
-            Body::Lanes(mail) => self.lanes.on_mail(
-                &mut Host {
-                    cx,
-                    topology,
-                    queues,
-                },
-                mail,
-            ),
+            Body::Lanes(mail) => {
+                let has_new_settings = matches!(mail, LanesMail::Configure(_));
+                self.lanes.on_mail(
+                    &mut Host {
+                        cx,
+                        topology,
+                        queues,
+                    },
+                    mail,
+                );
+                if has_new_settings {
+                    self.cluster.on_configured(cx);
+                }
+            }
 
             Body::Peers(mail) => self.peers.on_mail(cx, mail),
-            Body::Cluster(mail) => self.cluster.on_mail(cx, *mail),
+            Body::Cluster(mail) => self.cluster.on_mail(cx, &self.peers, *mail),
             Body::Service(service, event) => self.serve(connections, service, *event),
 
             Body::Links(mail) => self.broker().on_mail(mail, |broker, id, event| {
@@ -222,6 +237,15 @@ impl Owners {
                 .agent
                 .on_service_event(&mut self.broker(), service, event),
             Service::Management => self.admin.management.on_event(&mut self.cx, event),
+        }
+    }
+
+    /// Sets the time. If the node's lease has run out, the services learn that before any input.
+    #[inline]
+    pub(super) fn set_time(&mut self, connections: &mut Connections, now: Now) {
+        self.cx.now = now;
+        if self.cx.check_currency() {
+            self.deliver_events(connections);
         }
     }
 

@@ -3,6 +3,7 @@
 use super::Recovery;
 use super::connections::Connections;
 use super::owners::Owners;
+use packhorse_catalog::{Key, Kind};
 use packhorse_engine::mail::{AgentMail, QueueDefinition, REGISTRY};
 use packhorse_model::Pattern;
 use packhorse_network::lanes::Host;
@@ -119,22 +120,33 @@ fn restore_meta(owners: &mut Owners, meta: &Meta) {
         Some(MetaKind::UncheckedIds) => queues.unchecked_ids().recover(cx, meta),
         Some(MetaKind::Paused) => queues.operator(cx).recover_paused(meta),
         Some(MetaKind::Interests | MetaKind::Forwarder) => lanes.recover_topics(cx, queues, meta),
+        Some(MetaKind::HomeRelease) => lanes.recover_home_release(cx, meta),
         Some(MetaKind::Loan) => lanes.recover_loan(cx, meta),
         Some(MetaKind::OrderedSession) => links.recover_ordered_session(meta),
-        Some(MetaKind::Catalog) => {
+        Some(MetaKind::Generation) => topology.recover_generation(cx, meta),
+        Some(MetaKind::LapseMark) => queues.recover_lapse_mark(cx, meta),
+        Some(MetaKind::Defunct) => queues.recover_defunct(cx, topology, meta),
+        Some(MetaKind::CatalogRecord | MetaKind::CatalogHeader | MetaKind::CatalogDisposal) => {
             // The catalog returns the definitions that affect routing, which every shard needs.
-            if let Some((kind, name, value)) = cx.catalog.recover(meta, cx.shard() == REGISTRY) {
-                topology.apply_route(kind, &name, value.as_deref());
-                if kind == packhorse_catalog::Kind::DeclaredQueue {
+            if let Some((Key { kind, name }, value)) =
+                cx.catalog.recover(meta, cx.shard() == REGISTRY)
+            {
+                topology.apply_route(kind, &name, Some(&value[..]));
+                if kind == Kind::DeclaredQueue {
                     topology.on_redeclared(cx, &name);
                 }
             }
         }
-        Some(MetaKind::KeptRoute) if cx.shard() == REGISTRY => cx.catalog.recover_kept_route(meta),
         Some(MetaKind::ReservedId) if cx.shard() == REGISTRY => {
             queues.recovery().recover_reserved_id(meta)
         }
-        Some(MetaKind::CatalogCursor) => cluster.recover_cursor(meta),
+        Some(
+            MetaKind::Catalog | MetaKind::CatalogCursor | MetaKind::KeptRoute | MetaKind::Upgrade,
+        ) => cluster.legacy.recover(cx, meta),
+        Some(kind @ MetaKind::UsersFile) => {
+            cluster.legacy.recover(cx, meta);
+            peers.recover(cx, kind, meta);
+        }
         Some(kind) => peers.recover(cx, kind, meta),
         None => {}
     }
@@ -147,8 +159,12 @@ fn finish_recovery(owners: &mut Owners, connections: &mut Connections) {
         topology,
         queues,
         lanes,
+        cluster,
         ..
     } = owners;
+    cluster.legacy.finish_recovery(cx, topology);
+    cluster.reset_mode(cx);
+
     lanes.configure_topics(cx, topology);
     topology.resolve_default_dead_letter_queue(cx);
     queues.subscriptions(cx, topology).restore_subscriptions();

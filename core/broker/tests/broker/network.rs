@@ -11,6 +11,7 @@ mod homes;
 mod identity;
 mod joining;
 mod life_cycle;
+mod log;
 mod matching;
 mod plain;
 mod propagation;
@@ -20,6 +21,8 @@ mod services;
 mod stranded;
 mod times;
 mod topics;
+mod upgrade;
+mod users;
 
 use crate::topics::Sub;
 use crate::world::{self, Mesh, Msg};

@@ -8,13 +8,53 @@ pub struct CatalogReport {
     pub definitions: u64,
     /// A hash of the definitions, which is the same on nodes that have caught up with each other.
     pub digest: u64,
-    /// Records sent to other nodes since the start.
+    /// Proposals sent to the log since the start.
     pub sent_total: u64,
-    /// Records received from other nodes since the start.
+    /// Entries and snapshots received from the log since the start.
     pub received_total: u64,
     /// Definitions that nodes had before they shared a catalog, and that differ between them. At
     /// most 1,000 are listed.
     pub conflicts: Vec<CatalogConflict>,
+    /// The health of the cluster's log.
+    pub log: LogReport,
+}
+
+/// The health of a cluster's log, as one node sees it.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct LogReport {
+    /// The log's identity, or 0 if the node has never been in one.
+    pub id: u64,
+    /// The position that this node has applied.
+    pub position: u64,
+    /// The name of the leader. With PostgreSQL there is none.
+    pub leader: Option<String>,
+    /// This node reaches a majority of the voters, or its database.
+    pub has_majority: bool,
+    /// Every acknowledged change is in force on this node.
+    pub is_current: bool,
+    /// There is no log yet, because a member runs an older release.
+    pub is_upgrading: bool,
+    /// The members, including this node.
+    pub members: Vec<LogMember>,
+}
+
+/// A member of a cluster's log.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct LogMember {
+    /// The node's name.
+    pub name: String,
+    /// Its broker id in hexadecimal.
+    pub broker: String,
+    /// It counts towards the majority.
+    pub is_voter: bool,
+    /// Its lease runs, and it has not reported a lapse.
+    pub is_current: bool,
+    /// It has shut down gracefully.
+    pub is_stopped: bool,
+    /// The log's entries from the last change that it has in force to the latest change.
+    pub lag: u64,
 }
 
 /// A definition of which each node keeps its own version.

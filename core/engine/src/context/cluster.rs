@@ -1,10 +1,10 @@
-//! What a service of the cluster can ask for: calls to other nodes, changes of the catalog, timers
-//! and alarms.
+//! What a service of the cluster can ask for: calls to other nodes, timers and alarms.
 
 use super::Context;
+use crate::command::{LogMember, LogReport};
 use crate::error::{Error, ErrorKind};
-use crate::mail::{Call, Caller, ClusterMail, Due, MAX_CALL_BYTES, REGISTRY, Service};
-use packhorse_catalog::{Change, Kind, time_ms};
+use crate::mail::{Call, Caller, ClusterMail, MAX_CALL_BYTES, REGISTRY, Service};
+use packhorse_catalog::{Mode, hex};
 use packhorse_model::BrokerId;
 
 impl Context {
@@ -59,68 +59,9 @@ impl Context {
             .send(REGISTRY, ClusterMail::Alarm(code, text).into());
     }
 
-    /// Returns whether changes of definitions must be recorded in the catalog. A broker that has
-    /// left its cluster keeps recording them, in case it joins again.
+    /// Returns whether this broker is in a cluster, or has been in one.
     pub fn has_catalog(&self) -> bool {
         self.network.cluster.is_some() || self.catalog.is_stored()
-    }
-
-    /// Records a changed definition in the catalog, or its deletion if `value` is `None`. The
-    /// caller must apply the change to this node itself. Must be called on the registry shard.
-    pub fn define(&mut self, kind: Kind, name: &str, value: Option<Vec<u8>>, change: Change) {
-        assert_eq!(self.shard(), REGISTRY, "only the registry has the catalog");
-        let wall_ms = self.wall_ms();
-
-        // A node that has not caught up with its cluster may admit clients without a login only
-        // because it does not know the cluster's users yet. Such a client must not overwrite the
-        // cluster's definitions. So its change is recorded as implicit, which loses against an
-        // explicit change from another node.
-        let is_unverified = self.access.is_open()
-            && self.may_lack_cluster_users()
-            && Service::of(kind) == Service::Definitions
-            && !self.was_changed_explicitly(kind, name);
-        let change = if is_unverified && change == Change::Explicit {
-            Change::Implicit
-        } else {
-            change
-        };
-
-        let definition = self
-            .catalog
-            .draft(wall_ms, kind, name, value.map(Into::into), change);
-        self.catalog
-            .merge(self.storage.batch(), wall_ms, definition, None);
-    }
-
-    /// Returns whether this node learns the users from other nodes, and has not caught up yet.
-    fn may_lack_cluster_users(&self) -> bool {
-        self.network.cluster.is_some() && !self.network.shares_database && !self.members.is_complete
-    }
-
-    fn was_changed_explicitly(&self, kind: Kind, name: &str) -> bool {
-        // A record's time is that of its last explicit change, and 0 if it has had none.
-        let record = self.catalog.get(kind, name);
-        record.is_some_and(|record| time_ms(record) != 0)
-    }
-
-    /// Sends `due` once the current catalog is durable and applied, both on this node and on every
-    /// reachable one.
-    pub fn when_replicated(&mut self, due: Due) {
-        self.outbox
-            .send(REGISTRY, ClusterMail::WhenReplicated(due).into());
-    }
-
-    /// Sends `due` when this shard's changes of definitions are durable, and in a cluster also
-    /// replicated.
-    pub fn when_defined(&mut self, due: Due) {
-        if self.network.cluster.is_none() {
-            return self.when_durable(due);
-        }
-
-        // Once its changes are durable, this shard reports them to the registry. The request to
-        // wait for replication is first mailed to this shard, so that it reaches the registry after
-        // those reports.
-        self.send_when_durable(self.shard(), ClusterMail::WhenReplicated(due).into());
     }
 
     /// Returns the name of a node that is unreachable or is still exchanging definitions with this
@@ -138,16 +79,64 @@ impl Context {
     /// the definition, the error tells the client to retry instead of reporting "not found".
     pub fn not_found(&self, text: String) -> Error {
         let cause = match self.unreachable_node() {
-            Some(node) => format!("node \"{node}\" is unreachable and may have it"),
-            None if self.network.cluster.is_none() || self.members.is_complete => {
-                return Error::new(ErrorKind::NotFound, text);
+            Some(node) if self.mode() == Mode::Upgrading => {
+                format!("node \"{node}\" is unreachable and may have it")
             }
-            None => "it has not caught up with its cluster".into(),
+            _ if self.is_current() => return Error::new(ErrorKind::NotFound, text),
+            _ => "it has not caught up with its cluster".into(),
         };
         Error::new(
             ErrorKind::NotJoined,
             format!("as far as this node knows, {text}, but {cause}; try again later"),
         )
+    }
+
+    /// Registry only: reports on the health of the cluster's log.
+    pub fn log_report(&self) -> LogReport {
+        let state = self.catalog.state();
+        let status = self.log.status();
+        let leader = state
+            .members()
+            .find(|(node, _)| Some(*node) == status.leader);
+
+        LogReport {
+            id: state.log_id(),
+            position: state.position(),
+            leader: leader.map(|(_, name)| name.to_owned()),
+            has_majority: status.has_majority,
+            is_current: self.is_current(),
+            is_upgrading: self.mode() == Mode::Upgrading,
+            members: state
+                .members()
+                .map(|(node, name)| self.log_member(node, name))
+                .collect(),
+        }
+    }
+
+    fn log_member(&self, node: BrokerId, name: &str) -> LogMember {
+        let state = self.catalog.state();
+        let mut is_current = self.is_current();
+        let mut in_force = self.catalog.position_in_force();
+        if node != self.storage.broker_id() {
+            let has_lapsed = self
+                .members
+                .others
+                .get(&node)
+                .is_some_and(|member| member.has_lapsed);
+            let has_lease =
+                self.mode() == Mode::Upgrading || self.log.may_be_current(node, self.now.mono_ms());
+            is_current = has_lease && !has_lapsed;
+            in_force = self.log.reported_position(node);
+        }
+
+        LogMember {
+            name: name.to_owned(),
+            broker: hex(node),
+            is_voter: self.log.status().voters.contains(&node),
+            is_current,
+            is_stopped: state.node(node).is_some_and(|node| node.is_stopped),
+            lag: state.lag(in_force),
+        }
     }
 
     /// Returns the milliseconds since 1970.

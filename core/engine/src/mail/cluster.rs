@@ -3,10 +3,13 @@
 use super::{Body, Due, PeerEvent, SessionRef};
 use crate::options::HostPort;
 use bytes::Bytes;
-use packhorse_catalog::Kind;
+use packhorse_catalog::log::LogEvent;
+use packhorse_catalog::{Currency, Decision, Kind, Mark, Mode, RequestId};
 use packhorse_lane::wire::{ClusterFrame, Definition};
 use packhorse_model::{BrokerId, ShardId, SortedMap};
 use std::sync::Arc;
+
+pub use packhorse_catalog::{hex, parse_hex};
 
 /// The largest payload of a call or a response.
 pub const MAX_CALL_BYTES: usize = 4 << 20;
@@ -48,8 +51,12 @@ pub struct Member {
     /// How calls reach the node, or `None` while it is unreachable. Calls in progress may be lost
     /// whenever the path changes.
     pub path: Option<Path>,
-    /// The node runs a version that has neither calls nor a catalog.
-    pub is_legacy: bool,
+    /// The lane protocol of the session with the node, or 0 without one.
+    pub version: u16,
+    /// The log that the node reports over that session, or 0.
+    pub log_id: u64,
+    /// The node reports over that session that it is not current.
+    pub has_lapsed: bool,
     /// The node has connected, and the two nodes do not have each other's definitions in force yet.
     pub is_synchronizing: bool,
     /// The node's entry in [`KnownNodes::advertised`].
@@ -107,6 +114,7 @@ impl Service {
         match kind {
             Kind::Node | Kind::Bridge => Service::Lifecycle,
             Kind::User => Service::Users,
+            Kind::ClientId => Service::ClientIds,
             Kind::Home => Service::Homes,
             Kind::Queue | Kind::Topic | Kind::Subscription => Service::Definitions,
             Kind::Forward
@@ -126,12 +134,23 @@ impl Service {
 /// What the cluster tells a service.
 #[derive(Debug)]
 pub enum ServiceEvent {
-    /// On the registry, once per run, if the node is in a cluster. The service should now add its
-    /// local definitions to the catalog where they are missing.
+    /// On the registry, once per run, if the node is in a cluster. The stored catalog is loaded. If
+    /// it has never been in a log, the service should now seed it with its local definitions.
     Started,
-    /// On the registry: another node has changed this definition. The event is also sent once for
-    /// every stored definition after `Started`.
+    /// On the registry: this record has changed or was deleted, by any node. Several changes may
+    /// share one event. After `Started`, each stored record that is not for routing gets one too.
     Defined(Kind, String),
+    /// On the registry: the decision on the command with this token.
+    Decided { token: u64, result: Decision },
+    /// On the registry: the mode, the log's phase or status, or its table of nodes has changed. A
+    /// renewal is no such change.
+    LogChanged,
+    /// On every shard: the node has become current, or has stopped being so. A lapse is reported
+    /// before the shard handles any later input.
+    CurrencyChanged,
+    /// On every shard: other nodes may get this node's claims, so their connections must close. The
+    /// log may still have the claims, so they must be released as usual.
+    ClaimsLost,
     /// On every shard: the members have changed. Carries the previous members.
     MembersChanged(Arc<Members>),
     /// On the registry: a node has called the service. Any shard may respond.
@@ -161,8 +180,6 @@ pub struct Caller {
 pub enum CallError {
     /// The request was not sent.
     Unreachable,
-    /// The request was not sent, because the node's version takes no calls.
-    Legacy,
     /// The path broke or the time ran out. The request may have been carried out.
     Unanswered,
 }
@@ -186,7 +203,8 @@ pub struct NodeSession {
     /// The token from the node's handshake. It changes when the two nodes discard their shared
     /// state and start over.
     pub token: u64,
-    pub is_legacy: bool,
+    /// The lane protocol of the session.
+    pub version: u16,
 }
 
 /// What this node has learned about its cluster from the handshakes with other nodes.
@@ -212,10 +230,30 @@ pub enum ClusterMail {
     Stored(BrokerId, Vec<Definition>),
     Call(Call),
     Respond(Caller, Bytes),
-    /// Sends the message once every reachable node has the present catalog in force.
+    /// From the shell.
+    Log(LogEvent),
+    /// The node's part in the log has new work.
+    Wake,
+    /// The decision on a request. It follows the events of the changes before it.
+    Decided(RequestId, Decision),
+    /// Between the registry and each shard in turn: the catalog is durable up to `mark`, and in
+    /// force on the shards before `next`.
+    InForce {
+        mark: Mark,
+        next: ShardId,
+    },
+    /// To every shard: the node's mode and deadlines.
+    Currency(Mode, Currency),
+    /// Sends the message once the present catalog is acknowledged.
     WhenReplicated(Due),
     /// Answers the command with this id with a report on the catalog.
     Report(u64),
+    /// Resolves the conflicts of an upgrade in favor of the node `from`, and then reports.
+    Resolve {
+        id: u64,
+        from: String,
+        name: Option<String>,
+    },
     /// Raises or clears the alarm with this code.
     Alarm(&'static str, Option<String>),
     /// To every shard: the current members.
@@ -228,16 +266,4 @@ impl From<ClusterMail> for Body {
     fn from(mail: ClusterMail) -> Body {
         Body::Cluster(Box::new(mail))
     }
-}
-
-/// Returns a broker id as operators see it, which is also a node's name in the catalog.
-pub fn hex(broker: BrokerId) -> String {
-    format!("{:032x}", u128::from_be_bytes(broker.0))
-}
-
-/// Parses a broker id in hexadecimal, ignoring hyphens.
-pub fn parse_hex(text: &str) -> Option<BrokerId> {
-    u128::from_str_radix(&text.replace('-', ""), 16)
-        .ok()
-        .map(|id| BrokerId(id.to_be_bytes()))
 }

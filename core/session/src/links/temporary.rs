@@ -97,7 +97,7 @@ impl<'a> Addresses<'a> {
             .members
             .others
             .get(&node)
-            .is_some_and(|member| member.path.is_some() && !member.is_legacy)
+            .is_some_and(|member| member.path.is_some())
     }
 
     /// Returns the address that a temporary name leads to, or `None` for any other name. The proxy

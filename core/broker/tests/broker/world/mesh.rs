@@ -1,13 +1,16 @@
 //! Several worlds whose brokers dial each other. Node 0 is called `a`, node 1 `b`, and so on.
 
+use super::log::WorldLog;
 use super::store::SharedStore;
 use super::{Feed, KINDS, World};
 use packhorse_broker::{
     Bridge, Cluster, Command, Config, HostPort, Lost, NetworkCommand, NetworkReply, Options,
 };
 use packhorse_broker::{BridgeReport, ClusterReport, LaneFilter, LaneReport, Reply, Secret};
+use packhorse_catalog::model::ModelLog;
 use packhorse_model::{BrokerId, Now, Seed};
 use packhorse_store::Memory;
+use std::cell::RefMut;
 use std::ops::{Index, IndexMut};
 
 pub(crate) struct Mesh {
@@ -21,6 +24,8 @@ pub(crate) struct Mesh {
     pub(crate) separated: Vec<[usize; 2]>,
     /// Nodes whose output to other nodes does not arrive for now.
     pub(crate) muted: Vec<usize>,
+    /// Nodes that cannot reach the log, although their sessions work.
+    pub(crate) without_log: Vec<usize>,
     /// The version that each `Hello` is changed to.
     pub(crate) lane_version: Option<u8>,
     /// All bytes that have passed between nodes.
@@ -45,6 +50,7 @@ pub(crate) fn mesh(
     settings: impl Fn(usize, &mut Config),
     test: impl Fn(&mut Mesh),
 ) {
+    let log = WorldLog::default();
     let nodes = (0..count).map(|node| {
         let kind = KINDS[(kind + node) % KINDS.len()];
         eprintln!("node {node} in {kind:?}");
@@ -57,14 +63,16 @@ pub(crate) fn mesh(
 
         let memory = Memory::new(kind.shards, true);
         memory.set_broker(BrokerId([node as u8 + 1; 16]));
-        World::over(
+        let mut world = World::over(
             kind,
             config,
             memory,
             SharedStore::default(),
             Now::default(),
             Seed::fixed(node as u64),
-        )
+        );
+        world.log = log.for_machine(node);
+        world
     });
 
     let options = vec![Options::default(); count];
@@ -76,6 +84,7 @@ pub(crate) fn mesh(
         separated: vec![],
         lane_version: None,
         muted: vec![],
+        without_log: vec![],
         traffic: vec![],
     };
 
@@ -98,6 +107,11 @@ impl Drop for Mesh {
 }
 
 impl Mesh {
+    /// Returns the model of the cluster's log, whose machines are the nodes.
+    pub(crate) fn log(&self) -> RefMut<'_, ModelLog> {
+        self.nodes[0].log.model()
+    }
+
     /// Runs until nothing happens any more, without letting time pass.
     pub(crate) fn run(&mut self) {
         let mut quiet = 0;
@@ -111,6 +125,13 @@ impl Mesh {
     }
 
     pub(crate) fn turn(&mut self) -> bool {
+        self.log().cut_off = self
+            .muted
+            .iter()
+            .chain(&self.without_log)
+            .copied()
+            .collect();
+
         let mut busy = false;
         for node in 0..self.nodes.len() {
             busy |= self[node].turn() || self[node].next_deadline() == Some(0);
@@ -267,6 +288,7 @@ impl Mesh {
     pub(crate) fn join(&mut self, node: usize, name: &str, secret: &str) {
         let mut cluster = Cluster::new(name, Secret::new(secret));
         (cluster.seeds, cluster.advertise) = (vec![address(0)], Some(address(node)));
+        cluster.founding_delay_ms = 0;
         self.options[node].network.cluster = Some(cluster);
         self.configure(node);
     }
@@ -285,12 +307,18 @@ impl Mesh {
         }
     }
 
-    /// Runs a command that may wait for other nodes.
+    /// Runs a command that may wait for other nodes, or for their leases to run out.
     pub(crate) fn execute(&mut self, node: usize, command: Command) -> Reply {
         let shard = self[node].next_shard();
         let id = self[node].command(shard, command);
         self.run();
-        self[node].reply(id).expect("a command is answered")
+        for _ in 0..300 {
+            if let Some(reply) = self[node].reply(id) {
+                return reply;
+            }
+            self.pass(100);
+        }
+        panic!("a command is answered");
     }
 
     /// Adds or replaces a bridge for all queues, named after its peer.

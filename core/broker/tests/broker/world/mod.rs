@@ -4,6 +4,7 @@
 //! Must not judge: tests do.
 
 mod client;
+mod log;
 mod mesh;
 mod message;
 mod outbox;
@@ -232,7 +233,7 @@ fn run_in(kind: Kind, settings: &impl Fn(&mut Config), test: &impl Fn(&mut World
 /// [`World::run`].
 pub(crate) struct World {
     pub(crate) kind: Kind,
-    config: Config,
+    pub(crate) config: Config,
     seed: Seed,
     /// Requests to dial, by token.
     dials: Vec<(u64, HostPort)>,
@@ -242,6 +243,7 @@ pub(crate) struct World {
     pub(crate) held_logins: Option<Vec<(usize, LoginCheck)>>,
     pub(crate) memory: Memory,
     store: SharedStore,
+    log: log::WorldLog,
     pub(crate) now: Now,
     pub(crate) pipes: Vec<Pipe>,
     clients: Vec<Client>,
@@ -316,6 +318,7 @@ impl World {
             held_logins: None,
             memory,
             store,
+            log: log::WorldLog::default(),
             now,
             pipes: Vec::new(),
             clients: Vec::new(),
@@ -397,6 +400,8 @@ impl World {
             self.seed,
         );
         std::mem::swap(self, &mut world);
+        self.log = world.log;
+        self.log.kill();
         self.logs = world.logs;
         self.next_command = world.next_command;
         self.connections = world.connections;
@@ -641,6 +646,7 @@ impl World {
 
         let submitted = self.store.submitted();
         let effects = self.drive();
+        busy |= self.exchange_with_log();
         busy |= self.store.submitted() > submitted;
         busy |= !self.outbox().events.is_empty();
         if !busy && (self.memory.has_events() || self.next_deadline() == Some(0)) {
@@ -958,6 +964,14 @@ impl World {
             }
         }
         sizes
+    }
+
+    /// Returns how many items a restart would recover on shard 0.
+    pub(crate) fn stored_items(&self) -> usize {
+        let mut store = self.memory.crash(self.config.shards, 0).handle(ShardId(0));
+        let mut items = Vec::new();
+        while store.recover(4096, &mut items) {}
+        items.len()
     }
 
     /// Applies options until the next restart.

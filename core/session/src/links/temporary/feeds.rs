@@ -116,13 +116,7 @@ impl Feeds {
     /// unanswered. A node with a new path starts over with the full list.
     fn send_updates(&mut self, cx: &mut Context, index: &Index) {
         let members = cx.members.clone();
-        let path_to = |node: &BrokerId| {
-            members
-                .others
-                .get(node)
-                .filter(|member| !member.is_legacy)?
-                .path
-        };
+        let path_to = |node: &BrokerId| members.others.get(node)?.path;
         self.feeds
             .retain(|node, feed| path_to(node) == Some(feed.path));
 

@@ -50,13 +50,8 @@ pub(crate) struct Question {
 pub(super) fn possible_homes(cx: &Context, name: &QueueName) -> impl Iterator<Item = BrokerId> {
     let home = home_of(name);
     let own = cx.storage.broker_id();
-    let current = cx
-        .members
-        .others
-        .iter()
-        .filter(|(_, member)| !member.is_legacy)
-        .map(|(node, _)| *node);
-    current.filter(move |node| home == Some(own) || home == Some(*node))
+    let nodes = cx.members.others.keys().copied();
+    nodes.filter(move |node| home == Some(own) || home == Some(*node))
 }
 
 /// The view that shares temporary destinations with the other nodes.
@@ -193,12 +188,7 @@ impl TemporaryService<'_, '_> {
                 if cx.shard() == REGISTRY {
                     feeds::schedule(cx, 0);
                 }
-                let has_left = |node: &&BrokerId| {
-                    cx.members
-                        .others
-                        .get(*node)
-                        .is_none_or(|member| member.is_legacy)
-                };
+                let has_left = |node: &&BrokerId| !cx.members.others.contains_key(*node);
                 let departed = before.others.keys().filter(has_left);
                 let names: Vec<_> = departed
                     .flat_map(|node| state.index.forget(*node))
@@ -207,7 +197,7 @@ impl TemporaryService<'_, '_> {
                     events.extend(self.remove(&name));
                 }
             }
-            ServiceEvent::Started | ServiceEvent::Defined(..) => {}
+            _ => {}
         }
 
         for event in events {

@@ -1,0 +1,161 @@
+//! Whether this node may rely on its catalog. Every shard has the deadlines and compares them with
+//! the time of its turn, so the answer is right even after the process was paused.
+
+use super::Context;
+use crate::mail::{ClusterMail, Due, Service, ServiceEvent};
+use packhorse_catalog::{Currency, Mode, REQUEST_TIMEOUT_MS};
+
+/// A shard's copy of the node's currency, and what its services have been told of it.
+#[derive(Debug)]
+pub struct ShardCurrency {
+    mode: Mode,
+    deadlines: Currency,
+    was_current: bool,
+    held_claims: bool,
+    /// While the node is not current: when requests stop waiting for it to be.
+    timeout_ms: Option<u64>,
+    waiters: Vec<Due>,
+    /// When [`Context::check_currency`] has work, in monotonic microseconds.
+    due_us: u64,
+}
+
+impl ShardCurrency {
+    /// Returns the currency at a start in this mode.
+    pub fn new(mode: Mode) -> ShardCurrency {
+        let is_current = mode != Mode::Log;
+        ShardCurrency {
+            mode,
+            deadlines: if is_current {
+                Currency::UNLIMITED
+            } else {
+                Currency::default()
+            },
+            was_current: is_current,
+            held_claims: is_current,
+            timeout_ms: None,
+            waiters: Vec::new(),
+            due_us: if is_current { u64::MAX } else { 0 },
+        }
+    }
+
+    /// Returns when the node stops or has stopped being current, in monotonic milliseconds.
+    pub fn current_until_ms(&self) -> u64 {
+        self.deadlines.current_until_ms
+    }
+
+    /// Returns when [`Context::check_currency`] is due, in monotonic microseconds.
+    pub fn next_deadline(&self) -> Option<u64> {
+        (self.due_us != u64::MAX).then_some(self.due_us)
+    }
+}
+
+impl Context {
+    /// Returns how this broker's catalog changes.
+    #[inline]
+    pub fn mode(&self) -> Mode {
+        self.currency.mode
+    }
+
+    /// Returns whether every acknowledged change is in force on this node.
+    #[inline]
+    pub fn is_current(&self) -> bool {
+        self.now.mono_ms() < self.currency.deadlines.current_until_ms
+    }
+
+    /// Returns whether no other node can have been given this node's claims.
+    #[inline]
+    pub fn holds_claims(&self) -> bool {
+        self.now.mono_ms() < self.currency.deadlines.claims_until_ms
+    }
+
+    /// Returns whether the node is not current, but has been so recently that a request should wait
+    /// instead of failing.
+    pub fn may_await_currency(&self) -> bool {
+        !self.is_current()
+            && self
+                .currency
+                .timeout_ms
+                .is_none_or(|at_ms| self.now.mono_ms() < at_ms)
+    }
+
+    /// Sends `due` as soon as [`Context::may_await_currency`] is false.
+    pub fn when_current(&mut self, due: Due) {
+        if self.may_await_currency() {
+            self.currency.waiters.push(due);
+        } else {
+            due.send(&mut self.outbox);
+        }
+    }
+
+    /// Registry only: gives all shards the node's mode and deadlines, if they have changed.
+    pub fn share_currency(&mut self) {
+        let mode = self.log.mode();
+        let deadlines = self.log.currency();
+        if mode != self.currency.mode || deadlines != self.currency.deadlines {
+            self.outbox
+                .send_to_others(|| ClusterMail::Currency(mode, deadlines).into());
+            self.set_currency(mode, deadlines);
+        }
+    }
+
+    /// Replaces this shard's copy of the node's mode and deadlines.
+    pub fn set_currency(&mut self, mode: Mode, deadlines: Currency) {
+        self.currency.mode = mode;
+        self.currency.deadlines = deadlines;
+        self.report_currency();
+    }
+
+    /// Tells the services if a deadline has passed. Returns whether there may be events.
+    #[inline]
+    pub fn check_currency(&mut self) -> bool {
+        let is_due = self.currency.due_us <= self.now.mono_us;
+        if is_due {
+            self.report_currency();
+        }
+        is_due
+    }
+
+    #[cold]
+    fn report_currency(&mut self) {
+        let now_ms = self.now.mono_ms();
+        let is_current = self.is_current();
+        let holds_claims = self.holds_claims();
+
+        if std::mem::replace(&mut self.currency.was_current, is_current) != is_current {
+            self.tell_services(|| ServiceEvent::CurrencyChanged);
+        }
+        if std::mem::replace(&mut self.currency.held_claims, holds_claims) && !holds_claims {
+            self.tell_services(|| ServiceEvent::ClaimsLost);
+        }
+
+        if is_current {
+            self.currency.timeout_ms = None;
+        } else {
+            self.currency
+                .timeout_ms
+                .get_or_insert(now_ms + REQUEST_TIMEOUT_MS);
+        }
+        if !self.may_await_currency() {
+            for due in self.currency.waiters.drain(..) {
+                due.send(&mut self.outbox);
+            }
+        }
+
+        let Currency {
+            current_until_ms,
+            claims_until_ms,
+        } = self.currency.deadlines;
+        let deadlines = [current_until_ms, claims_until_ms]
+            .into_iter()
+            .chain(self.currency.timeout_ms);
+        let due_ms = deadlines.filter(|at_ms| now_ms < *at_ms).min();
+        self.currency.due_us = due_ms.map_or(u64::MAX, |at_ms| at_ms.saturating_mul(1000));
+    }
+
+    /// Sends an event to every service of this shard.
+    pub fn tell_services(&mut self, event: impl Fn() -> ServiceEvent) {
+        for service in Service::ALL {
+            self.outbox.post(service.event(event()));
+        }
+    }
+}
