@@ -483,7 +483,6 @@ impl<'a> Broker<'a> {
             LinksMail::ClientIds(client_id, mail) => {
                 self.links.client_ids.on_mail(self.cx, client_id, mail)
             }
-            LinksMail::NodeStopped(node) => self.links.client_ids.on_node_stopped(node),
             LinksMail::Xa(mail) => ClusterXa::of(self).on_mail(*mail),
             LinksMail::ClientId { connection, event } => {
                 deliver(self, connection, Event::ClientId(event))

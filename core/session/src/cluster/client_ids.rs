@@ -1,25 +1,25 @@
 //! Exclusive client ids. The registry knows the client id of every connection, and decides between
 //! connections that claim the same one.
 //!
-//! In a cluster, the winner on this node then needs the consent of the other nodes.
+//! In a cluster, the winner on this node then claims the id in the log.
 
-mod arbiter;
-mod nodes;
+mod claims;
 mod rivals;
+mod tenure;
 mod wire;
 
 use crate::links::{Broker, Links};
-use arbiter::Arbiter;
+use claims::Claims;
 use packhorse_engine::context::Context;
 use packhorse_engine::mail::{
     Body, ClientIdClaim, ClientIdMail, Exclusivity, LinksMail, Principal, REGISTRY, ServiceEvent,
 };
-use packhorse_model::{BrokerId, ConnectionId, SortedMap};
+use packhorse_model::{ConnectionId, SortedMap};
 use packhorse_sasl::scram;
 use rivals::Rivals;
 use std::sync::Arc;
 
-/// A client id longer than this is replaced by its hash, to bound the size of calls to other nodes.
+/// A client id longer than this is replaced by its hash, to bound the size of calls and records.
 const MAX_KEY_BYTES: usize = 2048;
 
 type Table = SortedMap<Arc<str>, Rivals>;
@@ -27,12 +27,12 @@ type Table = SortedMap<Arc<str>, Rivals>;
 #[derive(Debug, Default)]
 pub(crate) struct ClientIds {
     table: Table,
-    arbiter: Arbiter,
+    claims: Claims,
 }
 
 impl ClientIds {
     pub(crate) fn len(&self) -> usize {
-        self.table.len() + self.arbiter.len()
+        self.table.len() + self.claims.len()
     }
 
     pub(crate) fn on_mail(&mut self, cx: &mut Context, id: Arc<str>, mail: ClientIdMail) {
@@ -54,9 +54,8 @@ impl ClientIds {
                 };
 
                 // The last holder is gone, so the waiting claims compete for the id again.
-                if let Some(rivals) = self.table.remove(&id) {
-                    self.arbiter.end(cx, &id, &rivals);
-                }
+                self.table.remove(&id);
+                self.claims.end(cx, &id);
                 for claim in waiting {
                     self.claim(cx, &id, claim);
                 }
@@ -69,15 +68,8 @@ impl ClientIds {
             return rivals.add(&mut cx.outbox, claim);
         }
 
-        let rivals = self
-            .table
-            .entry(id.clone())
-            .or_insert(Rivals::new(claim, self.arbiter.next_stamp(cx)));
-        self.arbiter.begin(cx, id, rivals);
-    }
-
-    pub(crate) fn on_node_stopped(&mut self, node: BrokerId) {
-        self.arbiter.nodes.note_stop(node);
+        let rivals = self.table.entry(id.clone()).or_insert(Rivals::new(claim));
+        self.claims.begin(cx, id, rivals);
     }
 }
 
@@ -86,7 +78,7 @@ impl Links {
     pub fn serve_client_ids(&mut self, cx: &mut Context, event: ServiceEvent) {
         if cx.shard() == REGISTRY {
             self.client_ids
-                .arbiter
+                .claims
                 .on_event(cx, &mut self.client_ids.table, event);
         }
     }

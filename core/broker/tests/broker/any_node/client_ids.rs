@@ -1,6 +1,6 @@
 //! Exclusive client ids across nodes.
 
-use super::xa::{clusters, heal, isolate};
+use super::xa::{clusters, heal, isolate, stop};
 use super::{A, B, C};
 use crate::permissions::users;
 use crate::sole_connection::{dial_as, frames};
@@ -103,7 +103,7 @@ fn after_a_kill_only_the_chosen_ids_of_that_node_wait_for_the_lease() {
         mesh.isolated.push(A);
         mesh.crash(A);
         expect(mesh, B, GENERATED, 0, OPENED);
-        expect(mesh, B, "new", 0, OPENED);
+        expect(mesh, B, "new", 2_600, OPENED);
         let moved = expect(mesh, B, "app", 4_000, "");
         assert_eq!(after(mesh, 1_100, moved), OPENED);
         heal(mesh);
@@ -119,9 +119,9 @@ fn a_minority_closes_its_holder_before_the_majority_grants_the_id() {
     clusters(3, |mesh| {
         let [old, generated] = ["app", GENERATED].map(|id| expect(mesh, A, id, 0, OPENED));
         isolate(mesh, A);
-        let new = expect(mesh, B, "app", 2_100, "");
+        let new = expect(mesh, B, "app", 7_000, "");
         assert_eq!(after(mesh, 0, old), "close amqp:connection:forced");
-        expect(mesh, A, "app", 4_000, RETRY);
+        expect(mesh, A, "app", 12_100, RETRY);
         expect(mesh, A, "ID:host-40123-1700000000000-0:1", 0, OPENED);
         assert_eq!(after(mesh, 0, new), OPENED);
         assert!(mesh[A].alarms().contains(&ALARM));
@@ -142,7 +142,7 @@ fn a_node_that_has_not_noticed_a_partition_closes_its_holder_in_time() {
             mesh.isolated.push(A);
             mesh.cut_unnoticed(A);
             restarted.iter().for_each(|node| mesh.crash(*node));
-            let new = expect(mesh, B, "app", 4_600, "");
+            let new = expect(mesh, B, "app", 7_000, "");
             assert_eq!(after(mesh, 0, old), "close amqp:connection:forced");
             assert_eq!(after(mesh, 7_000, new), OPENED);
         });
@@ -164,13 +164,61 @@ fn neither_half_of_a_cluster_grants_a_chosen_id() {
                 expect(mesh, node, id, 13_000, RETRY);
                 assert!(mesh[node].alarms().contains(&ALARM));
             }
-            let [older, newer] = [B, A].map(|node| expect(mesh, node, GENERATED, 100, OPENED));
+            let rivals = [B, A].map(|node| expect(mesh, node, GENERATED, 100, OPENED));
             [A, B].into_iter().for_each(|node| mesh.cut(node));
             heal(mesh);
+            assert_eq!(after(mesh, 0, holder), "");
+            let mut results = rivals.map(|rival| after(mesh, 0, rival));
+            results.sort();
+            assert_eq!(results, ["", EVICTED]);
+        });
+    }
+}
+
+#[test]
+fn a_graceful_shutdown_frees_its_ids_at_once() {
+    for nodes in [2, 3] {
+        clusters(nodes, |mesh| {
+            expect(mesh, A, "app", 0, OPENED);
+            stop(mesh, A);
+            expect(mesh, B, "app", 0, OPENED);
+            mesh.crash(A);
+            heal(mesh);
+        });
+    }
+}
+
+#[test]
+fn a_client_that_has_failed_over_keeps_its_generated_id_when_the_nodes_meet() {
+    for (nodes, apart_ms, policy) in [(2, 20_000, 0), (3, 100, 0), (3, 20_000, 0), (3, 20_000, 1)] {
+        clusters(nodes, |mesh| {
+            let old = (A, dial_as(&mut mesh[A], GENERATED, "ann", policy));
+            assert_eq!(after(mesh, 0, old), OPENED);
+            isolate(mesh, A);
+            let new = (B, dial_as(&mut mesh[B], GENERATED, "ann", policy));
+            assert_eq!(after(mesh, apart_ms, new), OPENED);
+
+            heal(mesh);
             assert_eq!(
-                [holder, older, newer].map(|connection| after(mesh, 0, connection)),
-                ["", EVICTED, ""]
+                [old, new].map(|connection| after(mesh, 0, connection)),
+                [EVICTED, ""]
             );
         });
     }
+}
+
+#[test]
+fn a_short_outage_of_the_log_only_delays_a_client() {
+    clusters(3, |mesh| {
+        let holder = expect(mesh, A, "app", 0, OPENED);
+        mesh.without_log = vec![A, B, C];
+        let waiting = expect(mesh, B, "new", 4_000, "");
+        let (_, impatient) = expect(mesh, C, "other", 0, "");
+        mesh[C].fin(impatient);
+
+        mesh.without_log.clear();
+        assert_eq!(after(mesh, 2_000, waiting), OPENED);
+        assert_eq!(after(mesh, 10_000, holder), "");
+        expect(mesh, A, "other", 0, OPENED);
+    });
 }

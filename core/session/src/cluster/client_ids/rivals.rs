@@ -1,6 +1,6 @@
 //! The connections of this node that have or want one client id.
 
-use super::wire::Tenure;
+use super::wire::{Contest, Stage};
 use packhorse_engine::mail::{Body, ClientIdClaim, ClientIdEvent, Exclusivity, LinksMail};
 use packhorse_engine::outbox::Outbox;
 use packhorse_model::{ConnectionId, SortedMap};
@@ -15,12 +15,10 @@ pub(super) struct Rivals {
     exclusivity: Option<Exclusivity>,
     /// False while the holders wait for other nodes.
     is_granted: bool,
-    /// Orders the first holder's claim among those of all nodes. It is unique on this node.
-    pub(super) stamp: u64,
 }
 
 impl Rivals {
-    pub(super) fn new(claim: ClientIdClaim, stamp: u64) -> Rivals {
+    pub(super) fn new(claim: ClientIdClaim) -> Rivals {
         let exclusivity = claim.exclusivity;
         let holders = SortedMap::from_iter([(claim.connection, claim)]);
         Rivals {
@@ -28,7 +26,6 @@ impl Rivals {
             waiting: VecDeque::new(),
             exclusivity,
             is_granted: false,
-            stamp,
         }
     }
 
@@ -47,10 +44,10 @@ impl Rivals {
     }
 
     /// Describes this node's use of the id for other nodes.
-    pub(super) fn tenure(&self, id: &str) -> Tenure {
-        Tenure {
+    pub(super) fn describe(&self, id: &str, stage: Stage) -> Contest {
+        Contest {
             id: id.into(),
-            stamp: self.stamp,
+            stage,
             user: self
                 .holders
                 .values()

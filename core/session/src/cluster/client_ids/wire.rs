@@ -1,40 +1,43 @@
-//! What nodes tell each other about client ids (`docs/formats/xa-and-client-ids.md`).
+//! What nodes ask each other about client ids (`docs/formats/xa-and-client-ids.md`).
 
 use packhorse_lane::{wire_enum, wire_struct};
 
 wire_struct! {
-    /// A node's use of an id, from its first connection with that id to its last.
-    pub(super) struct Tenure {
+    /// A node's use of an id, which may conflict with the receiver's.
+    pub(super) struct Contest {
         pub(super) id: String,
-        pub(super) stamp: u64,
         pub(super) user: Option<String>,
         pub(super) is_exclusive: bool,
         pub(super) closes_old: bool,
+        pub(super) stage: Stage,
     }
 }
 
 wire_enum! {
+    /// Whether the caller's connections have the id.
+    #[derive(Copy)]
+    pub(super) enum Stage {
+        1 => Waiting,
+        2 => Granted,
+        /// They got it while the node with the claim was unreachable.
+        3 => FailedOver,
+    }
+}
+
+wire_enum! {
+    /// The codes 1 to 5 belong to releases without a log.
     pub(super) enum Request {
-        /// The caller wants to grant an id.
-        1 => Claim(tenure: Tenure),
-        /// The caller has granted these exclusive ids.
-        2 => Hold(tenures: Vec<Tenure>),
-        3 => Release(id: String),
-        /// Voids the caller's earlier requests. `Hold` follows for all its ids.
-        4 => Reset,
-        /// Extends the caller's lease. The caller keeps its exclusive ids only while enough nodes
-        /// answer this.
-        5 => Renew,
+        6 => Contest(contest: Contest),
     }
 }
 
 wire_enum! {
+    /// If nodes answer differently, the variant listed last wins.
+    #[derive(Copy, PartialOrd, Ord)]
     pub(super) enum Response {
-        1 => Agreed,
-        2 => InUse,
-        /// The holder is being closed, or an earlier claim is undecided.
+        1 => Free,
+        /// The holder is being closed, or its claim is undecided.
         3 => Busy,
-        /// The caller must close the holders of these ids, if they still have these stamps.
-        4 => Overruled(tenures: Vec<(String, u64)>),
+        2 => InUse,
     }
 }
