@@ -48,6 +48,10 @@ pub use store::{
     ShardStore,
 };
 
+/// The directory of a cluster's catalog log, which the runtime keeps beside the journal. Backups
+/// and migrations omit it, because a node must never vote with an outdated log.
+pub const CATALOG_DIR: &str = "catalog";
+
 /// The users, which the runtime keeps beside the journal.
 const USERS_FILE: &str = "users.toml";
 

@@ -2,7 +2,7 @@
 //! may be served.
 
 use crate::store::Wake;
-use crate::{DiskStore, Lock, OpenOptions, ShardStore, fault};
+use crate::{CATALOG_DIR, DiskStore, Lock, OpenOptions, ShardStore, fault};
 use packhorse_journal::{Dir, FileName, JournalError, Safeguards};
 use packhorse_model::BrokerId;
 use packhorse_store::{Migration, Phase, Predecessor, UncleanExit};
@@ -178,6 +178,12 @@ fn journal_files(root: &Path) -> io::Result<Vec<PathBuf>> {
 }
 
 fn remove_journal(root: &Path) -> io::Result<()> {
+    // Without a store, a directory of this name is not the broker's.
+    let catalog = root.join(CATALOG_DIR);
+    if OfflineDirectory::has_store(root) && catalog.try_exists()? {
+        fs::remove_dir_all(catalog)?;
+    }
+
     for file in journal_files(root)? {
         fs::remove_file(file)?;
     }

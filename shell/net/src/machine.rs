@@ -2,6 +2,7 @@
 
 use crate::{Mailbox, Post};
 use packhorse_broker::{Effect, Forward, Input, Level, LoginCheck, Reply, Verdict};
+use packhorse_catalog::log::LogRequest;
 use packhorse_model::{ConnectionId, Now, ShardId};
 use std::io::IoSlice;
 use std::sync::Arc;
@@ -14,6 +15,11 @@ pub trait Machine {
     /// Ends a turn: polls the store, dispatches and submits the batch. Appends the effects to
     /// `out`.
     fn end_turn(&mut self, now: Now, out: &mut Vec<Effect>);
+
+    /// Takes what the turn has asked of the cluster's catalog log.
+    fn take_log_requests(&mut self) -> Vec<LogRequest> {
+        Vec::new()
+    }
 
     /// When a turn is due without any input, monotonic µs. A time in the past means at once.
     fn next_deadline(&self) -> Option<u64>;
@@ -64,6 +70,10 @@ pub trait Host: Send + Sync + 'static {
     /// database.
     fn forward(&self, _forward: Forward, _mailbox: &Arc<Mailbox>) {}
 
+    /// Passes a request to the catalog log, which posts its events to shard 0. Needed only in a
+    /// cluster.
+    fn request_from_log(&self, _request: LogRequest) {}
+
     /// Reports that a shard has completed its graceful shutdown.
     fn stopped(&self, shard: ShardId);
 
@@ -78,6 +88,10 @@ impl<S: packhorse_store::Store> Machine for packhorse_broker::Shard<S> {
 
     fn end_turn(&mut self, now: Now, out: &mut Vec<Effect>) {
         packhorse_broker::Shard::end_turn(self, now, out);
+    }
+
+    fn take_log_requests(&mut self) -> Vec<LogRequest> {
+        packhorse_broker::Shard::take_log_requests(self)
     }
 
     fn next_deadline(&self) -> Option<u64> {

@@ -260,6 +260,9 @@ impl<M: Machine, H: Host> Reactor<M, H> {
         self.read(now);
 
         self.machine.end_turn(now, &mut self.effects);
+        for request in self.machine.take_log_requests() {
+            self.host.request_from_log(request);
+        }
         self.apply_effects();
 
         // The right to serve may have ended during the turn, and then no output may leave.

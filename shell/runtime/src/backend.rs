@@ -1,5 +1,6 @@
 //! The interface between the runtime and a durable store.
 
+use crate::catalog_log::LogRequests;
 use crate::config::ServeConfig;
 use crate::exit::ExitReason;
 use crate::network::Network;
@@ -73,6 +74,8 @@ pub struct Opened<H> {
     pub(crate) messages: u64,
     pub(crate) handles: Vec<H>,
     pub(crate) holder: Option<Arc<Holder>>,
+    /// The catalog log that belongs to the store. Without one, a node keeps a Raft log in memory.
+    pub(crate) catalog_log: Option<LogRequests>,
     /// When a standby stopped waiting and began to recover.
     pub(crate) claimed_at: Option<Instant>,
     /// The queue that the previous run was delivering from when it crashed.
@@ -88,6 +91,7 @@ impl<H> Opened<H> {
             messages,
             handles,
             holder: None,
+            catalog_log: None,
             claimed_at: None,
             crashed_queue: None,
         }

@@ -3,6 +3,7 @@
 mod directory;
 
 use crate::backend::{Backend, OpenContext, Opened};
+use crate::catalog_log;
 use crate::config::ServeConfig;
 use crate::exit::ExitReason;
 use crate::exit_marker::{ExitMarker, LastExit};
@@ -11,15 +12,32 @@ use packhorse_disk::{
     Compaction, DiskStore, OpenError, OpenOptions, OpenReport, Safeguards, ShardStore,
 };
 use packhorse_model::BrokerId;
+use packhorse_raft::RaftLog;
 use packhorse_store::{Failure, UncleanExit};
 use std::os::fd::RawFd;
 use std::sync::Arc;
 
-/// The journal as a [`Backend`]. Both fields are `None` until the backend is open.
+/// The journal as a [`Backend`]. The fields are `None` until the backend is open.
 #[derive(Default)]
 pub(crate) struct JournalBackend {
     marker: Option<ExitMarker>,
     store: Option<DiskStore>,
+    catalog_log: Option<Arc<RaftLog>>,
+}
+
+impl JournalBackend {
+    /// The log must stop writing before the store releases the directory's lock.
+    fn stop_catalog_log(&mut self) {
+        if let Some(log) = self.catalog_log.take() {
+            log.stop();
+        }
+    }
+}
+
+impl Drop for JournalBackend {
+    fn drop(&mut self) {
+        self.stop_catalog_log();
+    }
 }
 
 impl Backend for JournalBackend {
@@ -27,7 +45,7 @@ impl Backend for JournalBackend {
     type Store = ShardStore;
 
     fn descriptor_budget(&self, limit: u64) -> u64 {
-        packhorse_disk::descriptor_budget(limit) + ExitMarker::DESCRIPTORS
+        packhorse_disk::descriptor_budget(limit) + ExitMarker::DESCRIPTORS + RaftLog::DESCRIPTORS
     }
 
     fn open(
@@ -83,8 +101,13 @@ impl Backend for JournalBackend {
             }
         };
 
+        let log_dir = config.data.join(packhorse_disk::CATALOG_DIR);
+        let log = Arc::new(catalog_log::raft(Some(log_dir), &context.services));
+        self.catalog_log = Some(Arc::clone(&log));
+
         log_recovery(&report, last_exit, &dir);
         Ok(Opened {
+            catalog_log: Some(Box::new(move |request| log.request(request))),
             crashed_queue: last_exit.crashed_queue(),
             ..Opened::new(BrokerId(report.store), report.messages, handles)
         })
@@ -99,6 +122,8 @@ impl Backend for JournalBackend {
     }
 
     fn shutdown(&mut self) -> Result<(), Failure> {
+        self.stop_catalog_log();
+
         // The marker is written first, while the store still holds the directory's lock.
         if let Some(marker) = self.marker.take() {
             marker.record_shutdown();

@@ -10,6 +10,7 @@ mod addresses;
 mod allocator;
 mod backend;
 mod bridges;
+mod catalog_log;
 mod clock;
 mod config;
 mod delivering;

@@ -13,7 +13,7 @@ use crate::ready::{self, Ready, ReadyFile};
 use crate::registry::Registry;
 use crate::reload::{Reloadable, Reloader};
 use crate::shards::{self, Event, Process};
-use crate::{descriptors, listeners, tls, users};
+use crate::{catalog_log, descriptors, listeners, tls, users};
 use packhorse_auth::Accounts;
 use packhorse_broker::{NetworkCommand, Protocol};
 use packhorse_http::{Gateway, HttpLimits, Node, Phase, Server};
@@ -143,6 +143,7 @@ impl Running {
             messages,
             handles,
             holder,
+            catalog_log,
             claimed_at,
             crashed_queue,
         } = backend.open(config, &context)?;
@@ -158,6 +159,7 @@ impl Running {
             return Err(ExitReason::Stopped);
         }
 
+        let catalog_log = catalog_log.unwrap_or_else(|| catalog_log::in_memory(&context.services));
         let Services {
             mailboxes,
             node,
@@ -186,6 +188,7 @@ impl Running {
             registry,
             network,
             holder,
+            catalog_log,
             events: sender,
         });
         let shards =

@@ -11,7 +11,7 @@ use std::sync::{Arc, OnceLock};
 use std::thread::{self, ThreadId};
 use std::time::{Duration, SystemTime};
 use tracing_subscriber::field::MakeExt;
-use tracing_subscriber::filter::Targets;
+use tracing_subscriber::filter::{LevelFilter, Targets};
 use tracing_subscriber::fmt::MakeWriter;
 use tracing_subscriber::fmt::format::debug_fn;
 use tracing_subscriber::layer::SubscriberExt;
@@ -76,6 +76,8 @@ fn subscriber(
 ) -> tracing::Dispatch {
     let filter = Targets::new()
         .with_default(level)
+        // It logs each failed call to a node that is down. The broker reports what matters.
+        .with_target("openraft", LevelFilter::OFF)
         .with_target("audit", tracing::Level::INFO);
     let builder = tracing_subscriber::fmt()
         .with_writer(pipe)

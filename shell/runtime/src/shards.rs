@@ -2,6 +2,7 @@
 
 use crate::allocator::release_all_free_memory;
 use crate::backend::Backend;
+use crate::catalog_log::LogRequests;
 use crate::clock;
 use crate::config::ServeConfig;
 use crate::exit::ExitReason;
@@ -11,6 +12,7 @@ use crate::postgres::Holder;
 use crate::registry::{BASE_ID, Registry};
 use packhorse_auth::{Accounts, Checker};
 use packhorse_broker::{Forward, Level, LoginCheck, NetworkReply, Options, Reply, Shard};
+use packhorse_catalog::log::LogRequest;
 use packhorse_http::Gateway;
 use packhorse_model::{ConnectionId, Now, Seed, ShardId};
 use packhorse_net::{Door, Host, Limits, Mailbox, Post, Reactor};
@@ -46,6 +48,7 @@ pub(crate) struct Process {
     pub(crate) registry: Arc<Registry>,
     pub(crate) events: Sender<Event>,
     pub(crate) holder: Option<Arc<Holder>>,
+    pub(crate) catalog_log: LogRequests,
 }
 
 impl Process {
@@ -107,6 +110,10 @@ impl Host for Process {
             .as_ref()
             .expect("only a holder shares a database")
             .forward_for_shard(forward, mailbox);
+    }
+
+    fn request_from_log(&self, request: LogRequest) {
+        (self.catalog_log)(request);
     }
 
     fn stopped(&self, _shard: ShardId) {

@@ -4,6 +4,7 @@
 use super::store::{Kind, points};
 use super::{Seen, WatchedStore, pass};
 use packhorse_broker::{Effect, Input, Shard};
+use packhorse_catalog::log::LogRequest;
 use packhorse_model::{ConnectionId, Now};
 use packhorse_net::Machine;
 use packhorse_store::Store;
@@ -61,6 +62,10 @@ impl<S: Store> Machine for WatchedMachine<S> {
                 .as_part_of_latest(|| pass("entry.dispatch.after_pick"));
         }
         points(BEFORE_OUTPUT, &seen).for_each(pass);
+    }
+
+    fn take_log_requests(&mut self) -> Vec<LogRequest> {
+        self.shard.take_log_requests()
     }
 
     fn next_deadline(&self) -> Option<u64> {
