@@ -4,6 +4,7 @@ mod balanced;
 mod bridges;
 mod cluster;
 mod secured;
+mod voters;
 
 use packhorse_crash::Random;
 use packhorse_crash::nodes::{Node, Plan, Topology, run};
