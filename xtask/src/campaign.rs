@@ -54,6 +54,12 @@ const PARTS: &[Part] = &[
     ("cluster", "crash --nodes 3", true),
     ("balanced", "crash --balanced 100", true),
     ("balanced", "crash --balanced 100 --store postgres", true),
+    ("definitions", "crash --definitions 200", true),
+    (
+        "definitions",
+        "crash --definitions 200 --store postgres",
+        true,
+    ),
     ("upgrade", "crash --upgrade 6", true),
     ("upgrade", "crash --upgrade 6 --store postgres", false),
     ("catalog", "bench bridge catalog --profile release", false),

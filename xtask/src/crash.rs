@@ -10,7 +10,8 @@ use std::process::Command;
 /// Help text of the task.
 pub(crate) const USAGE: &str = "\
 cargo xtask crash --kills N | --power N | --flushes N | --xa N | --pipeline N | --transform N | --giant BYTES |
-                  --failover N | --nodes N | --balanced N | --upgrade N | --store postgres | --planted [--seed S] [ARGS…]
+                  --failover N | --nodes N | --balanced N | --definitions N | --upgrade N | --store postgres |
+                  --planted [--seed S] [ARGS…]
 
   --kills N      kill the broker with SIGKILL N times under load, then check the clients' histories
   --power N      the same with power cuts, which lose unsynced data (needs root and /dev/fuse)
@@ -24,6 +25,8 @@ cargo xtask crash --kills N | --power N | --flushes N | --xa N | --pipeline N | 
                  --messages [default: 10000 per kill], and --bridges for a ring of static bridges instead
   --balanced N   kill nodes of a cluster N times, and separate and replace them, while clients pick nodes at random;
                  takes --store [default: journal] and --wait-limit-ms [default: 2000]
+  --definitions N  apply N faults to clusters whose clients contend for definitions and claims; takes --store, --bin
+                 and --parallel [default: 3]
   --upgrade N    upgrade N clusters node by node under load; takes --store and --from BINARY [default: $PACKHORSE_OLD_BIN]
   --postgres N   kill and pause the holder of a node N times and its database N/5 times, while Qpid JMS and the Rust
                  client fail over; takes --lease-ms [default: 2000]
@@ -84,9 +87,9 @@ impl Wanted {
         let on_postgres = store.as_deref() == Some("postgres");
         match store.as_deref() {
             Some("postgres")
-                if rest
-                    .iter()
-                    .any(|word| word == "--balanced" || word == "--upgrade") =>
+                if rest.iter().any(|word| {
+                    ["--balanced", "--definitions", "--upgrade"].contains(&word.as_str())
+                }) =>
             {
                 rest.push("--store=postgres".to_owned())
             }
@@ -107,6 +110,14 @@ impl Wanted {
                     "PostgreSQL cluster behind a balancer"
                 } else {
                     "cluster behind a balancer"
+                },
+            ),
+            (
+                "definitions",
+                if on_postgres {
+                    "PostgreSQL definitions under faults"
+                } else {
+                    "definitions under faults"
                 },
             ),
             ("upgrade", "rolling upgrade"),

@@ -14,6 +14,7 @@ pub mod balanced;
 mod books;
 mod broker;
 mod client;
+pub mod definitions;
 pub mod frames;
 pub mod harness;
 mod http;

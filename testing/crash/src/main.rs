@@ -12,7 +12,7 @@ use packhorse_crash::harness::{self, Campaign, ClientOptions, Death, KillNine, K
 use packhorse_crash::nodes::{self, Topology};
 use packhorse_crash::power::{FailedFlush, Layer, PowerCut};
 use packhorse_crash::transact::{Figures, deaths, failover, giant, pipeline};
-use packhorse_crash::{balanced, planted, postgres};
+use packhorse_crash::{balanced, definitions, planted, postgres};
 use std::path::{Path, PathBuf};
 use std::process::{Command, ExitCode};
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
@@ -49,6 +49,8 @@ enum Verb {
     Nodes(Nodes),
     /// Kills nodes of a cluster --count times, and separates and replaces them, while clients pick nodes at random
     Balanced(Balanced),
+    /// Applies --count faults to clusters whose clients contend for definitions and claims
+    Definitions(Definitions),
     /// Upgrades a cluster of an older binary under load, one node at a time, --count times
     Upgrade(Upgrade),
     /// Kills and pauses the holder of a node --count times, and its database once for every five of these
@@ -150,6 +152,21 @@ struct Balanced {
 }
 
 #[derive(clap::Args)]
+struct Definitions {
+    #[command(flatten)]
+    run: Branches,
+    /// The store of the nodes
+    #[arg(long, default_value = "journal", value_parser = ["journal", "postgres"])]
+    store: String,
+    /// The broker binary; by default `packhorse` next to this program
+    #[arg(long, env = "PACKHORSE_BIN")]
+    bin: Option<PathBuf>,
+    /// Number of clusters that run at the same time
+    #[arg(long, default_value_t = 3, value_parser = clap::value_parser!(u8).range(1..))]
+    parallel: u8,
+}
+
+#[derive(clap::Args)]
 struct Upgrade {
     #[command(flatten)]
     run: Branches,
@@ -179,6 +196,7 @@ fn main() -> ExitCode {
         Verb::Giant(options) => branches(&options, "giant", giant::run),
         Verb::Nodes(options) => network(&options),
         Verb::Balanced(options) => behind_balancer(&options),
+        Verb::Definitions(options) => contested_definitions(&options),
         Verb::Upgrade(Upgrade { run, store, from }) => {
             branches(&run, "upgrade", |dir, count, seed| {
                 if store == "postgres" {
@@ -324,6 +342,19 @@ fn behind_balancer(options: &Balanced) -> Result<bool, String> {
                 alone: options.alone,
             },
         )
+    })
+}
+
+fn contested_definitions(options: &Definitions) -> Result<bool, String> {
+    branches(&options.run, "definitions", |dir, faults, seed| {
+        let plan = definitions::Plan {
+            faults,
+            parallel: options.parallel.into(),
+            on_postgres: options.store == "postgres",
+            binary: options.bin.as_deref(),
+            seed,
+        };
+        definitions::run(dir, plan)
     })
 }
 

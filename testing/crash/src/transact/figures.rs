@@ -39,6 +39,17 @@ impl Figures {
         add(&mut self.faults, name, 1);
     }
 
+    /// Adds the results of another run.
+    pub(crate) fn merge(&mut self, other: Figures) {
+        for (name, count) in other.counts {
+            add(&mut self.counts, &name, count);
+        }
+        for (name, count) in other.faults {
+            add(&mut self.faults, &name, count);
+        }
+        self.found.extend(other.found);
+    }
+
     /// Returns the value of a counter, or the number of faults of this name.
     pub fn of(&self, name: &str) -> u64 {
         self.counts
