@@ -33,6 +33,7 @@ use crate::history::NONE;
 use crate::indexed::IndexedEntries;
 use crate::input::Turn;
 use crate::slot::Slot;
+use core::ops::Range;
 use packhorse_model::{LaneId, Sequence, SortedMap};
 use packhorse_store::{Handover, HandoverRun, OriginRun, RecoveredLane, Runs};
 
@@ -55,6 +56,12 @@ impl Lanes {
 
     fn add_handover(&mut self, lane: LaneId, epoch: u64, run: HandoverRun) {
         self.handovers.entry((lane, epoch)).or_default().insert(run);
+    }
+
+    /// Returns the lane, epoch and numbers of any run of unanswered handovers.
+    pub(crate) fn first_run(&self) -> Option<(LaneId, u64, Range<u64>)> {
+        let (&(lane, epoch), runs) = self.handovers.first_key_value()?;
+        Some((lane, epoch, runs.iter_from(0).next()?.keys()))
     }
 
     /// Returns the lane, epoch and number of an entry's unanswered handover.

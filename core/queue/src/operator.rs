@@ -2,6 +2,7 @@
 
 mod moves;
 mod purge;
+mod salvage;
 
 pub use moves::MoveKind;
 
@@ -21,18 +22,21 @@ use purge::Purge;
 pub(crate) struct Commands {
     purges: VecDeque<Purge>,
     moves: VecDeque<Mover>,
+    /// In a deleted queue, the first sequence number that becomes a dead letter.
+    salvage_from: Option<Sequence>,
 }
 
 impl Empty for Commands {
     const EMPTY: &'static Commands = &Commands {
         purges: VecDeque::new(),
         moves: VecDeque::new(),
+        salvage_from: None,
     };
 }
 
 impl Commands {
     pub(crate) fn is_empty(&self) -> bool {
-        self.purges.is_empty() && self.moves.is_empty()
+        self.purges.is_empty() && self.moves.is_empty() && !self.is_salvaging()
     }
 }
 

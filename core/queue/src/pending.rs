@@ -168,6 +168,10 @@ impl PendingWork<'_, '_> {
             return Progress::Done;
         };
 
+        if commands.is_salvaging() {
+            return commands.run_salvage(&mut self.cx, self.relocations, work);
+        }
+
         match commands.run_purges(&mut self.cx, self.marks, self.relocations, work) {
             Progress::Done => commands.run_moves(&mut self.cx, self.marks, self.relocations, work),
             unfinished => unfinished,

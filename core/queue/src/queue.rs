@@ -209,6 +209,12 @@ impl Queue {
         self.paused = paused;
     }
 
+    /// Delivers no further persistent message until the store has accepted a new dispatch mark.
+    /// That proves that no other process has taken the queue over.
+    pub fn require_new_mark(&mut self) {
+        self.marks.require_new();
+    }
+
     /// Returns whether delivery to consumers and lanes is paused.
     pub fn is_paused(&self) -> bool {
         self.paused
@@ -891,6 +897,13 @@ impl Queue {
             .reclaim(cx, &mut self.relocations, lane, epoch, numbers, how)
     }
 
+    /// Takes back the entries of all lanes, whether or not the peers have them.
+    pub fn reclaim_all(&mut self, turn: &mut Turn<'_>, out: &mut Vec<Effect>) {
+        while let Some((lane, epoch, numbers)) = self.lanes.first_run() {
+            self.reclaim(lane, epoch, numbers, Reclaim::Plain, turn, out);
+        }
+    }
+
     /// The unanswered handovers of a lane with their epochs, ascending.
     pub fn handovers(&self, lane: LaneId) -> impl Iterator<Item = (u64, &HandoverRun)> {
         self.lanes.handovers(lane)
@@ -1075,6 +1088,13 @@ impl Queue {
         let cx = &mut Context::new(&mut self.entries, turn, out);
         self.commands
             .move_entries(cx, &mut self.relocations, token, sequences, kind);
+        self.has_pending_work = true;
+    }
+
+    /// Empties a queue that has no consumers, and keeps it empty. Entries below `from` are
+    /// discarded, and the others become dead letters.
+    pub fn salvage(&mut self, from: Sequence) {
+        self.commands.begin_salvage(from);
         self.has_pending_work = true;
     }
 

@@ -302,6 +302,10 @@ impl Relocations {
         cx.out.push(Effect::Relocate(Box::new(relocation)));
     }
 
+    pub(crate) fn len(&self) -> usize {
+        self.pending.len()
+    }
+
     pub(crate) fn is_empty(&self) -> bool {
         self.pending.is_empty()
     }
