@@ -10,9 +10,11 @@ mod capacity;
 mod clock;
 mod contents;
 mod copies;
+mod defunct;
 mod deletions;
 mod driver;
 mod duplicates;
+mod lapse_marks;
 mod limits;
 mod memory;
 mod operator;
@@ -25,6 +27,7 @@ mod refusals;
 mod relocation;
 mod reserved_ids;
 mod retired;
+mod seals;
 mod slots;
 mod spans;
 mod staged;
@@ -36,11 +39,13 @@ mod waiting;
 mod watch;
 
 pub use relocation::Move;
+pub use seals::arrivals;
 pub use topics::Subscriptions;
 pub use watch::{Demand, POLL_WAIT_MS, capacity_for_peers, needs_home};
 
 use crate::command::{Alarm, Blocked, Command, Rates};
 use crate::context::Context;
+use crate::error::{Error, ErrorKind};
 use crate::io::Level;
 use crate::mail::{
     AdminMail, Body, DefinitionsMail, LinkRef, Message, NewTemporary, QueueDefinition, QueuesMail,
@@ -53,21 +58,24 @@ use auto_delete::AutoDelete;
 use backpressure::Backpressure;
 use clock::ClockWatch;
 use copies::{CheckedTarget, Copier};
+use defunct::{Evictions, EvictionsMut, Evictor};
 use deletions::PostponedDeletions;
 use driver::{Action, Driver};
 use duplicates::IdBudget;
+use lapse_marks::LapseMarks;
 use memory::Memory;
 use operator::Operator;
 use packhorse_model::{OnFull, QueueId, QueueKind, Seed, Sequence, TxnId};
 use packhorse_queue::{
     ConsumerId, Contents, DeliveryKey, DiscardReason, Effect, Input, Queue, Turn, Window,
 };
-use packhorse_store::{Loaded, LoadedEntries, Ticket};
+use packhorse_store::{Loaded, LoadedEntries, Meta, Ticket};
 use paging::Paging;
 use publish::Publisher;
 use rates::Meters;
 use recovery::Recovery;
 use retired::Retired;
+use slots::Admission;
 use subscribers::Consumers;
 use temporary::Temporaries;
 use topics::{TopicView, Topics, TopicsMut};
@@ -104,6 +112,8 @@ pub struct QueueSet {
     watches: Watches,
     auto_delete: AutoDelete,
     deletions: PostponedDeletions,
+    evictions: Evictions,
+    lapse_marks: LapseMarks,
     /// The queues that belong to one connection of AMQP 0-9-1 or STOMP.
     exclusive: packhorse_model::SortedSet<QueueId>,
     temporaries: Temporaries,
@@ -250,14 +260,61 @@ impl QueueSet {
         }
     }
 
+    /// Borrows what removing the queues that the cluster has deleted needs.
+    pub fn evictor<'a>(&'a mut self, cx: &'a mut Context, topology: &'a Topology) -> Evictor<'a> {
+        Evictor {
+            queues: self,
+            cx,
+            topology,
+        }
+    }
+
+    fn evictions_mut(&mut self) -> EvictionsMut<'_> {
+        EvictionsMut {
+            evictions: &mut self.evictions,
+            driver: &mut self.driver,
+        }
+    }
+
+    fn driver(&self) -> &Driver {
+        &self.driver
+    }
+
+    /// Restores where the messages begin that a queue accepted while the node was not current.
+    pub fn recover_lapse_mark(&mut self, cx: &Context, meta: &Meta) {
+        self.lapse_marks.recover(cx, &mut self.driver.slots, meta);
+    }
+
+    /// Resumes the removal of a queue that the cluster has deleted.
+    pub fn recover_defunct(&mut self, cx: &mut Context, topology: &mut Topology, meta: &Meta) {
+        defunct::recover(self, cx, topology, meta);
+    }
+
     /// Returns a queue of this shard, unless its deletion has begun.
     pub fn get(&self, id: QueueId) -> Option<&Queue> {
+        let slot = self.driver.slots.find_live(id)?;
+        Some(&self.driver.slots[slot])
+    }
+
+    /// As [`QueueSet::get`], but also finds a deleted queue that still has prepared work.
+    pub fn get_even_if_defunct(&self, id: QueueId) -> Option<&Queue> {
         self.driver.slots.get(id)
     }
 
-    /// Returns this shard's queues.
-    pub fn iter(&self) -> impl ExactSizeIterator<Item = &Queue> {
-        self.driver.slots.iter().map(|(_, queue)| queue)
+    /// Returns this shard's queues, except the deleted ones.
+    pub fn iter(&self) -> impl Iterator<Item = &Queue> {
+        let slots = &self.driver.slots;
+        let live = slots
+            .iter()
+            .filter(|(slot, _)| slots.admission(*slot) != Admission::Defunct);
+        live.map(|(_, queue)| queue)
+    }
+
+    /// Returns the deleted queues that still have prepared work or future dead letters.
+    pub fn defunct(&self) -> impl Iterator<Item = &Queue> {
+        self.evictions
+            .defunct()
+            .filter_map(|id| self.driver.slots.get(id))
     }
 
     /// Returns the link of a consumer.
@@ -268,6 +325,18 @@ impl QueueSet {
     /// Returns whether only the connection that has declared a queue may take its messages.
     pub fn is_exclusive(&self, id: QueueId) -> bool {
         self.exclusive.contains(&id)
+    }
+
+    /// Ends the consumers of a provisional queue whose name turns out to be exclusive to a
+    /// connection on another node.
+    pub fn make_exclusive(&mut self, cx: &mut Context, id: QueueId) {
+        if let Some(slot) = self.driver.slots.find_live(id)
+            && self.exclusive.insert(id)
+        {
+            let text = "another connection has declared the queue as exclusive";
+            self.consumers(cx)
+                .evict_all(slot, &Error::new(ErrorKind::Locked, text));
+        }
     }
 
     /// Returns whether any queue of this shard has a consumer.
@@ -296,7 +365,7 @@ impl QueueSet {
     /// Estimates the memory that the queues use outside the body cache.
     pub fn memory_bytes(&self) -> u64 {
         self.memory
-            .estimate(self.iter().len(), self.id_budget.estimate())
+            .estimate(self.driver.slots.iter().len(), self.id_budget.estimate())
             + self.backpressure.waiting.bytes()
     }
 
@@ -329,14 +398,14 @@ impl QueueSet {
 
     /// Returns what a queue's consumers ask for, if the queue is on this shard.
     pub fn demand(&self, id: QueueId) -> Option<Demand> {
-        let slot = self.driver.slots.find(id)?;
+        let slot = self.driver.slots.find_live(id)?;
         Some(self.watches.demand(slot, &self.driver.slots[slot]))
     }
 
     /// Sets whether a queue is reported to the lanes (the transfers to other brokers) after each
     /// dispatch, and whether its consumers' drain requests wait for messages from other brokers.
     pub fn watch(&mut self, id: QueueId, is_watched: bool, holds_drains: bool) {
-        if let Some(slot) = self.driver.slots.find(id) {
+        if let Some(slot) = self.driver.slots.find_live(id) {
             self.watches.set(slot, is_watched, holds_drains);
         }
     }
@@ -349,13 +418,15 @@ impl QueueSet {
     /// Runs `act` on a queue without scheduling a dispatch. Use [`QueueSet::change`] if consumers
     /// or producers could notice the result.
     pub fn lend<R>(&mut self, cx: &mut Context, id: QueueId, act: impl Action<R>) -> Option<R> {
-        let slot = self.driver.slots.find(id)?;
+        let slot = self.driver.slots.find_live(id)?;
         Some(self.driver.lend(cx, slot, act))
     }
 
     /// Runs `act` on a queue, and schedules its dispatch.
     pub fn change<R>(&mut self, cx: &mut Context, id: QueueId, act: impl Action<R>) -> Option<R> {
-        self.driver.change(cx, id, act)
+        let slot = self.driver.slots.find_live(id)?;
+        self.driver.slots.wake(slot);
+        Some(self.driver.lend(cx, slot, act))
     }
 
     /// As [`QueueSet::lend`], but `act` can also read the fields of messages, for example to
@@ -366,7 +437,7 @@ impl QueueSet {
         id: QueueId,
         act: impl FnOnce(&mut Queue, &mut dyn Contents, &mut Turn<'_>, &mut Vec<Effect>) -> R,
     ) -> Option<R> {
-        let slot = self.driver.slots.find(id)?;
+        let slot = self.driver.slots.find_live(id)?;
         Some(self.driver.lend_with_contents(cx, slot, act))
     }
 
@@ -410,7 +481,9 @@ impl QueueSet {
         let QueueDefinition { id, name, settings } = queue;
         let is_dead_letter_queue =
             id.kind() == QueueKind::Queue && topology.is_dead_letter_queue(&cx.config, &name);
-        if id.kind() == QueueKind::Queue && topology.exchanges().is_exclusive(name.as_str()) {
+        let is_exclusive =
+            topology.was_exclusive(id) || topology.exchanges().is_exclusive(name.as_str());
+        if id.kind() == QueueKind::Queue && is_exclusive {
             self.exclusive.insert(id);
         }
 
@@ -469,21 +542,15 @@ impl QueueSet {
         };
 
         cx.report_deletion(&mut self.driver.slots[slot], reason, why);
-        if id.belongs_to_topics() {
-            self.topics_mut().remove_from_topics(cx, slot);
+        if self.driver.slots.admission(slot) != Admission::Defunct {
+            self.disconnect(cx, slot);
         }
 
-        self.backpressure.overflows.end(cx, slot, id);
-        self.backpressure.refusals.remove_queue(slot);
         self.driver.apply(cx, slot, Input::Delete);
         if let Some(paging) = &mut self.driver.paging {
             paging.remove_queue(cx, slot, id);
         }
 
-        let purges = self.driver.slots[slot].purges().collect();
-        cx.outbox
-            .post(Body::Admin(AdminMail::QueueDeleted(id, purges)));
-        self.retired.add(&self.driver.slots[slot]);
         self.driver.slots.remove(slot);
 
         // The slot will be reused, so every owner must forget the queue.
@@ -491,9 +558,9 @@ impl QueueSet {
         self.meters.remove_queue(slot);
         self.auto_delete.remove_queue(slot);
         self.deletions.remove_queue(id);
+        self.lapse_marks.remove_queue(cx, id);
         self.exclusive.remove(&id);
         self.unchecked_ids.remove_queue(&mut cx.storage, id);
-        self.watches.remove_queue(slot, id);
         self.backpressure.capacity.remove_queue(slot);
         self.backpressure
             .waiting
@@ -508,6 +575,23 @@ impl QueueSet {
         } else {
             cx.send_when_durable(cx.shard(), Body::Topology(TopologyMail::Deleted(id)));
         }
+    }
+
+    /// Separates a deleted queue from its topics, producers, lanes and commands.
+    fn disconnect(&mut self, cx: &mut Context, slot: usize) {
+        let id = self.driver.slots[slot].id();
+        if id.belongs_to_topics() {
+            self.topics_mut().remove_from_topics(cx, slot);
+        }
+
+        self.backpressure.overflows.end(cx, slot, id);
+        self.backpressure.refusals.remove_queue(slot);
+        self.watches.remove_queue(slot, id);
+
+        let purges = self.driver.slots[slot].purges().collect();
+        cx.outbox
+            .post(Body::Admin(AdminMail::QueueDeleted(id, purges)));
+        self.retired.add(&self.driver.slots[slot]);
     }
 
     /// Continues the automatic deletion of a queue, after no shard has found a producer for it.
@@ -806,6 +890,9 @@ impl QueueSet {
         }
 
         self.resume_temporary_deletions(cx);
+        if !self.evictions.is_empty() {
+            self.evictor(cx, topology).resume();
+        }
         if let Some(paging) = &mut self.driver.paging {
             paging.resize_window(&mut self.driver.slots);
         }
@@ -816,7 +903,8 @@ impl QueueSet {
     #[inline]
     fn dispatch_queue(&mut self, cx: &mut Context, topology: &Topology, slot: usize) {
         if cx.network.cluster.is_some() {
-            self.watches.await_home(cx, &mut self.driver.slots[slot]);
+            self.watches
+                .await_home(cx, &mut self.driver.slots[slot], &self.exclusive);
         }
         let queue = &self.driver.slots[slot];
         if queue.on_full() == OnFull::DropOldest {
@@ -847,6 +935,10 @@ impl QueueSet {
             // The fan-out may have copied non-persistent bodies for subscriptions that are
             // dispatched next. Those bodies are readable only once their buffer is sealed.
             cx.storage.seal_volatile();
+        }
+
+        if cx.network.cluster.is_some() || topology.has_generations() {
+            self.lapse_marks.update(cx, &mut self.driver.slots, slot);
         }
 
         let queue = &mut self.driver.slots[slot];
@@ -880,6 +972,10 @@ impl QueueSet {
     /// Mails what this turn has collected for other shards: copies of messages, the answers to
     /// their copies, and occupancy reports. The caller must submit the batch next.
     pub fn send_to_shards(&mut self, cx: &mut Context) {
+        if cx.network.cluster.is_some() {
+            self.lapse_marks.end_turn(cx, &mut self.driver.slots);
+        }
+
         if cx.config.shards > 1 {
             self.driver.rounds.send_offers(cx);
             self.reservations.send_votes(cx);
@@ -982,7 +1078,11 @@ impl QueueSet {
             .slots
             .next_deadline()
             .map(|at_us| self.clock.limit(at_us));
-        timer.into_iter().chain(self.memory.next_deadline()).min()
+        timer
+            .into_iter()
+            .chain(self.memory.next_deadline())
+            .chain(self.driver.seals.next_deadline())
+            .min()
     }
 
     /// Begins a turn: wakes the queues whose timers have expired, and frees idle memory.
@@ -993,6 +1093,16 @@ impl QueueSet {
 
         self.driver.slots.wake_expired(cx.now.mono_us);
         cx.tick_notices();
+
+        let now_us = cx.now.mono_us;
+        if self
+            .driver
+            .seals
+            .next_deadline()
+            .is_some_and(|at_us| at_us <= now_us)
+        {
+            self.publisher().expire_seals(cx, now_us);
+        }
 
         self.memory
             .shrink_idle(&mut self.driver.slots, cx.now.mono_us, |slot| {
@@ -1008,6 +1118,13 @@ impl QueueSet {
     pub fn excuse_rollbacks(&mut self) {
         for slot in self.driver.slots.occupied() {
             self.driver.slots[slot].excuse_rollbacks();
+        }
+    }
+
+    /// Makes each queue's next persistent delivery wait for a write to the store.
+    pub fn require_new_marks(&mut self) {
+        for slot in self.driver.slots.occupied() {
+            self.driver.slots[slot].require_new_mark();
         }
     }
 

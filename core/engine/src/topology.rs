@@ -11,22 +11,31 @@ mod directory;
 mod exchange_changes;
 mod exchanges;
 mod forwarding;
+mod generations;
 mod names;
 mod policies;
 mod records;
+mod route_changes;
 mod routing;
 pub mod shapes;
 mod subscriptions;
 mod transient;
 mod virtual_hosts;
 
-pub use dead_letter_routes::{DeadLetterMark, DeadLetterRoute, StoredUser};
+pub use dead_letter_routes::{
+    DeadLetterMark, DeadLetterRoute, StoredUser, new_declaration, with_declarer,
+};
 pub use exchange_changes::{ExchangeEditor, check_equivalent, located, missing};
 pub use exchanges::{DelayedRoute, Search, exchange_address};
 pub use forwarding::{Expansion, Rule};
 pub use names::{ServiceName, check_new_name, check_not_service};
-pub use records::{Record, is_uniform};
+pub use records::Record;
+pub use route_changes::{Outcomes, RouteChange, check_current};
 pub use routing::{Route, check_publishable, virtual_topic_of};
+pub use virtual_hosts::{
+    command_in_host, define_host, have_same_host_settings, merge_host_records,
+    prerequisites_in_host,
+};
 
 use crate::command::Alarm;
 use crate::config::Config;
@@ -34,20 +43,22 @@ use crate::context::Context;
 use crate::error::{Error, ErrorKind};
 use crate::mail::{
     Answer, Body, Choosers, CommandStep, DefinitionsMail, LanesMail, LinkRef, LinksMail, OpenStep,
-    Principal, QueueDefinition, QueuesMail, REGISTRY, Receipt, SessionRef, TopicsMail,
-    TopologyMail,
+    Principal, QueueDefinition, QueuesMail, REGISTRY, Receipt, SessionRef, StoredGeneration,
+    TopicsMail, TopologyMail,
 };
 use crate::options::Options;
 use crate::storage::Due;
 use creators::Creators;
 use directory::Directory;
-use packhorse_lane::wire::Advert;
+use packhorse_catalog::{Command, Decision};
+use packhorse_lane::wire::{Advert, Wire};
 use packhorse_model::{
     Address, EntryKey, FullName, Host, PolicyPatch, QueueId, QueueKind, QueueName, QueueSettings,
-    Seed, Sequence, SortedMap, SortedSet,
+    Seed, Sequence, ShardId, SortedMap, SortedSet,
 };
 use packhorse_store::{Meta, Op};
 use policies::{Policies, stored_settings};
+use records::key_of_address;
 use std::sync::Arc;
 use subscriptions::Subscriptions;
 
@@ -90,9 +101,9 @@ pub struct Topology {
     transient_count: u64,
     /// Registry only: queues whose record is written but that are not in the directory yet.
     creating: SortedMap<Address, QueueId>,
-    /// Registry only: queues that are being deleted here because the cluster's catalog says so.
-    /// Their deletion must not be recorded in the catalog again.
-    evicting: SortedSet<QueueId>,
+    generations: SortedMap<QueueId, StoredGeneration>,
+    /// The deleted queues that have given up their name, but still have contents.
+    defunct: SortedSet<QueueId>,
     waiters: SortedMap<Address, WaitersByUser>,
 }
 
@@ -106,6 +117,15 @@ pub(crate) fn default_settings(config: &Config) -> QueueSettings {
         delivery_limit: config.delivery_limit,
         ..QueueSettings::default()
     }
+}
+
+/// Fails if a queue cannot be declared because its name is that of a temporary destination.
+fn check_not_temporary(name: &QueueName) -> Result<(), Error> {
+    if name.is_temporary() {
+        let text = format!("the name \"{name}\" is reserved for a temporary destination");
+        return Err(Error::new(ErrorKind::Invalid, text));
+    }
+    Ok(())
 }
 
 impl Topology {
@@ -123,7 +143,8 @@ impl Topology {
             next_id: QueueId(1),
             transient_count: 0,
             creating: SortedMap::new(),
-            evicting: SortedSet::new(),
+            generations: SortedMap::new(),
+            defunct: SortedSet::new(),
             waiters: SortedMap::new(),
         }
     }
@@ -198,8 +219,8 @@ impl Topology {
         }
     }
 
-    /// Registry only: creates a missing queue with its own settings. Returns false if its creation
-    /// had already begun.
+    /// On the registry of a single broker: creates a missing queue with its own settings. Returns
+    /// false if its creation had already begun.
     pub fn declare(
         &mut self,
         cx: &mut Context,
@@ -219,6 +240,64 @@ impl Topology {
         Ok(new)
     }
 
+    /// Begins to create a destination that the shard `from` needs. In a cluster it is provisional,
+    /// unless the catalog has it.
+    fn create_on_first_use(
+        &mut self,
+        cx: &mut Context,
+        user: Option<&Arc<str>>,
+        address: &Address,
+        from: ShardId,
+    ) -> Result<(), Error> {
+        if cx.network.cluster.is_some() && self.id_of(address).is_none() {
+            if let Some(record) = Record::find(cx, &key_of_address(address)) {
+                self.copy_queue(cx, address, &record);
+                return Ok(());
+            }
+            if self.subscribes_to_virtual_topic(cx, address) {
+                self.check_creation(cx, user, address.kind(), address.name())?;
+                Topology::propose_virtual(cx, user.cloned(), address.clone(), from);
+                return Ok(());
+            }
+        }
+
+        self.create(cx, user, address, None)?;
+        Ok(())
+    }
+
+    /// Creates the queue of a virtual topic through the log. It cannot be provisional, because it
+    /// would miss what is published on the other nodes.
+    fn propose_virtual(cx: &mut Context, user: Option<Arc<str>>, address: Address, from: ShardId) {
+        let key = key_of_address(&address);
+        let value = Record::plain(user.as_ref()).encode();
+        let command = Command::new().put_if_absent(key.kind, &key.name, value);
+
+        // The creation of the local queue wakes the waiters.
+        cx.propose_then(command, move |cx, decision| {
+            let error = match decision {
+                Decision::Unavailable(why) => why.into(),
+                _ if cx.catalog.get(key.kind, &key.name).is_some() => return,
+                _ => Error::deleted_while_opening(),
+            };
+            cx.outbox.send(
+                from,
+                Body::Topology(TopologyMail::Refused {
+                    address,
+                    user,
+                    error,
+                }),
+            );
+        });
+    }
+
+    fn subscribes_to_virtual_topic(&self, cx: &Context, address: &Address) -> bool {
+        // The name of a dead-letter queue may look like that of a virtual topic's queue, if it is
+        // named after one. It must not subscribe to the topic.
+        address.kind() == QueueKind::Queue
+            && virtual_topic_of(address.name()).is_some()
+            && !self.is_dead_letter_queue(&cx.config, address.name())
+    }
+
     /// Begins to create the destination at `address`. Returns `false` if it exists or is already
     /// being created. `own` has the settings of a queue that is declared explicitly.
     fn create(
@@ -234,12 +313,8 @@ impl Topology {
         }
 
         let name = address.name();
-        let is_declared = own.is_some();
-        if name.is_temporary() && is_declared {
-            return Err(Error::new(
-                ErrorKind::Invalid,
-                format!("the name \"{name}\" is reserved for a temporary destination"),
-            ));
+        if own.is_some() {
+            check_not_temporary(name)?;
         }
         if name.is_temporary() {
             // A temporary destination that is missing here can only be that of another broker.
@@ -264,7 +339,9 @@ impl Topology {
     /// the limits.
     pub fn copy_queue(&mut self, cx: &mut Context, address: &Address, record: &Record) -> QueueId {
         let creator = record.creator.as_deref().map(Arc::from);
-        self.begin_creation(cx, creator.as_ref(), address, record.settings())
+        let id = self.begin_creation(cx, creator.as_ref(), address, record.settings());
+        self.adopt(cx, id, &key_of_address(address));
+        id
     }
 
     /// Writes the record of a new queue or topic, and tells its shard to create it once that is
@@ -278,12 +355,7 @@ impl Topology {
     ) -> QueueId {
         let name = address.name();
         let mut id = self.allocate_id(address.kind());
-        // The name of a dead-letter queue may look like that of a virtual topic's queue, if it is
-        // named after one. It must not subscribe to the topic.
-        if id.kind() == QueueKind::Queue
-            && virtual_topic_of(name).is_some()
-            && !self.is_dead_letter_queue(&cx.config, name)
-        {
+        if self.subscribes_to_virtual_topic(cx, address) {
             id = id.for_virtual_topic();
         }
         self.creating.insert(address.clone(), id);
@@ -314,7 +386,6 @@ impl Topology {
             self.creators.record(cx, id, user);
         }
 
-        self.record_creation(cx, &queue);
         let creation = if id.has_virtual_topic() {
             Due::mail(REGISTRY, TopicsMail::CreateVirtual(queue).into())
         } else {
@@ -406,7 +477,7 @@ impl Topology {
                 from,
                 user,
             } => {
-                if let Err(error) = self.create(cx, user.as_ref(), &address, None) {
+                if let Err(error) = self.create_on_first_use(cx, user.as_ref(), &address, from) {
                     let refusal = Body::Topology(TopologyMail::Refused {
                         address,
                         user,
@@ -432,6 +503,8 @@ impl Topology {
             TopologyMail::Created(queue) => self.insert(cx, &queue),
             TopologyMail::Subscription(id, binding) => self.define_subscription(cx, id, binding),
             TopologyMail::Deleted(id) => self.remove(cx, id),
+            TopologyMail::Defunct(id) => self.on_defunct(cx, id),
+            TopologyMail::Generation(id, generation) => self.set_generation(cx, id, generation),
             TopologyMail::OwnSettings { id, own, choosers } => {
                 self.set_own_settings(cx, id, own, choosers)
             }
@@ -448,6 +521,17 @@ impl Topology {
         own: PolicyPatch,
         choosers: Choosers,
     ) {
+        if let Some(queue) = self.directory.by_id(id) {
+            let values = own
+                .iter()
+                .map(|(setting, value)| format!("{}={value}", setting.name));
+            let values = Vec::from_iter(values).join(", ");
+            cx.outbox.info(format!(
+                "queue \"{}\": its own settings are now [{values}]",
+                queue.name
+            ));
+        }
+
         let settings = stored_settings(&cx.config, &own);
         cx.storage.batch().push(Op::QueueChange {
             id,
@@ -490,7 +574,10 @@ impl Topology {
             QueueKind::Topic => Address::Topic(queue.name.clone()),
             _ => Address::Queue(queue.name.clone()),
         };
-        self.creating.remove(&address);
+        if self.creating.remove(&address).is_some() {
+            let exists = true;
+            self.record_outside_cluster(cx, queue.id, exists);
+        }
         Topology::notify_reconciler(cx, queue.id);
         cx.outbox
             .post(Body::Links(LinksMail::QueueCreated(queue.id)));
@@ -502,62 +589,77 @@ impl Topology {
     }
 
     /// Removes a deleted queue from this shard's tables, and passes the deletion on.
-    ///
-    /// The news goes from the queue's shard to the registry, and from there to the other shards. So
-    /// the registry has freed the name before any of those can ask it to create the queue again.
     fn remove(&mut self, cx: &mut Context, id: QueueId) {
+        let exists = false;
+        self.record_outside_cluster(cx, id, exists);
         self.creators.remove(cx, id);
         self.remove_policy(cx, id);
         self.define_subscription(cx, id, None);
         let Some(queue) = self.directory.remove(id) else {
             return;
         };
+        self.set_generation(cx, id, None);
 
-        // If the deletion came from another node, that node has removed the queue's bindings. Any
-        // that exist now belong to a newer queue of the same name, and must stay.
-        let has_bindings =
-            cx.shard() == REGISTRY && id.kind() == QueueKind::Queue && !self.evicting.contains(&id);
-        if id.kind() == QueueKind::Queue {
-            cx.catalog
-                .drop_routes(cx.storage.batch(), queue.name.as_str());
+        // The shard of a transient queue has told all other shards itself.
+        if !id.is_transient() {
+            Topology::pass_on(cx, id, TopologyMail::Deleted);
+            if cx.owns(id) {
+                cx.outbox.info(format!(
+                    "{} \"{}\" deleted (id {id})",
+                    id.kind(),
+                    queue.name
+                ));
+            }
         }
 
-        // The queue's tombstone goes first, so that other nodes know why the bindings end.
-        self.record_deletion(cx, &queue);
-        if has_bindings {
-            ExchangeEditor { cx, topology: self }.forget_queue(queue.name.as_str());
+        let was_defunct = self.defunct.remove(&id);
+        if !was_defunct {
+            self.on_name_freed(cx, id, queue.name);
+        }
+    }
+
+    fn on_defunct(&mut self, cx: &mut Context, id: QueueId) {
+        if let Some(name) = self.free_name(cx, id) {
+            Topology::pass_on(cx, id, TopologyMail::Defunct);
+            self.on_name_freed(cx, id, name);
+        }
+    }
+
+    /// Takes the name from a defunct queue and returns it, unless that was done before.
+    pub(crate) fn free_name(&mut self, cx: &mut Context, id: QueueId) -> Option<QueueName> {
+        let name = self.directory.by_id(id)?.name.clone();
+        if !self.defunct.insert(id) {
+            return None;
+        }
+
+        self.directory.free_name(id, &name);
+        self.define_subscription(cx, id, None);
+        Some(name)
+    }
+
+    /// Passes the news of a deletion from the queue's shard to the registry, and from there to the
+    /// other shards. So the registry has freed the name before any of them can ask for it again.
+    fn pass_on(cx: &mut Context, id: QueueId, news: fn(QueueId) -> TopologyMail) {
+        if cx.shard() == REGISTRY {
+            cx.outbox.send_to_others(|| Body::Topology(news(id)));
+        } else if cx.owns(id) {
+            cx.outbox.send(REGISTRY, Body::Topology(news(id)));
+        }
+    }
+
+    fn on_name_freed(&mut self, cx: &mut Context, id: QueueId, name: QueueName) {
+        if cx.shard() == REGISTRY && id.kind() == QueueKind::Queue {
+            self.on_queue_removed(cx, name.as_str());
         }
         Topology::notify_reconciler(cx, id);
-
-        if id.is_transient() {
-            // The shard of a transient queue has told all other shards itself.
-            return cx
-                .outbox
-                .post(Body::Links(LinksMail::QueueDeleted(id, queue.name)));
-        }
-
-        if cx.shard() == REGISTRY {
-            cx.outbox
-                .send_to_others(|| Body::Topology(TopologyMail::Deleted(id)));
-        } else if cx.owns(id) {
-            cx.outbox
-                .send(REGISTRY, Body::Topology(TopologyMail::Deleted(id)));
-        }
-        if cx.owns(id) {
-            cx.outbox.info(format!(
-                "{} \"{}\" deleted (id {id})",
-                id.kind(),
-                queue.name
-            ));
-        }
         cx.outbox
-            .post(Body::Links(LinksMail::QueueDeleted(id, queue.name)));
+            .post(Body::Links(LinksMail::QueueDeleted(id, name)));
     }
 
     /// Reports the creation or deletion of a queue to the service that keeps this node's queues in
     /// line with the cluster's catalog.
     fn notify_reconciler(cx: &mut Context, id: QueueId) {
-        if cx.shard() == REGISTRY && cx.has_catalog() {
+        if cx.shard() == REGISTRY && cx.network.cluster.is_some() {
             cx.outbox.post(DefinitionsMail::Settled(id).into());
         }
     }

@@ -1,47 +1,181 @@
 //! The steps by which the registry puts the catalog's queues, topics and subscriptions in force on
-//! their shards.
+//! their shards, and deletes them from the cluster.
 
-use super::{Body, Choosers};
-use packhorse_model::{PolicyPatch, QueueId};
+use super::{AGENT_COMMANDS, Body, Caller, Choosers, Receipt};
+use crate::command::By;
+use packhorse_catalog::{Condition, Disposal, Key};
+use packhorse_lane::{wire_enum, wire_struct};
+use packhorse_model::{BrokerId, PolicyPatch, QueueId};
+use packhorse_queue::DiscardReason;
+use std::ops::Range;
 
-/// Mail that puts the catalog's definitions in force.
+/// The ids of the deletion commands that only roll back this node's prepared work in a queue.
+pub const ROLLBACK_COMMANDS: Range<u64> = 0xb << 60..0xc << 60;
+
+/// Mail that puts the catalog's definitions in force. It goes to the registry unless a variant says
+/// otherwise.
 #[derive(Debug)]
 pub enum DefinitionsMail {
-    /// To the registry: the queue's creation or deletion is complete on this node.
+    /// The queue has entered the directory, or has given up its name.
     Settled(QueueId),
-    /// To the registry: a command has given the queue other settings.
+    /// The log has a record for the name of a provisional queue.
+    Registered(Key),
+    /// A command on a broker that has left its cluster has given the queue other settings.
     Updated(QueueId),
-    /// To the registry: the queue has `auto_delete` set, and is unused on this node.
-    Idle(QueueId),
-    /// To the queue's shard. Answered by `Done`.
+    /// To the queue's shard. Answered by `SettingsSet`.
     SetSettings(QueueId, PolicyPatch, Choosers),
-    /// Checks whether a queue is in use. The mail visits each shard to look for producers, and then
-    /// goes to the queue's own shard. Answered by `Done`, or by `Settled` if the queue is deleted.
-    CheckUse {
-        id: QueueId,
-        check: UseCheck,
-        visited: u16,
+    SettingsSet(QueueId),
+    /// To the queue's shard: another node has declared the queue as exclusive.
+    MakeExclusive(QueueId),
+    /// To the queue's shard. Answered by `Settled` or `Kept`.
+    Evict(Eviction),
+    /// The queue is in use, and outlives its generation.
+    Kept(QueueId),
+    /// To each shard in turn: looks for a producer of the queue. If there is none, `then` goes to
+    /// the queue's shard.
+    FindProducer {
+        queue: QueueId,
+        then: Box<DefinitionsMail>,
     },
-    /// To the registry: the answer to `SetSettings` or `CheckUse`.
-    Done { id: QueueId, is_used: bool },
-    /// To the shard of a subscription that is about to end: moves its messages to another queue.
-    Salvage { id: QueueId, to: QueueId },
-}
 
-/// A check of whether a queue is in use.
-#[derive(Clone, Copy, Debug)]
-pub enum UseCheck {
-    /// Deletes the queue unless it has messages, clients or transactions.
-    DeleteUnused,
-    /// Asks whether the queue has been unused for its `auto_delete_delay`.
-    Idle { deletes: bool },
-    /// Asks whether the queue has a message that has arrived since this time, in milliseconds since
-    /// 1970.
-    ArrivedSince(u64),
+    /// The queue has `auto_delete` set, and is unused on this node.
+    Idle(QueueId),
+    Delete(Box<Deletion>),
+    /// To the queue's shard: a node wants to delete the queue.
+    Inquire(Caller, QueueId, Inquiry),
+    /// One of the [`ROLLBACK_COMMANDS`] has ended.
+    RolledBack(u64),
 }
 
 impl From<DefinitionsMail> for Body {
     fn from(mail: DefinitionsMail) -> Body {
         Body::Definitions(Box::new(mail))
+    }
+}
+
+wire_struct! {
+    /// The record that a local queue belongs to, and what the queue must remember when that is gone.
+    #[derive(Copy)]
+    pub struct StoredGeneration {
+        /// 0 for an own record that the log does not have.
+        pub number: u64,
+        /// The queue is exclusive to a connection, so its messages are private.
+        pub is_exclusive: bool,
+        /// The record is one of this node's own records.
+        pub is_own: bool,
+    }
+}
+
+/// The removal of a local queue whose generation has ended.
+#[derive(Clone, Copy, Debug)]
+pub struct Eviction {
+    pub queue: QueueId,
+    pub disposal: Disposal,
+    pub reason: DiscardReason,
+    /// The queue belonged to this node, which therefore knew of its end even if it was cut off.
+    pub is_own: bool,
+}
+
+/// A request to delete a queue, topic or durable subscription on all nodes.
+#[derive(Debug)]
+pub struct Deletion {
+    pub queue: QueueId,
+    pub deleter: Deleter,
+    /// No node may have a consumer.
+    pub if_unused: bool,
+    /// No node may have a message.
+    pub if_empty: bool,
+    /// Further conditions for the log's command.
+    pub conditions: Vec<Condition>,
+    /// Allows rolling back the work of in-doubt branches.
+    pub by: Option<By>,
+}
+
+impl Deletion {
+    /// Returns a forced deletion, which only prepared work prevents.
+    pub fn new(queue: QueueId, deleter: Deleter) -> Deletion {
+        Deletion {
+            queue,
+            deleter,
+            if_unused: false,
+            if_empty: false,
+            conditions: Vec::new(),
+            by: None,
+        }
+    }
+
+    /// Returns what each node must check.
+    pub fn terms(&self) -> DeletionTerms {
+        let rules = match self.deleter {
+            Deleter::Command(id) if AGENT_COMMANDS.contains(&id) => UsageRules::RabbitMq,
+            Deleter::Command(_) => UsageRules::Operator,
+            Deleter::TopicCommand(_) => UsageRules::TopicOperator,
+            Deleter::Client(_) => UsageRules::Client,
+            Deleter::AutoDelete => UsageRules::AutoDelete,
+        };
+        DeletionTerms {
+            rules,
+            if_unused: self.if_unused,
+            if_empty: self.if_empty,
+        }
+    }
+}
+
+/// Who waits for the result of a [`Deletion`].
+#[derive(Clone, Copy, Debug)]
+pub enum Deleter {
+    /// The queue command with this id, of an operator or the agent.
+    Command(u64),
+    /// The topic or subscription command with this id.
+    TopicCommand(u64),
+    Client(Receipt),
+    AutoDelete,
+}
+
+wire_enum! {
+    /// What counts as a consumer or a message when a queue is to be deleted.
+    #[derive(Copy)]
+    pub enum UsageRules {
+        /// Browsers and uncommitted messages count too.
+        0 => Operator,
+        /// As `Operator`, but prepared work does not keep a subscription from ending.
+        1 => TopicOperator,
+        /// Browsers, and unacknowledged and uncommitted messages, do not count.
+        2 => RabbitMq,
+        /// Open transactions, purges and moves count as use.
+        3 => Client,
+        /// Any use within the queue's `auto_delete_delay` counts, also by a producer.
+        4 => AutoDelete,
+    }
+}
+
+wire_struct! {
+    /// The conditions of a deletion that each node checks.
+    #[derive(Copy)]
+    pub struct DeletionTerms {
+        pub rules: UsageRules,
+        pub if_unused: bool,
+        pub if_empty: bool,
+    }
+}
+
+/// Identifies one attempt at a deletion in the cluster.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct Attempt {
+    pub node: BrokerId,
+    pub number: u64,
+}
+
+wire_enum! {
+    /// What a deleting node asks of each node.
+    pub enum Inquiry {
+        /// Reports the queue's usage.
+        0 => Count(terms: DeletionTerms),
+        /// As `Count`, and seals the queue unless there is an obstacle. `arrivals` is from the
+        /// node's answer to `Count`.
+        1 => Seal { terms: DeletionTerms, attempt: u64, arrivals: u64 },
+        2 => Unseal { attempt: u64 },
+        /// Rolls back the work of in-doubt branches in the queue.
+        3 => RollBack { who: String, reason: String },
     }
 }

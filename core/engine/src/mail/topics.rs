@@ -2,7 +2,7 @@
 //! decides on subscriptions.
 
 use super::{Body, LinkRef, Principal, QueueDefinition, QueuesMail, Receipt, Report, Subscription};
-use packhorse_catalog::stable_hash;
+use packhorse_catalog::{Decision, stable_hash};
 use packhorse_lane::wire::{Malformed, Wire};
 use packhorse_lane::{wire_enum, wire_struct};
 use packhorse_model::{Pattern, QueueId, QueueName};
@@ -264,6 +264,8 @@ pub enum TopicsMail {
     /// A `Join`, `EndUnused` or `Remove` that returns from a detour through the shards of the
     /// subscription's consumers. Any `Left` that was already on its way has arrived before it.
     Synchronized(Box<(SubscriptionKey, TopicsMail)>),
+    /// A `Join`, `EndUnused` or `Remove` on whose change the cluster has decided.
+    Decided(Box<(SubscriptionKey, TopicsMail, Decision)>),
     /// The record of a new queue of a virtual topic is durable.
     CreateVirtual(QueueDefinition),
     /// A consumer has left a subscription.

@@ -4,6 +4,7 @@ use super::DISPATCH_RUN;
 use super::contents::{Prefixes, ShardContents};
 use super::paging::Paging;
 use super::relocation::Relocations;
+use super::seals::Seals;
 use super::slots::Slots;
 use super::staged::Staged;
 use super::subscribers::Subscribers;
@@ -29,6 +30,7 @@ pub(super) struct Driver {
     pub(super) subscribers: Subscribers,
     pub(super) relocations: Relocations,
     pub(super) staged: Staged,
+    pub(super) seals: Seals,
     /// The state of the queues that fan out, such as topics. It is here because a topic must record
     /// who published a transaction's messages when it hands them over for the commit.
     pub(super) sources: PerSlot<Source>,

@@ -7,6 +7,8 @@ use super::driver::Driver;
 use super::duplicates::IdBudget;
 use super::limits::{Rejection, check_limits, header_bytes};
 use super::overflow::blocks;
+use super::seals;
+use super::slots::Admission;
 use super::topics::{Topics, TopicsMut};
 use super::unchecked_ids::UncheckedIds;
 use super::{DISPATCH_RUN, forward};
@@ -41,11 +43,28 @@ impl Publisher<'_> {
         let Some(slot) = self.driver.slots.find(id) else {
             return Rejection::deleted().send(cx, self.driver, id, &message);
         };
-        if self.topics.awaits_routes(id) {
+        if self.driver.slots.admission(slot) != Admission::Open {
+            if self.driver.slots.admission(slot) == Admission::Defunct {
+                return self.reject_as_deleted(cx, id, &message);
+            }
+            if self.driver.seals.must_hold(id, &message) {
+                return self.hold_for_seal(cx, id, message);
+            }
+        }
+        if self.topics.awaits_routes(cx, id) {
             return self.defer(cx, slot, message);
         }
 
         self.publish_to(cx, slot, message);
+    }
+
+    /// Rejects a message for a defunct queue, which still counts its transactions' operations.
+    #[cold]
+    fn reject_as_deleted(&mut self, cx: &mut Context, id: QueueId, message: &Message<'_>) {
+        Rejection::deleted().send(cx, self.driver, id, message);
+        if let Completion::Stage(txn) = message.completion {
+            self.driver.apply_to(cx, id, Input::StageRefused { txn });
+        }
     }
 
     #[inline(always)]
@@ -94,6 +113,7 @@ impl Publisher<'_> {
     /// Stores the settled messages that wait, before a shutdown. Their producers will not send them
     /// again.
     pub fn store_waiting(&mut self, cx: &mut Context) {
+        self.expire_seals(cx, u64::MAX);
         self.stop_routing(cx);
         if self.backpressure.waiting.bytes() == 0 {
             return;
@@ -200,8 +220,14 @@ impl Publisher<'_> {
         send: &RoutedSend,
         copy: &Message<'_>,
     ) -> Result<CopyVerdict, Rejection> {
+        match self.driver.slots.admission(slot) {
+            Admission::Open => {}
+            Admission::Sealed => seals::check_copy(&self.driver.slots[slot], copy)?,
+            Admission::Defunct => return Ok(CopyVerdict::Deleted),
+        }
+
         let id = self.driver.slots[slot].id();
-        if self.topics.awaits_routes(id) {
+        if self.topics.awaits_routes(cx, id) {
             self.topics
                 .check_unrouted_copy(self.driver.slots[slot].name(), copy)?;
         }

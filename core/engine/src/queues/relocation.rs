@@ -9,7 +9,7 @@ mod promotion;
 use self::promotion::Promotion;
 use super::driver::Driver;
 use super::operator::Operator;
-use super::slots::Slots;
+use super::slots::{Admission, Slots};
 use crate::context::{Context, Notice};
 use crate::mail::{AdvisoryKind, Body, QueuesMail, Receipt, RelocatedEntry, Request};
 use crate::storage::Due;
@@ -402,6 +402,7 @@ impl Driver {
 
         let mut answer = QueuesMail::NotReserved(from);
         if let Some(slot) = self.slots.find(id)
+            && self.slots.admission(slot) == Admission::Open
             && self.slots[slot].takes(content.length())
             && !id.is_transient()
         {

@@ -4,10 +4,20 @@
 //! A *slot* is the index of a queue in this table. It is reused after the queue's deletion, so
 //! whoever keeps state by slot must drop that state then.
 
-use packhorse_model::{IdMap, QueueId, Seed, SortedSet};
+use packhorse_model::{IdMap, QueueId, Seed, Sequence, SortedSet};
 use packhorse_queue::Queue;
 use packhorse_store::Ticket;
 use std::ops::{Index, IndexMut};
+
+/// Whether a queue takes new messages. On a single broker it always does.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Admission {
+    Open,
+    /// Sends wait for the outcome of a deletion. See [`super::seals`].
+    Sealed,
+    /// The queue was deleted. See [`super::defunct`].
+    Defunct,
+}
 
 /// A queue and its membership in the lists of [`Slots`].
 #[derive(Debug)]
@@ -16,6 +26,9 @@ struct QueueSlot {
     is_ready: bool,
     is_awaiting: bool,
     deadline: Option<u64>,
+    admission: Admission,
+    /// See [`super::lapse_marks`].
+    lapse_mark: Sequence,
 }
 
 #[derive(Debug, Default)]
@@ -46,6 +59,31 @@ impl Slots {
         self.by_id.get(&id).copied()
     }
 
+    /// As [`Slots::find`], but also leaves out a defunct queue.
+    #[inline]
+    pub(super) fn find_live(&self, id: QueueId) -> Option<usize> {
+        self.find(id)
+            .filter(|slot| self.admission(*slot) != Admission::Defunct)
+    }
+
+    #[inline]
+    pub(super) fn admission(&self, slot: usize) -> Admission {
+        self.slots[slot].admission
+    }
+
+    pub(super) fn set_admission(&mut self, slot: usize, admission: Admission) {
+        self.slots[slot].admission = admission;
+    }
+
+    pub(super) fn lapse_mark(&self, slot: usize) -> Sequence {
+        self.slots[slot].lapse_mark
+    }
+
+    #[inline]
+    pub(super) fn set_lapse_mark(&mut self, slot: usize, mark: Sequence) {
+        self.slots[slot].lapse_mark = mark;
+    }
+
     pub(super) fn get(&self, id: QueueId) -> Option<&Queue> {
         self.find(id).map(|slot| &self[slot])
     }
@@ -68,6 +106,8 @@ impl Slots {
         queue.set_seed(self.seed);
         let id = queue.id();
         let slot = self.slots.insert(QueueSlot {
+            admission: Admission::Open,
+            lapse_mark: queue.next_sequence(),
             queue,
             is_ready: false,
             is_awaiting: false,

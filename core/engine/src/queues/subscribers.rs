@@ -206,7 +206,7 @@ impl Consumers<'_> {
         subscription: Subscription,
         options: ConsumerOptions,
     ) {
-        let Some(slot) = self.driver.slots.find(id) else {
+        let Some(slot) = self.driver.slots.find_live(id) else {
             return self
                 .cx
                 .outbox
@@ -277,6 +277,19 @@ impl Consumers<'_> {
         let id = self.driver.slots[subscriber.slot].id();
         if id.kind() == QueueKind::Subscription {
             self.cx.outbox.send(REGISTRY, TopicsMail::Left(id).into());
+        }
+    }
+
+    /// Ends all consumers of a queue with `error`, and returns their deliveries to the queue.
+    pub(super) fn evict_all(&mut self, slot: usize, error: &Error) {
+        let subscribers = &self.driver.subscribers;
+        let consumers = subscribers.by_queue.range(consumers_in(slot));
+        let links = consumers.map(|(_, consumer)| (*consumer, subscribers.by_id[consumer].link));
+
+        for (consumer, link) in Vec::from_iter(links) {
+            // As in a shutdown, no message is to blame, and no automatic deletion follows.
+            self.unsubscribe(consumer, CloseReason::Shutdown);
+            self.cx.outbox.answer(link, Answer::Ended(error.clone()));
         }
     }
 

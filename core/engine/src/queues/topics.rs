@@ -18,6 +18,7 @@ mod ids;
 mod limits;
 mod occupancy;
 mod overlaps;
+mod proposals;
 mod publishers;
 mod retained;
 mod subscriptions;
@@ -72,10 +73,12 @@ pub(super) struct Topics {
     /// The targets on other shards whose consumers' drain requests wait for a source to pass on its
     /// backlog. Each has the time of the request, in monotonic milliseconds.
     polls: Vec<(QueueId, u64)>,
-    /// The subscriptions for which a request is taking a detour through other shards, so that it
-    /// arrives after any consumer's close. The values are the later requests for the same
-    /// subscription, which wait until that one returns.
+    /// The subscriptions for which a request waits for the cluster's log, or is taking a detour
+    /// through other shards so that it arrives after any consumer's close. The values are the later
+    /// requests for the same subscription, which wait until that one returns.
     detours: SortedMap<SubscriptionKey, Vec<TopicsMail>>,
+    /// The subscriptions that the cluster is creating for a retroactive consumer of this node.
+    retroactive: SortedSet<SubscriptionKey>,
     limited: LimitedSources,
     retained: retained::Retained,
     mirrors: Mirrors,
@@ -418,11 +421,6 @@ impl TopicsMut<'_> {
         }
 
         announce(cx, binding.topic.clone());
-        if binding.is_durable()
-            && let Some(digest) = binding.digest()
-        {
-            cx.outbox.post(Body::Lanes(LanesMail::Unsubscribed(digest)));
-        }
     }
 
     /// Makes the subscription `id` a target of `source`, from the sequence number `since` on.
@@ -508,6 +506,10 @@ impl TopicsMut<'_> {
         if queue.id().kind() == QueueKind::Topic {
             self.topics.deferred.forget(queue.id());
             for subscription in self.view().exact_subscriptions(queue.name()) {
+                // In a cluster, only the catalog ends a durable subscription.
+                if cx.network.cluster.is_some() && !subscription.is_transient() {
+                    continue;
+                }
                 let end = TopicsMail::End(subscription, DiscardReason::TopicDeleted);
                 cx.outbox.post(end.into());
             }

@@ -32,12 +32,11 @@ impl Directory {
 
     pub(super) fn insert(&mut self, id: QueueId, name: QueueName, settings: Arc<QueueSettings>) {
         if let Some(names) = self.namespace(id) {
-            // A subscription and its replacement have the same name, and different shards may
-            // announce them in either order. The name must go to the one with the higher id.
+            // A queue and its successor have the same name, and may be announced or recovered in
+            // either order. The name must go to the one that was created later.
             let is_newer = |other: &QueueId| {
-                id.kind() == QueueKind::Subscription
-                    && other.kind() == QueueKind::Subscription
-                    && *other > id
+                let is_ordered = id.kind() == QueueKind::Subscription || !id.is_transient();
+                is_ordered && other.kind() == id.kind() && other.serial() > id.serial()
             };
             if !names.get(&name).is_some_and(is_newer) {
                 names.insert(name.clone(), id);
@@ -68,14 +67,18 @@ impl Directory {
     pub(super) fn remove(&mut self, id: QueueId) -> Option<QueueDefinition> {
         let queue = self.by_id.remove(&id)?;
         self.count(id, &queue.name, -1);
+        self.free_name(id, &queue.name);
+        Some(*queue)
+    }
 
+    /// Hides a queue from lookups by name.
+    pub(super) fn free_name(&mut self, id: QueueId, name: &QueueName) {
         // The name may belong to a newer queue by now.
         if let Some(names) = self.namespace(id)
-            && names.get(&queue.name) == Some(&id)
+            && names.get(name) == Some(&id)
         {
-            names.remove(&queue.name);
+            names.remove(name);
         }
-        Some(*queue)
     }
 
     /// Adds `change` to the number of queues in the virtual host of `name`. Only stored, ordinary

@@ -335,24 +335,13 @@ impl Topology {
         self.refresh_policy(cx, id);
     }
 
-    /// Returns the choosers that a queue has after `user` applies `set`. The user becomes the
-    /// chooser of each dead-letter or expiry queue in `set`.
-    pub(crate) fn choosers_after(
-        &self,
-        id: QueueId,
-        user: &Principal,
-        set: &PolicyPatch,
-    ) -> Choosers {
-        let mut choosers = self.policies.choosers(id).cloned().unwrap_or_default();
-        for (setting, _) in set.iter() {
-            if setting.kind == SettingKind::Queue {
-                choosers.insert(setting.name, user.user().cloned().unwrap_or_default());
-            }
-        }
-        choosers
+    /// Returns who has chosen a queue's own settings.
+    pub fn choosers(&self, id: QueueId) -> Choosers {
+        self.policies.choosers(id).cloned().unwrap_or_default()
     }
 
-    /// As `Topology::choosers_after`, for an update that also removes the settings in `unset`.
+    /// Returns what a queue's `choosers` become when `user` applies `set` and removes the settings
+    /// in `unset`. The user becomes the chooser of each dead-letter or expiry queue in `set`.
     ///
     /// If the update sets a value for which the queue's protocol has a default, the value is marked
     /// as chosen, so that address rules no longer override it. A setting that is also in `unset`
@@ -360,11 +349,17 @@ impl Topology {
     pub fn choosers_after_update(
         &self,
         id: QueueId,
+        mut choosers: Choosers,
         user: &Principal,
         set: &PolicyPatch,
         unset: &[String],
     ) -> Choosers {
-        let mut choosers = self.choosers_after(id, user, set);
+        for (setting, _) in set.iter() {
+            if setting.kind == SettingKind::Queue {
+                choosers.insert(setting.name, user.user().cloned().unwrap_or_default());
+            }
+        }
+
         // Only a queue that was declared over AMQP 0-9-1 has a type, and that protocol's defaults.
         let has_protocol_defaults = || {
             self.policy(id)
@@ -382,14 +377,6 @@ impl Topology {
             }
         }
         choosers
-    }
-
-    /// Returns whether an operator has given a declared queue a setting that would otherwise be a
-    /// protocol's default.
-    pub(super) fn is_chosen(&self, id: QueueId, setting: &str) -> bool {
-        let choosers = self.policies.choosers(id);
-        defaults::needs_chooser(setting)
-            && choosers.is_some_and(|choosers| choosers.get(setting).is_some())
     }
 
     pub(super) fn is_declared(&self, id: QueueId) -> bool {
@@ -483,7 +470,10 @@ impl Topology {
         source: QueueId,
         reason: Reason,
     ) -> Cow<'a, str> {
-        let target = self.configured_target(cx, source, reason);
+        let mut target = self.configured_target(cx, source, reason);
+        if self.is_defunct(source) {
+            target = self.target_after_deletion(cx, source, target);
+        }
         if !self.is_taken_by_application(&cx.config, &target) {
             return target;
         }
@@ -491,6 +481,28 @@ impl Topology {
         match reason {
             Reason::Expired => PRIVATE_EXPIRY_QUEUE.into(),
             _ => PRIVATE_DEAD_LETTER_QUEUE.into(),
+        }
+    }
+
+    /// Corrects the target of a defunct queue. Its declaration is gone, and with it any dead-letter
+    /// exchange. Its virtual host may be gone too.
+    #[cold]
+    fn target_after_deletion<'a>(
+        &'a self,
+        cx: &'a Context,
+        source: QueueId,
+        configured: Cow<'a, str>,
+    ) -> Cow<'a, str> {
+        let queue = self.directory.by_id(source);
+        let host = queue.map_or(Host::DEFAULT, |queue| Host::of(queue.name.as_str()));
+        let is_private = self.was_exclusive(source) && !cx.access.is_open();
+
+        if is_private || !self.hosts.by_prefix().contains_key(host.prefix()) {
+            PRIVATE_DEAD_LETTER_QUEUE.into()
+        } else if configured == REROUTING_QUEUE {
+            within_host(host, &cx.config.dead_letter_queue)
+        } else {
+            configured
         }
     }
 

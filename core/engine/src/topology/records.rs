@@ -1,12 +1,18 @@
 //! The catalog's records of queues, topics and durable subscriptions. Registry only.
 
-use super::{Topology, policies};
+use super::{Topology, check_new_name, check_not_temporary, policies};
 use crate::context::Context;
-use crate::mail::{Binding, Choosers, Definer, Origin, QueueDefinition, REGISTRY, SubscriptionKey};
+use crate::error::Error;
+use crate::mail::{
+    Binding, Choosers, Definer, Origin, Principal, QueueDefinition, REGISTRY, SubscriptionKey,
+};
 use bytes::Bytes;
-use packhorse_catalog::{Change, Kind};
+use packhorse_catalog::{Disposal, Key, Kind};
 use packhorse_lane::wire::{Malformed, Wire};
-use packhorse_model::{PolicyPatch, QueueId, QueueKind, SettingKind};
+use packhorse_model::{
+    Address, PolicyPatch, QueueId, QueueKind, QueueName, REROUTING_QUEUE, SettingKind,
+};
+use std::sync::Arc;
 
 /// The catalog's value for a queue, a topic or a durable subscription.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -42,9 +48,33 @@ impl Wire<'_> for Record {
 }
 
 impl Record {
-    /// Looks a record up in the catalog. If nodes have conflicting versions, returns this node's.
-    pub(crate) fn find(cx: &Context, kind: Kind, name: &str) -> Option<Record> {
-        Record::decode(cx.catalog.value(kind, name)?).ok()
+    /// Returns the record of a destination without settings.
+    pub fn plain(creator: Option<&Arc<str>>) -> Record {
+        Record {
+            creator: creator.map(ToString::to_string),
+            ..Record::default()
+        }
+    }
+
+    /// Looks a record up in the catalog.
+    pub fn find(cx: &Context, key: &Key) -> Option<Record> {
+        Record::decode(cx.catalog.value(key.kind, &key.name)?).ok()
+    }
+
+    /// Replaces the own settings. A dead-letter or expiry queue without a chooser gets the creator.
+    pub fn set_settings(&mut self, own: &PolicyPatch, choosers: &Choosers) {
+        let mut recorded = Choosers::default();
+        for (setting, _) in own.iter() {
+            if let Some(user) = choosers.get(setting.name) {
+                recorded.insert(setting.name, user.clone());
+            } else if setting.kind == SettingKind::Queue {
+                recorded.insert(
+                    setting.name,
+                    self.creator.as_deref().unwrap_or_default().into(),
+                );
+            }
+        }
+        self.settings = Some(policies::encode(own, &recorded).into());
     }
 
     /// Decodes the settings, and who has chosen them.
@@ -61,10 +91,11 @@ impl Record {
 }
 
 impl SubscriptionKey {
-    /// Returns `CLIENT/NAME`, or `NAME` without a client id.
-    pub(crate) fn record_name(&self) -> String {
+    /// Returns the key in the catalog, whose name is `CLIENT/NAME`, or `NAME` without a client id.
+    pub(crate) fn record_key(&self) -> Key {
         let parts = self.client_id.iter().chain([&self.name]);
-        Vec::from_iter(parts.map(|part| part.replace('%', "%25").replace('/', "%2F"))).join("/")
+        let escaped = parts.map(|part| part.replace('%', "%25").replace('/', "%2F"));
+        Key::new(Kind::Subscription, &Vec::from_iter(escaped).join("/"))
     }
 
     /// Parses the name of a subscription's record in the catalog.
@@ -81,195 +112,119 @@ impl SubscriptionKey {
     }
 }
 
+/// Returns the key of a queue or topic in the catalog.
+pub(super) fn key_of_address(address: &Address) -> Key {
+    match address {
+        Address::Queue(name) => Key::new(Kind::Queue, name.as_str()),
+        Address::Topic(name) => Key::new(Kind::Topic, name.as_str()),
+    }
+}
+
 impl Topology {
-    /// Returns the kind and the name of a queue's record in the catalog. Returns `None` if the
-    /// queue is not shared with other nodes, and on shards other than the registry.
-    pub fn record_key(&self, cx: &Context, queue: &QueueDefinition) -> Option<(Kind, String)> {
-        if queue.id.is_transient() || cx.shard() != REGISTRY || !cx.has_catalog() {
+    /// Returns the key of a queue's record, unless the queue is deleted or belongs to one node.
+    pub fn key_of(&self, id: QueueId) -> Option<Key> {
+        if id.is_transient() || self.is_defunct(id) {
             return None;
         }
 
-        match queue.id.kind() {
-            QueueKind::Queue => Some((Kind::Queue, queue.name.to_string())),
-            QueueKind::Topic => Some((Kind::Topic, queue.name.to_string())),
-            _ => {
-                let key = self.subscriptions.by_id(queue.id)?.key.as_ref()?;
-                Some((Kind::Subscription, key.record_name()))
-            }
-        }
+        let kind = match id.kind() {
+            QueueKind::Queue => Kind::Queue,
+            QueueKind::Topic => Kind::Topic,
+            _ => return Some(self.subscriptions.by_id(id)?.key.as_ref()?.record_key()),
+        };
+        Some(Key::new(kind, self.directory.by_id(id)?.name.as_str()))
+    }
+
+    /// Checks the name and the limits for a queue that `user` declares, and returns its record.
+    pub fn new_queue_record(
+        &self,
+        cx: &Context,
+        user: &Principal,
+        name: &QueueName,
+        own: &PolicyPatch,
+    ) -> Result<Vec<u8>, Error> {
+        check_new_name(name)?;
+        check_not_temporary(name)?;
+        self.check_creation(cx, user.user(), QueueKind::Queue, name)?;
+
+        let mut record = Record::plain(user.user());
+        record.set_settings(own, &Choosers::default());
+        Ok(record.encode())
     }
 
     /// Builds the catalog record for a queue from its current definition on this node.
     pub fn record(&self, cx: &Context, queue: &QueueDefinition) -> Record {
+        let mut record = Record::plain(self.creators.of(queue.id));
+        record.binding = self
+            .subscriptions
+            .by_id(queue.id)
+            .map(|binding| Binding::clone(binding));
+
         let own = self.own_settings(&cx.config, queue);
-        let mut choosers = Choosers::default();
-        for (setting, _) in own.iter() {
-            if setting.kind == SettingKind::Queue {
-                choosers.insert(
-                    setting.name,
-                    self.chooser(queue.id, setting.name)
-                        .cloned()
-                        .unwrap_or_default(),
-                );
-            } else if self.is_chosen(queue.id, setting.name) {
-                choosers.insert(setting.name, policies::NO_USER.into());
-            }
+        if self.is_declared(queue.id) || own != PolicyPatch::default() {
+            record.set_settings(&own, &self.choosers(queue.id));
         }
-
-        let is_declared = self.is_declared(queue.id) || own != PolicyPatch::default();
-        Record {
-            binding: self
-                .subscriptions
-                .by_id(queue.id)
-                .map(|binding| (**binding).clone()),
-            settings: is_declared.then(|| policies::encode(&own, &choosers).into()),
-            creator: self.creators.of(queue.id).map(ToString::to_string),
-        }
+        record
     }
 
-    /// Enters a queue in the catalog as it is on this node.
-    pub fn write_record(&self, cx: &mut Context, queue: &QueueDefinition, change: Change) {
-        let Some((kind, name)) = self.record_key(cx, queue) else {
-            return;
-        };
-
-        let mut record = self.record(cx, queue);
-        if change == Change::Imported {
-            // Each node imports its own version of a queue that predates the catalog. Leave out the
-            // details that have no effect, so that the versions do not conflict over them.
-            if record.settings.as_ref().is_some_and(Bytes::is_empty)
-                && !self.address_policy(&cx.config, queue.address()).auto_delete
-            {
-                record.settings = None;
-            }
-            record.creator = None;
-            if let Some(binding) = &mut record.binding
-                && binding.origin.definer == Definer::Client
-            {
-                binding.origin.definer = Definer::Unknown;
-            }
+    /// Returns the kind, name and value of the record that registers a provisional queue.
+    pub fn registration(&self, cx: &Context, id: QueueId) -> Option<(Kind, String, Vec<u8>)> {
+        if self.stored_generation(id).is_some() {
+            return None;
         }
+        let Key { kind, name } = self.key_of(id)?;
+        let mut record = self.record(cx, self.directory.by_id(id)?);
 
-        cx.define(kind, &name, Some(record.encode()), change);
-    }
-
-    /// Adds a new queue to the catalog, unless it is there already. A queue without own settings is
-    /// recorded as an implicit change, so that a concurrent declaration on another node wins.
-    pub(super) fn record_creation(&self, cx: &mut Context, queue: &QueueDefinition) {
-        let Some((kind, name)) = self.record_key(cx, queue) else {
-            return;
-        };
-        if cx.catalog.value(kind, &name).is_none() {
-            let has_settings = self.own_settings(&cx.config, queue) != PolicyPatch::default();
-            let change = if has_settings {
-                Change::Explicit
-            } else {
-                Change::Implicit
-            };
-            self.write_record(cx, queue, change);
-        }
-    }
-
-    pub(super) fn record_deletion(&mut self, cx: &mut Context, queue: &QueueDefinition) {
-        let Some((kind, name)) = self.record_key(cx, queue) else {
-            return;
-        };
-        let was_deleted_by_catalog = self.evicting.remove(&queue.id);
-        if !was_deleted_by_catalog {
-            cx.define(kind, &name, None, Change::Explicit);
-        }
-    }
-
-    /// Sets whether the queue is being deleted because the catalog says so. Such a deletion is not
-    /// recorded in the catalog again.
-    pub fn set_evicting(&mut self, id: QueueId, is_evicting: bool) {
-        if is_evicting {
-            self.evicting.insert(id);
-        } else {
-            self.evicting.remove(&id);
-        }
-    }
-
-    /// Records the end of a durable subscription as an implicit change. Other nodes then end it
-    /// only if they have no messages for it.
-    pub(crate) fn record_local_unsubscription(&self, cx: &mut Context, id: QueueId) {
-        if let Some(binding) = self.subscriptions.by_id(id)
-            && binding.is_durable()
+        // A queue that has outlived its declaration has no dead-letter exchange any more.
+        if cx.catalog.get(Kind::DeclaredQueue, &name).is_none()
+            && let Some((own, choosers)) = record.settings()
         {
-            record_unsubscription(cx, binding, Change::Implicit);
+            let mut kept = PolicyPatch::default();
+            for (setting, value) in own.iter().filter(|(_, value)| *value != REROUTING_QUEUE) {
+                kept.set(setting.name, value)
+                    .expect("the value was valid before");
+            }
+            record.set_settings(&kept, &choosers);
         }
+        Some((kind, name, record.encode()))
     }
 
-    /// Records a durable subscription in the catalog after a client or an operator has asked for
-    /// it. If nodes have conflicting filters for the subscription, this version replaces them.
-    pub(crate) fn record_subscription(&self, cx: &mut Context, id: QueueId) {
-        let Some(binding) = self.subscriptions.by_id(id) else {
+    /// Returns the record that a queue brings to its broker's first cluster. It leaves out details
+    /// without effect, so that brokers do not conflict over them.
+    pub fn first_record(&self, cx: &Context, queue: &QueueDefinition) -> Vec<u8> {
+        let mut record = self.record(cx, queue);
+        if record.settings.as_ref().is_some_and(Bytes::is_empty)
+            && !self.address_policy(&cx.config, queue.address()).auto_delete
+        {
+            record.settings = None;
+        }
+        record.creator = None;
+        if let Some(binding) = &mut record.binding
+            && binding.origin.definer == Definer::Client
+        {
+            binding.origin.definer = Definer::Unknown;
+        }
+        record.encode()
+    }
+
+    /// Copies a queue's definition, or its deletion, to the catalog of a broker that has left its
+    /// cluster. Its next cluster would otherwise start from outdated records.
+    pub fn record_outside_cluster(&mut self, cx: &mut Context, id: QueueId, exists: bool) {
+        if cx.shard() != REGISTRY || cx.network.cluster.is_some() || !cx.has_catalog() {
+            return;
+        }
+        let (Some(key), Some(queue)) = (self.key_of(id), self.directory.by_id(id)) else {
             return;
         };
-        if !binding.is_durable() || !cx.has_catalog() {
-            return;
-        }
 
-        let name = binding
-            .key
-            .as_ref()
-            .map(SubscriptionKey::record_name)
-            .unwrap_or_default();
-        let current = Record::find(cx, Kind::Subscription, &name)
-            .filter(|record| record.has_filters_of(binding));
-
-        let is_recorded = current
-            .as_ref()
-            .is_some_and(|record| record.binding.as_ref() == Some(binding));
-        if !is_recorded || !is_uniform(cx, binding) {
-            let creator = self.creators.of(id).map(ToString::to_string);
-            let record = Record {
-                binding: Some((**binding).clone()),
-                creator,
-                ..current.unwrap_or_default()
-            };
-            cx.define(
-                Kind::Subscription,
-                &name,
-                Some(record.encode()),
-                Change::Explicit,
-            );
-        }
+        let value = exists.then(|| self.record(cx, queue).encode().into());
+        cx.catalog.import(
+            cx.storage.batch(),
+            key.kind,
+            &key.name,
+            value,
+            Disposal::Keep,
+        );
+        self.set_generation(cx, id, None);
     }
-}
-
-/// Records the deletion of a subscription in the catalog, unless the catalog already has it as
-/// deleted or with other filters.
-pub(super) fn record_unsubscription(cx: &mut Context, binding: &Binding, change: Change) {
-    let name = binding
-        .key
-        .as_ref()
-        .map(SubscriptionKey::record_name)
-        .unwrap_or_default();
-    if Record::find(cx, Kind::Subscription, &name)
-        .is_some_and(|record| record.has_filters_of(binding))
-    {
-        cx.define(Kind::Subscription, &name, None, change);
-    }
-}
-
-/// Returns whether a subscription is durable, and the catalog has no version of it with other
-/// filters. Every node with a catalog then has its own queue for it, and need not forward topic
-/// messages to it.
-pub fn is_uniform(cx: &Context, binding: &Binding) -> bool {
-    let Some(key) = binding.key.as_ref().filter(|key| key.durable) else {
-        return false;
-    };
-    if cx.catalog.conflicts().next().is_none() {
-        return true;
-    }
-    let Some(definition) = cx.catalog.get(Kind::Subscription, &key.record_name()) else {
-        return true;
-    };
-
-    let mut values = definition
-        .values
-        .iter()
-        .filter_map(|(_, value)| value.as_ref());
-    values.all(|value| Record::decode(value).is_ok_and(|record| record.has_filters_of(binding)))
 }

@@ -1,7 +1,6 @@
 //! The definitions of subscriptions. The registry has all of them, and other shards have the
 //! durable ones.
 
-use super::records::record_unsubscription;
 use super::{FIRST_RESERVE, Topology, default_settings};
 use crate::context::Context;
 use crate::error::Error;
@@ -10,7 +9,6 @@ use crate::mail::{
     Binding, Body, Definer, Principal, QueueDefinition, REGISTRY, SubscriptionKey, TopologyMail,
 };
 use packhorse_access::Role;
-use packhorse_catalog::Change;
 use packhorse_lane::wire::Wire;
 use packhorse_model::{
     Address, NAME_LIMIT_BYTES, QueueId, QueueKind, QueueName, ShardId, SortedMap,
@@ -113,11 +111,6 @@ impl Topology {
 
         let old = self.subscriptions.set(id, binding.clone());
         if old != binding && cx.shard() == REGISTRY && !id.is_transient() {
-            if binding.is_none()
-                && let Some(old) = &old
-            {
-                record_unsubscription(cx, old, Change::Explicit);
-            }
             cx.storage.set_meta(
                 MetaKind::Subscription,
                 id.encode(),
@@ -136,7 +129,7 @@ impl Topology {
             panic!("a stored subscription is valid");
         };
         self.subscriptions.set(id, Some(binding.into()));
-        if self.directory.by_id(id).is_none() {
+        if self.directory.by_id(id).is_none() || self.is_defunct(id) {
             self.define_subscription(cx, id, None);
         }
     }
@@ -185,6 +178,17 @@ impl Topology {
             name,
             settings: default_settings(&cx.config).into(),
         })
+    }
+
+    /// Registry only: checks that the limits allow another durable subscription.
+    pub(crate) fn check_new_subscription(
+        &self,
+        cx: &Context,
+        user: &Principal,
+        binding: &Binding,
+    ) -> Result<(), Error> {
+        let name = self.subscription_queue_name(binding, self.next_id, None);
+        self.check_creation(cx, user.user(), QueueKind::Subscription, &name)
     }
 
     /// Chooses a free name for the queue of a new subscription.

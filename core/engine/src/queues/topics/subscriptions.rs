@@ -1,8 +1,9 @@
 //! The life of a subscription, by the rules of JMS: creation, sharing, replacement and removal.
 //!
-//! The registry decides, and the shard that owns the subscription's queue follows.
+//! The registry decides, and the shard that owns the subscription's queue follows. In a cluster,
+//! durable subscriptions change through [`proposals`].
 
-use super::TopicView;
+use super::{TopicView, proposals};
 use crate::context::Context;
 use crate::error::{Error, ErrorKind};
 use crate::mail::{
@@ -13,6 +14,7 @@ use crate::queues::QueueSet;
 use crate::storage::Due;
 use crate::topology::{Record, Topology};
 use packhorse_access::Right;
+use packhorse_catalog::{Command, Decision};
 use packhorse_model::{QueueId, QueueKind, ShardId};
 use packhorse_queue::DiscardReason;
 use std::sync::Arc;
@@ -44,6 +46,13 @@ impl TopicView<'_> {
         };
         Some((key.clone(), link.shard))
     }
+}
+
+/// The subscription that a consumer asks for.
+enum Resolved {
+    Existing(QueueId),
+    /// The cluster must first create it with this command.
+    Missing(SubscriptionKey, Command),
 }
 
 /// Creates and ends subscriptions. It borrows the whole [`QueueSet`], because it creates and
@@ -115,26 +124,19 @@ impl Subscriptions<'_> {
                 }
             }
 
-            TopicsMail::EndUnused(id, user, receipt) => self.end_unused(id, &user, receipt),
-            TopicsMail::Remove(key, user, receipt) => {
-                match self.removable_subscription(&user, &key) {
-                    Ok(id) => {
-                        self.end_subscription(id, DiscardReason::Unsubscribed);
-                        self.cx.when_defined(Due::Settled(receipt));
-                    }
-                    Err(error) => self.cx.outbox.answer(receipt.link, receipt.refusal(error)),
-                }
-            }
-            TopicsMail::End(id, reason) => self.delete_subscription(id, reason),
+            TopicsMail::EndUnused(id, user, receipt) => self.end_unused(id, user, receipt),
+            TopicsMail::Remove(key, user, receipt) => self.remove(*key, user, receipt),
+            TopicsMail::End(id, reason) => self.end_subscription(id, reason),
 
             TopicsMail::Synchronized(request) => {
                 let (key, request) = *request;
-                let detours = &mut self.queues.topics_mut().topics.detours;
-                let later = detours.remove(&key).unwrap_or_default();
-                self.handle(request);
-                for request in later {
-                    self.on_topics_mail(request);
-                }
+                self.resume(&key, |subscriptions| subscriptions.handle(request));
+            }
+            TopicsMail::Decided(request) => {
+                let (key, request, decision) = *request;
+                self.resume(&key, |subscriptions| {
+                    subscriptions.on_decided(&key, request, decision)
+                });
             }
 
             TopicsMail::CreateVirtual(queue) => {
@@ -157,13 +159,105 @@ impl Subscriptions<'_> {
         }
     }
 
+    /// Continues the request that has been away, and then those that have waited for it.
+    fn resume(&mut self, key: &SubscriptionKey, first: impl FnOnce(&mut Self)) {
+        let detours = &mut self.queues.topics_mut().topics.detours;
+        let later = detours.remove(key).unwrap_or_default();
+
+        first(self);
+        for request in later {
+            self.on_topics_mail(request);
+        }
+    }
+
+    /// Proposes the change that a client's request needs. Later requests for `key` wait.
+    fn propose(&mut self, key: SubscriptionKey, command: Command, request: TopicsMail) {
+        let topics = self.queues.topics_mut().topics;
+        topics.detours.entry(key.clone()).or_default();
+        if matches!(&request, TopicsMail::Join(join) if join.is_retroactive) {
+            topics.retroactive.insert(key.clone());
+        }
+
+        self.cx.propose_then(command, move |cx, decision| {
+            cx.outbox
+                .post(TopicsMail::Decided(Box::new((key, request, decision))).into());
+        });
+    }
+
+    fn on_decided(&mut self, key: &SubscriptionKey, request: TopicsMail, decision: Decision) {
+        self.queues.topics_mut().topics.retroactive.remove(key);
+        let failure = match decision {
+            Decision::Acknowledged { .. } => None,
+            Decision::Rejected(_) => return self.handle(request),
+            Decision::Unavailable(why) => Some(Error::from(why)),
+        };
+
+        let (link, answer) = match (request, failure) {
+            (TopicsMail::Join(join), None) => return self.join_created(key, join),
+            (TopicsMail::Join(join), Some(error)) => (join.from, Answer::Ended(error)),
+            (TopicsMail::EndUnused(.., receipt), None) => (receipt.link, Answer::Unsubscribed),
+            (TopicsMail::Remove(.., Receipt { link, tag }), None) => {
+                (link, Answer::Settled { tag })
+            }
+            (TopicsMail::EndUnused(.., receipt) | TopicsMail::Remove(.., receipt), Some(error)) => {
+                (receipt.link, receipt.refusal(error))
+            }
+            (other, _) => unreachable!("not a client's request: {other:?}"),
+        };
+        self.cx.outbox.answer(link, answer);
+    }
+
+    /// Joins the subscription that the cluster has just created. If another node has replaced it
+    /// already, the join fails. Two clients would otherwise keep replacing each other's.
+    fn join_created(&mut self, key: &SubscriptionKey, join: Box<Join>) {
+        let existing = self.queues.topics().find_subscription(self.topology, key);
+        if existing.is_some_and(|(_, current)| current.takes_same_messages(&join.binding)) {
+            return self.join(join);
+        }
+
+        let text = format!("{key} was changed through another node at the same time; try again");
+        self.cx.outbox.answer(
+            join.from,
+            Answer::Ended(Error::new(ErrorKind::Locked, text)),
+        );
+    }
+
+    fn is_in_cluster(&self) -> bool {
+        self.cx.network.cluster.is_some()
+    }
+
+    /// Ends a durable subscription for a client, and fails if it has a consumer.
+    fn remove(&mut self, key: SubscriptionKey, user: Principal, receipt: Receipt) {
+        let id = match self.removable_subscription(&user, &key) {
+            Ok(id) => id,
+            Err(error) => return self.cx.outbox.answer(receipt.link, receipt.refusal(error)),
+        };
+
+        if self.is_in_cluster()
+            && let Some(command) = proposals::removal(self.topology, id)
+        {
+            let request = TopicsMail::Remove(Box::new(key.clone()), user, receipt);
+            return self.propose(key, command, request);
+        }
+        self.end_subscription(id, DiscardReason::Unsubscribed);
+        self.cx.when_defined(Due::Settled(receipt));
+    }
+
     /// Ends a subscription for a client. One that is in use stays, which is no error.
-    fn end_unused(&mut self, id: QueueId, user: &Principal, receipt: Receipt) {
+    fn end_unused(&mut self, id: QueueId, user: Principal, receipt: Receipt) {
         if !self.is_in_use(id) {
-            if let Err(error) = self.check_removal(user, id) {
+            if let Err(error) = self.check_removal(&user, id) {
                 return self.cx.outbox.answer(receipt.link, receipt.refusal(error));
             }
-            self.end_subscription(id, DiscardReason::Unsubscribed);
+
+            if !self.is_in_cluster() {
+                self.end_subscription(id, DiscardReason::Unsubscribed);
+            } else if let Some(Binding { key: Some(key), .. }) = self.queues.topics().binding(id)
+                && let Some(command) = proposals::removal(self.topology, id)
+            {
+                let key = key.clone();
+                return self.propose(key, command, TopicsMail::EndUnused(id, user, receipt));
+            }
         }
 
         let answer = LinksMail::Answer {
@@ -177,7 +271,10 @@ impl Subscriptions<'_> {
     /// Adds a consumer to the subscription that it asks for, or ends its link with an error.
     fn join(&mut self, mut join: Box<Join>) {
         let id = match self.subscription_for(&mut join) {
-            Ok(id) => id,
+            Ok(Resolved::Existing(id)) => id,
+            Ok(Resolved::Missing(key, command)) => {
+                return self.propose(key, command, TopicsMail::Join(join));
+            }
             Err(error) => return self.cx.outbox.answer(join.from, Answer::Ended(error)),
         };
 
@@ -384,7 +481,7 @@ impl Subscriptions<'_> {
     }
 
     /// Returns the subscription that a consumer joins, after creating or replacing it if necessary.
-    fn subscription_for(&mut self, join: &mut Join) -> Result<QueueId, Error> {
+    fn subscription_for(&mut self, join: &mut Join) -> Result<Resolved, Error> {
         self.adopt_filters(join)?;
 
         let user = &join.user;
@@ -437,8 +534,35 @@ impl Subscriptions<'_> {
 
         self.topology
             .define_subscription(self.cx, id, Some(wanted.clone().into()));
-        self.topology.record_subscription(self.cx, id);
-        Ok(id)
+
+        // The amendment changes no filter, so the consumer need not wait for it.
+        if self.cx.is_current()
+            && let Some(command) = self.amendment(id, wanted)
+        {
+            self.cx.propose_then(command, |_, _| {});
+        }
+        Ok(Resolved::Existing(id))
+    }
+
+    /// In a cluster, returns the command that gives a durable subscription the origin of `wanted`
+    /// and makes it shared or not, if one is needed.
+    pub fn amendment(&self, id: QueueId, wanted: &Binding) -> Option<Command> {
+        if !self.is_in_cluster() {
+            return None;
+        }
+        proposals::amendment(self.cx, self.topology, id, wanted)
+    }
+
+    /// Returns the command that creates a durable subscription in a cluster, in place of any that
+    /// has the same key.
+    pub fn creation(&self, user: &Principal, binding: &Binding) -> Result<Command, Error> {
+        let topics = self.queues.topics();
+        let existing = binding
+            .key
+            .as_ref()
+            .and_then(|key| topics.find_subscription(self.topology, key));
+        let replaced = existing.map(|(id, _)| id);
+        proposals::creation(self.cx, self.topology, user, binding, replaced)
     }
 
     /// Fails if a subscription names a single topic, and that has been deleted.
@@ -455,7 +579,15 @@ impl Subscriptions<'_> {
         Ok(())
     }
 
-    fn create_for(&mut self, join: &Join) -> Result<QueueId, Error> {
+    fn create_for(&mut self, join: &Join) -> Result<Resolved, Error> {
+        if self.is_in_cluster()
+            && let Some(key) = &join.binding.key
+            && key.durable
+        {
+            let command = self.creation(&join.user, &join.binding)?;
+            return Ok(Resolved::Missing(key.clone(), command));
+        }
+
         let id = self.create_subscription(&join.user, &join.binding, join.from.shard)?;
         if join.is_retroactive {
             self.queues
@@ -463,11 +595,11 @@ impl Subscriptions<'_> {
                 .set_preceding(id, join.preceding.clone());
             self.queues.topics_mut().replay(self.cx, id);
         }
-        Ok(id)
+        Ok(Resolved::Existing(id))
     }
 
     /// Creates a subscription, in place of any that has the same key. Unless it is durable, it
-    /// lives on `consumer_shard`.
+    /// lives on `consumer_shard`. In a cluster, a durable one needs [`Subscriptions::creation`].
     pub fn create_subscription(
         &mut self,
         user: &Principal,
@@ -475,9 +607,7 @@ impl Subscriptions<'_> {
         consumer_shard: ShardId,
     ) -> Result<QueueId, Error> {
         let is_limited = true;
-        let id = self.create(user.user(), is_limited, binding, consumer_shard)?;
-        self.topology.record_subscription(self.cx, id);
-        Ok(id)
+        self.create(user.user(), is_limited, binding, consumer_shard)
     }
 
     /// Records that an operator has asked for a subscription that exists.
@@ -491,7 +621,6 @@ impl Subscriptions<'_> {
         };
         self.topology
             .define_subscription(self.cx, id, Some(binding.into()));
-        self.topology.record_subscription(self.cx, id);
     }
 
     /// Creates a missing subscription of the catalog. The node that defined it has checked the
@@ -499,11 +628,18 @@ impl Subscriptions<'_> {
     pub fn copy_subscription(&mut self, record: &Record) -> Option<QueueId> {
         let creator = record.creator.as_deref().map(Arc::from);
         let binding = record.binding.as_ref()?;
+        let key = binding.key.as_ref()?;
         let is_limited = false;
         let id = self
             .create(creator.as_ref(), is_limited, binding, REGISTRY)
             .ok()?;
-        self.queues.topics_mut().derive_overlaps(self.topology, id);
+        self.topology.adopt(self.cx, id, &key.record_key());
+
+        let mut topics = self.queues.topics_mut();
+        topics.derive_overlaps(self.topology, id);
+        if topics.topics.retroactive.remove(key) {
+            topics.replay(self.cx, id);
+        }
         Some(id)
     }
 
@@ -516,15 +652,7 @@ impl Subscriptions<'_> {
         binding: &Binding,
         consumer_shard: ShardId,
     ) -> Result<QueueId, Error> {
-        if let Some(key) = &binding.key {
-            check_key(key)?;
-        }
-        if binding.is_durable() && binding.topic.as_name().is_temporary() {
-            return Err(Error::new(
-                ErrorKind::Invalid,
-                "a temporary topic cannot have a durable subscription",
-            ));
-        }
+        check_binding(binding)?;
 
         let replaced = binding
             .key
@@ -597,16 +725,11 @@ impl Subscriptions<'_> {
         }
     }
 
-    /// Ends a subscription at an operator's command. Other nodes keep the subscription if they have
-    /// messages for it, because the command reports only the messages on this node.
-    pub fn delete_subscription(&mut self, id: QueueId, reason: DiscardReason) {
-        self.topology.record_local_unsubscription(self.cx, id);
-        self.end_subscription(id, reason);
-    }
-
     /// Ends a subscription and its consumers. Its queue stays until transactions that consumed from
     /// it are decided.
     pub fn end_subscription(&mut self, id: QueueId, reason: DiscardReason) {
+        let exists = false;
+        self.topology.record_outside_cluster(self.cx, id, exists);
         self.topology.define_subscription(self.cx, id, None);
         self.queues.topics_mut().unbind(self.cx, id);
         self.tell_owner(id, TargetMail::End(id, reason));
@@ -624,6 +747,19 @@ fn conflict(current: &Binding, join: &Join) -> Option<&'static str> {
     } else {
         None
     }
+}
+
+pub(super) fn check_binding(binding: &Binding) -> Result<(), Error> {
+    if let Some(key) = &binding.key {
+        check_key(key)?;
+    }
+    if binding.is_durable() && binding.topic.as_name().is_temporary() {
+        return Err(Error::new(
+            ErrorKind::Invalid,
+            "a temporary topic cannot have a durable subscription",
+        ));
+    }
+    Ok(())
 }
 
 fn check_key(key: &SubscriptionKey) -> Result<(), Error> {

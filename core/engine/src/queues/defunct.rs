@@ -1,0 +1,211 @@
+//! Removes this node's part of a queue that the cluster has deleted.
+//!
+//! Usually the queue goes at once. If it has prepared work, or messages that must become dead
+//! letters, it stays as a *defunct* queue until they have left. That can take any time, so it gives
+//! up its name first. To clients and lanes, a defunct queue is deleted.
+
+use super::driver::Driver;
+use super::slots::Admission;
+use super::staged::fail_for_deletion;
+use super::{QueueSet, lapse_marks};
+use crate::context::Context;
+use crate::error::Error;
+use crate::mail::{Body, DefinitionsMail, Eviction, REGISTRY, TopologyMail};
+use crate::topology::Topology;
+use packhorse_catalog::Disposal;
+use packhorse_lane::wire::Wire;
+use packhorse_model::{QueueId, QueueKind, Sequence, SortedMap, SortedSet};
+use packhorse_queue::{DiscardReason, Queue};
+use packhorse_store::{Meta, MetaKind};
+
+#[derive(Debug, Default)]
+pub(super) struct Evictions {
+    /// The evictions that wait for their queue's earlier dead letters to leave.
+    postponed: Vec<Eviction>,
+    /// The defunct queues that still have their name, each with its first dead letter. The name may
+    /// be that of their own dead-letter queue, so no message leaves yet.
+    named: SortedMap<QueueId, Sequence>,
+    defunct: SortedSet<QueueId>,
+}
+
+impl Evictions {
+    pub(super) fn defunct(&self) -> impl Iterator<Item = QueueId> {
+        self.defunct.iter().copied()
+    }
+
+    #[inline]
+    pub(super) fn is_empty(&self) -> bool {
+        self.postponed.is_empty() && self.defunct.is_empty()
+    }
+}
+
+/// The evictions, with the queues that they change.
+pub(super) struct EvictionsMut<'a> {
+    pub(super) evictions: &'a mut Evictions,
+    pub(super) driver: &'a mut Driver,
+}
+
+fn has_messages(queue: &Queue) -> bool {
+    let stats = queue.stats();
+    stats.depth + stats.staged > queue.rolling_back()
+}
+
+/// Carries out evictions. It borrows the whole [`QueueSet`], because it deletes queues.
+pub struct Evictor<'a> {
+    pub(super) queues: &'a mut QueueSet,
+    pub(super) cx: &'a mut Context,
+    pub(super) topology: &'a Topology,
+}
+
+impl Evictor<'_> {
+    /// Removes a queue of this shard. The registry gets `Settled` when the name is free, or `Kept`.
+    pub fn evict(&mut self, eviction: Eviction) {
+        let id = eviction.queue;
+        let Some(slot) = self.queues.driver().slots.find_live(id) else {
+            return;
+        };
+        if self.queues.must_postpone_deletion(id) {
+            return self
+                .queues
+                .evictions_mut()
+                .evictions
+                .postponed
+                .push(eviction);
+        }
+
+        let slots = &self.queues.driver().slots;
+        let queue = &slots[slot];
+        let first_letter = match self.disposal_of(queue, eviction.disposal) {
+            Disposal::Keep if !queue.is_unused() || self.queues.is_referenced(queue) => {
+                self.queues.publisher().remove_seal(self.cx, id);
+                return self
+                    .cx
+                    .outbox
+                    .send(REGISTRY, DefinitionsMail::Kept(id).into());
+            }
+            Disposal::Keep | Disposal::DeadLetter => 0,
+            Disposal::Discard if eviction.is_own => queue.next_sequence(),
+            Disposal::Discard => lapse_marks::first_uncovered(self.cx, slots, slot),
+        };
+
+        let has_letters = first_letter < queue.next_sequence() && has_messages(queue);
+        // JMS lets a transaction commit although it has consumed from an ended subscription.
+        let has_work = queue.in_doubt()
+            || self.queues.has_record_in_flight(id)
+            || (id.kind() == QueueKind::Subscription && queue.has_work_in_progress());
+        if has_letters || has_work {
+            self.make_defunct(slot, first_letter);
+        } else {
+            self.queues.delete(self.cx, id, eviction.reason);
+        }
+        self.queues.publisher().remove_seal(self.cx, id);
+    }
+
+    /// Adjusts the cluster's disposal to what this node knows of the queue.
+    fn disposal_of(&self, queue: &Queue, decided: Disposal) -> Disposal {
+        let seals = &self.queues.driver().seals;
+        let disposal = match decided {
+            Disposal::DeadLetter if seals.is_broken(queue) => Disposal::Keep,
+            Disposal::DeadLetter if seals.contains(queue.id()) => Disposal::Discard,
+            other => other,
+        };
+
+        // Without its declaration, an exclusive queue would be open to other users.
+        if disposal == Disposal::Keep && self.topology.was_exclusive(queue.id()) {
+            return Disposal::DeadLetter;
+        }
+        disposal
+    }
+
+    fn make_defunct(&mut self, slot: usize, first_letter: Sequence) {
+        let Evictor { queues, cx, .. } = self;
+        let queue = &queues.driver().slots[slot];
+        let id = queue.id();
+        cx.outbox.warn(format!(
+            "{} \"{}\" was deleted, but has messages or transactions on this node; messages that \
+             the deletion did not cover become dead letters",
+            id.kind(),
+            queue.name()
+        ));
+
+        if id.kind() != QueueKind::Subscription {
+            for txn in queue.transactions().filter(|txn| queue.is_open(*txn)) {
+                fail_for_deletion(cx, id, txn);
+            }
+        }
+        queues.consumers(cx).evict_all(slot, &Error::deleted());
+        queues
+            .evictions_mut()
+            .driver
+            .change(cx, id, |queue, turn, out| queue.reclaim_all(turn, out));
+        close(queues, cx, slot, first_letter);
+
+        cx.storage
+            .set_meta(MetaKind::Defunct, id.encode(), Some(first_letter.encode()));
+        cx.send_when_durable(cx.shard(), Body::Topology(TopologyMail::Defunct(id)));
+    }
+
+    /// Continues the evictions after a dispatch.
+    #[cold]
+    pub(super) fn resume(&mut self) {
+        for eviction in std::mem::take(&mut self.queues.evictions_mut().evictions.postponed) {
+            self.evict(eviction);
+        }
+
+        let Evictor {
+            queues,
+            cx,
+            topology,
+        } = self;
+        let EvictionsMut { evictions, driver } = queues.evictions_mut();
+        for (id, first_letter) in evictions
+            .named
+            .extract_if(.., |id, _| topology.is_defunct(*id))
+        {
+            driver.change(cx, id, |queue, _, _| queue.salvage(first_letter));
+        }
+
+        let is_empty =
+            |queue: &Queue| !has_messages(queue) && queue.transactions().next().is_none();
+        let finished = evictions.defunct.iter().copied().filter(|id| {
+            topology.is_defunct(*id)
+                && driver.slots.get(*id).is_none_or(is_empty)
+                && !driver.staged.has_record_in_flight(*id)
+        });
+        for id in Vec::from_iter(finished) {
+            queues.evictions_mut().evictions.defunct.remove(&id);
+            queues.delete(cx, id, DiscardReason::QueueDeleted);
+            cx.storage.set_meta(MetaKind::Defunct, id.encode(), None);
+        }
+    }
+}
+
+/// Makes a queue defunct in this shard's memory.
+fn close(queues: &mut QueueSet, cx: &mut Context, slot: usize, first_letter: Sequence) {
+    let EvictionsMut { evictions, driver } = queues.evictions_mut();
+    let id = driver.slots[slot].id();
+    driver.slots.set_admission(slot, Admission::Defunct);
+    evictions.defunct.insert(id);
+    evictions.named.insert(id, first_letter);
+
+    queues.disconnect(cx, slot);
+}
+
+/// Restores a defunct queue. Every shard must do so, because it frees the name.
+pub(super) fn recover(
+    queues: &mut QueueSet,
+    cx: &mut Context,
+    topology: &mut Topology,
+    meta: &Meta,
+) {
+    let Some((id, first_letter)) = lapse_marks::decode(meta) else {
+        return;
+    };
+
+    topology.free_name(cx, id);
+    if let Some(slot) = queues.driver().slots.find(id) {
+        close(queues, cx, slot, first_letter);
+    } else if cx.owns(id) {
+        cx.storage.set_meta(MetaKind::Defunct, id.encode(), None);
+    }
+}

@@ -1,0 +1,181 @@
+//! Keeps a queue empty while the cluster decides on its conditional deletion.
+//!
+//! A node *seals* its part of the queue when it agrees to the deletion. Sends then wait in memory,
+//! unconfirmed. They fail if the queue is deleted, and go on if another node objects.
+//!
+//! Some messages cannot wait, such as those of a commit. The seal shows that they arrived, and the
+//! queue then outlives the deletion as if they had created it again.
+
+use super::limits::Rejection;
+use super::publish::Publisher;
+use super::slots::Admission;
+use crate::context::Context;
+use crate::error::{Error, ErrorKind};
+use crate::mail::{Attempt, Completion, Message};
+use packhorse_model::{QueueId, QueueKind, SortedMap};
+use packhorse_queue::Queue;
+use packhorse_txn::Cause;
+
+/// How long a seal lasts if the deleting node falls silent.
+const TIMEOUT_US: u64 = 10_000_000;
+/// The held messages of a queue may use this fraction of `limits.memory_bytes`.
+const MEMORY_DIVISOR: u64 = 16;
+/// Estimated memory of a held message without its body.
+const OVERHEAD_BYTES: u64 = 256;
+
+#[derive(Debug, Default)]
+struct Seal {
+    /// The deletions that this node has agreed to.
+    attempts: Vec<Attempt>,
+    /// The result of [`arrivals`] when the queue was found empty, if a deletion requires that.
+    empty_at: Option<u64>,
+    /// In monotonic microseconds.
+    expires_us: u64,
+    held: Vec<Message<'static>>,
+    held_bytes: u64,
+}
+
+#[derive(Debug, Default)]
+pub(super) struct Seals(SortedMap<QueueId, Seal>);
+
+/// Returns a number that changes whenever a message enters the queue. Sequence numbers alone would
+/// miss a message that returns from another node to its old position.
+pub fn arrivals(queue: &Queue) -> u64 {
+    queue.next_sequence() + queue.stats().enqueued_total
+}
+
+impl Seals {
+    pub(super) fn contains(&self, id: QueueId) -> bool {
+        self.0.contains_key(&id)
+    }
+
+    /// Returns whether a queue that was sealed as empty has gained messages or prepared work.
+    pub(super) fn is_broken(&self, queue: &Queue) -> bool {
+        let empty_at = self.0.get(&queue.id()).and_then(|seal| seal.empty_at);
+        empty_at.is_some_and(|before| before != arrivals(queue) || queue.in_doubt())
+    }
+
+    /// Returns whether a message for a sealed queue must wait. One without a confirm waits only to
+    /// stay in order, because its producer would not learn of a failure.
+    #[cold]
+    pub(super) fn must_hold(&self, id: QueueId, message: &Message<'_>) -> bool {
+        let is_in_transaction = matches!(message.completion, Completion::Stage(_));
+        is_refusable(message) || (!is_in_transaction && !self.0[&id].held.is_empty())
+    }
+
+    /// Returns when the first seal expires, in monotonic microseconds.
+    #[inline]
+    pub(super) fn next_deadline(&self) -> Option<u64> {
+        if self.0.is_empty() {
+            return None;
+        }
+        self.0.values().map(|seal| seal.expires_us).min()
+    }
+}
+
+fn is_refusable(message: &Message<'_>) -> bool {
+    let has_confirm = matches!(
+        message.completion,
+        Completion::Enqueue {
+            confirm: Some(_),
+            ..
+        }
+    );
+    has_confirm && !message.pacing.is_unrefusable()
+}
+
+/// Refuses a sealed queue's copy of a message with several destinations, if the producer will learn
+/// of that. The copy cannot wait, because it would hold up the other destinations.
+#[cold]
+pub(super) fn check_copy(queue: &Queue, copy: &Message<'_>) -> Result<(), Rejection> {
+    if !is_refusable(copy) {
+        return Ok(());
+    }
+
+    let text = format!(
+        "queue \"{}\" is being deleted; send the message again",
+        queue.name()
+    );
+    Err(Rejection {
+        error: Error::new(ErrorKind::NotJoined, text),
+        cause: Cause::OperationFailed,
+    })
+}
+
+impl Publisher<'_> {
+    /// Records that this node agrees to a deletion. With `if_empty`, sends wait from now on.
+    pub fn seal(&mut self, cx: &Context, id: QueueId, attempt: Attempt, if_empty: bool) {
+        let Some(slot) = self.driver.slots.find_live(id) else {
+            return;
+        };
+
+        let seal = self.driver.seals.0.entry(id).or_default();
+        seal.attempts.push(attempt);
+        seal.expires_us = cx.now.mono_us + TIMEOUT_US;
+
+        // A publisher cannot tell whether its message came just before or after the end of a
+        // subscription, so nothing has to wait for that.
+        if if_empty && id.kind() != QueueKind::Subscription {
+            seal.empty_at = Some(arrivals(&self.driver.slots[slot]));
+            self.driver.slots.set_admission(slot, Admission::Sealed);
+        }
+    }
+
+    /// Withdraws the agreement to a deletion that has failed.
+    pub fn unseal(&mut self, cx: &mut Context, id: QueueId, attempt: Attempt) {
+        let Some(seal) = self.driver.seals.0.get_mut(&id) else {
+            return;
+        };
+
+        seal.attempts.retain(|other| *other != attempt);
+        if seal.attempts.is_empty() {
+            self.remove_seal(cx, id);
+        }
+    }
+
+    pub(super) fn remove_seal(&mut self, cx: &mut Context, id: QueueId) {
+        self.release_held(cx, id);
+        self.driver.seals.0.remove(&id);
+    }
+
+    #[cold]
+    pub(super) fn expire_seals(&mut self, cx: &mut Context, now_us: u64) {
+        let seals = self.driver.seals.0.iter();
+        let expired = seals.filter(|(_, seal)| seal.expires_us <= now_us);
+        for id in Vec::from_iter(expired.map(|(id, _)| *id)) {
+            self.remove_seal(cx, id);
+        }
+    }
+
+    #[cold]
+    pub(super) fn hold_for_seal(&mut self, cx: &mut Context, id: QueueId, message: Message<'_>) {
+        let seal = self
+            .driver
+            .seals
+            .0
+            .get_mut(&id)
+            .expect("the queue is sealed");
+        seal.held_bytes += message.payload.bytes_in_memory() + OVERHEAD_BYTES;
+        seal.held.push(message.into_owned());
+
+        if seal.held_bytes > cx.config.memory_bytes / MEMORY_DIVISOR {
+            self.release_held(cx, id);
+        }
+    }
+
+    /// Publishes the held messages, which fails them if their queue was deleted.
+    fn release_held(&mut self, cx: &mut Context, id: QueueId) {
+        let Some(seal) = self.driver.seals.0.get_mut(&id) else {
+            return;
+        };
+        seal.held_bytes = 0;
+        let held = std::mem::take(&mut seal.held);
+
+        if let Some(slot) = self.driver.slots.find_live(id) {
+            self.driver.slots.set_admission(slot, Admission::Open);
+        }
+        for message in held {
+            self.publish(cx, id, message);
+        }
+    }
+}
