@@ -7,6 +7,7 @@ mod explain;
 mod forced;
 mod management;
 mod messages;
+mod proposals;
 mod queue_commands;
 pub(crate) mod reports;
 mod routing;
@@ -15,7 +16,6 @@ mod settings;
 mod survey;
 mod topics;
 
-use crate::definitions;
 use branches::Question;
 use declare::AwaitingQueue;
 use forced::Forced;
@@ -26,13 +26,13 @@ use packhorse_engine::command::{
 };
 use packhorse_engine::context::Context;
 use packhorse_engine::mail::{
-    AGENT_COMMANDS, AdminMail, Body, ClusterMail, CommandStep, PeersMail, Principal, REGISTRY,
-    Receipt, ReportAs,
+    AGENT_COMMANDS, AdminMail, Body, ClusterMail, CommandStep, DefinitionsMail, PeersMail,
+    Principal, REGISTRY, ROLLBACK_COMMANDS, Receipt, ReportAs,
 };
 use packhorse_engine::queues::QueueSet;
 use packhorse_engine::topology::Topology;
 use packhorse_engine::transactions::Transactions;
-use packhorse_model::{Address, QueueId, ShardId, SortedMap};
+use packhorse_model::{Address, QueueId, ShardId, SortedMap, SortedSet};
 use packhorse_txn::Act;
 use scan::Reading;
 
@@ -40,6 +40,8 @@ use scan::Reading;
 #[derive(Debug, Default)]
 pub(crate) struct Admin {
     awaiting_queue: SortedMap<u64, AwaitingQueue>,
+    /// The commands that run again after the cluster has created what they ask for.
+    creators: SortedSet<u64>,
     /// Purges and moves, with the queue that each empties.
     emptying: SortedMap<u64, QueueId>,
     /// Deletions that wait for the dead letters of their queue, or for a transaction record that
@@ -115,7 +117,7 @@ impl Admin {
                 .operator(cx)
                 .end_move(id)
                 .map(|progress| progress.moved);
-            cx.outbox.reply(id, Reply::Refused(stopping(moved)));
+            send_reply(cx, id, Reply::Refused(stopping(moved)));
         }
     }
 
@@ -150,6 +152,15 @@ impl Admin {
             "running commands",
             queue_commands + message_commands + self.forced.len() + self.questions.len(),
         )]
+    }
+}
+
+fn send_reply(cx: &mut Context, id: u64, reply: Reply) {
+    if ROLLBACK_COMMANDS.contains(&id) {
+        cx.outbox
+            .send(REGISTRY, DefinitionsMail::RolledBack(id).into());
+    } else {
+        cx.outbox.reply(id, reply);
     }
 }
 
@@ -197,12 +208,17 @@ impl Executor<'_> {
             Err(refusal) => Reply::Refused(refusal),
         };
         self.queues.unpin(self.cx, id);
-        self.cx.outbox.reply(id, reply);
+        self.admin.creators.remove(&id);
+        send_reply(self.cx, id, reply);
     }
 
     fn advance(&mut self, id: u64, step: CommandStep) -> Step {
         match step {
             CommandStep::Run(command) => self.execute(id, command),
+            CommandStep::Created(command) => {
+                self.admin.creators.insert(id);
+                self.execute(id, command)
+            }
             CommandStep::Reply(reply) => Ok(Some(reply)),
             CommandStep::Report(queue, report) => self.report_queue(id, queue, report),
             CommandStep::QueueCreated(result) => self.on_queue_created(id, result),
@@ -227,12 +243,13 @@ impl Executor<'_> {
             return Err(stopping(None));
         }
 
-        // A queue that is missing here may exist on an unreachable node. Only updates need to say
-        // so: for other commands, the HTTP API asks all nodes or reports that it has asked only
-        // one.
+        // A node that is not current may lack a queue of the cluster. Only changes of definitions
+        // need to say so: for other commands, the HTTP API reports which nodes it has asked.
         let is_update = matches!(
             command,
-            Command::QueueChange { .. } | Command::Settings(SettingsCommand::Update { .. })
+            Command::QueueChange { .. }
+                | Command::QueueDelete { .. }
+                | Command::Settings(SettingsCommand::Update { .. })
         );
         let shard = self.shard_of(&command).map_err(|refusal| {
             if is_update {
@@ -267,10 +284,6 @@ impl Executor<'_> {
 
             Command::Network(NetworkCommand::Catalog) => {
                 self.continue_on(REGISTRY, ClusterMail::Report(id).into())
-            }
-            Command::Network(NetworkCommand::ResolveConflicts { from, name }) => {
-                definitions::resolve(self.cx, &from, name.as_deref())?;
-                self.continue_when_defined(ClusterMail::Report(id).into())
             }
             Command::Network(NetworkCommand::Management(command)) => {
                 self.admin.management.run(self.cx, id, command);
@@ -339,14 +352,10 @@ impl Executor<'_> {
         let here = self.cx.shard();
         Ok(match command {
             Command::As { .. } | Command::Status | Command::Blocked | Command::Clients(_) => here,
-            Command::Network(
-                NetworkCommand::ResolveConflicts { .. } | NetworkCommand::Management(_),
-            ) => REGISTRY,
-
-            // Another node may just have deleted the queue, which only the registry's catalog
-            // shows.
-            Command::QueueDelete { name, .. }
-                if self.cx.has_catalog() && self.find(name).is_err() =>
+            Command::Network(NetworkCommand::Management(_)) => REGISTRY,
+            Command::Settings(SettingsCommand::Update { name, .. })
+            | Command::QueueChange { name, .. }
+                if self.is_shared(self.find(name)?) =>
             {
                 REGISTRY
             }

@@ -142,7 +142,7 @@ impl Executor<'_> {
 
     /// Lists a page of the messages that a transaction adds to one queue or removes from it.
     pub(super) fn show_part(&self, txn: TxnId, id: QueueId, from: u64, limit: usize) -> Step {
-        let queue = self.queues.get(id).ok_or_else(|| {
+        let queue = self.queues.get_even_if_defunct(id).ok_or_else(|| {
             queue_missing(format!("there is no queue with id {id}: it was deleted"))
         })?;
         let items = queue.part(

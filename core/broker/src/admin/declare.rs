@@ -2,11 +2,12 @@
 
 use super::settings::invalid;
 use super::{Executor, Step, conflict};
-use packhorse_engine::command::{Command, QueuePatch, Refusal};
+use packhorse_catalog::Kind;
+use packhorse_engine::command::{Command, QueuePatch, Refusal, SettingsCommand};
 use packhorse_engine::error::Error;
 use packhorse_engine::mail::{Body, CommandStep, Principal, QueueDefinition, ReportAs};
 use packhorse_engine::storage::Due;
-use packhorse_engine::topology::Waiter;
+use packhorse_engine::topology::{Waiter, command_in_host};
 use packhorse_model::{OnFull, PolicyPatch, PolicySetting, QueueName};
 
 /// A command that continues when a queue has been created.
@@ -75,18 +76,33 @@ impl Executor<'_> {
         &mut self,
         id: u64,
         user: &Principal,
-        name: &str,
-        own: &PolicyPatch,
+        text: &str,
+        requested: &PolicyPatch,
     ) -> Step {
-        let name = self.topology.queue_name(name)?;
+        let name = self.topology.queue_name(text)?;
         let existing = self.topology.directory().by_name(name.as_str()).cloned();
         let current = existing
             .as_ref()
             .map(|queue| self.topology.own_settings(&self.cx.config, queue));
-        let own = self.resolve_targets(own, &current.unwrap_or_default())?;
+        let own = self.resolve_targets(requested, &current.unwrap_or_default())?;
         if let Some(queue) = existing {
+            if self.admin.creators.remove(&id) {
+                return self.report_queue(id, queue.id, ReportAs::Created { new: true });
+            }
             let new = false;
             return self.report_declared(id, &queue, &own, new);
+        }
+
+        if self.is_in_cluster() {
+            let record = self.topology.new_queue_record(self.cx, user, &name, &own)?;
+            let change = command_in_host(self.cx, name.as_str())
+                .if_absent(Kind::Queue, name.as_str())
+                .put(Kind::Queue, name.as_str(), record);
+            let command = Command::Settings(SettingsCommand::Declare {
+                name: text.into(),
+                own: requested.clone(),
+            });
+            return self.propose_for(id, user, command, change, CommandStep::Created);
         }
 
         let new = self
@@ -109,12 +125,7 @@ impl Executor<'_> {
             }
             (Some(AwaitingQueue::Topic), topic) => {
                 let new = true;
-                match self.report_topic(&topic.name, new)? {
-                    Some(reply) if self.cx.network.cluster.is_some() => {
-                        self.continue_when_defined(CommandStep::Reply(reply).of(id))
-                    }
-                    reply => Ok(reply),
-                }
+                self.report_topic(&topic.name, new)
             }
             (Some(AwaitingQueue::Retry(command)), _) => self.execute(id, command),
             (None, _) => Ok(None),
@@ -140,15 +151,7 @@ impl Executor<'_> {
         // In a cluster, the reply may have to wait until the other nodes know the queue.
         let queue = queue.id;
         let report = ReportAs::Created { new };
-        if self.cx.must_propagate(queue) {
-            self.cx.when_propagated(
-                queue,
-                None,
-                Due::mail(self.cx.shard(), CommandStep::Report(queue, report).of(id)),
-            );
-            return Ok(None);
-        }
-        if new && self.cx.network.cluster.is_some() {
+        if self.is_unacknowledged(queue) {
             return self.continue_when_defined(CommandStep::Report(queue, report).of(id));
         }
         self.report_queue(id, queue, report)

@@ -99,7 +99,6 @@ impl Management {
                     Ok(payload) if payload.is_empty() => Err(NoResponse::Busy),
                     Ok(payload) => Ok(payload),
                     Err(CallError::Unreachable) => Err(NoResponse::Unreachable),
-                    Err(CallError::Legacy) => Err(NoResponse::Legacy),
                     Err(CallError::Unanswered) => Err(NoResponse::Unanswered),
                 };
                 reply(cx, token, ManagementReply::Response(result));

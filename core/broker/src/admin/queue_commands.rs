@@ -2,11 +2,12 @@
 
 use super::declare::AwaitingQueue;
 use super::{Executor, Step, conflict, not_found, queue_missing, same_queue};
-use packhorse_catalog::{Kind, time_ms};
 use packhorse_engine::command::{By, Command, Refusal, Reply};
-use packhorse_engine::context::Context;
 use packhorse_engine::error::{Error, ErrorKind};
-use packhorse_engine::mail::{AGENT_COMMANDS, Body, CommandStep, Principal, REGISTRY, Receipt};
+use packhorse_engine::mail::{
+    AGENT_COMMANDS, Body, CommandStep, DefinitionsMail, Deleter, Deletion, Principal, REGISTRY,
+    ROLLBACK_COMMANDS, Receipt,
+};
 use packhorse_engine::storage::Due;
 use packhorse_engine::topology::Waiter;
 use packhorse_model::{Address, QueueId, QueueKind, QueueName};
@@ -53,21 +54,17 @@ impl Executor<'_> {
     /// it. Without `force`, the queue must have no messages and no consumers. With `force`, `by`
     /// allows rolling back the work of in-doubt branches.
     pub(super) fn delete(&mut self, id: u64, name: String, force: bool, by: Option<By>) -> Step {
-        if self.find(&name).is_err()
-            && self
-                .topology
-                .queue_name(&name)
-                .is_ok_and(|name| was_deleted_elsewhere(self.cx, &name))
-        {
-            return Ok(Some(Reply::Deleted { messages: 0 }));
-        }
-
         let queue = self.local_queue(&name)?.id();
         if self.queues.must_postpone_deletion(queue) {
             self.admin
                 .deletions
                 .insert(id, (queue, Command::QueueDelete { name, force, by }));
             return Ok(None);
+        }
+
+        let only_rolls_back = ROLLBACK_COMMANDS.contains(&id);
+        if self.is_shared(queue) && !only_rolls_back {
+            return self.delete_everywhere(queue, Deleter::Command(id), force, by);
         }
 
         let queue = self.local_queue(&name)?;
@@ -78,6 +75,9 @@ impl Executor<'_> {
         };
         if queue.in_doubt() {
             return self.continue_on(REGISTRY, in_doubt(id, queue, command));
+        }
+        if only_rolls_back {
+            return Ok(Some(Reply::Deleted { messages: 0 }));
         }
 
         let stats = queue.stats();
@@ -141,6 +141,17 @@ impl Executor<'_> {
     pub(super) fn delete_unused(&mut self, id: QueueId, receipt: Receipt) {
         if self.queues.must_postpone_deletion(id) {
             return self.admin.client_deletions.push((id, receipt));
+        }
+
+        if self.is_shared(id) {
+            let deletion = Deletion {
+                if_unused: true,
+                ..Deletion::new(id, Deleter::Client(receipt))
+            };
+            return self
+                .cx
+                .outbox
+                .send(REGISTRY, DefinitionsMail::Delete(Box::new(deletion)).into());
         }
 
         if let Some(queue) = self.queues.get(id) {
@@ -253,22 +264,6 @@ impl Executor<'_> {
         ));
         self.continue_when_durable(CommandStep::Reply(Reply::Moved { messages }).of(id))
     }
-}
-
-/// Returns whether another node has just deleted the queue. A script that deletes a queue on each
-/// node in turn must not fail because the catalog was faster.
-fn was_deleted_elsewhere(cx: &Context, name: &QueueName) -> bool {
-    const RECENT_MS: u64 = 60_000;
-    let Some(definition) = cx.catalog.get(Kind::Queue, name.as_str()) else {
-        return false;
-    };
-
-    let is_recent = cx.wall_ms() < time_ms(definition) + RECENT_MS;
-    // A tombstone has a single author, and no value.
-    let [(deleted_by, None)] = definition.values[..] else {
-        return false;
-    };
-    is_recent && deleted_by != cx.storage.broker_id()
 }
 
 /// Counts the messages that undecided transactions have sent to a queue.

@@ -33,7 +33,7 @@ impl Executor<'_> {
             });
         }
 
-        for queue in self.queues.iter() {
+        for queue in self.queues.iter().chain(self.queues.defunct()) {
             add_queue_to_report(&mut report, queue);
         }
         QueueInDoubt::keep_most(&mut report.in_doubt);

@@ -2,14 +2,16 @@
 
 use super::{Executor, Step, not_found};
 use packhorse_access::Right;
-use packhorse_catalog::Kind;
-use packhorse_engine::command::{Refusal, RefusalKind, Reply, SettingsCommand, SettingsReport};
+use packhorse_catalog::{self as catalog, Kind};
+use packhorse_engine::command::{
+    Command, Refusal, RefusalKind, Reply, SettingsCommand, SettingsReport,
+};
 use packhorse_engine::error::{Error, ErrorKind};
 use packhorse_engine::mail::{CommandStep, DefinitionsMail, Principal, REGISTRY, ReportAs};
-use packhorse_engine::topology::check_new_name;
+use packhorse_engine::topology::{Record, check_new_name};
 use packhorse_lane::wire::Wire;
 use packhorse_model::{
-    Address, PolicyPatch, QueueKind, QueueLimits, QueueName, Reason, SettingKind,
+    Address, PolicyPatch, QueueId, QueueKind, QueueLimits, QueueName, Reason, SettingKind,
 };
 use packhorse_network::lanes::node_name;
 
@@ -152,7 +154,7 @@ impl Executor<'_> {
         self.update_settings(id, &Principal::System, name, &set, &[])
     }
 
-    /// Turns "not found" into a temporary error if an unreachable node may have the queue.
+    /// Turns "not found" into a temporary error if this node may not know of the queue yet.
     pub(super) fn qualify_absence(&self, refusal: Refusal) -> Refusal {
         let error = self.cx.not_found(refusal.detail.clone());
         let may_exist_elsewhere = error.kind != ErrorKind::NotFound;
@@ -176,6 +178,17 @@ impl Executor<'_> {
         unset: &[String],
     ) -> Step {
         let queue = self.find(name)?;
+        if self.is_shared(queue) {
+            let change = self.settings_change(queue, user, set, unset)?;
+            let command = Command::Settings(SettingsCommand::Update {
+                name: name.into(),
+                set: set.clone(),
+                unset: unset.into(),
+            });
+            let report = move |_| CommandStep::Report(queue, ReportAs::Changed);
+            return self.propose_for(id, user, command, change, report);
+        }
+
         // A queue whose deletion has begun is still in the directory, so check both.
         let definition = self
             .queues
@@ -185,25 +198,11 @@ impl Executor<'_> {
             .topology
             .own_settings(&self.cx.config, definition.ok_or_else(|| not_found(name))?);
 
-        let kept = before
-            .iter()
-            .filter(|(setting, _)| !unset.iter().any(|name| name == setting.name));
-        let mut own = PolicyPatch::default();
-        for (setting, value) in kept.chain(self.resolve_targets(set, &before)?.iter()) {
-            own.set(setting.name, value).map_err(invalid)?;
-        }
-
-        let values: Vec<_> = own
-            .iter()
-            .map(|(setting, value)| format!("{}={value}", setting.name))
-            .collect();
-        self.cx.outbox.info(format!(
-            "{}: its own settings are now [{}]",
-            self.describe(queue),
-            values.join(", ")
-        ));
-
-        let choosers = self.topology.choosers_after_update(queue, user, set, unset);
+        let own = self.updated_settings(&before, set, unset)?;
+        let choosers = self.topology.choosers(queue);
+        let choosers = self
+            .topology
+            .choosers_after_update(queue, choosers, user, set, unset);
         self.topology.change_settings(self.cx, queue, own, choosers);
         if self.cx.has_catalog() {
             self.cx
@@ -211,6 +210,55 @@ impl Executor<'_> {
                 .send(REGISTRY, DefinitionsMail::Updated(queue).into());
         }
         self.continue_when_defined(CommandStep::Report(queue, ReportAs::Changed).of(id))
+    }
+
+    /// Returns the command for the cluster's log that updates a queue's settings. It starts from the
+    /// queue's record, so that concurrent updates of different settings all take effect.
+    fn settings_change(
+        &self,
+        queue: QueueId,
+        user: &Principal,
+        set: &PolicyPatch,
+        unset: &[String],
+    ) -> Result<catalog::Command, Refusal> {
+        let key = self.topology.key_of(queue).ok_or_else(Error::deleted)?;
+        let local = self
+            .topology
+            .directory()
+            .by_id(queue)
+            .ok_or_else(Error::deleted)?;
+        let mut record =
+            Record::find(self.cx, &key).unwrap_or_else(|| self.topology.record(self.cx, local));
+
+        let (before, choosers) = record.settings().unwrap_or_default();
+        let own = self.updated_settings(&before, set, unset)?;
+        let choosers = self
+            .topology
+            .choosers_after_update(queue, choosers, user, set, unset);
+        record.set_settings(&own, &choosers);
+
+        let mut change =
+            catalog::Command::new().require(self.cx.catalog.unchanged(key.kind, &key.name));
+        if let Some(stored) = self.topology.stored_generation(queue) {
+            change = change.if_generation(key.kind, &key.name, stored.number);
+        }
+        Ok(change.put(key.kind, &key.name, record.encode()))
+    }
+
+    fn updated_settings(
+        &self,
+        before: &PolicyPatch,
+        set: &PolicyPatch,
+        unset: &[String],
+    ) -> Result<PolicyPatch, Refusal> {
+        let kept = before
+            .iter()
+            .filter(|(setting, _)| !unset.iter().any(|name| name == setting.name));
+        let mut own = PolicyPatch::default();
+        for (setting, value) in kept.chain(self.resolve_targets(set, before)?.iter()) {
+            own.set(setting.name, value).map_err(invalid)?;
+        }
+        Ok(own)
     }
 
     /// Returns `patch` with the addresses of its dead-letter and expiry queues resolved to queue

@@ -5,17 +5,19 @@ use super::declare::AwaitingQueue;
 use super::{Executor, Step, conflict, invalid, missing};
 use packhorse_access::Right;
 use packhorse_artemis::Filter;
+use packhorse_catalog::{self as catalog, Kind};
 use packhorse_engine::command::{
     Command, Refusal, Reply, SubscriptionDefinition, SubscriptionReport, TopicCommand, TopicReply,
     TopicTotals,
 };
 use packhorse_engine::mail::{
-    Binding, ClientKey, CommandStep, Definer, Origin, Principal, REGISTRY, SubscriptionKey,
-    TargetMail,
+    Binding, ClientKey, CommandStep, Definer, Deleter, Origin, Principal, REGISTRY,
+    SubscriptionKey, TargetMail,
 };
 use packhorse_engine::storage::Due;
-use packhorse_engine::topology::{Waiter, check_new_name, check_publishable};
-use packhorse_model::{Address, Pattern, QueueId, QueueName};
+use packhorse_engine::topology::{Record, Waiter, check_new_name, check_publishable};
+use packhorse_lane::wire::Wire;
+use packhorse_model::{Address, Pattern, QueueId, QueueKind, QueueName};
 use packhorse_queue::DiscardReason;
 use packhorse_routing::subscribes_to;
 use packhorse_selector::Selector;
@@ -60,14 +62,7 @@ impl Executor<'_> {
                 }
                 self.report_existing_topic(&name)
             }
-            TopicCommand::Put(name) => {
-                let name = self.topic_name(&name)?;
-                self.need_on(user, Right::Create, name.as_str())?;
-                match self.topology.directory().topic(name.as_str()) {
-                    Some(_) => self.report_existing_topic(&name),
-                    None => self.create_topic(id, user, name, AwaitingQueue::Topic),
-                }
-            }
+            TopicCommand::Put(name) => self.put_topic(id, user, name),
             TopicCommand::Delete { name, force } => {
                 self.delete_topic(id, user, &self.topic_name(&name)?, force)
             }
@@ -140,6 +135,36 @@ impl Executor<'_> {
         ))
     }
 
+    fn put_topic(&mut self, id: u64, user: &Principal, text: String) -> Step {
+        let name = self.topic_name(&text)?;
+        self.need_on(user, Right::Create, name.as_str())?;
+
+        if let Some(topic) = self.topic_id(&name) {
+            let new = self.admin.creators.remove(&id);
+            return match self.report_topic(&name, new)? {
+                Some(reply) if self.is_unacknowledged(topic) => {
+                    self.continue_when_defined(CommandStep::Reply(reply).of(id))
+                }
+                reply => Ok(reply),
+            };
+        }
+        if !self.is_in_cluster() || name.is_temporary() {
+            return self.create_topic(id, user, name, AwaitingQueue::Topic);
+        }
+
+        check_publishable(&Address::Topic(name.clone()))?;
+        check_new_name(&name)?;
+        self.topology
+            .check_creation(self.cx, user.user(), QueueKind::Topic, &name)?;
+
+        let record = Record::plain(user.user()).encode();
+        let change = catalog::Command::new()
+            .if_absent(Kind::Topic, name.as_str())
+            .put(Kind::Topic, name.as_str(), record);
+        let command = Command::Topics(TopicCommand::Put(text));
+        self.propose_for(id, user, command, change, CommandStep::Created)
+    }
+
     fn create_topic(
         &mut self,
         id: u64,
@@ -161,8 +186,12 @@ impl Executor<'_> {
         let queue = self
             .topic_id(name)
             .and_then(|topic| self.queues.get(topic))
-            .ok_or_else(|| no_topic(name))?;
+            .ok_or_else(|| self.qualify_absence(no_topic(name)))?;
         let topic = queue.id();
+        if self.is_shared(topic) {
+            return self.delete_everywhere(topic, Deleter::TopicCommand(id), force, None);
+        }
+
         let stats = queue.stats();
         if queue.in_doubt() {
             let detail = format!(
@@ -270,12 +299,19 @@ impl Executor<'_> {
         let (key, wanted) = durable_binding(topic.clone(), &definition)?;
 
         let existing = self.queues.topics().find_subscription(self.topology, &key);
-        let new = existing.is_none();
+        let new = self.admin.creators.remove(&id) || existing.is_none();
+        let command = Command::Topics(TopicCommand::SubscriptionPut(definition));
         let queue = match existing {
             Some((queue, current)) if current.takes_same_messages(&wanted) => {
-                self.queues
-                    .subscriptions(self.cx, self.topology)
-                    .update_origin(queue, &wanted.origin);
+                let mut subscriptions = self.queues.subscriptions(self.cx, self.topology);
+                let amended = Binding {
+                    shared: current.shared,
+                    ..wanted.clone()
+                };
+                if let Some(change) = subscriptions.amendment(queue, &amended) {
+                    return self.propose_for(id, user, command, change, CommandStep::Run);
+                }
+                subscriptions.update_origin(queue, &wanted.origin);
                 queue
             }
             Some(_) => {
@@ -286,14 +322,18 @@ impl Executor<'_> {
                 if topic.has_wildcards() {
                     check_new_name(topic.as_name())?;
                 }
+                let is_in_cluster = self.is_in_cluster();
                 let mut subscriptions = self.queues.subscriptions(self.cx, self.topology);
+                if is_in_cluster {
+                    let change = subscriptions.creation(user, &wanted)?;
+                    return self.propose_for(id, user, command, change, CommandStep::Created);
+                }
                 subscriptions.create_subscription(user, &wanted, REGISTRY)?
             }
             None => {
-                let command = Box::new(Command::Topics(TopicCommand::SubscriptionPut(definition)));
                 let again = AwaitingQueue::Retry(Command::As {
                     user: user.clone(),
-                    command,
+                    command: Box::new(command),
                 });
                 return self.create_topic(id, user, topic.as_name().clone(), again);
             }
@@ -306,9 +346,8 @@ impl Executor<'_> {
             .map_or(&wanted, Arc::as_ref);
         let report = self.subscription_report(queue, binding);
         let reply = Reply::Topics(TopicReply::Subscription(Box::new(report), new));
-        if self.cx.must_propagate(queue) {
-            self.cx
-                .when_propagated(queue, None, self.reply_via_owner(queue, id, reply));
+        if self.is_unacknowledged(queue) {
+            self.cx.when_defined(self.reply_via_owner(queue, id, reply));
         } else {
             self.cx.when_durable(self.reply_via_owner(queue, id, reply));
         }
@@ -316,8 +355,13 @@ impl Executor<'_> {
     }
 
     fn delete_subscription(&mut self, id: u64, user: &Principal, name: &str, force: bool) -> Step {
-        let (queue, binding) = self.named_subscription(user, name)?;
+        let (queue, binding) = self
+            .named_subscription(user, name)
+            .map_err(|refusal| self.qualify_absence(refusal))?;
         self.need_on(user, Right::Delete, binding.topic.as_str())?;
+        if self.is_shared(queue) {
+            return self.delete_everywhere(queue, Deleter::TopicCommand(id), force, None);
+        }
 
         let SubscriptionReport {
             queue: name,
@@ -339,7 +383,7 @@ impl Executor<'_> {
 
         self.queues
             .subscriptions(self.cx, self.topology)
-            .delete_subscription(queue, DiscardReason::Unsubscribed);
+            .end_subscription(queue, DiscardReason::Unsubscribed);
         let reply = Reply::Topics(TopicReply::Deleted(name, messages));
         self.cx.when_defined(self.reply_via_owner(queue, id, reply));
         Ok(None)

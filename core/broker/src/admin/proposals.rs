@@ -1,0 +1,76 @@
+//! Hands the changes that commands make to queues, topics and subscriptions to the cluster's log.
+
+use super::{Executor, Step};
+use packhorse_catalog::{self as catalog, Decision};
+use packhorse_engine::command::{By, Command, Reply};
+use packhorse_engine::error::Error;
+use packhorse_engine::mail::{
+    CommandStep, DefinitionsMail, Deleter, Deletion, Principal, REGISTRY,
+};
+use packhorse_model::QueueId;
+
+impl Executor<'_> {
+    pub(super) fn is_in_cluster(&self) -> bool {
+        self.cx.network.cluster.is_some()
+    }
+
+    /// Returns whether only the cluster's log may change a queue's definition.
+    pub(super) fn is_shared(&self, queue: QueueId) -> bool {
+        self.is_in_cluster() && !queue.is_transient()
+    }
+
+    /// Registry only: proposes the `change` that `command` asks for. If another change comes first,
+    /// the command runs again. Otherwise it continues with the step that `then` returns.
+    pub(super) fn propose_for(
+        &mut self,
+        id: u64,
+        user: &Principal,
+        command: Command,
+        change: catalog::Command,
+        then: impl FnOnce(Command) -> CommandStep + Send + Sync + 'static,
+    ) -> Step {
+        let command = Command::As {
+            user: user.clone(),
+            command: Box::new(command),
+        };
+        self.cx.propose_then(change, move |cx, decision| {
+            let step = match decision {
+                Decision::Acknowledged { .. } => then(command),
+                Decision::Rejected(_) => CommandStep::Run(command),
+                Decision::Unavailable(why) => {
+                    CommandStep::Reply(Reply::Refused(Error::from(why).into()))
+                }
+            };
+            cx.outbox.post(step.of(id));
+        });
+        Ok(None)
+    }
+
+    /// Registry only: returns whether a current node may not know a queue's definition yet.
+    pub(super) fn is_unacknowledged(&self, queue: QueueId) -> bool {
+        if !self.is_shared(queue) {
+            return false;
+        }
+
+        let key = self.topology.key_of(queue);
+        self.topology.generation(queue).is_none()
+            || key.is_some_and(|key| !self.cx.is_acknowledged(key.kind, &key.name))
+    }
+
+    /// Deletes a queue on all nodes. Without `force`, none may have messages or consumers.
+    pub(super) fn delete_everywhere(
+        &mut self,
+        queue: QueueId,
+        deleter: Deleter,
+        force: bool,
+        by: Option<By>,
+    ) -> Step {
+        let deletion = Deletion {
+            if_unused: !force,
+            if_empty: !force,
+            by: if force { by } else { None },
+            ..Deletion::new(queue, deleter)
+        };
+        self.continue_on(REGISTRY, DefinitionsMail::Delete(Box::new(deletion)).into())
+    }
+}

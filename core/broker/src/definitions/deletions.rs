@@ -1,0 +1,388 @@
+//! Deletes a queue, topic or durable subscription from the cluster. Registry only.
+//!
+//! The log knows nothing of messages and consumers, so the deleting node asks the others first:
+//!
+//! 1. Every node counts its part, and may object.
+//! 2. If the queue must be empty, every node counts again and seals its part against new messages.
+//! 3. One command deletes the generation that was counted. Each node then evicts its part.
+//!
+//! A conditional deletion passes over a silent node only when its lease has ended. The other nodes
+//! then seal their parts to record that they agree. The silent node's messages become dead letters.
+
+use super::can_propose;
+use super::refusals::Failure;
+use super::usage::{Obstacle, Request, Usage};
+use packhorse_catalog::{
+    Command, Condition, Decision, Disposal, Key, Lease, Mode, REQUEST_TIMEOUT_MS,
+};
+use packhorse_engine::command::{By, Reply, TopicReply};
+use packhorse_engine::context::Context;
+use packhorse_engine::error::{Error, ErrorKind};
+use packhorse_engine::mail::{Answer, Deleter, Deletion, Inquiry, Service};
+use packhorse_engine::queues::QueueSet;
+use packhorse_engine::topology::Topology;
+use packhorse_lane::wire::Wire;
+use packhorse_model::{BrokerId, QueueId, QueueKind, QueueName, SortedMap, SortedSet};
+use packhorse_network::lanes::node_name;
+
+/// How long a node may take to answer before it counts as silent.
+const CALL_TIMEOUT_MS: u64 = 2_500;
+const RETRY_MS: u64 = 100;
+/// The token of calls whose response is not needed.
+const NO_TASK: u64 = 0;
+
+/// What the nodes were last asked.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum Round {
+    Count,
+    RollBack,
+    Seal,
+}
+
+#[derive(Debug)]
+struct Task {
+    deletion: Deletion,
+    key: Key,
+    name: QueueName,
+    /// When the task stops trying again, in monotonic milliseconds.
+    deadline_ms: u64,
+    generation: u64,
+    round: Round,
+    unanswered: usize,
+    parts: SortedMap<BrokerId, Usage>,
+    silent: Vec<BrokerId>,
+}
+
+impl Task {
+    fn is_conditional(&self) -> bool {
+        self.deletion.if_unused || self.deletion.if_empty
+    }
+
+    fn is_automatic(&self) -> bool {
+        matches!(self.deletion.deleter, Deleter::AutoDelete)
+    }
+
+    fn disposal(&self) -> Disposal {
+        if self.is_automatic() {
+            Disposal::Keep
+        } else if self.deletion.if_empty || (self.deletion.if_unused && !self.silent.is_empty()) {
+            Disposal::DeadLetter
+        } else {
+            Disposal::Discard
+        }
+    }
+
+    fn call(&self, cx: &mut Context, token: u64, node: BrokerId, inquiry: Inquiry) {
+        let request = Request {
+            key: self.key.clone(),
+            generation: self.generation,
+            inquiry,
+        };
+        cx.call(
+            node,
+            Service::Definitions,
+            token,
+            CALL_TIMEOUT_MS,
+            request.encode(),
+        );
+    }
+
+    /// Begins a round with the nodes that have answered so far.
+    fn ask(
+        &mut self,
+        cx: &mut Context,
+        token: u64,
+        round: Round,
+        inquiry: impl Fn(&Usage) -> Inquiry,
+    ) {
+        self.round = round;
+        self.unanswered = self.parts.len();
+        for (node, usage) in std::mem::take(&mut self.parts) {
+            self.call(cx, token, node, inquiry(&usage));
+        }
+    }
+
+    /// Lets the sends go on that the nodes hold for this task.
+    fn unseal(&mut self, cx: &mut Context, attempt: u64) {
+        if std::mem::replace(&mut self.round, Round::Count) == Round::Seal {
+            for &node in self.parts.keys().chain(&self.silent) {
+                self.call(cx, NO_TASK, node, Inquiry::Unseal { attempt });
+            }
+        }
+    }
+
+    /// Returns the most important objection, with the name of its node.
+    fn objection(&self, cx: &Context) -> Option<(String, Usage)> {
+        let objecting = self
+            .parts
+            .iter()
+            .filter(|(_, usage)| usage.obstacle.is_some());
+        let named = objecting.map(|(node, usage)| (node_name(cx, *node), *usage));
+        named.min_by_key(|(node, usage)| (usage.obstacle, node.clone()))
+    }
+}
+
+/// The deletions that this node is carrying out.
+#[derive(Debug, Default)]
+pub(super) struct Deletions {
+    /// By the token of their calls, timer and command.
+    tasks: SortedMap<u64, Task>,
+    /// The queues that have a task for their automatic deletion.
+    idle: SortedSet<QueueId>,
+    last_token: u64,
+}
+
+/// Takes deletions through their rounds.
+pub(super) struct Coordinator<'a> {
+    pub(super) deletions: &'a mut Deletions,
+    pub(super) cx: &'a mut Context,
+    pub(super) topology: &'a Topology,
+    pub(super) queues: &'a QueueSet,
+}
+
+impl Coordinator<'_> {
+    /// Deletes a queue that is idle here, if it is so on all nodes. The queue asks again after each
+    /// delay, so a failure needs no retry.
+    pub(super) fn on_idle(&mut self, queue: QueueId) {
+        if can_propose(self.cx) && self.deletions.idle.insert(queue) {
+            self.begin(Deletion {
+                if_unused: true,
+                ..Deletion::new(queue, Deleter::AutoDelete)
+            });
+        }
+    }
+
+    pub(super) fn begin(&mut self, deletion: Deletion) {
+        let queue = self.topology.directory().by_id(deletion.queue);
+        let (Some(queue), Some(key)) = (queue, self.topology.key_of(deletion.queue)) else {
+            return self.answer(&deletion, "", Err(Failure::Missing));
+        };
+
+        let task = Task {
+            deletion,
+            key,
+            name: queue.name.clone(),
+            deadline_ms: self.cx.now.mono_ms() + REQUEST_TIMEOUT_MS,
+            generation: 0,
+            round: Round::Count,
+            unanswered: 0,
+            parts: SortedMap::new(),
+            silent: Vec::new(),
+        };
+        self.deletions.last_token += 1;
+        self.count(self.deletions.last_token, task);
+    }
+
+    pub(super) fn on_timer(&mut self, token: u64) {
+        if let Some(task) = self.deletions.tasks.remove(&token) {
+            self.count(token, task);
+        }
+    }
+
+    /// Begins an attempt.
+    fn count(&mut self, token: u64, mut task: Task) {
+        let id = task.deletion.queue;
+        if self.topology.key_of(id).is_none() {
+            return self.fail(token, task, Failure::Missing);
+        }
+        if self.cx.mode() == Mode::Upgrading {
+            return self.give_up(token, task, "a node of the cluster runs an older release");
+        }
+        if !self.cx.is_current() {
+            let why = "this node has not caught up with its cluster";
+            if !self.cx.may_await_currency() {
+                return self.give_up(token, task, why);
+            }
+            return self.retry(token, task, why);
+        }
+        let Some(generation) = self.topology.generation(id) else {
+            return self.retry(token, task, "the cluster has not registered it yet");
+        };
+
+        let others = self.cx.members.others.keys().copied();
+        let nodes = others.chain([self.cx.storage.broker_id()]);
+        task.parts = nodes.map(|node| (node, Usage::default())).collect();
+        task.silent.clear();
+        task.generation = generation;
+
+        let terms = task.deletion.terms();
+        task.ask(self.cx, token, Round::Count, |_| Inquiry::Count(terms));
+        self.deletions.tasks.insert(token, task);
+    }
+
+    pub(super) fn on_response(&mut self, token: u64, from: BrokerId, payload: Option<&[u8]>) {
+        let Some(mut task) = self.deletions.tasks.remove(&token) else {
+            return;
+        };
+
+        task.unanswered -= 1;
+        if let Some(usage) = payload.and_then(|payload| Usage::decode(payload).ok()) {
+            task.parts.insert(from, usage);
+        } else {
+            task.silent.push(from);
+        }
+
+        if task.unanswered > 0 {
+            self.deletions.tasks.insert(token, task);
+        } else if task.round == Round::RollBack {
+            self.count(token, task);
+        } else if let Some((node, usage)) = task.objection(self.cx) {
+            self.on_objection(token, task, node, usage);
+        } else {
+            self.on_agreement(token, task);
+        }
+    }
+
+    fn on_objection(&mut self, token: u64, mut task: Task, node: String, usage: Usage) {
+        if usage.obstacle == Some(Obstacle::InDoubt)
+            && let Some(By { who, reason }) = task.deletion.by.take()
+        {
+            let inquiry = Inquiry::RollBack { who, reason };
+            task.ask(self.cx, token, Round::RollBack, |_| inquiry.clone());
+            self.deletions.tasks.insert(token, task);
+        } else {
+            self.fail(token, task, Failure::Objection(node, usage));
+        }
+    }
+
+    fn on_agreement(&mut self, token: u64, mut task: Task) {
+        let state = self.cx.catalog.state();
+        let is_alive = |node: &&BrokerId| {
+            **node == self.cx.storage.broker_id() || state.lease(**node) != Lease::None
+        };
+        if task.is_conditional()
+            && let Some(&node) = task.silent.iter().find(is_alive)
+        {
+            let why = format!(
+                "node {} does not answer, and may be using it",
+                node_name(self.cx, node)
+            );
+            return self.retry(token, task, &why);
+        }
+
+        if task.round == Round::Count && task.disposal() == Disposal::DeadLetter {
+            let terms = task.deletion.terms();
+            task.ask(self.cx, token, Round::Seal, |usage| Inquiry::Seal {
+                terms,
+                attempt: token,
+                arrivals: usage.arrivals,
+            });
+        } else {
+            let command = self.command(&task);
+            self.cx.propose(Service::Definitions, token, command);
+        }
+        self.deletions.tasks.insert(token, task);
+    }
+
+    fn command(&self, task: &Task) -> Command {
+        let delete = |command: Command, key: &Key, generation| {
+            command
+                .if_generation(key.kind, &key.name, generation)
+                .delete(key.kind, &key.name, task.disposal())
+        };
+        let mut command = delete(Command::new(), &task.key, task.generation);
+        command
+            .conditions
+            .extend_from_slice(&task.deletion.conditions);
+
+        if task.is_conditional() {
+            let silent = task.silent.iter().copied();
+            command.conditions.extend(silent.map(Condition::NoLease));
+        } else if task.deletion.queue.kind() == QueueKind::Topic {
+            for id in self.queues.topics().exact_subscriptions(&task.name) {
+                if let Some(key) = self.topology.key_of(id)
+                    && let Some(generation) = self.topology.generation(id)
+                {
+                    command = delete(command, &key, generation);
+                }
+            }
+        }
+        command
+    }
+
+    pub(super) fn on_decided(&mut self, token: u64, decision: Decision) {
+        let Some(task) = self.deletions.tasks.remove(&token) else {
+            return;
+        };
+
+        match decision {
+            Decision::Acknowledged { .. } => {
+                let counts = task.parts.values().map(|usage| usage.messages);
+                let messages = counts.fold(0, u64::saturating_add);
+                self.answer(&task.deletion, task.name.as_str(), Ok(messages));
+            }
+            Decision::Rejected(condition) if task.deletion.conditions.contains(&condition) => {
+                self.fail(token, task, Failure::Changed)
+            }
+            Decision::Rejected(_) if self.topology.key_of(task.deletion.queue).is_none() => {
+                self.fail(token, task, Failure::Missing)
+            }
+            Decision::Rejected(_) => self.retry(token, task, "the cluster keeps changing"),
+            Decision::Unavailable(why) => self.fail(token, task, Failure::Unavailable(why.into())),
+        }
+    }
+
+    fn retry(&mut self, token: u64, mut task: Task, why: &str) {
+        let at_ms = self.cx.now.mono_ms() + RETRY_MS;
+        if at_ms > task.deadline_ms || task.is_automatic() {
+            return self.give_up(token, task, why);
+        }
+
+        task.unseal(self.cx, token);
+        self.cx.set_timer(Service::Definitions, token, Some(at_ms));
+        self.deletions.tasks.insert(token, task);
+    }
+
+    fn give_up(&mut self, token: u64, task: Task, why: &str) {
+        let kind = task.deletion.queue.kind();
+        let text = format!(
+            "{kind} \"{}\" was not deleted: {why}; try again later",
+            task.name
+        );
+        self.fail(
+            token,
+            task,
+            Failure::Unavailable(Error::new(ErrorKind::NotJoined, text)),
+        );
+    }
+
+    fn fail(&mut self, token: u64, mut task: Task, failure: Failure) {
+        task.unseal(self.cx, token);
+        self.answer(&task.deletion, task.name.as_str(), Err(failure));
+    }
+
+    /// Tells the deleter how many messages were deleted, or why nothing was.
+    fn answer(&mut self, deletion: &Deletion, name: &str, result: Result<u64, Failure>) {
+        let outbox = &mut self.cx.outbox;
+        match (deletion.deleter, result) {
+            (Deleter::Command(id), Ok(messages)) => outbox.reply(id, Reply::Deleted { messages }),
+            (Deleter::TopicCommand(id), Ok(messages)) => outbox.reply(
+                id,
+                Reply::Topics(TopicReply::Deleted(name.into(), messages)),
+            ),
+            (Deleter::Command(id) | Deleter::TopicCommand(id), Err(failure)) => {
+                outbox.reply(id, Reply::Refused(failure.into_refusal(deletion, name)))
+            }
+
+            (Deleter::Client(receipt), result) => {
+                let kind = deletion.queue.kind();
+                let answer = match result
+                    .err()
+                    .and_then(|failure| failure.into_error(kind, name))
+                {
+                    Some(error) => receipt.refusal(error),
+                    None => Answer::Settled { tag: receipt.tag },
+                };
+                outbox.answer(receipt.link, answer);
+            }
+            (Deleter::AutoDelete, result) => {
+                self.deletions.idle.remove(&deletion.queue);
+                if result.is_ok() {
+                    outbox.info(format!(
+                        "queue \"{name}\" is unused and has auto_delete set"
+                    ));
+                }
+            }
+        }
+    }
+}
