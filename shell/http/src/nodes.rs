@@ -6,12 +6,11 @@
 mod answers;
 mod calls;
 mod changes;
+mod deletion;
 mod explanations;
 mod lists;
-mod queue_deletion;
 mod reach;
 mod serving;
-mod subscriptions;
 pub(crate) mod survey;
 
 pub(crate) use calls::{Nodes, SilentNodes};
@@ -23,7 +22,7 @@ use crate::problem::Problem;
 use crate::request::{Parameters, invalid_parameter};
 use answers::NodeAnswer;
 use axum::extract::{MatchedPath, Request, State};
-use axum::http::{Method, Uri};
+use axum::http::Uri;
 use axum::middleware::Next;
 use axum::response::{IntoResponse, Response};
 use calls::Call;
@@ -143,29 +142,12 @@ struct ClusterRequest {
 
 impl ClusterRequest {
     async fn run(&self, request: Request, next: Next) -> Result<Response, Problem> {
-        let ClusterRequest {
-            nodes,
-            route,
-            scope,
-            uri,
-            ..
-        } = self;
-
-        if !scope.is_for_one {
-            if subscriptions::deletes_subscriptions(request.method(), route) {
-                let (deletion, call) = self.deletion()?;
-                let local = self.run_here(request, next);
-                let answer = deletion.run(nodes, local, route, &call).await;
-                return Ok(answer.into_response());
-            }
-            if let Some(queue) = queue_deletion::find(nodes, request.method(), route, uri).await {
-                let (deletion, call) = self.deletion()?;
-                let local = self.run_here(request, next);
-                let answer = deletion.delete_queue(nodes, local, &queue, &call).await;
-                return Ok(answer.into_response());
-            }
+        if deletion::is_shared(self, request.method()).await {
+            let answer = deletion::run(self, self.run_here(request, next)).await?;
+            return Ok(answer.into_response());
         }
 
+        let scope = &self.scope;
         if scope.remote.is_none() {
             if self.reach == Reach::Change && !scope.needs_all {
                 return Ok(changes::on_this_node(self.run_here(request, next).await));
@@ -176,19 +158,6 @@ impl ClusterRequest {
         }
 
         Ok(self.forward(request, next).await?.into_response())
-    }
-
-    fn deletion(&self) -> Result<(subscriptions::Deletion, Call), Problem> {
-        let deletion = subscriptions::Deletion {
-            is_forced: self.query.flag("force")?,
-            needs_all: self.scope.needs_all,
-        };
-        let call = Call {
-            method: Method::DELETE,
-            uri: self.uri.clone(),
-            ..Call::default()
-        };
-        Ok((deletion, call))
     }
 
     /// Returns a future that runs the handler of this node.
