@@ -100,6 +100,8 @@ struct Ranges {
     current: Option<u64>,
     /// The latest range from which the queue has marked ahead.
     ahead_of: Option<u64>,
+    /// The durable marks allow no dispatch until another one has become durable.
+    needs_new_mark: bool,
     pace: Pace,
 }
 
@@ -109,6 +111,7 @@ impl Empty for Ranges {
         pending: VecDeque::new(),
         current: None,
         ahead_of: None,
+        needs_new_mark: false,
         pace: Pace {
             interval: 0,
             current: 0,
@@ -126,7 +129,7 @@ impl Ranges {
         if self.current == Some(range) {
             return true;
         }
-        if self.is_durable(range) {
+        if !self.needs_new_mark && self.is_durable(range) {
             self.current = Some(range);
             return true;
         }
@@ -150,7 +153,7 @@ impl Ranges {
         if let Some(ticket) = self.pending_in(range) {
             return ticket == turn.ticket;
         }
-        if self.is_durable(range) {
+        if !self.needs_new_mark && self.is_durable(range) {
             return false;
         }
 
@@ -222,6 +225,7 @@ impl Ranges {
                 end = end.max(other_end);
             }
             self.durable.insert(first, end);
+            self.needs_new_mark = false;
         }
     }
 
@@ -273,6 +277,14 @@ impl Marks {
         }
     }
 
+    /// Makes the next dispatch of a persistent entry wait for a new mark.
+    pub(crate) fn require_new(&mut self) {
+        if let Some(ranges) = self.ranges.allocated() {
+            ranges.needs_new_mark = true;
+            ranges.current = None;
+        }
+    }
+
     /// Marks a new persistent entry along with its message, if a consumer is waiting for it.
     #[inline]
     pub(crate) fn on_stored(
@@ -298,7 +310,8 @@ impl Marks {
         self.single = None;
         // The store drops marks below its oldest entry, so a range that counts as marked here may
         // not be marked there.
-        if self.covers(sequence) || self.ranges.pending_in(sequence / RANGE).is_some() {
+        let range = sequence / RANGE;
+        if self.ranges.is_durable(range) || self.ranges.pending_in(range).is_some() {
             turn.batch.push(Op::DispatchMark {
                 queue,
                 first: sequence,
@@ -410,7 +423,7 @@ impl Marks {
         turn.batch.push(Op::ClearMarks {
             queue: entries.id(),
         });
-        let mut marks = core::mem::take(&mut self.ranges);
+        let marks = core::mem::take(&mut self.ranges);
         self.single = None;
 
         for slot in entries
@@ -423,7 +436,7 @@ impl Marks {
                 // A restart undoes the relocation, so the entry needs a mark if it may have been
                 // delivered before.
                 State::Scheduled if relocations.contains(slot.packed.level(), slot.sequence) => {
-                    slot.packed.history != NONE || marks.covers(slot.sequence)
+                    slot.packed.history != NONE || marks.is_durable(slot.sequence / RANGE)
                 }
                 _ => false,
             };

@@ -21,6 +21,9 @@ use uuid::Uuid;
 pub(crate) const RETRY_INTERVAL: Duration = Duration::from_millis(200);
 /// A block that takes this long raises an alarm.
 const SLOW_BLOCK_MS: u64 = 5_000;
+/// How long the database may go without answering the relay's polls. This is more than their
+/// interval, and less than a standby waits by default for a holder without sessions.
+const MAX_SILENCE_MS: u64 = 350;
 /// How long a crashing process waits for the record of its crash to be written.
 const CRASH_TIMEOUT: Duration = Duration::from_secs(3);
 
@@ -57,6 +60,8 @@ struct Shared {
     has_open_block: AtomicBool,
     last_write: AtomicI64,
     valid_until: AtomicU64,
+    /// When the database last answered a poll of the relay.
+    last_contact: AtomicU64,
     /// When the block in flight was sent, or `u64::MAX`.
     writing_since: AtomicU64,
     /// When all shards were last known to be running, or `u64::MAX`.
@@ -113,6 +118,12 @@ impl Lease {
         self.0.claim.broker
     }
 
+    /// Returns for how long a renewal lets the holder serve. The last fifth of the lease is the
+    /// margin in which clients are closed before a standby can claim.
+    pub(crate) fn valid_ms(&self) -> u64 {
+        self.0.claim.duration.as_millis() as u64 * 4 / 5
+    }
+
     pub(crate) fn replication(&self) -> Replication {
         self.0.claim.replication
     }
@@ -158,6 +169,17 @@ impl Lease {
         now_ms() < self.0.valid_until.load(SeqCst)
             && self.0.failure.get().is_none()
             && !self.0.is_crashing.load(SeqCst)
+    }
+
+    /// Returns whether this process may have lost its database sessions. A standby can then take
+    /// over before the lease runs out. The answer depends on the polls of a running
+    /// [`Relay`](crate::Relay).
+    pub fn has_lost_contact(&self) -> bool {
+        now_ms().saturating_sub(self.0.last_contact.load(SeqCst)) > MAX_SILENCE_MS
+    }
+
+    pub(crate) fn note_contact(&self) {
+        self.0.last_contact.store(now_ms(), SeqCst);
     }
 
     /// Returns whether a process of the adopted node has returned.

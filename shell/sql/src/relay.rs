@@ -269,6 +269,10 @@ impl Relay {
 
         loop {
             let requests = self.query(take, &[(&holder, Type::UUID)]).await;
+            if requests.is_ok() {
+                self.lease.note_contact();
+            }
+
             for row in requests.unwrap_or_default() {
                 let relay = self.clone();
                 let id: Uuid = row.get("id");

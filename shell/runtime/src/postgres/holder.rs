@@ -218,6 +218,14 @@ fn watch(lease: &Lease, services: &Services) {
         }
         was_valid = is_valid;
 
+        // A standby may be taking over, and would deliver the same messages. Clients stay
+        // connected, because a restart of the database looks the same from here.
+        if is_valid && is_ready && lease.has_lost_contact() {
+            for mailbox in mailboxes.iter() {
+                mailbox.post(Post::Mail(Mail::store_silent()));
+            }
+        }
+
         if lease.is_wanted() && is_ready && !is_leaving {
             is_leaving = true;
             tracing::warn!(

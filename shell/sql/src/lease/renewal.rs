@@ -22,6 +22,7 @@ impl Lease {
             confirmed: block.into(),
             has_open_block: false.into(),
             valid_until: 0.into(),
+            last_contact: sent_ms.into(),
             writing_since: u64::MAX.into(),
             shards_alive_at: u64::MAX.into(),
             wanted: false.into(),
@@ -41,11 +42,9 @@ impl Lease {
         Ok(lease)
     }
 
-    /// Makes the lease valid for four fifths of its duration, counted from `sent_ms`. The last
-    /// fifth of the lease is the margin in which clients are closed before a standby can claim.
+    /// Makes the lease valid, counted from `sent_ms`.
     fn extend(&self, sent_ms: u64) {
-        let valid_ms = self.0.claim.duration.as_millis() as u64 * 4 / 5;
-        self.0.valid_until.store(sent_ms + valid_ms, SeqCst);
+        self.0.valid_until.store(sent_ms + self.valid_ms(), SeqCst);
     }
 
     /// Renews the lease once. It refuses while the writer or a shard is stuck, so that a standby
