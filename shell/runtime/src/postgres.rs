@@ -13,17 +13,18 @@ pub(crate) use holder::Holder;
 pub(crate) use launch::serve;
 pub use users::UsersDatabase;
 
-use crate::backend::{Backend, OpenContext, Opened};
+use crate::backend::{Backend, OpenContext, Opened, Services};
 use crate::config::ServeConfig;
 use crate::exit::ExitReason;
 use crate::load::{Effective, Mistake};
 use crate::secret::read_secret;
 use cluster::Cluster;
 use launch::{Launcher, Start};
+use packhorse_broker::Mail;
 use packhorse_http::{DatabaseStatus, Phase};
 use packhorse_sql::{
-    Database, Error, ErrorKind, Lease, LeaseOptions, OpenOptions, Replication, ShardStore,
-    SqlStore, Standby,
+    CatalogLog, Database, Error, ErrorKind, Lease, LeaseOptions, OpenOptions, Replication,
+    ShardStore, SqlStore, Standby,
 };
 use packhorse_store::{Failure, UncleanExit};
 use std::path::PathBuf;
@@ -170,11 +171,13 @@ impl Backend for PostgresBackend {
             SqlStore::open(&lease, options(config, &lease, context), context.waker())
                 .map_err(|error| holder.fail(error))?;
         holder.store_alarms.get_or_init(|| store.alarms());
+        let log = start_log(&lease, services)?;
         cluster.follow(&lease)?;
         self.open = Some((store, Arc::clone(&holder)));
 
         Ok(Opened {
             holder: Some(holder),
+            catalog_log: Some(Box::new(move |request| log.request(request))),
             claimed_at: Some(claimed_at),
             crashed_queue: lease.previous_crashed_queue(),
             ..Opened::new(lease.broker(), messages, handles)
@@ -221,6 +224,16 @@ impl PostgresBackend {
         }
         Ok(options)
     }
+}
+
+fn start_log(lease: &Lease, services: &Services) -> Result<CatalogLog, Error> {
+    let network = Arc::clone(&services.network);
+    CatalogLog::start(
+        lease,
+        CatalogLog::KEPT_ENTRIES,
+        crate::catalog_log::events(services),
+        move |node, records| network.post(Mail::definitions(node, records)),
+    )
 }
 
 fn options(config: &ServeConfig, lease: &Lease, context: &OpenContext<'_>) -> OpenOptions {

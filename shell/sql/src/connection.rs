@@ -94,6 +94,12 @@ impl Connection {
         }
     }
 
+    /// Gives up on the next lost reply as soon as a connection for heartbeats does, but still
+    /// waits longer after each loss, which a large transfer needs.
+    pub(crate) fn probe_early(&mut self) {
+        self.idle_probes = 1;
+    }
+
     /// Returns the database.
     pub fn database(&self) -> &Database {
         &self.database

@@ -4,12 +4,11 @@
 //! being replicated when its session is canceled or its server restarts. Only a clean commit
 //! confirms a block, along with all earlier ones.
 
-mod replica;
+pub(crate) mod replica;
 
 use crate::lease::{RETRY_INTERVAL, Task};
 use crate::{Connection, Error, ErrorKind, Lease, Param, Replication};
 use replica::{ReplicaCheck, Verdict};
-use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
 use std::time::Instant;
 use tokio_postgres::Row;
 use tokio_postgres::types::Type;
@@ -195,26 +194,16 @@ impl Fence {
     async fn watch_commits(&mut self, tip: &mut i64) -> Result<(), Error> {
         let database = self.lease.database().clone();
         let started = Instant::now();
-        let is_done = AtomicBool::new(false);
-
-        let watch = async {
-            let is_seen = replica::sees_waiting_commit(&database).await;
-            is_done.store(true, Relaxed);
-            is_seen
-        };
-        let commit = async {
-            while !is_done.load(Relaxed) {
-                self.send(*tip, EMPTY_BLOCK, &[]).await?;
-                *tip += 1;
-            }
-            Ok::<(), Error>(())
+        let commit = async || {
+            self.send(*tip, EMPTY_BLOCK, &[]).await?;
+            *tip += 1;
+            Ok(())
         };
 
-        let (is_seen, result) = tokio::join!(watch, commit);
-        if is_seen {
+        if replica::sees_commit_wait(&database, commit).await? {
             self.wait_seen = Some(started);
         }
-        result
+        Ok(())
     }
 
     /// Sends one statement that passes the fence on top of `tip`, and commits an adopted

@@ -12,6 +12,7 @@
 //!   *block*. The number of a node's last block is its *tip*.
 //! - [`Membership`] announces this process to the other nodes, and [`Relay`] carries requests to
 //!   them.
+//! - [`CatalogLog`] orders the changes to the definitions that all nodes share.
 //! - [`OfflineNode`] holds a node for a migration.
 //!
 //! For the path of a message, start reading at `store.rs` and go on to `store/writer.rs`. For
@@ -35,6 +36,7 @@ pub mod schema;
 mod store;
 mod users;
 
+pub use catalog::CatalogLog;
 pub use connection::{Connection, Param, block_on};
 pub use database::Database;
 pub use error::{Error, ErrorKind};

@@ -1,10 +1,9 @@
 //! Announces this process in the table `member`, and reads what it needs to know about the others.
 
-use crate::catalog::CatalogReader;
 use crate::connection::runtime;
 use crate::lease::Silence;
 use crate::{Connection, Database, Error, Lease, Param, other_nodes};
-use packhorse_model::{BrokerId, SortedMap};
+use packhorse_model::SortedMap;
 use packhorse_store::OtherNode;
 use std::time::{Duration, Instant};
 use tokio::runtime::Runtime;
@@ -47,6 +46,13 @@ const OTHER_NODES: &str = "
         OR EXISTS (SELECT FROM packhorse.ref WHERE ref.node = node.id)
         OR EXISTS (SELECT FROM packhorse.prepared WHERE prepared.node = node.id))
         AND NOT EXISTS (SELECT FROM packhorse.definition AS fact WHERE (fact.node, kind, key) = (node.id, 29, 'removed'))";
+
+/// Lists the nodes that have started in the cluster (kind 20) and store its catalog (21 or 61).
+const WITH_CATALOG: &str = "
+    SELECT ARRAY(SELECT broker FROM packhorse.node
+        WHERE EXISTS (SELECT FROM packhorse.definition WHERE definition.node = node.id AND kind = 20)
+            AND (EXISTS (SELECT FROM packhorse.definition WHERE definition.node = node.id AND kind = 21)
+                OR EXISTS (SELECT FROM packhorse.definition WHERE definition.node = node.id AND kind = 61)))";
 
 /// Moves the outbox from a draining or sealed node to a running one.
 const PASS_OUTBOX: &str = "
@@ -96,7 +102,6 @@ pub struct Membership {
     announced: Option<Instant>,
     /// How long the lease of each other node has gone without renewal.
     silences: SortedMap<String, Silence>,
-    catalog: CatalogReader,
     other_nodes: Vec<OtherNode>,
 }
 
@@ -116,7 +121,6 @@ impl Membership {
             lease: None,
             announced: None,
             silences: SortedMap::new(),
-            catalog: CatalogReader::default(),
             other_nodes: Vec::new(),
         })
     }
@@ -129,12 +133,6 @@ impl Membership {
 
     /// Sends a heartbeat if one is due, and reads the other members.
     pub fn poll(&mut self) -> Result<ClusterView, Error> {
-        let is_holder = self.lease.is_some();
-        if is_holder {
-            self.runtime
-                .block_on(self.catalog.read(&mut self.connection, &self.name))?;
-        }
-
         let is_heartbeat_due = self
             .announced
             .is_none_or(|at| at.elapsed() >= HEARTBEAT_INTERVAL);
@@ -157,10 +155,14 @@ impl Membership {
 
     /// Reads the subscriptions and virtual queues of the other nodes.
     fn read_other_nodes(&mut self) -> Result<(), Error> {
-        // A node's catalog has its subscriptions, and also tells which of them have ended while it
-        // was down.
+        // The catalog has a node's subscriptions, and also tells which of them have ended while the
+        // node was down.
+        let row = self
+            .runtime
+            .block_on(self.connection.query_one(WITH_CATALOG, &[]))?;
+        let with_catalog: Vec<Uuid> = row.get(0);
+
         let sql = other_nodes::query("name <> $1", "broker <> ALL ($2)");
-        let with_catalog = self.catalog.nodes();
         let params: [Param<'_>; 2] = [(&self.name, Type::TEXT), (&with_catalog, Type::UUID_ARRAY)];
         let rows = self
             .runtime
@@ -202,11 +204,6 @@ impl Membership {
             }
         }
         Ok(())
-    }
-
-    /// Takes the records of other nodes' catalogs that [`Membership::poll`] has read as the holder.
-    pub fn take_definitions(&mut self) -> Vec<(BrokerId, Vec<Vec<u8>>)> {
-        std::mem::take(&mut self.catalog.pages)
     }
 
     /// Sends a heartbeat.

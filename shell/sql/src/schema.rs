@@ -72,6 +72,10 @@ const MIGRATIONS: &[Migration] = &[
         sql: include_str!("../migrations/0012_crashed_queue.sql"),
         older_brokers: Unaffected,
     },
+    Migration {
+        sql: include_str!("../migrations/0013_catalog_log.sql"),
+        older_brokers: CannotStart,
+    },
 ];
 
 /// The schema version that this build writes.

@@ -7,7 +7,7 @@ use crate::config::ServeConfig;
 use crate::exit::ExitReason;
 use crate::load::Effective;
 use crate::network::{self, Reachable};
-use packhorse_broker::{FailoverServer, HostPort, Mail, NetworkOptions, Secret};
+use packhorse_broker::{FailoverServer, HostPort, NetworkOptions, Secret};
 use packhorse_http::Phase;
 use packhorse_sql::{ClusterView, Database, Error, ErrorKind, Lease, MemberAddress, Membership};
 use std::sync::Arc;
@@ -66,11 +66,6 @@ impl Cluster {
     /// Applies what has changed since the last call.
     pub(super) fn refresh(&mut self) -> Result<(), Error> {
         let view = self.membership.poll()?;
-        for (node, records) in self.membership.take_definitions() {
-            self.services
-                .network
-                .post(Mail::definitions(node, &records));
-        }
 
         let have_users_changed = self
             .view

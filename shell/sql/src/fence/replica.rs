@@ -8,6 +8,7 @@
 //! the checkpointer has applied the setting.
 
 use crate::{Connection, Database, Error, ErrorKind};
+use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
 use std::time::{Duration, Instant};
 use tokio_postgres::Row;
 
@@ -32,29 +33,46 @@ const WATCH: &str = "
         FROM look WHERE NOT seen AND clock_timestamp() < statement_timestamp() + interval '200 ms')
     SELECT bool_or(seen) FROM look";
 
-/// Returns whether a commit is seen to wait for a replica within a short time.
-pub(super) async fn sees_waiting_commit(database: &Database) -> bool {
-    Connection::new(database, "watcher")
-        .query_one(WATCH, &[])
-        .await
-        .is_ok_and(|row| row.get::<_, bool>(0))
+/// Repeats `commit` for a short time, and returns whether another session sees a commit wait for a
+/// replica.
+pub(crate) async fn sees_commit_wait(
+    database: &Database,
+    mut commit: impl AsyncFnMut() -> Result<(), Error>,
+) -> Result<bool, Error> {
+    let is_done = AtomicBool::new(false);
+    let watch = async {
+        let row = Connection::new(database, "watcher")
+            .query_one(WATCH, &[])
+            .await;
+        is_done.store(true, Relaxed);
+        row.is_ok_and(|row| row.get::<_, bool>(0))
+    };
+    let repeat = async {
+        while !is_done.load(Relaxed) {
+            commit().await?;
+        }
+        Ok::<(), Error>(())
+    };
+
+    let (is_seen, result) = tokio::join!(watch, repeat);
+    result.map(|()| is_seen)
 }
 
 /// What the writer does after a clean commit. Unless the block is durable, the writer commits an
 /// empty block and has that one judged.
-pub(super) enum Verdict {
+pub(crate) enum Verdict {
     /// The commit has waited for a replica, so the block is durable.
     Durable,
     /// Sleep this long before committing the empty block.
     Pause(Duration),
-    /// Keep committing empty blocks while a second session checks, with [`sees_waiting_commit`],
+    /// Keep committing empty blocks while a second session checks, with [`sees_commit_wait`],
     /// that commits do wait for a replica.
     Watch,
 }
 
 /// The evidence about one block, over the empty blocks that follow it.
 #[derive(Default)]
-pub(super) struct ReplicaCheck {
+pub(crate) struct ReplicaCheck {
     /// A position in the write-ahead log after the block's commit.
     commit_position: Option<i64>,
     repeats: u32,
@@ -63,7 +81,7 @@ pub(super) struct ReplicaCheck {
 impl ReplicaCheck {
     /// Judges a commit that was sent at `sent` by the [`STATE`] after it. `wait_seen` is when a
     /// commit was last seen to wait.
-    pub(super) fn judge(
+    pub(crate) fn judge(
         &mut self,
         state: &Row,
         sent: Instant,

@@ -149,6 +149,9 @@ struct Candidate {
     seen: HighWaterMark,
     /// A claim whose outcome is unknown. It has won if it appears as the holder.
     attempt: Option<Uuid>,
+    /// The node had been removed from its cluster when this process started, so the process is
+    /// meant to be a new node. A standby that outlives the removal is not.
+    replaces_removed: bool,
 }
 
 /// The last accepted rewind, and the highest confirmed block that was seen since. Marks are ordered
@@ -170,11 +173,11 @@ impl Standby {
         let mut connection = Connection::for_heartbeats(database, "standby");
         runtime.block_on(schema::prepare(&mut connection))?;
 
-        let sql =
-            "SELECT current_setting('synchronous_standby_names') <> '', packhorse.ensure_node($1)";
-        let has_replica = runtime
-            .block_on(connection.query_one(sql, &[(&name, Type::TEXT)]))?
-            .get(0);
+        let sql = "SELECT current_setting('synchronous_standby_names') <> '' AS has_replica,
+                       packhorse.is_removed_and_empty(id) AS is_removed
+                   FROM packhorse.ensure_node($1) id";
+        let row = runtime.block_on(connection.query_one(sql, &[(&name, Type::TEXT)]))?;
+        let has_replica = row.get("has_replica");
         let replication = match options.replication {
             Some(replication) => replication,
             None if database.allows_fsync_off() => Replication::External,
@@ -197,6 +200,7 @@ impl Standby {
                 confirmed: 0,
             },
             attempt: None,
+            replaces_removed: row.get("is_removed") && !options.adopts,
         };
         Ok(Standby { candidate, runtime })
     }
@@ -232,6 +236,7 @@ impl Standby {
 
     fn acquire(mut self) -> Result<Lease, Error> {
         self.candidate.is_offline = true;
+        self.candidate.replaces_removed = false;
         loop {
             if let Some(lease) = self.poll()? {
                 return Ok(lease);
@@ -378,10 +383,32 @@ impl Candidate {
         Err(ErrorKind::Data.error(format!("node {:?} {problem}", self.name)))
     }
 
+    /// Gives a removed node a new broker id and an empty store, so that it joins as a new node.
+    async fn replace_removed(&mut self, id: i32, expires: SystemTime) -> Result<(), Error> {
+        let sql = "SELECT packhorse.replace_removed($1, $2)";
+        let params: [Param<'_>; _] = [(&id, Type::INT4), (&expires, Type::TIMESTAMPTZ)];
+        let is_replaced: bool = self.connection.query_one(sql, &params).await?.get(0);
+
+        self.replaces_removed = false;
+        if is_replaced {
+            tracing::info!(
+                "node {:?} was removed from its cluster: joining as a new node",
+                self.name
+            );
+        }
+        Ok(())
+    }
+
     /// Claims the node whose row was just polled. Returns `None` if the claim has lost.
     async fn claim(&mut self, node: &Row) -> Result<Option<Lease>, Error> {
         let id: i32 = node.get("id");
         let expires: SystemTime = node.get("expires");
+
+        if self.replaces_removed {
+            // The next poll reads the new broker id.
+            self.replace_removed(id, expires).await?;
+            return Ok(None);
+        }
 
         // A delayed claim cannot win later, because any claim changes the expiry that it names.
         let holder = match self.attempt {

@@ -2,12 +2,16 @@
 //!
 //! To add a fixture, run this test with `PACKHORSE_WRITE_FIXTURE=1`. Never change an existing one.
 
+use crate::catalog::Member;
 use crate::node::{Node, database};
 use crate::sample;
 use packhorse_postgres::Postgres;
 use packhorse_sql::{OpenOptions, schema};
 use std::fs;
 use std::path::{Path, PathBuf};
+
+/// The first version with the catalog's log.
+const LOG_VERSION: usize = 13;
 
 fn path(relative: &str) -> PathBuf {
     Path::new(env!("CARGO_MANIFEST_DIR")).join(relative)
@@ -31,6 +35,11 @@ fn numbered(folder: &str) -> Vec<(usize, String)> {
 fn write_fixture(server: &Postgres) {
     let mut node = Node::open(&database(server), "a", 1);
     sample::write(&mut node.shards[0], || node.store.settle().unwrap());
+
+    let mut member = Member::open(0, node.lease.clone());
+    member.await_queue("first");
+    member.propose("logged");
+    member.await_queue("logged");
 
     let dump = [
         "--data-only",
@@ -95,5 +104,8 @@ fn the_rows_of_every_released_schema_open_whole() {
         packhorse_sql::upgrade(&database(&server)).unwrap();
         let mut node = Node::open_with(&database(&server), "a", OpenOptions::new(1));
         sample::check(&mut node.shards[0], || node.store.settle().unwrap());
+        if version >= LOG_VERSION {
+            Member::open(0, node.lease.clone()).await_queue("logged");
+        }
     }
 }

@@ -1,6 +1,7 @@
 //! Tests against a real PostgreSQL server.
 
 mod blocks;
+mod catalog;
 mod contract;
 mod fence;
 mod fixture;

@@ -1,5 +1,6 @@
 //! The binary with PostgreSQL as its store: storage faults, the outbox and the `store` commands.
 
+mod catalog;
 mod faults;
 mod fixture;
 mod migrate;
@@ -183,6 +184,14 @@ fn receive(broker: &Broker, queue: &str, count: u64) -> String {
         "--timeout",
         "2min",
     ])
+}
+
+/// Returns a runtime for the clients of a test.
+fn runtime() -> tokio::runtime::Runtime {
+    tokio::runtime::Builder::new_current_thread()
+        .enable_all()
+        .build()
+        .unwrap()
 }
 
 fn kill(mut child: Child) {

@@ -5,7 +5,11 @@ use crate::common::{Broker, packhorse};
 use rustix::process::Signal;
 
 /// No node is adopted, so that one that is stopped stays down.
-fn start(site: &Site, node: &str) -> Broker {
+pub(super) fn start(site: &Site, node: &str) -> Broker {
+    start_at(site, &site.server.url(), node)
+}
+
+pub(super) fn start_at(site: &Site, url: &str, node: &str) -> Broker {
     let (mut command, ready_file) = (packhorse(), site.dir.path().join(format!("{node}.json")));
     command
         .env("PGCONNECT_TIMEOUT", "60")
@@ -13,7 +17,7 @@ fn start(site: &Site, node: &str) -> Broker {
     command.args([
         "serve",
         "--store",
-        &site.server.url(),
+        url,
         "--node",
         node,
         "--listen",
@@ -30,7 +34,7 @@ fn start(site: &Site, node: &str) -> Broker {
     Broker::spawn(command.arg("--ready-file").arg(&ready_file), &ready_file)
 }
 
-fn stop(broker: Broker) {
+pub(super) fn stop(broker: Broker) {
     broker.signal(Signal::TERM);
     assert_eq!(broker.wait(), Some(0));
 }
@@ -189,6 +193,36 @@ fn a_removed_node_hands_over_its_messages_subscriptions_and_the_outbox() {
     until("the end of all alarms", || {
         !b.done(&["status"]).contains("ALARM")
     });
+}
+
+#[test]
+#[ignore = "needs PostgreSQL"]
+fn a_removed_node_that_is_started_again_joins_as_a_new_one() {
+    let site = Site::new();
+    let a = start(&site, "a");
+    let b = start(&site, "b");
+    let broker_id = || {
+        site.server
+            .query("SELECT broker FROM packhorse.node WHERE name = 'b'")
+    };
+    let first_id = broker_id();
+    until("the connection", || {
+        a.done(&["cluster", "status"]).contains(" up ")
+    });
+    b.done(&["queue", "create", "orders", "--max-deliveries", "2"]);
+    b.done(&["send", "orders", "kept"]);
+    a.done(&["cluster", "remove", "b", "--timeout", "2min"]);
+    stop(b);
+
+    let b = start(&site, "b");
+    assert_ne!(broker_id(), first_id);
+    assert_eq!(super::receive(&b, "orders", 1), "kept\n");
+    assert_eq!(b.queue("orders")["settings"]["max_deliveries"], 2);
+    for node in [&a, &b] {
+        until("the end of all alarms", || {
+            !node.done(&["status"]).contains("ALARM")
+        });
+    }
 }
 
 #[test]

@@ -7,6 +7,7 @@ use packhorse_test_support::{BrokerProcess, Log, ReservedPort};
 use rustix::process::Signal;
 use std::net::TcpStream;
 use std::process::Command;
+use std::time::Duration;
 
 /// A second process of node `a`.
 struct Standby {
@@ -220,4 +221,42 @@ fn status_metrics_and_console_show_standbys_replicas_and_the_outbox() {
     ["database_synchronous_replicas 0", "standbys 0"]
         .into_iter()
         .for_each(shows);
+}
+
+#[test]
+#[ignore = "needs PostgreSQL"]
+fn a_holder_that_has_lost_its_sessions_delivers_nothing_beside_its_successor() {
+    let site = Site::new();
+    let proxy = site.server.proxy();
+    let holder = site.spawn(&mut site.serve_at(&["--store", &proxy.url()]));
+    let standby = Standby::start(site.command(&["--store", &site.server.url()]));
+
+    // These deliveries leave a dispatch mark that covers the other messages too.
+    holder.done(&["send", "q", "text", "--count", "100"]);
+    super::receive(&holder, "q", 2);
+    until("the acknowledgements", || site.count("ref") == 98);
+
+    super::runtime().block_on(async {
+        let url = format!("amqp://{}", holder.amqp());
+        let connection = packhorse_client::connect(url).await.unwrap();
+        let session = connection.session().await.unwrap();
+
+        // The standby finds nobody at the holder's port.
+        let closed = ReservedPort::any();
+        let port = closed.address().port();
+        site.server.query(&format!(
+            "UPDATE packhorse.member SET port = {port} WHERE role = 'holder'"
+        ));
+        proxy.set_cut(true);
+        site.server.query(
+            "SELECT pg_terminate_backend(pid) FROM pg_stat_activity, packhorse.node
+             WHERE application_name ~ left(holder::text, 8)",
+        );
+        standby.await_readiness("status", "ready");
+
+        let consumer = session.consumer("q").await.unwrap();
+        let delivery = consumer.receive_timeout(Duration::from_secs(1)).await;
+        assert!(delivery.unwrap().is_none());
+    });
+    standby.run(&["receive", "q", "--count", "98", "--timeout", "2min"]);
 }
