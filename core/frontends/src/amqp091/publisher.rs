@@ -10,7 +10,7 @@ use packhorse_content::stream::CHUNK_BYTES;
 use packhorse_content::view::Arrival;
 use packhorse_engine::error::{Error, ErrorKind};
 use packhorse_engine::mail::{
-    Answer, CloseReason, LinkRef, Pacing, Payload, ProducerSignal, TxnHandle,
+    Answer, CloseReason, LinkRef, Pacing, Payload, ProducerSignal, Receipt, TxnHandle,
 };
 use packhorse_model::{Host, Identity, QueueName};
 use packhorse_session::links::{Broker, LARGE_FROM_BYTES, LinkSpec, Producer, Published, Spool};
@@ -174,7 +174,7 @@ impl Publisher {
                     properties.reply_to = Some(name.as_str().as_bytes());
                 }
                 self.expects =
-                    self.route(broker, shared, properties, length as u32, is_mandatory)?;
+                    self.route(broker, shared, properties, length as u32, is_mandatory, txn)?;
             }
             (Expects::Body { missing, .. }, Frame::Body(part)) if part.len() > *missing => {
                 let text = format!(
@@ -242,6 +242,7 @@ impl Publisher {
         properties: Properties<'_>,
         length: u32,
         is_mandatory: bool,
+        txn: Option<TxnHandle>,
     ) -> Result<Expects, Stop> {
         let relay = self.relay.as_mut().expect("the message has begun");
         let envelope = Envelope {
@@ -252,12 +253,28 @@ impl Publisher {
             .check_message(relay, None, || properties.user_id)
             .or_else(|error| refuse(PRECONDITION_FAILED, error.text))?;
 
-        let handling = match relay.address_exchange(
-            broker,
-            (&shared.session.peer.host_prefix, envelope),
-            properties.headers.unwrap_or_default(),
-            &[],
-        ) {
+        let peer = &shared.session.peer;
+        let headers = properties.headers.unwrap_or_default();
+        let mut refusal = None;
+        if let Err(error) = broker.check_routes(&peer.host_prefix, envelope, headers) {
+            let receipt = Receipt {
+                link: peer.origin,
+                tag: 0,
+            };
+            if broker.await_routes(receipt) {
+                return shared.retry_after(Wait::Answers(1));
+            }
+            // A message that gets no answer follows the bindings that this node knows.
+            if self.confirms || txn.is_some() {
+                refusal = Some(error);
+            }
+        }
+
+        let routed = match refusal {
+            Some(error) => Err(error),
+            None => relay.address_exchange(broker, (&peer.host_prefix, envelope), headers, &[]),
+        };
+        let handling = match routed {
             Ok(routing) if routing.copies > 0 => BodyHandling::Stored {
                 copies: routing.copies,
             },

@@ -9,6 +9,7 @@ mod import;
 mod plan;
 mod routed;
 mod rule_cache;
+mod unrouted;
 mod upload;
 
 pub(super) use plan::PlanBuffers;
@@ -36,6 +37,7 @@ use packhorse_txn::{Cause, Part};
 use plan::Planner;
 use std::collections::VecDeque;
 use std::task::Poll;
+use unrouted::Unrouted;
 use upload::Upload;
 
 /// Size above which a front end must stream a message with `Broker::write_large`.
@@ -126,11 +128,12 @@ pub struct Resumed {
 enum Plan {
     /// The message's spooled body is being imported. Its destination is decided afterwards.
     Import(Box<Import>),
+    Unrouted(Box<Unrouted>),
     Direct(Recipient),
     Copies(Copies),
     /// A request for the agent. It is `None` once it has been sent there.
     Request(Option<Box<ServiceRequest>>),
-    /// The agent has answered the request.
+    /// Only the answer is left: the agent has served the request, or no queue takes the message.
     Served(Result<(), Error>),
 }
 
@@ -297,7 +300,7 @@ impl Producer {
                 match &mut first.to {
                     Plan::Direct(to) => to.on_created(error),
                     Plan::Copies(copies) => copies.on_created(error),
-                    Plan::Import(_) | Plan::Request(_) | Plan::Served(_) => {}
+                    Plan::Import(_) | Plan::Unrouted(_) | Plan::Request(_) | Plan::Served(_) => {}
                 }
             }
 
@@ -445,7 +448,7 @@ impl Broker<'_> {
                 !rounds.accepts_routed(self.cx, message.duplicate_id())
             }
             Plan::Copies(_) | Plan::Direct(_) | Plan::Request(_) => self.follows_round(from),
-            Plan::Import(_) | Plan::Served(_) => false,
+            Plan::Import(_) | Plan::Unrouted(_) | Plan::Served(_) => false,
         }
     }
 
@@ -458,36 +461,16 @@ impl Broker<'_> {
         txns: &mut TxnWork,
         mut message: Publish<'_>,
     ) -> Published {
-        let planned = match from.resolve_exchange(self, to, &mut message) {
-            Ok(Addressee::Routed(routes)) if routes.is_empty() => {
-                self.abort_large(from);
-                self.cx.storage.discard(&message.payload);
-                return self.complete(from.link, txns, &message);
-            }
-            Ok(to) => {
-                let planner = Planner {
-                    broker: self,
-                    producer: from,
-                    message: &mut message,
-                };
-                planner.plan(to)
-            }
-            Err(error) => Err(error),
-        };
-        // The plan has taken the files that it needs.
-        self.abort_large(from);
-
-        let plan = match planned {
-            Ok(plan) => plan,
-            Err(error) => {
-                self.discard(txns, &message);
-                return Published::Refused(error);
-            }
-        };
+        let plan = self.plan(from, to, &mut message);
 
         let is_due =
             self.may_publish_now(from, &message) && !self.awaits_earlier(from, &plan, &message);
         match plan {
+            Plan::Served(Ok(())) => self.complete(from.link, txns, &message),
+            Plan::Served(Err(error)) => {
+                self.discard(txns, &message);
+                Published::Refused(error)
+            }
             Plan::Direct(Recipient::Found(route)) if is_due => {
                 self.publish_now(from, route, txns, message)
             }
@@ -497,6 +480,41 @@ impl Broker<'_> {
             plan => {
                 self.add_to_backlog(from, txns, plan, message);
                 Published::Pending
+            }
+        }
+    }
+
+    /// Decides where a message goes, and ends its upload.
+    #[inline]
+    fn plan(&mut self, from: &mut Producer, to: Addressee, message: &mut Publish<'_>) -> Plan {
+        let planned = self.try_plan(from, to, message);
+
+        // The plan has taken the files that it needs.
+        self.abort_large(from);
+        planned.unwrap_or_else(|error| Plan::Served(Err(error)))
+    }
+
+    #[inline]
+    fn try_plan(
+        &mut self,
+        from: &mut Producer,
+        to: Addressee,
+        message: &mut Publish<'_>,
+    ) -> Result<Plan, Error> {
+        if !self.cx.is_current() && self.must_await_routes(from, &to, message)? {
+            let upload = from.upload.take();
+            return Ok(Plan::Unrouted(Box::new(Unrouted { to, upload })));
+        }
+
+        match from.resolve_exchange(self, to, message)? {
+            Addressee::Routed(routes) if routes.is_empty() => Ok(Plan::Served(Ok(()))),
+            to => {
+                let planner = Planner {
+                    broker: self,
+                    producer: from,
+                    message,
+                };
+                planner.plan(to)
             }
         }
     }
@@ -532,6 +550,8 @@ impl Broker<'_> {
 
     /// Publishes the next message of the backlog, if it is ready.
     pub fn publish_backlog(&mut self, from: &mut Producer, txns: &mut TxnWork) -> Option<Resumed> {
+        self.route_backlog(from);
+
         let first = from.backlog.front()?;
         if !first.unsynced.is_empty() {
             return None;
@@ -547,6 +567,7 @@ impl Broker<'_> {
 
         let progress = match &mut from.backlog.front_mut()?.to {
             Plan::Import(_) => return self.continue_import(from, txns),
+            Plan::Unrouted(_) => Poll::Pending,
             Plan::Direct(to) => self
                 .poll_recipient(from.link, &from.user, to)
                 .map_ok(|route| *to = Recipient::Found(route)),
@@ -580,7 +601,7 @@ impl Broker<'_> {
             Plan::Copies(copies) => copies.publish(self, from, txns, &message),
             Plan::Direct(Recipient::Found(route)) => self.publish_now(from, route, txns, message),
             Plan::Served(_) => self.complete(from.link, txns, &message),
-            Plan::Import(_) | Plan::Direct(_) | Plan::Request(_) => {
+            Plan::Import(_) | Plan::Unrouted(_) | Plan::Direct(_) | Plan::Request(_) => {
                 unreachable!("the message is ready")
             }
         };
@@ -615,8 +636,10 @@ impl Broker<'_> {
         }
     }
 
-    /// Answers a message for which no queue answers.
+    /// Answers a message that no queue stores.
     fn complete(&mut self, link: LinkRef, txns: &TxnWork, message: &Publish<'_>) -> Published {
+        self.cx.storage.discard(&message.payload);
+
         if let Some(handle) = message.txn
             && let Some(state) = txns.txn_state(handle)
         {
@@ -637,6 +660,11 @@ impl Broker<'_> {
                 }
             }
             Plan::Import(import) => import.abort(self),
+            Plan::Unrouted(unrouted) => {
+                if let Some(upload) = unrouted.upload {
+                    upload.abort(self);
+                }
+            }
             Plan::Direct(_) | Plan::Request(_) | Plan::Served(_) => {}
         }
         self.discard(txns, message);

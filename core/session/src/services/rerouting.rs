@@ -13,6 +13,7 @@ use packhorse_engine::error::{Error, Throttle};
 use packhorse_engine::mail::{
     Answer, CloseReason, Deliver, LinkRef, Pacing, Payload, REGISTRY, Request, Subscription,
 };
+use packhorse_engine::topology::check_current;
 use packhorse_lane::wire::Wire;
 use packhorse_model::{
     Content, ContentFormat, DELAY_QUEUE, DuplicateId, HeadFlags, Identity, Outcome, QueueId,
@@ -180,8 +181,8 @@ impl Rerouter {
     }
 
     /// Publishes waiting letters until one must wait, and asks the queue for more when none is
-    /// left.
-    fn advance(&mut self, broker: &mut Broker<'_>) {
+    /// left. All letters wait while this node is not current, because it may lack their bindings.
+    pub(super) fn advance(&mut self, broker: &mut Broker<'_>) {
         let Some(SourceQueue {
             queue,
             consumer: Some(consumer),
@@ -200,7 +201,8 @@ impl Rerouter {
         }
 
         let was_paused = false;
-        while !self.copying.is_reading
+        while broker.cx.is_current()
+            && !self.copying.is_reading
             && !self.sender.has_backlog()
             && !self.sender.producer.pauses_reading(was_paused)
         {
@@ -329,6 +331,9 @@ impl Rerouter {
         letter: &mut Deliver,
         start: Bytes,
     ) -> Result<Bytes, Error> {
+        // The node may have lapsed while the start of a large letter was read.
+        check_current(broker.cx)?;
+
         let overlay = letter.overlay.as_deref();
         let producer = &mut self.sender.producer;
 

@@ -41,14 +41,14 @@ fn qualify<'a>(prefix: &str, name: &'a str, buffer: &'a mut String) -> &'a str {
 
 /// Returns the prefix of the virtual host, and the envelope, for the exchange and the key in an
 /// address.
-fn envelope_of((exchange, key): &(String, String)) -> (&str, Envelope<'_>) {
+pub(super) fn envelope_of((exchange, key): &(String, String)) -> (&str, Envelope<'_>) {
     let name = FullName::parse(exchange);
     let exchange = name.local();
     (name.host().prefix(), Envelope { exchange, key })
 }
 
 /// Returns the headers that exchanges see in a message of another protocol, as a field table.
-fn headers_of(head: &Head, start: &[u8]) -> Vec<u8> {
+pub(super) fn headers_of(head: &Head, start: &[u8]) -> Vec<u8> {
     let mut buffers = Buffers::default();
     let (_, properties) = describe(&Outgoing::fields(head, start), "", &mut buffers);
     properties.headers.unwrap_or_default().0.to_vec()
@@ -65,8 +65,7 @@ fn take_routes(routes: &mut Vec<Route>) -> Addressee {
     }
 }
 
-/// Fails if a node that cannot be asked may know a queue or a binding for a message that has no
-/// route here.
+/// Fails if the cluster may have a queue or a binding for a message that has no route here.
 fn check_unroutable(broker: &Broker<'_>) -> Result<(), Error> {
     if broker.cx.network.cluster.is_none() {
         return Ok(());
@@ -111,7 +110,7 @@ impl Addresses<'_> {
         let exchanges = self.topology.exchanges().all();
         let exchange = exchanges
             .get(name)
-            .ok_or_else(|| missing("exchange", name))?;
+            .ok_or_else(|| self.cx.not_found(missing("exchange", name).text))?;
         if exchange.internal {
             let text = format!("cannot publish to internal exchange {}", located(name));
             return Err(Error::new(ErrorKind::Unauthorized, text));
@@ -136,6 +135,12 @@ impl Addresses<'_> {
             return Err(Error::new(ErrorKind::Locked, text));
         }
         Ok(())
+    }
+
+    /// Returns whether a queue was declared to end with its last consumer.
+    pub fn is_auto_delete(&self, queue: &str) -> bool {
+        let declared = self.topology.exchanges().queues().get(queue);
+        declared.is_some_and(|queue| queue.auto_delete)
     }
 
     fn route_to(&self, queue: &str) -> Option<Route> {
@@ -262,7 +267,7 @@ impl Relay {
 }
 
 impl Producer {
-    fn relay_mut(&mut self) -> &mut Relay {
+    pub(super) fn relay_mut(&mut self) -> &mut Relay {
         self.relay.as_mut().expect("the producer is a relay")
     }
 

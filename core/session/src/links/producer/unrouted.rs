@@ -1,0 +1,154 @@
+//! Messages for exchanges on a cluster node that is not current.
+//!
+//! Such a node may lack bindings that the cluster has acknowledged, so it must not confirm a message
+//! that it has routed. During a short lapse, such as an election, the message waits. After that it
+//! is refused. If its sender would not learn of a refusal, it follows the known bindings instead.
+
+use super::routed::{envelope_of, headers_of};
+use super::upload::Upload;
+use super::{Backlogged, Plan, Producer, Publish};
+use crate::links::Broker;
+use crate::links::relay::Addressee;
+use packhorse_content::amqp091::{Envelope, queue_of, routing_keys};
+use packhorse_content::table::Table;
+use packhorse_engine::error::{Error, ErrorKind};
+use packhorse_engine::mail::{Body, LinksMail, ProducerSignal, Receipt};
+use packhorse_engine::storage::Due;
+use packhorse_model::{Host, Temporary};
+
+/// A backlogged message that waits for its node to be current.
+#[derive(Debug)]
+pub(super) struct Unrouted {
+    pub(super) to: Addressee,
+    /// The fields and the spare files of a large message.
+    pub(super) upload: Option<Box<Upload>>,
+}
+
+impl Broker<'_> {
+    /// Fails if the cluster may have routes for a message that this node does not know. `prefix` is
+    /// that of the message's virtual host.
+    #[inline]
+    pub fn check_routes(
+        &self,
+        prefix: &str,
+        to: Envelope<'_>,
+        headers: Table<'_>,
+    ) -> Result<(), Error> {
+        if self.cx.is_current() || self.names_known_queues(prefix, to, headers) {
+            return Ok(());
+        }
+        Err(stale_routes(to.exchange))
+    }
+
+    /// Returns whether a message goes through the default exchange, and only to known queues.
+    #[cold]
+    fn names_known_queues(&self, prefix: &str, to: Envelope<'_>, headers: Table<'_>) -> bool {
+        if !to.exchange.is_empty() {
+            return false;
+        }
+        if Temporary::parse(queue_of(to.key)).is_some() {
+            return true;
+        }
+
+        let directory = self.topology.directory();
+        let mut keys = routing_keys(headers).chain([to.key]);
+        keys.all(|key| directory.by_name(&Host::of(prefix).qualify(key)).is_some())
+    }
+
+    /// Settles `receipt` when [`Broker::check_routes`] is worth repeating. Returns false, and no
+    /// answer follows, if this node has not been current for too long.
+    pub fn await_routes(&mut self, receipt: Receipt) -> bool {
+        let may_wait = self.cx.may_await_currency();
+        if may_wait {
+            self.cx.when_current(Due::Settled(receipt));
+        }
+        may_wait
+    }
+
+    /// Returns whether a message must wait before it is routed. Fails if it can neither wait nor be
+    /// routed.
+    #[cold]
+    pub(super) fn must_await_routes(
+        &self,
+        from: &Producer,
+        to: &Addressee,
+        message: &Publish<'_>,
+    ) -> Result<bool, Error> {
+        let Addressee::Exchange(address) = to else {
+            return Ok(false);
+        };
+        let (prefix, envelope) = envelope_of(address);
+        let headers = headers_of(&message.head, from.fields_of(message));
+        let Err(error) = self.check_routes(prefix, envelope, Table(&headers)) else {
+            return Ok(false);
+        };
+
+        if !from.closed && self.cx.may_await_currency() {
+            return Ok(true);
+        }
+        let is_answered = message.confirm.is_some() || message.txn.is_some();
+        if is_answered { Err(error) } else { Ok(false) }
+    }
+
+    /// Plans the first message of the backlog again if it is unrouted. If it must go on waiting,
+    /// orders a signal for the next attempt.
+    pub(super) fn route_backlog(&mut self, from: &mut Producer) {
+        let is_unrouted = |first: &mut Backlogged| matches!(first.to, Plan::Unrouted(_));
+        let Some(Backlogged {
+            mut message,
+            to: Plan::Unrouted(unrouted),
+            mut unsynced,
+        }) = from.backlog.pop_front_if(is_unrouted)
+        else {
+            return;
+        };
+        let had_file = message.payload.file().is_some();
+        from.backlog_bytes -= message.payload.bytes_in_memory();
+
+        // A later message may be arriving. Set its state aside, because planning uses those fields.
+        let arriving_upload = std::mem::replace(&mut from.upload, unrouted.upload);
+        let arriving_addressee = from.relay_mut().next.take();
+        let to = self.plan(from, unrouted.to, &mut message);
+        from.upload = arriving_upload;
+        from.relay_mut().next = arriving_addressee;
+
+        if !had_file {
+            unsynced.extend(message.payload.file());
+        }
+        match &to {
+            Plan::Copies(copies) => unsynced.extend(&copies.files),
+            Plan::Unrouted(_) => self.retry_when_current(from),
+            _ => {}
+        }
+
+        from.backlog_bytes += message.payload.bytes_in_memory();
+        from.backlog.push_front(Backlogged {
+            message,
+            to,
+            unsynced,
+        });
+    }
+
+    fn retry_when_current(&mut self, from: &mut Producer) {
+        if from.awaits_retry {
+            return;
+        }
+        from.awaits_retry = true;
+
+        let retry = LinksMail::Backlog {
+            link: from.link,
+            signal: ProducerSignal::Backlogged,
+        };
+        self.cx
+            .when_current(Due::mail(from.link.shard, Body::Links(retry)));
+    }
+}
+
+#[cold]
+fn stale_routes(exchange: &str) -> Error {
+    let text = format!(
+        "this node is not current with its cluster, so it may not know all routes of exchange {exchange:?}; try again \
+         later, or use another node"
+    );
+    Error::new(ErrorKind::NotJoined, text)
+}
