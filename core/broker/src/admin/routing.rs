@@ -2,25 +2,45 @@
 
 use super::{Executor, Step, conflict, invalid, missing};
 use packhorse_access::Role;
-use packhorse_catalog::{ExchangeBinding, Kind};
+use packhorse_catalog::{Command, Condition, Disposal, ExchangeBinding, Key, Kind, Mode};
 use packhorse_content::table::Table;
 use packhorse_engine::command::{
-    BindingDefinition, ExchangeDefinition, ForwardingRule, QueueDeclaration, Refusal, RefusalKind,
-    Reply, RoutingCommand, RoutingReply, TopicReply, VirtualHost,
+    self, BindingDefinition, ExchangeDefinition, ForwardingRule, QueueDeclaration, Refusal,
+    RefusalKind, Reply, RoutingCommand, RoutingReply, TopicCommand, TopicReply, VirtualHost,
 };
 use packhorse_engine::context::Context;
 use packhorse_engine::error::{Error, ErrorKind};
 use packhorse_engine::mail::{
-    AgentMail, CommandStep, ExchangeChange, HostLimits, Principal, QueueAction,
+    AgentMail, Body, CommandStep, ExchangeChange, HostLimits, Principal, QueueAction, REGISTRY,
 };
-use packhorse_engine::topology::{ExchangeEditor, Rule, Search, Topology, shapes};
+use packhorse_engine::storage::Due;
+use packhorse_engine::topology::{
+    ExchangeEditor, Outcomes, RouteChange, Rule, Search, Topology, check_current, define_host,
+    shapes,
+};
 use packhorse_model::{Host, QueueName, SortedSet, host_prefix, sort_by};
 use std::sync::Arc;
 
 const MAX_HOSTS: usize = 10_000;
 
+/// A checked change, and the reply for its success.
+type Prepared = Result<(RouteChange, RoutingReply), Refusal>;
+
 fn wrap(reply: RoutingReply) -> Reply {
     Reply::Topics(TopicReply::Routing(reply))
+}
+
+fn reply_mail(id: u64, reply: Reply) -> Due {
+    Due::mail(REGISTRY, CommandStep::Reply(reply).of(id))
+}
+
+/// Returns the mail that runs a command again.
+fn retry_mail(id: u64, user: &Principal, routing: RoutingCommand) -> Body {
+    let command = command::Command::As {
+        user: user.clone(),
+        command: Box::new(command::Command::Topics(TopicCommand::Routing(routing))),
+    };
+    CommandStep::Run(command).of(id)
 }
 
 fn invalid_exchange(why: String) -> Refusal {
@@ -96,12 +116,40 @@ impl Executor<'_> {
             return Ok(Some(wrap(reply)));
         }
 
+        let retry = retry_mail(id, user, command.clone());
+        if self.cx.may_await_currency() {
+            self.cx.when_current(Due::mail(REGISTRY, retry));
+            return Ok(None);
+        }
+        if let RoutingCommand::Bind(binding) = &command
+            && self.topology.is_reconciling(self.cx, &binding.destination)
+        {
+            self.cx.when_replicated(Due::mail(REGISTRY, retry));
+            return Ok(None);
+        }
+
         let editor = ExchangeEditor {
             cx: self.cx,
             topology: self.topology,
         };
-        let reply = change(editor, user, command)?;
-        self.continue_when_defined(CommandStep::Reply(wrap(reply)).of(id))
+        match prepare(editor, user, command) {
+            Ok((change, reply)) => {
+                let outcomes = Outcomes {
+                    done: reply_mail(id, wrap(reply)),
+                    retry,
+                    fail: move |error: Error| reply_mail(id, Reply::Refused(error.into())),
+                };
+                change.submit(self.cx, self.topology, outcomes);
+            }
+            Err(refusal) if self.cx.mode() == Mode::Single => return Err(refusal),
+            // The refusal may rest on an outdated catalog, or on a change that other nodes lack.
+            Err(refusal) => {
+                check_current(self.cx)?;
+                self.cx
+                    .when_replicated(reply_mail(id, Reply::Refused(refusal)));
+            }
+        }
+        Ok(None)
     }
 }
 
@@ -181,17 +229,13 @@ fn query(topology: &Topology, command: &RoutingCommand) -> Result<Option<Routing
     }))
 }
 
-fn change(
-    mut editor: ExchangeEditor<'_>,
-    user: &Principal,
-    command: RoutingCommand,
-) -> Result<RoutingReply, Refusal> {
+fn prepare(mut editor: ExchangeEditor<'_>, user: &Principal, command: RoutingCommand) -> Prepared {
     let ExchangeEditor { cx, topology } = &mut editor;
     let (change, reply) = match command {
         RoutingCommand::RulePut(definition) => return put_rule(cx, topology, &definition),
         RoutingCommand::RuleDelete(name) => return delete_rule(cx, topology, &name),
-        RoutingCommand::HostPut(host) => return put_host(editor, host),
-        RoutingCommand::HostDelete(name) => return delete_host(editor, &name),
+        RoutingCommand::HostPut(host) => return put_host(cx, topology, host),
+        RoutingCommand::HostDelete(name) => return delete_host(cx, topology, &name),
         RoutingCommand::ExchangePut(definition) => {
             let exchange = definition.stored().map_err(invalid_exchange)?;
             let name = definition.name;
@@ -227,14 +271,14 @@ fn change(
         other => unreachable!("not a change of routes: {other:?}"),
     };
 
-    editor
-        .change(user, change)
+    let change = editor
+        .prepare(user, &change)
         .map_err(|error| match error.kind {
             ErrorKind::NotFound => missing("destination-not-found", error.text),
-            ErrorKind::DiskFull => error.into(),
+            ErrorKind::DiskFull | ErrorKind::NotJoined => error.into(),
             _ => invalid_exchange(error.text),
         })?;
-    Ok(reply)
+    Ok((change, reply))
 }
 
 /// Returns the stored binding that the broker reports as `binding`.
@@ -260,11 +304,7 @@ fn find_binding(
     Ok(ExchangeBinding::clone(stored))
 }
 
-fn put_rule(
-    cx: &mut Context,
-    topology: &mut Topology,
-    definition: &ForwardingRule,
-) -> Result<RoutingReply, Refusal> {
+fn put_rule(cx: &Context, topology: &Topology, definition: &ForwardingRule) -> Prepared {
     let name = &definition.name;
     let rule = Rule::new(definition).map_err(|why| invalid("invalid-rule", why))?;
     let rules = topology.forwarding();
@@ -273,32 +313,50 @@ fn put_rule(
         .map_err(|why| conflict("rule-conflict", why))?;
     let is_new = rules.get(name).is_none();
 
-    topology.define_route(cx, Kind::Forward, name, Some(rule.encode()));
-    cx.outbox.info(format!("forwarding rule {name:?} defined"));
-    Ok(RoutingReply::Rule(rule.definition(name), is_new))
+    let reply = RoutingReply::Rule(rule.definition(name), is_new);
+    let value = rule.encode();
+    if cx
+        .catalog
+        .value(Kind::Forward, name)
+        .is_some_and(|old| *old == value)
+    {
+        return Ok((RouteChange::Unchanged(Key::new(Kind::Forward, name)), reply));
+    }
+
+    let mut command = Command::new().require(cx.catalog.unchanged(Kind::Forward, name));
+    if cx.mode() != Mode::Single {
+        // A rule that another node adds meanwhile could close a loop with this one.
+        let count = cx.catalog.list(Kind::Forward, "").count();
+        command = command.require(Condition::FewerThan {
+            kind: Kind::Forward,
+            prefix: String::new(),
+            limit: count as u32 + 1,
+        });
+    }
+    Ok((
+        RouteChange::Command(command.put(Kind::Forward, name, value)),
+        reply,
+    ))
 }
 
-fn delete_rule(
-    cx: &mut Context,
-    topology: &mut Topology,
-    name: &str,
-) -> Result<RoutingReply, Refusal> {
+fn delete_rule(cx: &Context, topology: &Topology, name: &str) -> Prepared {
     let Some(rule) = topology.forwarding().get(name) else {
         let detail = format!("there is no forwarding rule {name:?}");
         return Err(missing("rule-not-found", detail));
     };
     let definition = rule.definition(name);
 
-    topology.define_route(cx, Kind::Forward, name, None);
-    cx.outbox.info(format!("forwarding rule {name:?} deleted"));
+    let command = Command::new()
+        .require(cx.catalog.unchanged(Kind::Forward, name))
+        .delete(Kind::Forward, name, Disposal::Discard);
     let is_new = false;
-    Ok(RoutingReply::Rule(definition, is_new))
+    Ok((
+        RouteChange::Command(command),
+        RoutingReply::Rule(definition, is_new),
+    ))
 }
 
-fn put_host(
-    ExchangeEditor { cx, topology }: ExchangeEditor<'_>,
-    host: VirtualHost,
-) -> Result<RoutingReply, Refusal> {
+fn put_host(cx: &mut Context, topology: &Topology, host: VirtualHost) -> Prepared {
     let defaults_to_quorum = host
         .defaults_to_quorum()
         .map_err(|why| invalid("invalid-argument", why))?;
@@ -318,11 +376,14 @@ fn put_host(
         connections: host.max_connections,
         queues: host.max_queues,
     };
-    topology.define_host(cx, &host.name, limits, defaults_to_quorum);
-    Ok(RoutingReply::Host(host, is_new))
+    let command = define_host(cx, &host.name, limits, defaults_to_quorum);
+    Ok((
+        RouteChange::Command(command),
+        RoutingReply::Host(host, is_new),
+    ))
 }
 
-fn delete_host(mut editor: ExchangeEditor<'_>, name: &str) -> Result<RoutingReply, Refusal> {
+fn delete_host(cx: &Context, topology: &Topology, name: &str) -> Prepared {
     let prefix = host_prefix(name);
     let absent = || {
         missing(
@@ -330,16 +391,19 @@ fn delete_host(mut editor: ExchangeEditor<'_>, name: &str) -> Result<RoutingRepl
             format!("there is no virtual host {name:?}"),
         )
     };
-    let limits = *editor
-        .topology
+    let limits = *topology
         .hosts()
         .by_prefix()
         .get(&prefix)
         .ok_or_else(absent)?;
 
-    // An unreachable node would bring the host's queues back, and a later host of the same name
-    // would get their messages.
-    if let Some(node) = editor.cx.unreachable_node() {
+    // An unreachable node may still confirm messages in the host. It keeps them when it returns,
+    // and a later host of the same name would get them.
+    let lapsed = cx.members.others.values().find(|member| member.has_lapsed);
+    if let Some(node) = cx
+        .unreachable_node()
+        .or(lapsed.map(|member| member.name.as_str()))
+    {
         let detail = format!(
             "cannot delete virtual host {name:?}: node {node:?} is unreachable and may hold its messages; try again when \
              the node is back, or remove it with `cluster abandon-peer`"
@@ -351,7 +415,7 @@ fn delete_host(mut editor: ExchangeEditor<'_>, name: &str) -> Result<RoutingRepl
         });
     }
 
-    let count = editor.topology.count_in_host(&prefix);
+    let count = topology.count_in_host(&prefix);
     if prefix.is_empty() {
         return Err(conflict(
             "vhost-in-use",
@@ -365,8 +429,21 @@ fn delete_host(mut editor: ExchangeEditor<'_>, name: &str) -> Result<RoutingRepl
         ));
     }
 
-    let host = VirtualHost::of(editor.topology, &prefix, limits);
-    editor.remove_host(&prefix);
+    let host = VirtualHost::of(topology, &prefix, limits);
+    let mut command = Command::new()
+        .require(cx.catalog.unchanged(Kind::VirtualHost, name))
+        .delete(Kind::VirtualHost, name, Disposal::DeadLetter);
+    if cx.mode() != Mode::Single {
+        command = command.require(Condition::FewerThan {
+            kind: Kind::Queue,
+            prefix,
+            limit: 1,
+        });
+    }
+
     let is_new = false;
-    Ok(RoutingReply::Host(host, is_new))
+    Ok((
+        RouteChange::Command(command),
+        RoutingReply::Host(host, is_new),
+    ))
 }

@@ -7,9 +7,9 @@
 
 use super::{Search, Topology};
 use crate::context::Context;
-use crate::mail::{Principal, REGISTRY};
+use crate::mail::{AgentMail, Principal, REGISTRY};
 use packhorse_access::{Access, Right, Role};
-use packhorse_catalog::{DeclaredQueue, Kind};
+use packhorse_catalog::{Command, Decision, DeclaredQueue, Kind, Mode};
 use packhorse_lane::wire::Wire;
 use packhorse_lane::{wire_enum, wire_struct};
 use packhorse_model::{FullName, Host, Pattern, QueueId, QueueType};
@@ -297,72 +297,88 @@ impl Topology {
         is_reached
     }
 
-    /// Registry only: stores the declaration of a new queue. `user` must have the rights for its
-    /// dead-letter route.
-    pub fn define_declared_queue(
-        &mut self,
-        cx: &mut Context,
-        user: &Principal,
-        name: &str,
-        new: &DeclaredQueue,
-    ) {
-        let declared = DeclaredQueue {
-            creator: user.for_other_node(),
-            ..new.clone()
-        };
-        let declarers = Vec::from_iter(Declarer::new(&cx.access, user, name, new));
-        let record = Some((declared, declarers).encode());
-        self.define_route(cx, Kind::DeclaredQueue, name, record);
-    }
-
-    /// Registry only: adds `user` to the declarers whose permissions authorize a queue's
-    /// dead-letter route. The caller must have checked the user's rights for that route.
-    pub fn add_declarer(&mut self, cx: &mut Context, user: &Principal, name: &str) {
-        let Some(declared) = self.exchanges.queues().get(name) else {
-            return;
-        };
-        let Some(new) = Declarer::new(&cx.access, user, name, declared) else {
-            return;
-        };
-        let known = &self.exchanges.declarers()[name];
-        // A route without declarers is allowed without any check, and stays so.
-        if known.all.is_empty() || known.all.contains(&new) {
-            return;
-        }
-
-        let mut declarers = known.clone();
-        declarers.all.retain(|old| old.user.login != new.user.login);
-        if declarers.all.len() >= MAX_DECLARERS {
-            declarers.all.remove(0);
-        }
-        declarers.all.push(new);
-
-        let record = (declared.clone(), declarers).encode();
-        self.define_route(cx, Kind::DeclaredQueue, name, Some(record));
-    }
-
     /// Updates the stored copy of each declarer's rights, which applies once that user is removed.
     /// Does nothing on shards other than the registry.
     pub fn record_rights_of_declarers(&mut self, cx: &mut Context) {
-        // A node that has not caught up would overwrite newer declarations.
-        let is_behind = cx.network.cluster.is_some() && !cx.members.is_complete;
-        if cx.shard() != REGISTRY || is_behind {
+        // A node that is not current may have outdated users.
+        if cx.shard() != REGISTRY || !cx.is_current() {
             return;
         }
 
-        let mut changed = Vec::new();
-        for (name, stored) in self.exchanges.declarers().iter() {
-            let declared = &self.exchanges.queues()[name];
-            let present = stored.with_rights(&cx.access, name, declared);
-            if present != *stored {
-                changed.push((name.clone(), (declared.clone(), present).encode()));
+        let mut command = Command::new();
+        for name in self.exchanges.declarers().keys() {
+            if let Some(record) = cx.catalog.state().get(Kind::DeclaredQueue, name)
+                && let Some(present) = with_present_rights(&cx.access, name, &record.value)
+            {
+                command = command
+                    .if_value(Kind::DeclaredQueue, name, record.value.clone())
+                    .put(Kind::DeclaredQueue, name, present);
             }
         }
 
-        for (name, record) in changed {
-            self.define_route(cx, Kind::DeclaredQueue, &name, Some(record));
+        if command.operations.is_empty() {
+            return;
         }
+        if cx.mode() == Mode::Single {
+            return self.change_routes(cx, &command);
+        }
+        cx.register_then(command, |cx, decision| {
+            if let Decision::Rejected(_) = decision {
+                cx.outbox.post(AgentMail::RecordRights.into());
+            }
+        });
     }
+}
+
+/// Returns the catalog's value for the declaration of a new queue. `user` must have the rights for
+/// its dead-letter route.
+pub fn new_declaration(
+    access: &Access,
+    user: &Principal,
+    name: &str,
+    new: &DeclaredQueue,
+) -> Vec<u8> {
+    let declared = DeclaredQueue {
+        creator: user.for_other_node(),
+        ..new.clone()
+    };
+    let declarers = Vec::from_iter(Declarer::new(access, user, name, new));
+    (declared, declarers).encode()
+}
+
+/// Returns the value of a queue's declaration with `user` among its declarers, unless that changes
+/// nothing. The caller must have checked the user's rights for the dead-letter route.
+pub fn with_declarer(
+    access: &Access,
+    user: &Principal,
+    name: &str,
+    mut value: &[u8],
+) -> Option<Vec<u8>> {
+    let declared = DeclaredQueue::get(&mut value).ok()?;
+    let new = Declarer::new(access, user, name, &declared)?;
+    let mut declarers = read_declarers(&declared, value);
+    // A route without declarers is allowed without any check, and stays so.
+    if declarers.all.is_empty() || declarers.all.contains(&new) {
+        return None;
+    }
+
+    declarers.all.retain(|old| old.user.login != new.user.login);
+    if declarers.all.len() >= MAX_DECLARERS {
+        declarers.all.remove(0);
+    }
+    declarers.all.push(new);
+    Some((declared, declarers).encode())
+}
+
+/// Returns the value of a queue's declaration with its declarers' present rights, if they differ.
+fn with_present_rights(access: &Access, name: &str, mut value: &[u8]) -> Option<Vec<u8>> {
+    let declared = DeclaredQueue::get(&mut value).ok()?;
+    let stored = read_declarers(&declared, value);
+    let present = stored.with_rights(access, name, &declared);
+    if present == stored {
+        return None;
+    }
+    Some((declared, present).encode())
 }
 
 #[cfg(test)]

@@ -1,19 +1,21 @@
-//! Checks and records changes of exchanges and bindings, on the registry.
+//! Checks requests about exchanges and bindings, and turns them into commands, on the registry.
 //!
 //! Some error texts here begin with RabbitMQ's exact words, because client libraries and
 //! applications match on them.
 
-use super::{Rule, Topology};
+use super::Topology;
+use super::route_changes::{RouteChange, check_current, if_same_generation};
+use super::virtual_hosts::{command_in_host, prerequisites_in_host};
 use crate::context::Context;
 use crate::error::{Error, ErrorKind};
 use crate::mail::{ExchangeChange, Principal};
 use packhorse_access::Right;
-use packhorse_catalog::{Exchange, ExchangeBinding, ExchangeKind, Kind};
+use packhorse_catalog::{
+    Command, Condition, Disposal, Exchange, ExchangeBinding, ExchangeKind, Key, Kind, Mode,
+};
 use packhorse_content::table::Table;
 use packhorse_lane::wire::Wire;
-use packhorse_model::{
-    Address, DuplicateId, FullName, Host, QueueKind, QueueName, is_system_queue,
-};
+use packhorse_model::{DuplicateId, FullName, Host, QueueKind, QueueName, is_system_queue};
 use std::sync::Arc;
 
 const MAX_EXCHANGES: usize = 100_000;
@@ -146,29 +148,33 @@ fn record_name(binding: &ExchangeBinding) -> String {
 }
 
 impl ExchangeEditor<'_> {
-    /// Carries out a request, if the user is permitted to make it.
-    pub fn change(&mut self, user: &Principal, change: ExchangeChange) -> Result<(), Error> {
+    /// Checks a request and the user's rights for it. Returns what is left to do.
+    pub fn prepare(
+        &mut self,
+        user: &Principal,
+        change: &ExchangeChange,
+    ) -> Result<RouteChange, Error> {
         match change {
             ExchangeChange::Inspect(name) => {
-                check_not_default(&name)?;
-                self.authorize_any(user, &name)?;
-                self.find(&name).map(drop)
+                check_not_default(name)?;
+                self.authorize_any(user, name)?;
+                self.find(name)?;
+                Ok(RouteChange::Unchanged(Key::new(Kind::Exchange, name)))
             }
-            ExchangeChange::Declare(name, exchange) => self.declare(user, &name, exchange),
-            ExchangeChange::Delete { name, if_unused } => self.delete(user, &name, if_unused),
+            ExchangeChange::Declare(name, exchange) => self.declare(user, name, exchange),
+            ExchangeChange::Delete { name, if_unused } => self.delete(user, name, *if_unused),
             ExchangeChange::Bind(binding) => {
-                self.authorize_binding(user, &binding)?;
-                self.bind(&binding)
+                self.authorize_binding(user, binding)?;
+                self.bind(binding)
             }
             ExchangeChange::Unbind(binding) => {
-                self.authorize_binding(user, &binding)?;
-                self.unbind(vec![binding.into()]);
-                Ok(())
+                self.authorize_binding(user, binding)?;
+                self.unbind(binding)
             }
         }
     }
 
-    fn delete(&mut self, user: &Principal, name: &str, if_unused: bool) -> Result<(), Error> {
+    fn delete(&self, user: &Principal, name: &str, if_unused: bool) -> Result<RouteChange, Error> {
         check_not_reserved(name)?;
 
         // A user without the right to delete may still delete an exchange that this user has
@@ -188,9 +194,11 @@ impl ExchangeEditor<'_> {
             return Err(Error::new(ErrorKind::Invalid, text));
         }
 
-        let bindings = self.remove(name);
-        self.unbind(bindings);
-        Ok(())
+        let mut command = Command::new();
+        if if_unused {
+            command = command.require(Condition::NoBindings(name.into()));
+        }
+        self.erase(command, Kind::Exchange, name)
     }
 
     fn has_bindings(&self, source: &str) -> bool {
@@ -216,13 +224,14 @@ impl ExchangeEditor<'_> {
             .exchanges
             .all()
             .get(name)
-            .ok_or_else(|| missing("exchange", name))
+            .ok_or_else(|| self.cx.not_found(missing("exchange", name).text))
     }
 
-    fn declare(&mut self, user: &Principal, name: &str, new: Exchange) -> Result<(), Error> {
+    fn declare(&self, user: &Principal, name: &str, new: &Exchange) -> Result<RouteChange, Error> {
         self.authorize_any(user, name)?;
         if let Ok(old) = self.find(name) {
-            return check_redeclaration(name, &new, old);
+            check_redeclaration(name, new, old)?;
+            return Ok(RouteChange::Unchanged(Key::new(Kind::Exchange, name)));
         }
 
         check_not_reserved(name)?;
@@ -247,18 +256,22 @@ impl ExchangeEditor<'_> {
             ));
         }
 
+        self.check_space()?;
+
         let exchange = Exchange {
             creator: user.user().map(Arc::to_string),
-            ..new
+            ..new.clone()
         };
-        self.create(Kind::Exchange, name, exchange.encode())
+        let command = command_in_host(self.cx, name)
+            .if_absent(Kind::Exchange, name)
+            .put(Kind::Exchange, name, exchange.encode());
+        Ok(RouteChange::Command(command))
     }
 
-    fn create(&mut self, kind: Kind, name: &str, value: Vec<u8>) -> Result<(), Error> {
+    fn check_space(&self) -> Result<(), Error> {
         if self.cx.storage.pressure().low_space {
             return Err(Error::disk_full());
         }
-        self.topology.define_route(self.cx, kind, name, Some(value));
         Ok(())
     }
 
@@ -272,32 +285,80 @@ impl ExchangeEditor<'_> {
         Ok(self.cx.access.authorize_route(user, &binding.destination)?)
     }
 
-    fn bind(&mut self, binding: &ExchangeBinding) -> Result<(), Error> {
+    fn bind(&mut self, binding: &ExchangeBinding) -> Result<RouteChange, Error> {
         let kind = self.find(&binding.source)?.kind;
-        let to = &binding.destination;
-        let name = record_name(binding);
-        let queue = self
-            .topology
-            .directory
-            .by_name(to)
-            .filter(|queue| queue.id.kind() == QueueKind::Queue && !queue.id.is_transient());
-        if binding.to_exchange {
-            self.find(to)?;
-        } else if queue.is_none() || is_system_queue(to) {
-            return Err(missing("queue", to));
-        }
-
+        let command = self.require_destination(binding)?;
         if kind == ExchangeKind::Headers {
             check_match_mode(binding)?;
         }
 
-        let exists = self.cx.catalog.value(Kind::Binding, &name).is_some();
-        if exists {
-            return Ok(());
+        let name = record_name(binding);
+        if self.cx.catalog.is_own(Kind::Binding, &name) {
+            return Ok(RouteChange::Own);
+        }
+        if self.cx.catalog.get(Kind::Binding, &name).is_some() {
+            return Ok(RouteChange::Unchanged(Key::new(Kind::Binding, &name)));
         }
 
         self.check_binding_size(binding)?;
-        self.create(Kind::Binding, &name, binding.encode())
+        self.check_space()?;
+        if !binding.to_exchange && self.cx.catalog.is_own(Kind::Queue, &binding.destination) {
+            return self.bind_own_queue(&name, binding);
+        }
+
+        let command = if_same_generation(command, self.cx, Kind::Exchange, &binding.source)
+            .put_if_absent(Kind::Binding, &name, binding.encode());
+        Ok(RouteChange::Command(command))
+    }
+
+    /// Begins a command that is rejected if a binding's destination is deleted first.
+    fn require_destination(&self, binding: &ExchangeBinding) -> Result<Command, Error> {
+        let to = &binding.destination;
+        let command = command_in_host(self.cx, to);
+        if binding.to_exchange {
+            self.find(to)?;
+            return Ok(if_same_generation(command, self.cx, Kind::Exchange, to));
+        }
+
+        let absent = || self.cx.not_found(missing("queue", to).text);
+        let id = self.topology.directory.by_name(to).ok_or_else(absent)?.id;
+        if id.kind() != QueueKind::Queue || id.is_transient() || is_system_queue(to) {
+            return Err(absent());
+        }
+        if self.cx.mode() == Mode::Single || self.cx.catalog.get(Kind::Queue, to).is_some() {
+            return Ok(if_same_generation(command, self.cx, Kind::Queue, to));
+        }
+
+        // The queue is provisional. Meanwhile another node may give its name to an exclusive queue.
+        let (_, _, value) = self.topology.registration(self.cx, id).ok_or_else(absent)?;
+        Ok(command
+            .require(self.cx.catalog.unchanged(Kind::DeclaredQueue, to))
+            .put_if_absent(Kind::Queue, to, value))
+    }
+
+    /// Binds a server-named exclusive queue of this node, which needs no log.
+    fn bind_own_queue(
+        &mut self,
+        name: &str,
+        binding: &ExchangeBinding,
+    ) -> Result<RouteChange, Error> {
+        let source = &binding.source;
+        let command = prerequisites_in_host(source).if_exists(Kind::Queue, &binding.destination);
+        let prerequisites = match self.cx.catalog.value(Kind::Exchange, source).cloned() {
+            // If this node's claims expire, the exchange ends with the binding. Both must return.
+            Some(value) if self.find(source)?.auto_delete => {
+                command.put_if_absent(Kind::Exchange, source, value)
+            }
+            Some(_) => command.if_exists(Kind::Exchange, source),
+            // A predefined exchange has no record.
+            None => command,
+        };
+
+        let value = binding.encode().into();
+        self.cx
+            .catalog
+            .put_own(Kind::Binding, name, value, prerequisites);
+        Ok(RouteChange::Own)
     }
 
     /// Fails if a new binding is too large, by itself or together with all others.
@@ -319,97 +380,52 @@ impl ExchangeEditor<'_> {
         Ok(())
     }
 
-    /// Deletes a record. Returns whether it existed.
-    fn erase(&mut self, kind: Kind, name: &str) -> bool {
-        let exists = self.cx.catalog.value(kind, name).is_some();
-        if exists {
-            self.topology.define_route(self.cx, kind, name, None);
-        }
-        exists
-    }
-
-    /// Removes an exchange. Returns the bindings from and to it, which the caller must remove.
-    fn remove(&mut self, name: &str) -> Vec<Arc<ExchangeBinding>> {
-        self.erase(Kind::Exchange, name);
-
-        let exchanges = &self.topology.exchanges;
-        let is_exchange = true;
-        let outgoing = exchanges.bindings_from(name);
-        let incoming = exchanges.bindings_to(name, is_exchange);
-        outgoing.chain(incoming).cloned().collect()
-    }
-
-    /// Removes bindings, and the auto-delete exchanges that they leave unused.
-    fn unbind(&mut self, mut bindings: Vec<Arc<ExchangeBinding>>) {
-        while let Some(binding) = bindings.pop() {
-            let existed = self.erase(Kind::Binding, &record_name(&binding));
-            if !existed {
-                continue;
-            }
-
-            let is_auto_delete = self
-                .find(&binding.source)
-                .is_ok_and(|source| source.auto_delete);
-            if is_auto_delete && !self.has_bindings(&binding.source) {
-                bindings.extend(self.remove(&binding.source));
-            }
-        }
-    }
-
-    /// Removes a virtual host that has no queues. Also removes its exchanges, and its addresses
-    /// from the forwarding rules.
-    pub fn remove_host(&mut self, prefix: &str) {
-        let names = self
-            .topology
-            .exchanges
-            .all()
-            .range(Arc::<str>::from(prefix)..)
-            .map(|(name, _)| name.clone());
-        for name in Vec::from_iter(names.take_while(|name| FullName::parse(name).is_in(prefix))) {
-            let bindings = self.remove(&name);
-            self.unbind(bindings);
-        }
-
-        self.remove_forwarding(prefix);
-        self.erase(Kind::VirtualHost, &Host::of(prefix).name());
-    }
-
-    /// Removes the rules whose source is in a virtual host, and that host's addresses from the
-    /// other rules.
-    fn remove_forwarding(&mut self, prefix: &str) {
-        let is_in_host = |text: &str| {
-            Address::parse(text)
-                .is_ok_and(|address| FullName::parse(address.name().as_str()).is_in(prefix))
+    /// Completes a command with the deletion of a record's present generation.
+    fn erase(&self, command: Command, kind: Kind, name: &str) -> Result<RouteChange, Error> {
+        check_current(self.cx)?;
+        let Some(record) = self.cx.catalog.get(kind, name) else {
+            return Ok(RouteChange::Unchanged(Key::new(kind, name)));
         };
 
-        for mut rule in Vec::from_iter(self.topology.forwarding().definitions()) {
-            let targets = rule.to.len();
-            rule.to.retain(|to| !is_in_host(to));
+        let command = command.if_generation(kind, name, record.generation).delete(
+            kind,
+            name,
+            Disposal::Discard,
+        );
+        Ok(RouteChange::Command(command))
+    }
 
-            if is_in_host(&rule.from) || rule.to.is_empty() {
-                self.erase(Kind::Forward, &rule.name);
-                self.cx.outbox.info(format!(
-                    "forwarding rule {:?} deleted with its virtual host",
-                    rule.name
-                ));
-            } else if rule.to.len() < targets {
-                let rest = Rule::new(&rule).expect("a rule stays valid with fewer targets");
-                self.topology
-                    .define_route(self.cx, Kind::Forward, &rule.name, Some(rest.encode()));
-            }
+    fn unbind(&mut self, binding: &ExchangeBinding) -> Result<RouteChange, Error> {
+        let name = record_name(binding);
+        if self.cx.catalog.is_own(Kind::Binding, &name) {
+            self.cx.catalog.remove_own(Kind::Binding, &name);
+            return Ok(RouteChange::Own);
         }
+        self.erase(Command::new(), Kind::Binding, &name)
     }
 
-    /// Removes the declaration and the bindings of a queue that is gone.
-    pub fn forget_queue(&mut self, name: &str) {
-        self.erase(Kind::DeclaredQueue, name);
-        self.unbind_queue(name);
-    }
-
-    /// Removes all bindings to a queue.
-    pub fn unbind_queue(&mut self, name: &str) {
+    /// Returns the names of the records of the bindings to a queue.
+    fn bindings_of(&self, queue: &str) -> Vec<String> {
         let is_exchange = false;
-        let bindings = self.topology.exchanges.bindings_to(name, is_exchange);
-        self.unbind(bindings.cloned().collect());
+        let bindings = self.topology.exchanges.bindings_to(queue, is_exchange);
+        bindings.map(|binding| record_name(binding)).collect()
+    }
+
+    /// Removes all bindings to a queue of a single broker.
+    pub fn unbind_queue(&mut self, name: &str) {
+        let mut command = Command::new();
+        for binding in self.bindings_of(name) {
+            command = command.delete(Kind::Binding, &binding, Disposal::Discard);
+        }
+        self.topology.change_routes(self.cx, &command);
+    }
+
+    /// Deletes a server-named exclusive queue of this node, with its bindings.
+    pub fn delete_own_queue(&mut self, name: &str) {
+        self.cx.catalog.remove_own(Kind::Queue, name);
+        self.cx.catalog.remove_own(Kind::DeclaredQueue, name);
+        for binding in self.bindings_of(name) {
+            self.cx.catalog.remove_own(Kind::Binding, &binding);
+        }
     }
 }

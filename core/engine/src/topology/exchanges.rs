@@ -23,8 +23,8 @@ type Index = SortedMap<String, SortedSet<Arc<ExchangeBinding>>>;
 
 /// The exchanges, bindings and queue declarations of AMQP 0-9-1.
 ///
-/// Their records arrive from other nodes in any order, so the source or the destination of a
-/// binding may not exist.
+/// The records of one change apply one at a time, so the source or the destination of a binding may
+/// not exist.
 #[derive(Debug)]
 pub struct Exchanges {
     by_name: SortedMap<Arc<str>, Exchange>,

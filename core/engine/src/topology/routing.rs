@@ -8,7 +8,7 @@ use super::forwarding::{Rule, Rules};
 use crate::context::Context;
 use crate::error::{Error, ErrorKind};
 use crate::mail::{AgentMail, Body, TopologyMail};
-use packhorse_catalog::{Change, Kind};
+use packhorse_catalog::{Command, Disposal, Kind, Mode};
 use packhorse_model::{Address, Pattern, QueueId, QueueKind, QueueName, host_prefix};
 
 /// Address prefixes that take precedence over a literal queue name. For a link, `queue://a` means
@@ -62,21 +62,55 @@ impl Topology {
         &self.hosts
     }
 
-    /// Registry only: records a definition of a [routing](Kind::is_routing) kind, and puts it in
-    /// force.
-    pub fn define_route(
-        &mut self,
-        cx: &mut Context,
-        kind: Kind,
-        name: &str,
-        value: Option<Vec<u8>>,
-    ) {
-        cx.define(kind, name, value, Change::Explicit);
-        self.share_route(cx, kind, name);
+    /// Registry of a single broker only: applies a command in this turn's batch, and puts its
+    /// [routing](Kind::is_routing) records in force.
+    pub fn change_routes(&mut self, cx: &mut Context, command: &Command) {
+        let changed = cx
+            .apply_locally(command)
+            .expect("the caller has just checked the conditions");
+        for key in changed.iter().filter(|key| key.kind.is_routing()) {
+            self.share_route(cx, key.kind, &key.name);
+        }
+    }
+
+    /// Registry only: drops the declaration and the bindings of a queue that has left this node.
+    pub fn on_queue_removed(&mut self, cx: &mut Context, name: &str) {
+        if cx.mode() == Mode::Single {
+            let deletion = Command::new().delete(Kind::Queue, name, Disposal::Discard);
+            return self.change_routes(cx, &deletion);
+        }
+
+        // The log has ended both, but `share_route` has waited with the declaration.
+        let has_successor = cx.catalog.get(Kind::DeclaredQueue, name).is_some();
+        if has_successor || self.exchanges.queues().get(name).is_some() {
+            self.share_route(cx, Kind::DeclaredQueue, name);
+        }
+    }
+
+    /// Registry only: returns whether this node is still creating or removing a queue to follow the
+    /// catalog. [`Context::when_replicated`] waits for that.
+    pub fn is_reconciling(&self, cx: &Context, queue: &str) -> bool {
+        if cx.mode() == Mode::Single || cx.catalog.is_in_force() {
+            return false;
+        }
+
+        match self.directory.by_name(queue) {
+            Some(local) => self.is_outdated(cx, local.id),
+            None => cx.catalog.get(Kind::Queue, queue).is_some(),
+        }
     }
 
     /// Registry only: puts the catalog's value of a routing definition in force on all shards.
     pub fn share_route(&mut self, cx: &mut Context, kind: Kind, name: &str) {
+        // A deleted queue stays exclusive, and keeps its dead-letter exchange, until it is gone.
+        if kind == Kind::DeclaredQueue
+            && cx.mode() != Mode::Single
+            && let Some(queue) = self.directory.by_name(name)
+            && self.is_outdated(cx, queue.id)
+        {
+            return;
+        }
+
         let value = cx.catalog.value(kind, name).cloned();
         cx.outbox.send_to_others(|| {
             Body::Topology(TopologyMail::Route {
@@ -88,6 +122,15 @@ impl Topology {
 
         if kind == Kind::VirtualHost {
             return self.apply_host(cx, name, value.as_deref());
+        }
+
+        if kind == Kind::Forward {
+            let change = if value.is_some() {
+                "defined"
+            } else {
+                "deleted"
+            };
+            cx.outbox.info(format!("forwarding rule {name:?} {change}"));
         }
 
         self.apply_route(kind, name, value.as_deref());
@@ -106,10 +149,11 @@ impl Topology {
         self.apply_route(Kind::VirtualHost, name, value);
 
         // A node that was disconnected may miss the deletion of a host, and see only a new host of
-        // the same name. The higher generation reveals that the old one is gone.
-        let is_replaced = old_generation.is_some_and(|old| old < self.hosts.generation(&prefix));
+        // the same name. The other generation reveals that the old one is gone.
+        let is_replaced =
+            old_generation.is_some_and(|old| !self.hosts.has_generation(&prefix, old));
         let is_deleted = value.is_none();
-        if is_deleted || is_replaced {
+        if (is_deleted || is_replaced) && name != "/" {
             cx.outbox.post(AgentMail::HostDeleted(prefix).into());
         }
     }

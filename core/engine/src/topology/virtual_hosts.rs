@@ -1,23 +1,21 @@
 //! Each shard's copy of the virtual hosts and their limits.
 //!
-//! A host that is deleted and created again has a higher *generation*. A message that waits outside
+//! A host that is deleted and created again has another *generation*. A message that waits outside
 //! the host's queues carries the generation, so that it never reaches the later host.
 
-use super::Topology;
+use super::route_changes::if_same_generation;
 use crate::context::Context;
 use crate::error::{Error, ErrorKind};
 use crate::mail::HostLimits;
-use packhorse_catalog::Kind;
+use packhorse_catalog::{Command, Kind};
 use packhorse_lane::wire::Wire;
-use packhorse_model::{FullName, Host, QueueKind, QueueName, SortedMap, SortedSet, host_prefix};
+use packhorse_model::{FullName, Host, QueueKind, QueueName, SortedMap, host_prefix};
 
 /// The limits and the generation of each virtual host, by its prefix.
 #[derive(Debug)]
 pub struct VirtualHosts {
     limits: SortedMap<String, HostLimits>,
-    generations: SortedMap<String, u64>,
-    /// The hosts whose default queue type is quorum.
-    quorum_hosts: SortedSet<String>,
+    records: SortedMap<String, HostRecord>,
 }
 
 impl Default for VirtualHosts {
@@ -27,41 +25,117 @@ impl Default for VirtualHosts {
             limits: [(String::new(), HostLimits::default())]
                 .into_iter()
                 .collect(),
-            generations: SortedMap::new(),
-            quorum_hosts: SortedSet::new(),
+            records: SortedMap::new(),
         }
     }
 }
 
-impl Topology {
-    /// Registry only: creates a virtual host, or replaces its settings.
-    pub fn define_host(
-        &mut self,
-        cx: &mut Context,
-        name: &str,
-        limits: HostLimits,
-        defaults_to_quorum: bool,
-    ) {
-        // A recreated host takes the catalog version of its predecessor's deletion as its
-        // generation. Nodes that recreate the host at the same time thus choose the same one.
-        let next_generation = || {
-            cx.catalog
-                .get(Kind::VirtualHost, name)
-                .map_or(0, |tombstone| tombstone.version)
-        };
-        let generation = self
-            .hosts
-            .find_generation(&host_prefix(name))
-            .unwrap_or_else(next_generation);
+/// The catalog's value for a virtual host.
+#[derive(Clone, Debug, Default)]
+struct HostRecord {
+    limits: HostLimits,
+    /// A random number. Unlike the generation of the catalog's record, it survives a change of log.
+    generation: u64,
+    defaults_to_quorum: bool,
+    /// The generations that the host had on brokers that have joined the cluster.
+    merged_generations: Vec<u64>,
+}
 
-        // Brokers that join a cluster compare records byte by byte. The flag is omitted when it is
-        // false, so that the record equals one from a release without that flag.
-        let mut record = (limits, generation).encode();
-        if defaults_to_quorum {
-            defaults_to_quorum.put(&mut record);
-        }
-        self.define_route(cx, Kind::VirtualHost, name, Some(record));
+impl HostRecord {
+    /// Decodes a value. Earlier releases stored only its leading fields.
+    fn decode(mut value: &[u8]) -> Option<HostRecord> {
+        Some(HostRecord {
+            limits: Wire::get(&mut value).ok()?,
+            generation: Wire::get(&mut value).unwrap_or(0),
+            defaults_to_quorum: Wire::get(&mut value).unwrap_or(false),
+            merged_generations: Wire::get(&mut value).unwrap_or_default(),
+        })
     }
+
+    fn encode(&self) -> Vec<u8> {
+        let mut value = self.limits.encode();
+        self.generation.put(&mut value);
+        self.defaults_to_quorum.put(&mut value);
+        self.merged_generations.put(&mut value);
+        value
+    }
+
+    fn has_generation(&self, generation: u64) -> bool {
+        self.generation == generation || self.merged_generations.contains(&generation)
+    }
+}
+
+/// Returns whether two values of a virtual host differ at most in their generations.
+pub fn have_same_host_settings(one: &[u8], other: &[u8]) -> bool {
+    let settings =
+        |value| HostRecord::decode(value).map(|host| (host.limits, host.defaults_to_quorum));
+    settings(one) == settings(other)
+}
+
+/// Returns the value of a virtual host that both a cluster and a joining broker have. It has the
+/// settings of `winner` and the generations of both, so that each side keeps its waiting messages.
+pub fn merge_host_records(winner: &[u8], other: &[u8]) -> Vec<u8> {
+    let mut merged = HostRecord::decode(winner).unwrap_or_default();
+    let other = HostRecord::decode(other).unwrap_or_default();
+
+    for generation in other
+        .merged_generations
+        .into_iter()
+        .chain([other.generation])
+    {
+        if !merged.has_generation(generation) {
+            merged.merged_generations.push(generation);
+        }
+    }
+    merged.encode()
+}
+
+/// Registry only: begins a command that is rejected if the virtual host of `name` is deleted first.
+pub fn command_in_host(cx: &Context, name: &str) -> Command {
+    if_same_generation(
+        Command::new(),
+        cx,
+        Kind::VirtualHost,
+        &Host::of(name).name(),
+    )
+}
+
+/// Like [`command_in_host`], for an own record. That may be registered in a later log, whose
+/// generations differ.
+pub fn prerequisites_in_host(name: &str) -> Command {
+    let host = Host::of(name);
+    if host.is_default() {
+        return Command::new();
+    }
+    Command::new().if_exists(Kind::VirtualHost, &host.name())
+}
+
+/// Registry only: returns the command that creates a virtual host, or replaces its settings.
+pub fn define_host(
+    cx: &mut Context,
+    name: &str,
+    limits: HostLimits,
+    defaults_to_quorum: bool,
+) -> Command {
+    let stored = cx.catalog.value(Kind::VirtualHost, name);
+    let old = match stored.and_then(|value| HostRecord::decode(value)) {
+        Some(old) => old,
+        // The default host has existed without a record.
+        None if name == "/" => HostRecord::default(),
+        None => HostRecord {
+            generation: cx.random(),
+            ..HostRecord::default()
+        },
+    };
+
+    let new = HostRecord {
+        limits,
+        defaults_to_quorum,
+        ..old
+    };
+    Command::new()
+        .require(cx.catalog.unchanged(Kind::VirtualHost, name))
+        .put(Kind::VirtualHost, name, new.encode())
 }
 
 impl VirtualHosts {
@@ -70,19 +144,11 @@ impl VirtualHosts {
     pub(super) fn apply(&mut self, host: &str, value: Option<&[u8]>) {
         let prefix = host_prefix(host);
         self.limits.remove(&prefix);
-        self.generations.remove(&prefix);
-        self.quorum_hosts.remove(&prefix);
+        self.records.remove(&prefix);
 
-        let mut value = value.unwrap_or_default();
-        if let Ok(limits) = HostLimits::get(&mut value) {
-            // Earlier releases stored no generation.
-            self.generations
-                .insert(prefix.clone(), u64::get(&mut value).unwrap_or(0));
-            let defaults_to_quorum = bool::get(&mut value).unwrap_or(false);
-            if defaults_to_quorum {
-                self.quorum_hosts.insert(prefix.clone());
-            }
-            self.limits.insert(prefix, limits);
+        if let Some(record) = value.and_then(HostRecord::decode) {
+            self.limits.insert(prefix.clone(), record.limits);
+            self.records.insert(prefix, record);
         } else if host == "/" {
             self.limits.insert(prefix, HostLimits::default());
         }
@@ -94,11 +160,19 @@ impl VirtualHosts {
 
     /// Returns whether quorum is the default queue type in the host with this prefix.
     pub fn defaults_to_quorum(&self, prefix: &str) -> bool {
-        self.quorum_hosts.contains(prefix)
+        self.records
+            .get(prefix)
+            .is_some_and(|host| host.defaults_to_quorum)
     }
 
     pub(super) fn find_generation(&self, prefix: &str) -> Option<u64> {
-        self.generations.get(prefix).copied()
+        self.records.get(prefix).map(|host| host.generation)
+    }
+
+    pub(super) fn has_generation(&self, prefix: &str, generation: u64) -> bool {
+        self.records
+            .get(prefix)
+            .is_some_and(|host| host.has_generation(generation))
     }
 
     /// Returns the generation of the virtual host that the queue or exchange `name` is in.
@@ -106,23 +180,15 @@ impl VirtualHosts {
         self.find_generation(Host::of(name).prefix()).unwrap_or(0)
     }
 
-    /// Registry only: returns whether the given `generation` of the virtual host that `name` is in
-    /// has been deleted.
+    /// Returns whether the given `generation` of the virtual host that `name` is in has been
+    /// deleted.
     pub fn has_ended(&self, cx: &Context, name: &str, generation: u64) -> bool {
-        let Err(missing) = self.limits_for(cx, name) else {
-            // The host exists, but it may have been deleted and created again.
-            return generation < self.generation(name);
-        };
-
-        let is_certainly_missing = missing.kind == ErrorKind::NotFound;
-        if is_certainly_missing {
-            return true;
+        let host = Host::of(name);
+        match self.limits_for(cx, name) {
+            Ok(_) => !host.is_default() && !self.has_generation(host.prefix(), generation),
+            // A node that is not current may just not have learned of the host yet.
+            Err(missing) => missing.kind == ErrorKind::NotFound,
         }
-
-        // This node is behind or cut off, and may just not have learned of the host yet. But if the
-        // catalog has a record of the missing host, that is taken to be the record of its deletion.
-        let tombstone = cx.catalog.get(Kind::VirtualHost, &Host::of(name).name());
-        tombstone.is_some()
     }
 
     /// Returns the limits of the virtual host that `name` is in. Fails if that host does not exist.
