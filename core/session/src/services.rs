@@ -29,7 +29,7 @@ use packhorse_content::classic::Stamp;
 use packhorse_engine::error::Error;
 use packhorse_engine::mail::{
     AGENT, AGENT_COMMANDS, AgentMail, Answer, ClientKey, LinkRef, Pacing, Payload, Principal,
-    ProducerSignal, QueueCounts, REGISTRY, Requester, Service, ServiceEvent, TxnHandle,
+    ProducerSignal, REGISTRY, Requester, Service, ServiceEvent, TxnHandle,
 };
 use packhorse_engine::topology::Route;
 use packhorse_lane::wire::Wire;
@@ -121,7 +121,7 @@ impl Agent {
                 self.host_sweep.begin(broker);
             }
             AgentMail::Redeclared(name) => {
-                self.declarations.leases.renew(broker, &name);
+                self.declarations.on_redeclared(broker, &name);
                 if let Some(queue) = broker.topology.directory().by_name(name.as_str()) {
                     broker
                         .queues
@@ -129,19 +129,14 @@ impl Agent {
                         .follow_queue_type(broker.topology, queue.id);
                 }
             }
-            AgentMail::Count(caller, queue, QueueCounts { is_recent, .. }) => {
-                let counts = broker
-                    .queues
-                    .consumers(broker.cx)
-                    .queue_counts(queue)
-                    .unwrap_or_default();
-                let counts = QueueCounts {
-                    is_recent,
-                    ..counts
-                };
+            AgentMail::Count(caller, queue, mut counts) => {
+                let local = broker.queues.consumers(broker.cx).queue_counts(queue);
+                counts.add(local.unwrap_or_default());
                 broker.cx.respond(caller, counts.encode());
             }
             AgentMail::Trail { task, next } => self.declarations.on_trail(broker, task, next),
+            AgentMail::Resume(task) => self.declarations.resume(broker, task),
+            AgentMail::RecordRights => broker.topology.record_rights_of_declarers(broker.cx),
             AgentMail::LetterProbe(probe) => self.declarations.on_letter_probe(broker, probe),
             AgentMail::Used(queue) => self.declarations.on_used(broker, queue),
             AgentMail::Unused(queue) => self.declarations.on_unused(broker, queue),
@@ -226,7 +221,13 @@ impl Agent {
     ) {
         match service {
             Service::Advisories => self.advisories.serve(broker, event),
-            Service::Declarations => self.declarations.serve(broker, event),
+            Service::Declarations => {
+                if matches!(event, ServiceEvent::CurrencyChanged) && broker.cx.is_current() {
+                    self.dead_letters.advance(broker);
+                    self.delayed.advance(broker);
+                }
+                self.declarations.serve(broker, event);
+            }
             _ => {
                 self.requests.serve(broker, event);
                 self.requests.advance(broker, &mut self.scheduler);

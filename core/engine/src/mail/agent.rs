@@ -47,6 +47,10 @@ pub enum AgentMail {
         task: u64,
         next: Option<ShardId>,
     },
+    /// To the registry: begins the request about a queue with this id again, after a wait.
+    Resume(u64),
+    /// To the registry: the stored rights of the users who have declared queues may be outdated.
+    RecordRights,
     LetterProbe(LetterProbe),
     /// A producer's request to a service of the agent. Answered by `LinksMail::Served`.
     Request(LinkRef, ServiceRequest),

@@ -28,13 +28,29 @@ pub enum ExchangeChange {
     Unbind(ExchangeBinding),
 }
 
+impl ExchangeChange {
+    /// Returns the queue that the request binds or unbinds.
+    pub fn queue(&self) -> Option<&str> {
+        match self {
+            ExchangeChange::Bind(binding) | ExchangeChange::Unbind(binding)
+                if !binding.to_exchange =>
+            {
+                Some(&binding.destination)
+            }
+            _ => None,
+        }
+    }
+}
+
 /// A request about a queue of AMQP 0-9-1.
 #[derive(Debug)]
 pub enum QueueAction {
     Inspect,
     Declare(DeclaredQueue, PolicyPatch),
-    /// As `Inspect`, for a client that is about to receive.
+    /// As `Inspect`, for a client that is about to become a consumer.
     Consume,
+    /// As `Inspect`, for a client that is about to take one message.
+    Get,
     Purge,
     Delete {
         if_unused: bool,
@@ -54,8 +70,13 @@ pub enum QueueAction {
 pub enum Declaration {
     Exchange(ExchangeChange),
     Queue(QueueName, QueueAction),
-    /// Deletes the exclusive queues of the asking connection. The answer does not wait for the
-    /// deletions, but later requests do.
+    /// As `Queue`, for a name that this broker has just generated, and so no other node uses.
+    ServerNamed(QueueName, QueueAction),
+    /// Waits until this node has deleted the auto-delete queues that have lost their last consumer,
+    /// so that the client finds them gone on other nodes too.
+    AwaitCollection,
+    /// Deletes the exclusive queues of the asking connection. Later requests wait for the
+    /// deletions, and in a cluster so does the answer.
     Release,
     /// Admits the connection to the virtual host with this prefix. If the host is deleted later,
     /// the connection gets `Answer::Ended`.

@@ -87,7 +87,7 @@ impl Channel {
                 }
 
                 self.shut(broker, shared, CloseReason::Clean);
-                shared.synchronize(broker)?;
+                shared.await_cancellations(broker)?;
                 shared.write(self.id, Method::ChannelCloseOk);
                 self.state = State::Closed;
             }
@@ -192,7 +192,7 @@ impl Channel {
             }
             Method::Cancel { consumer, no_wait } => {
                 consumers.cancel(broker, shared, consumer);
-                shared.synchronize(broker)?;
+                shared.await_cancellations(broker)?;
                 (!no_wait).then_some(Method::CancelOk { consumer })
             }
             Method::CancelOk { .. } => None,

@@ -208,7 +208,7 @@ impl Connection {
         for channel in self.channels.values_mut() {
             channel.shut(broker, shared, CloseReason::Clean);
         }
-        shared.synchronize(broker)?;
+        shared.await_cancellations(broker)?;
         match shared.release_queues(broker) {
             0 => Ok(()),
             answers => shared.retry_after(Wait::Answers(answers)),
@@ -439,7 +439,9 @@ impl Frontend for Connection {
                     shared.queue_stats = None;
                     match *result {
                         Ok(queue_stats) => shared.queue_stats = Some(queue_stats),
-                        Err(error) if self.phase == Phase::Open => {
+                        Err(error)
+                            if self.phase == Phase::Open || error.kind == ErrorKind::NotJoined =>
+                        {
                             shared.failure = Some(error.into())
                         }
                         // During the handshake, the declaration enters the virtual host.

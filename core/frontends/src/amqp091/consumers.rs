@@ -229,6 +229,12 @@ impl Consumers {
             }
         }
 
+        if broker.env().network.cluster.is_some()
+            && broker.addresses().is_auto_delete(queue.as_str())
+        {
+            shared.awaits_collections = true;
+        }
+
         let role = if exclusive {
             ConsumerRole::Sole
         } else {
@@ -332,10 +338,7 @@ impl Consumers {
         queue: QueueName,
         no_ack: bool,
     ) -> Result<(), Stop> {
-        let ready = shared.declare(
-            broker,
-            Declaration::Queue(queue.clone(), QueueAction::Consume),
-        )?;
+        let ready = shared.declare(broker, Declaration::Queue(queue.clone(), QueueAction::Get))?;
         if ready.depth == 0 {
             shared.write(self.channel, Method::GetEmpty);
             return Ok(());

@@ -270,8 +270,12 @@ impl Declarer {
                     )
                 };
 
-                let queue_stats =
-                    shared.declare(broker, Declaration::Queue(name.clone(), action))?;
+                let request = if needs_name {
+                    Declaration::ServerNamed(name.clone(), action)
+                } else {
+                    Declaration::Queue(name.clone(), action)
+                };
+                let queue_stats = shared.declare(broker, request)?;
                 (
                     no_wait,
                     Method::QueueDeclareOk {

@@ -52,6 +52,8 @@ pub(crate) struct Shared {
     /// The links that wait for their turn to write, oldest first.
     pub(super) turns: VecDeque<LinkRef>,
     pub(super) has_exclusive_queues: bool,
+    /// The connection has consumed from an auto-delete queue of a cluster.
+    pub(super) awaits_collections: bool,
     has_entered: bool,
     /// The monotonic time of the next check for an exceeded `x-consumer-timeout`.
     pub(super) next_timeout_check_ms: Option<u64>,
@@ -82,6 +84,7 @@ impl Shared {
             streaming: None,
             turns: VecDeque::new(),
             has_exclusive_queues: false,
+            awaits_collections: false,
             has_entered: false,
             next_timeout_check_ms: None,
             excess_bytes: 0,
@@ -135,6 +138,16 @@ impl Shared {
         self.synchronize(broker)?;
         self.send_declaration(broker, request);
         self.retry_after(Wait::Answers(1))
+    }
+
+    /// As [`Shared::synchronize`], after consumers have ended. In a cluster, also waits for the
+    /// deletion of their auto-delete queues, because the client may go on at another node.
+    pub(super) fn await_cancellations(&mut self, broker: &mut Broker<'_>) -> Result<(), Stop> {
+        self.synchronize(broker)?;
+        if self.awaits_collections {
+            self.declare(broker, Declaration::AwaitCollection)?;
+        }
+        Ok(())
     }
 
     pub(super) fn enter_host(&mut self, broker: &mut Broker<'_>, host: &str) -> Result<(), Stop> {

@@ -41,9 +41,14 @@ impl Unbound {
         };
 
         let (_, settings) = arguments::queue(&queue, Default::default())?;
+        let declare = if declared.durable {
+            Declaration::Queue
+        } else {
+            Declaration::ServerNamed
+        };
         let steps = [
             Declaration::Exchange(ExchangeChange::Inspect(source.clone())),
-            Declaration::Queue(queue.clone(), QueueAction::Declare(declared, settings)),
+            declare(queue.clone(), QueueAction::Declare(declared, settings)),
             Declaration::Exchange(ExchangeChange::Bind(ExchangeBinding {
                 source,
                 destination: queue.to_string(),

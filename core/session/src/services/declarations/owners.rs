@@ -1,0 +1,63 @@
+//! The connections of this node that have declared exclusive queues.
+
+use crate::links::Broker;
+use packhorse_catalog::Kind;
+use packhorse_engine::error::{Error, ErrorKind};
+use packhorse_engine::mail::{Answer, LinkRef};
+use packhorse_engine::topology::located;
+use packhorse_model::SortedMap;
+
+/// The open connections, by their numbers.
+#[derive(Default)]
+pub(super) struct Owners(SortedMap<u64, LinkRef>);
+
+/// Returns the number of the connection that a queue is exclusive to, if that is one of this run.
+pub(super) fn local_owner(broker: &Broker<'_>, queue: &str) -> Option<u64> {
+    let (node, (run, connection)) = broker.topology.exchanges().queues().get(queue)?.owner?;
+    let is_local = node == broker.env().id && run == broker.cx.incarnation;
+    is_local.then_some(connection)
+}
+
+impl Owners {
+    pub(super) fn len(&self) -> usize {
+        self.0.len()
+    }
+
+    pub(super) fn insert(&mut self, link: LinkRef) {
+        self.0.insert(link.connection.0, link);
+    }
+
+    pub(super) fn remove(&mut self, link: LinkRef) {
+        self.0.remove(&link.connection.0);
+    }
+
+    pub(super) fn contains(&self, connection: u64) -> bool {
+        self.0.contains_key(&connection)
+    }
+
+    /// Closes the connections that have chosen the name of an exclusive queue, because another node
+    /// may now grant that name.
+    pub(super) fn close_claimants(&self, broker: &mut Broker<'_>) {
+        for (&connection, &link) in self.0.iter() {
+            let is_claim = |queue: &&str| {
+                local_owner(broker, queue).is_some()
+                    && !broker.cx.catalog.is_own(Kind::Queue, queue)
+            };
+            let Some(queue) = broker
+                .topology
+                .exchanges()
+                .owned_by(connection)
+                .find(is_claim)
+            else {
+                continue;
+            };
+
+            let text = format!(
+                "this node has lost contact with its cluster, and with that the exclusive queue {}; connect again",
+                located(queue)
+            );
+            let error = Error::new(ErrorKind::NotJoined, text);
+            broker.cx.outbox.answer(link, Answer::Ended(error));
+        }
+    }
+}
