@@ -1,8 +1,105 @@
 //! AMQP 0-9-1 in a cluster.
 
+mod exclusive;
+mod outages;
+mod races;
+mod virtual_hosts;
+
 use super::fairness::clusters;
 use super::{A, B, C};
 use crate::amqp091::client::Rabbit;
+use crate::world::{Mesh, mesh};
+use packhorse_broker::Lost;
+
+/// Runs a long test once, on three nodes that are each in another kind of world.
+fn cluster(test: impl Fn(&mut Mesh)) {
+    mesh(
+        1,
+        3,
+        |_, _| {},
+        |mesh| {
+            for node in [A, B, C] {
+                mesh.join(node, "main", "correct horse battery");
+            }
+            mesh.pass(1_000);
+            test(mesh);
+
+            mesh.isolated = vec![A, B, C];
+            for node in [A, B, C] {
+                mesh.cut(node);
+            }
+            mesh.pass(3_000);
+        },
+    );
+}
+
+/// A connection to one node.
+struct Client {
+    node: usize,
+    rabbit: Rabbit,
+}
+
+impl Client {
+    fn connect(mesh: &mut Mesh, node: usize) -> Client {
+        Client::enter(mesh, node, "/")
+    }
+
+    fn enter(mesh: &mut Mesh, node: usize, host: &str) -> Client {
+        let rabbit = Rabbit::enter(&mut mesh[node], "guest", host, "");
+        Client { node, rabbit }
+    }
+
+    fn write(&self, mesh: &mut Mesh, commands: &str) {
+        self.rabbit.write(&mut mesh[self.node], commands);
+    }
+
+    fn read(&mut self, mesh: &mut Mesh) -> String {
+        self.rabbit.exchange(&mut mesh[self.node], "")
+    }
+
+    /// Sends commands, and checks what has arrived half a second later.
+    #[track_caller]
+    fn expect(&mut self, mesh: &mut Mesh, commands: &str, expected: &str) {
+        self.write(mesh, commands);
+        mesh.pass(500);
+        assert_eq!(self.read(mesh), expected, "{commands}");
+    }
+
+    fn hang_up(self, mesh: &mut Mesh) {
+        mesh[self.node].cut_pipe(self.rabbit.pipe, Lost::Eof);
+        mesh[self.node].run();
+    }
+}
+
+/// Runs commands on a new connection, which stays open.
+#[track_caller]
+fn run(mesh: &mut Mesh, node: usize, commands: &str, expected: &str) {
+    Client::connect(mesh, node).expect(mesh, commands, expected);
+}
+
+/// Sends commands to all three nodes at once, and returns what their clients receive, sorted.
+fn race(mesh: &mut Mesh, commands: [&str; 3]) -> [String; 3] {
+    let clients = [A, B, C].map(|node| Client::connect(mesh, node));
+    for client in &clients {
+        client.write(mesh, commands[client.node]);
+    }
+    mesh.pass(500);
+
+    let mut results = clients.map(|mut client| client.read(mesh));
+    results.sort();
+    results
+}
+
+fn isolate(mesh: &mut Mesh, node: usize) {
+    mesh.isolated = vec![node];
+    mesh.cut(node);
+}
+
+fn heal(mesh: &mut Mesh) {
+    mesh.isolated.clear();
+    mesh.without_log.clear();
+    mesh.pass(15_000);
+}
 
 /// Each step has a node, the commands of its client, and what that client has received afterwards.
 fn play(steps: &[(usize, &str, &str)]) {
@@ -97,10 +194,12 @@ fn a_node_that_is_cut_off_confirms_no_unroutable_message() {
     clusters(|mesh| {
         let mut c = Rabbit::connect(&mut mesh[A]);
         c.expect(&mut mesh[A], "confirms; send amq.direct k x", "ack:1");
-        mesh.isolated = vec![A];
-        mesh.cut(A);
-        mesh.pass(1_000);
-        c.expect(&mut mesh[A], "send amq.direct k x", "nack:2");
+        isolate(mesh, A);
+        mesh.pass(2_500);
+
+        c.expect(&mut mesh[A], "send amq.direct k x", "");
+        mesh.pass(10_000);
+        c.expect(&mut mesh[A], "", "nack:2");
     });
 }
 

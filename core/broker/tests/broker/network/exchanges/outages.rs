@@ -1,0 +1,205 @@
+//! Exchanges and declared queues while one node is cut off, on both sides of the cut.
+
+use super::{A, B, C, Client, cluster, heal, isolate, run};
+use crate::forwarding::rule;
+use crate::world::Msg;
+use packhorse_broker::{RefusalKind, Reply};
+
+#[test]
+fn the_majority_changes_routes_and_confirms_unroutable_messages() {
+    cluster(|mesh| {
+        isolate(mesh, C);
+        run(mesh, A, "confirms; send amq.direct k x", "ack:1");
+        run(mesh, A, "transacted; send amq.direct k x; commit", "");
+
+        mesh.pass(3_000);
+        run(
+            mesh,
+            A,
+            "exchange e direct; queue q; bind e q k; send e k x; count q",
+            "1/0",
+        );
+        run(
+            mesh,
+            B,
+            "delete q; send e k x +mandatory; count q",
+            "returned:x 404",
+        );
+    });
+}
+
+#[test]
+fn a_purge_succeeds_without_the_messages_of_an_unreachable_node() {
+    cluster(|mesh| {
+        run(mesh, B, "queue q; send - q x", "");
+        run(mesh, C, "send - q y", "");
+        isolate(mesh, C);
+
+        run(mesh, A, "purge q; count q", "0/0");
+        assert_eq!(mesh.depths("q"), [0, 0, 1]);
+    });
+}
+
+#[test]
+fn unused_queues_are_deleted_while_a_node_is_down() {
+    cluster(|mesh| {
+        let mut client = Client::connect(mesh, A);
+        client.expect(
+            mesh,
+            "queue q +auto-delete; bind amq.direct q k; consume q; queue r x-expires=2000",
+            "",
+        );
+        isolate(mesh, C);
+
+        client.expect(mesh, "cancel q", "");
+        mesh.pass(9_000);
+        run(
+            mesh,
+            B,
+            "send amq.direct k x +mandatory; count q",
+            "returned:x 404",
+        );
+        run(mesh, B, "count r", "404");
+
+        client.expect(
+            mesh,
+            "queue q +auto-delete; consume q; cancel q; count q",
+            "404",
+        );
+    });
+}
+
+#[test]
+fn a_consumer_keeps_its_auto_delete_queue_through_a_short_cut() {
+    cluster(|mesh| {
+        let [mut leaving, mut staying] = [A, C].map(|node| Client::connect(mesh, node));
+        leaving.expect(mesh, "queue q +auto-delete; consume q", "");
+        staying.expect(mesh, "consume q", "");
+
+        isolate(mesh, C);
+        leaving.expect(mesh, "cancel q", "");
+        heal(mesh);
+        leaving.expect(mesh, "count q", "0/1");
+    });
+}
+
+#[test]
+fn a_node_that_is_cut_off_serves_what_it_knows_and_changes_nothing() {
+    const DECLARE: &str = "exchange e direct; queue q +auto-delete; bind e q k";
+
+    cluster(|mesh| {
+        run(mesh, A, DECLARE, "");
+        mesh.execute(A, rule("q + copy"));
+        isolate(mesh, C);
+        mesh.pass(13_000);
+
+        run(
+            mesh,
+            C,
+            &format!("{DECLARE}; confirms; send - q x"),
+            "ack:1",
+        );
+        run(mesh, C, "consume q", "x");
+        run(
+            mesh,
+            C,
+            "confirms; send e k y; send - unknown y",
+            "nack:1 nack:2",
+        );
+        assert_eq!(mesh.depths("copy"), [0, 0, 1]);
+
+        for refused in [
+            "transacted; send e k y; commit",
+            "queue new",
+            "count new",
+            "exchange new direct",
+            "bind e q new",
+            "unbind e q k",
+            "unbind e q new",
+            "delete-exchange e",
+            "purge q",
+            "delete q",
+            "delete new",
+        ] {
+            run(mesh, C, refused, "320");
+        }
+        let reply = mesh.execute(C, rule("q + other"));
+        assert!(
+            matches!(&reply, Reply::Refused(refusal) if refusal.kind == RefusalKind::Unavailable),
+            "{reply:?}"
+        );
+    });
+}
+
+#[test]
+fn messages_wait_for_the_bindings_that_their_node_has_missed() {
+    cluster(|mesh| {
+        run(mesh, A, "queue old; bind amq.fanout old -", "");
+        let mut client = Client::connect(mesh, C);
+        mesh.without_log = vec![C];
+        mesh.pass(3_000);
+        run(
+            mesh,
+            A,
+            "queue new; bind amq.fanout new -; count new",
+            "0/0",
+        );
+
+        client.expect(mesh, "confirms; send amq.fanout - x", "");
+        heal(mesh);
+        assert_eq!(client.read(mesh), "ack:1");
+        run(mesh, A, "count old; count new", "1/0 1/0");
+    });
+}
+
+#[test]
+fn messages_of_other_protocols_wait_in_order_and_then_are_refused() {
+    for (outage_ms, expected) in [(1_000, &[0, 1, 2][..]), (11_000, &[])] {
+        cluster(|mesh| {
+            run(mesh, A, "queue old; bind amq.fanout old -", "");
+            let client = mesh[C].client("producer");
+            let link = mesh[C][client].sender("/exchanges/amq.fanout/k");
+            mesh.without_log = vec![C];
+            mesh.pass(3_000);
+            run(mesh, A, "queue new; bind amq.fanout new -", "");
+
+            for message in [Msg::new(0), Msg::new(1).length(1_100_000), Msg::new(2)] {
+                mesh[C][client].send(link, message.bytes());
+            }
+            mesh.pass(outage_ms);
+            assert!(mesh[C][client].confirmed(link).is_empty());
+
+            heal(mesh);
+            assert_eq!(mesh[C][client].confirmed(link).len(), expected.len());
+            for queue in ["old", "new"] {
+                let numbers = mesh[C].take(queue).into_iter().map(|(number, _)| number);
+                assert_eq!(Vec::from_iter(numbers), expected);
+            }
+        });
+    }
+}
+
+#[test]
+fn dead_letters_and_delayed_messages_wait_until_their_node_is_current() {
+    cluster(|mesh| {
+        run(
+            mesh,
+            C,
+            "exchange e x-delayed-message x-delayed-type=fanout; queue old; bind e old -",
+            "",
+        );
+        run(
+            mesh,
+            C,
+            "queue q x-message-ttl=6000 x-dead-letter-exchange=e; send - q x; send e - y x-delay=6000",
+            "",
+        );
+        isolate(mesh, C);
+        mesh.pass(3_000);
+        run(mesh, A, "queue new; bind e new -", "");
+
+        mesh.pass(15_000);
+        heal(mesh);
+        run(mesh, A, "count old; count new", "2/0 2/0");
+    });
+}
