@@ -6,7 +6,7 @@
 //! They also exempt all messages that were stored by a version that did not mark queues.
 
 use crate::context::Context;
-use crate::mail::REGISTRY;
+use crate::mail::{Body, LanesMail, REGISTRY};
 use crate::storage::Storage;
 use packhorse_lane::wire::Wire;
 use packhorse_model::{Head, QueueId, SortedSet};
@@ -20,6 +20,8 @@ pub struct UncheckedIds {
     marked_since_ms: Option<u64>,
     /// The queues in which the running recovery has found a delayed message.
     with_delayed: SortedSet<QueueId>,
+    /// Registry only: when the marking began on each shard whose first marks are durable.
+    begun_ms: Vec<u64>,
 }
 
 impl UncheckedIds {
@@ -73,6 +75,14 @@ impl UncheckedIds {
             return;
         }
 
+        if !has_queues {
+            self.marked_since_ms = Some(0);
+            if cx.shard() == REGISTRY {
+                store_start(cx, 0);
+            }
+            return;
+        }
+
         // A delayed message counts as arriving when it falls due, so its time of arrival does not
         // show that it was stored before the marking began.
         for queue in with_delayed.iter() {
@@ -80,11 +90,19 @@ impl UncheckedIds {
         }
 
         // The clock resumes at the time of the last write, which may be that of a message.
-        let since_ms = if has_queues { cx.broker_ms() + 1 } else { 0 };
+        let since_ms = cx.broker_ms() + 1;
         self.marked_since_ms = Some(since_ms);
-        if cx.shard() == REGISTRY {
-            cx.storage
-                .set_meta(MetaKind::UncheckedIds, Vec::new(), Some(since_ms.encode()));
+        cx.send_when_durable(REGISTRY, Body::Lanes(LanesMail::MarksStored(since_ms)));
+    }
+
+    /// Stores when the marking began, once the first marks of all shards are durable. After a crash
+    /// before that, the next start begins the marking again.
+    pub fn on_marks_stored(&mut self, cx: &mut Context, since_ms: u64) {
+        self.begun_ms.push(since_ms);
+        if self.begun_ms.len() == usize::from(cx.config.shards)
+            && let Some(latest_ms) = self.begun_ms.iter().max()
+        {
+            store_start(cx, *latest_ms);
         }
     }
 
@@ -93,4 +111,9 @@ impl UncheckedIds {
             storage.set_meta(MetaKind::UncheckedIds, queue.encode(), None);
         }
     }
+}
+
+fn store_start(cx: &mut Context, since_ms: u64) {
+    cx.storage
+        .set_meta(MetaKind::UncheckedIds, Vec::new(), Some(since_ms.encode()));
 }
