@@ -112,7 +112,11 @@ impl QueueLanes {
             } else {
                 None
             };
-            lane.conclude(env, refusal);
+
+            if !pairing.is_some_and(|pairing| pairing.restrictions.withholds_confirms) {
+                lane.confirm(env);
+            }
+            lane.set_refusal(env, refusal);
         }
 
         if is_deleted {
@@ -204,7 +208,10 @@ impl QueueLanes {
                 };
                 env.shared.starved.insert(env.id);
             }
-            if !has_definitions_of(env, pairing) || pairing.restrictions.intake == Intake::Closed {
+            if !has_definitions_of(env, pairing)
+                || !pairing.is_same_generation()
+                || pairing.restrictions.intake == Intake::Closed
+            {
                 count = 0;
             }
             if self.is_returning_leftovers(pairing) {

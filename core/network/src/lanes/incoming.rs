@@ -364,8 +364,9 @@ impl Incoming {
                 !queue.limited() || via.is_some_and(|via| via.restrictions.intake.ignores_limits());
             is_unlimited || (capacity_for_peers(queue, length) > 0 && is_below_ceiling())
         });
-        let is_allowed = via.is_some_and(|via| via.restrictions.intake != Intake::Closed)
-            && transfer.number < self.granted;
+        let is_allowed = via.is_some_and(|via| {
+            via.restrictions.intake != Intake::Closed && via.is_same_generation()
+        }) && transfer.number < self.granted;
         if is_allowed && fits && env.cx.storage.can_store(length) {
             None
         } else {
@@ -569,9 +570,13 @@ impl Incoming {
         self.respond(env, |target, out| target.refuse(reason, out));
     }
 
-    /// Confirms the turn's arrivals, and asks the source to close the lane if the queue refuses it.
-    pub(super) fn conclude(&mut self, env: &mut Env<'_>, refusal: Option<LaneRefusal>) {
+    /// Confirms the arrivals since the last call.
+    pub(super) fn confirm(&mut self, env: &mut Env<'_>) {
         self.respond(env, Target::confirm);
+    }
+
+    /// Asks the source to close the lane if the queue refuses it.
+    pub(super) fn set_refusal(&mut self, env: &mut Env<'_>, refusal: Option<LaneRefusal>) {
         self.refusal = refusal;
         let Some(reason) = refusal else { return };
 

@@ -124,6 +124,7 @@ impl Lanes {
                 bytes = &rewritten;
             }
 
+            let generation = generation_of(&frame, bytes);
             match (frame, &session) {
                 // Only `Control` and `Ready` may arrive before the handshake has made a session.
                 (Frame::Control(control), _) => cx
@@ -159,8 +160,12 @@ impl Lanes {
                             Body::Lanes(LanesMail::Lookup(id, Box::new(advert))),
                         )
                     }
+                    // Only the catalog creates a queue that has a generation. It may be deleted.
+                    (None, Frame::Advert(advert)) if generation.is_some() => {
+                        self.answer_missing(session, advert, LaneRefusal::NotFound)
+                    }
                     (None, Frame::Advert(advert)) => self.on_missing(cx, topology, session, advert),
-                    (queue, frame) => self.on_frame(host, session, queue, frame),
+                    (queue, frame) => self.on_frame(host, session, queue, frame, generation),
                 },
             }
         }
@@ -210,10 +215,17 @@ impl Lanes {
         let Some(session) = self.shared.outlets.session(id).cloned() else {
             return;
         };
-        while let Ok(Some((frame, _))) = Frame::read(&mut stream) {
+        while let Ok(Some((frame, bytes))) = Frame::read(&mut stream) {
+            let generation = generation_of(&frame, bytes);
             match frame {
                 Frame::Topic(frame) => self.on_topic_frame(host, &session, frame),
-                frame => self.on_frame(host, &session, local_queue(host.topology, &frame), frame),
+                frame => self.on_frame(
+                    host,
+                    &session,
+                    local_queue(host.topology, &frame),
+                    frame,
+                    generation,
+                ),
             }
         }
     }
@@ -226,6 +238,7 @@ impl Lanes {
         from: &Session,
         to: Option<QueueId>,
         frame: Frame<'_>,
+        generation: Option<u64>,
     ) {
         match frame {
             Frame::ToTarget {
@@ -245,7 +258,7 @@ impl Lanes {
 
             Frame::Advert(advert) => match to.filter(|id| host.queues.get(*id).is_some()) {
                 Some(id) => self.at(host, id, |queue_lanes, env| {
-                    queue_lanes.on_advert(env, from.id, advert)
+                    queue_lanes.on_advert(env, from.id, advert, generation)
                 }),
                 None => self.answer_missing(from, advert, LaneRefusal::NotFound),
             },
@@ -259,7 +272,14 @@ impl Lanes {
             }),
 
             Frame::DuplicateIds { target, ids } if from.is_cluster() => {
-                self.at(host, target, |_, env| duplicate_ids::import(env, &ids))
+                self.at(host, target, |queue_lanes, env| {
+                    if queue_lanes
+                        .pairing(from.id)
+                        .is_some_and(|pairing| pairing.is_same_generation())
+                    {
+                        duplicate_ids::import(env, &ids);
+                    }
+                })
             }
             Frame::DuplicateIds { .. } => {}
 
@@ -352,6 +372,16 @@ impl Lanes {
                 .outlets
                 .send(Some(from.id), &Frame::Advert(answer));
         }
+    }
+}
+
+/// Returns the generation that an advert has in the place of a stamp.
+#[inline]
+fn generation_of(frame: &Frame<'_>, bytes: &[u8]) -> Option<u64> {
+    if let Frame::Advert(_) = frame {
+        Frame::stamp_ms(bytes)
+    } else {
+        None
     }
 }
 

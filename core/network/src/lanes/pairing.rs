@@ -3,6 +3,10 @@
 //! Each sends an *advert* once it has supply or demand, and whenever its state changes after that.
 //! A broker keeps nothing for a name that it has no queue for: if the queue comes into use later,
 //! its own advert starts the pairing.
+//!
+//! Between nodes, an advert also names the queue's *generation* in the catalog. Messages move only
+//! while both queues have the same one, or are both provisional and have none. Otherwise one node
+//! is behind the log, and one of the queues may be the deleted predecessor of the other.
 
 use super::inlet::relays;
 use super::matching::{Selectors, within_limits};
@@ -17,7 +21,7 @@ use packhorse_content as content;
 use packhorse_engine::mail::{Principal, Session};
 use packhorse_lane::Tag;
 use packhorse_lane::wire::{
-    Advert, Audience, CATALOG_VERSION, Frame, LaneRefusal, QueueState, TopicFrame,
+    Advert, Audience, CATALOG_VERSION, Frame, LOG_VERSION, LaneRefusal, QueueState, TopicFrame,
 };
 use packhorse_model::{Head, QueueId, QueueKind, QueueName};
 use std::sync::Arc;
@@ -47,6 +51,8 @@ pub(super) struct Pairing {
     pub(super) remote_id: QueueId,
     pub(super) remote_exists: bool,
     pub(super) remote: QueueState,
+    generation: Option<u64>,
+    remote_generation: Option<u64>,
     pub(super) remote_demand_since_ms: u64,
     /// When the peer last lost its demand.
     pub(super) remote_left_ms: u64,
@@ -113,6 +119,8 @@ impl Pairing {
             remote_id: NO_QUEUE,
             remote_exists: false,
             remote: QueueState::default(),
+            generation: None,
+            remote_generation: None,
             remote_demand_since_ms: 0,
             remote_left_ms: 0,
             selection: Selection::default(),
@@ -162,6 +170,25 @@ impl Pairing {
 
         self.trusts_senders = env.cx.access.is_open()
             || !matches!(principal, Principal::Guest(_)) && has(Right::Manage);
+    }
+
+    /// Looks up the local queue's generation. The peer gets a new advert if that has changed.
+    pub(super) fn update_generation(&mut self, env: &Env<'_>) {
+        if !self.session.is_cluster() || self.session.lane_version < LOG_VERSION {
+            return;
+        }
+
+        let generation = env.topology.generation(env.id);
+        if generation != self.generation {
+            self.generation = generation;
+            self.exchange.sent = None;
+        }
+    }
+
+    /// Returns whether messages may move between the two queues, as far as generations decide.
+    #[inline]
+    pub(super) fn is_same_generation(&self) -> bool {
+        self.generation == self.remote_generation
     }
 
     /// Checks the user id of an arriving message, as for a producer's. `start` is the first part of
@@ -255,7 +282,7 @@ impl Pairing {
     }
 
     /// Records the state of the peer's queue, and which side still owes the other an answer.
-    pub(super) fn on_advert(&mut self, env: &mut Env<'_>, advert: Advert) {
+    pub(super) fn on_advert(&mut self, env: &mut Env<'_>, advert: Advert, generation: Option<u64>) {
         let Advert {
             queue,
             question,
@@ -288,6 +315,7 @@ impl Pairing {
             question > 0 && (queue, question) != (self.remote_id, self.exchange.peer_question);
         self.exchange.owes_answer |= is_new_question;
         self.remote_id = queue.max(self.remote_id);
+        self.remote_generation = generation;
         self.exchange.peer_question = question;
 
         let is_loop = state.demand.contains(&env.broker().into());
@@ -403,7 +431,18 @@ impl Pairing {
         let needs_reports = *is_homed || report.lends || report.holds;
         // A user without permission learns only of queues that the bridge names.
         let is_named = || self.session.terms.include.has_name(name.as_str());
+        // A node's demand was ignored if it came before the catalog had created the queue here.
+        let may_relay = || {
+            self.generation.is_some()
+                && env
+                    .shared
+                    .outlets
+                    .sessions()
+                    .any(|other| relays(&self.session, other) && other.terms.covers(name))
+        };
+
         needs_reports
+            || may_relay()
             || state.supply > 0
             || !state.demand.is_empty()
             || (state.withholds && is_named())
@@ -452,7 +491,9 @@ impl Pairing {
             Some(audience) => Frame::Topic(TopicFrame::Advert { audience, advert }),
             None => Frame::Advert(advert),
         };
-        env.shared.outlets.send(Some(self.session.id), &frame);
+        env.shared
+            .outlets
+            .send_stamped(Some(self.session.id), &frame, self.generation);
     }
 
     /// Ends the pairing, because the queue was deleted or the session is gone.

@@ -217,6 +217,7 @@ impl QueueLanes {
         }
         for pairing in &mut self.pairings {
             pairing.authorize(env, name);
+            pairing.update_generation(env);
         }
         for lane in &mut self.outgoing {
             lane.check_session(env);
@@ -276,9 +277,15 @@ impl QueueLanes {
             || self.incoming.iter().any(|lane| lane.is_closing_on(session))
     }
 
-    pub(super) fn on_advert(&mut self, env: &mut Env<'_>, session: SessionRef, advert: Advert) {
+    pub(super) fn on_advert(
+        &mut self,
+        env: &mut Env<'_>,
+        session: SessionRef,
+        advert: Advert,
+        generation: Option<u64>,
+    ) {
         if let Some(pairing) = self.pairing(session) {
-            pairing.on_advert(env, advert);
+            pairing.on_advert(env, advert, generation);
         }
     }
 

@@ -154,7 +154,7 @@ impl QueueLanes {
         };
 
         for mut lane in self.incoming.extract_if(.., |lane| has_ended(lane.id)) {
-            lane.conclude(env, None);
+            lane.confirm(env);
             lane.forget(env);
         }
 
@@ -185,12 +185,7 @@ impl ReplyPath {
             .any(|pairing| pairing.may_send && pairing.has_demand());
         // A node announces the end of its destinations, so its replies wait for as long as it is a
         // member.
-        let is_node = env
-            .cx
-            .members
-            .others
-            .get(&self.home)
-            .is_some_and(|member| !member.is_legacy);
+        let is_node = env.cx.members.others.contains_key(&self.home);
 
         // The destination's own broker is always believed. Another peer is believed only if no
         // route is left and that broker is outside the cluster.

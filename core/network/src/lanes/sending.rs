@@ -125,7 +125,8 @@ impl QueueLanes {
                 .lane_of(pairing)
                 .and_then(|at| self.outgoing[at].shortage());
             let is_full = matches!(shortage, Some(Shortage::Full | Shortage::Disk));
-            let refuses = pairing.remote_exists && pairing.remote.refusal.is_some();
+            let refuses = pairing.remote_exists
+                && (pairing.remote.refusal.is_some() || !pairing.is_same_generation());
             let is_missing = !pairing.remote_exists
                 && (!env.cx.config.auto_create || env.id.kind() == QueueKind::Subscription);
             (
@@ -276,6 +277,7 @@ impl QueueLanes {
         };
         if !is_needed
             || !pairing.remote_exists
+            || !pairing.is_same_generation()
             || pairing.remote.refusal.is_some()
             || self.outgoing.iter().any(is_blocked)
         {
@@ -302,11 +304,14 @@ impl QueueLanes {
         let lane = self.lane_of(&self.pairings[at]);
         let surplus = self.surplus(env, &self.pairings[at]);
         let credit = lane.map_or(0, |lane| self.outgoing[lane].credit());
-        let share = surplus
+        let mut share = surplus
             .saturating_mul(credit)
             .div_ceil((*total_credit).max(1))
             .min(credit);
         *total_credit -= credit;
+        if !self.pairings[at].is_same_generation() {
+            share = 0;
+        }
 
         // Do not search the queue for a peer without demand. The search would scan all messages
         // that came from that peer again whenever a consumer leaves.
