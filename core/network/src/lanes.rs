@@ -54,8 +54,7 @@ use outlet::Outlets;
 use packhorse_engine::command::Traffic;
 use packhorse_engine::context::Context;
 use packhorse_engine::mail::{
-    AbandonCause, Abandonment, Body, Label, LanesMail, PeersMail, REGISTRY, ServiceEvent, Session,
-    SessionRef,
+    AbandonCause, Abandonment, Body, Label, LanesMail, PeersMail, REGISTRY, Session, SessionRef,
 };
 use packhorse_engine::queues::{QueueSet, Subscriptions};
 use packhorse_engine::storage::{Due, Pressure};
@@ -125,6 +124,7 @@ impl Host<'_> {
 struct Env<'a> {
     id: QueueId,
     cx: &'a mut Context,
+    topology: &'a Topology,
     queues: &'a mut QueueSet,
     shared: &'a mut Shared,
 }
@@ -241,14 +241,15 @@ impl Lanes {
                 self.review();
             }
 
-            LanesMail::HomeWanted(name, node) => homes::request(cx, name, node),
-            LanesMail::HomeYielded(name, node) => homes::hand_over(cx, name, node),
-            LanesMail::HomeChanged(name, node) => self.on_home_changed(host, name, node),
+            LanesMail::Homes(mail) => self.on_homes_mail(host, *mail),
+            LanesMail::Stopping => self.release_homes(cx),
+            LanesMail::MarksStored(since_ms) => {
+                queues.unchecked_ids().on_marks_stored(cx, since_ms)
+            }
             LanesMail::RemoteHome(queue, is_remote) => cx.remote_homes.set(queue, is_remote),
 
             LanesMail::Draining(draining) => {
                 self.shared.draining = draining;
-                self.shared.homes.maintain_arbiter(cx, draining);
                 self.review();
             }
             LanesMail::Retaining(bridges) => {
@@ -263,7 +264,10 @@ impl Lanes {
             LanesMail::Propagate(acknowledgement) => {
                 self.topics.propagation.hold(cx, queues, acknowledgement)
             }
-            LanesMail::OpenCancelled(link) => self.topics.propagation.cancel(cx, link),
+            LanesMail::OpenCancelled(link) => {
+                queues.topics_mut().cancel_join(link);
+                self.topics.propagation.cancel(cx, link);
+            }
             LanesMail::Connecting(is_connecting) => {
                 self.topics.propagation.is_connecting = is_connecting
             }
@@ -275,7 +279,6 @@ impl Lanes {
             LanesMail::Missed(nodes) => self.on_missed(host, &nodes),
             LanesMail::TopicsChanged(pattern) => self.route_topics(host, &pattern),
             LanesMail::PairingsChanged(ids) => self.renew_pairings(cx, ids),
-            LanesMail::Unsubscribed(key) => self.on_unsubscribed(key),
 
             LanesMail::BridgeRemoved {
                 name,
@@ -326,14 +329,6 @@ impl Lanes {
 
     /// Begins to close the lanes of a session that is about to end.
     fn on_ending(&mut self, cx: &mut Context, session: SessionRef) {
-        // Sessions to nodes end at a shutdown. This node passes on the arbiter's role first, so
-        // that the others can still assign homes.
-        if let Some(session) = self.shared.outlets.session(session)
-            && session.is_cluster()
-        {
-            let is_leaving = true;
-            self.shared.homes.maintain_arbiter(cx, is_leaving);
-        }
         self.shared.outlets.end(cx, session, self.by_queue.keys());
         self.review();
     }
@@ -346,20 +341,6 @@ impl Lanes {
         }
         self.shared.outlets.insert(session);
         self.review();
-    }
-
-    /// Handles an event of the service for home nodes.
-    pub fn on_service(&mut self, host: &mut Host<'_>, event: ServiceEvent) {
-        if let ServiceEvent::MembersChanged(_) = event {
-            self.review();
-        }
-        // A timer's token is a queue id. Token 0 is the arbiter's timer.
-        if let ServiceEvent::Timer(queue @ 1..) = event {
-            self.shared.agenda.push(QueueId(queue));
-        }
-        self.shared
-            .homes
-            .on_event(host.cx, event, self.shared.draining);
     }
 
     /// Makes every queue reconsider its sessions and their permissions.
@@ -410,6 +391,7 @@ impl Lanes {
         let mut env = Env {
             id,
             cx: host.cx,
+            topology: host.topology,
             queues: host.queues,
             shared: &mut self.shared,
         };
@@ -421,7 +403,7 @@ impl Lanes {
     /// Visits the queues on the agenda, and sends the turn's frames. Local consumers have been
     /// served before.
     #[inline]
-    pub fn end_turn(&mut self, cx: &mut Context, queues: &mut QueueSet) {
+    pub fn end_turn(&mut self, cx: &mut Context, topology: &Topology, queues: &mut QueueSet) {
         let is_standalone = !cx.has_peers
             && !cx.remote_homes.has_replies()
             && cx.network.cluster.is_none()
@@ -431,17 +413,23 @@ impl Lanes {
         if is_standalone {
             drop(queues.take_changed());
         } else {
-            self.visit_all(cx, queues);
+            self.visit_all(cx, topology, queues);
         }
     }
 
     /// Gives each queue the turn's confirms and commit replies that must wait for its home node.
     #[inline]
-    fn hold_replies_for_homes(&mut self, cx: &mut Context, queues: &mut QueueSet) {
+    fn hold_replies_for_homes(
+        &mut self,
+        cx: &mut Context,
+        topology: &Topology,
+        queues: &mut QueueSet,
+    ) {
         for (id, reply) in cx.remote_homes.take_replies() {
             let mut env = Env {
                 id,
                 cx,
+                topology,
                 queues,
                 shared: &mut self.shared,
             };
@@ -472,8 +460,8 @@ impl Lanes {
 
     /// Visits as many queues as fit into one turn, beginning with those that have waited for
     /// capacity on a session.
-    fn visit_all(&mut self, cx: &mut Context, queues: &mut QueueSet) {
-        self.hold_replies_for_homes(cx, queues);
+    fn visit_all(&mut self, cx: &mut Context, topology: &Topology, queues: &mut QueueSet) {
+        self.hold_replies_for_homes(cx, topology, queues);
         self.schedule_changed_queues(cx, queues);
         cx.storage.seal_volatile();
 
@@ -497,6 +485,7 @@ impl Lanes {
             queue_lanes.visit(&mut Env {
                 id,
                 cx,
+                topology,
                 queues,
                 shared: &mut self.shared,
             });

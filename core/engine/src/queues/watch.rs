@@ -3,7 +3,7 @@
 
 use crate::context::Context;
 use crate::per_slot::PerSlot;
-use packhorse_model::{OnFull, QueueId};
+use packhorse_model::{OnFull, QueueId, SortedSet};
 use packhorse_queue::{Gate, Queue};
 
 /// The longest time that a consumer's drain waits for messages from other brokers.
@@ -72,9 +72,11 @@ pub fn capacity_for_peers(queue: &Queue, mean_bytes: u64) -> u64 {
     by_count.min(by_size)
 }
 
-/// Returns whether a queue must not deliver until the cluster has chosen its home node. This is
-/// never so while a node of an older version is a member, because that node would ignore the home.
-pub fn needs_home(cx: &Context, queue: &Queue) -> bool {
+/// Returns whether a queue must not deliver until the cluster has chosen its home node.
+///
+/// If the queue `is_exclusive` to one connection, its consumers are all on one node. They need no
+/// home to take turns, and so do not depend on the log.
+pub fn needs_home(cx: &Context, queue: &Queue, is_exclusive: bool) -> bool {
     if !Gate::wants_home(queue) {
         return false;
     }
@@ -82,8 +84,9 @@ pub fn needs_home(cx: &Context, queue: &Queue) -> bool {
         return false;
     };
 
-    let uses_home = cluster.redistribute || queue.policy().home.is_some();
-    uses_home && !cx.members.others.values().any(|member| member.is_legacy)
+    let policy = queue.policy();
+    let spans_nodes = !is_exclusive || policy.last_value_key.is_some();
+    policy.home.is_some() || (cluster.redistribute && spans_nodes)
 }
 
 #[derive(Debug, Default)]
@@ -100,8 +103,16 @@ impl Watches {
 
     /// Stops the deliveries of a queue that newly needs a home node, and reports the queue to the
     /// lanes, which decide when it may deliver again.
-    pub(super) fn await_home(&mut self, cx: &Context, queue: &mut Queue) {
-        if !Gate::of(queue).is_some_and(|gate| gate.is_homed) && needs_home(cx, queue) {
+    pub(super) fn await_home(
+        &mut self,
+        cx: &Context,
+        queue: &mut Queue,
+        exclusive: &SortedSet<QueueId>,
+    ) {
+        if Gate::wants_home(queue)
+            && !Gate::of(queue).is_some_and(|gate| gate.is_homed)
+            && needs_home(cx, queue, exclusive.contains(&queue.id()))
+        {
             Gate::closed().install(queue);
             self.changed.push(queue.id());
         }

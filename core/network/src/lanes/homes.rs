@@ -1,144 +1,280 @@
 //! Which node is the home of each queue (`docs/decisions/0048-home-nodes.md`).
 //!
-//! The catalog resolves concurrent writes by letting the last one win, which could give a queue two
-//! homes for a while. So each record has one writer at a time. One node of the cluster, the
-//! *arbiter*, assigns a home to a queue that has none. After that, only the home changes the
-//! record. Likewise, only the arbiter names the next arbiter.
+//! The catalog has one record for each home. A node takes a vacant home for itself, and after that
+//! only the home changes the record. Each command names the revision that it replaces, so a late
+//! one has no effect.
 
 use super::{Host, Lanes};
-use packhorse_catalog::{Change, Kind};
+use packhorse_catalog::{Command, Disposal, Key, Kind, Mode, Operation};
 use packhorse_engine::context::Context;
-use packhorse_engine::mail::{Body, LanesMail, Member, REGISTRY, Service, ServiceEvent, hex};
+use packhorse_engine::mail::{
+    Body, HomeChange, HomeRecord, HomeRequest, HomeTenure, HomesMail, PeersMail, REGISTRY, Service,
+    ServiceEvent, hex,
+};
 use packhorse_lane::wire::Wire;
-use packhorse_model::{BrokerId, QueueName, ShardId, SortedMap};
+use packhorse_model::{BrokerId, QueueId, QueueName, ShardId, SortedMap, SortedSet};
+use packhorse_store::{Meta, MetaKind};
 
-/// The name of the arbiter's record, which no queue can have.
-const ARBITER: &str = "";
-/// The time between requests for a home, and between two handovers of the arbiter's role by one
-/// node.
-pub(super) const RETRY_MS: u64 = 1_000;
+/// How long a graceful shutdown waits for homes to move.
+const STOP_TIMEOUT_MS: u64 = 1_000;
+/// The token of that timer. Any other token is a queue id.
+const STOP_TIMER: u64 = 0;
 
 #[derive(Debug, Default)]
 pub(super) struct Homes {
     /// This shard's copy of the durable records.
-    by_queue: SortedMap<QueueName, BrokerId>,
-    /// The earliest time at which this node passes on the arbiter's role again. Without it,
-    /// draining nodes would pass the role back and forth in a busy loop.
-    next_handover_ms: u64,
+    by_queue: SortedMap<QueueName, HomeRecord>,
+    /// The log takes commands, as far as the registry knows.
+    has_log: bool,
+    /// Registry only.
+    releases: SortedMap<QueueName, Release>,
+    is_stopping: bool,
+    /// The queues that the shutdown waits for.
+    leaving: SortedSet<QueueId>,
+}
+
+/// A stored note that this node has proposed to yield or lease a home. The log may accept that
+/// after a crash, so the next run must not rely on its stored record.
+#[derive(Debug)]
+struct Release {
+    revision: u64,
+    is_of_earlier_run: bool,
 }
 
 impl Homes {
-    pub(super) fn of(&self, queue: &QueueName) -> Option<BrokerId> {
+    pub(super) fn of(&self, queue: &QueueName) -> Option<HomeRecord> {
         self.by_queue.get(queue).copied()
     }
 
-    /// Handles a changed record, a request to the arbiter, or a change of the cluster's members.
-    pub(super) fn on_event(&mut self, cx: &mut Context, event: ServiceEvent, is_draining: bool) {
-        match event {
-            ServiceEvent::Defined(_, name) if name != ARBITER => {
-                if let Ok(name) = QueueName::new(&name) {
-                    announce(cx, &name);
-                }
-            }
-            ServiceEvent::Request(caller, payload) => {
-                if let Ok((name, node)) = <(QueueName, BrokerId)>::decode(&payload)
-                    && cx.members.is_complete
-                    && is_own(cx, ARBITER)
-                    && is_vacant(cx, name.as_str())
-                {
-                    assign(cx, &name, Some(node));
-                }
-                cx.respond(caller, Vec::new());
-            }
-            ServiceEvent::Response { .. } => {}
-            _ => self.maintain_arbiter(cx, is_draining),
+    /// Returns whether a change of a home would now be decided promptly.
+    pub(super) fn can_change(&self, cx: &Context) -> bool {
+        self.has_log && cx.is_current()
+    }
+
+    pub(super) fn is_stopping(&self) -> bool {
+        self.is_stopping
+    }
+
+    /// Notes that a shutdown need not wait for this queue.
+    pub(super) fn on_settled(&mut self, cx: &mut Context, queue: QueueId) {
+        if self.leaving.remove(&queue) && self.leaving.is_empty() {
+            self.finish_stop(cx);
         }
     }
 
-    /// Fills the arbiter's role if it is vacant, and passes it on from a node that is draining or
-    /// stopping.
-    pub(super) fn maintain_arbiter(&mut self, cx: &mut Context, is_draining: bool) {
-        if cx.shard() != REGISTRY || !cx.members.is_complete {
-            return;
-        }
+    fn finish_stop(&mut self, cx: &mut Context) {
+        self.leaving = SortedSet::new();
+        cx.set_timer(Service::Homes, STOP_TIMER, None);
+        cx.outbox
+            .send(REGISTRY, Body::Peers(PeersMail::HomesReleased));
+    }
 
-        // Only the node with the lowest id takes a vacant role, and only when it has the catalogs
-        // of all others. So no two nodes take it at once.
-        let own = cx.storage.broker_id();
-        let mut others = cx.members.others.iter();
-        let claims_role = is_vacant(cx, ARBITER)
-            && others.all(|(node, member)| own < *node && is_current(member));
-        if claims_role {
-            cx.define(Kind::Home, ARBITER, Some(own.encode()), Change::Implicit);
-        }
-
-        if is_draining && let Some(node) = next_arbiter(cx) {
-            if cx.now.mono_ms() < self.next_handover_ms {
-                cx.set_timer(Service::Homes, 0, Some(self.next_handover_ms));
-            } else {
-                self.next_handover_ms = cx.now.mono_ms() + RETRY_MS;
-                cx.define(Kind::Home, ARBITER, Some(node.encode()), Change::Implicit);
+    /// Settles the releases of earlier runs. Fixing the home succeeds only if the release has not.
+    fn revoke_releases(&mut self, cx: &mut Context) {
+        for name in Vec::from_iter(self.releases.keys().cloned()) {
+            self.drop_decided_release(cx, &name);
+            if let Some(release) = self.releases.get(&name) {
+                let request = HomeRequest {
+                    revision: release.revision,
+                    name,
+                    change: HomeChange::Fix,
+                };
+                propose(cx, &request);
             }
         }
+    }
+
+    fn drop_decided_release(&mut self, cx: &mut Context, name: &QueueName) {
+        if let Some(release) = self.releases.get(name)
+            && !has_revision(cx, name, release.revision)
+        {
+            self.releases.remove(name);
+            cx.storage
+                .set_meta(MetaKind::HomeRelease, name.encode(), None);
+        }
+    }
+
+    fn on_request(&mut self, cx: &mut Context, request: HomeRequest) {
+        if !has_revision(cx, &request.name, request.revision) {
+            return;
+        }
+        if request.change == HomeChange::Fix {
+            return propose(cx, &request);
+        }
+
+        let release = Release {
+            revision: request.revision,
+            is_of_earlier_run: false,
+        };
+        self.releases.insert(request.name.clone(), release);
+        cx.storage.set_meta(
+            MetaKind::HomeRelease,
+            request.name.encode(),
+            Some(request.revision.encode()),
+        );
+        cx.send_when_durable(REGISTRY, HomesMail::ReleaseStored(request).into());
+    }
+
+    /// Tells all shards a queue's home, once its record is durable.
+    fn announce(&mut self, cx: &mut Context, name: &QueueName) {
+        self.drop_decided_release(cx, name);
+
+        let home = self.read(cx, name);
+        for shard in 0..cx.config.shards {
+            cx.send_when_durable(
+                ShardId(shard),
+                HomesMail::Changed(name.clone(), home).into(),
+            );
+        }
+    }
+
+    fn read(&self, cx: &Context, name: &QueueName) -> Option<HomeRecord> {
+        let record = cx.catalog.get(Kind::Home, name.as_str())?;
+        let is_in_doubt = self
+            .releases
+            .get(name)
+            .is_some_and(|release| release.is_of_earlier_run);
+        let tenure = match record.holder {
+            None if !is_in_doubt => HomeTenure::Fixed,
+            Some(holder) if holder == cx.log.holder() => HomeTenure::Leased,
+            _ => HomeTenure::InDoubt,
+        };
+
+        Some(HomeRecord {
+            node: BrokerId::decode(&record.value).ok()?,
+            revision: record.revision,
+            tenure,
+        })
     }
 }
 
 impl Lanes {
-    pub(super) fn on_home_changed(
-        &mut self,
-        host: &mut Host<'_>,
-        name: QueueName,
-        home: Option<BrokerId>,
-    ) {
+    /// Takes in the stored note that this node may have given up a home.
+    pub fn recover_home_release(&mut self, cx: &Context, meta: &Meta) {
+        if cx.shard() == REGISTRY
+            && let Ok(name) = QueueName::decode(&meta.key)
+            && let Some(Ok(revision)) = meta.value.as_deref().map(u64::decode)
+        {
+            let release = Release {
+                revision,
+                is_of_earlier_run: true,
+            };
+            self.shared.homes.releases.insert(name, release);
+        }
+    }
+
+    /// Handles an event of the service for home nodes.
+    pub fn on_service(&mut self, host: &mut Host<'_>, event: ServiceEvent) {
+        let cx = &mut *host.cx;
+        let homes = &mut self.shared.homes;
+        match event {
+            ServiceEvent::Started => homes.revoke_releases(cx),
+            ServiceEvent::Defined(_, name) => {
+                if let Ok(name) = QueueName::new(&name) {
+                    homes.announce(cx, &name);
+                }
+            }
+            ServiceEvent::LogChanged => {
+                let has_log = match cx.mode() {
+                    Mode::Log => cx.log.status().has_majority,
+                    Mode::Alone => true,
+                    Mode::Single | Mode::Upgrading => false,
+                };
+                if has_log != homes.has_log {
+                    cx.outbox
+                        .send_to_others(|| HomesMail::HasLog(has_log).into());
+                    self.on_homes_mail(host, HomesMail::HasLog(has_log));
+                }
+            }
+
+            ServiceEvent::MembersChanged(_) => self.review(),
+            ServiceEvent::CurrencyChanged | ServiceEvent::ClaimsLost => self.visit_ordered_queues(),
+            ServiceEvent::Timer(STOP_TIMER) if homes.leaving.is_empty() => {}
+            ServiceEvent::Timer(STOP_TIMER) => homes.finish_stop(cx),
+            ServiceEvent::Timer(queue) => self.shared.agenda.push(QueueId(queue)),
+
+            // A node of an older release asks for a home, and repeats that until it is upgraded.
+            ServiceEvent::Request(caller, _) => cx.respond(caller, Vec::new()),
+            ServiceEvent::Response { .. } | ServiceEvent::Decided { .. } => {}
+        }
+    }
+
+    pub(super) fn on_homes_mail(&mut self, host: &mut Host<'_>, mail: HomesMail) {
+        match mail {
+            HomesMail::Wanted {
+                name,
+                is_provisional,
+            } => take_vacant(host.cx, &name, is_provisional),
+            HomesMail::Change(request) => self.shared.homes.on_request(host.cx, request),
+            HomesMail::ReleaseStored(request) => propose(host.cx, &request),
+            HomesMail::Changed(name, home) => self.on_home_changed(host, name, home),
+            HomesMail::HasLog(has_log) => {
+                self.shared.homes.has_log = has_log;
+                self.visit_ordered_queues();
+            }
+        }
+    }
+
+    /// Begins to give up the homes that hold no messages, at a graceful shutdown.
+    pub(super) fn release_homes(&mut self, cx: &mut Context) {
+        let homes = &mut self.shared.homes;
+        homes.is_stopping = true;
+        for (id, queue_lanes) in self.by_queue.iter() {
+            if queue_lanes
+                .ordering
+                .as_ref()
+                .is_some_and(|ordering| ordering.is_home())
+            {
+                homes.leaving.insert(*id);
+            }
+        }
+
+        if homes.leaving.is_empty() {
+            homes.finish_stop(cx);
+        } else {
+            cx.set_timer(
+                Service::Homes,
+                STOP_TIMER,
+                Some(cx.now.mono_ms() + STOP_TIMEOUT_MS),
+            );
+        }
+        self.visit_ordered_queues();
+    }
+
+    fn visit_ordered_queues(&mut self) {
+        for (id, queue_lanes) in self.by_queue.iter() {
+            if queue_lanes.ordering.is_some() {
+                self.shared.agenda.push(*id);
+            }
+        }
+    }
+
+    fn on_home_changed(&mut self, host: &mut Host<'_>, name: QueueName, home: Option<HomeRecord>) {
         let id = host
             .topology
             .directory()
             .by_name(name.as_str())
             .map(|queue| queue.id);
-        match home {
-            Some(home) => self.shared.homes.by_queue.insert(name, home),
+        let before = match home {
+            Some(home) => self.shared.homes.by_queue.insert(name.clone(), home),
             None => self.shared.homes.by_queue.remove(&name),
         };
+        let Some(id) = id.filter(|id| host.cx.owns(*id)) else {
+            return;
+        };
 
-        if let Some(id) = id
-            && host.cx.owns(id)
-        {
-            self.at(host, id, |queue_lanes, env| queue_lanes.set_home(env, home));
+        let node = home.map(|home| home.node);
+        if node != before.map(|home| home.node) && host.cx.members.is_complete {
+            let place = match node {
+                Some(node) => format!("its home on node \"{}\"", node_name(host.cx, node)),
+                None => "no home".into(),
+            };
+            host.cx
+                .outbox
+                .info(format!("queue \"{name}\" now has {place}"));
         }
+        self.at(host, id, |queue_lanes, env| queue_lanes.set_home(env, home));
     }
-}
-
-/// Asks the arbiter to make `node` the queue's home. The decision arrives as a change of the
-/// catalog, not in the response.
-pub(super) fn request(cx: &mut Context, name: QueueName, node: BrokerId) {
-    if let Some(arbiter) = holder(cx, ARBITER)
-        && is_vacant(cx, name.as_str())
-    {
-        cx.call(arbiter, Service::Homes, 0, RETRY_MS, (name, node).encode());
-    }
-}
-
-/// Records the queue's next home, or that it has none, provided that this node is still the home.
-pub(super) fn hand_over(cx: &mut Context, name: QueueName, to: Option<BrokerId>) {
-    if is_own(cx, name.as_str()) {
-        assign(cx, &name, to);
-    }
-}
-
-/// If this node is the arbiter, returns the reachable node with the next higher id, wrapping around
-/// to the lowest.
-fn next_arbiter(cx: &Context) -> Option<BrokerId> {
-    if !is_own(cx, ARBITER) {
-        return None;
-    }
-
-    let nodes = cx
-        .members
-        .others
-        .iter()
-        .filter(|(_, member)| is_current(member))
-        .map(|(node, _)| *node);
-    nodes.min_by_key(|node| (*node < cx.storage.broker_id(), *node))
 }
 
 /// Returns a node's name, or its id if the name is unknown.
@@ -150,57 +286,53 @@ pub fn node_name(cx: &Context, node: BrokerId) -> String {
     }
 }
 
-/// Returns whether a node is reachable, and its catalog is synchronized with this one's.
-fn is_current(member: &Member) -> bool {
-    member.path.is_some() && !member.is_legacy && !member.is_synchronizing
+fn has_revision(cx: &Context, name: &QueueName, revision: u64) -> bool {
+    let record = cx.catalog.get(Kind::Home, name.as_str());
+    record.is_some_and(|record| record.revision == revision)
 }
 
-/// Returns the node that a record names: a queue's home, or the arbiter.
-fn holder(cx: &Context, name: &str) -> Option<BrokerId> {
-    BrokerId::decode(cx.catalog.value(Kind::Home, name)?).ok()
+/// Proposes this node as the home of a queue that has none, or whose home has left the cluster. The
+/// queue repeats its request until the record changes, so the decision is not needed.
+fn take_vacant(cx: &mut Context, name: &QueueName, is_provisional: bool) {
+    let name = name.as_str();
+    let mut command = Command::new()
+        .require(cx.catalog.unchanged(Kind::Home, name))
+        .put(Kind::Home, name, cx.storage.broker_id().encode());
+
+    if let Some(value) = cx.catalog.value(Kind::Home, name)
+        && let Ok(home) = BrokerId::decode(value)
+    {
+        if home == cx.storage.broker_id() || cx.catalog.state().is_member(home) {
+            return;
+        }
+        command = command.if_absent(Kind::Node, &hex(home));
+    }
+
+    // Nothing would delete a home that was created after its queue's deletion.
+    if !is_provisional {
+        command = command.if_exists(Kind::Queue, name);
+    }
+    cx.propose_then(command, |_, _| {});
 }
 
-fn is_own(cx: &Context, name: &str) -> bool {
-    holder(cx, name) == Some(cx.storage.broker_id())
-}
+/// Proposes a change of this node's home. Whether it is accepted or rejected, the record then has
+/// another revision, which tells the queue.
+fn propose(cx: &mut Context, request: &HomeRequest) {
+    let name = request.name.as_str();
+    let own = cx.storage.broker_id().encode();
 
-/// Returns whether a record names no node, or one that was removed from the cluster.
-fn is_vacant(cx: &Context, name: &str) -> bool {
-    let Some(node) = holder(cx, name) else {
-        return true;
+    // The record is created anew, because a put would keep the holder of a claim.
+    let vacate = Command::new()
+        .if_revision(Kind::Home, name, request.revision)
+        .delete(Kind::Home, name, Disposal::Keep);
+    let command = match request.change {
+        HomeChange::Fix => vacate.put(Kind::Home, name, own),
+        HomeChange::Lease => vacate.with(Operation::Claim {
+            key: Key::new(Kind::Home, name),
+            value: own.into(),
+        }),
+        HomeChange::Yield(Some(successor)) => vacate.put(Kind::Home, name, successor.encode()),
+        HomeChange::Yield(None) => vacate,
     };
-    if cx.members.others.contains_key(&node) {
-        return false;
-    }
-
-    // An unknown node may have just joined. Only a tombstone proves that it was removed.
-    cx.catalog
-        .get(Kind::Node, &hex(node))
-        .is_some_and(|record| cx.catalog.value_of(record).is_none())
-}
-
-fn assign(cx: &mut Context, name: &QueueName, home: Option<BrokerId>) {
-    cx.define(
-        Kind::Home,
-        name.as_str(),
-        home.map(|home| home.encode()),
-        Change::Explicit,
-    );
-
-    let place = home.map_or("no home".into(), |home| {
-        format!("its home on node \"{}\"", node_name(cx, home))
-    });
-    cx.outbox.info(format!("queue \"{name}\" now has {place}"));
-    announce(cx, name);
-}
-
-/// Tells all shards the queue's home, once its record is durable.
-fn announce(cx: &mut Context, name: &QueueName) {
-    let home = holder(cx, name.as_str());
-    for shard in 0..cx.config.shards {
-        cx.send_when_durable(
-            ShardId(shard),
-            Body::Lanes(LanesMail::HomeChanged(name.clone(), home)),
-        );
-    }
+    cx.register_then(command, |_, _| {});
 }

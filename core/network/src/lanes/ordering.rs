@@ -15,9 +15,9 @@ mod drain;
 pub(super) mod duplicate_ids;
 mod home;
 mod loans;
+mod tenure;
 
 use super::Env;
-use super::homes::RETRY_MS;
 use super::pairing::Pairing;
 use super::queue_lanes::QueueLanes;
 use super::restrictions::{Flow, Intake, Lending, Restrictions, Scope};
@@ -26,25 +26,33 @@ use confirms::HeldConfirms;
 use drain::GroupDrain;
 use home::Home;
 use loans::Loans;
-use packhorse_engine::mail::{Body, LanesMail, REGISTRY, SessionRef};
+use packhorse_engine::context::Context;
+use packhorse_engine::mail::{
+    Body, HomeChange, HomeRecord, HomeTenure, HomesMail, LanesMail, REGISTRY, SessionRef,
+};
 use packhorse_engine::queues::needs_home;
 use packhorse_lane::wire::CustodyReport;
 use packhorse_model::{BrokerId, QueueId, QueueKind};
 use packhorse_queue::{Borrowed, Gate, Queue, Serving};
+use tenure::Tenure;
+
+/// The time between requests for a home, and how long a node leaves a vacant home to the node that
+/// the queue's settings name.
+const RETRY_MS: u64 = 1_000;
 
 /// This node's part in keeping one queue in order.
 #[derive(Debug, Default)]
 pub(super) struct OrderState {
     role: Role,
+    tenure: Tenure,
     pub(super) loans: Loans,
     borrowings: Borrowings,
     drain: GroupDrain,
     pub(super) confirms: HeldConfirms,
     /// When to repeat the request for a home, in monotonic milliseconds.
     next_request_ms: u64,
-    /// The generation of the sessions at the last request. If it changes, the request is repeated
-    /// at once.
-    request_generation: u64,
+    /// Since when this node has left the vacant home to another.
+    deferred_ms: Option<u64>,
     /// The queue may have messages that have passed a home before. The home knows their duplicate
     /// ids, and must not drop them as duplicates.
     may_repeat: bool,
@@ -59,7 +67,7 @@ enum Role {
     NoHome,
     /// This node is the home.
     Home(Home),
-    /// This node has given up being the home, and the catalog does not say so yet.
+    /// This node has given up being the home, or may have, and the catalog does not say so yet.
     Yielded,
     /// Another node is the home.
     Follower {
@@ -109,14 +117,10 @@ impl Visit<'_, '_> {
             .map(|pairing| &mut pairing.restrictions)
     }
 
-    /// Returns whether a node was removed, or runs a version without loans.
+    /// Returns whether a node was removed.
     fn has_left(&self, node: BrokerId) -> bool {
         let members = &self.env.cx.members;
-        members.is_complete
-            && members
-                .others
-                .get(&node)
-                .is_none_or(|member| member.is_legacy && member.path.is_some())
+        members.is_complete && !members.others.contains_key(&node)
     }
 
     /// Returns the name of the node that the queue's settings choose as its home.
@@ -135,10 +139,10 @@ impl Visit<'_, '_> {
         let Some(queue) = self.env.queue() else {
             return report;
         };
-        report.wants_home = needs_home(self.env.cx, queue);
+        report.wants_home = self.env.needs_home(queue);
 
-        // A draining node applies neither for the home nor for the exclusive consumer's messages.
-        if !self.env.shared.draining {
+        // A leaving node applies neither for the home nor for the exclusive consumer's messages.
+        if !self.env.shared.draining && !self.env.shared.homes.is_stopping() {
             report.is_preferred = self.named_home() == Some(&self.env.cx.config.broker_name);
             if let Some(consumer) = queue.exclusive_consumer() {
                 let priority = queue
@@ -181,6 +185,21 @@ impl Visit<'_, '_> {
         };
         let retaining = &self.env.shared.retaining;
         retaining.iter().any(|terms| terms.covers(name))
+    }
+
+    /// Returns whether confirms wait for the home without a time limit. A value that was confirmed
+    /// earlier could reach the home after a newer one, and replace it.
+    fn must_reach_home(&self) -> bool {
+        if self
+            .env
+            .queue()
+            .is_none_or(|queue| queue.policy().last_value_key.is_none())
+        {
+            return false;
+        }
+
+        // A paused queue forwards nothing, but must still take messages.
+        !self.queue_lanes.activity.demand.stopped
     }
 
     /// Sends all new messages to the home, and lets consumers have only what comes from there.
@@ -227,6 +246,12 @@ impl Visit<'_, '_> {
     }
 }
 
+impl Env<'_> {
+    fn needs_home(&self, queue: &Queue) -> bool {
+        Gate::wants_home(queue) && needs_home(self.cx, queue, self.queues.is_exclusive(self.id))
+    }
+}
+
 impl OrderState {
     /// Derives the gate and the restrictions of each pairing from this node's role.
     fn update(&mut self, visit: &mut Visit<'_, '_>) {
@@ -249,8 +274,30 @@ impl OrderState {
         self.loans.update(visit, ends_all_loans);
         self.borrowings.update(visit);
 
-        if let Role::Home(home) = &mut self.role
-            && let Some(successor) = home.serve(visit, &self.loans, &mut self.borrowings, report)
+        if !self.awaits_log(visit.env.cx) {
+            self.serve(visit, report);
+        }
+        self.apply_role(visit, is_homed);
+    }
+
+    /// Returns whether the catalog names this node as the home, but the log may name another.
+    fn awaits_log(&self, cx: &Context) -> bool {
+        match self.role {
+            Role::Yielded => true,
+            Role::Home(_) => self.tenure.is_leased() && !cx.holds_claims(),
+            Role::NoHome | Role::Follower { .. } => false,
+        }
+    }
+
+    /// On the home, directs the messages, and changes the home's record when that is due.
+    fn serve(&mut self, visit: &mut Visit<'_, '_>, report: CustodyReport) {
+        let Role::Home(home) = &mut self.role else {
+            return;
+        };
+
+        if let Some(successor) = home.serve(visit, &self.loans, &mut self.borrowings, report)
+            && !self.tenure.is_changing()
+            && visit.env.shared.homes.can_change(visit.env.cx)
         {
             let successor = successor.node();
             // Try to send the duplicate ids before yielding. They then reach the new home before
@@ -259,18 +306,27 @@ impl OrderState {
                 Some(node) => !duplicate_ids::try_export(visit, node),
                 None => false,
             };
-            self.yield_to(visit, successor);
+            self.tenure.request(visit.env, HomeChange::Yield(successor));
+            self.role = Role::Yielded;
+            return;
         }
 
-        self.apply_role(visit, is_homed);
+        let is_in_use = home.is_handing_over()
+            || self.loans.open().next().is_some()
+            || !self.confirms.is_empty();
+        self.tenure.update(visit.env, is_in_use);
+        for pairing in visit.nodes_mut() {
+            pairing.restrictions.withholds_confirms = self.tenure.is_leased();
+        }
     }
 
     /// Adds the restrictions of a node that is not the home, and asks for a home if one is missing.
     /// `is_homed` says that the queue has a home or needs one.
     #[inline]
     fn apply_role(&mut self, visit: &mut Visit<'_, '_>, is_homed: bool) {
+        let awaits_log = self.awaits_log(visit.env.cx);
         match &mut self.role {
-            Role::Home(_) => {}
+            Role::Home(_) if !awaits_log => {}
 
             &mut Role::Follower {
                 home,
@@ -293,7 +349,7 @@ impl OrderState {
                 self.borrowings.return_messages(visit, None);
             }
 
-            Role::NoHome | Role::Yielded => {
+            Role::NoHome | Role::Yielded | Role::Home(_) => {
                 // Nothing moves until the catalog names a home.
                 visit.gate = Gate::closed();
                 visit.close_all(Flow::Withheld);
@@ -317,60 +373,82 @@ impl OrderState {
     }
 
     /// Releases the held confirms that are due, and tells all shards whether to hold further ones.
-    ///
-    /// Confirms do not wait for a home that is disconnected, nor if a bridge takes the messages.
     fn update_confirms(&mut self, visit: &mut Visit<'_, '_>) {
         let home = visit.gate.home;
-        let is_remote = visit.gate.is_homed && home != Some(visit.env.broker());
-        let is_connected = |node| visit.node(node).is_some();
-        if is_remote && home.is_none_or(is_connected) && !visit.is_bridged() {
-            self.confirms.update(visit.env, visit.gate.home);
+        let is_here = home == Some(visit.env.broker());
+        let holds_confirms = visit.gate.is_homed && (!is_here || self.tenure.is_leased());
+
+        if !holds_confirms || visit.is_bridged() {
+            self.confirms.reset(visit.env);
         } else {
-            self.confirms.release_all(visit.env);
+            if !is_here {
+                self.confirms.release_forwarded(visit.env, home);
+            }
+            if !visit.must_reach_home() {
+                let is_disconnected =
+                    !is_here && home.is_some_and(|node| visit.node(node).is_none());
+                if is_disconnected {
+                    self.confirms.release_all(visit.env);
+                } else {
+                    self.confirms.release_overdue(visit.env);
+                }
+            }
         }
 
         let Env { id, cx, .. } = visit.env;
-        if cx.remote_homes.contains(*id) != is_remote {
-            cx.remote_homes.set(*id, is_remote);
+        if cx.remote_homes.contains(*id) != holds_confirms {
+            cx.remote_homes.set(*id, holds_confirms);
             cx.outbox
-                .send_to_others(|| Body::Lanes(LanesMail::RemoteHome(*id, is_remote)));
+                .send_to_others(|| Body::Lanes(LanesMail::RemoteHome(*id, holds_confirms)));
         }
     }
 
-    /// Asks the arbiter for a home, unless a request is recent. Proposes the node that the queue's
-    /// settings name, or else this one.
+    /// Applies for the vacant home, unless a request is recent. A reachable node that the queue's
+    /// settings name gets time to apply first.
     fn request_home(&mut self, visit: &mut Visit<'_, '_>) {
         let Some(name) = visit.queue_lanes.name.clone() else {
             return;
         };
-        let sessions_changed = self.request_generation != visit.env.shared.generation;
-        if !sessions_changed && !visit.env.has_reached(self.next_request_ms) {
+        let homes = &visit.env.shared.homes;
+        if homes.is_stopping()
+            || !homes.can_change(visit.env.cx)
+            || !visit.env.has_reached(self.next_request_ms)
+        {
             return;
         }
 
-        let others = &visit.env.cx.members.others;
-        let named = others
-            .iter()
-            .find(|(_, member)| Some(&member.name) == visit.named_home());
-        let proposed = named.map_or(visit.env.broker(), |(node, _)| *node);
-        let request = LanesMail::HomeWanted(name, proposed);
-        visit.env.cx.outbox.send(REGISTRY, Body::Lanes(request));
+        let is_named_reachable = visit
+            .env
+            .cx
+            .members
+            .others
+            .values()
+            .any(|member| member.path.is_some() && Some(&member.name) == visit.named_home());
+        if is_named_reachable {
+            let since_ms = *self.deferred_ms.get_or_insert(visit.env.now_ms());
+            if !visit.env.has_reached(since_ms + RETRY_MS) {
+                return;
+            }
+        }
+
+        let is_provisional = visit.env.topology.generation(visit.env.id).is_none();
+        visit.env.cx.outbox.send(
+            REGISTRY,
+            HomesMail::Wanted {
+                name,
+                is_provisional,
+            }
+            .into(),
+        );
 
         self.next_request_ms = visit.env.now_ms() + RETRY_MS;
-        self.request_generation = visit.env.shared.generation;
         visit.env.revisit_at(self.next_request_ms);
     }
 
-    /// If this node is the home, gives up that role. The catalog records the successor once this
-    /// turn's writes are durable.
-    fn yield_to(&mut self, visit: &mut Visit<'_, '_>, successor: Option<BrokerId>) {
-        if let (Role::Home(_), Some(name)) = (&self.role, visit.queue_lanes.name.clone()) {
-            visit.env.cx.send_when_durable(
-                REGISTRY,
-                Body::Lanes(LanesMail::HomeYielded(name, successor)),
-            );
-            self.role = Role::Yielded;
-        }
+    /// Returns whether this node's home is about to change or move.
+    fn is_changing(&self) -> bool {
+        self.tenure.is_changing()
+            || matches!(&self.role, Role::Home(home) if home.is_handing_over())
     }
 
     /// Returns whether the catalog still names this node as the home. A drain waits until it does
@@ -423,14 +501,22 @@ impl QueueLanes {
 
     /// Takes on the role that follows from the home in the catalog. An unchanged role keeps its
     /// state.
-    pub(super) fn set_home(&mut self, env: &Env<'_>, home: Option<BrokerId>) {
-        if !can_have_home(env) || (home.is_none() && self.ordering.is_none()) {
+    pub(super) fn set_home(&mut self, env: &Env<'_>, record: Option<HomeRecord>) {
+        if !can_have_home(env) || (record.is_none() && self.ordering.is_none()) {
             return;
         }
 
         let ordering = self.ordering.get_or_insert_default();
-        ordering.role = match (home, &ordering.role) {
-            (Some(new), Role::Home(_) | Role::Yielded) if new == env.broker() => return,
+        let own = record.filter(|record| record.node == env.broker());
+        match own {
+            Some(own) => ordering.tenure.on_record(own),
+            None => ordering.tenure = Tenure::default(),
+        }
+
+        ordering.role = match (record.map(|record| record.node), &ordering.role) {
+            _ if own.is_some_and(|own| own.tenure == HomeTenure::InDoubt) => Role::Yielded,
+            (_, Role::Home(_)) if own.is_some() => return,
+            (_, Role::Yielded) if ordering.tenure.is_changing() => return,
             (Some(new), Role::Follower { home, .. }) if new == *home => return,
             (Some(new), _) if new == env.broker() => {
                 let holder = ordering.loans.exclusive_borrower().unwrap_or(new);
@@ -443,6 +529,7 @@ impl QueueLanes {
             (None, _) => Role::NoHome,
         };
         ordering.next_request_ms = 0;
+        ordering.deferred_ms = None;
     }
 
     pub(super) fn on_report(
@@ -467,7 +554,7 @@ impl QueueLanes {
         let is_clustered = env.cx.network.cluster.is_some();
         let is_needed = |queue: &Queue| {
             Gate::of(queue).is_some()
-                || (is_clustered && (queue.has_groups() || needs_home(env.cx, queue)))
+                || (is_clustered && (queue.has_groups() || env.needs_home(queue)))
         };
         let is_ordered =
             self.ordering.is_some() || (env.queue().is_some_and(is_needed) && can_have_home(env));
@@ -483,14 +570,12 @@ impl QueueLanes {
             gate: Gate::default(),
         };
         if visit.env.queue().is_none() {
-            // The queue was deleted. Stop tracking the messages lent to other nodes, send the held
-            // confirms, and resign if this node was the one that ordered the queue.
+            // The queue was deleted, and its home with it. Stop tracking the messages lent to other
+            // nodes, and send the held confirms.
             let ends_all_loans = true;
             ordering.loans.update(&mut visit, ends_all_loans);
             ordering.update_confirms(&mut visit);
-            let successor = None;
-            ordering.yield_to(&mut visit, successor);
-            return;
+            return env.shared.homes.on_settled(env.cx, env.id);
         }
 
         if is_clustered {
@@ -507,6 +592,9 @@ impl QueueLanes {
         if *installed.unwrap_or(&Gate::default()) != gate {
             env.queues
                 .change(env.cx, env.id, |queue, _, _| gate.install(queue));
+        }
+        if !ordering.is_changing() {
+            env.shared.homes.on_settled(env.cx, env.id);
         }
         self.ordering = Some(ordering);
     }

@@ -1,6 +1,10 @@
 //! Exclusive consumers, groups, last values and duplicate ids across the nodes of a cluster.
 
+mod failures;
+mod generations;
+
 use super::fairness::clusters;
+use super::upgrade::{record, upgrade};
 use super::{A, B, C, fresh, send};
 use crate::coordinator;
 use crate::matching::{grouped, select, tagged};
@@ -9,6 +13,7 @@ use packhorse_amqp10::codec::{self, Discharge, ValueWriter};
 use packhorse_amqp10::message::Section;
 use packhorse_amqp10::transaction::Request;
 use packhorse_broker::{Command, NetworkCommand, Reply, SettingsCommand};
+use packhorse_catalog::Kind;
 use packhorse_model::{PolicyPatch, ShardId};
 use packhorse_store::{Batch, Meta, Op, Store};
 
@@ -556,6 +561,19 @@ fn the_home_keeps_messages_of_two_sources_that_state_the_same_id() {
     }
 }
 
+fn fill_with_equal_ids(mesh: &mut Mesh, delay_ms: Option<i64>) {
+    mesh.execute(A, crate::forwarding::rule("in.* > q"));
+    for (number, source) in [(1, "in.1"), (2, "in.2")] {
+        send(
+            mesh,
+            A,
+            source,
+            [identified_with_delay(number, "x", delay_ms)],
+        );
+        mesh.pass(100);
+    }
+}
+
 /// Gives a single broker a backlog of two messages that state the same id, calls `meanwhile`, and
 /// checks that both reach a home on another node.
 fn check_backlog_with_equal_ids(meanwhile: impl Fn(&mut Mesh)) {
@@ -564,16 +582,7 @@ fn check_backlog_with_equal_ids(meanwhile: impl Fn(&mut Mesh)) {
 
 fn check_delayed_backlog_with_equal_ids(delay_ms: Option<i64>, meanwhile: impl Fn(&mut Mesh)) {
     meshes(2, |mesh| {
-        mesh.execute(A, crate::forwarding::rule("in.* > q"));
-        for (number, source) in [(1, "in.1"), (2, "in.2")] {
-            send(
-                mesh,
-                A,
-                source,
-                [identified_with_delay(number, "x", delay_ms)],
-            );
-            mesh.pass(100);
-        }
+        fill_with_equal_ids(mesh, delay_ms);
         meanwhile(mesh);
 
         for node in [A, B] {
@@ -587,6 +596,11 @@ fn check_delayed_backlog_with_equal_ids(delay_ms: Option<i64>, meanwhile: impl F
 
 /// Restarts node A with these stored values for the start of the marking and the mark of `q`.
 fn restart_with_marks(mesh: &mut Mesh, since: Option<&'static [u8]>, mark: Option<&'static [u8]>) {
+    store_marks(mesh, since, mark);
+    mesh.crash(A);
+}
+
+fn store_marks(mesh: &mut Mesh, since: Option<&'static [u8]>, mark: Option<&'static [u8]>) {
     let queue = mesh[A].queue("q").id.0.to_be_bytes().to_vec();
     let mut batch = Batch::default();
     for (key, value) in [(Vec::new(), since), (queue, mark)] {
@@ -597,7 +611,6 @@ fn restart_with_marks(mesh: &mut Mesh, since: Option<&'static [u8]>, mark: Optio
         })));
     }
     mesh[A].memory.handle(ShardId(0)).submit(batch);
-    mesh.crash(A);
 }
 
 #[test]
@@ -622,10 +635,37 @@ fn the_home_keeps_messages_that_fall_due_after_an_upgrade() {
 }
 
 #[test]
+fn a_crash_in_the_first_start_after_an_upgrade_loses_no_mark() {
+    for seed in 0..4 {
+        check_delayed_backlog_with_equal_ids(Some(10_000), |mesh| {
+            store_marks(mesh, None, None);
+            mesh[A].hold_store();
+            mesh[A].crash(0);
+
+            // Only the registry's writes become durable.
+            for _ in 0..3 {
+                mesh[A].run();
+                mesh[A].memory.flush(ShardId(0), usize::MAX);
+            }
+            mesh[A].crash(seed);
+            mesh[A].free_store();
+        });
+    }
+}
+
+#[test]
 fn the_home_keeps_equal_ids_from_an_older_node() {
-    check_backlog_with_equal_ids(|mesh| {
+    meshes(2, |mesh| {
+        fill_with_equal_ids(mesh, None);
         restart_with_marks(mesh, Some(&[0; 8]), None);
+
         mesh.lane_version = Some(5);
+        let home = [record(Kind::Home, "q", 0, B, Some(&[B as u8 + 1; 16]))];
+        for node in [A, B] {
+            upgrade(mesh, node, &home);
+        }
+        assert_eq!(mesh.depths("q"), [0, 2]);
+        assert_eq!(mesh.consume(B, "q", 1_000), fresh([1, 2]));
     });
 }
 
@@ -718,7 +758,7 @@ fn a_drain_moves_the_home_in_order_and_its_end_brings_it_back() {
         assert_eq!(
             mesh.consume(C, "other?exclusive=true", 500),
             fresh([0]),
-            "the arbiter has moved too"
+            "a new home needs no particular node"
         );
 
         mesh.crash(A);
@@ -785,9 +825,10 @@ fn a_crash_during_a_handover_keeps_the_order() {
 fn nodes_hold_messages_for_an_unreachable_home_until_it_is_abandoned() {
     clusters(|mesh| {
         declare(mesh, &[("home", "a")]);
+        fill(mesh, A, [99]);
         isolate(mesh, A);
         fill(mesh, B, 0..5);
-        assert_eq!(mesh.consume(B, "q", 5_000), []);
+        assert_eq!(mesh.consume(B, "q", 20_000), []);
         assert!(mesh[B].alarms().contains(&"home-unreachable"));
         ask(
             mesh,
@@ -824,21 +865,5 @@ fn a_home_ends_after_its_exclusive_consumer() {
         );
         fill(mesh, A, 1..2);
         assert_eq!(mesh.depths("q"), [1, 0, 0]);
-    });
-}
-
-#[test]
-fn beside_an_older_version_each_node_decides_for_itself() {
-    meshes(2, |mesh| {
-        mesh.lane_version = Some(3);
-        [A, B]
-            .into_iter()
-            .for_each(|node| mesh.join(node, "main", "correct horse battery"));
-        let consumers = [A, B].map(|node| Consumer::new(mesh, node, EXCLUSIVE, 9));
-        [A, B]
-            .into_iter()
-            .for_each(|node| fill(mesh, node, [node as u64]));
-        mesh.pass(500);
-        assert_eq!(consumers.map(|it| it.numbers(mesh)), [[0], [1]]);
     });
 }

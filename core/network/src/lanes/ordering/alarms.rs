@@ -37,7 +37,10 @@ impl Lanes {
             };
             match ordering.role {
                 Role::Follower { home, .. } => add(HOME, Some(home)),
-                Role::NoHome if needs_home(cx, queue) => add(HOME, None),
+                Role::NoHome if needs_home(cx, queue, queues.is_exclusive(*id)) => add(HOME, None),
+                _ if ordering.awaits_log(cx) && !self.shared.homes.can_change(cx) => {
+                    add(HOME, None)
+                }
                 _ if queue.ready() == 0 => {}
                 Role::NoHome => {
                     for node in ordering.loans.open().chain(ordering.borrowings.lenders()) {
@@ -79,7 +82,7 @@ fn alarm(
         Some(node) => {
             format!("their order depends on node \"{node}\", which is not connected")
         }
-        None => "a node that is needed to choose their home has not answered".into(),
+        None => "choosing their home needs a node that is unreachable or not upgraded".into(),
     };
 
     let advice = "reconnect it, or run `packhorse cluster abandon-peer` if it is lost";

@@ -43,21 +43,35 @@ impl HeldConfirms {
         });
     }
 
-    /// Releases the replies whose messages have left, or all if one has waited too long.
-    pub(super) fn update(&mut self, env: &mut Env<'_>, home: Option<BrokerId>) {
+    pub(super) fn is_empty(&self) -> bool {
+        self.waiters.is_empty()
+    }
+
+    /// Releases the replies whose messages have left.
+    pub(super) fn release_forwarded(&mut self, env: &mut Env<'_>, home: Option<BrokerId>) {
         let Some(queue) = env.queue() else { return };
         let Some(newest) = self.waiters.back() else {
             return;
         };
-        let end = newest.below;
 
-        self.floor = first_unsent(queue, self.floor, home).unwrap_or(end);
+        self.floor = first_unsent(queue, self.floor, home).unwrap_or(newest.below);
         self.release(env, self.floor);
+    }
 
+    /// Releases all replies and forgets an earlier timeout, when there is no home to wait for.
+    pub(super) fn reset(&mut self, env: &mut Env<'_>) {
+        self.overdue_below = 0;
+        self.release_all(env);
+    }
+
+    /// Releases all replies if one has waited too long.
+    pub(super) fn release_overdue(&mut self, env: &mut Env<'_>) {
         if let Some(oldest) = self.waiters.front()
+            && let Some(newest) = self.waiters.back()
             && env.has_reached(oldest.deadline_ms)
         {
-            self.overdue_below = end;
+            self.overdue_below = newest.below;
+            self.release_all(env);
         }
         if self.floor < self.overdue_below {
             self.release_all(env);

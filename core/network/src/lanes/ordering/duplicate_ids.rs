@@ -18,7 +18,10 @@ pub(super) fn try_export(visit: &mut Visit<'_, '_>, home: BrokerId) -> bool {
         return false;
     };
     let is_empty = |queue: &Queue| !has_entries(queue) && !queue.has_backlog();
-    if to.latest_report().is_none() || !visit.env.queue().is_some_and(is_empty) {
+    if to.latest_report().is_none()
+        || !to.is_same_generation()
+        || !visit.env.queue().is_some_and(is_empty)
+    {
         return false;
     }
 

@@ -4,6 +4,7 @@
 use super::Visit;
 use super::borrowing::{Borrowings, INHERITED_STALE_MS};
 use super::loans::Loans;
+use super::tenure::{has_duplicate_ids, is_empty};
 use crate::lanes::pairing::Pairing;
 use crate::lanes::restrictions::{Flow, Intake, Lending, Scope};
 use packhorse_engine::mail::Service;
@@ -80,6 +81,10 @@ impl Home {
         }
     }
 
+    pub(super) fn is_handing_over(&self) -> bool {
+        self.handover.is_some()
+    }
+
     /// Makes the home's decisions for one visit. `own` is this node's report. Returns the successor
     /// once this node must stop being the home.
     pub(super) fn serve(
@@ -105,11 +110,20 @@ impl Home {
         if let Some(Handover { successor, below }) = self.handover {
             let is_complete = self.hand_over(visit, loans, successor, below);
             is_complete.then_some(Successor::Node(successor))
-        } else if self.is_unneeded(visit, loans, own) {
+        } else if self.is_unneeded(visit, loans, own) || self.ends_with_node(visit, loans) {
             Some(Successor::Nobody)
         } else {
             None
         }
+    }
+
+    /// Returns whether this node is shutting down, and has nothing to pass on to the next home.
+    fn ends_with_node(&self, visit: &mut Visit<'_, '_>, loans: &Loans) -> bool {
+        visit.env.shared.homes.is_stopping()
+            && self.holder.is_none()
+            && loans.open().next().is_none()
+            && visit.env.queue().is_some_and(is_empty)
+            && !has_duplicate_ids(visit.env)
     }
 
     /// Returns the former home for as long as only the messages inherited from it may be delivered.
@@ -272,17 +286,26 @@ impl Home {
         }
     }
 
-    /// Starts, continues or cancels a handover. The home moves if this node drains, or if the
-    /// queue's settings name another node.
+    /// Starts, continues or cancels a handover. The home moves if this node drains, if it shuts
+    /// down while the queue is empty, or if the queue's settings name another node.
     fn choose_successor(&mut self, visit: &mut Visit<'_, '_>, loans: &Loans, own: CustodyReport) {
-        // Only a drain may take the queue from an exclusive consumer.
+        if !visit.env.shared.homes.can_change(visit.env.cx) || self.ends_with_node(visit, loans) {
+            self.handover = None;
+            return;
+        }
+
+        let is_stopping = visit.env.shared.homes.is_stopping()
+            && (self.handover.is_some() || visit.env.queue().is_some_and(is_empty));
+        let must_move = visit.env.shared.draining || is_stopping;
+
+        // A setting does not take the queue from an exclusive consumer.
         let may_move_to =
             |node| !own.is_preferred && self.holder.is_none_or(|holder| holder == node);
         let is_eligible = |to: &&Pairing| {
             to.remote.refusal.is_none()
+                && to.is_same_generation()
                 && to.latest_report().is_some_and(|report| {
-                    visit.env.shared.draining
-                        || (report.is_preferred && may_move_to(to.session.peer()))
+                    must_move || (report.is_preferred && may_move_to(to.session.peer()))
                 })
         };
         // Prefer the node that is already chosen. Then come, in this order, the one with the
@@ -318,7 +341,7 @@ impl Home {
         };
 
         if let Some(handover) = self.handover
-            && !visit.env.shared.draining
+            && !must_move
             && is_held_elsewhere(visit, loans, handover.successor)
         {
             self.limit_attempt(visit);
