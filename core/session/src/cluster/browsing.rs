@@ -190,7 +190,7 @@ impl Browsing<'_, '_> {
                     browse.advance(cx);
                 }
             }
-            ServiceEvent::Started | ServiceEvent::Defined(..) => {}
+            _ => {}
         }
     }
 

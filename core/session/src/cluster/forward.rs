@@ -37,7 +37,7 @@ impl TxnWork {
 
         // The way through the database would skip the check for dropped work.
         if let TxnRequest::Branch { verb, .. } = request
-            && is_checked_vote(&broker.cx.members, self.xa_mode, *verb)
+            && is_checked_vote(broker.cx, self.xa_mode, *verb)
         {
             return None;
         }

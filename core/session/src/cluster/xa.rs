@@ -10,6 +10,7 @@ mod dropped_work;
 mod majority;
 mod search;
 mod serve;
+mod shutdown;
 mod sightings;
 mod wire;
 
@@ -74,6 +75,8 @@ pub(crate) struct Searches {
     /// The nodes whose latest call has failed.
     unresponsive: SortedSet<BrokerId>,
     starts_since_announcement: usize,
+    /// The node is shutting down, and tells the log that it has no prepared branch.
+    refuses_prepares: bool,
 }
 
 impl Searches {
@@ -273,7 +276,7 @@ impl<'a> ClusterXa<'a> {
         self.state.scans.remove(&request.to);
         match step {
             Step::Answer(answer) => self.branches.cx.outbox.answer_txn(answer),
-            _ if is_canceled => self.fail(request),
+            _ if is_canceled || self.state.refuses(&request.query) => self.fail(request),
             _ => self.branches.run_here(request),
         }
     }
@@ -366,7 +369,7 @@ impl Branches<'_> {
     /// Returns whether this node has the branch, and may run the verb without asking the others.
     fn can_decide_alone(&self, xid: &Xid, verb: Verb, mode: XaMode) -> bool {
         match self.standing(xid) {
-            Standing::Open => !is_checked_vote(&self.cx.members, mode, verb),
+            Standing::Open => !is_checked_vote(self.cx, mode, verb),
             standing => standing > Standing::Open,
         }
     }

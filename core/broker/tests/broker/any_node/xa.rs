@@ -3,7 +3,7 @@
 use super::{A, B, C};
 use crate::coordinator::{answer, controlled, declare};
 use crate::permissions::users;
-use crate::world::{self, Mesh, mesh, meshes, number};
+use crate::world::{self, Mesh, meshes, number};
 use packhorse_amqp10::transaction::{
     Request, TxCommit, TxStatus, XaCommit, XaEnd, XaForget, XaPrepare, XaRecover, XaRollback,
     XaStart, XaXid, flags,
@@ -31,6 +31,13 @@ pub(crate) fn isolate(mesh: &mut Mesh, node: usize) {
     mesh.isolated.push(node);
     mesh.cut(node);
     mesh.run();
+}
+
+/// Shuts a node down gracefully. It stays isolated, also after [`Mesh::crash`] has started it again.
+pub(crate) fn stop(mesh: &mut Mesh, node: usize) {
+    mesh[node].stop();
+    mesh.pass(500);
+    isolate(mesh, node);
 }
 
 pub(crate) fn heal(mesh: &mut Mesh) {
@@ -404,23 +411,34 @@ fn the_status_of_a_commit_comes_from_its_node() {
 }
 
 #[test]
-fn beside_a_node_that_takes_no_calls_only_own_branches_are_decided() {
-    mesh(
-        0,
-        2,
-        |_, _| {},
-        |mesh| {
-            mesh.lane_version = Some(3);
-            form(mesh, 2);
-            let a = Manager::at(mesh, A);
-            a.prepare(mesh, "1");
-            assert_eq!(a.recover(mesh, None, 9), RMFAIL);
+fn recover_does_without_a_node_that_has_stopped_with_no_prepared_branch() {
+    for (nodes, is_prepared) in [(2, false), (3, false), (3, true)] {
+        clusters(nodes, |mesh| {
+            let [a, b] = [A, B].map(|node| Manager::at(mesh, node));
+            b.prepare(mesh, "1");
+            a.work(mesh, "2");
+            if is_prepared {
+                assert_eq!(a.xa(mesh, "prepare", "2"), OK);
+            }
+
+            stop(mesh, A);
             assert_eq!(
-                ["1", "1", "2"].map(|name| a.xa(mesh, "commit", name)),
-                [OK, OK, RMFAIL]
+                b.recover(mesh, None, 9),
+                if is_prepared { RMFAIL } else { "1" }
             );
-        },
-    );
+
+            // The others still take the node to be stopped, so it must not begin a branch.
+            mesh.crash(A);
+            let a = Manager::at(mesh, A);
+            assert_eq!(a.xa(mesh, "start", "3"), RMFAIL);
+
+            heal(mesh);
+            a.prepare(mesh, "3");
+            isolate(mesh, A);
+            assert_eq!(b.recover(mesh, None, 9), RMFAIL);
+            heal(mesh);
+        });
+    }
 }
 
 #[test]

@@ -8,7 +8,6 @@ use super::{ALL_NODES, CALL_TIMEOUT_MS, NO_BROWSER, SOURCE_BITS};
 use bytes::Bytes;
 use packhorse_engine::context::Context;
 use packhorse_engine::error::{Error, ErrorKind};
-use packhorse_engine::io::Level;
 use packhorse_engine::mail::{Answer, CallError, Deliver, LinkRef, OpenStep, Service, hex};
 use packhorse_lane::wire::Wire;
 use packhorse_model::{BrokerId, Content, LargeId, QueueId, Resident, SortedMap};
@@ -59,21 +58,12 @@ pub(super) struct Browse {
 
 impl Browse {
     pub(super) fn new(
-        cx: &mut Context,
+        cx: &Context,
         link: LinkRef,
         queue: QueueId,
         cursor: CursorId,
         selector: Option<String>,
     ) -> Browse {
-        for member in cx.members.others.values().filter(|member| member.is_legacy) {
-            let queue = &cursor.queue;
-            let node = &member.name;
-            let text = format!(
-                "a browser of queue \"{queue}\" cannot see node \"{node}\" until that is upgraded"
-            );
-            cx.outbox.log(Level::Warn, Some(link.connection), text);
-        }
-
         Browse {
             link,
             queue,
@@ -258,12 +248,7 @@ impl Browse {
 
     /// Adds the nodes that have joined, and updates which sources count as read to their end.
     fn update_sources(&mut self, cx: &Context) {
-        for (node, _) in cx
-            .members
-            .others
-            .iter()
-            .filter(|(_, member)| !member.is_legacy)
-        {
+        for node in cx.members.others.keys() {
             if !self.sources.iter().any(|source| source.node == *node) {
                 self.sources.push(Source::new(*node));
             }
@@ -278,11 +263,7 @@ impl Browse {
             // The browser must not wait for a node that has left, or is too old to serve cursors.
             let is_remote = index != OWN_SOURCE;
             let others = &cx.members.others;
-            if is_remote
-                && others
-                    .get(&source.node)
-                    .is_none_or(|member| member.is_legacy)
-            {
+            if is_remote && !others.contains_key(&source.node) {
                 source.has_answered = true;
                 source.is_at_end = true;
             }

@@ -13,27 +13,30 @@
 //! The other protocols need none of this, because their clients name a join and wait for its
 //! answer.
 
-use packhorse_engine::mail::{Members, XaMode};
+use packhorse_engine::context::Context;
+use packhorse_engine::mail::XaMode;
 use packhorse_txn::state::Verb;
 
-/// Counts this node and the others that can answer calls, including those that are down.
-fn count_nodes(members: &Members) -> usize {
-    let others = members.others.values();
-    1 + others.filter(|member| !member.is_legacy).count()
+/// Returns whether the rules apply. Two journal nodes are exempt, because neither can tell a crash
+/// of the other from a partition.
+pub(super) fn is_required(cx: &Context, mode: XaMode) -> bool {
+    let min_others = if cx.network.shares_database { 1 } else { 2 };
+    mode != XaMode::Explicit && cx.members.others.len() >= min_others
 }
 
-/// Returns whether the rules apply. Two nodes are exempt, because the survivor of a crash would
-/// have no majority.
-pub(super) fn is_required(members: &Members, mode: XaMode) -> bool {
-    mode != XaMode::Explicit && count_nodes(members) > 2
-}
+/// Returns whether this node and the `answered` others are a majority. Between two nodes, the
+/// database breaks the tie in favor of one that alone has a lease.
+pub(super) fn is_reached(cx: &Context, answered: usize) -> bool {
+    let others = &cx.members.others;
+    if 2 * answered >= others.len() {
+        return true;
+    }
 
-/// Returns whether this node and `others` further nodes are a majority.
-pub(super) fn is_reached(members: &Members, others: usize) -> bool {
-    1 + others > count_nodes(members) / 2
+    let may_be_current = |node: &_| cx.log.may_be_current(*node, cx.now.mono_ms());
+    others.len() == 1 && cx.is_current() && !others.keys().any(may_be_current)
 }
 
 /// Returns whether a verb is a vote that a majority must allow.
-pub(crate) fn is_checked_vote(members: &Members, mode: XaMode, verb: Verb) -> bool {
-    matches!(verb, Verb::Prepare | Verb::CommitOnePhase) && is_required(members, mode)
+pub(crate) fn is_checked_vote(cx: &Context, mode: XaMode, verb: Verb) -> bool {
+    matches!(verb, Verb::Prepare | Verb::CommitOnePhase) && is_required(cx, mode)
 }

@@ -2,6 +2,7 @@
 //! answers.
 
 use super::majority;
+use super::shutdown::{has_no_prepared_branch, may_count_as_stopped};
 use super::sightings::Sightings;
 use super::wire::{Client, Request, Response, Standing, VERBS, WireXid, rollback_code};
 use crate::links::txn_access::not_owner;
@@ -64,6 +65,8 @@ pub(super) struct Search {
     is_doomed: bool,
     /// The report of dropped work has been answered, and continues only to reach the owner.
     is_answered_early: bool,
+    /// Another node knows that the branch began on a node that has restarted since.
+    is_lost: bool,
 }
 
 impl Search {
@@ -82,6 +85,7 @@ impl Search {
             answer: None,
             is_doomed,
             is_answered_early: false,
+            is_lost: false,
         }
     }
 
@@ -96,18 +100,22 @@ impl Search {
         )
     }
 
+    fn is_scan(&self) -> bool {
+        matches!(self.request.query, XaQuery::Recover { .. })
+    }
+
     fn reports_dropped_work(&self) -> bool {
         matches!(self.request.query, XaQuery::WorkDropped(_))
     }
 
     fn is_checked_vote(&self, cx: &Context) -> bool {
         matches!(self.request.query, XaQuery::Branch { verb, .. }
-            if majority::is_checked_vote(&cx.members, self.request.mode, verb))
+            if majority::is_checked_vote(cx, self.request.mode, verb))
     }
 
     fn lacks_majority(&self, cx: &Context) -> bool {
-        majority::is_required(&cx.members, self.request.mode)
-            && !majority::is_reached(&cx.members, self.answered.len())
+        majority::is_required(cx, self.request.mode)
+            && !majority::is_reached(cx, self.answered.len())
     }
 
     /// Returns whether a node that has not answered may own the branch, or have dropped its work.
@@ -130,8 +138,8 @@ impl Search {
     ) {
         if self.reports_dropped_work()
             && !self.is_answered_early
-            && majority::is_required(&cx.members, self.request.mode)
-            && majority::is_reached(&cx.members, self.answered.len())
+            && majority::is_required(cx, self.request.mode)
+            && majority::is_reached(cx, self.answered.len())
             && self.missing(cx).all(|node| unresponsive.contains(&node))
         {
             // The connection ignores the second answer, which follows when the report ends.
@@ -174,7 +182,7 @@ impl Search {
             .copied()
             .filter(|node| !self.answered.contains(node))
             .filter(|node| match self.phase {
-                Phase::Survey => true,
+                Phase::Survey => !(self.is_scan() && has_no_prepared_branch(cx, *node)),
                 Phase::Run(owner) => *node == owner,
                 Phase::Erase => self.found.iter().any(|(_, found)| found == node),
             })
@@ -288,6 +296,10 @@ impl Search {
                 Phase::Survey,
                 XaQuery::Branch { .. } | XaQuery::WorkDropped(_),
             ) => self.note(from, standing, begun_at),
+            (Response::Lost { begun_at }, Phase::Survey, _) => {
+                self.is_lost = true;
+                self.note(from, Standing::Unknown, begun_at);
+            }
             (Response::Page { xids, more }, _, &XaQuery::Recover { max, .. }) => {
                 let resume_after = match xids.last() {
                     Some(last) if more => Some(last.0.clone()),
@@ -329,12 +341,8 @@ impl Search {
         }
 
         // Starts and checked votes are always retried. Other requests are not if the connection can
-        // fall back on a shared database, or if a node is too old to ever answer.
-        let is_legacy =
-            |node| cx.members.others[&node].is_legacy && cx.members.others[&node].path.is_some();
-        let retries = self.begins()
-            || self.is_checked_vote(cx)
-            || !cx.network.shares_database && !self.missing(cx).any(is_legacy);
+        // fall back on a shared database.
+        let retries = self.begins() || self.is_checked_vote(cx) || !cx.network.shares_database;
         let is_paging = !self.cursors.is_empty();
         (retries || is_paging) && cx.now.mono_ms() < self.deadline_ms
     }
@@ -398,7 +406,7 @@ impl Search {
                 },
                 _,
             ) => {
-                if self.is_inconclusive(cx) {
+                if self.is_inconclusive(cx) || may_count_as_stopped(cx) {
                     if self.may_wait(cx) {
                         Step::Wait
                     } else {
@@ -409,7 +417,7 @@ impl Search {
                 } else {
                     self.start(
                         best.map(|(standing, _)| standing),
-                        sightings.predates_restart(cx, xid),
+                        self.is_lost || sightings.predates_restart(cx, xid),
                     )
                 }
             }

@@ -5,7 +5,6 @@ use super::wire::{Client, Request, Response, Standing, VERBS, WireXid};
 use super::{CALLING_NODES, ClusterXa, MAX_REQUESTS};
 use crate::links::Branches;
 use packhorse_access::Role;
-use packhorse_catalog::Kind;
 use packhorse_engine::io::encode_answer;
 use packhorse_engine::mail::{Caller, Principal, REGISTRY, TxnAnswer, XaMode, XaQuery, XaRequest};
 use packhorse_lane::wire::Wire;
@@ -35,6 +34,13 @@ impl ClusterXa<'_> {
                 xid: WireXid(xid),
                 begins,
             } => {
+                // The caller may be the restarted owner, which remembers nothing of the branch.
+                let is_lost = begins
+                    && !client.replays
+                    && self
+                        .state
+                        .sightings
+                        .predates_restart(self.branches.cx, &xid);
                 let standing = self.locate(caller, &client, &xid, begins);
 
                 // An answer would let the caller commit the branch, although its owner has yet to
@@ -43,9 +49,12 @@ impl ClusterXa<'_> {
                 {
                     return None;
                 }
-                Response::Located {
-                    standing,
-                    begun_at: self.state.sightings.nodes(&xid),
+
+                let begun_at = self.state.sightings.nodes(&xid);
+                if is_lost && standing == Standing::Unknown {
+                    Response::Lost { begun_at }
+                } else {
+                    Response::Located { standing, begun_at }
                 }
             }
             Request::Recover { client, after, max } => {
@@ -132,7 +141,14 @@ impl ClusterXa<'_> {
                 Some(search) => search.note(caller.node, Standing::Beginning, Vec::new()),
                 None => {}
             }
-            state.sightings.insert(branches.cx, caller, hash(xid));
+
+            // The sighting of a lost branch stays, so that each further join is refused too.
+            let keeps_sighting = !client.replays
+                && state.sightings.predates_restart(branches.cx, xid)
+                && state.sightings.nodes(xid).contains(&caller.node);
+            if !keeps_sighting {
+                state.sightings.insert(branches.cx, caller, hash(xid));
+            }
         }
         standing
     }
@@ -164,6 +180,10 @@ impl ClusterXa<'_> {
         mode: XaMode,
         query: XaQuery,
     ) -> Option<()> {
+        if self.state.refuses(&query) {
+            return None;
+        }
+
         let to = self.register_caller(caller)?;
         self.branches.run_here(XaRequest {
             to,
@@ -219,14 +239,8 @@ impl Branches<'_> {
     /// Returns the local principal for another node's client. Returns `None` if the user is unknown
     /// or only a viewer here, or if the nodes disagree about the user's definition or role.
     fn principal_of(&self, client: &Client) -> Option<Principal> {
-        let is_disputed = |name| {
-            self.cx
-                .catalog
-                .conflicts()
-                .any(|conflict| conflict.kind == Kind::User as u8 && conflict.name == name)
-        };
         let user = match client.user.as_deref() {
-            Some(name) if is_disputed(name) => return None,
+            Some(name) if self.cx.disputed_users.contains(name) => return None,
             Some(name) => self.cx.access.principal_from_node(name)?,
             None => Principal::Guest(None),
         };

@@ -94,6 +94,8 @@ wire_enum! {
         4 => Page { xids: Vec<WireXid>, more: bool },
         /// The announced branches that this node has too.
         5 => Duplicates(hashes: Vec<u64>),
+/// As `Located` for an unknown branch, if a node has begun it and restarted since.
+6 => Lost { begun_at: Vec<BrokerId> },
     }
 }
 

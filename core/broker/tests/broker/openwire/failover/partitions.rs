@@ -4,7 +4,7 @@
 use super::roaming::{STEPS, call, connect_at, log_in, run, send_in_branch, work};
 use crate::any_node::xa::{clusters, heal, isolate};
 use crate::openwire::client::*;
-use crate::world::Mesh;
+use crate::world::{Mesh, meshes};
 use packhorse_openwire::Message;
 use packhorse_openwire::TransactionOperation::*;
 
@@ -184,5 +184,28 @@ fn a_branch_commits_through_another_node_and_its_xid_can_be_used_there() {
         assert_eq!(work(mesh, 1, &mut second, "x", 2), OK);
         assert_eq!(commit(mesh, 1, &mut second), OK);
         assert_eq!(mesh.depths("out"), [1, 1, 0]);
+    });
+}
+
+#[test]
+fn of_two_nodes_on_one_database_only_a_sole_survivor_works_alone() {
+    meshes(2, |mesh| {
+        mesh.log().behavior.is_database = true;
+        for node in [0, 1] {
+            mesh.options[node].network.shares_database = true;
+            mesh.join(node, "main", "secret");
+        }
+        mesh.pass(5_000);
+        let [mut first, mut second] = [0, 1].map(|node| connect_at(mesh, node, IDS[node]));
+
+        isolate(mesh, 0);
+        work_until_ended(mesh, 0, &mut first, 1);
+        work_until_ended(mesh, 1, &mut second, 2);
+        assert_ne!(commit(mesh, 1, &mut second), OK);
+        assert_eq!(mesh.depths("out"), [0, 0]);
+
+        isolate(mesh, 0);
+        mesh.without_log = vec![0];
+        assert_eq!(run(mesh, 1, &mut second, "y", &STEPS), "ok, vote 0, ok");
     });
 }

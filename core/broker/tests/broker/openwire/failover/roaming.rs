@@ -17,12 +17,12 @@ pub(super) fn call<'a>(
     let id = jms.request(&mut mesh[node], command);
     mesh.run();
     if jms.result(&mut mesh[node], id) == PENDING {
-        mesh.pass(6_000);
+        mesh.pass(9_000);
     }
     jms.result(&mut mesh[node], id).into()
 }
 
-/// As [`Jms::connect`], while the other nodes run too, because they must consent to the client id.
+/// As [`Jms::connect`], while the other nodes run too, because the client id is a claim in the log.
 pub(in crate::openwire) fn connect_at(mesh: &mut Mesh, node: usize, name: &'static str) -> Jms {
     log_in(mesh, node, name, false)
 }
@@ -162,6 +162,27 @@ fn a_join_begins_no_second_branch_even_after_the_owner_has_lost_the_first() {
             "xa 101"
         );
     });
+}
+
+#[test]
+fn a_join_at_the_restarted_owner_does_not_commit_the_rest_of_the_branch() {
+    for nodes in [2, 3] {
+        clusters(nodes, |mesh| {
+            let mut first = connect_at(mesh, 0, "c");
+            assert_eq!(work(mesh, 0, &mut first, "x", 1), OK);
+            mesh.crash(0);
+
+            let mut second = connect_at(mesh, 0, "d");
+            for number in [2, 3] {
+                assert_ne!(work(mesh, 0, &mut second, "x", number), OK);
+            }
+            assert_ne!(
+                call(mesh, 0, &mut second, txn(CommitOnePhase, branch("x"))),
+                OK
+            );
+            assert_eq!(mesh.depths("out"), vec![0; nodes]);
+        });
+    }
 }
 
 #[test]
