@@ -7,6 +7,7 @@ mod bounds;
 mod cluster;
 mod faults;
 mod history;
+mod log;
 mod operators;
 mod peers;
 mod phases;
@@ -32,6 +33,7 @@ use cluster::Director;
 use faults::ActiveFault;
 use operators::Operators;
 use packhorse_broker::{Effect, Endpoint, Input, Lost, Reply, Security};
+use packhorse_catalog::model::ModelLog;
 use packhorse_history::{Event, Spread};
 use packhorse_journal::sim::Struck;
 use packhorse_model::{ConnectionId, ShardId};
@@ -84,6 +86,7 @@ pub(crate) struct World {
     heap: BinaryHeap<Reverse<(u64, u64, Due)>>,
     order: u64,
     net: Net,
+    log: ModelLog,
     hosts: Vec<Host>,
     topology: Option<Topology>,
     partitions: peers::Partitions,
@@ -213,6 +216,7 @@ impl World {
             heap: BinaryHeap::new(),
             order: 0,
             net: Net::new(settings.seed),
+            log: log::model(settings.seed),
             hosts,
             topology,
             partitions: peers::Partitions::default(),
@@ -664,6 +668,7 @@ impl World {
             }
         }
         self.apply_effects(host, &mut effects);
+        self.exchange_with_log(host);
         self.operators.asking.clear();
         effects.clear();
         self.effects = effects;

@@ -121,6 +121,7 @@ impl World {
                 self.arm_net(at, stream, Way::ToClient);
             }
         }
+        self.log.kill(host);
         match self.hosts[host].start(self.now_us) {
             Ok(()) => {
                 self.hosts[host].with_disk(SimDisk::crash_never);
