@@ -37,9 +37,17 @@ pub(crate) fn address(node: usize) -> HostPort {
 }
 
 /// Runs a test in each kind of world, and checks that nothing is left once the nodes are
-/// disconnected.
+/// disconnected. `PACKHORSE_WORLD_KIND` selects one kind, for debugging.
 pub(crate) fn meshes(nodes: usize, test: impl Fn(&mut Mesh)) {
-    (0..KINDS.len()).for_each(|kind| mesh(kind, nodes, |_, _| {}, &test));
+    #[expect(clippy::disallowed_methods, reason = "a developer selects the kind")]
+    let kinds = match std::env::var("PACKHORSE_WORLD_KIND") {
+        Ok(kind) => vec![kind.parse().expect("PACKHORSE_WORLD_KIND is a number")],
+        Err(_) => Vec::from_iter(0..KINDS.len()),
+    };
+
+    for kind in kinds {
+        mesh(kind, nodes, |_, _| {}, &test);
+    }
 }
 
 /// Runs a test once, with the given kind of world for node 0 and the following kinds for the
