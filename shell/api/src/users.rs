@@ -20,6 +20,17 @@ pub struct User {
     pub tokens: Vec<Token>,
 }
 
+/// A user after a change.
+#[derive(Deserialize, Serialize)]
+#[cfg_attr(feature = "schema", derive(utoipa::ToSchema))]
+pub struct ChangedUser {
+    #[serde(flatten)]
+    pub user: User,
+    /// The nodes that are down or cut off, and apply the change when they catch up; omitted if there are none.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub nodes_behind: Vec<String>,
+}
+
 /// One page of users.
 #[derive(Deserialize, Serialize)]
 #[cfg_attr(feature = "schema", derive(utoipa::ToSchema))]
@@ -151,5 +162,12 @@ pub struct TokenArguments {
     pub ttl_ms: Option<u64>,
 }
 
-responses!(User, UserPage, PermissionPage, TokenList, NewToken);
+responses!(
+    User,
+    ChangedUser,
+    UserPage,
+    PermissionPage,
+    TokenList,
+    NewToken
+);
 pages!(UserPage.users: User, PermissionPage.permissions: UserPermission);

@@ -1,9 +1,12 @@
 //! The live users of a broker. A change is durable before it takes effect.
 
 use crate::secrets::random;
-use packhorse_access::{Access, Error, Policy, Users};
+use packhorse_access::{Access, Error, ErrorKind, Policy, Users};
 use std::any::Any;
 use std::sync::{Arc, Mutex, MutexGuard, OnceLock};
+
+/// How often a change is made before it gives way to the changes of other nodes.
+const MAX_ATTEMPTS: usize = 32;
 
 /// Durable storage for users, which other processes may change as well.
 pub trait UserStore: Send {
@@ -28,6 +31,38 @@ pub trait Replica: Send + Sync {
 
     /// Waits until what was merged is in force on all reachable nodes.
     fn await_others(&self) -> Result<(), Error>;
+
+    /// Asks the cluster to replace its users if they are still `before`, and waits for its decision.
+    fn replace(&self, _before: Option<&Users>, _after: &Users) -> Result<Replacement, Error> {
+        Ok(Replacement::Local)
+    }
+}
+
+/// The outcome of [`Replica::replace`].
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum Replacement {
+    /// The new users are in force on every node that is current.
+    Acknowledged {
+        /// The names of the other nodes.
+        nodes_behind: Vec<String>,
+    },
+    /// Another change came first, and this one was not made.
+    Outdated,
+    /// The cluster does not decide on this broker's users, so the change goes to their store.
+    Local,
+}
+
+/// The result of a change of users.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Edited<T> {
+    /// What the change has returned.
+    pub value: T,
+    /// The nodes that keep the old users until they have caught up.
+    pub nodes_behind: Vec<String>,
+}
+
+fn outdated() -> Error {
+    ErrorKind::Unavailable.error("the users were changed elsewhere at the same time; try again")
 }
 
 /// The current [`Access`] snapshot, and the only way to change it.
@@ -79,20 +114,70 @@ impl Accounts {
     /// Applies `change` to the stored users, blocking on the store. After an error the old users
     /// stay in force.
     ///
-    /// In a cluster it also waits for the other nodes. If only that fails, the change stays and
-    /// reaches them later.
+    /// In a cluster it also waits for the other nodes, and fails if one of them changes the users at
+    /// the same time. An error says so if the change may still take effect.
     pub fn edit<T>(&self, change: impl FnOnce(&mut Users) -> Result<T, Error>) -> Result<T, Error> {
+        let edited = self.try_edit(change)?.ok_or_else(outdated)?;
+        Ok(edited.value)
+    }
+
+    /// As [`Accounts::edit`], but applies `change` again if another node's change came first.
+    pub fn edit_retrying<T>(
+        &self,
+        mut change: impl FnMut(&mut Users) -> Result<T, Error>,
+    ) -> Result<Edited<T>, Error> {
+        for _ in 0..MAX_ATTEMPTS {
+            if let Some(edited) = self.try_edit(&mut change)? {
+                return Ok(edited);
+            }
+        }
+        Err(outdated())
+    }
+
+    /// Returns `None` if another change came first.
+    fn try_edit<T>(
+        &self,
+        change: impl FnOnce(&mut Users) -> Result<T, Error>,
+    ) -> Result<Option<Edited<T>>, Error> {
         let Some(replica) = self.replica() else {
-            return self.edit_store(change);
+            let value = self.edit_store(change)?;
+            return Ok(Some(Edited {
+                value,
+                nodes_behind: Vec::new(),
+            }));
         };
 
-        // The first reload merges the cluster's changes, and the second one passes this change on.
         self.reload(None)?;
-        let result = self.edit_store(change)?;
-        self.reload(None)?;
+        let access = self.access();
+        let before = access.users();
+        let mut after = before.cloned().unwrap_or_else(|| Users::new(random()));
+        let value = change(&mut after)?;
 
-        replica.await_others()?;
-        Ok(result)
+        // The store must stay unlocked, because the cluster waits until this node has reloaded it.
+        let nodes_behind = match replica.replace(before, &after)? {
+            Replacement::Acknowledged { nodes_behind } => nodes_behind,
+            Replacement::Outdated => return Ok(None),
+            Replacement::Local => {
+                self.replace_in_store(before, after)?;
+                self.reload(None)?;
+                replica.await_others()?;
+                Vec::new()
+            }
+        };
+        Ok(Some(Edited {
+            value,
+            nodes_behind,
+        }))
+    }
+
+    fn replace_in_store(&self, before: Option<&Users>, after: Users) -> Result<(), Error> {
+        self.edit_store(|users| {
+            if self.access().users() != before {
+                return Err(outdated());
+            }
+            *users = after;
+            Ok(())
+        })
     }
 
     fn edit_store<T>(

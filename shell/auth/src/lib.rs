@@ -15,7 +15,7 @@ mod providers;
 mod secrets;
 mod throttle;
 
-pub use accounts::{Accounts, Replica, UserStore};
+pub use accounts::{Accounts, Edited, Replacement, Replica, UserStore};
 pub use checker::Checker;
 pub use providers::{BrowserLogin, IdentityProvider};
 pub use secrets::{

@@ -17,8 +17,8 @@ use axum::{Json, Router};
 use hyper::service::Service;
 use hyper_util::service::TowerToHyperService;
 use packhorse_access::{Channel, Error, ErrorKind, Principal, Role, Token, Users};
-use packhorse_api::users::{PasswordArguments, User, UserArguments, UserPage};
-use packhorse_auth::{Accounts, hash_password, new_user_id};
+use packhorse_api::users::{ChangedUser, PasswordArguments, User, UserArguments, UserPage};
+use packhorse_auth::{Accounts, Edited, hash_password, new_user_id};
 use std::io;
 use std::sync::Arc;
 
@@ -95,21 +95,30 @@ fn page(ApiRequest { caller, query, .. }: &ApiRequest) -> Result<UserPage, Probl
     Ok(UserPage { users, next })
 }
 
-/// Applies a change off the HTTP thread, because it may hash a password and waits for the disk.
+/// As [`apply`], for a change whose answer names no nodes.
 pub(crate) async fn edit<T: Send + 'static>(
     caller: Caller,
-    change: impl FnOnce(&mut Users) -> Result<T, Error> + Send + 'static,
+    change: impl FnOnce(&mut Users) -> Result<T, Error> + Clone + Send + 'static,
 ) -> Result<T, Problem> {
+    Ok(apply(caller, change).await?.value)
+}
+
+/// Applies a change off the HTTP thread, because it may hash a password and waits for the disk. In a
+/// cluster, the change and its checks run again if another node's change came first.
+async fn apply<T: Send + 'static>(
+    caller: Caller,
+    change: impl FnOnce(&mut Users) -> Result<T, Error> + Clone + Send + 'static,
+) -> Result<Edited<T>, Problem> {
     /// Requests wait here, where a disconnect cancels them, and not each on a thread of its own.
     static TURN: tokio::sync::Mutex<()> = tokio::sync::Mutex::const_new(());
     let turn = TURN.lock().await;
     let run = move || {
         let _turn = turn;
         let accounts = caller.accounts()?;
-        Ok(accounts.edit(|users| {
+        Ok(accounts.edit_retrying(|users| {
             caller.check_unchanged(&accounts.access())?;
             let had_admin = has_usable_admin(users);
-            let result = change(users)?;
+            let result = change.clone()(users)?;
             if had_admin && !has_usable_admin(users) && *caller.principal() != Principal::System {
                 return Err(ErrorKind::Conflict.error(
                     "this is the last administrator who can log in; add another one first",
@@ -140,14 +149,19 @@ fn has_usable_admin(users: &Users) -> bool {
 async fn edit_user(
     caller: Caller,
     name: String,
-    change: impl FnOnce(&mut packhorse_access::User) -> Result<(), Error> + Send + 'static,
-) -> Answer<User> {
-    edit(caller, move |users| {
+    change: impl FnOnce(&mut packhorse_access::User) -> Result<(), Error> + Clone + Send + 'static,
+) -> Answer<ChangedUser> {
+    let edited = apply(caller, move |users| {
         let user = users.get_mut(&name)?;
         change(user)?;
-        Ok(Json(shapes::report(&name, user)))
+        Ok(shapes::report(&name, user))
     })
-    .await
+    .await?;
+    Ok(changed(edited.value, edited.nodes_behind))
+}
+
+fn changed(user: User, nodes_behind: Vec<String>) -> Json<ChangedUser> {
+    Json(ChangedUser { user, nodes_behind })
 }
 
 /// List users in name order
@@ -184,11 +198,11 @@ pub(crate) async fn get_user(request: ApiRequest) -> Answer<User> {
     ),
     request_body = UserArguments,
     responses(
-        (status = 200, body = User, description = "The change is durable"),
-        (status = 201, body = User, description = "The user was added and is durable"),
+        (status = 200, body = ChangedUser, description = "The change is durable"),
+        (status = 201, body = ChangedUser, description = "The user was added and is durable"),
     )
 ))]
-pub(crate) async fn put_user(request: ApiRequest, body: Body) -> StatusAnswer<User> {
+pub(crate) async fn put_user(request: ApiRequest, body: Body) -> StatusAnswer<ChangedUser> {
     let [name] = names(&request, &["exists"])?;
     let exists = request
         .query
@@ -200,16 +214,19 @@ pub(crate) async fn put_user(request: ApiRequest, body: Body) -> StatusAnswer<Us
     let arguments = UserArguments::parse(body)?;
     request.caller.record_change(shapes::describe(&arguments));
 
-    edit(request.caller, move |users| {
+    let edited = apply(request.caller, move |users| {
         let (status, user) = if exists.unwrap_or(users.get(&name).is_some()) {
             (StatusCode::OK, users.get_mut(&name)?)
         } else {
             (StatusCode::CREATED, users.add(&name, new_user_id())?)
         };
         shapes::apply(arguments, user)?;
-        Ok((status, Json(shapes::report(&name, user))))
+        Ok((status, shapes::report(&name, user)))
     })
-    .await
+    .await?;
+
+    let (status, user) = edited.value;
+    Ok((status, changed(user, edited.nodes_behind)))
 }
 
 /// Remove a user
@@ -218,14 +235,15 @@ pub(crate) async fn put_user(request: ApiRequest, body: Body) -> StatusAnswer<Us
 #[cfg_attr(test, utoipa::path(
     delete, path = "/api/v1/users/{user}",
     params(("user" = String, Path, description = "User name")),
-    responses((status = 200, body = User, description = "The removed user"))
+    responses((status = 200, body = ChangedUser, description = "The removed user"))
 ))]
-pub(crate) async fn delete_user(request: ApiRequest) -> Answer<User> {
+pub(crate) async fn delete_user(request: ApiRequest) -> Answer<ChangedUser> {
     let [name] = names(&request, &[])?;
-    edit(request.caller, move |users| {
-        Ok(Json(shapes::report(&name, &users.remove(&name)?)))
+    let edited = apply(request.caller, move |users| {
+        Ok(shapes::report(&name, &users.remove(&name)?))
     })
-    .await
+    .await?;
+    Ok(changed(edited.value, edited.nodes_behind))
 }
 
 /// Change a password
@@ -235,9 +253,9 @@ pub(crate) async fn delete_user(request: ApiRequest) -> Answer<User> {
     put, path = "/api/v1/users/{user}/password",
     params(("user" = String, Path, description = "User name")),
     request_body = PasswordArguments,
-    responses((status = 200, body = User, description = "The change is durable"))
+    responses((status = 200, body = ChangedUser, description = "The change is durable"))
 ))]
-pub(crate) async fn set_password(request: ApiRequest, body: Body) -> Answer<User> {
+pub(crate) async fn set_password(request: ApiRequest, body: Body) -> Answer<ChangedUser> {
     let [name] = names(&request, &[])?;
     let PasswordArguments { password } = PasswordArguments::parse(body)?;
     edit_user(request.caller, name, move |user| {

@@ -305,7 +305,7 @@ fn watch(sharing: &Sharing, accounts: &Weak<Accounts>) {
             let result = accounts.reload(None);
             match &result {
                 Ok(true) if is_notified => {
-                    tracing::info!("audit: applied a change that another node made to the users")
+                    tracing::info!("audit: applied a change of the cluster's users")
                 }
                 Ok(true) => tracing::info!(
                     "audit: applied an offline change to {}",

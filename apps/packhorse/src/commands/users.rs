@@ -217,13 +217,25 @@ impl Subject {
     ) -> CommandResult {
         self.target.run(|online| {
             request(online, method, path, body, |answer: Answer<T>| {
-                show(&answer.body)
+                show(&answer.body);
+                if let Ok(changed) = api::ChangedUser::from_json(&answer.json) {
+                    warn_of_nodes_behind(&changed.nodes_behind);
+                }
             })
         })
     }
 
     fn put(&self, rest: &str, body: &str, show: &dyn Fn(&api::User)) -> CommandResult {
         self.request(Method::PUT, &self.path("users", rest), body, show)
+    }
+}
+
+fn warn_of_nodes_behind(nodes: &[String]) {
+    for node in nodes {
+        errln!(
+            "packhorse: node {} is down or cut off, and keeps the old users until it has caught up",
+            escape(node)
+        );
     }
 }
 

@@ -6,7 +6,8 @@ use packhorse_access::Users;
 #[derive(Clone, Debug, PartialEq, Eq)]
 #[non_exhaustive]
 pub enum UserCommand {
-    /// Enters the edits of the stored users in the catalog. `None` means that none are stored.
+    /// Proposes the edits of the stored users to the cluster, without waiting for its decision.
+    /// `None` means that no users are stored.
     /// Answered by [`crate::command::NetworkReply::Users`], or by `Done` if there is nothing to
     /// share.
     Exchange(Option<Box<StoredUsers>>),
@@ -22,6 +23,15 @@ pub enum UserCommand {
     CheckGuest {
         /// Whether the guest's change would give lasting access, as a user or a bridge does.
         grants_access: bool,
+    },
+    /// Replaces the cluster's users. Answered by [`crate::command::NetworkReply::Acknowledged`], or
+    /// by `Done` if this broker keeps its own users, so that the shell must store the change. It is
+    /// refused as a conflict if the users are no longer `before`.
+    Replace {
+        /// The users that the change was made to, or `None` if no login was required.
+        before: Option<Box<Users>>,
+        /// The changed users.
+        after: Box<Users>,
     },
 }
 

@@ -1,89 +1,29 @@
 //! Shares the users of a journal node through the catalog.
 //!
-//! The shell owns the users file, and passes it in with [`UserCommand::Exchange`] for a *sync*. A
-//! sync finds the edits in the file, enters them in the catalog, and returns what the file should
-//! now hold, with a revision number. The revision in the file later shows whether that result was
-//! written, so an outdated file is never mistaken for an edited one.
+//! The catalog has the users, and the shell keeps a copy in the users file. A change through the API
+//! goes to the log first, with [`UserCommand::Replace`]. The shell passes the file in with
+//! [`UserCommand::Exchange`] for a *sync*, which finds its offline edits and returns what it should
+//! now hold.
 
+mod edits;
 mod fields;
-pub(super) mod records;
+mod file;
+mod records;
 
-use super::commands::{reply_when_durable, reply_when_replicated};
+pub(super) use records::is_equivalent;
+
+use super::commands::reply_when_durable;
+use file::FileState;
 use packhorse_access::Users;
-use packhorse_catalog::{Change, Kind, change_of, stable_hash};
+use packhorse_catalog::{Command, Decision, LogPhase, Mode};
 use packhorse_engine::command::{
     NetworkReply, Refusal, RefusalKind, Reply, StoredUsers, UserCommand,
 };
 use packhorse_engine::context::Context;
-use packhorse_engine::mail::{Member, ServiceEvent};
+use packhorse_engine::error::Error;
+use packhorse_engine::mail::{Service, ServiceEvent};
 use packhorse_lane::wire::Wire;
-use packhorse_lane::wire_struct;
-use packhorse_model::{BrokerId, SortedMap, SortedSet};
 use packhorse_store::MetaKind;
-use records::{IMPORTERS, LOGIN};
-
-wire_struct! {
-    /// Hashes of what a users file holds.
-    #[derive(Default)]
-    struct Summary {
-        revision: Option<u64>,
-        secret: u64,
-        /// Each user's name, with the name and hash of each of its fields.
-        users: Vec<(String, Vec<(String, u64)>)>,
-    }
-}
-
-wire_struct! {
-    #[derive(Default)]
-    pub(super) struct FileState {
-        /// The node whose imported users apply here. Once chosen it stays, so that no later import
-        /// gains access.
-        source: Option<BrokerId>,
-        /// The file at the last sync.
-        seen: Summary,
-        /// The latest contents that the shell was asked to write to the file.
-        offered: Summary,
-    }
-}
-
-impl FileState {
-    /// Returns the revision under which the shell should write `users`. Reuses that of the file, or
-    /// of a pending offer, if it has exactly these users.
-    fn revision_for(&mut self, cx: &mut Context, users: &Users) -> Option<u64> {
-        let has_these_users = |summary: &Summary| {
-            summary.revision.is_some() && *summary == Summary::of(users, summary.revision)
-        };
-        if has_these_users(&self.seen) {
-            return self.seen.revision;
-        }
-
-        let was_offer_written = self.offered.revision == self.seen.revision;
-        if was_offer_written || !has_these_users(&self.offered) {
-            self.offered = Summary::of(users, Some(cx.random()));
-        }
-        self.offered.revision
-    }
-}
-
-impl Summary {
-    fn of(users: &Users, revision: Option<u64>) -> Summary {
-        let hashes = |user| {
-            fields::split(user)
-                .into_iter()
-                .map(|(name, value)| (name, stable_hash(&value)))
-                .collect()
-        };
-        let secret = stable_hash(users.secret());
-        Summary {
-            revision,
-            secret,
-            users: users
-                .iter()
-                .map(|(name, user)| (name.into(), hashes(user)))
-                .collect(),
-        }
-    }
-}
 
 #[derive(Debug, Default)]
 pub(super) struct SharedUsers {
@@ -95,33 +35,31 @@ pub(super) struct SharedUsers {
     /// The catalog is on hold: its changes count as in force only when the shell has applied the
     /// users.
     is_holding: bool,
-    /// This node has caught up with another since its start.
-    has_synchronized: bool,
+    /// A command with the pending edits has yet to be decided.
+    is_proposing: bool,
 }
 
-fn cluster_requires_login(cx: &Context) -> bool {
-    cx.catalog.get(Kind::User, LOGIN).is_some()
-}
-
-/// Returns whether a node is reachable, and its catalog is synchronized with this one's.
-fn is_current(member: &&Member) -> bool {
-    member.path.is_some() && !member.is_synchronizing
+/// Returns whether the catalog is still this broker's own, with which it founds or joins a cluster.
+fn has_own_catalog(cx: &Context) -> bool {
+    let has_no_log = cx.catalog.state().log_id() == 0 && cx.log.phase() != LogPhase::Following;
+    cx.mode() == Mode::Alone || (cx.mode() == Mode::Log && has_no_log)
 }
 
 impl SharedUsers {
-    /// Asks the shell to sync the users file with the catalog, if the event may have changed the
-    /// users.
     pub(super) fn on_event(&mut self, cx: &mut Context, event: &ServiceEvent) {
-        self.has_synchronized |= cx.members.others.values().any(|member| is_current(&member));
-        let may_change_users = match event {
-            ServiceEvent::Started | ServiceEvent::Defined(..) => true,
-            ServiceEvent::MembersChanged(before) => cx.members.is_complete && !before.is_complete,
-            _ => false,
-        };
+        if !cx.network.shares_users {
+            return;
+        }
 
-        let has_users = !cx.access.is_open() || cluster_requires_login(cx);
-        if may_change_users && has_users && cx.network.shares_users {
-            self.request_sync(cx);
+        let has_users = !cx.access.is_open() || records::requires_login(cx);
+        match event {
+            ServiceEvent::Started | ServiceEvent::Defined(..) if has_users => self.request_sync(cx),
+            ServiceEvent::Decided { .. } => {
+                self.is_proposing = false;
+                self.propose_edits(cx);
+            }
+            ServiceEvent::LogChanged => self.propose_edits(cx),
+            _ => {}
         }
     }
 
@@ -170,15 +108,16 @@ impl SharedUsers {
             UserCommand::Watch => return self.watch(cx, id),
             _ if !is_shared => None,
             UserCommand::AwaitReplication => {
-                return reply_when_replicated(cx, id, NetworkReply::Done);
+                return propose(cx, id, Command::new(), |_| NetworkReply::Done);
             }
-            UserCommand::CheckGuest { grants_access } => {
-                match self.check_guest(cx, grants_access) {
-                    Ok(()) => None,
-                    Err(refusal) => return cx.outbox.reply(id, Reply::Refused(refusal)),
-                }
+            UserCommand::Replace { before, after } => {
+                return self.replace(cx, id, before.as_deref(), &after);
             }
-            UserCommand::Read => records::read(cx, self.source(cx)).map(|users| StoredUsers {
+            UserCommand::CheckGuest { grants_access } => match check_guest(cx, grants_access) {
+                Ok(()) => None,
+                Err(refusal) => return cx.outbox.reply(id, Reply::Refused(refusal)),
+            },
+            UserCommand::Read => self.file.pending.users(cx).map(|users| StoredUsers {
                 users,
                 revision: None,
             }),
@@ -200,67 +139,32 @@ impl SharedUsers {
         cx.outbox.reply(id, Reply::Network(reply));
     }
 
-    /// Allows a change without a login only if the cluster is known to require none. A node that is
-    /// cut off cannot know that, and refuses changes that grant access.
-    fn check_guest(&self, cx: &Context, grants_access: bool) -> Result<(), Refusal> {
-        let others = || {
-            cx.members
-                .others
-                .values()
-                .filter(|member| !member.is_legacy)
-        };
-        let nodes = others().count() + 1;
-        let reached = others().filter(is_current).count() + 1;
-        let is_in_minority = reached * 2 < nodes;
-        let is_cut_off = (nodes > 1 && !self.has_synchronized) || is_in_minority;
-        if cx.members.is_complete && !cluster_requires_login(cx) && !(grants_access && is_cut_off) {
-            return Ok(());
+    fn replace(&self, cx: &mut Context, id: u64, before: Option<&Users>, after: &Users) {
+        if self.file.pending.users(cx).as_ref() != before {
+            return cx.outbox.reply(id, Reply::Refused(outdated()));
         }
 
-        let detail = "this node has not caught up with its cluster, which may require a login for this change; try again \
-                      when `packhorse cluster status` shows the other nodes as up, or add a user with --data DIR";
-        Err(Refusal {
-            kind: RefusalKind::Unavailable,
-            code: "not-joined",
-            detail: detail.into(),
-        })
+        let command = self.file.pending.command(cx, after);
+        propose(cx, id, command, |behind| NetworkReply::Acknowledged {
+            behind,
+        });
     }
 
-    /// Returns the node whose imported users apply here: the one chosen before, else the first that
-    /// imported any, else this node.
-    fn source(&self, cx: &Context) -> BrokerId {
-        let importer = || {
-            let importers = cx.catalog.get(Kind::User, IMPORTERS)?;
-            let (node, _) = importers.values.first()?;
-            Some(*node)
-        };
-        self.file
-            .source
-            .or_else(importer)
-            .unwrap_or(cx.storage.broker_id())
-    }
-
-    /// Enters the file's edits in the catalog. Returns what the file should hold, or `None` if the
-    /// cluster has no users.
+    /// Takes in the file's edits. Returns what the file should hold, or `None` if there are no users.
     fn sync_file(&mut self, cx: &mut Context, file: Option<&StoredUsers>) -> Option<StoredUsers> {
         let before = self.file.clone();
+        self.file.pending.prune(cx);
         if let Some(file) = file {
-            self.record_file(cx, file);
+            self.file.record_edits(cx, file);
         }
 
-        let source = self.source(cx);
-        let mut users = records::read(cx, source)?;
-        if let Some(file) = file {
-            add_first_admin(cx, &file.users, &mut users);
+        if has_own_catalog(cx) {
+            self.file.pending.apply_locally(cx);
+        } else {
+            self.propose_edits(cx);
         }
 
-        if cx.members.is_complete {
-            self.file.source = Some(source);
-        }
-        if self.file.source == Some(cx.storage.broker_id()) {
-            decline_imports(cx, source);
-        }
-
+        let users = self.file.pending.users(cx)?;
         let revision = self.file.revision_for(cx, &users);
         if self.file != before {
             cx.storage
@@ -269,103 +173,52 @@ impl SharedUsers {
         Some(StoredUsers { users, revision })
     }
 
-    /// Enters the file's users in the catalog: all of them at the first sync, and later only
-    /// the edits.
-    fn record_file(&mut self, cx: &mut Context, file: &StoredUsers) {
-        let StoredUsers { users, revision } = file;
-        if !cluster_requires_login(cx) {
-            cx.define(
-                Kind::User,
-                LOGIN,
-                Some(users.secret().encode()),
-                Change::Implicit,
-            );
+    fn propose_edits(&mut self, cx: &mut Context) {
+        let pending = &self.file.pending;
+        if self.is_proposing || !cx.log.has_entered() || pending.is_empty(cx) {
+            return;
         }
 
-        let new = Summary::of(users, *revision);
-        let FileState { seen, offered, .. } = &self.file;
-        let is_first_sync = offered.revision.is_none();
-        if is_first_sync {
-            for (name, user) in users
-                .iter()
-                .filter(|(_, user)| user.id != StoredUsers::FIRST_ADMIN_ID)
-            {
-                self.file.source = Some(cx.storage.broker_id());
-                cx.define(Kind::User, IMPORTERS, Some(Vec::new()), Change::Imported);
-                records::create(cx, name, user, Change::Imported);
-            }
-        } else {
-            // The revision identifies the contents that the edits were made to.
-            let old = match revision {
-                None if new.secret == seen.secret => seen,
-                // The file was deleted and created again. Users that it lacks were not removed.
-                None => &Summary::default(),
-                _ if *revision == seen.revision => seen,
-                _ if *revision == offered.revision => offered,
-                _ => {
-                    let text = "users.toml is an older copy or that of another node, and is replaced by the cluster's users";
-                    return cx.outbox.warn(text.into());
-                }
-            };
-            record_edits(cx, self.source(cx), old, users);
-        }
-        self.file.seen = new;
+        let users = pending.users(cx).expect("an edit makes a login necessary");
+        let command = pending.command(cx, &users);
+        cx.register(Service::Users, 0, command);
+        self.is_proposing = true;
     }
 }
 
-/// Writes the differences between `old` and `users` to the catalog.
-fn record_edits(cx: &mut Context, source: BrokerId, old: &Summary, users: &Users) {
-    let mut old = SortedMap::from_iter(
-        old.users
-            .iter()
-            .map(|(name, hashes)| (name.as_str(), hashes)),
-    );
-    for (name, user) in users.iter() {
-        let hashes = SortedMap::from_iter(old.remove(name).into_iter().flatten().cloned());
-        let new = fields::split(user);
-        let differs = |field: &str| {
-            hashes.get(field).copied() != new.get(field).map(|value| stable_hash(value))
+/// Proposes a command, and answers the request `id`. `success` gets the nodes that are behind.
+fn propose(cx: &mut Context, id: u64, command: Command, success: fn(Vec<String>) -> NetworkReply) {
+    cx.propose_then(command, move |cx, decision| {
+        let reply = match decision {
+            Decision::Acknowledged { behind } => Reply::Network(success(behind)),
+            Decision::Rejected(_) => Reply::Refused(outdated()),
+            Decision::Unavailable(why) => Reply::Refused(Error::from(why).into()),
         };
+        cx.outbox.reply(id, reply);
+    });
+}
 
-        let is_same_account = !differs(fields::ID);
-        if is_same_account {
-            let all_fields = hashes.keys().chain(new.keys());
-            for field in SortedSet::from_iter(all_fields.filter(|field| differs(field))) {
-                records::amend(cx, source, name, &new, field);
-            }
-        } else if user.id != StoredUsers::FIRST_ADMIN_ID {
-            records::create(cx, name, user, Change::Explicit);
-        }
-    }
-
-    // The users that are left in `old` were removed from the file.
-    for name in old.keys() {
-        cx.define(Kind::User, name, None, Change::Explicit);
+fn outdated() -> Refusal {
+    Refusal {
+        kind: RefusalKind::Conflict,
+        code: "users-changed",
+        detail: "the users have changed meanwhile; try again".into(),
     }
 }
 
-/// Adds the initial administrator from the settings to `users`, if they include no administrator.
-/// It enters the catalog only once this node has caught up, and so knows that the cluster has none.
-fn add_first_admin(cx: &mut Context, file: &Users, users: &mut Users) {
-    if let Some((name, user)) = file
-        .iter()
-        .find(|(_, user)| user.id == StoredUsers::FIRST_ADMIN_ID)
-        && !users.has_admin()
-        && cx.catalog.get(Kind::User, name).is_none()
-        && let Ok(added) = users.add(name, user.id)
-    {
-        added.clone_from(user);
-        if cx.members.is_complete {
-            records::create(cx, name, user, Change::Implicit);
-        }
+/// Allows a change without a login only if the cluster is known to require none. A node that is not
+/// current cannot know that, and refuses changes that grant access.
+fn check_guest(cx: &Context, grants_access: bool) -> Result<(), Refusal> {
+    let has_caught_up = cx.members.is_complete && (cx.is_current() || !grants_access);
+    if has_caught_up && !records::requires_login(cx) {
+        return Ok(());
     }
-}
 
-/// Records which imported users this node lacks, so that operators see them as conflicts.
-fn decline_imports(cx: &mut Context, own: BrokerId) {
-    let imported = records::accounts(cx).filter(|record| change_of(record) == Change::Imported);
-    let foreign = imported.filter(|record| record.values.iter().all(|(node, _)| *node != own));
-    for name in Vec::from_iter(foreign.map(|record| record.name.clone())) {
-        cx.define(Kind::User, &name, None, Change::Imported);
-    }
+    let detail = "this node has not caught up with its cluster, which may require a login for this change; try again \
+                  when `packhorse cluster status` shows the other nodes as up, or add a user with --data DIR";
+    Err(Refusal {
+        kind: RefusalKind::Unavailable,
+        code: "not-joined",
+        detail: detail.into(),
+    })
 }

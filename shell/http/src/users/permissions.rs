@@ -7,7 +7,7 @@ use crate::request::ApiRequest;
 use axum::Json;
 use packhorse_access::Rights;
 use packhorse_api::users::{
-    GrantArguments, Permission, PermissionPage, User, UserPage, UserPermission,
+    ChangedUser, GrantArguments, Permission, PermissionPage, UserPage, UserPermission,
 };
 
 fn by_user(page: UserPage) -> PermissionPage {
@@ -68,9 +68,9 @@ pub(crate) async fn get_permissions(request: ApiRequest) -> Answer<PermissionPag
         ("pattern" = String, Path, description = "Address pattern, percent-encoded"),
     ),
     request_body = GrantArguments,
-    responses((status = 200, body = User, description = "The change is durable"))
+    responses((status = 200, body = ChangedUser, description = "The change is durable"))
 ))]
-pub(crate) async fn grant(request: ApiRequest, body: Body) -> Answer<User> {
+pub(crate) async fn grant(request: ApiRequest, body: Body) -> Answer<ChangedUser> {
     let [name, pattern] = names(&request, &[])?;
     let rights: Rights = GrantArguments::parse(body)?.rights.join(",").parse()?;
     request.caller.record_change(format!("grant {rights}"));
@@ -93,9 +93,9 @@ pub(crate) async fn grant(request: ApiRequest, body: Body) -> Answer<User> {
         ("pattern" = String, Path, description = "The pattern of the grant, percent-encoded"),
         ("rights" = Option<String>, Query, description = "Comma-separated rights; all by default"),
     ),
-    responses((status = 200, body = User, description = "The change is durable"))
+    responses((status = 200, body = ChangedUser, description = "The change is durable"))
 ))]
-pub(crate) async fn revoke(request: ApiRequest) -> Answer<User> {
+pub(crate) async fn revoke(request: ApiRequest) -> Answer<ChangedUser> {
     let [name, pattern] = names(&request, &["rights"])?;
     let rights: Rights = request
         .query

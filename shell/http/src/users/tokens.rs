@@ -9,7 +9,7 @@ use crate::request::ApiRequest;
 use axum::Json;
 use axum::http::StatusCode;
 use packhorse_access::{ErrorKind, Token as StoredToken};
-use packhorse_api::users::{NewToken, TokenArguments, TokenList, User};
+use packhorse_api::users::{ChangedUser, NewToken, TokenArguments, TokenList};
 
 impl Arguments for TokenArguments {
     const RULES: &[(&str, &str)] = &[
@@ -88,9 +88,9 @@ fn default_name(digest: [u8; 32]) -> String {
         ("user" = String, Path, description = "User name"),
         ("token" = String, Path, description = "Name of the token"),
     ),
-    responses((status = 200, body = User, description = "The change is durable"))
+    responses((status = 200, body = ChangedUser, description = "The change is durable"))
 ))]
-pub(crate) async fn revoke_token(request: ApiRequest) -> Answer<User> {
+pub(crate) async fn revoke_token(request: ApiRequest) -> Answer<ChangedUser> {
     let [name, token] = names(&request, &[])?;
     // The error omits the name, which may be the secret by mistake.
     let missing = || {

@@ -4,14 +4,16 @@ use crate::network::Network;
 use crate::registry::Registry;
 use crate::users_file::UsersFile;
 use packhorse_access::{Error, ErrorKind, Users};
-use packhorse_auth::{Replica, UserStore};
-use packhorse_broker::{NetworkCommand, NetworkReply, Reply, StoredUsers, UserCommand};
+use packhorse_auth::{Replacement, Replica, UserStore};
+use packhorse_broker::{
+    NetworkCommand, NetworkReply, RefusalKind, Reply, StoredUsers, UserCommand,
+};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::mpsc::Receiver;
 use std::time::Duration;
 
-/// How long to wait for the catalog's reply. It is longer than the broker waits for a silent node.
+/// How long to wait for the catalog's reply. It is longer than the broker waits for its log.
 const TIMEOUT: Duration = Duration::from_secs(15);
 
 pub(crate) struct Sharing {
@@ -84,5 +86,29 @@ impl Replica for Sharing {
 
     fn await_others(&self) -> Result<(), Error> {
         self.ask(UserCommand::AwaitReplication).map(drop)
+    }
+
+    fn replace(&self, before: Option<&Users>, after: &Users) -> Result<Replacement, Error> {
+        let command = NetworkCommand::Users(UserCommand::Replace {
+            before: before.cloned().map(Box::new),
+            after: Box::new(after.clone()),
+        });
+
+        match self.registry.ask(command).recv_timeout(TIMEOUT) {
+            Ok(Reply::Network(NetworkReply::Acknowledged { behind })) => {
+                Ok(Replacement::Acknowledged {
+                    nodes_behind: behind,
+                })
+            }
+            Ok(Reply::Network(NetworkReply::Done)) => Ok(Replacement::Local),
+            Ok(Reply::Refused(refusal)) if refusal.kind == RefusalKind::Conflict => {
+                Ok(Replacement::Outdated)
+            }
+            Ok(Reply::Refused(refusal)) => Err(ErrorKind::Unavailable.error(refusal.detail)),
+            _ => Err(ErrorKind::Unavailable.error(format!(
+                "the cluster has not confirmed the change within {TIMEOUT:?}, and may still make \
+                 it; see `packhorse cluster status`"
+            ))),
+        }
     }
 }

@@ -98,7 +98,7 @@ fn all_nodes_have_the_same_users_whatever_happens_to_a_file() {
 }
 
 #[test]
-fn users_from_before_the_cluster_stay_on_their_node_until_resolved() {
+fn users_from_before_the_cluster_apply_on_all_nodes() {
     let dir = tempfile::tempdir().unwrap();
     let dir = dir.path();
     for node in ["a", "b"] {
@@ -106,16 +106,30 @@ fn users_from_before_the_cluster_stay_on_their_node_until_resolved() {
         Broker::start(&dir.join(node), &ADMIN).kill();
     }
     offline(dir, "a", "user add ann --no-password");
+    offline(dir, "b", "user add bob --no-password");
     let a = joined(dir, "a", None, &ADMIN);
     let b = joined(dir, "b", Some(&a), &ADMIN);
-    until("the conflict", || {
-        admin(&b, "cluster catalog").contains("ann")
-    });
+    for node in [&a, &b] {
+        let users = admin(node, "user list");
+        assert!(users.contains("ann") && users.contains("bob"), "{users}");
+    }
+}
+
+#[test]
+fn a_change_of_users_names_the_node_that_is_down() {
+    let dir = tempfile::tempdir().unwrap();
+    let a = joined(dir.path(), "a", None, &ADMIN);
+    let b = joined(dir.path(), "b", Some(&a), &[]);
+    assert!(!admin(&b, "user add ann --no-password --json").contains("nodes_behind"));
+    b.signal(rustix::process::Signal::TERM);
+    assert_eq!(b.wait(), Some(0));
+
+    let remove = a.command(&["user", "remove", "ann", "--user=admin", "--password=secret"]);
+    let (code, said) = refused(remove);
     assert!(
-        !admin(&b, "cluster catalog").contains("admin") && !admin(&b, "user list").contains("ann")
+        code == Some(0) && said.contains("node b is down or cut off"),
+        "{said}"
     );
-    admin(&b, "cluster resolve --from a");
-    assert!(admin(&b, "user list").contains("ann"));
 }
 
 #[test]

@@ -9,12 +9,7 @@ use packhorse_sasl::scram::Verifier;
 pub(super) type Fields = SortedMap<String, Bytes>;
 
 pub(super) const ID: &str = "id";
-pub(super) const PASSWORD: &str = "password";
-
-/// Returns whether users can set this field for themselves.
-pub(super) fn is_credential(field: &str) -> bool {
-    field == PASSWORD || field.starts_with("token:")
-}
+const PASSWORD: &str = "password";
 
 /// Encodes a user as fields. Each right and each token is a field of its own.
 pub(super) fn split(user: &User) -> Fields {
