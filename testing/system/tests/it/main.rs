@@ -30,6 +30,7 @@ mod start;
 mod streams;
 mod surprises;
 mod tls;
+mod upgrade;
 mod users;
 mod verbs;
 mod wrong_port;
