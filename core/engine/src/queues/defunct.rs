@@ -106,7 +106,10 @@ impl Evictor<'_> {
         let seals = &self.queues.driver().seals;
         let disposal = match decided {
             Disposal::DeadLetter if seals.is_broken(queue) => Disposal::Keep,
-            Disposal::DeadLetter if seals.contains(queue.id()) => Disposal::Discard,
+            // On a node that was cut off, the seal may be that of an earlier attempt.
+            Disposal::DeadLetter if seals.contains(queue.id()) && self.cx.is_current() => {
+                Disposal::Discard
+            }
             other => other,
         };
 

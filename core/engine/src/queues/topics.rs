@@ -28,7 +28,9 @@ pub use subscriptions::Subscriptions;
 use super::driver::Driver;
 use crate::command::TopicReport;
 use crate::context::Context;
-use crate::mail::{Binding, Body, ClientKey, LanesMail, REGISTRY, SubscriptionKey, TopicsMail};
+use crate::mail::{
+    Binding, Body, ClientKey, LanesMail, LinkRef, REGISTRY, SubscriptionKey, TopicsMail,
+};
 use crate::topology::{Topology, virtual_topic_of};
 use cluster::RemoteSubscriptions;
 use deferred::Deferred;
@@ -79,6 +81,8 @@ pub(super) struct Topics {
     detours: SortedMap<SubscriptionKey, Vec<TopicsMail>>,
     /// The subscriptions that the cluster is creating for a retroactive consumer of this node.
     retroactive: SortedSet<SubscriptionKey>,
+    /// The open links whose join waits for the cluster's log.
+    joining: SortedSet<LinkRef>,
     limited: LimitedSources,
     retained: retained::Retained,
     mirrors: Mirrors,

@@ -3,12 +3,12 @@
 //! The registry decides, and the shard that owns the subscription's queue follows. In a cluster,
 //! durable subscriptions change through [`proposals`].
 
-use super::{TopicView, proposals};
+use super::{TopicView, TopicsMut, proposals};
 use crate::context::Context;
 use crate::error::{Error, ErrorKind};
 use crate::mail::{
-    Answer, Binding, Body, Join, LinksMail, Origin, Principal, QueueDefinition, REGISTRY, Receipt,
-    SubscriptionKey, TargetMail, TopicsMail,
+    Answer, Binding, Body, Join, LinkRef, LinksMail, Origin, Principal, QueueDefinition, REGISTRY,
+    Receipt, SubscriptionKey, TargetMail, TopicsMail,
 };
 use crate::queues::QueueSet;
 use crate::storage::Due;
@@ -45,6 +45,16 @@ impl TopicView<'_> {
             _ => return None,
         };
         Some((key.clone(), link.shard))
+    }
+}
+
+impl TopicsMut<'_> {
+    /// Drops the waiting join of a link that has closed. It would lock out its client's next link.
+    pub fn cancel_join(&mut self, link: LinkRef) {
+        self.topics.joining.remove(&link);
+        for later in self.topics.detours.values_mut() {
+            later.retain(|request| !matches!(request, TopicsMail::Join(join) if join.from == link));
+        }
     }
 }
 
@@ -174,8 +184,11 @@ impl Subscriptions<'_> {
     fn propose(&mut self, key: SubscriptionKey, command: Command, request: TopicsMail) {
         let topics = self.queues.topics_mut().topics;
         topics.detours.entry(key.clone()).or_default();
-        if matches!(&request, TopicsMail::Join(join) if join.is_retroactive) {
-            topics.retroactive.insert(key.clone());
+        if let TopicsMail::Join(join) = &request {
+            topics.joining.insert(join.from);
+            if join.is_retroactive {
+                topics.retroactive.insert(key.clone());
+            }
         }
 
         self.cx.propose_then(command, move |cx, decision| {
@@ -185,7 +198,15 @@ impl Subscriptions<'_> {
     }
 
     fn on_decided(&mut self, key: &SubscriptionKey, request: TopicsMail, decision: Decision) {
-        self.queues.topics_mut().topics.retroactive.remove(key);
+        let topics = self.queues.topics_mut().topics;
+        topics.retroactive.remove(key);
+        if let TopicsMail::Join(join) = &request {
+            let is_open = topics.joining.remove(&join.from);
+            if !is_open {
+                return;
+            }
+        }
+
         let failure = match decision {
             Decision::Acknowledged { .. } => None,
             Decision::Rejected(_) => return self.handle(request),
