@@ -1,10 +1,14 @@
 //! Queues, settings, topics and subscriptions are defined once, on any node.
 
-use super::{A, B, C, fresh, unsubscribe_at};
-use crate::address_settings::{change, declaration, declare, set_rules};
+use super::{A, B, C, fresh, send, unsubscribe_at};
+use crate::address_settings::{change, declaration, set_rules};
+use crate::amqp091::client::Rabbit;
 use crate::topics::{GLOBAL, NOTHING, PLAIN, Sub, TOPIC, URGENT, topic};
-use crate::world::{Mesh, mesh, meshes};
-use packhorse_broker::{CatalogReport, Command, NetworkCommand, NetworkReply, Reply, TopicCommand};
+use crate::world::{Mesh, Msg, meshes};
+use packhorse_broker::{
+    CatalogReport, Command, NetworkCommand, NetworkReply, RefusalKind, Reply, TopicCommand,
+    TopicReply,
+};
 
 const NODES: [usize; 3] = [A, B, C];
 
@@ -15,14 +19,32 @@ fn join(mesh: &mut Mesh) {
     mesh.pass(5_000);
 }
 
-fn isolate(mesh: &mut Mesh, node: usize) {
+/// Cuts a node off until it is no longer current.
+pub(super) fn isolate(mesh: &mut Mesh, node: usize) {
     mesh.isolated.push(node);
     mesh.cut(node);
-    mesh.pass(1_000);
+    mesh.pass(4_000);
+}
+
+/// Returns the code with which a command is refused.
+#[track_caller]
+pub(super) fn refusal(mesh: &mut Mesh, node: usize, command: Command) -> &'static str {
+    match mesh.execute(node, command) {
+        Reply::Refused(refusal) => refusal.code,
+        other => panic!("{other:?}"),
+    }
+}
+
+#[track_caller]
+fn assert_unavailable(reply: &Reply) {
+    assert!(
+        matches!(reply, Reply::Refused(refusal) if refusal.kind == RefusalKind::Unavailable),
+        "{reply:?}"
+    );
 }
 
 /// Reconnects all nodes, and checks that they agree.
-fn heal(mesh: &mut Mesh) {
+pub(super) fn heal(mesh: &mut Mesh) {
     mesh.pass(1_000);
     mesh.isolated.clear();
     mesh.pass(15_000);
@@ -43,11 +65,11 @@ fn limits(mesh: &mut Mesh, queue: &str) -> [u32; 3] {
     NODES.map(|node| mesh[node].queue(queue).settings.delivery_limit)
 }
 
-fn exists(mesh: &mut Mesh, queue: &str) -> [bool; 3] {
+pub(super) fn exists(mesh: &mut Mesh, queue: &str) -> [bool; 3] {
     NODES.map(|node| mesh[node].exists(queue))
 }
 
-fn delete(mesh: &mut Mesh, node: usize, queue: &str) -> Reply {
+pub(super) fn delete(mesh: &mut Mesh, node: usize, queue: &str) -> Reply {
     mesh.execute(
         node,
         Command::QueueDelete {
@@ -113,52 +135,71 @@ fn a_change_is_acknowledged_when_every_reachable_node_has_stored_it() {
 }
 
 #[test]
-fn the_later_change_wins_and_creation_on_first_use_displaces_no_settings() {
+fn a_node_that_is_cut_off_changes_nothing_but_creates_queues_on_first_use() {
     meshes(3, |mesh| {
         join(mesh);
+        mesh.execute(A, declaration("old", "max_deliveries=2"));
         isolate(mesh, C);
-        ["used", "declared"]
-            .into_iter()
-            .for_each(|name| drop(mesh.execute(A, declaration(name, "max_deliveries=2"))));
-        mesh.pass(100);
+        mesh.execute(A, declaration("used", "max_deliveries=2"));
+
         mesh[C].fill("used", [1]);
-        mesh.execute(C, declaration("declared", "max_deliveries=3"));
+        mesh[C].fill("new", [2]);
+        let again = mesh.execute(C, declaration("old", "max_deliveries=2"));
+        assert!(!matches!(again, Reply::Refused(_)), "{again:?}");
+        assert_unavailable(&mesh.execute(C, declaration("declared", "max_deliveries=3")));
+        assert_unavailable(&mesh.execute(C, change("old", "max_deliveries=3")));
+        assert_unavailable(&delete(mesh, C, "old"));
+        mesh.crash(C);
         heal(mesh);
-        assert_eq!(
-            (limits(mesh, "used"), limits(mesh, "declared")),
-            ([2; 3], [3; 3])
-        );
+
+        assert_eq!(limits(mesh, "old"), [2; 3]);
+        assert_eq!(limits(mesh, "used"), [2; 3]);
+        assert_eq!(exists(mesh, "declared"), [false; 3]);
+        assert_eq!(exists(mesh, "new"), [true; 3]);
+        assert_eq!(mesh.consume(A, "used", 1_000), fresh([1]));
+        assert_eq!(mesh.consume(B, "new", 1_000), fresh([2]));
     });
 }
 
 #[test]
-fn a_deletion_spreads_but_removes_no_message_on_another_node() {
-    for is_late in [false, true] {
-        meshes(3, |mesh| {
-            join(mesh);
-            ["empty", "q"]
-                .into_iter()
-                .for_each(|name| drop(mesh.execute(A, declaration(name, "max_deliveries=2"))));
-            if is_late {
-                isolate(mesh, C);
-            }
-            [A, C]
-                .into_iter()
-                .for_each(|node| mesh[node].fill("q", [node as u64]));
-
-            assert_eq!(delete(mesh, A, "q"), Reply::Deleted { messages: 1 });
-            [A, B].into_iter().for_each(|node| {
-                assert_eq!(delete(mesh, node, "empty"), Reply::Deleted { messages: 0 })
-            });
-
-            heal(mesh);
-            assert_eq!(
-                (exists(mesh, "empty"), limits(mesh, "q")),
-                ([false; 3], [2; 3])
-            );
-            assert_eq!(mesh.consume(B, "q", 1_000), fresh([2]));
+fn one_of_several_different_declarations_wins_and_all_concurrent_updates_apply() {
+    meshes(3, |mesh| {
+        join(mesh);
+        let ids = NODES.map(|node| {
+            mesh[node].command(0, declaration("q", &format!("max_deliveries={}", node + 2)))
         });
-    }
+        mesh.run();
+        let has_won =
+            |node: &usize| !matches!(mesh[*node].reply(ids[*node]).unwrap(), Reply::Refused(_));
+        let winners = Vec::from_iter(NODES.into_iter().filter(has_won));
+        assert_eq!(winners.len(), 1);
+        assert_eq!(limits(mesh, "q"), [winners[0] as u32 + 2; 3]);
+
+        mesh[A].command(0, change("q", "max_deliveries=7"));
+        mesh[B].command(0, change("q", "max_messages=8"));
+        mesh.run();
+        assert_eq!(limits(mesh, "q"), [7; 3]);
+        assert_eq!(mesh[C].queue("q").settings.limits.max_messages, Some(8));
+    });
+}
+
+#[test]
+fn an_idle_queue_returns_with_the_messages_of_a_node_that_was_down() {
+    meshes(3, |mesh| {
+        join(mesh);
+        mesh.execute(
+            A,
+            declaration("q", "auto_delete=true auto_delete_delay_ms=5000"),
+        );
+        mesh[C].fill("q", [1]);
+        isolate(mesh, C);
+        mesh.pass(20_000);
+        assert_eq!(exists(mesh, "q"), [false, false, true]);
+
+        heal(mesh);
+        assert_eq!(exists(mesh, "q"), [true; 3]);
+        assert_eq!(mesh.consume(A, "q", 1_000), fresh([1]));
+    });
 }
 
 #[test]
@@ -172,9 +213,9 @@ fn a_queue_is_deleted_automatically_only_when_no_node_uses_it() {
         let c = mesh[B].client("producer");
         mesh[B][c].sender("q");
         mesh.pass(30_000);
-        let before = catalog(mesh, B);
+        let before = NODES.map(|node| mesh[node].queue("q").id);
         mesh.pass(60_000);
-        assert_eq!((exists(mesh, "q"), catalog(mesh, B)), ([true; 3], before));
+        assert_eq!(NODES.map(|node| mesh[node].queue("q").id), before);
         mesh[B][c].close();
         mesh.pass(30_000);
         assert_eq!(exists(mesh, "q"), [false; 3]);
@@ -182,179 +223,147 @@ fn a_queue_is_deleted_automatically_only_when_no_node_uses_it() {
 }
 
 #[test]
-fn definitions_from_before_the_catalog_stay_until_an_operator_chooses() {
+fn any_node_unsubscribes_and_a_late_node_follows() {
     meshes(3, |mesh| {
-        NODES.into_iter().for_each(|node| {
-            declare(
-                &mut mesh[node],
-                "q",
-                &format!("max_deliveries={}", 2 + node / 2),
-            )
-        });
-        declare(&mut mesh[B], "only", "max_deliveries=7");
-        mesh[A].declare("same");
-        mesh[B].fill("same", [1]);
-
         join(mesh);
-        mesh.crash(C);
+        GLOBAL.take_at(mesh, A, "x");
+        mesh[A].fill(TOPIC, [0]);
+        mesh[C].fill(TOPIC, [1]);
+
+        isolate(mesh, C);
+        assert_eq!(unsubscribe(mesh, B), "");
+        assert_eq!(topic(&mut mesh[A]).subscriptions, 0);
+
         heal(mesh);
-
-        assert_eq!(
-            (limits(mesh, "q"), limits(mesh, "only")),
-            ([2, 2, 3], [7; 3])
-        );
-        let conflicts = catalog(mesh, B).conflicts;
-        assert_eq!(
-            (conflicts.len(), &conflicts[0].nodes[1][..]),
-            (1, &["c".to_owned()][..])
-        );
-        assert!(mesh[A].alarms().contains(&"catalog-conflict"));
-
-        let resolve = |from: &str| {
-            Command::Network(NetworkCommand::ResolveConflicts {
-                from: from.into(),
-                name: None,
-            })
-        };
-        assert_eq!(mesh[A].refused(resolve("z")), "node-not-found");
-        mesh.execute(A, resolve("c"));
-        assert_eq!((limits(mesh, "q"), mesh[B].alarms()), ([3; 3], vec![]));
+        assert_eq!(exists(mesh, "t::s"), [false; 3]);
+        assert_eq!(GLOBAL.take_at(mesh, A, "x"), NOTHING);
+        assert_eq!(mesh.depths("DLQ"), [0; 3]);
     });
 }
 
 #[test]
-fn subscriptions_whose_filters_differed_before_the_catalog_both_keep_getting_messages() {
+fn a_node_that_is_cut_off_neither_unsubscribes_nor_unbinds_whatever_its_clock_says() {
     meshes(3, |mesh| {
-        Sub {
-            selector: Some("JMSPriority < 9"),
-            ..GLOBAL
-        }
-        .take(&mut mesh[A], "x");
-        GLOBAL.take(&mut mesh[B], "x");
-
+        mesh[C].now.wall_ms += 30_000;
         join(mesh);
-        NODES
-            .into_iter()
-            .for_each(|node| mesh[node].fill(TOPIC, [node as u64]));
-
-        mesh.execute(
-            A,
-            Command::Network(NetworkCommand::ResolveConflicts {
-                from: "a".into(),
-                name: None,
-            }),
-        );
+        GLOBAL.take_at(mesh, A, "x");
+        let mut rabbit = Rabbit::connect(&mut mesh[C]);
+        rabbit.write(&mut mesh[C], "queue q; bind amq.direct q k");
         mesh.pass(1_000);
+        let c = mesh[C].client("remover");
+        let link = crate::topics::attach(&mut mesh[C], c, GLOBAL.name, None);
+        mesh.run();
 
-        let depths = mesh.depths("t::s");
-        assert_eq!((depths[A] + depths[C], depths[B]), (3, 3));
+        isolate(mesh, C);
+        mesh[C][c].detach(link, true);
+        rabbit.write(&mut mesh[C], "unbind amq.direct q k");
+        mesh.pass(12_000);
         assert_eq!(
-            (
-                GLOBAL.take_at(mesh, B, "x").len(),
-                catalog(mesh, C).conflicts
-            ),
-            (3, vec![])
+            mesh[C][c].links[link].ended.as_deref(),
+            Some("amqp:precondition-failed")
         );
+        assert_ne!(rabbit.exchange(&mut mesh[C], ""), "");
+
+        mesh[A].fill(TOPIC, [0]);
+        heal(mesh);
+        assert_eq!(GLOBAL.take_at(mesh, C, "x"), [0]);
+        Rabbit::connect(&mut mesh[C]).expect(&mut mesh[C], "send amq.direct k x", "");
+        assert_eq!(mesh.depths("q"), [0, 0, 1]);
     });
 }
 
 #[test]
-fn any_node_unsubscribes_and_a_late_node_keeps_only_what_it_confirmed_meanwhile() {
-    for publishes in [false, true] {
-        meshes(3, |mesh| {
-            join(mesh);
-            GLOBAL.take_at(mesh, A, "x");
-            mesh[A].fill(TOPIC, [0]);
-            mesh[C].fill(TOPIC, [1]);
-
-            isolate(mesh, C);
-            assert_eq!(
-                (unsubscribe(mesh, B), topic(&mut mesh[A]).subscriptions),
-                (String::new(), 0)
-            );
-            mesh.pass(100);
-            if publishes {
-                mesh[C].fill(TOPIC, [2]);
-            }
-
-            heal(mesh);
-            assert_eq!(exists(mesh, "t::s"), [publishes; 3]);
-            assert_eq!(
-                GLOBAL.take_at(mesh, A, "x"),
-                if publishes { &[1, 2][..] } else { &[] }
-            );
-        });
-    }
-}
-
-#[test]
-fn an_operator_who_deletes_a_subscription_removes_no_message_on_another_node() {
-    let of_subscription = || TopicCommand::SubscriptionDelete {
+fn an_operator_needs_force_to_delete_a_subscription_with_messages_on_another_node() {
+    let of_subscription = |force| TopicCommand::SubscriptionDelete {
         name: "s".into(),
-        force: true,
+        force,
     };
-    let of_topic = || TopicCommand::Delete {
+    let of_topic = |force| TopicCommand::Delete {
         name: TOPIC.into(),
-        force: true,
+        force,
     };
 
-    for (deletion, is_late) in [
-        (of_subscription as fn() -> _, false),
-        (of_subscription, true),
-        (of_topic, false),
+    for (deletion, code) in [
+        (of_subscription as fn(bool) -> _, "subscription-in-use"),
+        (of_topic, "topic-in-use"),
     ] {
         meshes(3, |mesh| {
             join(mesh);
             GLOBAL.take_at(mesh, A, "x");
             mesh[C].fill(TOPIC, 0..2);
-            if is_late {
-                isolate(mesh, C);
-            }
 
-            mesh.execute(B, Command::Topics(deletion()));
-            heal(mesh);
-            assert_eq!(GLOBAL.take_at(mesh, A, "x"), [0, 1]);
+            assert_eq!(refusal(mesh, B, Command::Topics(deletion(false))), code);
+            assert_eq!(mesh.depths("t::s"), [0, 0, 2]);
 
-            mesh.execute(B, Command::Topics(deletion()));
-            heal(mesh);
+            let reply = mesh.execute(B, Command::Topics(deletion(true)));
+            assert!(
+                matches!(reply, Reply::Topics(TopicReply::Deleted(_, 2))),
+                "{reply:?}"
+            );
             assert_eq!(exists(mesh, "t::s"), [false; 3]);
+            assert_eq!(mesh.depths("DLQ"), [0; 3]);
         });
     }
 }
 
 #[test]
-fn a_late_replacement_destroys_no_message_that_was_confirmed_meanwhile() {
+fn a_subscription_that_was_deleted_as_empty_leaves_dead_letters_on_a_late_node() {
     meshes(3, |mesh| {
         join(mesh);
         GLOBAL.take_at(mesh, A, "x");
+        mesh[C].fill(TOPIC, 0..300);
+        isolate(mesh, C);
+        let deletion = TopicCommand::SubscriptionDelete {
+            name: "s".into(),
+            force: false,
+        };
+        mesh.execute(B, Command::Topics(deletion));
+        GLOBAL.take_at(mesh, A, "x");
+
+        heal(mesh);
+        mesh[C].fill(TOPIC, [300]);
+        assert_eq!(GLOBAL.take_at(mesh, A, "x"), [300]);
+        assert_eq!(mesh.depths("DLQ"), [0, 0, 300]);
+    });
+}
+
+#[test]
+fn a_replaced_subscription_gets_none_of_a_late_nodes_old_messages() {
+    meshes(3, |mesh| {
+        join(mesh);
+        GLOBAL.take_at(mesh, A, "x");
+        mesh[C].fill(TOPIC, 0..3);
         isolate(mesh, C);
         let urgent = Sub {
             selector: URGENT,
             ..GLOBAL
         };
         urgent.take_at(mesh, A, "x");
-        mesh[C].fill(TOPIC, 0..300);
+
         heal(mesh);
-        assert_eq!(urgent.take_at(mesh, A, "x"), NOTHING);
-        assert_eq!(mesh.depths("DLQ"), [0, 0, 300]);
+        send(mesh, C, TOPIC, [Msg::new(3), Msg::new(4).priority(9)]);
+        assert_eq!(urgent.take_at(mesh, A, "x"), [4]);
+        assert_eq!(mesh.depths("DLQ"), [0; 3]);
     });
 }
 
 #[test]
-fn nothing_is_said_not_to_exist_while_a_node_is_unreachable() {
+fn only_a_current_node_says_that_something_does_not_exist() {
     meshes(3, |mesh| {
         join(mesh);
-        set_rules(&mut mesh[A], &[("q", "auto_create=false")]);
-        for (expected, code) in [
-            ("amqp:not-found", "queue-not-found"),
-            ("amqp:precondition-failed", "node-unavailable"),
+        isolate(mesh, C);
+        mesh.pass(10_000);
+
+        for (node, expected, code) in [
+            (A, "amqp:not-found", "queue-not-found"),
+            (C, "amqp:precondition-failed", "node-unavailable"),
         ] {
-            assert_eq!(mesh[A].refused(change("q", "max_deliveries=3")), code);
-            let c = mesh[A].client("producer");
-            let s = mesh[A][c].sender("q");
-            assert_eq!(unsubscribe(mesh, A), expected);
-            assert_eq!(mesh[A][c].links[s].ended.as_deref(), Some(expected));
-            isolate(mesh, C);
+            set_rules(&mut mesh[node], &[("q", "auto_create=false")]);
+            assert_eq!(refusal(mesh, node, change("q", "max_deliveries=3")), code);
+            let c = mesh[node].client("producer");
+            let s = mesh[node][c].sender("q");
+            assert_eq!(unsubscribe(mesh, node), expected);
+            assert_eq!(mesh[node][c].links[s].ended.as_deref(), Some(expected));
         }
     });
 }
@@ -378,63 +387,21 @@ fn a_subscriber_gets_what_is_published_right_after_its_attach_also_round_a_broke
 }
 
 #[test]
-fn a_reconnect_carries_only_what_has_changed_and_old_tombstones_are_dropped() {
-    mesh(
-        0,
-        3,
-        |_, _| {},
-        |mesh| {
-            (0..2).for_each(|node| mesh.join(node, "main", "secret"));
-            let names = || (0..1_100).map(|number| format!("q{number}"));
-            for name in names() {
-                mesh[A].command(0, declaration(&name, ""));
-            }
-            mesh.run();
-            isolate(mesh, B);
-            mesh.execute(A, change("q7", "max_deliveries=2"));
-            mesh.crash(B);
-            mesh.isolated.clear();
-            mesh.pass(5_000);
-            assert_eq!(
-                (catalog(mesh, B).received_total, catalog(mesh, B).sent_total),
-                (1, 0)
-            );
-
-            for name in names() {
-                mesh[A].command(
-                    0,
-                    Command::QueueDelete {
-                        name,
-                        force: false,
-                        by: None,
-                    },
-                );
-            }
-            mesh.pass(601_000);
-            mesh.execute(A, declaration("q0", ""));
-            isolate(mesh, B);
-            mesh.join(C, "main", "secret");
-            mesh.pass(15_000);
-            assert_eq!(catalog(mesh, C).digest, catalog(mesh, A).digest);
-            assert!(catalog(mesh, C).received_total < 1_040);
-            heal(mesh);
-            assert_eq!(exists(mesh, "q0"), [true; 3]);
-        },
-    );
-}
-
-#[test]
 fn the_guest_of_a_node_that_has_not_joined_cannot_replace_a_subscription() {
     meshes(3, |mesh| {
         mesh.isolated.push(C);
         join(mesh);
         GLOBAL.take_at(mesh, A, "x");
         mesh[A].fill(TOPIC, [0]);
-        Sub {
+        let urgent = Sub {
             selector: URGENT,
             ..GLOBAL
-        }
-        .take_at(mesh, C, "guest");
+        };
+        let c = mesh[C].client("guest");
+        let link = urgent.attach(&mut mesh[C], c, 0);
+        mesh.pass(12_000);
+        assert!(mesh[C][c].links[link].ended.is_some());
+
         heal(mesh);
         assert_eq!(GLOBAL.take_at(mesh, C, "x"), [0]);
     });

@@ -1,13 +1,18 @@
-//! A queue and its bindings leave a cluster together, or stay together.
+//! A deletion ends one generation of a queue on all nodes, and destroys only what it covers.
 
+use super::catalog::{delete, exists, heal, isolate, refusal};
 use super::fairness::clusters;
-use super::{A, B, C};
+use super::{A, B, C, fresh, send};
+use crate::address_settings::declaration;
 use crate::amqp091::client::Rabbit;
-use crate::amqp091::virtual_hosts::put_host;
 use crate::coordinator::controlled;
-use crate::world::{Mesh, number};
-use packhorse_amqp10::transaction::{Request, XaEnd, XaPrepare, XaRollback, XaStart, flags};
-use packhorse_broker::{Command, Reply, RoutingCommand, TopicCommand};
+use crate::permissions::users;
+use crate::world::{Mesh, Msg, number};
+use packhorse_amqp10::transaction::{
+    Request, XaCommit, XaEnd, XaForget, XaPrepare, XaRollback, XaStart, flags,
+};
+use packhorse_broker::{By, Command, Reply, Window};
+use packhorse_model::PRIVATE_DEAD_LETTER_QUEUE;
 
 /// Runs commands on a new connection, and returns what it has received a second later.
 fn run(mesh: &mut Mesh, node: usize, commands: &str) -> String {
@@ -17,76 +22,297 @@ fn run(mesh: &mut Mesh, node: usize, commands: &str) -> String {
     client.exchange(&mut mesh[node], "")
 }
 
-fn delete_on_one_node(mesh: &mut Mesh, node: usize) {
-    mesh.execute(
-        node,
-        Command::QueueDelete {
-            name: "q".into(),
-            force: true,
-            by: None,
-        },
+fn delete_if_empty() -> Command {
+    Command::QueueDelete {
+        name: "q".into(),
+        force: false,
+        by: None,
+    }
+}
+
+/// Prepares a branch that sends the message 1 to `q`.
+fn prepare(mesh: &mut Mesh, node: usize) {
+    let format_id = 1;
+    let global_id = &b"g"[..];
+    let branch_qualifier = &b"b"[..];
+    let (c, control) = controlled(&mut mesh[node], "manager");
+    let ask = |mesh: &mut Mesh, request| {
+        mesh[node][c].request(control, &request);
+        mesh.run();
+    };
+
+    let sender = mesh[node][c].sender("q");
+    ask(
+        mesh,
+        Request::Start(XaStart {
+            format_id,
+            global_id,
+            branch_qualifier,
+            flags: flags::NONE,
+            timeout: 0,
+        }),
     );
+    let txn = mesh[node][c].links[control].declared[0].clone();
+    mesh[node][c].send_in(&txn, sender, number(1), false);
+    mesh.run();
+
+    ask(
+        mesh,
+        Request::End(XaEnd {
+            format_id,
+            global_id,
+            branch_qualifier,
+            flags: flags::SUCCESS,
+        }),
+    );
+    ask(
+        mesh,
+        Request::Prepare(XaPrepare {
+            format_id,
+            global_id,
+            branch_qualifier,
+        }),
+    );
+    mesh[node][c].close();
+    mesh.run();
+}
+
+const COMMIT: Request<'_> = Request::Commit(XaCommit {
+    format_id: 1,
+    global_id: b"g",
+    branch_qualifier: b"b",
+    one_phase: false,
+});
+const ROLLBACK: Request<'_> = Request::Rollback(XaRollback {
+    format_id: 1,
+    global_id: b"g",
+    branch_qualifier: b"b",
+});
+
+fn decide(mesh: &mut Mesh, node: usize, decision: &Request<'_>) {
+    let (c, control) = controlled(&mut mesh[node], "decider");
+    mesh[node][c].request(control, decision);
+    mesh.pass(1_000);
 }
 
 #[test]
-fn a_queue_that_another_node_keeps_has_its_bindings_and_arguments() {
-    for (is_cut_off, crashes) in [(false, false), (true, false), (false, true)] {
+fn a_queue_and_its_bindings_go_together_or_not_at_all() {
+    clusters(|mesh| {
+        run(mesh, A, "queue q x-max-length=50; bind amq.direct q k");
+        run(mesh, B, "send amq.direct k old");
+
+        assert_eq!(refusal(mesh, A, delete_if_empty()), "queue-in-use");
+        for node in [A, B, C] {
+            assert_eq!(run(mesh, node, "send amq.direct k x +mandatory"), "");
+        }
+        assert_eq!(mesh.depths("q"), [1, 2, 1]);
+
+        assert_eq!(delete(mesh, A, "q"), Reply::Deleted { messages: 4 });
+        assert_eq!(exists(mesh, "q"), [false; 3]);
+        assert_eq!(
+            run(mesh, C, "queue q; send amq.direct k x +mandatory; count q"),
+            "returned:x 0/0"
+        );
+        assert_eq!(mesh.depths("DLQ"), [0; 3]);
+    });
+}
+
+#[test]
+fn a_late_node_drops_the_deleted_generation_and_leaves_its_successor_alone() {
+    for restarts in [false, true] {
         clusters(|mesh| {
-            run(
-                mesh,
-                A,
-                "exchange outer fanout +auto-delete; exchange e direct +auto-delete; chain outer e -",
-            );
-            run(
-                mesh,
-                A,
-                "queue q x-max-length=50; bind e q k; bind amq.direct q k",
-            );
-            run(mesh, B, "send e k old");
-            if is_cut_off {
-                mesh.isolated = vec![B];
-                mesh.cut(B);
-            }
+            run(mesh, A, "queue q; bind amq.direct q k");
+            mesh[C].fill("q", 0..3);
+            isolate(mesh, C);
 
-            delete_on_one_node(mesh, A);
-            if crashes {
-                mesh.crash(B);
+            let again = "delete q; queue q x-max-length=50; bind amq.direct q k; send - q new";
+            assert_eq!(run(mesh, A, again), "");
+            if restarts {
+                mesh.crash(C);
             }
-            mesh.isolated.clear();
-            mesh.pass(15_000);
+            heal(mesh);
 
-            assert_eq!(
-                run(mesh, A, "send e k 1 +mandatory; send outer k 1 +mandatory"),
-                ""
-            );
+            assert_eq!(mesh.depths("q"), [1, 0, 0]);
+            assert_eq!(mesh.depths("DLQ"), [0; 3]);
             assert_eq!(
                 run(
                     mesh,
                     C,
-                    "send amq.direct k 1 +mandatory; queue q x-max-length=50"
+                    "queue q x-max-length=50; send amq.direct k x +mandatory"
                 ),
                 ""
             );
-            assert_eq!(mesh.depths("q").iter().sum::<u64>(), 4);
+            assert_eq!(mesh.depths("q"), [1, 0, 1]);
         });
     }
 }
 
 #[test]
-fn the_bindings_of_a_deleted_queue_do_not_return_with_its_successor() {
+fn what_a_node_confirms_without_knowing_of_the_deletion_becomes_dead_letters() {
+    for restarts in [false, true] {
+        clusters(|mesh| {
+            mesh.options[C].window = Some(Window::new(64, 16));
+            mesh.configure(C);
+            run(mesh, A, "queue q x-dead-letter-exchange=amq.fanout");
+            mesh[C].fill("q", 0..300);
+            isolate(mesh, C);
+            assert_eq!(run(mesh, A, "delete q; queue q"), "");
+
+            mesh[C].fill("q", 300..900);
+            if restarts {
+                mesh.crash(C);
+            }
+            let c = mesh[C].client("holder");
+            let r = mesh[C][c].receiver("q", 310);
+            heal(mesh);
+
+            assert!(mesh[C][c].links[r].ended.is_some());
+            assert_eq!(mesh.depths("q"), [0; 3]);
+            let letters = mesh[C][c].receiver("DLQ", 1_000);
+            mesh.pass(1_000);
+            assert_eq!(mesh[C][c].numbers(letters), Vec::from_iter(300..900));
+            let detail = mesh[C][c].links[letters].got[0].annotation("x-opt-packhorse-detail");
+            assert!(detail.unwrap().starts_with("queue-deleted"));
+        });
+    }
+}
+
+#[test]
+fn an_earlier_outage_does_not_turn_deleted_messages_into_dead_letters() {
     clusters(|mesh| {
-        run(mesh, A, "queue q; bind amq.direct q k");
-        delete_on_one_node(mesh, A);
-        run(mesh, A, "queue q");
-        run(mesh, B, "send - q kept");
+        mesh.execute(A, declaration("q", ""));
+        isolate(mesh, C);
+        mesh[C].fill("q", 0..3);
+        heal(mesh);
 
-        delete_on_one_node(mesh, A);
-        mesh.pass(5_000);
+        isolate(mesh, C);
+        delete(mesh, A, "q");
+        send(mesh, C, "q", [Msg::new(3).durable(false)]);
+        heal(mesh);
 
+        assert_eq!(mesh.consume(C, "DLQ", 1_000), fresh([3]));
+    });
+}
+
+#[test]
+fn a_conditional_deletion_makes_dead_letters_of_what_it_could_not_count() {
+    clusters(|mesh| {
+        mesh.execute(A, declaration("dead", "max_messages=2 full=reject"));
+        mesh.execute(A, declaration("q", "dead_letter=dead"));
+        mesh[C].fill("q", 0..5);
+        isolate(mesh, C);
         assert_eq!(
-            run(mesh, C, "send amq.direct k x +mandatory; count q"),
-            "returned:x 1/0"
+            mesh.execute(A, delete_if_empty()),
+            Reply::Deleted { messages: 0 }
         );
+        heal(mesh);
+
+        // The letters that do not fit keep neither the name nor the node from being used.
+        assert_eq!(exists(mesh, "q"), [false; 3]);
+        mesh.execute(C, declaration("q", ""));
+        mesh[C].fill("q", [9]);
+        mesh.crash(C);
+        heal(mesh);
+
+        assert_eq!(mesh.consume(A, "q", 1_000), fresh([9]));
+        assert_eq!(mesh.consume(C, "dead", 2_000), fresh(0..5));
+        assert!(mesh[C].logged("queue \"q\" deleted"));
+    });
+}
+
+#[test]
+fn the_late_messages_of_a_deleted_dead_letter_queue_go_to_its_successor() {
+    clusters(|mesh| {
+        mesh[C].fill("DLQ", [0]);
+        mesh.pass(1_000);
+        isolate(mesh, C);
+        delete(mesh, A, "DLQ");
+        mesh[C].fill("DLQ", [1]);
+        heal(mesh);
+
+        assert_eq!(mesh.consume(A, "DLQ", 1_000), fresh([1]));
+    });
+}
+
+#[test]
+fn the_late_messages_of_an_exclusive_queue_stay_private() {
+    clusters(|mesh| {
+        let mut owner = Rabbit::connect(&mut mesh[A]);
+        owner.write(&mut mesh[A], "queue q +exclusive");
+        mesh.pass(1_000);
+        isolate(mesh, C);
+        owner.expect(&mut mesh[A], "delete q", "");
+        run(mesh, C, "send - q secret");
+
+        mesh.crash(C);
+        mesh[C].set_users(users(&[("ann", "#=all")]));
+        heal(mesh);
+
+        assert_eq!(mesh.depths("DLQ"), [0; 3]);
+        assert_eq!(mesh.depths(PRIVATE_DEAD_LETTER_QUEUE), [0, 0, 1]);
+    });
+}
+
+#[test]
+fn either_a_conditional_deletion_or_a_racing_send_fails() {
+    clusters(|mesh| {
+        let c = mesh[B].client("producer");
+        let mut deletions = 0;
+        for turns in 0..40 {
+            mesh.execute(A, declaration("q", ""));
+            let sender = mesh[B][c].sender("q");
+            mesh.run();
+
+            let id = mesh[A].command(0, delete_if_empty());
+            for _ in 0..turns {
+                mesh.turn();
+            }
+            if mesh[B][c].links[sender].ended.is_none() {
+                mesh[B][c].send(sender, number(turns));
+            }
+            mesh.pass(100);
+
+            let is_deleted = matches!(mesh[A].reply(id).unwrap(), Reply::Deleted { .. });
+            assert_eq!(
+                mesh[B][c].confirmed(sender).is_empty(),
+                is_deleted,
+                "{turns}"
+            );
+            assert_eq!(exists(mesh, "q"), [!is_deleted; 3], "{turns}");
+            if is_deleted {
+                deletions += 1;
+            } else {
+                // No node may still hold sends back.
+                mesh[C].fill("q", [turns]);
+                assert_eq!(delete(mesh, A, "q"), Reply::Deleted { messages: 2 });
+            }
+        }
+
+        assert!((1..40).contains(&deletions), "{deletions}");
+        assert_eq!(mesh.depths("DLQ"), [0; 3]);
+    });
+}
+
+#[test]
+fn a_commit_that_races_with_a_conditional_deletion_fails_or_keeps_its_message() {
+    clusters(|mesh| {
+        for turns in 0..30 {
+            mesh.execute(A, declaration("q", ""));
+            let mut producer = Rabbit::connect(&mut mesh[B]);
+            producer.expect(&mut mesh[B], "transacted", "");
+
+            mesh[A].command(0, delete_if_empty());
+            for _ in 0..turns {
+                mesh.turn();
+            }
+            producer.write(&mut mesh[B], "send - q x +mandatory; commit");
+            mesh.pass(100);
+
+            let is_committed = producer.exchange(&mut mesh[B], "").is_empty();
+            assert_eq!(mesh.depths("q"), [0, u64::from(is_committed), 0], "{turns}");
+            delete(mesh, A, "q");
+        }
+        assert_eq!(mesh.depths("DLQ"), [0; 3]);
     });
 }
 
@@ -94,84 +320,91 @@ fn the_bindings_of_a_deleted_queue_do_not_return_with_its_successor() {
 fn a_deletion_that_one_node_must_refuse_changes_nothing_on_the_others() {
     clusters(|mesh| {
         run(mesh, A, "queue q; bind amq.direct q k; send - q x");
-        let format_id = 1;
-        let global_id = &b"g"[..];
-        let branch_qualifier = &b"b"[..];
-        let (c, control) = controlled(&mut mesh[B], "manager");
-        let ask = |mesh: &mut Mesh, request| {
-            mesh[B][c].request(control, &request);
-            mesh.run();
-        };
-        let sender = mesh[B][c].sender("q");
-        ask(
-            mesh,
-            Request::Start(XaStart {
-                format_id,
-                global_id,
-                branch_qualifier,
-                flags: flags::NONE,
-                timeout: 0,
-            }),
-        );
-        let txn = mesh[B][c].links[control].declared[0].clone();
-        mesh[B][c].send_in(&txn, sender, number(1), false);
-        mesh.run();
-        ask(
-            mesh,
-            Request::End(XaEnd {
-                format_id,
-                global_id,
-                branch_qualifier,
-                flags: flags::SUCCESS,
-            }),
-        );
-        ask(
-            mesh,
-            Request::Prepare(XaPrepare {
-                format_id,
-                global_id,
-                branch_qualifier,
-            }),
-        );
+        prepare(mesh, B);
 
         assert_eq!(run(mesh, A, "delete q"), "406");
         assert_eq!(mesh.depths("q"), [1, 0, 0]);
 
         assert_eq!(run(mesh, C, "send amq.direct k y +mandatory"), "");
         assert_eq!(mesh.depths("q"), [1, 0, 1]);
-        ask(
-            mesh,
-            Request::Rollback(XaRollback {
-                format_id,
-                global_id,
-                branch_qualifier,
-            }),
-        );
+        decide(mesh, B, &ROLLBACK);
     });
 }
 
 #[test]
-fn a_virtual_host_is_not_deleted_while_a_node_may_hold_its_messages() {
+fn a_deletion_with_a_reason_rolls_back_prepared_work_on_another_node() {
     clusters(|mesh| {
-        let delete = || {
-            Command::Topics(TopicCommand::Routing(RoutingCommand::HostDelete(
-                "shop".into(),
-            )))
+        mesh.execute(A, declaration("q", ""));
+        prepare(mesh, B);
+        let forced = |by| Command::QueueDelete {
+            name: "q".into(),
+            force: true,
+            by,
         };
-        mesh.execute(A, put_host("shop", None));
-        mesh.isolated = vec![C];
-        mesh.cut(C);
-        mesh.pass(15_000);
+        assert_eq!(refusal(mesh, A, forced(None)), "queue-in-doubt");
 
-        let reply = mesh.execute(A, delete());
-        assert!(
-            matches!(&reply, Reply::Refused(refusal) if refusal.code == "node-unreachable"),
-            "{reply:?}"
+        let by = By {
+            who: "ann".into(),
+            reason: "obsolete".into(),
+        };
+        assert_eq!(
+            mesh.execute(A, forced(Some(by))),
+            Reply::Deleted { messages: 0 }
         );
+        assert_eq!(exists(mesh, "q"), [false; 3]);
+        assert!(mesh[B].logged("obsolete"));
 
-        mesh.isolated.clear();
-        mesh.pass(15_000);
-        let reply = mesh.execute(A, delete());
-        assert!(!matches!(reply, Reply::Refused(_)), "{reply:?}");
+        let forget = XaForget {
+            format_id: 1,
+            global_id: b"g",
+            branch_qualifier: b"b",
+        };
+        decide(mesh, B, &Request::Forget(forget));
+    });
+}
+
+#[test]
+fn prepared_work_in_a_deleted_queue_can_still_be_decided() {
+    for (decision, letters) in [(COMMIT, vec![1]), (ROLLBACK, vec![])] {
+        clusters(|mesh| {
+            mesh.execute(A, declaration("q", ""));
+            mesh[C].fill("q", [0]);
+            prepare(mesh, C);
+            isolate(mesh, C);
+            delete(mesh, A, "q");
+            mesh.execute(A, declaration("q", ""));
+            heal(mesh);
+
+            mesh[C].fill("q", [2]);
+            mesh.crash(C);
+            heal(mesh);
+            decide(mesh, C, &decision);
+
+            assert!(mesh[C].logged("queue \"q\" deleted"));
+            assert_eq!(mesh.consume(A, "q", 1_000), fresh([2]));
+            assert_eq!(mesh.consume(A, "DLQ", 1_000), fresh(letters.clone()));
+        });
+    }
+}
+
+#[test]
+fn messages_on_their_way_to_another_node_do_not_keep_a_deleted_queue() {
+    clusters(|mesh| {
+        mesh.execute(A, declaration("q", ""));
+        let c = mesh[A].client("consumer");
+        mesh[A][c].receiver("q", 10);
+        mesh[C].fill("q", [0]);
+        mesh.pass(1_000);
+        mesh.muted.push(C);
+        mesh[C].fill("q", [1]);
+
+        isolate(mesh, C);
+        delete(mesh, A, "q");
+        mesh[C].fill("q", [2]);
+        heal(mesh);
+
+        assert!(mesh[C].logged("queue \"q\" deleted"));
+        assert_eq!(exists(mesh, "q"), [false; 3]);
+        assert_eq!(mesh.consume(C, "DLQ", 1_000), fresh([2]));
     });
 }
