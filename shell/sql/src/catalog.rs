@@ -55,6 +55,7 @@ impl CatalogLog {
             follower: None,
             founding: None,
             proposal: None,
+            appended: None,
             peers: Vec::new(),
             is_available: None,
         };
@@ -107,6 +108,8 @@ struct Worker {
     founding: Option<Bytes>,
     /// The node's latest proposal, until it is appended. It makes the earlier ones obsolete.
     proposal: Option<Bytes>,
+    /// The proposal that the last step has appended.
+    appended: Option<Bytes>,
     peers: Vec<BrokerId>,
     /// What the node was last told about the database.
     is_available: Option<bool>,
@@ -157,6 +160,8 @@ impl Worker {
                     (self.on_event)(LogEvent::Snapshot(follower.encode().into()));
                 }
             }
+            // The node repeats a proposal during a slow commit, which would double the load.
+            LogRequest::Propose(proposal) if self.appended.as_ref() == Some(&proposal) => {}
             LogRequest::Propose(proposal) => self.proposal = Some(proposal),
             LogRequest::Peers(peers) => self.peers = peers,
             // A peer has appended a command, which the next step reads.
@@ -200,8 +205,8 @@ impl Worker {
         };
 
         let is_full = page.proposals.len() == PAGE_ENTRIES;
-        let appended = self.proposal.take();
-        let progress = follower.apply(page, appended.as_deref());
+        self.appended = self.proposal.take();
+        let progress = follower.apply(page, self.appended.as_deref());
         if progress.has_own_change {
             for &to in &self.peers {
                 let bytes = Bytes::new();
