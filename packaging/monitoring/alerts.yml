@@ -91,3 +91,9 @@ groups:
         labels: {severity: warning}
         annotations:
           summary: A message has waited in the SQL outbox for over a minute.
+      - alert: PackhorseNoMajority
+        expr: packhorse_catalog_has_majority == 0
+        for: 1m
+        labels: {severity: critical}
+        annotations:
+          summary: The node reaches no majority of its cluster, or no database, so definitions cannot change.

@@ -144,3 +144,13 @@ tests:
         exp_alerts:
           - exp_labels: {severity: warning}
             exp_annotations: {summary: "A message has waited in the SQL outbox for over a minute."}
+  - interval: 1m
+    input_series:
+      - {series: 'packhorse_catalog_has_majority', values: '1x9 0x50'}
+    alert_rule_test:
+      - {alertname: PackhorseNoMajority, eval_time: 7m, exp_alerts: []}
+      - alertname: PackhorseNoMajority
+        eval_time: 45m
+        exp_alerts:
+          - exp_labels: {severity: critical}
+            exp_annotations: {summary: "The node reaches no majority of its cluster, or no database, so definitions cannot change."}

@@ -10,15 +10,66 @@ pub struct Catalog {
     pub definitions: u64,
     /// A hash of them, which is the same on nodes that have caught up with each other.
     pub digest: String,
-    /// Records sent to other nodes since the process started.
+    /// Proposals sent to the log since the process started.
     pub sent_total: u64,
-    /// Records received from other nodes since the process started.
+    /// Entries and snapshots received from the log since the process started.
     pub received_total: u64,
     /// The first 1,000 definitions that differ between nodes.
     pub conflicts: Vec<Conflict>,
 }
 
-/// A definition from before an upgrade or a join, of which each node keeps its own version.
+/// The log that orders all changes to the catalog, as one node sees it.
+#[derive(Deserialize, Serialize)]
+#[cfg_attr(feature = "schema", derive(utoipa::ToSchema))]
+pub struct CatalogLog {
+    /// The same on all nodes that share the log; null if this node has never been in one.
+    pub id: Option<String>,
+    /// The position that this node has applied.
+    pub position: u64,
+    /// The name of the leader; null during an election, and with PostgreSQL.
+    pub leader: Option<String>,
+    /// Whether this node reaches a majority of the voters, or its database.
+    pub has_majority: bool,
+    /// Whether every acknowledged change is in force on this node.
+    pub current: bool,
+    /// Whether there is no log yet, because a node runs an older release.
+    pub upgrading: bool,
+    /// All nodes, including this one.
+    pub members: Vec<LogMember>,
+}
+
+impl CatalogLog {
+    /// Says in a few words whether this node can change definitions.
+    pub fn describe(&self) -> &'static str {
+        if self.upgrading {
+            "waiting for all nodes to be upgraded"
+        } else if !self.has_majority {
+            "unavailable, because this node reaches no majority or no database"
+        } else if self.current {
+            "available"
+        } else {
+            "this node is not current"
+        }
+    }
+}
+
+/// A node that follows the log.
+#[derive(Deserialize, Serialize)]
+#[cfg_attr(feature = "schema", derive(utoipa::ToSchema))]
+pub struct LogMember {
+    pub node: String,
+    pub broker_id: String,
+    /// Whether it counts towards the majority. With PostgreSQL no node does.
+    pub voter: bool,
+    /// Whether changes wait for it. A node that is not current is not ready.
+    pub current: bool,
+    /// Whether it has shut down gracefully.
+    pub stopped: bool,
+    /// The entries of the log by which it is behind the latest change.
+    pub lag: u64,
+}
+
+/// A definition that differs between the cluster and a broker, which therefore cannot join.
 #[derive(Deserialize, Serialize)]
 #[cfg_attr(feature = "schema", derive(utoipa::ToSchema))]
 pub struct Conflict {

@@ -1,5 +1,6 @@
 //! Bridges, lanes and the cluster.
 
+use crate::catalog::CatalogLog;
 use serde::{Deserialize, Serialize};
 
 /// The state and statistics of a lane, or of all lanes of a bridge or node. Totals restart with the process.
@@ -227,6 +228,8 @@ pub struct Cluster {
     /// Messages on this node, including those of open transactions.
     pub messages: u64,
     pub peers: Vec<ClusterPeer>,
+    /// Null if the node is in no cluster.
+    pub log: Option<CatalogLog>,
 }
 
 /// Another node, or a seed that has not answered.
@@ -248,6 +251,10 @@ pub struct AbandonArguments {
     /// A node name, bridge name or broker id.
     #[cfg_attr(feature = "schema", schema(required = true, nullable = false))]
     pub peer: Option<String>,
+    /// If the cluster has lost its majority for good, continue with the nodes that are reachable.
+    /// The others must be stopped.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub force: Option<bool>,
 }
 
 /// A peer that was abandoned.

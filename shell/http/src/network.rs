@@ -363,7 +363,10 @@ async fn set_draining(app: &App, draining: bool) -> Answer<Cluster> {
 }
 
 impl Arguments for AbandonArguments {
-    const RULES: &[(&str, &str)] = &[("peer", "a node name, bridge name or broker id")];
+    const RULES: &[(&str, &str)] = &[
+        ("peer", "a node name, bridge name or broker id"),
+        ("force", "true or false"),
+    ];
 }
 
 /// Abandon a lost peer
@@ -386,13 +389,20 @@ pub(crate) async fn abandon_peer(
             "peer is required: a node name, bridge name or broker id",
         )
     };
-    let peer = AbandonArguments::parse(body)?
-        .peer
-        .ok_or_else(missing)
-        .and_then(not_a_url)?;
-    request.caller.record_change(format!("abandon {peer:.255}"));
+    let AbandonArguments { peer, force } = AbandonArguments::parse(body)?;
+    let peer = peer.ok_or_else(missing).and_then(not_a_url)?;
 
-    match ask(&app, NetworkCommand::AbandonPeer(peer.clone())).await? {
+    let command = if force == Some(true) {
+        request
+            .caller
+            .record_change(format!("abandon {peer:.255} by force"));
+        NetworkCommand::ForceAbandonPeer(peer.clone())
+    } else {
+        request.caller.record_change(format!("abandon {peer:.255}"));
+        NetworkCommand::AbandonPeer(peer.clone())
+    };
+
+    match ask(&app, command).await? {
         NetworkReply::Abandoned { lanes, messages } => Ok(Json(Abandoned {
             peer,
             lanes,

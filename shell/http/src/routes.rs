@@ -39,7 +39,7 @@ use packhorse_api::topics::{
     Subscription, SubscriptionArguments, SubscriptionPage, Topic, TopicPage,
 };
 use packhorse_api::transactions::{Decided, DecisionArguments, TransactionPage};
-use packhorse_api::users::{NewToken, TokenArguments, User, UserArguments, UserPage};
+use packhorse_api::users::{ChangedUser, NewToken, TokenArguments, User, UserArguments, UserPage};
 use serde_json::Value;
 use std::sync::Arc;
 
@@ -211,12 +211,12 @@ routes! {
     fn users() -> Router, at "/api/v1" {
         GET "/users" Admin => users::list_users() -> UserPage;
         GET "/users/{user}" Owner => users::get_user(user) -> User;
-        PUT "/users/{user}" Admin => users::put_user(user; UserArguments) -> User;
-        DELETE "/users/{user}" Admin => users::delete_user(user) -> User;
+        PUT "/users/{user}" Admin => users::put_user(user; UserArguments) -> ChangedUser;
+        DELETE "/users/{user}" Admin => users::delete_user(user) -> ChangedUser;
         PUT "/users/{user}/password" Owner => users::set_password;
         GET "/users/{user}/tokens" Owner => tokens::list_tokens;
         POST "/users/{user}/tokens" Owner => tokens::create_token(user; TokenArguments) -> NewToken;
-        DELETE "/users/{user}/tokens/{token}" Owner => tokens::revoke_token(user, token) -> User;
+        DELETE "/users/{user}/tokens/{token}" Owner => tokens::revoke_token(user, token) -> ChangedUser;
         GET "/permissions" Admin => permissions::list_permissions;
         GET "/permissions/{user}" Owner => permissions::get_permissions;
         PUT "/permissions/{user}/{pattern}" Admin => permissions::grant;

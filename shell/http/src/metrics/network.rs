@@ -89,6 +89,7 @@ pub(super) fn encode(
         "1 while this node is draining",
         u64::from(cluster.draining),
     )?;
+    encode_log(out, cluster)?;
     metric(
         out,
         "lanes",
@@ -134,4 +135,55 @@ pub(super) fn encode(
         "Time since the bridge last moved a message, in seconds",
         &|bridge| Some(bridge.traffic.last_progress_ms? / 1000),
     )
+}
+
+/// Encodes the health of the catalog's log. A broker that needs no log counts as healthy.
+fn encode_log(out: &mut DescriptorEncoder<'_>, cluster: &ClusterReport) -> fmt::Result {
+    let log = &cluster.log;
+    let is_single = cluster.name.is_none();
+    let voters = log.members.iter().filter(|member| member.is_voter);
+    let not_current = log.members.iter().filter(|member| !member.is_current);
+    let max_lag = log.members.iter().map(|member| member.lag).max();
+
+    let gauges = [
+        (
+            "catalog_has_majority",
+            "0 while this cluster node reaches no majority of the voters, or no database",
+            u64::from(is_single || log.is_upgrading || log.has_majority),
+        ),
+        (
+            "catalog_current",
+            "0 while this cluster node may lack an acknowledged change to the catalog",
+            u64::from(is_single || log.is_current),
+        ),
+        (
+            "catalog_leader",
+            "1 while this node is the leader of the catalog's log",
+            u64::from(log.leader.as_ref() == Some(&cluster.node)),
+        ),
+        (
+            "catalog_upgrading",
+            "1 while changes to the catalog wait for all nodes to be upgraded",
+            u64::from(log.is_upgrading),
+        ),
+        (
+            "catalog_voters",
+            "Number of nodes that vote on the catalog's log",
+            voters.count() as u64,
+        ),
+        (
+            "catalog_nodes_not_current",
+            "Number of nodes that may lack an acknowledged change to the catalog",
+            not_current.count() as u64,
+        ),
+        (
+            "catalog_max_lag_entries",
+            "Entries of the catalog's log by which the slowest node is behind the latest change",
+            max_lag.unwrap_or(0),
+        ),
+    ];
+    for (name, help, value) in gauges {
+        metric(out, name, help, value)?;
+    }
+    Ok(())
 }

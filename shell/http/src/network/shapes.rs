@@ -1,8 +1,9 @@
 //! Turns the broker's reports into bridges, lanes and the cluster.
 
+use packhorse_api::catalog::{CatalogLog, LogMember};
 use packhorse_api::network::{Bridge, Cluster, ClusterPeer, Lane, Progress};
 use packhorse_broker::{
-    BridgeReport, ClusterReport, LaneReport, LinkState, PeerReport, Stall, Traffic,
+    BridgeReport, ClusterReport, LaneReport, LinkState, LogReport, PeerReport, Stall, Traffic,
 };
 
 fn progress(state: LinkState, stall: Option<Stall>, traffic: Traffic) -> Progress {
@@ -98,11 +99,13 @@ pub(super) fn cluster(report: ClusterReport) -> Cluster {
         drain_obstacle,
         messages,
         peers,
+        log,
         ..
     } = report;
 
     let advertise = advertise.map(|address| address.to_string());
     let peers = peers.into_iter().map(peer).collect();
+    let log = name.is_some().then(|| catalog_log(log));
     Cluster {
         name,
         node,
@@ -112,6 +115,30 @@ pub(super) fn cluster(report: ClusterReport) -> Cluster {
         drain_obstacle,
         messages,
         peers,
+        log,
+    }
+}
+
+fn catalog_log(mut report: LogReport) -> CatalogLog {
+    packhorse_model::sort_by_key(&mut report.members, |member| member.name.clone());
+    let members = report.members.into_iter().map(|member| LogMember {
+        node: member.name,
+        // The rest of the API writes broker ids with hyphens.
+        broker_id: uuid::Uuid::try_parse(&member.broker).map_or(member.broker, |id| id.to_string()),
+        voter: member.is_voter,
+        current: member.is_current,
+        stopped: member.is_stopped,
+        lag: member.lag,
+    });
+
+    CatalogLog {
+        id: (report.id != 0).then(|| format!("{:016x}", report.id)),
+        position: report.position,
+        leader: report.leader,
+        has_majority: report.has_majority,
+        current: report.is_current,
+        upgrading: report.is_upgrading,
+        members: members.collect(),
     }
 }
 

@@ -10,7 +10,7 @@ use crate::output::format::{count, count_is};
 use crate::output::table::{Cell, Table};
 use crate::{CommandResult, End};
 use clap::Subcommand;
-use packhorse_api::catalog::{Catalog, ResolveArguments};
+use packhorse_api::catalog::{Catalog, CatalogLog, LogMember, ResolveArguments};
 use packhorse_api::network::{AbandonArguments, Abandoned, Cluster, Discarded};
 use packhorse_runtime::parse_duration;
 use std::time::{Duration, Instant};
@@ -22,7 +22,7 @@ const PROGRESS_INTERVAL: Duration = Duration::from_secs(5);
 
 #[derive(Subcommand)]
 pub(crate) enum Verb {
-    /// Show this node and its connections to the other nodes
+    /// Show this node, its connections to the other nodes, and the state of the catalog's log
     Status(Online),
     /// Move all messages of this node to other nodes, and wait until it can be shut down
     Drain {
@@ -55,6 +55,10 @@ pub(crate) enum Verb {
     AbandonPeer {
         /// Node name, bridge name or broker id
         peer: String,
+        /// If the cluster has lost its majority for good, continue with the nodes that are
+        /// reachable; the others must be stopped
+        #[arg(long)]
+        force: bool,
         #[command(flatten)]
         online: Online,
     },
@@ -64,9 +68,10 @@ pub(crate) enum Verb {
     DiscardStranded(Online),
     /// Show the definitions that differ between nodes, and a digest of all definitions
     Catalog(Online),
-    /// Give all nodes one node's version of the definitions that differ
+    /// Settle the differences that keep a broker out of its cluster
     ///
-    /// That includes users and their rights. `packhorse cluster catalog` lists what is affected.
+    /// Run this on the side that gives way, and name the other side with --from. It includes users
+    /// and their rights. `packhorse cluster catalog` lists what is affected.
     Resolve {
         /// Only the definition of this name
         name: Option<String>,
@@ -126,9 +131,14 @@ pub(crate) fn run(verb: &Verb) -> CommandResult {
             )
         }
 
-        Verb::AbandonPeer { peer, online } => {
+        Verb::AbandonPeer {
+            peer,
+            force,
+            online,
+        } => {
             let body = body(&AbandonArguments {
                 peer: Some(peer.clone()),
+                force: force.then_some(true),
             });
             request(
                 online,
@@ -207,6 +217,34 @@ fn print_status(cluster: Answer<Cluster>) {
         ));
     }
     table.print();
+
+    if let Some(log) = &cluster.log {
+        print_log(log);
+    }
+}
+
+fn print_log(log: &CatalogLog) {
+    outln!("\ncatalog: {}", log.describe());
+    if let Some(leader) = &log.leader {
+        outln!("leader: {}", escape(leader));
+    }
+
+    let print_members = |label: &str, describe: fn(&LogMember) -> Option<String>| {
+        let members = Vec::from_iter(log.members.iter().filter_map(describe));
+        if !members.is_empty() {
+            outln!("{label}: {}", escape(&members.join(", ")));
+        }
+    };
+    print_members("voters", |member| member.voter.then(|| member.node.clone()));
+    print_members("not current", |member| {
+        (!member.current).then(|| member.node.clone())
+    });
+    print_members("stopped", |member| {
+        member.stopped.then(|| member.node.clone())
+    });
+    print_members("lag in entries", |member| {
+        (member.lag > 0).then(|| format!("{}={}", member.node, member.lag))
+    });
 }
 
 fn drain(timeout: Duration, online: &Online) -> CommandResult {
