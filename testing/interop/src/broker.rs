@@ -278,6 +278,13 @@ impl Broker {
         self.launch()
     }
 
+    /// Shuts the founder of a cluster down for good. It stays a member.
+    pub(crate) fn stop_first_node(&mut self) -> Result<(), String> {
+        let mut node = self.nodes.remove(0);
+        let process = node.process.as_mut().ok_or("the node is not running")?;
+        process.stop(HANG_TIMEOUT).map(drop)
+    }
+
     /// SIGKILL, and waits for the end. The nodes of a cluster take turns.
     pub(crate) fn kill(&mut self) -> Result<(), String> {
         if let Some(mut process) = self.process.take() {

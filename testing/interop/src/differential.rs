@@ -1,7 +1,8 @@
 //! Differential tests: a stock client runs generated scripts against Packhorse and against the broker that the client was
-//! written for, and what it observes must agree.
+//! written for, and what it observes must agree. A cluster can be compared with a single broker in the same way.
 
 mod artemis;
+mod cluster;
 mod compare;
 mod intended;
 mod peer;
@@ -27,14 +28,27 @@ const BATCH_SIZE: usize = 100;
 /// How often a difference must appear again, at a slow pace, before it counts.
 const CONFIRMATIONS: usize = 2;
 
-const SUITES: &[Suite] = &[rabbitmq::SUITE, artemis::SUITE];
+const SUITES: &[Suite] = &[
+    rabbitmq::SUITE,
+    artemis::SUITE,
+    cluster::HEALTHY,
+    cluster::NODE_DOWN,
+];
+
+/// What Packhorse is compared with.
+#[derive(Clone, Copy)]
+enum Reference {
+    /// The broker that this file in `testing/bench/peers` runs.
+    Peer(&'static str),
+    /// A single Packhorse broker. The other side is then a cluster of three nodes.
+    SingleBroker { stops_a_node: bool },
+}
 
 /// One protocol with its client and its reference broker.
 pub(crate) struct Suite {
     /// The value of `--peer`.
     name: &'static str,
-    /// The file in `testing/bench/peers` that runs the reference broker.
-    peer_script: &'static str,
+    reference: Reference,
     peer_environment: &'static [(&'static str, &'static str)],
     /// Settings that Packhorse needs to match the configuration of the reference broker.
     broker_environment: &'static [(&'static str, &'static str)],
@@ -48,7 +62,7 @@ pub(crate) struct Suite {
 #[derive(clap::Args)]
 #[group(id = "differential-options")]
 pub(crate) struct Options {
-    /// With --differential, only this reference broker: rabbitmq or artemis.
+    /// With --differential, only this suite: rabbitmq, artemis, cluster or node-down.
     #[arg(long, value_name = "NAME", requires = "differential")]
     peer: Option<String>,
     /// With --differential, the number of scripts for each reference broker.
@@ -167,7 +181,9 @@ fn selected_suites(options: &Options) -> Result<Vec<&'static Suite>, String> {
 
     match SUITES.iter().find(|suite| suite.name == name) {
         Some(suite) => Ok(vec![suite]),
-        None => Err(format!("--peer must be rabbitmq or artemis, got '{name}'")),
+        None => Err(format!(
+            "--peer must be rabbitmq, artemis, cluster or node-down, got '{name}'"
+        )),
     }
 }
 

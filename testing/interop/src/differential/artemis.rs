@@ -4,7 +4,7 @@ mod generator;
 mod intended;
 mod profile;
 
-use super::Suite;
+use super::{Reference, Suite};
 use crate::install;
 
 /// The deliveries before a message is dead-lettered. Both brokers have this limit instead of their default of 10.
@@ -23,7 +23,7 @@ const PEER_OPTIONS: &str = "-XX:TieredStopAtLevel=1 \
 
 pub(super) const SUITE: Suite = Suite {
     name: "artemis",
-    peer_script: "artemis-embedded",
+    reference: Reference::Peer("artemis-embedded"),
     peer_environment: &[("JDK_JAVA_OPTIONS", PEER_OPTIONS)],
     broker_environment: &[("PACKHORSE_QUEUES__DELIVERY_LIMIT", "3")],
     install_client: install::differential_core,

@@ -7,7 +7,7 @@ use std::process::{Command, Stdio};
 use packhorse_test_support::free_ports;
 use tempfile::TempDir;
 
-use super::Suite;
+use super::{Reference, Suite};
 use crate::install::{self, Missing};
 
 /// RabbitMQ also listens on the ports that follow its first one.
@@ -22,10 +22,10 @@ pub(super) struct Peer {
 
 /// Checks for the program that installs the suite's reference broker.
 pub(super) fn check_tools(suite: &Suite) -> Result<(), Missing> {
-    let installer = if suite.peer_script == "rabbitmq" {
-        "micromamba"
-    } else {
-        "mvn"
+    let installer = match suite.reference {
+        Reference::Peer("rabbitmq") => "micromamba",
+        Reference::Peer(_) => "mvn",
+        Reference::SingleBroker { .. } => return Ok(()),
     };
     if install::on_path(installer) {
         Ok(())
@@ -36,9 +36,9 @@ pub(super) fn check_tools(suite: &Suite) -> Result<(), Missing> {
 
 impl Peer {
     /// Installs the broker if necessary, and starts it without data. `home` is the folder of this crate.
-    pub(super) fn start(suite: &Suite, home: &Path) -> Result<Peer, String> {
+    pub(super) fn start(suite: &Suite, script: &str, home: &Path) -> Result<Peer, String> {
         let peer = Peer {
-            script: home.join("../bench/peers").join(suite.peer_script),
+            script: home.join("../bench/peers").join(script),
             environment: suite.peer_environment,
             data: TempDir::with_prefix("packhorse-peer-").map_err(|error| error.to_string())?,
             port: free_ports(PORT_COUNT, fastrand::u64(..))?,

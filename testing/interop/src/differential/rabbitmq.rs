@@ -6,15 +6,15 @@ mod recognizers;
 mod restarts;
 mod topology;
 
-use super::Suite;
 use super::compare::Difference;
 use super::intended::{Handling, Intended};
 use super::script::Script;
+use super::{Reference, Suite};
 use crate::install;
 
 pub(super) const SUITE: Suite = Suite {
     name: "rabbitmq",
-    peer_script: "rabbitmq",
+    reference: Reference::Peer("rabbitmq"),
     peer_environment: &[("RABBITMQ_QUEUE", "classic")],
     broker_environment: &[],
     install_client: install::differential_pika,

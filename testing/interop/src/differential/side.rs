@@ -15,10 +15,10 @@ use std::thread;
 
 use serde_json::{Value as Json, json};
 
-use super::Suite;
 use super::compare::Observed;
 use super::peer::Peer;
 use super::script::Script;
+use super::{Reference, Suite, cluster};
 use crate::broker::{Broker, Source};
 use crate::client::{Client, Recipe};
 
@@ -65,8 +65,20 @@ impl Sides {
             .broker_environment
             .iter()
             .map(|(name, value)| (*name, (*value).to_owned()));
-        let ours = Server::Packhorse(Box::new(Broker::start_with(source, environment.collect())?));
-        let peer = Server::Peer(Peer::start(suite, home)?);
+        let (ours, peer) = match suite.reference {
+            Reference::Peer(script) => {
+                let ours = Broker::start_with(source, environment.collect())?;
+                (ours, Server::Peer(Peer::start(suite, script, home)?))
+            }
+            Reference::SingleBroker { stops_a_node } => {
+                let (nodes, single) = cluster::sources(source)?;
+                let mut ours = Broker::start_with(&nodes, environment.collect())?;
+                if stops_a_node {
+                    ours.stop_first_node()?;
+                }
+                (ours, Server::Packhorse(Box::new(Broker::start(&single)?)))
+            }
+        };
 
         Ok(Sides {
             peer: Side {
@@ -75,7 +87,7 @@ impl Sides {
             },
             ours: Side {
                 client: Client::start(client)?,
-                server: ours,
+                server: Server::Packhorse(Box::new(ours)),
             },
             scripts_run: 0,
         })
