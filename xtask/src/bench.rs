@@ -29,6 +29,7 @@ cargo xtask bench KIND
   perftest [ARGS…]       B2 and B3 over AMQP 0-9-1 beside RabbitMQ, and the cost of 100,000 bindings
   bridge [ARGS…]         B12 beside an Artemis core bridge, then 1,000 and 10,000 bridged queues
   bridge catalog         a cluster with 50,000 definitions: joining, a reconnect and idle CPU time
+  bridge changes         declare, bind and delete on three nodes beside RabbitMQ; a leader's kill; memory with a node down
   bridge foreign         checks bridges to and from Artemis, Classic and RabbitMQ
   tls [ARGS…]            B2 over TLS against TCP, and during wrong passwords and stalled handshakes
   instructions [ARGS…]   instruction counts of hot paths against their baseline; `--update` replaces the baseline

@@ -1,6 +1,7 @@
 //! Benchmarks of bridges, and tests of bridges to other brokers.
 
 mod catalog;
+mod changes;
 mod foreign;
 mod link;
 mod scale;
@@ -11,6 +12,7 @@ use crate::stats::{print_target, report};
 use crate::system::{Running, System, text};
 use crate::{monotonic_ns, pause};
 use clap::{Args, ValueEnum};
+use packhorse_test_support::Wait;
 use serde_json::Value;
 use std::path::{Path, PathBuf};
 use std::process::Command;
@@ -25,6 +27,8 @@ enum Part {
     Scale,
     /// A cluster with many definitions: the time to join, the cost of a reconnect, and idle CPU time
     Catalog,
+    /// Declare, bind and delete on three nodes: the rate, the pause after the leader's kill, and memory with a node down
+    Changes,
     /// Push to and pull from Artemis, Classic and RabbitMQ, with a cut and a kill
     Foreign,
 }
@@ -43,7 +47,7 @@ pub(crate) struct Options {
     /// The folder of the peers' scripts
     #[arg(long, value_name = "DIR", default_value = "testing/bench/peers")]
     peers: PathBuf,
-    /// The other brokers, or none; throughput is compared with artemis only
+    /// The other brokers, or none; throughput is compared with artemis only, and changes with rabbitmq
     #[arg(
         long,
         value_name = "NAMES",
@@ -66,6 +70,9 @@ pub(crate) struct Options {
     /// The larger number of definitions for `catalog`; the smaller is a fifth of that
     #[arg(long, default_value_t = 50_000, value_parser = clap::value_parser!(u64).range(5..=250_000))]
     definitions: u64,
+    /// The number of short-lived queues for `changes`
+    #[arg(long, default_value_t = 100_000, value_parser = clap::value_parser!(u64).range(100..))]
+    short_lived: u64,
     /// Where the brokers keep their data
     #[arg(long, default_value = "target")]
     dir: PathBuf,
@@ -76,6 +83,7 @@ pub(crate) fn run(options: &Options) -> Result<(), String> {
         Part::Throughput => throughput::run(options),
         Part::Scale => scale::run(options),
         Part::Catalog => catalog::run(options),
+        Part::Changes => changes::run(options),
         Part::Foreign => foreign::run(options),
     })
 }
@@ -175,4 +183,28 @@ fn await_depth(broker: &Running, holds: impl Fn(u64) -> bool) -> Result<(), Stri
         // Each request costs the broker time for every queue.
         pause((started.elapsed() / 20).clamp(Duration::from_millis(2), Duration::from_millis(50)));
     }
+}
+
+/// Waits until a node is connected to the two others, and all three are current voters.
+fn await_cluster(node: &Running) -> Result<(), String> {
+    let count = |list: &Value, holds: fn(&&Value) -> bool| {
+        list.as_array().into_iter().flatten().filter(holds).count()
+    };
+
+    let mut status = Value::Null;
+    let has_formed = Wait::up_to(Duration::from_secs(120))
+        .every_ms(50)
+        .try_until::<String>(|| {
+            status = node.get("cluster")?;
+            let peers = count(&status["peers"], |peer| peer["state"] == "up");
+            let voters = count(&status["log"]["members"], |member| {
+                member["voter"] == true && member["current"] == true
+            });
+            Ok(peers == 2 && voters == 3)
+        })?;
+
+    if !has_formed {
+        return Err(format!("the cluster has not formed: {status}"));
+    }
+    Ok(())
 }
