@@ -73,6 +73,8 @@ pub struct Participant {
     lease: OwnLease,
     others: OtherLeases,
     requests: Requests,
+    /// A command for the proposal by which the node enters the log.
+    contribution: Option<Command>,
     /// No proposal leaves before this version of the catalog is durable.
     fence: u64,
     inbox: VecDeque<LogEvent>,
@@ -101,6 +103,7 @@ impl Participant {
             lease: OwnLease::default(),
             others: OtherLeases::default(),
             requests: Requests::default(),
+            contribution: None,
             fence: 0,
             inbox: VecDeque::new(),
             deferral_ends_ms: None,
@@ -223,6 +226,12 @@ impl Participant {
             self.lease
                 .renew(Lease::Unlimited, now_ms, catalog.mark().version);
         }
+    }
+
+    /// Adds a command to this node's first proposal, so that the log has it before its state
+    /// replaces the catalog. Must be called before the log's first snapshot.
+    pub fn contribute(&mut self, command: Command) {
+        self.contribution = Some(command);
     }
 
     /// Founds a log from the catalog's state, changed by `command`.
@@ -508,6 +517,7 @@ impl Participant {
 
         let lease = catalog.state().lease(self.own.node);
         if let Some(outcomes) = outcomes {
+            self.contribution = None;
             self.on_outcomes(catalog, outcomes);
             self.lease
                 .renew(lease, self.proposer.sent_ms(), catalog.mark().version);
@@ -631,6 +641,10 @@ impl Participant {
             }
         }
 
+        if let Some(contribution) = &self.contribution {
+            draft.add(Origin::Participant, contribution);
+        }
+
         if self.is_available(now_ms) {
             for expiry in self.others.expiries(now_ms) {
                 draft.add(Origin::Participant, &Command::new().with(expiry));
@@ -651,8 +665,15 @@ impl Participant {
             return Lease::Unlimited;
         }
 
-        let tolerated_ms = self.status.tolerated_outage_ms + MAX_RENEWAL_MS;
+        // An outage may begin just before a renewal.
         let is_sole_member = members == 1 && self.has_entered();
+        let interval_ms = if is_sole_member {
+            MAX_RENEWAL_MS
+        } else {
+            MIN_RENEWAL_MS
+        };
+        let tolerated_ms = self.status.tolerated_outage_ms + interval_ms;
+
         let current_ms = if is_sole_member {
             Lease::CURRENT_MS.max(tolerated_ms)
         } else {

@@ -160,7 +160,7 @@ impl State {
         let is_of_this_log = self.log_id != 0
             && self.founding_revision < generation
             && generation <= self.last_revision;
-        if is_of_this_log {
+        if is_of_this_log || self.deletions.was_inherited(key, generation) {
             Disposal::DeadLetter
         } else {
             Disposal::Keep
@@ -193,6 +193,12 @@ impl State {
 
     /// Applies a command outside any log. A claim becomes an ordinary record.
     pub(crate) fn execute(&mut self, command: &Command) -> (Outcome, Applied) {
+        // The log goes on elsewhere, and must never take these generations for its own.
+        if self.log_id != 0 {
+            self.last_revision = self
+                .last_revision
+                .max(self.founding_revision + REVISION_SPREAD);
+        }
         Execution::of_command(self, command)
     }
 
@@ -209,7 +215,7 @@ impl State {
         state.founding_position = state.position;
         state.last_revision += FOUNDING_GAP + log_id % REVISION_SPREAD;
         state.founding_revision = state.last_revision;
-        state.execute(command);
+        Execution::of_command(&mut state, command);
 
         for member in Vec::from_iter(state.members().map(|(member, _)| member)) {
             let node = state.nodes.entry(member).or_default();
@@ -247,6 +253,17 @@ impl State {
 
     /// Returns the changes that turn this state into `new` on `node`.
     pub(crate) fn changes_to(&self, new: &State, node: BrokerId) -> Vec<Change> {
+        let disposal_of = |key: &Key, generation| {
+            if new.log_id == self.log_id {
+                return new.disposal(node, key, generation);
+            }
+            // Two brokers may have given a name the same generation before either had a log. So
+            // only a deletion that the new log has remembered for this node counts.
+            new.deletions
+                .find(node, key, generation)
+                .unwrap_or(Disposal::Keep)
+        };
+
         let mut changes = Vec::new();
         for (kind, name, old) in self.records() {
             let successor = new.get(kind, name);
@@ -256,7 +273,7 @@ impl State {
 
             let key = Key::new(kind, name);
             let has_ended = successor.is_none_or(|record| record.generation != old.generation);
-            let disposal = has_ended.then(|| new.disposal(node, &key, old.generation));
+            let disposal = has_ended.then(|| disposal_of(&key, old.generation));
             changes.push(Change {
                 key,
                 old: Some(old.clone()),

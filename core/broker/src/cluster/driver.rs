@@ -152,25 +152,25 @@ pub(super) fn alarm(cx: &Context) -> Option<Alarm> {
         (
             "not-current",
             "another process has entered the cluster as this node, so this one changes no definitions; \
-                         stop one of the two, and restart the other",
+             stop one of the two, and restart the other",
         )
     } else if cx.log.status().has_majority {
         (
             "not-current",
             "this node has not applied its cluster's latest definitions, so it is not ready; \
-                         check its disk and its load",
+             check its load, and its disk or database",
         )
     } else if cx.network.shares_database {
         (
             "no-majority",
             "this node cannot reach the cluster's log in the database, so it changes no definitions; \
-                         check the database",
+             check the database",
         )
     } else {
         (
             "no-majority",
             "this node cannot reach a majority of its cluster, so it changes no definitions; start or \
-                         reconnect the other nodes, or use `packhorse cluster abandon-peer` if they are lost for good",
+             reconnect the other nodes, or use `packhorse cluster abandon-peer` if they are lost for good",
         )
     };
     Some(Alarm {

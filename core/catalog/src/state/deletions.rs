@@ -49,15 +49,12 @@ impl Deletions {
     }
 
     pub(super) fn find(&self, node: BrokerId, key: &Key, generation: u64) -> Option<Disposal> {
-        let generation = (key.clone(), generation);
-        if let Some(deletions) = self.unapplied.get(&node)
-            && let Some(deletion) = deletions.get(&generation)
-        {
-            return Some(deletion.disposal);
-        }
-        self.inherited
-            .contains(&generation)
-            .then_some(Disposal::DeadLetter)
+        let deletion = self.unapplied.get(&node)?.get(&(key.clone(), generation))?;
+        Some(deletion.disposal)
+    }
+
+    pub(super) fn was_inherited(&self, key: &Key, generation: u64) -> bool {
+        self.inherited.contains(&(key.clone(), generation))
     }
 
     pub(super) fn count(&self, node: BrokerId) -> usize {

@@ -5,7 +5,7 @@ use packhorse_catalog::contract::{node_id, node_name};
 use packhorse_catalog::log::LogRequest;
 use packhorse_catalog::model::{Behavior, ModelLog};
 use packhorse_catalog::{
-    Catalog, Command, Decision, Holder, LogPhase, Mode, Participant, RequestId,
+    Catalog, Command, Decision, Holder, Kind, LogPhase, Mode, Participant, RequestId,
 };
 use packhorse_model::SortedMap;
 use packhorse_store::{Batch, Meta, Op};
@@ -59,6 +59,15 @@ impl Node {
         }
     }
 
+    /// Changes the catalog outside any log, and returns the generation of the queue `name`.
+    pub(crate) fn create_locally(&mut self, name: &str) -> u64 {
+        let create = Command::new().put(Kind::Queue, name, "");
+        self.catalog
+            .apply_locally(&mut self.unflushed, &create)
+            .unwrap();
+        self.catalog.get(Kind::Queue, name).unwrap().generation
+    }
+
     fn flush(&mut self) {
         for op in std::mem::take(&mut self.unflushed).ops() {
             let Op::Meta(meta) = op else {
@@ -103,6 +112,7 @@ impl Cluster {
         }
 
         let founder = &mut cluster.nodes[0];
+        founder.create_locally("inherited");
         founder
             .log
             .found(&founder.catalog, LOG_ID, Command::new(), 0);

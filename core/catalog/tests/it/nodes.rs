@@ -250,3 +250,47 @@ fn a_survivor_founds_a_new_log_and_a_lost_node_that_returns_keeps_unknown_queues
         Disposal::Keep
     );
 }
+
+#[test]
+fn a_queue_from_outside_the_log_is_not_mistaken_for_a_deleted_one() {
+    let mut cluster = Cluster::healthy(3);
+    cluster.model.cut_off.insert(C);
+    cluster.decide(
+        A,
+        create("other").delete(Kind::Queue, "inherited", Disposal::Discard),
+    );
+
+    // A member has run without its cluster, and a newcomer has the founder's first queue too.
+    cluster.crash(C);
+    cluster.add_node();
+    let queues = [(C, "offline"), (3, "inherited")].map(|(node, name)| {
+        cluster.nodes[node].catalog.hold();
+        (node, name, cluster.nodes[node].create_locally(name))
+    });
+    cluster.model.cut_off.clear();
+    cluster.pass(1_000);
+
+    for (node, name, generation) in queues {
+        assert!(has(&cluster, node, "other"));
+        assert_eq!(
+            cluster.nodes[node]
+                .catalog
+                .disposal(Kind::Queue, name, generation),
+            Disposal::Keep
+        );
+    }
+}
+
+#[test]
+fn a_contributed_definition_is_never_absent_while_its_node_enters() {
+    let mut cluster = Cluster::healthy(2);
+    cluster.add_node();
+    cluster.nodes[C].create_locally("q");
+    cluster.nodes[C].log.contribute(create("q"));
+
+    for _ in 0..50 {
+        cluster.step();
+        assert!(has(&cluster, C, "q"));
+    }
+    assert!(cluster.is_current(C) && has(&cluster, A, "q"));
+}
