@@ -181,7 +181,8 @@ impl ExchangeEditor<'_> {
         // created, or one that does not exist. That requires the right to create.
         if let Err(error) = self.cx.access.authorize(user, Right::Delete, name) {
             let user_name = user.user().map(|name| &**name);
-            if let Ok(exchange) = self.find(name)
+            if let Some(value) = self.cx.catalog.value(Kind::Exchange, name)
+                && let Ok(exchange) = Exchange::decode(value)
                 && exchange.creator.as_deref() != user_name
             {
                 return Err(error.into());

@@ -449,10 +449,24 @@ impl Declarations {
     }
 
     /// Counts, purges or deletes this node's part of a queue for the calling node.
-    fn on_call(&mut self, broker: &mut Broker<'_>, caller: Caller, name: QueueName, call: Call) {
+    fn on_call(&mut self, broker: &mut Broker<'_>, caller: Caller, mut payload: &[u8]) {
+        let Ok((name, call)) = <(QueueName, Call)>::get(&mut payload) else {
+            return broker.cx.respond(caller, Vec::new());
+        };
         let Some(queue) = find(broker, &name) else {
             return broker.cx.respond(caller, QueueCounts::default().encode());
         };
+
+        // A late purge must not reach a successor. An older release names no generation.
+        if call == Call::Purge
+            && let Ok(Some(named)) = Option::<u64>::get(&mut payload)
+            && broker
+                .topology
+                .generation(queue)
+                .is_some_and(|local| local != named)
+        {
+            return broker.cx.respond(caller, QueueCounts::default().encode());
+        }
 
         let mut counts = QueueCounts {
             is_recent: self.leases.is_recent(broker, &name),
@@ -516,10 +530,7 @@ impl Declarations {
                     }
                 }
             }
-            ServiceEvent::Request(caller, payload) => match Wire::get(&mut &*payload) {
-                Ok((name, call)) => self.on_call(broker, caller, name, call),
-                Err(_) => broker.cx.respond(caller, Vec::new()),
-            },
+            ServiceEvent::Request(caller, payload) => self.on_call(broker, caller, &payload),
             ServiceEvent::Response {
                 token,
                 from,

@@ -14,7 +14,8 @@ use crate::services::DECLARATION_LINK;
 use crate::services::leases::Leases;
 use packhorse_access::Right;
 use packhorse_catalog::{
-    Command, Condition, Decision, DeclaredQueue, Kind, Lease, Mode, REQUEST_TIMEOUT_MS, Unavailable,
+    Command, Condition, Decision, DeclaredQueue, Disposal, Kind, Lease, Mode, REQUEST_TIMEOUT_MS,
+    Unavailable,
 };
 use packhorse_engine::command::{RefusalKind, Reply};
 use packhorse_engine::error::{Error, ErrorKind};
@@ -305,7 +306,7 @@ impl Task {
             if owners.contains(connection) {
                 return Err(locked);
             }
-            let command = records::deletion(broker.cx, self.name.as_str());
+            let command = records::deletion(broker.cx, self.name.as_str(), Disposal::Discard);
             return Ok(propose(Purpose::Unlock, command));
         }
 
@@ -314,7 +315,7 @@ impl Task {
             && broker.cx.mode() == Mode::Log
             && broker.cx.catalog.state().lease(node) == Lease::None
         {
-            let command = records::deletion(broker.cx, self.name.as_str());
+            let command = records::deletion(broker.cx, self.name.as_str(), Disposal::Discard);
             return Ok(propose(
                 Purpose::Unlock,
                 command.require(Condition::NoLease(node)),
@@ -527,7 +528,16 @@ impl Task {
         if broker.cx.log.is_outage(broker.mono_ms()) {
             return Err(Unavailable::NotSent.into());
         }
-        let mut command = records::deletion(broker.cx, name);
+
+        // An exclusive queue has its consumers on one node.
+        let is_owned_here = local_owner(broker, name).is_some();
+        let silent = if is_owned_here {
+            &[]
+        } else {
+            &self.responses.silent[..]
+        };
+        let disposal = records::disposal_of_unused(broker.cx, name, silent);
+        let mut command = records::deletion(broker.cx, name, disposal);
         if let Some(untouched) = &self.untouched
             && !command.conditions.contains(untouched)
         {
@@ -535,7 +545,7 @@ impl Task {
         }
 
         // A node that has not answered may have consumers, until the cluster gives up on it.
-        for &node in &self.responses.silent {
+        for &node in silent {
             if broker.cx.catalog.state().lease(node) != Lease::None {
                 let why = "may be in use on a node that is unreachable";
                 return Err(self.error(ErrorKind::NotJoined, why));
@@ -612,7 +622,9 @@ impl Task {
             Call::FindOwner => OWNER_TIMEOUT_MS,
             Call::Purge | Call::Delete { .. } => CHANGE_TIMEOUT_MS,
         };
-        let payload = (self.name.clone(), call).encode();
+        let generation =
+            find(broker, &self.name).and_then(|queue| broker.topology.generation(queue));
+        let payload = ((self.name.clone(), call), generation).encode();
 
         self.call = call;
         self.responses = Responses {

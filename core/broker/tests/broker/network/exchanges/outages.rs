@@ -203,3 +203,21 @@ fn dead_letters_and_delayed_messages_wait_until_their_node_is_current() {
         run(mesh, A, "count old; count new", "2/0 2/0");
     });
 }
+
+#[test]
+fn a_queue_that_expires_while_its_consumer_is_cut_off_leaves_dead_letters() {
+    cluster(|mesh| {
+        run(
+            mesh,
+            C,
+            "queue q x-expires=2000; send - q x y; qos 1; consume q",
+            "x",
+        );
+        isolate(mesh, C);
+        mesh.pass(10_000);
+        run(mesh, A, "count q", "404");
+
+        heal(mesh);
+        assert_eq!(mesh.depths("DLQ"), [0, 0, 2]);
+    });
+}
