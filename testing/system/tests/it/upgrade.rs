@@ -83,7 +83,7 @@ fn check_opens_whole(dir: &Path, flags: &[&str]) {
 
     let list: serde_json::Value =
         serde_json::from_str(&admin(&broker, "subscription list --json")).unwrap();
-    assert_eq!(list["subscriptions"][0]["depth"], 1, "{list}");
+    assert_eq!(list["subscriptions"][0]["messages"], 1, "{list}");
 }
 
 #[test]
