@@ -33,15 +33,15 @@ impl Claims {
         if cx.mode() == Mode::Single {
             rivals.grant(&mut cx.outbox);
         } else {
-            self.tenure(cx, id).advance(cx, rivals);
+            self.tenure(cx, id, rivals).advance(cx, rivals);
         }
     }
 
-    fn tenure(&mut self, cx: &Context, id: &Arc<str>) -> &mut Tenure {
+    fn tenure(&mut self, cx: &Context, id: &Arc<str>, rivals: &Rivals) -> &mut Tenure {
         self.tenures.entry(id.clone()).or_insert_with(|| {
             self.last_token += 1;
             self.ids.insert(self.last_token, id.clone());
-            Tenure::new(cx, id.clone(), self.last_token)
+            Tenure::new(cx, id.clone(), self.last_token, rivals)
         })
     }
 
@@ -95,7 +95,7 @@ impl Claims {
             | ServiceEvent::CurrencyChanged
             | ServiceEvent::ClaimsLost => {
                 for (id, rivals) in table.iter_mut() {
-                    self.tenure(cx, id).on_event(cx, rivals, &event);
+                    self.tenure(cx, id, rivals).on_event(cx, rivals, &event);
                 }
                 if cx.is_current() && cx.unreachable_node().is_none() {
                     cx.set_alarm(ALARM, None);

@@ -37,6 +37,8 @@ pub(super) struct Tenure {
     next_round_ms: u64,
     /// The id was granted although an unreachable node had its claim.
     has_failed_over: bool,
+    /// The id was granted before this broker was put into a cluster, and so under no lease.
+    predates_cluster: bool,
 }
 
 /// The state of this tenure's claim. The catalog alone does not tell it, because it may show the
@@ -61,7 +63,7 @@ struct Round {
 }
 
 impl Tenure {
-    pub(super) fn new(cx: &Context, id: Arc<str>, token: u64) -> Tenure {
+    pub(super) fn new(cx: &Context, id: Arc<str>, token: u64, rivals: &Rivals) -> Tenure {
         Tenure {
             id,
             token,
@@ -70,6 +72,7 @@ impl Tenure {
             round: None,
             next_round_ms: 0,
             has_failed_over: false,
+            predates_cluster: rivals.is_granted(),
         }
     }
 
@@ -103,7 +106,9 @@ impl Tenure {
                 self.on_response(cx, rivals, response);
             }
             ServiceEvent::ClaimsLost
-                if self.needs_claim(rivals) && rivals.is_granted() && self.has_proposed() =>
+                if self.needs_claim(rivals)
+                    && rivals.is_granted()
+                    && (self.has_proposed() || !self.predates_cluster) =>
             {
                 return reject(cx, rivals);
             }
