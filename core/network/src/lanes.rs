@@ -278,7 +278,13 @@ impl Lanes {
 
             LanesMail::Missed(nodes) => self.on_missed(host, &nodes),
             LanesMail::TopicsChanged(pattern) => self.route_topics(host, &pattern),
-            LanesMail::PairingsChanged(ids) => self.renew_pairings(cx, ids),
+            LanesMail::PairingsChanged(ids) => {
+                // Even without peers, a queue may have waited for its generation to ask for a home.
+                for id in ids.iter().filter(|id| self.by_queue.contains_key(*id)) {
+                    self.shared.agenda.push(*id);
+                }
+                self.renew_pairings(cx, ids);
+            }
 
             LanesMail::BridgeRemoved {
                 name,

@@ -201,10 +201,7 @@ impl Lanes {
 
     pub(super) fn on_homes_mail(&mut self, host: &mut Host<'_>, mail: HomesMail) {
         match mail {
-            HomesMail::Wanted {
-                name,
-                is_provisional,
-            } => take_vacant(host.cx, &name, is_provisional),
+            HomesMail::Wanted { name, generation } => take_vacant(host.cx, &name, generation),
             HomesMail::Change(request) => self.shared.homes.on_request(host.cx, request),
             HomesMail::ReleaseStored(request) => propose(host.cx, &request),
             HomesMail::Changed(name, home) => self.on_home_changed(host, name, home),
@@ -293,9 +290,10 @@ fn has_revision(cx: &Context, name: &QueueName, revision: u64) -> bool {
 
 /// Proposes this node as the home of a queue that has none, or whose home has left the cluster. The
 /// queue repeats its request until the record changes, so the decision is not needed.
-fn take_vacant(cx: &mut Context, name: &QueueName, is_provisional: bool) {
+fn take_vacant(cx: &mut Context, name: &QueueName, generation: u64) {
     let name = name.as_str();
     let mut command = Command::new()
+        .if_generation(Kind::Queue, name, generation)
         .require(cx.catalog.unchanged(Kind::Home, name))
         .put(Kind::Home, name, cx.storage.broker_id().encode());
 
@@ -308,10 +306,6 @@ fn take_vacant(cx: &mut Context, name: &QueueName, is_provisional: bool) {
         command = command.if_absent(Kind::Node, &hex(home));
     }
 
-    // Nothing would delete a home that was created after its queue's deletion.
-    if !is_provisional {
-        command = command.if_exists(Kind::Queue, name);
-    }
     cx.propose_then(command, |_, _| {});
 }
 

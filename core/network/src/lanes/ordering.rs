@@ -409,6 +409,11 @@ impl OrderState {
         let Some(name) = visit.queue_lanes.name.clone() else {
             return;
         };
+        // A home ends with the record of its queue, so a provisional queue is registered first.
+        let Some(generation) = visit.env.topology.generation(visit.env.id) else {
+            return;
+        };
+
         let homes = &visit.env.shared.homes;
         if homes.is_stopping()
             || !homes.can_change(visit.env.cx)
@@ -431,15 +436,11 @@ impl OrderState {
             }
         }
 
-        let is_provisional = visit.env.topology.generation(visit.env.id).is_none();
-        visit.env.cx.outbox.send(
-            REGISTRY,
-            HomesMail::Wanted {
-                name,
-                is_provisional,
-            }
-            .into(),
-        );
+        visit
+            .env
+            .cx
+            .outbox
+            .send(REGISTRY, HomesMail::Wanted { name, generation }.into());
 
         self.next_request_ms = visit.env.now_ms() + RETRY_MS;
         visit.env.revisit_at(self.next_request_ms);

@@ -47,7 +47,7 @@ pub enum HomesMail {
     /// The queue needs a home, and this node applies.
     Wanted {
         name: QueueName,
-        is_provisional: bool,
+        generation: u64,
     },
     Change(HomeRequest),
     /// The note that this node is giving up the home is durable.
