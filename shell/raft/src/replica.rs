@@ -3,7 +3,7 @@
 use crate::Host;
 use crate::leader::{self, Roster};
 use crate::machine::StateMachine;
-use crate::message::{Announcement, Request};
+use crate::message::{Announcement, Request, Response};
 use crate::rpc::{self, INSTALL_TIMEOUT, Network, WRITE_TIMEOUT};
 use crate::storage::{Identity, Storage};
 use crate::transport::{PART_BYTES, Transport};
@@ -153,8 +153,7 @@ impl<'a> Replica<'a> {
         };
 
         if leader == self.identity.replica {
-            let raft = self.raft.clone();
-            tokio::spawn(async move { raft.client_write_ff(proposal, None).await.is_ok() });
+            self.append(proposal);
         } else if proposal.0.len() < PART_BYTES / 2 {
             self.transport
                 .notify(leader.broker, &Request::Propose(proposal));
@@ -168,10 +167,22 @@ impl<'a> Replica<'a> {
         }
     }
 
+    /// Appends a proposal if this replica leads. Repeats must not add to the load of a slow disk.
+    fn append(&self, proposal: Proposal) {
+        if !self.local.storage.is_pending(&proposal) {
+            let raft = self.raft.clone();
+            tokio::spawn(async move { raft.client_write_ff(proposal, None).await.is_ok() });
+        }
+    }
+
     fn receive(&mut self, from: BrokerId, bytes: Bytes) {
         let Some((caller, request)) = self.transport.receive(from, bytes) else {
             return;
         };
+        if let Request::Propose(proposal) = request {
+            self.append(proposal);
+            return self.transport.respond(caller, Response::Received);
+        }
         if let Request::Announce(announcement) = request {
             if self.roster.insert(caller.replica, announcement) {
                 // The sender may have started after this replica's last announcement.
@@ -233,6 +244,13 @@ impl<'a> Replica<'a> {
         if self.announced_at.elapsed() >= ANNOUNCE_INTERVAL {
             self.announce();
             self.transport.expire();
+        }
+        if self.local.storage.is_snapshot_due() && metrics.last_applied > metrics.snapshot {
+            self.raft
+                .trigger()
+                .snapshot()
+                .await
+                .map_err(io::Error::other)?;
         }
         if metrics.state.is_leader() {
             self.adjust_membership(&metrics);

@@ -193,11 +193,8 @@ pub(crate) async fn serve(
     lost_entries: &Notify,
 ) -> Option<Response> {
     let response = match request {
-        Request::Announce(_) => Response::Received,
-        Request::Propose(proposal) => {
-            raft.client_write_ff(proposal, None).await.ok()?;
-            Response::Received
-        }
+        // The replica handles these itself.
+        Request::Announce(_) | Request::Propose(_) => return None,
         Request::Append(append) => match raft.append_entries(append.request).await.ok()? {
             Ok(_) => Response::Appended,
             Err(AppendError::HigherVote(vote)) => Response::CurrentVote(vote),

@@ -10,14 +10,15 @@ pub(crate) use content::Identity;
 
 use crate::codec::Codec;
 use crate::types::{
-    Entry, EntryId, LeaderId, Membership, Snapshot, SnapshotMeta, StoredMembership, Types, Vote,
+    Entry, EntryId, LeaderId, Membership, Proposal, Snapshot, SnapshotMeta, StoredMembership,
+    Types, Vote,
 };
 use crate::{Host, lock};
 use bytes::Bytes;
 use content::{Content, Record};
 use files::{Files, Found};
 use openraft::storage::{IOFlushed, RaftLogStorage};
-use openraft::{LogState, RaftLogReader};
+use openraft::{EntryPayload, LogIdOptionExt, LogState, RaftLogReader};
 use std::collections::BTreeMap;
 use std::io;
 use std::ops::{Bound, RangeBounds};
@@ -25,6 +26,11 @@ use std::path::Path;
 use std::sync::{Arc, Mutex};
 use tokio::sync::oneshot;
 use writer::{OnDurable, Write, Writer};
+
+/// The entries for one call to a follower end with the proposal that takes them to this size.
+const BATCH_BYTES: usize = 1 << 20;
+/// Proposals of this total size make a snapshot due, however few they are.
+const SNAPSHOT_BYTES: usize = 8 << 20;
 
 /// A shared handle on a replica's storage.
 #[derive(Clone, Default)]
@@ -37,6 +43,8 @@ struct Inner {
     unwritten: Vec<u8>,
     /// Whether the next write replaces all records.
     must_compact: bool,
+    /// The size of the proposals that were appended since the last snapshot.
+    appended_bytes: usize,
     /// `None` if the log is kept only in memory.
     writer: Option<Writer>,
 }
@@ -99,6 +107,7 @@ impl Storage {
             must_compact: content.identity.is_none(),
             content,
             unwritten: Vec::new(),
+            appended_bytes: 0,
             writer: Some(Writer::start(files, Arc::clone(host))?),
         };
         Ok(Storage(Arc::new(Mutex::new(inner))))
@@ -110,6 +119,20 @@ impl Storage {
 
     pub(crate) fn snapshot(&self) -> Option<Snapshot> {
         lock(&self.0).content.snapshot.clone()
+    }
+
+    /// Returns whether the log has this proposal among its uncommitted entries.
+    pub(crate) fn is_pending(&self, proposal: &Proposal) -> bool {
+        let content = &lock(&self.0).content;
+        let mut uncommitted = content.entries.range(content.committed.next_index()..);
+        uncommitted.any(
+            |(_, entry)| matches!(&entry.payload, EntryPayload::Normal(other) if other == proposal),
+        )
+    }
+
+    /// Returns whether large proposals call for a snapshot before their number does.
+    pub(crate) fn is_snapshot_due(&self) -> bool {
+        lock(&self.0).appended_bytes >= SNAPSHOT_BYTES
     }
 
     /// Forgets everything, from the next write on.
@@ -153,6 +176,7 @@ impl Storage {
     pub(crate) fn set_snapshot(&self, snapshot: Snapshot) {
         let mut inner = lock(&self.0);
         inner.content.apply(Record::Snapshot(snapshot));
+        inner.appended_bytes = 0;
         inner.must_compact = true;
     }
 
@@ -174,6 +198,13 @@ impl Storage {
     }
 }
 
+fn proposal_bytes(entry: &Entry) -> usize {
+    match &entry.payload {
+        EntryPayload::Normal(proposal) => proposal.0.len(),
+        _ => 0,
+    }
+}
+
 impl RaftLogReader<Types> for Storage {
     async fn try_get_log_entries<R: RangeBounds<u64> + Send>(
         &mut self,
@@ -187,6 +218,19 @@ impl RaftLogReader<Types> for Storage {
             .range((range.start_bound().cloned(), Bound::Unbounded));
         let entries = from_start.take_while(|(index, _)| range.contains(*index));
         Ok(entries.map(|(_, entry)| entry.clone()).collect())
+    }
+
+    async fn limited_get_log_entries(&mut self, start: u64, end: u64) -> io::Result<Vec<Entry>> {
+        let mut batch = Vec::new();
+        let mut bytes = 0;
+        for entry in self.try_get_log_entries(start..end).await? {
+            bytes += proposal_bytes(&entry);
+            batch.push(entry);
+            if bytes >= BATCH_BYTES {
+                break;
+            }
+        }
+        Ok(batch)
     }
 
     async fn read_vote(&mut self) -> io::Result<Option<Vote>> {
@@ -235,6 +279,7 @@ impl RaftLogStorage<Types> for Storage {
     {
         let mut inner = lock(&self.0);
         for entry in entries {
+            inner.appended_bytes += proposal_bytes(&entry);
             inner.record(Record::Entry(entry));
         }
         inner.write(Box::new(move || callback.io_completed(Ok(()))));

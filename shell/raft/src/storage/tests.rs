@@ -3,9 +3,9 @@
 use super::files::{HEADER_BYTES, NAMES};
 use super::*;
 use crate::machine::StateMachine;
-use crate::types::{Proposal, ReplicaId};
+use crate::types::ReplicaId;
+use openraft::StorageError;
 use openraft::testing::log::{StoreBuilder, Suite};
-use openraft::{EntryPayload, StorageError};
 use std::fs::{self, File};
 use std::os::unix::fs::FileExt;
 use tempfile::{TempDir, tempdir};
@@ -57,6 +57,38 @@ impl StoreBuilder<Types, Storage, StateMachine, Reopen> for Builder {
 #[tokio::test]
 async fn the_storage_passes_the_suite_of_openraft() {
     Suite::test_all(Builder).await.unwrap();
+}
+
+#[tokio::test]
+async fn large_proposals_make_short_batches_and_an_early_snapshot() {
+    let mut storage = Storage::default();
+    let proposal = Proposal(vec![0; BATCH_BYTES / 2].into());
+    let id = |index| {
+        EntryId::new(
+            LeaderId {
+                term: 1,
+                node_id: 1.into(),
+            },
+            index,
+        )
+    };
+    for index in 0..16 {
+        assert!(!storage.is_snapshot_due());
+        let entry = Entry {
+            log_id: id(index),
+            payload: EntryPayload::Normal(proposal.clone()),
+        };
+        storage.append([entry], IOFlushed::noop()).await.unwrap();
+    }
+    assert!(storage.is_snapshot_due());
+    assert_eq!(
+        storage.limited_get_log_entries(0, 16).await.unwrap().len(),
+        2
+    );
+
+    assert!(storage.is_pending(&proposal));
+    storage.save_committed(Some(id(15))).await.unwrap();
+    assert!(!storage.is_pending(&proposal));
 }
 
 /// Writes the frames `one`, `two` and `three` to the first file.
