@@ -32,7 +32,7 @@ pub(super) struct Founding {
     started_ms: Option<u64>,
     /// The log that this node has been told to follow, until it has entered it.
     following: Option<Followed>,
-    /// This node has dropped its copy of the log, for another that then was not founded.
+    /// This node has dropped its copy of the log, and must follow a peer to get one.
     has_dropped_log: bool,
     /// The log that this node has founded, until its catalog follows a log.
     founded: Option<LogId>,
@@ -42,6 +42,10 @@ pub(super) struct Founding {
     was_upgrading: bool,
     /// A node of an existing cluster has connected, so this node must not found another.
     pub(super) has_met_cluster: bool,
+    /// A peer has seen a later run of this node, so its disk has gone back in time.
+    pub(super) has_gone_back: bool,
+    /// This run has given up its vote for that reason.
+    has_dropped_vote: bool,
     refounding: Refounding,
 }
 
@@ -71,6 +75,22 @@ impl Founding {
     fn found_from_catalog(&mut self, cx: &mut Context) {
         let log = new_log_id(cx);
         self.found(cx, log, Command::new());
+    }
+
+    /// Drops a log that has gone back with its disk. It may lack entries that this node has voted
+    /// for, so the node must start over as a learner.
+    fn drop_outdated_log(&mut self, cx: &mut Context) {
+        let has_own_copy =
+            cx.mode() == Mode::Log && cx.log.is_open() && !cx.network.shares_database;
+        if !self.has_gone_back || self.has_dropped_vote || !has_own_copy || !has_other_members(cx) {
+            return;
+        }
+
+        self.has_dropped_vote = true;
+        self.has_dropped_log = true;
+        self.following = None;
+        let unused_log = new_log_id(cx);
+        cx.follow_log(unused_log);
     }
 
     fn lacks_log(&self, cx: &Context) -> bool {
@@ -106,6 +126,7 @@ impl Peers {
         if cx.log.phase() == LogPhase::Opening && !network.shares_database {
             return None;
         }
+        self.founding.drop_outdated_log(cx);
 
         for session in self.select(&|connection| connection.summary.is_some()) {
             if let Err(why) = self.meet(cx, cluster, session) {
@@ -148,17 +169,18 @@ impl Peers {
                 return;
             }
             self.facts.remove(cx, facts::ALONE);
-
-            // Nodes that have all left may have left a log behind.
-            let command = own_definitions::additions(cx);
-            cx.register_then(command, |_, _| {});
         }
         cx.open_log(self.facts.has(facts::STALE_LOG));
 
-        // The only member keeps what it has changed while it ran without its cluster's settings.
-        let is_ahead_of_log = cx.catalog.state().log_id() != 0 && cx.catalog.has_local_changes();
-        if is_ahead_of_log && !has_other_members(cx) && !cx.network.shares_database {
+        // A node without peers keeps what it has defined outside a log.
+        if cx.mode() != Mode::Log || !cx.catalog.has_local_changes() || has_other_members(cx) {
+            return;
+        }
+        if !cx.network.shares_database && cx.catalog.state().log_id() != 0 {
             self.founding.found_from_catalog(cx);
+        } else if cx.network.shares_database && cx.network.other_nodes.is_empty() {
+            let command = own_definitions::additions(cx);
+            cx.log.contribute(command);
         }
     }
 

@@ -79,6 +79,8 @@ impl Peers {
     /// says that the peer has logged in as a node of the cluster.
     pub(super) fn note_refusal(&mut self, cx: &mut Context, is_member: bool, why: &Stall) {
         let is_verdict = is_member && why.text.starts_with(Stall::BY_PEER);
+        self.founding.has_gone_back |= is_verdict && why.code == "forked-or-restored";
+
         match why.code {
             "node-removed" if is_verdict => {
                 self.facts.insert(cx, facts::REMOVED);

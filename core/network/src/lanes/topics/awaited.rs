@@ -129,6 +129,9 @@ impl Lanes {
 
             if is_wanted && !has_other_route && !is_empty {
                 forwarders.readdress(host.cx, topic, id, whole_peer, from.peer());
+                // The forwarder has had no lane yet, but its pairings name the placeholder.
+                self.by_queue.insert(id, Box::default());
+                self.shared.agenda.push(id);
             } else {
                 forwarders.delete(host.cx, host.queues, id, DiscardReason::Unrouted);
             }
