@@ -6,7 +6,7 @@ use crate::matching::{configure, send, tagged};
 use crate::network::unsubscribe_at;
 use crate::temporary::{QUEUE, create};
 use crate::topics::{DURABLE, PLAIN, Sub, TOPIC, URGENT, unsubscribe};
-use crate::world::{Mesh, Msg, World, each, meshes, number, paged};
+use crate::world::{Msg, World, each, meshes, number, paged};
 use packhorse_amqp10::codec::Outcome;
 use packhorse_broker::DiscardReason::{self, *};
 use packhorse_broker::{
@@ -342,37 +342,32 @@ fn the_messages_of_a_temporary_queue_are_counted() {
 
 #[test]
 fn messages_for_a_subscription_that_ends_on_another_node_are_counted() {
-    meshes(2, |mesh| {
-        (0..2).for_each(|node| mesh.join(node, "main", "a secret of the cluster"));
-        unsubscribe_behind_a_backlog(mesh);
+    meshes(3, |mesh| {
+        (0..3).for_each(|node| mesh.join(node, "main", "a secret of the cluster"));
+        DURABLE.take_at(mesh, 1, "a");
+        mesh[0].fill(TOPIC, 0..3);
+        mesh.pass(5_000);
+
+        mesh.isolated.push(0);
+        mesh.cut(0);
+        mesh.pass(10_000);
+        let c = mesh[1].client("a");
+        assert_eq!(unsubscribe_at(mesh, 1, c, DURABLE.name), "");
+
+        mesh.isolated.clear();
+        mesh.pass(20_000);
         assert_discarded(&mut mesh[0], "t::", Unsubscribed, 3);
     });
 }
 
 #[test]
-fn messages_for_a_subscription_that_ends_on_a_node_without_a_catalog_are_counted() {
-    meshes(2, |mesh| {
-        mesh.lane_version = Some(4);
-        (0..2).for_each(|node| mesh.join(node, "main", "a secret of the cluster"));
-        unsubscribe_behind_a_backlog(mesh);
+fn messages_for_a_bridge_that_never_connects_are_counted() {
+    meshes(1, |mesh| {
+        mesh.bridge(0, 1, |_| {});
+        mesh[0].fill(TOPIC, 0..3);
+        mesh.pass(700_000);
         assert_discarded(&mut mesh[0], "t\"", RemoteUnsubscribed, 3);
     });
-}
-
-/// Node 0 is cut off and has three messages for the subscription when its client unsubscribes on
-/// node 1.
-fn unsubscribe_behind_a_backlog(mesh: &mut Mesh) {
-    mesh.pass(5_000);
-    DURABLE.take_at(mesh, 1, "a");
-    mesh.pass(10);
-    mesh.isolated.push(1);
-    mesh.cut(1);
-    mesh[0].fill(TOPIC, 0..3);
-    mesh.pass(100);
-    let c = mesh[1].client("a");
-    assert_eq!(unsubscribe_at(mesh, 1, c, DURABLE.name), "");
-    mesh.isolated.clear();
-    mesh.pass(200_000);
 }
 
 #[test]

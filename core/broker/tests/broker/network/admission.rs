@@ -4,15 +4,19 @@ use super::life_cycle::readiness;
 use super::{A, B, C, unsubscribe_at};
 use crate::address_settings::{change, declaration, declare};
 use crate::amqp091::client::Rabbit;
+use crate::permissions::users;
 use crate::topics::{GLOBAL, Sub, TOPIC, URGENT};
 use crate::world::{Mesh, address, meshes};
-use packhorse_broker::Command;
+use packhorse_access::Users;
+use packhorse_broker::{Command, NetworkCommand, NetworkReply, StoredUsers, UserCommand};
+use packhorse_model::BrokerId;
+use packhorse_store::{Memory, OtherNode};
 
 const LIMIT: &str = "max_messages=4 full=drop-oldest";
 
 fn join(mesh: &mut Mesh, node: usize) {
     mesh.join(node, "main", "secret");
-    mesh.pass(15_000);
+    mesh.pass(3_000);
 }
 
 /// Runs a test on a cluster of A and B. C is not in it yet.
@@ -191,4 +195,195 @@ fn a_new_node_does_not_carry_the_definitions_of_a_refused_broker_into_the_cluste
         assert_joins(mesh);
         assert_eq!(mesh.depths("q"), [50, 0, 0]);
     });
+}
+
+/// Returns the number of conflicts that are left.
+fn resolve(mesh: &mut Mesh, at: usize, from: &str) -> Result<usize, &'static str> {
+    let command = NetworkCommand::ResolveConflicts {
+        from: from.into(),
+        name: None,
+    };
+    match mesh.ask(at, command)? {
+        NetworkReply::Catalog(report) => Ok(report.conflicts.len()),
+        other => panic!("{other:?}"),
+    }
+}
+
+#[test]
+fn nothing_enters_the_cluster_until_the_side_that_gives_way_resolves_the_conflicts() {
+    for (loser, winner, from, kind) in [(C, A, "a", "fanout"), (A, C, "c", "direct")] {
+        clusters(|mesh| {
+            run(mesh, A, "exchange e fanout");
+            run(
+                mesh,
+                C,
+                "exchange e direct; queue own; bind e own k; send - own x",
+            );
+            join(mesh, C);
+            assert!(!mesh[A].exists("own"));
+
+            let Ok(NetworkReply::Catalog(report)) = mesh.ask(loser, NetworkCommand::Catalog) else {
+                panic!("no report")
+            };
+            assert_eq!(
+                (report.conflicts[0].kind, &*report.conflicts[0].name),
+                ("exchange", "e")
+            );
+            assert_eq!(resolve(mesh, loser, "z"), Err("node-not-found"));
+            assert_eq!(resolve(mesh, winner, from), Err("resolve-elsewhere"));
+            assert_eq!(resolve(mesh, loser, from), Ok(0));
+            assert_joins(mesh);
+
+            for node in [B, C] {
+                run(mesh, node, &format!("exchange e {kind}; send e k y"));
+            }
+            assert_eq!(mesh.depths("own"), [0, 1, 2]);
+        });
+    }
+}
+
+#[test]
+fn resolving_replaces_no_subscription() {
+    clusters(|mesh| {
+        GLOBAL.take_at(mesh, A, "x");
+        Sub {
+            selector: URGENT,
+            ..GLOBAL
+        }
+        .take(&mut mesh[C], "x");
+        join(mesh, C);
+
+        assert_eq!(resolve(mesh, C, "a"), Ok(1));
+        mesh.pass(15_000);
+        assert_stays_out(mesh, "subscription \"s\"");
+    });
+}
+
+#[test]
+fn a_broker_keeps_its_bindings_when_it_enters_the_log_of_a_database() {
+    for has_other_node in [true, false] {
+        meshes(2, |mesh| {
+            mesh.log().behavior.is_database = true;
+            mesh.options[A].network.shares_database = true;
+            join(mesh, A);
+            run(mesh, B, "queue q; bind amq.direct q k");
+
+            mesh.options[B].network.shares_database = true;
+            if has_other_node {
+                mesh.options[B].network.other_nodes = vec![OtherNode {
+                    broker: BrokerId([1; 16]),
+                    subscriptions: Vec::new(),
+                    virtual_queues: Vec::new(),
+                }];
+            } else {
+                mesh.isolated.push(A);
+            }
+            join(mesh, B);
+
+            assert_eq!(readiness(mesh, B), "ready");
+            assert_eq!(run(mesh, B, "send amq.direct k x +mandatory"), "");
+            assert_eq!(mesh.depths("q"), [0, 1]);
+            assert!(mesh[A].exists("q"));
+        });
+    }
+}
+
+/// Starts a node with a users file.
+fn start_with_users(mesh: &mut Mesh, node: usize, users: Users) {
+    mesh[node].set_users(users.clone());
+    mesh.options[node].network.shares_users = true;
+    mesh.join(node, "main", "secret");
+    let file = Box::new(StoredUsers {
+        users,
+        revision: None,
+    });
+    mesh.ask(
+        node,
+        NetworkCommand::Users(UserCommand::Exchange(Some(file))),
+    )
+    .unwrap();
+}
+
+/// Lets time pass while the nodes' shells follow their catalogs. Returns the users of each.
+fn settle_users<const N: usize>(mesh: &mut Mesh, nodes: [usize; N]) -> [Users; N] {
+    let mut round = || {
+        mesh.pass(500);
+        nodes.map(|node| {
+            let reply = mesh.ask(node, NetworkCommand::Users(UserCommand::Read));
+            mesh[node].command(
+                0,
+                Command::Network(NetworkCommand::Users(UserCommand::Watch)),
+            );
+            match reply {
+                Ok(NetworkReply::Users(stored)) => stored.users,
+                other => panic!("{other:?}"),
+            }
+        })
+    };
+    for _ in 0..30 {
+        round();
+    }
+    round()
+}
+
+#[test]
+fn another_administrator_of_the_same_name_keeps_a_broker_out_and_both_logins_stay() {
+    let mut from_settings = users(&[("admin", "admin")]);
+    from_settings.get_mut("admin").unwrap().id = StoredUsers::FIRST_ADMIN_ID;
+    let mut own = users(&[("admin", "admin")]);
+    own.get_mut("admin")
+        .unwrap()
+        .password
+        .as_mut()
+        .unwrap()
+        .argon2id = "other".into();
+
+    meshes(2, |mesh| {
+        start_with_users(mesh, A, from_settings.clone());
+        start_with_users(mesh, B, own.clone());
+        assert_eq!(
+            settle_users(mesh, [A, B]),
+            [from_settings.clone(), own.clone()]
+        );
+        assert_eq!(readiness(mesh, B), "definition-conflict");
+        assert!(mesh[B].logged("user \"admin\""));
+
+        assert_eq!(resolve(mesh, B, "a"), Ok(0));
+        assert_eq!(
+            settle_users(mesh, [A, B]),
+            [from_settings.clone(), from_settings.clone()]
+        );
+        assert_eq!(readiness(mesh, B), "ready");
+    });
+}
+
+#[test]
+fn a_wiped_node_with_an_old_users_file_brings_back_no_user() {
+    let present = users(&[("ann", "admin")]);
+    for is_abandoned in [false, true] {
+        meshes(2, |mesh| {
+            for node in [A, B] {
+                start_with_users(mesh, node, present.clone());
+            }
+            settle_users(mesh, [A, B]);
+
+            mesh.isolated.push(B);
+            mesh.options[B].network.cluster = None;
+            let empty = Memory::new(mesh[B].kind.shards, true);
+            empty.set_broker(BrokerId([9; 16]));
+            mesh.start_on(B, empty);
+            if is_abandoned {
+                mesh.ask(A, NetworkCommand::AbandonPeer("b".into()))
+                    .unwrap();
+            }
+
+            mesh.isolated.clear();
+            start_with_users(mesh, B, users(&[("ann", "admin"), ("removed", "admin")]));
+            assert_eq!(
+                settle_users(mesh, [A, B]),
+                [present.clone(), present.clone()]
+            );
+            assert_eq!(readiness(mesh, B), "ready");
+        });
+    }
 }

@@ -1,9 +1,12 @@
 //! A node confirms no topic message before it knows the subscriptions of its cluster.
 
+mod founding;
+mod majority;
+
 use super::{A, B, C};
 use crate::coordinator::{controlled, declare, discharge};
-use crate::topics::{DURABLE, NOTHING, TOPIC, topic};
-use crate::world::{Mesh, address, mesh, meshes, number};
+use crate::topics::{DURABLE, NOTHING, PLAIN, TOPIC, topic};
+use crate::world::{Mesh, Msg, address, mesh, meshes, number};
 use packhorse_broker::{Cluster, Command, NetworkCommand, QueuePatch, Reply, Secret};
 use packhorse_model::BrokerId;
 use packhorse_store::OtherNode;
@@ -14,6 +17,7 @@ fn join(mesh: &mut Mesh, node: usize, seeds: &[usize]) {
         seeds.iter().copied().map(address).collect(),
         Some(address(node)),
     );
+    cluster.founding_delay_ms = 0;
     mesh.options[node].network.cluster = Some(cluster);
     mesh.configure(node);
 }
@@ -78,7 +82,8 @@ fn a_message_waits_for_a_slow_node_at_the_first_start_and_at_later_ones() {
             join(mesh, A, &[]);
             if is_restart {
                 join(mesh, B, &[A]);
-                mesh.cut(B);
+                mesh[B].stop();
+                mesh.run();
             }
             DURABLE.take_at(mesh, A, "a");
 
@@ -146,9 +151,12 @@ fn new_nodes_start_a_cluster_only_with_their_first_seed_or_with_all_seeds() {
 
 #[test]
 fn a_new_node_keeps_messages_for_the_subscriptions_of_a_node_that_is_down() {
-    meshes(3, |mesh| {
+    const D: usize = 3;
+
+    meshes(4, |mesh| {
         join(mesh, A, &[]);
         join(mesh, B, &[A]);
+        join(mesh, D, &[A]);
         DURABLE.take_at(mesh, A, "a");
         mesh.pass(10);
         mesh.isolated.push(A);
@@ -157,7 +165,7 @@ fn a_new_node_keeps_messages_for_the_subscriptions_of_a_node_that_is_down() {
         mesh.pass(10);
         mesh[C].fill(TOPIC, 0..2);
         mesh.crash(C);
-        mesh.pass(200_000);
+        mesh.pass(130_000);
         mesh[C].fill(TOPIC, 2..4);
         assert_eq!(received(mesh), [0, 1, 2, 3]);
     });
@@ -274,4 +282,37 @@ fn beyond_the_limit_on_hearsay_topic_messages_are_refused() {
             }
         },
     );
+}
+
+#[test]
+fn after_a_take_over_the_outbox_waits_for_the_subscribers_of_a_live_node() {
+    meshes(2, |mesh| {
+        mesh.log().behavior.is_database = true;
+        for (node, other) in [(A, B), (B, A)] {
+            let network = &mut mesh.options[node].network;
+            network.shares_database = true;
+            network.other_nodes = vec![OtherNode {
+                broker: BrokerId([other as u8 + 1; 16]),
+                subscriptions: Vec::new(),
+                virtual_queues: Vec::new(),
+            }];
+            join(mesh, node, &[A]);
+        }
+        let (c, link) = PLAIN.listen_at(mesh, B, "b");
+
+        mesh.muted.push(B);
+        mesh.crash(A);
+        mesh[A]
+            .outbox()
+            .insert(TOPIC, Msg::new(0).durable(true).bytes());
+        for is_muted in [true, false] {
+            mesh.muted = Vec::from_iter(is_muted.then_some(B));
+            for _ in 0..10 {
+                mesh[A].outbox().offer();
+                mesh.pass(100);
+            }
+            assert!(is_ready(mesh, A));
+        }
+        assert_eq!(mesh[B][c].numbers(link), [0]);
+    });
 }

@@ -1,12 +1,9 @@
-//! Readiness, the removal of nodes, and the bridges and users that nodes share.
+//! Readiness, the removal of nodes, and the bridges that nodes share.
 
 use super::{A, B, C, fresh};
-use crate::permissions::users;
+use crate::address_settings::declaration;
 use crate::world::{Mesh, meshes};
-use packhorse_access::Users;
-use packhorse_broker::{
-    BridgeDirection, LinkState, NetworkCommand, NetworkReply, StoredUsers, UserCommand,
-};
+use packhorse_broker::{BridgeDirection, LinkState, NetworkCommand, NetworkReply, Reply};
 
 fn join(mesh: &mut Mesh, nodes: &[usize]) {
     nodes
@@ -74,13 +71,14 @@ fn a_copy_stays_closed_until_the_other_nodes_accept_it() {
 #[test]
 fn a_removed_node_is_forgotten_also_by_one_that_was_down_and_does_not_return() {
     for at in [A, B] {
-        meshes(3, |mesh| {
-            join(mesh, &[A, B, C]);
+        meshes(5, |mesh| {
+            join(mesh, &[A, B, C, 3, 4]);
             mesh[B].fill("q", 0..5);
             let backup = mesh.snapshot(B, B);
 
             mesh.isolated = vec![C];
             mesh.cut(C);
+            mesh.pass(3_000);
             assert_eq!(
                 ["c", "x", "b"].map(|node| remove(mesh, at, node)),
                 [Err("node-unreachable"), Err("node-not-found"), Ok(None)]
@@ -95,13 +93,15 @@ fn a_removed_node_is_forgotten_also_by_one_that_was_down_and_does_not_return() {
             mesh.isolated.clear();
             mesh.start_on(B, backup);
 
+            let mut received = mesh.consume(C, "q", 5_000);
+            received.sort_unstable();
             assert_eq!(
-                (mesh.consume(C, "q", 5_000), readiness(mesh, B)),
+                (received, readiness(mesh, B)),
                 (fresh(0..5), "node-removed")
             );
             assert_eq!(
                 [A, C].map(|node| (mesh.cluster(node).peers.len(), mesh[node].alarms().len())),
-                [(1, 0); 2]
+                [(3, 0); 2]
             );
         });
     }
@@ -219,72 +219,76 @@ fn bridges_of_one_name_from_before_the_catalog_keep_running_on_their_nodes() {
     });
 }
 
-/// Does the shell's part, and returns the new content of the users file.
-pub(super) fn exchange(mesh: &mut Mesh, node: usize, file: Option<&StoredUsers>) -> StoredUsers {
-    let reply = mesh.ask(
-        node,
-        NetworkCommand::Users(UserCommand::Exchange(file.cloned().map(Box::new))),
+#[test]
+fn a_bridge_cannot_be_changed_without_a_majority() {
+    meshes(3, |mesh| {
+        join(mesh, &[A, B]);
+        mesh.bridge(A, C, |_| {});
+        mesh.separate([A, B]);
+
+        let stop = NetworkCommand::BridgeEnable {
+            name: "c".into(),
+            enabled: false,
+        };
+        assert!(mesh.ask(A, stop).is_err());
+        assert!(
+            mesh.ask(A, NetworkCommand::BridgeRemove("c".into()))
+                .is_err()
+        );
+
+        mesh.separated.clear();
+        mesh.pass(2_000);
+        assert_eq!(mesh.bridges(A)[0].state, LinkState::Up);
+    });
+}
+
+fn stop(mesh: &mut Mesh, node: usize, within_ms: u64) {
+    mesh[node].stop();
+    mesh.pass(within_ms);
+    assert_eq!(
+        mesh[node].stopped.len(),
+        usize::from(mesh[node].kind.shards)
     );
-    mesh[node].command(
-        0,
-        packhorse_broker::Command::Network(NetworkCommand::Users(UserCommand::Watch)),
-    );
-    mesh.pass(1_000);
-    let Ok(NetworkReply::Users(users)) = reply else {
-        panic!("{reply:?}")
-    };
-    *users
 }
 
 #[test]
-fn neither_a_concurrent_change_nor_a_crash_undoes_a_revocation() {
-    let revoke = |users: &mut Users, right: &str| {
-        users
-            .get_mut("ann")
-            .unwrap()
-            .revoke(&"#".parse().unwrap(), right.parse().unwrap())
-            .unwrap();
-    };
+fn after_a_graceful_shutdown_the_others_change_definitions_without_waiting() {
+    for nodes in [&[A, B][..], &[A, B, C]] {
+        meshes(nodes.len(), |mesh| {
+            join(mesh, nodes);
+            stop(mesh, A, 0);
 
-    meshes(2, |mesh| {
-        mesh.options
-            .iter_mut()
-            .for_each(|options| options.network.shares_users = true);
-        join(mesh, &[A, B]);
+            let before = mesh[B].now.mono_us;
+            let reply = mesh.execute(B, declaration("q", "max_deliveries=3"));
+            assert!(matches!(reply, Reply::Created { .. }), "{reply:?}");
+            assert_eq!(mesh[B].now.mono_us, before);
 
-        let first = users(&[("ann", ""), ("bob", "q=send")]);
-        let mut a = exchange(
-            mesh,
-            A,
-            Some(&StoredUsers {
-                users: first.clone(),
-                revision: None,
-            }),
-        );
-        let mut b = exchange(mesh, B, None);
-        assert_eq!(b.users, first);
+            mesh.crash(A);
+            assert_eq!(readiness(mesh, A), "ready");
+            assert!(mesh[A].exists("q"));
+        });
+    }
+}
 
-        mesh.isolated = vec![B];
-        mesh.cut(B);
-        a.users.remove("bob").unwrap();
-        revoke(&mut a.users, "send");
-        a = exchange(mesh, A, Some(&a));
+#[test]
+fn a_node_without_a_majority_shuts_down_at_once() {
+    meshes(3, |mesh| {
+        join(mesh, &[A, B, C]);
+        mesh.isolated = vec![A];
+        mesh.cut(A);
+        stop(mesh, A, 0);
+        mesh.crash(A);
+    });
+}
 
-        b.users.get_mut("bob").unwrap().limits.links = Some(1);
-        revoke(&mut b.users, "receive");
-        b = exchange(mesh, B, Some(&b));
-
-        mesh.isolated.clear();
-        mesh.pass(5_000);
-        // B crashes before it has written this result.
-        exchange(mesh, B, Some(&b));
-        mesh.crash(B);
-
-        for (node, file) in [(B, b), (A, a)] {
-            assert_eq!(
-                exchange(mesh, node, Some(&file)).users,
-                users(&[("ann", "#=browse,create")])
-            );
-        }
+#[test]
+fn a_shutdown_ends_although_the_log_loses_every_proposal() {
+    meshes(3, |mesh| {
+        join(mesh, &[A, B, C]);
+        mesh.log().behavior.loss_percent = 100;
+        stop(mesh, A, 3_000);
+        mesh.log().behavior.loss_percent = 0;
+        mesh.crash(A);
+        mesh.pass(3_000);
     });
 }

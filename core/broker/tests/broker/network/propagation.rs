@@ -152,26 +152,20 @@ fn a_node_that_has_just_started_waits_for_the_nodes_that_it_knows() {
 #[test]
 fn a_node_that_disconnects_or_stalls_does_not_hold_the_acknowledgement() {
     for disconnects in [true, false] {
-        meshes(2, |mesh| {
-            cluster(mesh, &[A, B]);
+        meshes(3, |mesh| {
+            cluster(mesh, &[A, B, C]);
             mesh[B].hold_store();
             let is_attached = subscribe(mesh, A);
-            mesh.pass(9_000);
+            mesh.pass(1_000);
             assert!(!is_attached(mesh));
 
             if disconnects {
                 mesh.isolated.push(B);
                 mesh.cut(B);
             }
-            mesh.pass(if disconnects { 0 } else { 1_000 });
+            mesh.pass(5_000);
             assert!(is_attached(mesh));
-            assert_eq!(
-                mesh[A]
-                    .logs
-                    .iter()
-                    .any(|(_, line)| line.contains("has not confirmed")),
-                !disconnects
-            );
+            assert_eq!(super::life_cycle::readiness(mesh, B), "not-current");
 
             mesh[B].free_store();
             mesh.run();
@@ -180,13 +174,7 @@ fn a_node_that_disconnects_or_stalls_does_not_hold_the_acknowledgement() {
 }
 
 #[test]
-fn nothing_waits_for_an_old_node_or_for_a_known_subscription() {
-    meshes(2, |mesh| {
-        mesh.lane_version = Some(3);
-        cluster(mesh, &[A, B]);
-        assert_eq!(mesh.cluster(A).peers.len(), 1);
-        DURABLE.take(&mut mesh[A], "a");
-    });
+fn nothing_waits_for_a_known_subscription() {
     meshes(2, |mesh| {
         cluster(mesh, &[A, B]);
         DURABLE.take_at(mesh, A, "a");

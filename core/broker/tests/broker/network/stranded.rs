@@ -3,7 +3,9 @@
 use super::{A, B, C};
 use crate::topics::{DURABLE, NOTHING, TOPIC, topic};
 use crate::world::{Mesh, address, mesh, meshes, number};
-use packhorse_broker::{Bridge, Command, NetworkCommand, NetworkReply};
+use packhorse_broker::{
+    Bridge, BridgeMode, Cluster, Command, NetworkCommand, NetworkReply, Secret,
+};
 
 /// Longer than a reconnect takes, and than unused forwarders are kept.
 const LONG_MS: u64 = 130_000;
@@ -130,10 +132,7 @@ fn messages_stay_when_their_bridge_is_narrowed_or_their_node_is_abandoned() {
         assert_eq!(received(mesh, B), [0, 1, 2]);
     });
     once(2, |mesh| {
-        mesh.lane_version = Some(4);
-        [A, B]
-            .into_iter()
-            .for_each(|node| mesh.join(node, "main", "secret"));
+        mesh.bridge(A, B, |_| {});
         backlog_for(mesh, B);
         mesh.ask(A, NetworkCommand::AbandonPeer("b".into()))
             .unwrap();
@@ -161,9 +160,8 @@ fn messages_stay_when_a_broker_on_their_way_removes_its_bridge() {
 
 #[test]
 fn a_renamed_cluster_delivers_what_waited_in_order() {
-    for (publishes_early, version) in [(false, Some(4)), (true, Some(4)), (true, None)] {
+    for publishes_early in [false, true] {
         meshes(2, |mesh| {
-            mesh.lane_version = version;
             [A, B]
                 .into_iter()
                 .for_each(|node| mesh.join(node, "shop", "secret"));
@@ -185,11 +183,12 @@ fn a_renamed_cluster_delivers_what_waited_in_order() {
 #[test]
 fn a_topic_that_can_have_no_forwarder_refuses_messages() {
     once(2, |mesh| {
-        // Nodes that share a catalog need no forwarders for durable subscriptions.
-        mesh.lane_version = Some(4);
-        [A, B]
-            .into_iter()
-            .for_each(|node| mesh.join(node, "main", "secret"));
+        // Each durable subscription of a cluster needs a forwarder of its own.
+        let mut cluster = Cluster::new("main", Secret::new("secret"));
+        cluster.founding_delay_ms = 0;
+        mesh.options[B].network.cluster = Some(cluster);
+        mesh.configure(B);
+        mesh.bridge(A, B, |bridge| bridge.mode = BridgeMode::Dynamic);
         mesh.options[A].max_queues = 1;
         mesh.configure(A);
         ["a", "b"]

@@ -4,7 +4,7 @@ use super::{A, B, C};
 use crate::topics::{
     DURABLE, GLOBAL, NOTHING, PLAIN, Sub, TOPIC, URGENT, publish, topic, unsubscribe,
 };
-use crate::world::{Mesh, Msg, mesh, meshes};
+use crate::world::{Mesh, Msg, mesh, meshes, number};
 use packhorse_broker::{BridgeDirection, BridgeMode, NetworkCommand};
 
 /// Longer than a reconnect takes, and than unused forwarders are kept.
@@ -285,7 +285,7 @@ fn a_definition_that_changes_on_another_node_replaces_the_old_one() {
                 mesh.isolated.push(B);
                 mesh.cut(B);
             }
-            mesh.pass(10);
+            mesh.pass(3_000);
 
             let (c, link) = new.listen_at(mesh, A, "a");
             mesh.pass(1_000);
@@ -371,5 +371,95 @@ fn no_local_leaves_out_what_the_client_publishes_on_another_node() {
         publish(&mut mesh[A], [Msg::new(0)]);
         send(mesh, A, 1..2);
         assert_eq!(sub.take_at(mesh, B, "publisher"), [1]);
+    });
+}
+
+#[test]
+fn a_node_that_is_cut_off_confirms_no_message_that_a_new_subscription_misses() {
+    for is_brief in [true, false] {
+        meshes(3, |mesh| {
+            cluster(mesh);
+            let c = mesh[C].client("publisher");
+            let s = mesh[C][c].sender(TOPIC);
+            mesh.run();
+            mesh.isolated.push(C);
+            mesh.cut(C);
+            mesh.pass(3_000);
+            DURABLE.take_at(mesh, A, "a");
+
+            // The first message is settled, so its producer could not be told of a refusal.
+            mesh[C][c].send_as(s, number(0), true, 0);
+            for message in 1..10 {
+                mesh[C][c].send(s, number(message));
+            }
+            mesh.pass(if is_brief { 1_000 } else { 15_000 });
+            assert_eq!(mesh[C][c].confirmed(s), NOTHING);
+
+            mesh.isolated.clear();
+            mesh.pass(5_000);
+            let confirmed = if is_brief { 9 } else { 0 };
+            assert_eq!(mesh[C][c].links[s].outcomes.len(), 9);
+            assert_eq!(mesh[C][c].confirmed(s).len() as u64, confirmed);
+            assert_eq!(DURABLE.take_at(mesh, A, "a"), Vec::from_iter(0..=confirmed));
+        });
+    }
+}
+
+#[test]
+fn a_node_that_wakes_from_a_pause_routes_nothing_by_its_old_subscriptions() {
+    meshes(3, |mesh| {
+        cluster(mesh);
+        let c = mesh[C].client("publisher");
+        let s = mesh[C][c].sender(TOPIC);
+        mesh.run();
+
+        mesh.without_log.push(C);
+        mesh[C][c].send(s, number(0));
+        mesh[C].now.mono_us += 3_000_000;
+        mesh.run();
+        assert_eq!(mesh[C][c].confirmed(s), NOTHING);
+
+        mesh.without_log.clear();
+        mesh.pass(2_000);
+        assert_eq!(mesh[C][c].confirmed(s).len(), 1);
+    });
+}
+
+#[test]
+fn messages_wait_for_the_first_connection_of_a_bridge_without_delaying_local_subscribers() {
+    for mode in [BridgeMode::Static, BridgeMode::Dynamic] {
+        meshes(2, |mesh| {
+            DURABLE.take(&mut mesh[A], "near");
+            DURABLE.take(&mut mesh[B], "far");
+            mesh.isolated.push(B);
+            mesh.bridge(A, B, |bridge| bridge.mode = mode);
+
+            send(mesh, A, 0..3);
+            assert_eq!(DURABLE.take(&mut mesh[A], "near"), [0, 1, 2]);
+            mesh.crash(A);
+            mesh.pass(LONG_MS);
+            send(mesh, A, 3..5);
+
+            mesh.isolated.clear();
+            mesh.pass(5_000);
+            send(mesh, A, 5..7);
+            assert_eq!(DURABLE.take(&mut mesh[B], "far"), Vec::from_iter(0..7));
+        });
+    }
+}
+
+#[test]
+fn a_new_bridge_does_not_repeat_what_another_route_has_delivered() {
+    meshes(3, |mesh| {
+        DURABLE.take(&mut mesh[C], "a");
+        mesh.separate([A, C]);
+        for (from, to) in [(A, B), (B, C), (A, C)] {
+            connect(mesh, from, to, 3);
+        }
+        send(mesh, A, 0..3);
+
+        mesh.separated.clear();
+        mesh.pass(5_000);
+        assert_eq!(DURABLE.take(&mut mesh[C], "a"), [0, 1, 2]);
     });
 }

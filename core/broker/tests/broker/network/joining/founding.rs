@@ -1,0 +1,139 @@
+//! Nodes end up in one log, whichever of them starts first or has lost its disk.
+
+use super::join;
+use crate::address_settings::declaration;
+use crate::network::life_cycle::readiness;
+use crate::network::{A, B, C};
+use crate::topics::{DURABLE, TOPIC};
+use crate::world::{Mesh, meshes, number};
+use packhorse_broker::{Cluster, Reply, Secret};
+use packhorse_model::BrokerId;
+use packhorse_store::Memory;
+
+#[track_caller]
+pub(super) fn create(mesh: &mut Mesh, node: usize, queue: &str) {
+    let reply = mesh.execute(node, declaration(queue, "max_deliveries=3"));
+    assert!(matches!(reply, Reply::Created { .. }), "{reply:?}");
+}
+
+/// Checks that the nodes are ready in one log with a majority, and have these queues.
+#[track_caller]
+pub(super) fn assert_united(mesh: &mut Mesh, nodes: &[usize], queues: &[&str]) {
+    let id = mesh.cluster(nodes[0]).log.id;
+    for &node in nodes {
+        let log = mesh.cluster(node).log;
+        assert_eq!(
+            (readiness(mesh, node), log.id, log.has_majority),
+            ("ready", id, true),
+            "node {node}"
+        );
+        for queue in queues {
+            assert!(mesh[node].exists(queue), "node {node} lacks {queue}");
+        }
+    }
+}
+
+/// Forms a cluster whose first node has no seeds.
+pub(super) fn form(mesh: &mut Mesh, nodes: &[usize]) {
+    join(mesh, nodes[0], &[]);
+    for &node in &nodes[1..] {
+        join(mesh, node, &nodes[..1]);
+    }
+    mesh.pass(1_000);
+}
+
+/// Starts a node on an empty disk, with the default wait for former peers.
+fn wipe(mesh: &mut Mesh, node: usize) {
+    let cluster = mesh.options[node].network.cluster.as_mut().unwrap();
+    cluster.founding_delay_ms = Cluster::new("", Secret::new("")).founding_delay_ms;
+
+    let memory = Memory::new(mesh[node].kind.shards, true);
+    memory.set_broker(BrokerId([9; 16]));
+    mesh.start_on(node, memory);
+}
+
+#[test]
+fn the_first_node_waits_for_its_former_peers_when_it_returns_with_an_empty_disk() {
+    for nodes in [&[A, B][..], &[A, B, C]] {
+        meshes(nodes.len(), |mesh| {
+            form(mesh, nodes);
+            DURABLE.take_at(mesh, B, "a");
+            mesh.isolated.push(A);
+            mesh.cut(A);
+            mesh.pass(20_000);
+
+            mesh.isolated.clear();
+            wipe(mesh, A);
+            let c = mesh[A].client("publisher");
+            let s = mesh[A][c].sender(TOPIC);
+            mesh[A][c].send(s, number(0));
+            mesh.pass(10_000);
+
+            assert_united(mesh, nodes, &[]);
+            assert_eq!(mesh[A][c].confirmed(s).len(), 1);
+            assert_eq!(DURABLE.take_at(mesh, B, "a"), [0]);
+        });
+    }
+}
+
+#[test]
+fn a_first_node_that_has_founded_a_second_log_gives_it_up() {
+    meshes(3, |mesh| {
+        form(mesh, &[A, B, C]);
+        create(mesh, B, "old");
+        let log = mesh.cluster(B).log.id;
+
+        mesh.isolated.push(A);
+        wipe(mesh, A);
+        create(mesh, A, "new");
+        mesh[A].fill("new", 0..3);
+
+        mesh.isolated.clear();
+        mesh.pass(5_000);
+        assert_united(mesh, &[A, B, C], &["old", "new"]);
+        assert_eq!(mesh.cluster(A).log.id, log);
+        assert_eq!(mesh.consume(C, "new", 1_000).len(), 3);
+    });
+}
+
+#[test]
+fn two_founders_unite_when_a_new_node_names_both() {
+    meshes(3, |mesh| {
+        for (node, queue) in [(A, "a"), (B, "b")] {
+            join(mesh, node, &[]);
+            create(mesh, node, queue);
+        }
+        join(mesh, C, &[A, B]);
+        mesh.pass(5_000);
+        assert_united(mesh, &[A, B, C], &["a", "b"]);
+    });
+}
+
+#[test]
+fn two_clusters_of_one_name_refuse_each_other() {
+    const D: usize = 3;
+
+    meshes(4, |mesh| {
+        form(mesh, &[A, B]);
+        form(mesh, &[C, D]);
+        create(mesh, A, "q");
+
+        join(mesh, D, &[C, A]);
+        mesh.pass(15_000);
+        let stall = mesh.cluster(D).peers.pop().unwrap().stall.unwrap();
+        assert_eq!(stall.code, "other-log");
+        assert_united(mesh, &[A, B], &["q"]);
+        assert_united(mesh, &[C, D], &[]);
+        assert!(!mesh[D].exists("q"));
+    });
+}
+
+#[test]
+fn a_cluster_with_a_log_refuses_an_older_node_by_name() {
+    meshes(2, |mesh| {
+        mesh.lane_version = Some(6);
+        form(mesh, &[A, B]);
+        assert!(mesh[A].logged("node \"b\" runs an older release"));
+        assert_eq!(mesh.cluster(A).peers.len(), 0);
+    });
+}
