@@ -116,3 +116,28 @@ fn identify(access: &Access, request: &Value) -> Result<Principal, Problem> {
     };
     Err(Problem::new(StatusCode::FORBIDDEN, "forbidden", detail))
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use packhorse_access::{Policy, Role, Users};
+    use serde_json::json;
+
+    fn access_with(name: &str, role: Role) -> Access {
+        let mut users = Users::new([0; 32]);
+        users.add(name, 1).unwrap().role = role;
+        Access::default().updated(Some(users), Policy::default())
+    }
+
+    /// The users of two nodes differ while one of them is behind the log.
+    #[test]
+    fn a_forwarded_request_needs_the_same_user_on_both_nodes() {
+        let origin = access_with("twin", Role::User);
+        let twin = origin.principal_from_node("twin").unwrap();
+        let request = json!({ "user": "twin", "account": account_digest(&origin, &twin) });
+
+        assert!(identify(&access_with("twin", Role::User), &request).is_ok());
+        assert!(identify(&access_with("twin", Role::Admin), &request).is_err());
+        assert!(identify(&access_with("other", Role::User), &request).is_err());
+    }
+}

@@ -10,8 +10,9 @@ use packhorse_workload::books::host_name;
 use packhorse_workload::client::Role;
 use packhorse_workload::cluster::{self, Change, Rule, WAIT_LIMIT_US};
 use packhorse_workload::draw::Draw;
-use serde_json::json;
+use serde_json::{Value, json};
 use std::path::Path;
+use std::thread::{self, JoinHandle};
 use std::time::Duration;
 
 const NODES: usize = 3;
@@ -79,6 +80,12 @@ pub fn run(dir: &Path, plan: Plan<'_>) -> Figures {
     campaign.cluster.finish(dir)
 }
 
+/// An operator's change, and the thread that waits for its answer.
+struct PendingChange {
+    change: Change,
+    response: JoinHandle<Result<(u16, Value), String>>,
+}
+
 impl Campaign<'_> {
     /// Starts a new node, and inserts it at `index`.
     fn join(&mut self, index: usize) {
@@ -134,6 +141,11 @@ impl Campaign<'_> {
 
     /// Changes the catalog on one node. A refusal is no violation, because the changes conflict.
     fn operate(&mut self, index: usize) {
+        let pending = self.begin_change(index);
+        self.finish_change(pending);
+    }
+
+    fn begin_change(&mut self, index: usize) -> PendingChange {
         let change = Change::draw(&mut self.draw);
         let limit = |limit: &u32| json!({ "max_deliveries": limit }).to_string();
         let (method, path, body) = match &change {
@@ -150,10 +162,17 @@ impl Campaign<'_> {
                 ("DELETE", format!("subscriptions/{queue}"), String::new())
             }
         };
-        let (status, answer) =
-            self.cluster.nodes[index]
-                .broker()
-                .request(method, &format!("/api/v1/{path}"), &body);
+
+        let address = self.cluster.nodes[index].broker().http();
+        let response = thread::spawn(move || {
+            crate::http::request(address, method, &format!("/api/v1/{path}"), &body)
+        });
+        PendingChange { change, response }
+    }
+
+    fn finish_change(&mut self, PendingChange { change, response }: PendingChange) {
+        let response = response.join().expect("a request does not panic");
+        let (status, answer) = response.expect("the node answers");
         assert!(
             matches!(status, 200..300 | 404 | 409 | 503),
             "{change:?} is answered with {status}: {answer}"
@@ -175,11 +194,18 @@ impl Campaign<'_> {
         self.cluster
             .clients
             .with(|clients| clients.disconnect(|person| matches!(person.role, Role::Subscribe(_))));
+
+        // Without a majority, a change waits for the end of the partition.
+        let mut changes = Vec::new();
         for index in 0..2 * NODES {
             pause(Duration::from_millis(self.draw.range(20, 250)));
-            self.operate(index % NODES);
+            changes.push(self.begin_change(index % NODES));
         }
         self.cluster.nodes.iter().for_each(Node::heal);
+        for pending in changes {
+            self.finish_change(pending);
+        }
+
         self.cluster.figures.fault(if count == NODES {
             "partitions"
         } else {

@@ -247,9 +247,9 @@ impl<'a> Cluster<'a> {
     }
 
     fn start(&mut self) {
-        for (node, ports) in self.nodes.iter_mut().zip(&self.scene.ports) {
+        for node in &mut self.nodes {
             node.start();
-            node.until("readiness", || ports.readiness() == Some(true));
+            node.await_ready();
         }
         self.await_health();
         self.nodes[0].until("the first definitions", || {

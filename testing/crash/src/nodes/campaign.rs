@@ -115,6 +115,8 @@ fn start_nodes(dir: &Path, plan: Plan) -> Vec<Node> {
 impl Campaign {
     fn start(dir: &Path, plan: Plan) -> Campaign {
         let nodes = start_nodes(dir, plan);
+        nodes.iter().for_each(Node::await_ready);
+
         let (mut sources, mut sinks) = (vec![(0, LARGE)], vec![(1, LARGE)]);
         sources.extend((0..plan.nodes).zip(DIRECT));
         sinks.extend((1..plan.nodes).chain([0]).zip(DIRECT));

@@ -228,6 +228,12 @@ impl Node {
         );
     }
 
+    /// Waits until the node has joined its cluster and is current.
+    #[track_caller]
+    pub fn await_ready(&self) {
+        self.until("readiness", || self.broker().get("/readyz").0 == 200);
+    }
+
     /// Waits until a queue has this depth.
     #[track_caller]
     pub fn await_depth(&self, queue: &str, depth: u64) {

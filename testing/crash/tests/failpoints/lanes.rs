@@ -192,18 +192,23 @@ fn removing_a_bridge_warns_of_messages_in_doubt() {
 }
 
 /// Returns a cluster of a node with messages and a node that died while some were moving to it. Also returns their
-/// number.
-fn cluster_with_lost_node() -> (Scene, u64) {
+/// number, and the nodes named `others`, which join first because that needs a majority.
+fn cluster_with_lost_node<const N: usize>(others: [&str; N]) -> (Scene, u64, [Node; N]) {
     let dir = tempfile::tempdir().unwrap();
     let a = Node::new(dir.path(), "a").member(None).started();
     let mut b = Node::new(dir.path(), "b").member(Some(&a)).started();
+    let others = others.map(|name| Node::new(dir.path(), name).member(Some(&a)).started());
+    others.iter().chain([&a, &b]).for_each(Node::await_ready);
+
     let sent = a.fill(QUEUE, MESSAGES as usize);
     arm(&b, "dst.before_store_sync", "crash");
     let consumer = b.consume(Consumer::new(QUEUE, 50));
     assert_eq!(b.await_exit(), None);
     assert_eq!(consumer.stop().received, []);
     a.until("the disconnect", || {
-        a.get("cluster")["peers"][0]["state"] != "up"
+        let status = a.get("cluster");
+        let mut peers = status["peers"].as_array().into_iter().flatten();
+        peers.any(|peer| peer["state"] != "up")
     });
     let scene = Scene {
         a,
@@ -212,16 +217,13 @@ fn cluster_with_lost_node() -> (Scene, u64) {
         _dir: dir,
     };
     let moving = scene.moving();
-    (scene, moving)
+    (scene, moving, others)
 }
 
 /// Fault scenario FS-11.
 #[test]
 fn messages_in_doubt_go_to_no_other_node() {
-    let (mut scene, moving) = cluster_with_lost_node();
-    let c = Node::new(scene.a.dir.parent().unwrap(), "c")
-        .member(Some(&scene.a))
-        .started();
+    let (mut scene, moving, [c]) = cluster_with_lost_node(["c"]);
     let others = c.take(QUEUE, MESSAGES - moving);
     assert!(others.iter().all(|receipt| receipt.number >= moving));
     scene.a.await_depth(QUEUE, moving);
@@ -238,7 +240,7 @@ fn messages_in_doubt_go_to_no_other_node() {
 /// Fault scenario FS-12.
 #[test]
 fn abandoning_a_peer_returns_its_messages_flagged_and_in_order() {
-    let (mut scene, moving) = cluster_with_lost_node();
+    let (mut scene, moving, []) = cluster_with_lost_node([]);
     assert!(
         scene
             .a

@@ -32,10 +32,12 @@ fn cluster<const N: usize>() -> (TempDir, [Broker; N]) {
         nodes.push(start(dir.path(), name, nodes.first()));
     }
     let sees_all = |view: &Value| view["complete"] == true && view["nodes"][N - 1].is_object();
+    let is_ready =
+        |node: &Broker| get(&format!("http://{}", node.http()), "/readyz")["status"] == "ready";
     until("the cluster", || {
         nodes
             .iter()
-            .all(|node| sees_all(&api(node, "status")["cluster"]))
+            .all(|node| is_ready(node) && sees_all(&api(node, "status")["cluster"]))
     });
     (dir, nodes.try_into().ok().unwrap())
 }
@@ -45,6 +47,13 @@ fn api(node: &Broker, path: &str) -> Value {
         &format!("http://{}", node.http()),
         &format!("/api/v1/{path}"),
     )
+}
+
+/// Waits until a node knows a queue that another has created on first use.
+fn await_queue(node: &Broker, name: &str) {
+    until("the queue", || {
+        api(node, &format!("queues/{name}?cluster=false"))["name"] == name
+    });
 }
 
 fn page(node: &Broker, path: &str) -> String {
@@ -75,6 +84,7 @@ fn has(text: &str, part: &str) {
 fn a_node_shows_the_messages_of_another_and_keeps_its_own_fields() {
     let (_dir, [a, b]) = cluster();
     run(&a, "send orders saddle --count 10");
+    await_queue(&b, "orders");
     has(&run(&b, "queue list"), "orders 10 0 10");
     has(&run(&b, "queue list"), "b=0 a=10");
     has(&run(&b, "queue show orders"), "depth 10");
@@ -102,6 +112,7 @@ fn a_node_shows_the_messages_of_another_and_keeps_its_own_fields() {
     );
     has(&page(&b, "/metrics"), "packhorse_queue_depth 0\n");
     run(&b, "send few x");
+    await_queue(&a, "few");
     let list = page(&b, "/console/queues?sort=depth");
     assert!(list.find("b=0 a=10").unwrap() < list.find("b=1 a=0").unwrap());
     has(&page(&b, "/console/queue?name=orders"), "saddle");
@@ -428,8 +439,6 @@ fn another_node_applies_its_own_rules_to_the_same_user() {
     );
     std::fs::create_dir_all(&data_b).unwrap();
     std::fs::copy(data_a.join("users.toml"), data_b.join("users.toml")).unwrap();
-    add(&data_a, "twin", "admin");
-    add(&data_b, "twin", "user");
     let a = start(dir.path(), "a", None);
     let b = start(dir.path(), "b", Some(&a));
     let say = |node: &Broker, user: &str, line: &str| {
@@ -454,10 +463,6 @@ fn another_node_applies_its_own_rules_to_the_same_user() {
     ] {
         has(&say(&b, "app", line), "permission grant");
     }
-    has(
-        &say(&b, "twin", "queue purge secret --node a"),
-        "is missing or different",
-    );
     has(
         &say(&b, "root", "queue purge secret --node a"),
         "1 message of queue secret removed",

@@ -13,6 +13,7 @@ fn cluster() -> (TempDir, Node, Node) {
         .started();
     let b = Node::new(dir.path(), "b").member(Some(&a)).started();
     a.await_output("cluster status", " up ");
+    b.await_ready();
     (dir, a, b)
 }
 
@@ -20,6 +21,7 @@ fn cluster() -> (TempDir, Node, Node) {
 fn nodes_find_each_other_through_a_seed_and_outlive_it() {
     let (dir, mut a, mut b) = cluster();
     let c = Node::new(dir.path(), "c").member(Some(&a)).started();
+    [&a, &b, &c].into_iter().for_each(Node::await_ready);
     let sent = b.fill("q", 500);
     assert_eq!(judge([&sent], c.take("q", 500)), NONE);
     a.kill();

@@ -88,10 +88,14 @@ fn nodes_with_users_need_only_the_cluster_secret() {
         .member(None)
         .with(&[&trust])
         .started();
-    let b = secured(dir.path(), "b", &authority)
+    let mut b = secured(dir.path(), "b", &authority)
         .member(Some(&a))
-        .with(&[&trust])
-        .started();
+        .with(&[&trust]);
+
+    // Two hashes of one password differ, which would keep the node out of the cluster.
+    std::fs::copy(a.dir.join("data/users.toml"), b.dir.join("data/users.toml")).unwrap();
+    b.start();
+
     for (from, to) in [(&a, &b), (&b, &a)] {
         from.cli("send q hello");
         assert_eq!(to.cli("receive q --count 1 --timeout 90s"), "hello\n");

@@ -167,7 +167,7 @@ fn the_last_of_three_nodes_is_not_ready_until_a_second_returns() {
     nodes[0].cli("send first x");
 
     nodes[1].start();
-    nodes[0].until("readiness", || is_ready(&nodes[0]));
+    nodes[0].await_ready();
     create(&nodes[0], "later");
 }
 
