@@ -126,6 +126,7 @@ pub(crate) fn cluster(
 
     cluster.redistribute = effective.flag("cluster.redistribute");
     cluster.redistribution_delay_ms = effective.number("cluster.redistribution_delay_ms");
+    cluster.core_failover = effective.flag("cluster.core_failover");
     Ok(Some(cluster))
 }
 
