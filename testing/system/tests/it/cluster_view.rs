@@ -273,10 +273,11 @@ fn deleting_a_subscription_counts_its_messages_on_all_nodes() {
 
     subscribe_and_publish();
     has(
-        &fail(&b, "subscription delete s --force --node c"),
-        "a deletion applies to all nodes, and node a may hold messages too",
+        &run(&b, "subscription delete s --force --node c"),
+        "deleted with 2 messages on node c only",
     );
-    assert_eq!(api(&b, "subscriptions/s")["cluster"]["messages"], 9);
+    assert_eq!(api(&b, "subscriptions/s?cluster=false")["messages"], 0);
+    assert_eq!(api(&b, "subscriptions/s")["cluster"]["messages"], 7);
 }
 
 #[test]
