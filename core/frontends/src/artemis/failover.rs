@@ -99,6 +99,14 @@ impl Subscription {
 /// Returns the addresses that a client may fail over to, best first.
 fn backups_for(broker: &Broker<'_>, client: &str, is_encrypted: bool) -> Vec<HostPort> {
     let env = broker.env();
+    if env
+        .network
+        .cluster
+        .as_ref()
+        .is_some_and(|cluster| !cluster.core_failover)
+    {
+        return Vec::new();
+    }
 
     // The list from a shared database also has the standbys.
     if !env.network.failover_servers.is_empty() {

@@ -73,3 +73,21 @@ fn a_node_that_advertises_no_host_or_loopback_is_no_backup_for_a_remote_client()
         });
     }
 }
+
+#[test]
+fn a_setting_keeps_the_other_nodes_from_a_client() {
+    clusters(2, |mesh| {
+        mesh.options[1]
+            .network
+            .cluster
+            .as_mut()
+            .unwrap()
+            .core_failover = false;
+        mesh.crash(1);
+        mesh.pass(1_000);
+
+        let mut core = subscribe(&mut mesh[1]);
+        core.open_session(&mut mesh[1], Mode::AutoCommit);
+        assert!(backups(&core).is_empty());
+    });
+}
