@@ -179,7 +179,11 @@ impl<'a> ClusterXa<'a> {
             matches!(&request.query, XaQuery::Branch { xid, .. } if state.doomed.contains_key(xid));
         let mut search = Search::new(request, page, is_doomed);
         if let Some((standing, begun_at)) = known_here {
-            search.note(branches.cx.storage.broker_id(), standing, begun_at);
+            let own = branches.cx.storage.broker_id();
+            search.note(own, standing, begun_at);
+            if !state.sightings.are_complete(branches.cx) {
+                search.note_unsure(own);
+            }
         }
 
         state.starts_since_announcement += usize::from(search.begins());
@@ -329,7 +333,7 @@ impl<'a> ClusterXa<'a> {
 
     fn on_members_changed(&mut self, before: &Members) {
         let members = self.branches.cx.members.clone();
-        self.state.sightings.retain_members(self.branches.cx);
+        self.state.sightings.on_members_changed(self.branches.cx);
         self.state
             .unresponsive
             .retain(|node| members.others.contains_key(node));

@@ -10,6 +10,9 @@
 //! 3. Before a *vote*, which is a prepare or a one-phase commit, a majority lists the nodes that
 //!    have tried to start the branch. Each of those must confirm that it has dropped no work.
 //!
+//! A node that has restarted counts only when it can know what it had seen before; see
+//! [`super::sightings::Sightings::are_complete`].
+//!
 //! The other protocols need none of this, because their clients name a join and wait for its
 //! answer.
 
@@ -17,18 +20,16 @@ use packhorse_engine::context::Context;
 use packhorse_engine::mail::XaMode;
 use packhorse_txn::state::Verb;
 
-/// Returns whether the rules apply. Two journal nodes are exempt, because neither can tell a crash
-/// of the other from a partition.
+/// Returns whether the rules apply.
 pub(super) fn is_required(cx: &Context, mode: XaMode) -> bool {
-    let min_others = if cx.network.shares_database { 1 } else { 2 };
-    mode != XaMode::Explicit && cx.members.others.len() >= min_others
+    mode != XaMode::Explicit && !cx.members.others.is_empty()
 }
 
-/// Returns whether this node and the `answered` others are a majority. Between two nodes, the
-/// database breaks the tie in favor of one that alone has a lease.
-pub(super) fn is_reached(cx: &Context, answered: usize) -> bool {
+/// Returns whether `witnesses` nodes, which may include this one, are a majority. Of two nodes, one
+/// suffices if the other has stopped or its lease has run out.
+pub(super) fn is_reached(cx: &Context, witnesses: usize) -> bool {
     let others = &cx.members.others;
-    if 2 * answered >= others.len() {
+    if 2 * witnesses > others.len() + 1 {
         return true;
     }
 

@@ -67,6 +67,8 @@ pub(super) struct Search {
     is_answered_early: bool,
     /// Another node knows that the branch began on a node that has restarted since.
     is_lost: bool,
+    /// The nodes that have answered, but may have forgotten the branch in a restart.
+    unsure: SortedSet<BrokerId>,
 }
 
 impl Search {
@@ -86,6 +88,7 @@ impl Search {
             is_doomed,
             is_answered_early: false,
             is_lost: false,
+            unsure: SortedSet::new(),
         }
     }
 
@@ -115,12 +118,24 @@ impl Search {
 
     fn lacks_majority(&self, cx: &Context) -> bool {
         majority::is_required(cx, self.request.mode)
-            && !majority::is_reached(cx, self.answered.len())
+            && !majority::is_reached(cx, 1 + self.answered.len())
+    }
+
+    /// As [`Search::lacks_majority`], and counts only nodes that would remember the branch.
+    fn lacks_witnesses(&self, cx: &Context) -> bool {
+        let witnesses = (1 + self.answered.len()).saturating_sub(self.unsure.len());
+        majority::is_required(cx, self.request.mode)
+            && self.missing(cx).next().is_some()
+            && !majority::is_reached(cx, witnesses)
+    }
+
+    pub(super) fn note_unsure(&mut self, node: BrokerId) {
+        self.unsure.insert(node);
     }
 
     /// Returns whether a node that has not answered may own the branch, or have dropped its work.
     fn is_inconclusive(&self, cx: &Context) -> bool {
-        self.lacks_majority(cx) || self.missing(cx).any(|node| self.begun_at.contains(&node))
+        self.lacks_witnesses(cx) || self.missing(cx).any(|node| self.begun_at.contains(&node))
     }
 
     /// Prepares for a second survey, which makes the owner fail the branch.
@@ -139,7 +154,7 @@ impl Search {
         if self.reports_dropped_work()
             && !self.is_answered_early
             && majority::is_required(cx, self.request.mode)
-            && majority::is_reached(cx, self.answered.len())
+            && majority::is_reached(cx, 1 + self.answered.len())
             && self.missing(cx).all(|node| unresponsive.contains(&node))
         {
             // The connection ignores the second answer, which follows when the report ends.
@@ -296,6 +311,10 @@ impl Search {
                 Phase::Survey,
                 XaQuery::Branch { .. } | XaQuery::WorkDropped(_),
             ) => self.note(from, standing, begun_at),
+            (Response::Unsure { begun_at }, Phase::Survey, _) => {
+                self.note_unsure(from);
+                self.note(from, Standing::Unknown, begun_at);
+            }
             (Response::Lost { begun_at }, Phase::Survey, _) => {
                 self.is_lost = true;
                 self.note(from, Standing::Unknown, begun_at);
@@ -526,7 +545,9 @@ impl Search {
             (XaMode::Implicit, Some(Standing::RolledBack(Some(code)))) => {
                 self.code(rollback_code(code))
             }
-            (XaMode::Implicit, None) if predates_restart => self.code(Cause::Lost.code()),
+            (XaMode::Implicit | XaMode::Replaying, None) if predates_restart => {
+                self.code(Cause::Lost.code())
+            }
             (_, Some(_)) => Step::Enter(Phase::Erase),
             (_, None) => Step::RunHere,
         }

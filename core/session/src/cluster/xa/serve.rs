@@ -36,7 +36,6 @@ impl ClusterXa<'_> {
             } => {
                 // The caller may be the restarted owner, which remembers nothing of the branch.
                 let is_lost = begins
-                    && !client.replays
                     && self
                         .state
                         .sightings
@@ -53,6 +52,10 @@ impl ClusterXa<'_> {
                 let begun_at = self.state.sightings.nodes(&xid);
                 if is_lost && standing == Standing::Unknown {
                     Response::Lost { begun_at }
+                } else if standing == Standing::Unknown
+                    && !self.state.sightings.are_complete(self.branches.cx)
+                {
+                    Response::Unsure { begun_at }
                 } else {
                     Response::Located { standing, begun_at }
                 }
@@ -143,8 +146,7 @@ impl ClusterXa<'_> {
             }
 
             // The sighting of a lost branch stays, so that each further join is refused too.
-            let keeps_sighting = !client.replays
-                && state.sightings.predates_restart(branches.cx, xid)
+            let keeps_sighting = state.sightings.predates_restart(branches.cx, xid)
                 && state.sightings.nodes(xid).contains(&caller.node);
             if !keeps_sighting {
                 state.sightings.insert(branches.cx, caller, hash(xid));

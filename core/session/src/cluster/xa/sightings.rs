@@ -4,11 +4,11 @@
 //! and must not create a second branch here. Any other xid is new and may start.
 
 use super::wire::WireXid;
-use packhorse_catalog::stable_hash;
+use packhorse_catalog::{Mode, stable_hash};
 use packhorse_engine::context::Context;
 use packhorse_engine::mail::Caller;
 use packhorse_lane::wire::Wire;
-use packhorse_model::{BrokerId, SortedMap, Xid};
+use packhorse_model::{BrokerId, SortedMap, SortedSet, Xid};
 
 /// A node announces its branches again after this many starts, so that the long-lived ones stay
 /// known.
@@ -29,14 +29,20 @@ struct Sighting {
     at_ms: u64,
 }
 
-/// The sightings of each node, by the hash of the xid. They are kept in two generations, current
-/// and previous, so that old ones can be dropped all at once.
 #[derive(Debug, Default)]
-pub(super) struct Sightings(SortedMap<BrokerId, [SortedMap<u64, Sighting>; 2]>);
+pub(super) struct Sightings {
+    /// The sightings of each node, by the hash of the xid. They are kept in two generations,
+    /// current and previous, so that old ones can be dropped all at once.
+    by_node: SortedMap<BrokerId, [SortedMap<u64, Sighting>; 2]>,
+    /// The nodes that have been reachable in this run, and so have announced their branches.
+    met: SortedSet<BrokerId>,
+    /// When this run first knew of other nodes, in monotonic milliseconds.
+    since_ms: Option<u64>,
+}
 
 impl Sightings {
     pub(super) fn insert(&mut self, cx: &Context, caller: Caller, hash: u64) {
-        let [current, previous] = self.0.entry(caller.node).or_default();
+        let [current, previous] = self.by_node.entry(caller.node).or_default();
         if current.len() >= GENERATION {
             *previous = std::mem::take(current);
         }
@@ -49,13 +55,47 @@ impl Sightings {
         );
     }
 
-    pub(super) fn retain_members(&mut self, cx: &Context) {
-        self.0
+    pub(super) fn on_members_changed(&mut self, cx: &Context) {
+        self.by_node
             .retain(|node, _| cx.members.others.contains_key(node));
+
+        self.since_ms.get_or_insert(cx.now.mono_ms());
+        for (node, member) in cx.members.others.iter() {
+            if member.path.is_some() {
+                self.met.insert(*node);
+            }
+        }
+    }
+
+    /// Returns whether a restart cannot have cost this node the sighting of a branch that is still
+    /// open. That is so when it has met every running node, or such branches have timed out.
+    pub(super) fn are_complete(&self, cx: &Context) -> bool {
+        let timeout_ms = match cx.config.transactions.branch_timeout_ms {
+            0 => LOST_MS,
+            timeout_ms => timeout_ms,
+        };
+        let have_timed_out = self
+            .since_ms
+            .is_some_and(|since_ms| cx.now.mono_ms() - since_ms >= timeout_ms);
+        let has_stopped = |node| {
+            cx.catalog
+                .state()
+                .node(node)
+                .is_some_and(|state| state.is_stopped)
+        };
+
+        // During an upgrade, stops are not recorded, and older nodes know no incomplete answer.
+        have_timed_out
+            || cx.mode() == Mode::Upgrading
+            || cx
+                .members
+                .others
+                .keys()
+                .all(|node| self.met.contains(node) || has_stopped(*node))
     }
 
     fn find(&self, hash: u64) -> impl Iterator<Item = (BrokerId, Sighting)> {
-        self.0.iter().filter_map(move |(node, generations)| {
+        self.by_node.iter().filter_map(move |(node, generations)| {
             let sighting = generations.iter().find_map(|seen| seen.get(&hash))?;
             Some((*node, *sighting))
         })

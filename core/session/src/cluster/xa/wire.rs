@@ -96,6 +96,8 @@ wire_enum! {
         5 => Duplicates(hashes: Vec<u64>),
 /// As `Located` for an unknown branch, if a node has begun it and restarted since.
 6 => Lost { begun_at: Vec<BrokerId> },
+        /// As `Located` for an unknown branch, from a node that may have forgotten its start.
+        7 => Unsure { begun_at: Vec<BrokerId> },
     }
 }
 

@@ -2,7 +2,7 @@
 //! one branch from several nodes, and commit even if an end has failed.
 
 use super::roaming::{STEPS, call, connect_at, log_in, run, send_in_branch, work};
-use crate::any_node::xa::{clusters, heal, isolate};
+use crate::any_node::xa::{clusters, heal, isolate, stop};
 use crate::openwire::client::*;
 use crate::world::{Mesh, meshes};
 use packhorse_openwire::Message;
@@ -34,16 +34,16 @@ fn commit(mesh: &mut Mesh, node: usize, jms: &mut Jms) -> String {
 
 #[test]
 fn a_branch_with_work_on_both_sides_of_a_partition_commits_on_neither() {
-    for cut_off in [0, 1] {
-        clusters(3, |mesh| {
-            let [mut first, mut second, _] = pool(mesh);
+    for (nodes, cut_off) in [(2, 0), (3, 0), (3, 1)] {
+        clusters(nodes, |mesh| {
+            let [mut first, mut second] = [0, 1].map(|node| connect_at(mesh, node, IDS[node]));
             isolate(mesh, cut_off);
             work_until_ended(mesh, 0, &mut first, 1);
             work_until_ended(mesh, 1, &mut second, 2);
 
             assert_ne!(commit(mesh, 1, &mut second), OK);
             assert_ne!(commit(mesh, 0, &mut first), OK);
-            assert_eq!(mesh.depths("out"), [0, 0, 0]);
+            assert_eq!(mesh.depths("out"), vec![0; nodes]);
         });
     }
 }
@@ -164,12 +164,18 @@ fn branches_commit_without_delay_while_one_node_is_down() {
         clusters(nodes, |mesh| {
             let mut jms = connect_at(mesh, 1, IDS[1]);
             assert_eq!(run(mesh, 1, &mut jms, "x", &[End]), OK);
-            isolate(mesh, 0);
+            // One of two nodes cannot tell a crash from a partition.
+            if nodes == 2 {
+                stop(mesh, 0);
+            } else {
+                isolate(mesh, 0);
+            }
 
             let before_us = mesh[1].now.mono_us;
             assert_eq!(commit(mesh, 1, &mut jms), OK);
             assert_eq!(run(mesh, 1, &mut jms, "y", &STEPS), "ok, vote 0, ok");
             assert_eq!(mesh[1].now.mono_us, before_us);
+            mesh.crash(0);
         });
     }
 }
@@ -207,5 +213,25 @@ fn of_two_nodes_on_one_database_only_a_sole_survivor_works_alone() {
         isolate(mesh, 0);
         mesh.without_log = vec![0];
         assert_eq!(run(mesh, 1, &mut second, "y", &STEPS), "ok, vote 0, ok");
+    });
+}
+
+#[test]
+fn a_witness_that_has_restarted_does_not_let_a_branch_begin_twice() {
+    clusters(3, |mesh| {
+        let [mut first, _, mut third] = pool(mesh);
+        isolate(mesh, 2);
+        assert_eq!(work(mesh, 0, &mut first, "x", 1), OK);
+
+        isolate(mesh, 0);
+        mesh.crash(1);
+        mesh.isolated = vec![0];
+        mesh.pass(10_000);
+
+        assert_eq!(work(mesh, 2, &mut third, "x", 2), RMFAIL);
+        assert_ne!(commit(mesh, 2, &mut third), OK);
+        heal(mesh);
+        assert_eq!(commit(mesh, 0, &mut first), ROLLED_BACK);
+        assert_eq!(mesh.depths("out"), [0, 0, 0]);
     });
 }

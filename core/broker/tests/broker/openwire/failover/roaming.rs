@@ -166,13 +166,13 @@ fn a_join_begins_no_second_branch_even_after_the_owner_has_lost_the_first() {
 
 #[test]
 fn a_join_at_the_restarted_owner_does_not_commit_the_rest_of_the_branch() {
-    for nodes in [2, 3] {
+    for (nodes, replays) in [(2, false), (3, false), (3, true)] {
         clusters(nodes, |mesh| {
             let mut first = connect_at(mesh, 0, "c");
             assert_eq!(work(mesh, 0, &mut first, "x", 1), OK);
             mesh.crash(0);
 
-            let mut second = connect_at(mesh, 0, "d");
+            let mut second = log_in(mesh, 0, "d", replays);
             for number in [2, 3] {
                 assert_ne!(work(mesh, 0, &mut second, "x", number), OK);
             }
