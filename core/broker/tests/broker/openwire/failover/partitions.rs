@@ -113,6 +113,10 @@ fn a_cut_off_node_does_not_repeat_a_branch_that_the_others_have_committed() {
         heal(mesh);
 
         assert_eq!(mesh.depths("out"), [1, 0, 0]);
+
+        // The connection on node 0 had the claim to the id, so the client must fail over again.
+        assert!(new.is_closed(&mut mesh[1]));
+        let mut new = log_in(mesh, 1, IDS[0], true);
         let retry = txn(CommitTwoPhase, branch("x"));
         assert_eq!(call(mesh, 1, &mut new, retry), OK);
     });
