@@ -228,6 +228,14 @@ pub struct Cluster {
     /// Messages on this node, including those of open transactions.
     pub messages: u64,
     pub peers: Vec<ClusterPeer>,
+}
+
+/// The cluster and its catalog's log, as this node sees them.
+#[derive(Deserialize, Serialize)]
+#[cfg_attr(feature = "schema", derive(utoipa::ToSchema))]
+pub struct ClusterStatus {
+    #[serde(flatten)]
+    pub cluster: Cluster,
     /// Null if the node is in no cluster.
     pub log: Option<CatalogLog>,
 }
@@ -251,10 +259,6 @@ pub struct AbandonArguments {
     /// A node name, bridge name or broker id.
     #[cfg_attr(feature = "schema", schema(required = true, nullable = false))]
     pub peer: Option<String>,
-    /// If the cluster has lost its majority for good, continue with the nodes that are reachable.
-    /// The others must be stopped.
-    #[serde(skip_serializing_if = "Option::is_none")]
-    pub force: Option<bool>,
 }
 
 /// A peer that was abandoned.
@@ -298,6 +302,7 @@ responses!(
     Lane,
     LanePage,
     Cluster,
+    ClusterStatus,
     Abandoned
 );
 pages!(BridgePage.bridges: Bridge, LanePage.lanes: Lane);

@@ -17,8 +17,8 @@ use crate::request::{ApiRequest, next_cursor};
 use axum::Json;
 use axum::extract::State;
 use packhorse_api::network::{
-    AbandonArguments, Abandoned, Bridge, BridgeArguments, BridgePage, Cluster, Discarded, Lane,
-    LanePage, NodeRemoval, RemoveArguments, RemovedBridge,
+    AbandonArguments, Abandoned, Bridge, BridgeArguments, BridgePage, Cluster, ClusterStatus,
+    Discarded, Lane, LanePage, NodeRemoval, RemoveArguments, RemovedBridge,
 };
 use packhorse_broker::{
     BridgeReport, ClusterReport, Command, LaneFilter, LinkState, NetworkCommand, NetworkReply,
@@ -327,11 +327,11 @@ pub(crate) async fn get_lane(State(app): Shared, request: ApiRequest) -> Answer<
 /// Get the status of the cluster
 #[cfg_attr(test, utoipa::path(
     get, path = "/api/v1/cluster",
-    responses((status = 200, body = Cluster, description = "This node and its peers"))
+    responses((status = 200, body = ClusterStatus, description = "This node, its peers and the catalog's log"))
 ))]
-pub(crate) async fn get_cluster(State(app): Shared, request: ApiRequest) -> Answer<Cluster> {
+pub(crate) async fn get_cluster(State(app): Shared, request: ApiRequest) -> Answer<ClusterStatus> {
     request.query.allow(&[])?;
-    Ok(Json(shapes::cluster(
+    Ok(Json(shapes::cluster_status(
         cluster(&app, NetworkCommand::ClusterStatus).await?,
     )))
 }
@@ -363,10 +363,7 @@ async fn set_draining(app: &App, draining: bool) -> Answer<Cluster> {
 }
 
 impl Arguments for AbandonArguments {
-    const RULES: &[(&str, &str)] = &[
-        ("peer", "a node name, bridge name or broker id"),
-        ("force", "true or false"),
-    ];
+    const RULES: &[(&str, &str)] = &[("peer", "a node name, bridge name or broker id")];
 }
 
 /// Abandon a lost peer
@@ -374,6 +371,10 @@ impl Arguments for AbandonArguments {
 /// Messages that the peer has not confirmed become available here. Any that it had stored are duplicates.
 #[cfg_attr(test, utoipa::path(
     post, path = "/api/v1/cluster/abandon-peer",
+    params((
+        "force" = Option<bool>, Query,
+        description = "If the cluster has lost its majority for good, continue with the reachable nodes. The others must be stopped"
+    )),
     request_body = AbandonArguments,
     responses((status = 200, body = Abandoned, description = "The decision is durable"))
 ))]
@@ -382,17 +383,18 @@ pub(crate) async fn abandon_peer(
     request: ApiRequest,
     body: Body,
 ) -> Answer<Abandoned> {
-    request.query.allow(&[])?;
+    request.query.allow(&["force"])?;
+    let force = request.query.flag("force")?;
     let missing = || {
         Problem::bad(
             "invalid-argument",
             "peer is required: a node name, bridge name or broker id",
         )
     };
-    let AbandonArguments { peer, force } = AbandonArguments::parse(body)?;
+    let AbandonArguments { peer } = AbandonArguments::parse(body)?;
     let peer = peer.ok_or_else(missing).and_then(not_a_url)?;
 
-    let command = if force == Some(true) {
+    let command = if force {
         request
             .caller
             .record_change(format!("abandon {peer:.255} by force"));

@@ -9,6 +9,8 @@ mod founding;
 mod legacy;
 mod table;
 
+pub(crate) use legacy::CatalogReader;
+
 use crate::connection::runtime;
 use crate::lease::RETRY_INTERVAL;
 use crate::{Error, ErrorKind, Lease};

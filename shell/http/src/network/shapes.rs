@@ -1,7 +1,7 @@
 //! Turns the broker's reports into bridges, lanes and the cluster.
 
 use packhorse_api::catalog::{CatalogLog, LogMember};
-use packhorse_api::network::{Bridge, Cluster, ClusterPeer, Lane, Progress};
+use packhorse_api::network::{Bridge, Cluster, ClusterPeer, ClusterStatus, Lane, Progress};
 use packhorse_broker::{
     BridgeReport, ClusterReport, LaneReport, LinkState, LogReport, PeerReport, Stall, Traffic,
 };
@@ -99,13 +99,11 @@ pub(super) fn cluster(report: ClusterReport) -> Cluster {
         drain_obstacle,
         messages,
         peers,
-        log,
         ..
     } = report;
 
     let advertise = advertise.map(|address| address.to_string());
     let peers = peers.into_iter().map(peer).collect();
-    let log = name.is_some().then(|| catalog_log(log));
     Cluster {
         name,
         node,
@@ -115,7 +113,14 @@ pub(super) fn cluster(report: ClusterReport) -> Cluster {
         drain_obstacle,
         messages,
         peers,
-        log,
+    }
+}
+
+pub(super) fn cluster_status(mut report: ClusterReport) -> ClusterStatus {
+    let log = std::mem::take(&mut report.log);
+    ClusterStatus {
+        log: report.name.is_some().then(|| catalog_log(log)),
+        cluster: cluster(report),
     }
 }
 

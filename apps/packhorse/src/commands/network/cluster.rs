@@ -11,7 +11,7 @@ use crate::output::table::{Cell, Table};
 use crate::{CommandResult, End};
 use clap::Subcommand;
 use packhorse_api::catalog::{Catalog, CatalogLog, LogMember, ResolveArguments};
-use packhorse_api::network::{AbandonArguments, Abandoned, Cluster, Discarded};
+use packhorse_api::network::{AbandonArguments, Abandoned, Cluster, ClusterStatus, Discarded};
 use packhorse_runtime::parse_duration;
 use std::time::{Duration, Instant};
 
@@ -138,12 +138,12 @@ pub(crate) fn run(verb: &Verb) -> CommandResult {
         } => {
             let body = body(&AbandonArguments {
                 peer: Some(peer.clone()),
-                force: force.then_some(true),
             });
+            let query = if *force { "?force=true" } else { "" };
             request(
                 online,
                 Method::POST,
-                "/api/v1/cluster/abandon-peer",
+                &format!("/api/v1/cluster/abandon-peer{query}"),
                 &body,
                 |answer: Answer<Abandoned>| {
                     let messages = count_is(answer.body.messages);
@@ -199,8 +199,8 @@ fn describe_node(cluster: &Cluster) -> String {
     .into()
 }
 
-fn print_status(cluster: Answer<Cluster>) {
-    let cluster = cluster.body;
+fn print_status(status: Answer<ClusterStatus>) {
+    let ClusterStatus { cluster, log } = status.body;
     if cluster.name.is_none() {
         return outln!(
             "node {} is in no cluster; see `packhorse serve --help`",
@@ -218,7 +218,7 @@ fn print_status(cluster: Answer<Cluster>) {
     }
     table.print();
 
-    if let Some(log) = &cluster.log {
+    if let Some(log) = &log {
         print_log(log);
     }
 }

@@ -7,7 +7,8 @@ use crate::console::visit::Visit;
 use crate::problem::Problem;
 use crate::routes;
 use askama::Template;
-use packhorse_api::network::{Bridge, BridgePage, Cluster, Lane, Progress};
+use packhorse_api::catalog::CatalogLog;
+use packhorse_api::network::{Bridge, BridgePage, Cluster, ClusterStatus, Lane, Progress};
 use packhorse_api::nodes::{NODE, items};
 use packhorse_api::{Response, field};
 use packhorse_model::{SortedMap, sort_by_key};
@@ -64,6 +65,7 @@ struct Neighbor<'a> {
 struct Network<'a> {
     visit: &'a Visit,
     cluster: &'a Cluster,
+    catalog: Option<CatalogLog>,
     neighbors: Vec<Neighbor<'a>>,
     lanes: Vec<&'a Lane>,
     /// The bridges of other nodes, each with its node.
@@ -72,7 +74,7 @@ struct Network<'a> {
 }
 
 pub(super) async fn page(visit: &Visit) -> Result<Page, Problem> {
-    let cluster = visit.get(routes::get_cluster()).await?;
+    let ClusterStatus { cluster, log } = visit.get(routes::get_cluster()).await?;
     let own_bridges = routes::list_bridges()
         .largest_pages()
         .query("cluster", "false");
@@ -101,6 +103,7 @@ pub(super) async fn page(visit: &Visit) -> Result<Page, Problem> {
     let content = Network {
         visit,
         cluster: &cluster,
+        catalog: log,
         elsewhere,
         neighbors,
         lanes,
