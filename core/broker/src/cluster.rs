@@ -310,10 +310,24 @@ impl Cluster {
             }
         }
 
+        if cx.mode() == Mode::Upgrading && is_in_force && self.has_old_definitions(cx) {
+            cx.log.set_caught_up();
+        }
+
         let must_found = self.legacy.update(cx, is_in_force);
         if must_found {
             cx.found_log(packhorse_catalog::Command::new());
         }
+    }
+
+    /// Returns whether an upgrading node has got the old catalog from another node or the database,
+    /// or has no other source for it.
+    fn has_old_definitions(&self, cx: &Context) -> bool {
+        let is_alone = cx.catalog.state().members().count() <= 1;
+        let mut paths = cx.members.others.values().filter_map(|member| member.path);
+        is_alone
+            || cx.network.shares_database
+            || paths.any(|path| !self.legacy.is_synchronizing(path.session))
     }
 
     /// Recomputes the members, and ends the circuits and calls whose path is gone.

@@ -31,6 +31,8 @@ const OUTAGE_MS: u64 = 3_000;
 const DEFERRAL_MS: u64 = 250;
 /// A node that needs no renewals still proposes when the state remembers this many deletions for it.
 const MAX_UNREPORTED_DELETIONS: usize = 64;
+/// Keeps a proposal within the encoding's limit on lists. Further ones follow in the next.
+const MAX_CONTRIBUTIONS: usize = 60_000;
 /// What is left of a lease on the way into another log. Clients keep their claims meanwhile.
 const BETWEEN_LOGS: Lease = Lease::Limited {
     current_ms: 0,
@@ -73,8 +75,8 @@ pub struct Participant {
     lease: OwnLease,
     others: OtherLeases,
     requests: Requests,
-    /// A command for the proposal by which the node enters the log.
-    contribution: Option<Command>,
+    /// Commands for the proposal by which the node enters the log.
+    contributions: Vec<Command>,
     /// No proposal leaves before this version of the catalog is durable.
     fence: u64,
     inbox: VecDeque<LogEvent>,
@@ -83,6 +85,9 @@ pub struct Participant {
     outbox: Vec<LogRequest>,
     /// Since when the node has been unable to propose commands.
     unavailable_since_ms: Option<u64>,
+    /// The node was restored, and no other has compared catalogs with it since. This matters only
+    /// during an upgrade, when there are no leases.
+    is_stale: bool,
     is_stopping: bool,
     has_prepared_branches: bool,
     has_news: bool,
@@ -103,12 +108,13 @@ impl Participant {
             lease: OwnLease::default(),
             others: OtherLeases::default(),
             requests: Requests::default(),
-            contribution: None,
+            contributions: Vec::new(),
             fence: 0,
             inbox: VecDeque::new(),
             deferral_ends_ms: None,
             outbox: Vec::new(),
             unavailable_since_ms: None,
+            is_stale: false,
             is_stopping: false,
             has_prepared_branches: true,
             has_news: false,
@@ -147,11 +153,19 @@ impl Participant {
 
     /// Returns until when this node may rely on its catalog.
     pub fn currency(&self) -> Currency {
-        if self.mode == Mode::Log {
-            self.lease.currency()
-        } else {
-            Currency::UNLIMITED
+        match self.mode {
+            Mode::Log => self.lease.currency(),
+            Mode::Upgrading if self.is_stale => Currency {
+                current_until_ms: 0,
+                ..Currency::UNLIMITED
+            },
+            _ => Currency::UNLIMITED,
         }
+    }
+
+    /// Records that an upgrading node has its cluster's definitions, even if it was restored.
+    pub fn set_caught_up(&mut self) {
+        self.is_stale = false;
     }
 
     /// Returns whether another node's lease still runs, as far as this node has read the log.
@@ -212,6 +226,7 @@ impl Participant {
             return;
         }
 
+        self.is_stale = is_restored;
         self.set_phase(LogPhase::Opening);
         self.outbox.push(LogRequest::Open {
             node: self.own.node,
@@ -231,7 +246,7 @@ impl Participant {
     /// Adds a command to this node's first proposal, so that the log has it before its state
     /// replaces the catalog. Must be called before the log's first snapshot.
     pub fn contribute(&mut self, command: Command) {
-        self.contribution = Some(command);
+        self.contributions.push(command);
     }
 
     /// Founds a log from the catalog's state, changed by `command`.
@@ -517,7 +532,8 @@ impl Participant {
 
         let lease = catalog.state().lease(self.own.node);
         if let Some(outcomes) = outcomes {
-            self.contribution = None;
+            let proposed = self.contributions.len().min(MAX_CONTRIBUTIONS);
+            self.contributions.drain(..proposed);
             self.on_outcomes(catalog, outcomes);
             self.lease
                 .renew(lease, self.proposer.sent_ms(), catalog.mark().version);
@@ -641,8 +657,8 @@ impl Participant {
             }
         }
 
-        if let Some(contribution) = &self.contribution {
-            draft.add(Origin::Participant, contribution);
+        for contribution in self.contributions.iter().take(MAX_CONTRIBUTIONS) {
+            draft.push(Origin::Participant, contribution);
         }
 
         if self.is_available(now_ms) {

@@ -193,13 +193,23 @@ impl State {
 
     /// Applies a command outside any log. A claim becomes an ordinary record.
     pub(crate) fn execute(&mut self, command: &Command) -> (Outcome, Applied) {
-        // The log goes on elsewhere, and must never take these generations for its own.
+        self.skip_revisions_of_log();
+        Execution::of_command(self, command)
+    }
+
+    /// Precedes a change outside the log, which goes on elsewhere and must never take the new
+    /// generations for its own.
+    fn skip_revisions_of_log(&mut self) {
         if self.log_id != 0 {
             self.last_revision = self
                 .last_revision
                 .max(self.founding_revision + REVISION_SPREAD);
         }
-        Execution::of_command(self, command)
+    }
+
+    /// Returns whether a record was last put outside the state's log.
+    pub fn is_local_change(&self, record: &Record) -> bool {
+        self.log_id != 0 && record.revision > self.founding_revision + REVISION_SPREAD
     }
 
     /// Returns the first state of a new log: this one, changed by `command`.
@@ -236,6 +246,7 @@ impl State {
             };
         };
 
+        self.skip_revisions_of_log();
         let record = Record {
             value,
             generation: LEGACY_GENERATION,

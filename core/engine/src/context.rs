@@ -17,7 +17,9 @@ pub use tallies::{CREDIT_TAG, Tallies};
 use crate::command::Spans;
 use crate::config::Config;
 use crate::delivery_marker::DeliveryMarker;
-use crate::mail::{Acknowledgement, Body, Closure, LanesMail, LinkRef, Members, REGISTRY};
+use crate::mail::{
+    Acknowledgement, Body, Closure, LanesMail, LinkRef, Members, REGISTRY, SubscriptionKey,
+};
 use crate::options::NetworkOptions;
 use crate::outbox::Outbox;
 use crate::storage::{Due, Storage};
@@ -49,6 +51,8 @@ pub struct Context {
     pub currency: ShardCurrency,
     /// Registry only, during an upgrade: the users whose definition differs between nodes.
     pub disputed_users: SortedSet<String>,
+    /// During an upgrade: the durable subscriptions whose filters differ between nodes.
+    pub disputed_subscriptions: SortedSet<SubscriptionKey>,
     /// Why this node refuses clients, or `None` while it accepts them.
     pub closure: Option<Closure>,
     /// Whether this broker has ever had a session with another.

@@ -57,6 +57,7 @@ impl Owners {
             continuations: Default::default(),
             currency: ShardCurrency::new(Mode::Single),
             disputed_users: Default::default(),
+            disputed_subscriptions: Default::default(),
             closure: None,
             has_peers: false,
             remote_homes: Default::default(),

@@ -37,10 +37,15 @@ impl Draft {
             return false;
         }
 
+        self.push(origin, command);
+        true
+    }
+
+    /// Adds a command that cannot wait for the next proposal.
+    pub(super) fn push(&mut self, origin: Origin, command: &Command) {
         self.bytes += command.encode().len();
         self.commands.push(command.clone());
         self.origins.push(origin);
-        true
     }
 
     pub(super) fn is_empty(&self) -> bool {

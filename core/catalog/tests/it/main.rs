@@ -3,5 +3,6 @@
 mod cluster;
 mod contract;
 mod faults;
+mod format;
 mod nodes;
 mod state;

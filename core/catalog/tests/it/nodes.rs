@@ -2,7 +2,7 @@
 
 use crate::cluster::Cluster;
 use packhorse_catalog::contract::node_id;
-use packhorse_catalog::{Command, Decision, Disposal, Kind, LogPhase, Unavailable};
+use packhorse_catalog::{Command, Decision, Disposal, Kind, LogPhase, Mode, Unavailable};
 
 const A: usize = 0;
 const B: usize = 1;
@@ -293,4 +293,19 @@ fn a_contributed_definition_is_never_absent_while_its_node_enters() {
         assert!(has(&cluster, C, "q"));
     }
     assert!(cluster.is_current(C) && has(&cluster, A, "q"));
+}
+
+#[test]
+fn a_node_that_is_restored_from_before_an_upgrade_is_not_current_until_it_has_caught_up() {
+    for is_restored in [false, true] {
+        let mut cluster = Cluster::healthy(1);
+        cluster.restart(A, is_restored);
+        let node = &mut cluster.nodes[A];
+        node.log
+            .set_mode(&node.catalog, Mode::Upgrading, cluster.now_ms);
+        assert_eq!(cluster.is_current(A), !is_restored);
+
+        cluster.nodes[A].log.set_caught_up();
+        assert!(cluster.is_current(A));
+    }
 }

@@ -160,6 +160,9 @@ impl Context {
     /// On any shard: sends `due` once the catalog is durable and acknowledged, including the
     /// registrations and own records so far. In an outage of the log, or after the timeout of a
     /// request, it waits only for this node.
+    ///
+    /// So this cannot promise that other nodes have a record. An answer that does must pass
+    /// [`Context::when_acknowledged`], which can fail.
     pub fn when_replicated(&mut self, due: Due) {
         if self.mode() == Mode::Single {
             return self.when_durable(due);

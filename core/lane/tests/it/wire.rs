@@ -331,3 +331,27 @@ fn no_truncation_or_changed_byte_panics() {
         }
     }
 }
+
+#[test]
+fn the_frames_of_the_log_keep_the_encoding_of_version_7() {
+    use packhorse_lane::wire::{ClusterFrame, Progress};
+    let fixture = &include_bytes!("../../../../testing/fuzz/corpus/lane_frames/version-7-log")[..];
+    let progress = Progress {
+        log_id: 1,
+        applied: 3,
+        in_force: 2,
+        is_current: true,
+    };
+
+    let mut written = Vec::new();
+    let mut stream = fixture;
+    for frame in [
+        ClusterFrame::Log("m".into()),
+        ClusterFrame::Progress(progress),
+    ] {
+        let frame = Frame::Control(Control::Cluster(Box::new(frame)));
+        frame.write(&mut written);
+        assert_eq!(Frame::read(&mut stream).unwrap().unwrap().0, frame);
+    }
+    assert_eq!(written, fixture);
+}
