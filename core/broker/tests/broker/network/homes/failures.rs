@@ -122,7 +122,6 @@ fn the_survivor_of_two_keeps_its_empty_home() {
 #[test]
 fn a_new_queue_gets_a_home_on_the_only_node() {
     xa::clusters(1, |mesh| {
-        mesh.log().behavior.max_delay_ms = 50;
         let consumer = Consumer::new(mesh, A, EXCLUSIVE, 9);
         mesh.pass(500);
         assert!(mesh[A].logged("now has its home"));
