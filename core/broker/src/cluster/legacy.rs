@@ -218,6 +218,7 @@ impl Legacy {
         self.replication.update(cx, old, is_in_force);
 
         cx.disputed_users = conflicts::users(old);
+        conflicts::set_disputed_subscriptions(cx, conflicts::subscriptions(old));
         let conflict = conflicts::alarm(old);
         let awaited = awaited_nodes(cx, &self.replication);
         let must_found = is_in_force && conflict.is_none() && is_founder(cx, &awaited);
@@ -257,6 +258,7 @@ impl Legacy {
         if let Some(old) = self.old.take() {
             erase(cx, old);
             cx.disputed_users.clear();
+            conflicts::set_disputed_subscriptions(cx, Default::default());
             self.set_alarm(cx, CONFLICT, None);
             self.set_alarm(cx, UPGRADING, None);
             cx.outbox.info("the cluster's upgrade is complete".into());

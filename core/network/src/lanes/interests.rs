@@ -4,7 +4,7 @@
 //! themselves to each one's path, which prevents loops. Durable interests are stored, so that
 //! messages are kept for a peer that is down.
 
-use super::topics::AwaitedBridges;
+use super::topics::{AwaitedBridges, is_on_every_node};
 use super::untracked::{GossipSource, Untracked};
 use packhorse_access::Right;
 use packhorse_catalog::stable_hash;
@@ -519,12 +519,11 @@ impl Interests {
                     .contains(Right::Send)
         };
 
-        // A durable subscription has its own queue on every node, so no node forwards messages
-        // for it.
+        // No node forwards messages for a subscription that it has itself.
         let local = queues
             .topics()
             .bindings()
-            .filter(|(_, binding)| !(session.is_cluster() && binding.is_durable()));
+            .filter(|(_, binding)| !(session.is_cluster() && is_on_every_node(cx, binding)));
         let local = local.map(|(_, binding)| local_interest(cx, binding));
         let mut wanted: Vec<_> = local
             .chain(self.relayed_to(cx, session))

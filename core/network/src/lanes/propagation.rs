@@ -8,8 +8,11 @@
 use super::Lanes;
 use super::outlet::Outlets;
 use super::topics::is_synchronizing;
+use packhorse_catalog::{Decision, Kind};
 use packhorse_engine::context::Context;
-use packhorse_engine::mail::{Acknowledgement, Body, LanesMail, LinkRef, Session, SessionRef};
+use packhorse_engine::mail::{
+    Acknowledgement, Answer, Body, Due, LanesMail, LinkRef, Session, SessionRef,
+};
 use packhorse_engine::queues::QueueSet;
 use packhorse_lane::wire::TopicFrame;
 use packhorse_model::{SortedMap, SortedSet};
@@ -154,6 +157,24 @@ impl<T> Waiters<T> {
     }
 }
 
+/// Continues or fails a request that has waited for all current nodes to have its queue.
+fn resume(cx: &mut Context, acknowledgement: Box<Acknowledgement>, decision: Decision) {
+    let Decision::Unavailable(why) = decision else {
+        return cx
+            .outbox
+            .post(Body::Lanes(LanesMail::Propagate(acknowledgement)));
+    };
+    if let Due::Settled(receipt) = acknowledgement.due {
+        return cx.outbox.answer(receipt.link, receipt.refusal(why.into()));
+    }
+
+    if let Some(link) = acknowledgement.link {
+        cx.outbox.answer(link, Answer::Ended(why.into()));
+    }
+    // The consumer leaves its queue only when the link's shard is answered.
+    cx.when_durable(acknowledgement.due);
+}
+
 impl Propagation {
     pub(super) fn len(&self) -> usize {
         self.own.queue.len() + self.relayed.queue.len() + self.received.len()
@@ -181,6 +202,16 @@ impl Propagation {
         queues: &QueueSet,
         acknowledgement: Box<Acknowledgement>,
     ) {
+        // A current node that lacks the queue of a virtual topic would drop its messages.
+        if acknowledgement.queue.has_virtual_topic()
+            && let Some((name, _)) = queues.topics().describe(acknowledgement.queue)
+            && !cx.is_acknowledged(Kind::Queue, name.as_str())
+        {
+            return cx.when_acknowledged(Kind::Queue, name.as_str(), move |cx, decision| {
+                resume(cx, acknowledgement, decision)
+            });
+        }
+
         if queues.topics().is_propagated(acknowledgement.queue) {
             cx.when_durable(acknowledgement.due);
         } else if acknowledgement.link.is_none() {

@@ -216,7 +216,7 @@ impl Lanes {
         let names = LazyCell::new(|| {
             queues
                 .topics()
-                .named_subscriptions(MAX_LIST_BYTES, &Binding::is_durable)
+                .named_subscriptions(MAX_LIST_BYTES, &|binding| is_on_every_node(cx, binding))
         });
 
         let outlets = &mut self.shared.outlets;
@@ -397,6 +397,12 @@ impl Lanes {
                 .send_topic(from.id, TopicFrame::Advert { audience, advert });
         }
     }
+}
+
+/// Returns whether every node has its own queue for a subscription, with the same filters.
+pub(super) fn is_on_every_node(cx: &Context, binding: &Binding) -> bool {
+    let key = binding.key.as_ref();
+    key.is_some_and(|key| key.durable && !cx.disputed_subscriptions.contains(key))
 }
 
 pub(super) fn is_synchronizing(cx: &Context, session: &Session) -> bool {

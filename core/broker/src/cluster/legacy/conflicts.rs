@@ -7,8 +7,10 @@ use packhorse_catalog::legacy::{OldCatalog, Rank};
 use packhorse_catalog::{Kind, hex, parse_hex};
 use packhorse_engine::command::{CatalogConflict, Refusal, missing};
 use packhorse_engine::context::Context;
+use packhorse_engine::mail::{Body, LanesMail, SubscriptionKey};
+use packhorse_engine::topology::Record;
 use packhorse_lane::wire::{Definition, Wire};
-use packhorse_model::{BrokerId, SortedMap, SortedSet};
+use packhorse_model::{BrokerId, Pattern, SortedMap, SortedSet};
 
 const MAX_LISTED: usize = 1000;
 
@@ -46,6 +48,37 @@ pub(super) fn users(old: &OldCatalog) -> SortedSet<String> {
     users.map(|(_, record)| record.name.clone()).collect()
 }
 
+/// Returns whether a record is of a subscription that takes other messages on some node.
+fn has_differing_filters(kind: Kind, record: &Definition) -> bool {
+    if kind != Kind::Subscription {
+        return false;
+    }
+
+    let mut versions = record
+        .values
+        .iter()
+        .filter_map(|(_, value)| Record::decode(value.as_ref()?).ok());
+    let first = versions.next().and_then(|version| version.binding);
+    first.is_some_and(|first| versions.any(|other| !other.has_filters_of(&first)))
+}
+
+/// Returns the subscriptions whose filters differ between nodes.
+pub(super) fn subscriptions(old: &OldCatalog) -> SortedSet<SubscriptionKey> {
+    old.conflicts()
+        .filter(|(kind, record)| has_differing_filters(*kind, record))
+        .map(|(_, record)| SubscriptionKey::from_record_name(&record.name))
+        .collect()
+}
+
+/// Has the other nodes forward topic messages for this node's version of these subscriptions.
+pub(super) fn set_disputed_subscriptions(cx: &mut Context, keys: SortedSet<SubscriptionKey>) {
+    if cx.disputed_subscriptions != keys {
+        cx.disputed_subscriptions = keys;
+        cx.outbox
+            .post(Body::Lanes(LanesMail::TopicsChanged(Pattern::any())));
+    }
+}
+
 pub(super) fn alarm(old: &OldCatalog) -> Option<String> {
     let count = old.conflicts().count();
     (count > 0).then(|| {
@@ -67,6 +100,15 @@ pub(super) fn resolve(
 
     let mut chosen = Vec::new();
     for (kind, record) in old.conflicts() {
+        if only.is_none() && has_differing_filters(kind, record) {
+            cx.outbox.warn(format!(
+                "subscription {:?} has different filters, and choosing one turns the messages of the others into \
+                 dead letters; consume those, and then resolve this conflict by its name",
+                record.name
+            ));
+            continue;
+        }
+
         if only.is_none_or(|only| only == record.name)
             && let Some((_, value)) = record.values.iter().find(|(node, _)| is_named(*node))
         {

@@ -4,11 +4,12 @@
 use super::{A, B, C, fresh};
 use crate::address_settings::{declaration, declare};
 use crate::amqp091::client::Rabbit;
-use crate::topics::{GLOBAL, TOPIC};
+use crate::topics::{GLOBAL, Sub, TOPIC, URGENT};
 use crate::world::{Mesh, meshes};
 use bytes::Bytes;
 use packhorse_broker::{CatalogReport, Lost, NetworkCommand, NetworkReply, RefusalKind, Reply};
 use packhorse_catalog::{DeclaredQueue, Kind, hex};
+use packhorse_engine::mail::Binding;
 use packhorse_lane::wire::{Definition, Wire};
 use packhorse_model::{BrokerId, ShardId};
 use packhorse_store::{Batch, Meta, MetaKind, Op, Recovered, Store};
@@ -306,5 +307,43 @@ fn a_stopped_cluster_without_a_catalog_forms_again_with_its_messages() {
         assert_complete(mesh, &NODES);
         assert_eq!(mesh.consume(C, "q", 1_000), fresh(3..6));
         assert_eq!(GLOBAL.take_at(mesh, A, "subscriber"), [0, 1, 2]);
+    });
+}
+
+#[test]
+fn subscriptions_whose_filters_differ_get_their_messages_until_one_is_chosen_by_name() {
+    meshes(3, |mesh| {
+        for (node, selector) in [(A, URGENT), (B, None), (C, URGENT)] {
+            Sub { selector, ..GLOBAL }.take(&mut mesh[node], "x");
+            let meta = stored(mesh, node, MetaKind::Subscription).remove(0);
+            let binding = Binding::decode(&meta.value.unwrap()).unwrap();
+            let value = [Some(binding).encode(), vec![0, 0]].concat();
+            upgrade(
+                mesh,
+                node,
+                &[record(
+                    Kind::Subscription,
+                    "s",
+                    IMPORTED,
+                    node,
+                    Some(&value),
+                )],
+            );
+        }
+        for node in NODES {
+            mesh[node].fill(TOPIC, [node as u64]);
+            mesh.pass(1_000);
+        }
+
+        let resolve = |from: &str, name: Option<&str>| NetworkCommand::ResolveConflicts {
+            from: from.into(),
+            name: name.map(String::from),
+        };
+        mesh.ask(A, resolve("a", None)).unwrap();
+        assert_eq!(mesh.depths("t::s"), [0, 3, 0]);
+
+        mesh.ask(A, resolve("b", Some("s"))).unwrap();
+        assert_complete(mesh, &NODES);
+        assert_eq!(GLOBAL.take_at(mesh, B, "x"), [0, 1, 2]);
     });
 }
