@@ -277,6 +277,8 @@ pub struct Cluster {
     /// How long a node without a log waits before it founds one. If it has lost its disk, its
     /// former peers dial it meanwhile.
     pub founding_delay_ms: u64,
+    /// Whether Artemis Core clients learn the addresses of the other nodes, to fail over.
+    pub core_failover: bool,
 }
 
 impl Cluster {
@@ -292,6 +294,7 @@ impl Cluster {
             redistribute: true,
             redistribution_delay_ms: 100,
             founding_delay_ms: 1_200,
+            core_failover: true,
         }
     }
 

@@ -123,7 +123,7 @@ fn contribution(cx: &Context, node: BrokerId, name: &str, is_restored: bool) -> 
 }
 
 impl Peers {
-    /// At a start, records whether a broker that has never been in a log has definitions of its
+    /// Records whether a broker that has never been in a log has definitions of its
     /// own. The plain queues that clients have used while it waited to join do not count.
     pub(super) fn note_own_definitions(&mut self, cx: &mut Context) {
         // The nodes of a database share their definitions without meeting.

@@ -120,6 +120,12 @@ impl Peers {
         if self.founding.started_ms.is_none() {
             self.founding.started_ms = Some(cx.now.mono_ms());
             self.note_own_definitions(cx);
+        } else if self.facts.has(facts::NEW)
+            && cx.log.phase() == LogPhase::Missing
+            && !network.shares_database
+        {
+            // An operator may add users offline while the broker waits to join.
+            self.note_own_definitions(cx);
         }
         self.open_log(cx);
         self.note_progress(cx);
@@ -172,21 +178,31 @@ impl Peers {
         }
         cx.open_log(self.facts.has(facts::STALE_LOG));
 
-        // A node without peers keeps what it has defined outside a log.
-        if cx.mode() != Mode::Log || !cx.catalog.has_local_changes() || has_other_members(cx) {
-            return;
+        if cx.mode() == Mode::Log && cx.catalog.has_local_changes() {
+            self.keep_local_changes(cx);
         }
-        if !cx.network.shares_database && cx.catalog.state().log_id() != 0 {
-            self.founding.found_from_catalog(cx);
-        } else if cx.network.shares_database && cx.network.other_nodes.is_empty() {
+    }
+
+    /// Saves what this node has defined outside a log, before the log's state replaces its catalog.
+    fn keep_local_changes(&mut self, cx: &mut Context) {
+        let has_peers = has_other_members(cx) || !cx.network.other_nodes.is_empty();
+        if !has_peers && cx.network.shares_database {
             let command = own_definitions::additions(cx);
             cx.log.contribute(command);
+        } else if !has_peers && cx.catalog.state().log_id() != 0 {
+            self.founding.found_from_catalog(cx);
+        } else if !self.facts.has(facts::STALE_LOG) {
+            for command in own_definitions::made_outside_cluster(cx) {
+                cx.log.contribute(command);
+            }
         }
     }
 
     /// Records how far this node has got into the log that it has opened, founded or followed.
     fn note_progress(&mut self, cx: &mut Context) {
-        if !matches!(cx.log.phase(), LogPhase::Unopened | LogPhase::Opening) {
+        // An upgrading node has no log to drop, and must distrust its catalog at its next start too.
+        let has_opened = !matches!(cx.log.phase(), LogPhase::Unopened | LogPhase::Opening);
+        if has_opened && cx.mode() != Mode::Upgrading {
             self.facts.remove(cx, facts::STALE_LOG);
         }
 

@@ -41,8 +41,9 @@ pub(super) struct SharedUsers {
 
 /// Returns whether the catalog is still this broker's own, with which it founds or joins a cluster.
 fn has_own_catalog(cx: &Context) -> bool {
-    let has_no_log = cx.catalog.state().log_id() == 0 && cx.log.phase() != LogPhase::Following;
-    cx.mode() == Mode::Alone || (cx.mode() == Mode::Log && has_no_log)
+    let is_outside_log = cx.mode() == Mode::Alone
+        || (cx.mode() == Mode::Log && cx.log.phase() != LogPhase::Following);
+    cx.catalog.state().log_id() == 0 && is_outside_log
 }
 
 impl SharedUsers {

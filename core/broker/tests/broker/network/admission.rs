@@ -288,6 +288,38 @@ fn a_broker_keeps_its_bindings_when_it_enters_the_log_of_a_database() {
     }
 }
 
+#[test]
+fn a_member_brings_back_what_it_has_added_without_its_cluster_and_nothing_else() {
+    clusters(|mesh| {
+        join(mesh, C);
+        run(
+            mesh,
+            A,
+            "queue old; queue gone; bind amq.direct old unbound",
+        );
+        mesh.options[C].network.cluster = None;
+        mesh.crash(C);
+        mesh.pass(10_000);
+
+        run(
+            mesh,
+            C,
+            "exchange e fanout; queue new; bind e new k; bind e old k; bind e gone k",
+        );
+        run(mesh, A, "delete gone; unbind amq.direct old unbound");
+        mesh.crash(C);
+        join(mesh, C);
+        assert_joins(mesh);
+
+        let sends = "queue gone; send e k x; send amq.direct unbound y +mandatory";
+        assert_eq!(run(mesh, B, sends), "returned:y");
+        assert_eq!(
+            ["new", "old", "gone"].map(|queue| mesh.depths(queue)[B]),
+            [1, 1, 0]
+        );
+    });
+}
+
 /// Starts a node with a users file.
 fn start_with_users(mesh: &mut Mesh, node: usize, users: Users) {
     mesh[node].set_users(users.clone());

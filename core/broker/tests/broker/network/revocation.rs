@@ -138,3 +138,24 @@ fn an_offline_edit_in_a_backup_is_not_made_again() {
         });
     }
 }
+
+#[test]
+fn an_offline_edit_of_a_restored_node_keeps_its_removals_and_reports_the_rest() {
+    with_nodes(|nodes| {
+        let backup = Backup::take(nodes);
+        nodes.edit_offline(B, add("later"));
+        nodes.pass(1_000);
+        let mut expected = nodes.users(A);
+
+        backup.restore(nodes);
+        nodes.edit_offline(B, |users| {
+            remove("bob")(users);
+            add("eve")(users);
+        });
+        nodes.heal();
+
+        remove("bob")(&mut expected);
+        nodes.assert_all_have(&expected);
+        assert!(nodes.mesh[B].logged("the offline change of user \"eve\""));
+    });
+}

@@ -4,7 +4,8 @@
 //! names only what has changed, so it undoes nothing that the cluster has decided meanwhile.
 //!
 //! The edits of a node are numbered, and the catalog records the last number that it has. So an edit
-//! applies only once, even if a crash or a restore makes the node find it again.
+//! applies only once, even if a crash or a restore makes the node find it again. A restored node
+//! may use a number twice, which the hashes of the latest edits reveal.
 
 use super::{fields, records};
 use bytes::Bytes;
@@ -14,6 +15,9 @@ use packhorse_engine::command::StoredUsers;
 use packhorse_engine::context::Context;
 use packhorse_lane::wire::Wire;
 use packhorse_lane::{wire_enum, wire_struct};
+
+/// How many hashes of its edits the catalog keeps for a node.
+const MAX_HASHES: usize = 256;
 
 wire_enum! {
     /// A change of one user. An `id_hash` keeps it from reaching a later user of the same name.
@@ -30,6 +34,23 @@ wire_enum! {
 }
 
 impl Change {
+    /// Returns the part of the change that takes access away.
+    fn revocations(&self) -> Option<Change> {
+        match self {
+            Change::Remove { .. } => Some(self.clone()),
+            Change::SetFields { id_hash, fields } => {
+                // The removal of a limit is a grant.
+                let mut fields = fields.clone();
+                fields.retain(|(field, value)| value.is_none() && !field.starts_with("max_"));
+                (!fields.is_empty()).then_some(Change::SetFields {
+                    id_hash: *id_hash,
+                    fields,
+                })
+            }
+            Change::Add(_) | Change::AddFirstAdmin(_) | Change::Put(_) => None,
+        }
+    }
+
     fn apply(&self, users: &mut Users, name: &str) {
         let actual_hash = users.get(name).map(|user| stable_hash(&user.id.encode()));
         match self {
@@ -89,6 +110,21 @@ fn last_entered(cx: &Context) -> u64 {
     value.and_then(|value| u64::decode(value).ok()).unwrap_or(0)
 }
 
+/// Returns the hashes of this node's latest edits in the catalog, the oldest first.
+fn entered_hashes(cx: &Context) -> Vec<u64> {
+    let value = cx.catalog.value(Kind::User, &counter_name(cx));
+    let (_, hashes) = value
+        .and_then(|value| <(u64, Vec<u64>)>::decode(value).ok())
+        .unwrap_or_default();
+    hashes
+}
+
+impl Edit {
+    fn digest(&self) -> u64 {
+        stable_hash(&self.encode())
+    }
+}
+
 impl PendingEdits {
     fn remaining(&self, cx: &Context) -> impl Iterator<Item = &Edit> {
         let entered = last_entered(cx);
@@ -109,9 +145,34 @@ impl PendingEdits {
     }
 
     /// Forgets the edits that the catalog has.
-    pub(super) fn prune(&mut self, cx: &Context) {
+    ///
+    /// If it has another edit under the same number, this node was restored. The edit may then come
+    /// from the backup, and grant what was revoked since. So only its revocations are kept.
+    pub(super) fn prune(&mut self, cx: &mut Context) {
         let entered = last_entered(cx);
-        self.edits.retain(|edit| edit.number > entered);
+        let hashes = entered_hashes(cx);
+        let mut passed = Vec::from_iter(self.edits.extract_if(.., |edit| edit.number <= entered));
+        passed.retain(|edit| !hashes.contains(&edit.digest()));
+
+        for edit in passed {
+            let mut revocations = Vec::new();
+            for (name, change) in edit.changes {
+                let kept = change.revocations();
+                if kept.as_ref() != Some(&change) {
+                    cx.outbox.warn(format!(
+                        "the offline change of user {name:?} was made to a restored users file, so only its removals \
+                         apply; repeat the rest now"
+                    ));
+                }
+                if let Some(kept) = kept {
+                    revocations.push((name, kept));
+                }
+            }
+
+            if !revocations.is_empty() {
+                self.push(cx, &Users::new(edit.secret), revocations);
+            }
+        }
     }
 
     /// Returns the users that apply on this node: the catalog's, with the pending edits.
@@ -129,10 +190,19 @@ impl PendingEdits {
     /// Returns the command that gives the cluster these users, which include the pending edits.
     pub(super) fn command(&self, cx: &Context, users: &Users) -> Command {
         let command = records::replacement(cx, users);
-        match self.remaining(cx).last() {
-            Some(edit) => command.put(Kind::User, &counter_name(cx), edit.number.encode()),
-            None => command,
-        }
+        let Some(last) = self.remaining(cx).last() else {
+            return command;
+        };
+
+        let mut hashes = entered_hashes(cx);
+        let excess = hashes.len().saturating_sub(MAX_HASHES);
+        hashes.drain(..excess);
+        hashes.extend(self.remaining(cx).map(Edit::digest));
+        command.put(
+            Kind::User,
+            &counter_name(cx),
+            (last.number, hashes).encode(),
+        )
     }
 
     /// Enters the edits in a catalog with which this broker will found or join a cluster.
