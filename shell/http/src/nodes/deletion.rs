@@ -1,18 +1,19 @@
 //! Deleting a queue, topic or subscription that all nodes share.
 //!
-//! The broker deletes it on all nodes in one step. This module checks that the request means all
-//! nodes, and adds to the answer what each of them held.
+//! The broker deletes it on all nodes in one step. This module adds to the answer what each of them
+//! held, and keeps a request for one node from destroying the messages of others.
 
 use super::answers::NodeAnswer;
 use super::calls::{Call, Nodes};
 use super::{ClusterRequest, segment, with_parameter};
 use crate::problem::Problem;
-use axum::http::{Method, StatusCode};
+use axum::http::Method;
 use futures_util::future::{BoxFuture, join_all};
 use packhorse_api::nodes::{CLUSTER, NODES};
 use packhorse_broker::{Command, Reply, TopicCommand, TopicReply};
 use packhorse_model::QueueName;
-use serde_json::json;
+use percent_encoding::{NON_ALPHANUMERIC, utf8_percent_encode};
+use serde_json::{Value, json};
 
 const QUEUE: &str = "/api/v1/queues/{name}";
 const SUBSCRIPTION: &str = "/api/v1/subscriptions/{name}";
@@ -22,6 +23,17 @@ const TOPIC: &str = "/api/v1/topics/{name}";
 struct Part {
     answer: NodeAnswer,
     messages: u64,
+    /// The names of the queues that hold the messages.
+    queues: Vec<String>,
+}
+
+impl Part {
+    fn may_be_in_use(&self) -> bool {
+        let has_consumers = self.answer.body["consumers"]
+            .as_u64()
+            .is_some_and(|count| count > 0);
+        self.messages > 0 || has_consumers || self.answer.is_unknown()
+    }
 }
 
 /// Returns whether a request deletes something that all nodes share.
@@ -57,7 +69,25 @@ pub(super) async fn run(
     local: BoxFuture<'_, NodeAnswer>,
 ) -> Result<NodeAnswer, Problem> {
     let parts = survey(request).await;
-    check_scope(request, &parts)?;
+    let scope = &request.scope;
+    if scope.needs_all
+        && let Some(part) = parts.iter().find(|part| part.answer.is_unavailable())
+    {
+        let detail = format!("carried out on no node; {}", part.answer.error());
+        return Err(Problem::unavailable("cluster-incomplete", detail));
+    }
+
+    if scope.is_for_one && request.query.flag("force")? {
+        let node = scope
+            .remote
+            .as_ref()
+            .unwrap_or(&request.nodes.app.node.name);
+        let mut others = parts.iter().filter(|part| part.answer.node != *node);
+        if others.any(Part::may_be_in_use) {
+            let named = parts.iter().find(|part| part.answer.node == *node);
+            return Ok(purge(request, named.ok_or_else(Problem::unexpected_reply)?).await);
+        }
+    }
 
     let answer = local.await;
     if !answer.is_ok() {
@@ -82,40 +112,36 @@ pub(super) async fn run(
     Ok(answer)
 }
 
-/// Refuses a deletion that needs all nodes while one is unavailable, and a forced one that names
-/// one node but could destroy messages on another.
-fn check_scope(request: &ClusterRequest, parts: &[Part]) -> Result<(), Problem> {
-    let scope = &request.scope;
-    if scope.needs_all
-        && let Some(part) = parts.iter().find(|part| part.answer.is_unavailable())
-    {
-        let detail = format!("carried out on no node; {}", part.answer.error());
-        return Err(Problem::unavailable("cluster-incomplete", detail));
+/// Removes one node's messages, and leaves the definition for the nodes that still need it.
+async fn purge(request: &ClusterRequest, part: &Part) -> NodeAnswer {
+    let mut result = part.answer.clone();
+    if !result.is_ok() {
+        return result.labeled();
     }
 
-    if !scope.is_for_one || !request.query.flag("force")? {
-        return Ok(());
+    let (_, query) = request.uri.split_once('?').unwrap_or_default();
+    let mut messages = 0;
+    for queue in &part.queues {
+        let name = utf8_percent_encode(queue, NON_ALPHANUMERIC);
+        let call = Call {
+            method: Method::DELETE,
+            uri: format!("/api/v1/queues/{name}/messages?{query}"),
+            ..Call::default()
+        };
+        let answer = request.nodes.ask(&result.node, &call).await;
+        if !answer.is_ok() {
+            return answer.labeled();
+        }
+        messages += answer.body["messages"].as_u64().unwrap_or(0);
     }
-    let named = scope
-        .remote
-        .as_ref()
-        .unwrap_or(&request.nodes.app.node.name);
-    let mut others = parts.iter().filter(|part| part.answer.node != *named);
-    let Some(holder) = others.find(|part| part.messages > 0 || part.answer.is_unknown()) else {
-        return Ok(());
-    };
 
-    let code = match request.route.as_str() {
-        SUBSCRIPTION => "subscription-in-use",
-        TOPIC => "topic-in-use",
-        _ => "queue-in-use",
+    let field = if request.route == SUBSCRIPTION {
+        "queue"
+    } else {
+        "name"
     };
-    let detail = format!(
-        "a deletion applies to all nodes, and node {} may hold messages too; leave out --node to \
-         lose them, or use `packhorse queue purge --node {named}`",
-        holder.answer.node
-    );
-    Err(Problem::new(StatusCode::CONFLICT, code, detail))
+    result.body = json!({ "name": part.answer.body[field], "messages": messages });
+    result.labeled()
 }
 
 async fn survey(request: &ClusterRequest) -> Vec<Part> {
@@ -130,33 +156,52 @@ async fn survey(request: &ClusterRequest) -> Vec<Part> {
 }
 
 async fn count(request: &ClusterRequest, answer: NodeAnswer) -> Part {
-    let field = |name: &str| answer.body[name].as_u64().unwrap_or(0);
-    let messages = match request.route.as_str() {
-        SUBSCRIPTION => field("messages"),
-        TOPIC => field("pending") + count_in_subscriptions(&request.nodes, &answer).await,
-        _ => field("depth") + field("staged"),
+    let number = |value: &Value| value.as_u64().unwrap_or(0);
+    let body = &answer.body;
+    let mut messages = 0;
+    let mut queues = Vec::new();
+
+    let subscriptions = match request.route.as_str() {
+        SUBSCRIPTION => vec![body.clone()],
+        TOPIC => {
+            messages += number(&body["pending"]);
+            subscriptions_of(&request.nodes, &answer).await
+        }
+        _ => {
+            messages += number(&body["depth"]) + number(&body["staged"]);
+            queues.extend(body["name"].as_str().map(String::from));
+            Vec::new()
+        }
     };
-    Part { answer, messages }
+    for subscription in subscriptions {
+        messages += number(&subscription["messages"]);
+        queues.extend(subscription["queue"].as_str().map(String::from));
+    }
+    Part {
+        answer,
+        messages,
+        queues,
+    }
 }
 
-/// Counts one node's messages in the subscriptions that end with a topic.
-async fn count_in_subscriptions(nodes: &Nodes, topic: &NodeAnswer) -> u64 {
+/// Returns one node's reports on the subscriptions that end with a topic.
+async fn subscriptions_of(nodes: &Nodes, topic: &NodeAnswer) -> Vec<Value> {
+    let mut found = Vec::new();
     let Some(name) = topic.body["name"].as_str() else {
-        return 0;
+        return found;
     };
 
     let mut uri = with_parameter("/api/v1/subscriptions?limit=1000", "topic", Some(name));
-    let mut messages = 0;
     loop {
         let page = nodes.ask(&topic.node, &Call::get(&uri)).await.body;
         for subscription in page["subscriptions"].as_array().into_iter().flatten() {
             if subscription["topic"] == name {
-                messages += subscription["messages"].as_u64().unwrap_or(0);
+                found.push(subscription.clone());
             }
         }
 
         let Some(next) = page["next"].as_str() else {
-            return messages;
+            return found;
         };
         uri = with_parameter(&uri, "after", Some(next));
     }
