@@ -11,19 +11,22 @@
 //! | of a generation that has ended | any | evict the queue |
 
 mod deletions;
+mod hosts;
 mod refusals;
 mod usage;
 
 use deletions::{Coordinator, Deletions};
-use packhorse_catalog::{Command, Disposal, Key, Kind, LogPhase, Mode};
+use hosts::KnownHosts;
+use packhorse_catalog::{Disposal, Key, Kind, LogPhase, Mode};
 use packhorse_engine::context::Context;
 use packhorse_engine::mail::{
-    DefinitionsMail, Eviction, QueueDefinition, REGISTRY, ServiceEvent, SubscriptionKey,
+    DefinitionsMail, Eviction, QueueDefinition, REGISTRY, ServiceEvent, StoredGeneration,
+    SubscriptionKey,
 };
 use packhorse_engine::queues::QueueSet;
-use packhorse_engine::topology::{Record, Topology};
+use packhorse_engine::topology::{Record, Topology, command_in_host};
 use packhorse_lane::wire::Wire;
-use packhorse_model::{Address, QueueId, QueueName, ShardId, SortedMap, SortedSet};
+use packhorse_model::{Address, Host, QueueId, QueueName, ShardId, SortedMap, SortedSet};
 use packhorse_queue::DiscardReason;
 use packhorse_session::links::Links;
 use usage::Inquiries;
@@ -46,6 +49,7 @@ pub(crate) struct Definitions {
     unregistered: SortedSet<Key>,
     /// The provisional queues whose registration has been handed to the log.
     registering: SortedSet<Key>,
+    hosts: KnownHosts,
     deletions: Deletions,
     inquiries: Inquiries,
 }
@@ -95,8 +99,11 @@ pub(crate) struct Reconciler<'a> {
 
 impl Reconciler<'_> {
     pub(crate) fn on_event(&mut self, event: ServiceEvent) {
+        self.state.hosts.follow_log(&self.cx.catalog);
+
         match event {
             ServiceEvent::Started => self.start(),
+            ServiceEvent::Defined(Kind::VirtualHost, name) => self.on_host_defined(&name),
             ServiceEvent::Defined(kind, name) if kind.is_routing() => {
                 self.topology.share_route(self.cx, kind, &name)
             }
@@ -191,6 +198,45 @@ impl Reconciler<'_> {
                 self.cx.seed(key.kind, &key.name, value);
             }
             self.cx.catalog.reapply(key.kind, &key.name);
+        }
+    }
+
+    fn on_host_defined(&mut self, host: &str) {
+        if self.state.hosts.has_ended(&self.cx.catalog, host) {
+            let queues = self.topology.directory().queues();
+            let in_host = queues.filter(|queue| Host::of(queue.name.as_str()).name() == host);
+            for id in Vec::from_iter(in_host.map(|queue| queue.id)) {
+                if let Some(key) = self.topology.key_of(id) {
+                    self.end_with_host(id, &key);
+                    self.reconcile(&key);
+                }
+            }
+        }
+
+        self.state.hosts.update(&self.cx.catalog, host);
+        self.topology.share_route(self.cx, Kind::VirtualHost, host);
+    }
+
+    /// Makes a queue outdated and its messages private, if its virtual host was deleted. The log's
+    /// cascade does not reach a provisional queue.
+    fn end_with_host(&mut self, id: QueueId, key: &Key) {
+        let host = Host::of(&key.name);
+        if key.kind != Kind::Queue
+            || host.is_default()
+            || !self.state.hosts.has_ended(&self.cx.catalog, &host.name())
+        {
+            return;
+        }
+
+        let stored = self.topology.stored_generation(id);
+        let is_of_successor = stored.is_some() && !self.topology.is_outdated(self.cx, id);
+        if !is_of_successor {
+            let ended = StoredGeneration {
+                number: stored.map_or(0, |stored| stored.number),
+                is_exclusive: true,
+                is_own: stored.is_some_and(|stored| stored.is_own),
+            };
+            self.topology.set_generation(self.cx, id, Some(ended));
         }
     }
 
@@ -306,6 +352,19 @@ impl Reconciler<'_> {
             return;
         }
 
+        self.end_with_host(id, key);
+
+        // A node that is catching up may see a record that has been deleted since. Adopting it
+        // would end a provisional queue that this deletion never meant.
+        let is_catching_up = !self.cx.is_current() && self.cx.log.phase() == LogPhase::Running;
+        if is_catching_up
+            && key.kind != Kind::Subscription
+            && self.topology.stored_generation(id).is_none()
+        {
+            self.state.unregistered.insert(key.clone());
+            return;
+        }
+
         let binding = self.topology.subscriptions().by_id(id);
         let has_other_filters = wanted
             .as_ref()
@@ -353,7 +412,7 @@ impl Reconciler<'_> {
         if let Some((kind, name, value)) = self.topology.registration(self.cx, id)
             && self.state.registering.insert(key.clone())
         {
-            let command = Command::new().put_if_absent(kind, &name, value);
+            let command = command_in_host(self.cx, &name).put_if_absent(kind, &name, value);
             self.cx.register_then(command, move |cx, _| {
                 cx.outbox
                     .post(DefinitionsMail::Registered(Key { kind, name }).into());

@@ -152,7 +152,8 @@ impl Executor<'_> {
         let queue = queue.id;
         let report = ReportAs::Created { new };
         if self.is_unacknowledged(queue) {
-            return self.continue_when_defined(CommandStep::Report(queue, report).of(id));
+            let next = Due::mail(self.cx.shard(), CommandStep::Report(queue, report).of(id));
+            return self.continue_when_acknowledged(id, queue, next);
         }
         self.report_queue(id, queue, report)
     }

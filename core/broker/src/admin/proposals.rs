@@ -7,6 +7,7 @@ use packhorse_engine::error::Error;
 use packhorse_engine::mail::{
     CommandStep, DefinitionsMail, Deleter, Deletion, Principal, REGISTRY,
 };
+use packhorse_engine::storage::Due;
 use packhorse_model::QueueId;
 
 impl Executor<'_> {
@@ -55,6 +56,32 @@ impl Executor<'_> {
         let key = self.topology.key_of(queue);
         self.topology.generation(queue).is_none()
             || key.is_some_and(|key| !self.cx.is_acknowledged(key.kind, &key.name))
+    }
+
+    /// Registry only: sends `next` once every current node knows a queue, or fails the command. A
+    /// provisional queue needs no log, so it never fails.
+    pub(super) fn continue_when_acknowledged(
+        &mut self,
+        id: u64,
+        queue: QueueId,
+        next: Due,
+    ) -> Step {
+        let (Some(key), Some(_)) = (self.topology.key_of(queue), self.topology.generation(queue))
+        else {
+            self.cx.when_defined(next);
+            return Ok(None);
+        };
+
+        self.cx
+            .when_acknowledged(key.kind, &key.name, move |cx, decision| {
+                if let Decision::Unavailable(why) = decision {
+                    let reply = Reply::Refused(Error::from(why).into());
+                    cx.outbox.post(CommandStep::Reply(reply).of(id));
+                } else {
+                    next.send(&mut cx.outbox);
+                }
+            });
+        Ok(None)
     }
 
     /// Deletes a queue on all nodes. Without `force`, none may have messages or consumers.

@@ -143,7 +143,8 @@ impl Executor<'_> {
             let new = self.admin.creators.remove(&id);
             return match self.report_topic(&name, new)? {
                 Some(reply) if self.is_unacknowledged(topic) => {
-                    self.continue_when_defined(CommandStep::Reply(reply).of(id))
+                    let next = Due::mail(REGISTRY, CommandStep::Reply(reply).of(id));
+                    self.continue_when_acknowledged(id, topic, next)
                 }
                 reply => Ok(reply),
             };
@@ -346,11 +347,11 @@ impl Executor<'_> {
             .map_or(&wanted, Arc::as_ref);
         let report = self.subscription_report(queue, binding);
         let reply = Reply::Topics(TopicReply::Subscription(Box::new(report), new));
+        let next = self.reply_via_owner(queue, id, reply);
         if self.is_unacknowledged(queue) {
-            self.cx.when_defined(self.reply_via_owner(queue, id, reply));
-        } else {
-            self.cx.when_durable(self.reply_via_owner(queue, id, reply));
+            return self.continue_when_acknowledged(id, queue, next);
         }
+        self.cx.when_durable(next);
         Ok(None)
     }
 

@@ -6,8 +6,9 @@
 //! 2. If the queue must be empty, every node counts again and seals its part against new messages.
 //! 3. One command deletes the generation that was counted. Each node then evicts its part.
 //!
-//! A conditional deletion passes over a silent node only when its lease has ended. The other nodes
-//! then seal their parts to record that they agree. The silent node's messages become dead letters.
+//! A queue that must be empty stays while a silent node may hold its messages. One that must only
+//! be unused goes when that node's lease has ended. The other nodes then seal their parts to record
+//! that they agree, and the silent node's messages become dead letters.
 
 use super::can_propose;
 use super::refusals::Failure;
@@ -258,6 +259,21 @@ impl Coordinator<'_> {
                 node_name(self.cx, node)
             );
             return self.retry(token, task, &why);
+        }
+
+        let may_know = |node: &&BrokerId| {
+            state
+                .node(**node)
+                .is_none_or(|node| task.generation <= node.lease_end_revision)
+        };
+        if task.deletion.if_empty
+            && let Some(&node) = task.silent.iter().find(may_know)
+        {
+            let why = format!(
+                "node {} is unreachable and may hold its messages",
+                node_name(self.cx, node)
+            );
+            return self.give_up(token, task, &why);
         }
 
         if task.round == Round::Count && task.disposal() == Disposal::DeadLetter {

@@ -194,7 +194,7 @@ fn measure(
             // A message whose confirm or commit waits for a flush must not be deleted.
             is_empty = counts.depth == counts.unacknowledged
                 && queue.count_unflushed() == 0
-                && !queues.has_record_in_flight(id);
+                && queue.transactions().all(|txn| queue.is_open(txn));
         }
         UsageRules::Client => is_used |= queue.has_work_in_progress(),
         UsageRules::AutoDelete => is_used = !queues.is_idle(id),

@@ -57,9 +57,9 @@ wire_struct! {
     /// The record that a local queue belongs to, and what the queue must remember when that is gone.
     #[derive(Copy)]
     pub struct StoredGeneration {
-        /// 0 for an own record that the log does not have.
+        /// 0 if the log does not have the queue.
         pub number: u64,
-        /// The queue is exclusive to a connection, so its messages are private.
+        /// The messages are private: the queue is exclusive, or its virtual host was deleted.
         pub is_exclusive: bool,
         /// The record is one of this node's own records.
         pub is_own: bool,

@@ -104,20 +104,13 @@ impl Evictor<'_> {
     /// Adjusts the cluster's disposal to what this node knows of the queue.
     fn disposal_of(&self, queue: &Queue, decided: Disposal) -> Disposal {
         let seals = &self.queues.driver().seals;
-        let disposal = match decided {
-            Disposal::DeadLetter if seals.is_broken(queue) => Disposal::Keep,
-            // On a node that was cut off, the seal may be that of an earlier attempt.
-            Disposal::DeadLetter if seals.contains(queue.id()) && self.cx.is_current() => {
-                Disposal::Discard
-            }
-            other => other,
-        };
+        // On a node that was cut off, the seal may be that of an earlier attempt.
+        let has_agreed = seals.contains(queue.id()) && self.cx.is_current();
 
-        // Without its declaration, an exclusive queue would be open to other users.
-        if disposal == Disposal::Keep && self.topology.was_exclusive(queue.id()) {
-            return Disposal::DeadLetter;
+        if decided == Disposal::DeadLetter && has_agreed && !seals.is_broken(queue) {
+            return Disposal::Discard;
         }
-        disposal
+        decided
     }
 
     fn make_defunct(&mut self, slot: usize, first_letter: Sequence) {

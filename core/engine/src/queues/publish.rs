@@ -7,7 +7,6 @@ use super::driver::Driver;
 use super::duplicates::IdBudget;
 use super::limits::{Rejection, check_limits, header_bytes};
 use super::overflow::blocks;
-use super::seals;
 use super::slots::Admission;
 use super::topics::{Topics, TopicsMut};
 use super::unchecked_ids::UncheckedIds;
@@ -43,13 +42,10 @@ impl Publisher<'_> {
         let Some(slot) = self.driver.slots.find(id) else {
             return Rejection::deleted().send(cx, self.driver, id, &message);
         };
-        if self.driver.slots.admission(slot) != Admission::Open {
-            if self.driver.slots.admission(slot) == Admission::Defunct {
-                return self.reject_as_deleted(cx, id, &message);
-            }
-            if self.driver.seals.must_hold(id, &message) {
-                return self.hold_for_seal(cx, id, message);
-            }
+        match self.driver.slots.admission(slot) {
+            Admission::Open => {}
+            Admission::Sealed => return self.hold_for_seal(cx, id, message),
+            Admission::Defunct => return self.reject_as_deleted(cx, id, &message),
         }
         if self.topics.awaits_routes(cx, id) {
             return self.defer(cx, slot, message);
@@ -222,7 +218,10 @@ impl Publisher<'_> {
     ) -> Result<CopyVerdict, Rejection> {
         match self.driver.slots.admission(slot) {
             Admission::Open => {}
-            Admission::Sealed => seals::check_copy(&self.driver.slots[slot], copy)?,
+            Admission::Sealed => self
+                .driver
+                .seals
+                .check_copy(&self.driver.slots[slot], copy)?,
             Admission::Defunct => return Ok(CopyVerdict::Deleted),
         }
 

@@ -3,12 +3,13 @@
 //! A node *seals* its part of the queue when it agrees to the deletion. Sends then wait in memory,
 //! unconfirmed. They fail if the queue is deleted, and go on if another node objects.
 //!
-//! Some messages cannot wait, such as those of a commit. The seal shows that they arrived, and the
-//! queue then outlives the deletion as if they had created it again.
+//! A few messages cannot wait, such as those from a bridge. The seal shows that they arrived, and
+//! they become dead letters.
 
 use super::limits::Rejection;
 use super::publish::Publisher;
 use super::slots::Admission;
+use super::staged::fail_for_deletion;
 use crate::context::Context;
 use crate::error::{Error, ErrorKind};
 use crate::mail::{Attempt, Completion, Message};
@@ -22,13 +23,15 @@ const TIMEOUT_US: u64 = 10_000_000;
 const MEMORY_DIVISOR: u64 = 16;
 /// Estimated memory of a held message without its body.
 const OVERHEAD_BYTES: u64 = 256;
+/// A new message raises both terms of [`arrivals`].
+const ARRIVALS_PER_MESSAGE: u64 = 2;
 
 #[derive(Debug, Default)]
 struct Seal {
     /// The deletions that this node has agreed to.
     attempts: Vec<Attempt>,
-    /// The result of [`arrivals`] when the queue was found empty, if a deletion requires that.
-    empty_at: Option<u64>,
+    /// If the queue must be empty, the highest result of [`arrivals`] that the deletion covers.
+    covered: Option<u64>,
     /// In monotonic microseconds.
     expires_us: u64,
     held: Vec<Message<'static>>,
@@ -51,16 +54,38 @@ impl Seals {
 
     /// Returns whether a queue that was sealed as empty has gained messages or prepared work.
     pub(super) fn is_broken(&self, queue: &Queue) -> bool {
-        let empty_at = self.0.get(&queue.id()).and_then(|seal| seal.empty_at);
-        empty_at.is_some_and(|before| before != arrivals(queue) || queue.in_doubt())
+        let covered = self.0.get(&queue.id()).and_then(|seal| seal.covered);
+        covered.is_some_and(|covered| arrivals(queue) > covered || queue.in_doubt())
     }
 
-    /// Returns whether a message for a sealed queue must wait. One without a confirm waits only to
-    /// stay in order, because its producer would not learn of a failure.
+    /// Checks a sealed queue's copy of a message with several destinations. The copy cannot wait,
+    /// because it would hold up the others, so it is refused if its producer will learn of that.
     #[cold]
-    pub(super) fn must_hold(&self, id: QueueId, message: &Message<'_>) -> bool {
-        let is_in_transaction = matches!(message.completion, Completion::Stage(_));
-        is_refusable(message) || (!is_in_transaction && !self.0[&id].held.is_empty())
+    pub(super) fn check_copy(
+        &mut self,
+        queue: &Queue,
+        copy: &Message<'_>,
+    ) -> Result<(), Rejection> {
+        if is_refusable(copy) {
+            let text = format!(
+                "queue \"{}\" is being deleted; send the message again",
+                queue.name()
+            );
+            return Err(Rejection {
+                error: Error::new(ErrorKind::NotJoined, text),
+                cause: Cause::OperationFailed,
+            });
+        }
+
+        // If the deletion succeeds, this message counts as routed just after it.
+        if let Some(Seal {
+            covered: Some(covered),
+            ..
+        }) = self.0.get_mut(&queue.id())
+        {
+            *covered += ARRIVALS_PER_MESSAGE;
+        }
+        Ok(())
     }
 
     /// Returns when the first seal expires, in monotonic microseconds.
@@ -84,27 +109,9 @@ fn is_refusable(message: &Message<'_>) -> bool {
     has_confirm && !message.pacing.is_unrefusable()
 }
 
-/// Refuses a sealed queue's copy of a message with several destinations, if the producer will learn
-/// of that. The copy cannot wait, because it would hold up the other destinations.
-#[cold]
-pub(super) fn check_copy(queue: &Queue, copy: &Message<'_>) -> Result<(), Rejection> {
-    if !is_refusable(copy) {
-        return Ok(());
-    }
-
-    let text = format!(
-        "queue \"{}\" is being deleted; send the message again",
-        queue.name()
-    );
-    Err(Rejection {
-        error: Error::new(ErrorKind::NotJoined, text),
-        cause: Cause::OperationFailed,
-    })
-}
-
 impl Publisher<'_> {
     /// Records that this node agrees to a deletion. With `if_empty`, sends wait from now on.
-    pub fn seal(&mut self, cx: &Context, id: QueueId, attempt: Attempt, if_empty: bool) {
+    pub fn seal(&mut self, cx: &mut Context, id: QueueId, attempt: Attempt, if_empty: bool) {
         let Some(slot) = self.driver.slots.find_live(id) else {
             return;
         };
@@ -116,8 +123,13 @@ impl Publisher<'_> {
         // A publisher cannot tell whether its message came just before or after the end of a
         // subscription, so nothing has to wait for that.
         if if_empty && id.kind() != QueueKind::Subscription {
-            seal.empty_at = Some(arrivals(&self.driver.slots[slot]));
+            seal.covered = Some(arrivals(&self.driver.slots[slot]));
             self.driver.slots.set_admission(slot, Admission::Sealed);
+
+            // AMQP 0-9-1 deletes a queue despite uncommitted messages, which must stay so.
+            for txn in self.driver.slots[slot].transactions() {
+                fail_for_deletion(cx, id, txn);
+            }
         }
     }
 

@@ -36,7 +36,7 @@ pub(super) fn refusal(mesh: &mut Mesh, node: usize, command: Command) -> &'stati
 }
 
 #[track_caller]
-fn assert_unavailable(reply: &Reply) {
+pub(super) fn assert_unavailable(reply: &Reply) {
     assert!(
         matches!(reply, Reply::Refused(refusal) if refusal.kind == RefusalKind::Unavailable),
         "{reply:?}"
@@ -307,7 +307,7 @@ fn an_operator_needs_force_to_delete_a_subscription_with_messages_on_another_nod
 }
 
 #[test]
-fn a_subscription_that_was_deleted_as_empty_leaves_dead_letters_on_a_late_node() {
+fn a_subscription_is_not_deleted_as_empty_while_a_node_is_down() {
     meshes(3, |mesh| {
         join(mesh);
         GLOBAL.take_at(mesh, A, "x");
@@ -317,13 +317,10 @@ fn a_subscription_that_was_deleted_as_empty_leaves_dead_letters_on_a_late_node()
             name: "s".into(),
             force: false,
         };
-        mesh.execute(B, Command::Topics(deletion));
-        GLOBAL.take_at(mesh, A, "x");
+        assert_unavailable(&mesh.execute(B, Command::Topics(deletion)));
 
         heal(mesh);
-        mesh[C].fill(TOPIC, [300]);
-        assert_eq!(GLOBAL.take_at(mesh, A, "x"), [300]);
-        assert_eq!(mesh.depths("DLQ"), [0, 0, 300]);
+        assert_eq!(mesh.depths("t::s"), [0, 0, 300]);
     });
 }
 
@@ -404,5 +401,31 @@ fn the_guest_of_a_node_that_has_not_joined_cannot_replace_a_subscription() {
 
         heal(mesh);
         assert_eq!(GLOBAL.take_at(mesh, C, "x"), [0]);
+    });
+}
+
+#[test]
+fn a_subscription_that_a_current_node_may_lack_is_refused_when_repeated() {
+    meshes(2, |mesh| {
+        for node in [A, B] {
+            mesh.join(node, "main", "secret");
+        }
+        mesh.pass(5_000);
+        mesh.execute(A, Command::Topics(TopicCommand::Put(TOPIC.into())));
+        let c = mesh[A].client("x");
+        mesh.run();
+
+        mesh[B].hold_store();
+        let first = GLOBAL.attach(&mut mesh[A], c, 0);
+        mesh.run();
+        isolate(mesh, B);
+        mesh.pass(12_000);
+        assert!(mesh[A][c].links[first].ended.is_some());
+        assert!(mesh[A].exists("t::s"));
+
+        let second = GLOBAL.attach(&mut mesh[A], c, 0);
+        mesh.pass(12_000);
+        assert!(mesh[A][c].links[second].ended.is_some());
+        mesh[B].free_store();
     });
 }

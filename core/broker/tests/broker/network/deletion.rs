@@ -1,17 +1,18 @@
 //! A deletion ends one generation of a queue on all nodes, and destroys only what it covers.
 
-use super::catalog::{delete, exists, heal, isolate, refusal};
+use super::catalog::{assert_unavailable, delete, exists, heal, isolate, refusal};
 use super::fairness::clusters;
 use super::{A, B, C, fresh, send};
 use crate::address_settings::declaration;
 use crate::amqp091::client::Rabbit;
+use crate::amqp091::virtual_hosts::put_host;
 use crate::coordinator::controlled;
 use crate::permissions::users;
 use crate::world::{Mesh, Msg, number};
 use packhorse_amqp10::transaction::{
     Request, XaCommit, XaEnd, XaForget, XaPrepare, XaRollback, XaStart, flags,
 };
-use packhorse_broker::{By, Command, Reply, Window};
+use packhorse_broker::{By, Command, Reply, RoutingCommand, TopicCommand, Window};
 use packhorse_model::PRIVATE_DEAD_LETTER_QUEUE;
 
 /// Runs commands on a new connection, and returns what it has received a second later.
@@ -195,16 +196,55 @@ fn an_earlier_outage_does_not_turn_deleted_messages_into_dead_letters() {
 }
 
 #[test]
-fn a_conditional_deletion_makes_dead_letters_of_what_it_could_not_count() {
+fn a_queue_counts_as_empty_only_if_a_node_that_is_down_cannot_know_it() {
     clusters(|mesh| {
-        mesh.execute(A, declaration("dead", "max_messages=2 full=reject"));
-        mesh.execute(A, declaration("q", "dead_letter=dead"));
-        mesh[C].fill("q", 0..5);
+        mesh.execute(A, declaration("q", ""));
         isolate(mesh, C);
+        assert_unavailable(&mesh.execute(A, delete_if_empty()));
+        assert_eq!(exists(mesh, "q"), [true; 3]);
+
+        delete(mesh, A, "q");
+        mesh.execute(A, declaration("q", ""));
         assert_eq!(
             mesh.execute(A, delete_if_empty()),
             Reply::Deleted { messages: 0 }
         );
+    });
+}
+
+#[test]
+fn a_provisional_queue_does_not_pass_to_the_successor_of_its_virtual_host() {
+    clusters(|mesh| {
+        mesh.execute(A, put_host("shop", None));
+        mesh.muted.push(C);
+        mesh.run();
+        mesh[C].fill("vhost:shop.q", [1]);
+
+        let deletion = RoutingCommand::HostDelete("shop".into());
+        let reply = mesh.execute(A, Command::Topics(TopicCommand::Routing(deletion)));
+        assert!(!matches!(reply, Reply::Refused(_)), "{reply:?}");
+        isolate(mesh, C);
+        mesh.execute(A, put_host("shop", None));
+        mesh.execute(A, declaration("vhost:shop.q", ""));
+
+        mesh[C].set_users(users(&[("ann", "#=all")]));
+        heal(mesh);
+        assert_eq!(exists(mesh, "vhost:shop.q"), [true; 3]);
+        assert_eq!(mesh.depths("vhost:shop.q"), [0; 3]);
+        assert_eq!(mesh.depths(PRIVATE_DEAD_LETTER_QUEUE), [0, 0, 1]);
+    });
+}
+
+#[test]
+fn deleting_an_unused_queue_makes_dead_letters_on_a_node_that_could_not_be_asked() {
+    clusters(|mesh| {
+        mesh.execute(A, declaration("dead", "max_messages=2 full=reject"));
+        mesh.execute(A, declaration("q", "dead_letter=dead"));
+        mesh[C].fill("q", 0..5);
+        mesh[B].fill("q", [5]);
+        isolate(mesh, C);
+        mesh.pass(5_000);
+        assert_eq!(run(mesh, A, "delete q +if-unused"), "");
         heal(mesh);
 
         // The letters that do not fit keep neither the name nor the node from being used.
@@ -294,14 +334,14 @@ fn either_a_conditional_deletion_or_a_racing_send_fails() {
 }
 
 #[test]
-fn a_commit_that_races_with_a_conditional_deletion_fails_or_keeps_its_message() {
+fn either_a_conditional_deletion_or_a_racing_commit_fails() {
     clusters(|mesh| {
         for turns in 0..30 {
             mesh.execute(A, declaration("q", ""));
             let mut producer = Rabbit::connect(&mut mesh[B]);
             producer.expect(&mut mesh[B], "transacted", "");
 
-            mesh[A].command(0, delete_if_empty());
+            let id = mesh[A].command(0, delete_if_empty());
             for _ in 0..turns {
                 mesh.turn();
             }
@@ -309,6 +349,9 @@ fn a_commit_that_races_with_a_conditional_deletion_fails_or_keeps_its_message() 
             mesh.pass(100);
 
             let is_committed = producer.exchange(&mut mesh[B], "").is_empty();
+            let is_deleted = matches!(mesh[A].reply(id).unwrap(), Reply::Deleted { .. });
+            assert_ne!(is_committed, is_deleted, "{turns}");
+            assert_eq!(exists(mesh, "q"), [is_committed; 3], "{turns}");
             assert_eq!(mesh.depths("q"), [0, u64::from(is_committed), 0], "{turns}");
             delete(mesh, A, "q");
         }

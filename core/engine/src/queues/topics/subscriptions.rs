@@ -14,7 +14,7 @@ use crate::queues::QueueSet;
 use crate::storage::Due;
 use crate::topology::{Record, Topology};
 use packhorse_access::Right;
-use packhorse_catalog::{Command, Decision};
+use packhorse_catalog::{Command, Decision, Mode};
 use packhorse_model::{QueueId, QueueKind, ShardId};
 use packhorse_queue::DiscardReason;
 use std::sync::Arc;
@@ -63,6 +63,8 @@ enum Resolved {
     Existing(QueueId),
     /// The cluster must first create it with this command.
     Missing(SubscriptionKey, Command),
+    /// It exists here, but a current node may not know of it, and would drop its messages.
+    Unacknowledged(SubscriptionKey),
 }
 
 /// Creates and ends subscriptions. It borrows the whole [`QueueSet`], because it creates and
@@ -180,8 +182,18 @@ impl Subscriptions<'_> {
         }
     }
 
-    /// Proposes the change that a client's request needs. Later requests for `key` wait.
+    /// Proposes the change that a client's request needs.
     fn propose(&mut self, key: SubscriptionKey, command: Command, request: TopicsMail) {
+        let resume = self.suspend(key, request);
+        self.cx.propose_then(command, resume);
+    }
+
+    /// Makes later requests for `key` wait, and returns what continues `request` after a decision.
+    fn suspend(
+        &mut self,
+        key: SubscriptionKey,
+        request: TopicsMail,
+    ) -> impl FnOnce(&mut Context, Decision) + Send + Sync + use<> {
         let topics = self.queues.topics_mut().topics;
         topics.detours.entry(key.clone()).or_default();
         if let TopicsMail::Join(join) = &request {
@@ -191,10 +203,10 @@ impl Subscriptions<'_> {
             }
         }
 
-        self.cx.propose_then(command, move |cx, decision| {
+        move |cx: &mut Context, decision: Decision| {
             cx.outbox
                 .post(TopicsMail::Decided(Box::new((key, request, decision))).into());
-        });
+        }
     }
 
     fn on_decided(&mut self, key: &SubscriptionKey, request: TopicsMail, decision: Decision) {
@@ -293,6 +305,11 @@ impl Subscriptions<'_> {
     fn join(&mut self, mut join: Box<Join>) {
         let id = match self.subscription_for(&mut join) {
             Ok(Resolved::Existing(id)) => id,
+            Ok(Resolved::Unacknowledged(key)) => {
+                let record = key.record_key();
+                let resume = self.suspend(key, TopicsMail::Join(join));
+                return self.cx.when_acknowledged(record.kind, &record.name, resume);
+            }
             Ok(Resolved::Missing(key, command)) => {
                 return self.propose(key, command, TopicsMail::Join(join));
             }
@@ -551,6 +568,13 @@ impl Subscriptions<'_> {
 
         if !current.takes_same_messages(wanted) {
             return self.create_for(join);
+        }
+
+        if self.cx.mode() == Mode::Log
+            && let Some(record) = self.topology.key_of(id)
+            && !self.cx.is_acknowledged(record.kind, &record.name)
+        {
+            return Ok(Resolved::Unacknowledged(key.clone()));
         }
 
         self.topology
