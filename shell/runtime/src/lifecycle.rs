@@ -13,7 +13,7 @@ use crate::ready::{self, Ready, ReadyFile};
 use crate::registry::Registry;
 use crate::reload::{Reloadable, Reloader};
 use crate::shards::{self, Event, Process};
-use crate::{catalog_log, descriptors, listeners, tls, users};
+use crate::{catalog_log, descriptors, listeners, postgres, tls, users};
 use packhorse_auth::Accounts;
 use packhorse_broker::{NetworkCommand, Protocol};
 use packhorse_http::{Gateway, HttpLimits, Node, Phase, Server};
@@ -391,9 +391,15 @@ fn gateway(
     mailboxes: Arc<[Arc<Mailbox>]>,
     network: Arc<Network>,
 ) -> Arc<Gateway> {
+    // A node first waits for its catalog log, and then says why a change has failed.
+    let mut timeout = COMMAND_TIMEOUT;
+    if network.is_clustered() || postgres::is_configured(&config.effective) {
+        timeout += Duration::from_millis(packhorse_catalog::REQUEST_TIMEOUT_MS);
+    }
+
     Arc::new(Gateway::new(
         config.broker.shards,
-        COMMAND_TIMEOUT,
+        timeout,
         move |shard, id, command| {
             network.observe(&command);
             mailboxes[usize::from(shard.0)].post(Post::Admin { id, command });

@@ -165,6 +165,11 @@ fn the_last_of_three_nodes_is_not_ready_until_a_second_returns() {
     nodes[0].until("the end of readiness", || !is_ready(&nodes[0]));
     assert_eq!(log(&nodes[0])["has_majority"], false);
     nodes[0].cli("send first x");
+    let (status, problem) =
+        nodes[0]
+            .broker()
+            .request("PUT", "/api/v1/queues/refused", r#"{"max_deliveries":7}"#);
+    assert_eq!(status, 503, "{problem}");
 
     nodes[1].start();
     nodes[0].await_ready();
