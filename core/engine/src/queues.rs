@@ -327,6 +327,12 @@ impl QueueSet {
         self.exclusive.contains(&id)
     }
 
+    /// Returns whether a queue takes no message until the cluster has decided on its deletion.
+    #[inline]
+    pub fn is_sealed(&self, id: QueueId) -> bool {
+        self.driver.seals.keeps_empty(id)
+    }
+
     /// Ends the consumers of a provisional queue whose name turns out to be exclusive to a
     /// connection on another node.
     pub fn make_exclusive(&mut self, cx: &mut Context, id: QueueId) {

@@ -123,6 +123,9 @@ impl Operator<'_> {
     fn slot_with_capacity(&self, id: QueueId, length: u64) -> Result<usize, Error> {
         let slot = self.driver.slots.find(id).ok_or_else(Error::deleted)?;
         let queue = &self.driver.slots[slot];
+        if self.driver.seals.keeps_empty(id) {
+            return Err(super::seals::being_deleted(queue).error);
+        }
         if queue.takes(length) && queue.share(1, length).is_some() {
             return Ok(slot);
         }

@@ -3,8 +3,8 @@
 //! A node *seals* its part of the queue when it agrees to the deletion. Sends then wait in memory,
 //! unconfirmed. They fail if the queue is deleted, and go on if another node objects.
 //!
-//! A few messages cannot wait, such as those from a bridge. The seal shows that they arrived, and
-//! they become dead letters.
+//! Bridges and operators are told to try again. So are producers if too many sends wait. A send
+//! that cannot be refused then enters the queue, and becomes a dead letter if that is deleted.
 
 use super::limits::Rejection;
 use super::publish::Publisher;
@@ -36,6 +36,8 @@ struct Seal {
     expires_us: u64,
     held: Vec<Message<'static>>,
     held_bytes: u64,
+    /// A send that could neither wait nor be refused has entered the queue.
+    has_overflowed: bool,
 }
 
 #[derive(Debug, Default)]
@@ -54,8 +56,24 @@ impl Seals {
 
     /// Returns whether a queue that was sealed as empty has gained messages or prepared work.
     pub(super) fn is_broken(&self, queue: &Queue) -> bool {
-        let covered = self.0.get(&queue.id()).and_then(|seal| seal.covered);
-        covered.is_some_and(|covered| arrivals(queue) > covered || queue.in_doubt())
+        let Some(Seal {
+            covered: Some(covered),
+            has_overflowed,
+            ..
+        }) = self.0.get(&queue.id())
+        else {
+            return false;
+        };
+
+        // As for a subscription, a virtual topic's message counts as published after the deletion.
+        let has_only_topic_copies = queue.id().has_virtual_topic() && !has_overflowed;
+        (arrivals(queue) > *covered && !has_only_topic_copies) || queue.in_doubt()
+    }
+
+    /// Returns whether a queue must stay empty until its deletion is decided.
+    #[inline]
+    pub(super) fn keeps_empty(&self, id: QueueId) -> bool {
+        !self.0.is_empty() && self.0.get(&id).is_some_and(|seal| seal.covered.is_some())
     }
 
     /// Checks a sealed queue's copy of a message with several destinations. The copy cannot wait,
@@ -67,14 +85,7 @@ impl Seals {
         copy: &Message<'_>,
     ) -> Result<(), Rejection> {
         if is_refusable(copy) {
-            let text = format!(
-                "queue \"{}\" is being deleted; send the message again",
-                queue.name()
-            );
-            return Err(Rejection {
-                error: Error::new(ErrorKind::NotJoined, text),
-                cause: Cause::OperationFailed,
-            });
+            return Err(being_deleted(queue));
         }
 
         // If the deletion succeeds, this message counts as routed just after it.
@@ -95,6 +106,17 @@ impl Seals {
             return None;
         }
         self.0.values().map(|seal| seal.expires_us).min()
+    }
+}
+
+pub(super) fn being_deleted(queue: &Queue) -> Rejection {
+    let text = format!(
+        "queue \"{}\" is being deleted; send the message again",
+        queue.name()
+    );
+    Rejection {
+        error: Error::new(ErrorKind::NotJoined, text),
+        cause: Cause::OperationFailed,
     }
 }
 
@@ -170,8 +192,24 @@ impl Publisher<'_> {
         seal.held_bytes += message.payload.bytes_in_memory() + OVERHEAD_BYTES;
         seal.held.push(message.into_owned());
 
-        if seal.held_bytes > cx.config.memory_bytes / MEMORY_DIVISOR {
-            self.release_held(cx, id);
+        if seal.held_bytes <= cx.config.memory_bytes / MEMORY_DIVISOR {
+            return;
+        }
+
+        let may_refuse = |message: &Message<'_>| {
+            is_refusable(message) || matches!(message.completion, Completion::Stage(_))
+        };
+        let held = std::mem::take(&mut seal.held);
+        seal.held_bytes = 0;
+        seal.has_overflowed |= !held.iter().all(may_refuse);
+
+        let slot = self.driver.slots.find(id).expect("a sealed queue exists");
+        for message in held {
+            if may_refuse(&message) {
+                being_deleted(&self.driver.slots[slot]).send(cx, self.driver, id, &message);
+            } else {
+                self.publish_to(cx, slot, message);
+            }
         }
     }
 

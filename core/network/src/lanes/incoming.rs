@@ -367,7 +367,7 @@ impl Incoming {
         let is_allowed = via.is_some_and(|via| {
             via.restrictions.intake != Intake::Closed && via.is_same_generation()
         }) && transfer.number < self.granted;
-        if is_allowed && fits && env.cx.storage.can_store(length) {
+        if is_allowed && fits && !env.queues.is_sealed(env.id) && env.cx.storage.can_store(length) {
             None
         } else {
             Some(MessageRefusal::Busy)
@@ -544,6 +544,15 @@ impl Incoming {
     /// Enqueues a large message whose file is durable. If the queue was deleted, the upload stays
     /// until its lane ends.
     pub(super) fn on_synced(&mut self, env: &mut Env<'_>, file: LargeId) {
+        if env.queues.is_sealed(env.id)
+            && self
+                .upload
+                .as_ref()
+                .is_some_and(|upload| upload.file == file)
+        {
+            return self.refuse(env, MessageRefusal::Busy);
+        }
+
         if let Some(upload) = self
             .upload
             .take_if(|upload| upload.file == file && env.queue().is_some())

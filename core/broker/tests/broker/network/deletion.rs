@@ -8,11 +8,13 @@ use crate::amqp091::client::Rabbit;
 use crate::amqp091::virtual_hosts::put_host;
 use crate::coordinator::controlled;
 use crate::permissions::users;
-use crate::world::{Mesh, Msg, number};
+use crate::world::{Mesh, Msg, mesh, number};
 use packhorse_amqp10::transaction::{
     Request, XaCommit, XaEnd, XaForget, XaPrepare, XaRollback, XaStart, flags,
 };
-use packhorse_broker::{By, Command, Reply, RoutingCommand, TopicCommand, Window};
+use packhorse_broker::{
+    By, Command, MessageCommand, NewMessage, Reply, RoutingCommand, TopicCommand, Window,
+};
 use packhorse_model::PRIVATE_DEAD_LETTER_QUEUE;
 
 /// Runs commands on a new connection, and returns what it has received a second later.
@@ -449,5 +451,52 @@ fn messages_on_their_way_to_another_node_do_not_keep_a_deleted_queue() {
         assert!(mesh[C].logged("queue \"q\" deleted"));
         assert_eq!(exists(mesh, "q"), [false; 3]);
         assert_eq!(mesh.consume(C, "DLQ", 1_000), fresh([2]));
+    });
+}
+
+#[test]
+fn no_message_becomes_a_dead_letter_while_the_log_decides_on_an_empty_queue() {
+    const QUEUE: &str = "Consumer.A.VirtualTopic.T";
+
+    let small_memory = |_, config: &mut packhorse_broker::Config| config.memory_bytes = 1 << 20;
+    mesh(1, 3, small_memory, |mesh| {
+        for node in [A, B] {
+            mesh.join(node, "main", "secret");
+        }
+        mesh.execute(A, declaration(QUEUE, ""));
+        mesh.bridge(C, B, |_| {});
+        mesh[B].fill("topic://VirtualTopic.T", []);
+        let c = mesh[B].client("producer");
+        let sender = mesh[B][c].sender(QUEUE);
+        mesh.pass(100);
+
+        mesh.log().behavior.loss_percent = 100;
+        let deletion = Command::QueueDelete {
+            name: QUEUE.into(),
+            force: false,
+            by: None,
+        };
+        let id = mesh[A].command(0, deletion);
+        mesh.run();
+
+        mesh[C].fill(QUEUE, [0]);
+        mesh[B].fill("topic://VirtualTopic.T", [1]);
+        mesh[B][c].send(sender, Msg::new(2).length(100_000).bytes());
+        let insertion = MessageCommand::Insert(vec![NewMessage::new(number(3), 0).unwrap()]);
+        mesh.execute(
+            B,
+            Command::Messages {
+                queue: QUEUE.into(),
+                command: insertion,
+            },
+        );
+        assert_eq!(mesh.depths(QUEUE), [0, 1, 1]);
+
+        mesh.log().behavior.loss_percent = 0;
+        mesh.pass(15_000);
+        assert!(matches!(mesh[A].reply(id), Some(Reply::Deleted { .. })));
+        assert!(mesh[B][c].confirmed(sender).is_empty());
+        assert_eq!(mesh.depths("DLQ"), [0; 3]);
+        assert_eq!(mesh.consume(B, QUEUE, 10_000), fresh([0]));
     });
 }
