@@ -17,7 +17,7 @@ mod usage;
 
 use deletions::{Coordinator, Deletions};
 use hosts::KnownHosts;
-use packhorse_catalog::{Disposal, Key, Kind, LogPhase, Mode};
+use packhorse_catalog::{DeclaredQueue, Disposal, Key, Kind, LogPhase, Mode};
 use packhorse_engine::context::Context;
 use packhorse_engine::mail::{
     DefinitionsMail, Eviction, QueueDefinition, REGISTRY, ServiceEvent, StoredGeneration,
@@ -356,7 +356,9 @@ impl Reconciler<'_> {
 
         // A node that is catching up may see a record that has been deleted since. Adopting it
         // would end a provisional queue that this deletion never meant.
-        let is_catching_up = !self.cx.is_current() && self.cx.log.phase() == LogPhase::Running;
+        let catalog = &self.cx.catalog;
+        let is_from_log = catalog.state().log_id() != 0 && !catalog.has_local_changes();
+        let is_catching_up = is_from_log && !self.cx.is_current();
         if is_catching_up
             && key.kind != Kind::Subscription
             && self.topology.stored_generation(id).is_none()
@@ -397,9 +399,29 @@ impl Reconciler<'_> {
 
         match self.cx.catalog.disposal(key.kind, &key.name, stored.number) {
             // The messages of an exclusive queue must not pass to the next user of its name.
-            Disposal::Keep if stored.is_exclusive => Some(Disposal::DeadLetter),
+            Disposal::Keep if stored.is_exclusive && !self.keeps_owner(&key.name) => {
+                Some(Disposal::DeadLetter)
+            }
             disposal => Some(disposal),
         }
+    }
+
+    /// Returns whether the catalog gives an outdated queue's name to the local connection that
+    /// already owns the queue. That happens when this broker brings the queue into a cluster.
+    fn keeps_owner(&self, name: &str) -> bool {
+        // The topology keeps the declaration of an outdated queue, but only until a restart.
+        let old = self.topology.exchanges().queues().get(name);
+        let Some(owner) = old.and_then(|queue| queue.owner) else {
+            return false;
+        };
+        let (node, (run, _)) = owner;
+        if node != self.cx.storage.broker_id() || run != self.cx.incarnation {
+            return false;
+        }
+
+        let value = self.cx.catalog.value(Kind::DeclaredQueue, name);
+        let new = value.and_then(|value| DeclaredQueue::decode(value).ok());
+        new.is_some_and(|queue| queue.owner == Some(owner))
     }
 
     /// Enters a provisional queue in the catalog, unless another node is first.

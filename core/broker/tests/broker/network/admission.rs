@@ -320,6 +320,26 @@ fn a_member_brings_back_what_it_has_added_without_its_cluster_and_nothing_else()
     });
 }
 
+#[test]
+fn an_exclusive_queue_keeps_its_messages_and_its_owner_when_its_broker_joins() {
+    clusters(|mesh| {
+        run(mesh, A, "exchange e fanout");
+        run(mesh, C, "exchange e direct");
+        join(mesh, C);
+        let owner = Rabbit::connect(&mut mesh[C]);
+        owner.write(&mut mesh[C], "queue q +exclusive; send - q x");
+        mesh.pass(1_000);
+
+        assert_eq!(resolve(mesh, C, "a"), Ok(0));
+        assert_joins(mesh);
+        assert_eq!(mesh.depths("q"), [0, 0, 1]);
+
+        mesh[C].cut_pipe(owner.pipe, packhorse_broker::Lost::Eof);
+        mesh.pass(1_000);
+        assert!(!mesh[A].exists("q"));
+    });
+}
+
 /// Starts a node with a users file.
 fn start_with_users(mesh: &mut Mesh, node: usize, users: Users) {
     mesh[node].set_users(users.clone());
