@@ -8,7 +8,7 @@ use packhorse_engine::error::Error;
 use packhorse_engine::mail::{Body, CommandStep, Principal, QueueDefinition, ReportAs};
 use packhorse_engine::storage::Due;
 use packhorse_engine::topology::{Waiter, command_in_host};
-use packhorse_model::{OnFull, PolicyPatch, PolicySetting, QueueName};
+use packhorse_model::{OnFull, PolicyPatch, PolicySetting, QueueKind, QueueName};
 
 /// A command that continues when a queue has been created.
 #[derive(Debug)]
@@ -94,6 +94,7 @@ impl Executor<'_> {
         }
 
         if self.is_in_cluster() {
+            self.check_first_creation(id, QueueKind::Queue)?;
             let record = self.topology.new_queue_record(self.cx, user, &name, &own)?;
             let change = command_in_host(self.cx, name.as_str())
                 .if_absent(Kind::Queue, name.as_str())

@@ -2,13 +2,13 @@
 
 use super::{Executor, Step};
 use packhorse_catalog::{self as catalog, Decision};
-use packhorse_engine::command::{By, Command, Reply};
+use packhorse_engine::command::{By, Command, Refusal, Reply, conflict};
 use packhorse_engine::error::Error;
 use packhorse_engine::mail::{
     CommandStep, DefinitionsMail, Deleter, Deletion, Principal, REGISTRY,
 };
 use packhorse_engine::storage::Due;
-use packhorse_model::QueueId;
+use packhorse_model::{QueueId, QueueKind};
 
 impl Executor<'_> {
     pub(super) fn is_in_cluster(&self) -> bool {
@@ -45,6 +45,18 @@ impl Executor<'_> {
             cx.outbox.post(step.of(id));
         });
         Ok(None)
+    }
+
+    /// Fails if the command has already created what it now finds missing. Creating that again
+    /// would undo the deletion that has followed.
+    pub(super) fn check_first_creation(&mut self, id: u64, kind: QueueKind) -> Result<(), Refusal> {
+        if self.admin.creators.remove(&id) {
+            let detail = format!(
+                "the {kind} was created, and another request has deleted it meanwhile; create it again if it is still needed"
+            );
+            return Err(conflict("deleted-meanwhile", detail));
+        }
+        Ok(())
     }
 
     /// Registry only: returns whether a current node may not know a queue's definition yet.

@@ -153,6 +153,7 @@ impl Executor<'_> {
             return self.create_topic(id, user, name, AwaitingQueue::Topic);
         }
 
+        self.check_first_creation(id, QueueKind::Topic)?;
         check_publishable(&Address::Topic(name.clone()))?;
         check_new_name(&name)?;
         self.topology
@@ -300,6 +301,9 @@ impl Executor<'_> {
         let (key, wanted) = durable_binding(topic.clone(), &definition)?;
 
         let existing = self.queues.topics().find_subscription(self.topology, &key);
+        if existing.is_none() {
+            self.check_first_creation(id, QueueKind::Subscription)?;
+        }
         let new = self.admin.creators.remove(&id) || existing.is_none();
         let command = Command::Topics(TopicCommand::SubscriptionPut(definition));
         let queue = match existing {

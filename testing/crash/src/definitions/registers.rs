@@ -89,6 +89,7 @@ impl Definition {
             (200, Kind::Binding | Kind::Permission) => Operation::Ensured(value),
             (200, _) => Operation::Saw(Some(value)),
             (201, _) => Operation::Created(value),
+            _ if body["code"] == "deleted-meanwhile" => Operation::Created(value),
             _ if body["code"] == "queue-exists" => Operation::SawAny,
             _ => Operation::MayCreate(value),
         };

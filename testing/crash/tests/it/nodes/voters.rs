@@ -146,6 +146,21 @@ fn changes_go_on_while_the_leader_is_paused() {
 }
 
 #[test]
+fn a_creation_that_waits_for_a_dead_node_does_not_undo_a_later_deletion() {
+    let (_dir, mut nodes) = cluster(3);
+    let leader = leader(&nodes);
+    nodes.remove((leader + 1) % 3).kill();
+    let exists = |node: &Node| node.get("queues/q?cluster=false")["name"] == "q";
+
+    std::thread::scope(|scope| {
+        scope.spawn(|| nodes[0].try_cli("queue create q --max-deliveries 7"));
+        nodes[1].until("the queue", || exists(&nodes[1]));
+        nodes[1].cli("queue delete q --force");
+    });
+    assert!(!nodes.iter().any(exists));
+}
+
+#[test]
 fn either_of_two_nodes_makes_changes_while_the_other_is_stopped() {
     let (_dir, mut nodes) = cluster(2);
     for queue in ["without-leader", "without-follower"] {
