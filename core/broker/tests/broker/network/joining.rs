@@ -45,7 +45,7 @@ fn a_node_that_has_never_joined_is_not_ready_and_confirms_no_topic_message() {
             let (c, control) = controlled(&mut mesh[B], "publisher");
             let s = mesh[B][c].sender(TOPIC);
             mesh[B][c].send(s, number(90));
-            mesh.pass(3_000);
+            mesh.pass(11_000);
             assert_eq!(mesh[B][c].confirmed(s), NOTHING);
             assert!(
                 mesh[B][c].links[s].outcomes[0]

@@ -14,10 +14,11 @@ fn sends_and_commits_fail_before_the_node_has_joined_and_asynchronous_sends_are_
         DURABLE.take(&mut mesh[0], "a");
         mesh.isolated.push(0);
         mesh.join(1, "main", "secret");
-        mesh.pass(3_000);
+        mesh.pass(11_000);
 
         let world = &mut mesh[1];
-        let mut jms = Jms::connect(world, "c");
+        // Only a generated client id is granted without the cluster.
+        let mut jms = Jms::connect(world, "ID:app-1-1-0:1");
         assert_eq!(jms.call(world, message(TOPIC, 1)), FAILED);
 
         jms.tell(world, txn(Begin, local(1)));
