@@ -31,7 +31,7 @@ use packhorse_engine::publish::LastRound;
 use packhorse_engine::topology::Route;
 use packhorse_model::{
     Address, ConnectionId, DuplicateId, Head, Identity, LargeId, Numbered, ProducerId, QueueId,
-    TxnId,
+    QueueKind, TxnId,
 };
 use packhorse_txn::{Cause, Part};
 use plan::Planner;
@@ -416,6 +416,7 @@ impl Broker<'_> {
         // Most messages go straight to one existing queue.
         if let Addressee::One(Recipient::Found(route)) = to
             && !self.is_forwarded(route.queue)
+            && (self.cx.is_current() || route.queue.kind() != QueueKind::Topic)
             && message.head.due_ms().is_none()
             && self.may_publish_now(from, &message)
             && !self.follows_round(from)
@@ -878,12 +879,12 @@ impl Broker<'_> {
         }
 
         self.abort_large(producer);
-        if producer
-            .backlog
-            .front()
-            .is_some_and(|first| first.message.pacing.is_unrefusable())
-        {
-            // The message may have been waiting for disk space, which only an open producer does.
+        // Only an open producer waits for disk space, and a shutdown does not wait for routes.
+        let stops_waiting = |first: &Backlogged| {
+            first.message.pacing.is_unrefusable()
+                || (reason == CloseReason::Shutdown && matches!(first.to, Plan::Unrouted(_)))
+        };
+        if producer.backlog.front().is_some_and(stops_waiting) {
             self.cx
                 .outbox
                 .answer(link, Answer::Producer(ProducerSignal::Backlogged));

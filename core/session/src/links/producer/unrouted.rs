@@ -1,20 +1,23 @@
-//! Messages for exchanges on a cluster node that is not current.
+//! Messages for exchanges and topics on a cluster node that is not current.
 //!
 //! Such a node may lack bindings that the cluster has acknowledged, so it must not confirm a message
 //! that it has routed. During a short lapse, such as an election, the message waits. After that it
 //! is refused. If its sender would not learn of a refusal, it follows the known bindings instead.
+//!
+//! The node may also lack a forwarding rule, which can be all that takes a topic's messages. Rules
+//! apply before a message reaches its topic, so it waits here. Afterwards the topic refuses it.
 
 use super::routed::{envelope_of, headers_of};
 use super::upload::Upload;
 use super::{Backlogged, Plan, Producer, Publish};
 use crate::links::Broker;
-use crate::links::relay::Addressee;
+use crate::links::relay::{Addressee, Recipient};
 use packhorse_content::amqp091::{Envelope, queue_of, routing_keys};
 use packhorse_content::table::Table;
 use packhorse_engine::error::{Error, ErrorKind};
 use packhorse_engine::mail::{Body, LinksMail, ProducerSignal, Receipt};
 use packhorse_engine::storage::Due;
-use packhorse_model::{Host, Temporary};
+use packhorse_model::{Address, Host, Planted, QueueKind, Temporary, planted};
 
 /// A backlogged message that waits for its node to be current.
 #[derive(Debug)]
@@ -74,8 +77,13 @@ impl Broker<'_> {
         to: &Addressee,
         message: &Publish<'_>,
     ) -> Result<bool, Error> {
+        let may_wait = !from.closed && self.cx.may_await_currency();
+        let is_answered = message.confirm.is_some() || message.txn.is_some();
         let Addressee::Exchange(address) = to else {
-            return Ok(false);
+            // A topic stores a message that it cannot refuse, which is safer than waiting in memory.
+            let is_refusable = message.txn.is_some() || !message.pacing.is_unrefusable();
+            let is_deferred = names_topic(to) && !planted(Planted::RouteBeforeJoin);
+            return Ok(may_wait && is_answered && is_refusable && is_deferred);
         };
         let (prefix, envelope) = envelope_of(address);
         let headers = headers_of(&message.head, from.fields_of(message));
@@ -83,10 +91,9 @@ impl Broker<'_> {
             return Ok(false);
         };
 
-        if !from.closed && self.cx.may_await_currency() {
+        if may_wait {
             return Ok(true);
         }
-        let is_answered = message.confirm.is_some() || message.txn.is_some();
         if is_answered { Err(error) } else { Ok(false) }
     }
 
@@ -107,10 +114,12 @@ impl Broker<'_> {
 
         // A later message may be arriving. Set its state aside, because planning uses those fields.
         let arriving_upload = std::mem::replace(&mut from.upload, unrouted.upload);
-        let arriving_addressee = from.relay_mut().next.take();
+        let arriving_addressee = from.relay.as_mut().and_then(|relay| relay.next.take());
         let to = self.plan(from, unrouted.to, &mut message);
         from.upload = arriving_upload;
-        from.relay_mut().next = arriving_addressee;
+        if let Some(relay) = &mut from.relay {
+            relay.next = arriving_addressee;
+        }
 
         if !had_file {
             unsynced.extend(message.payload.file());
@@ -141,6 +150,20 @@ impl Broker<'_> {
         };
         self.cx
             .when_current(Due::mail(from.link.shard, Body::Links(retry)));
+    }
+}
+
+/// Returns whether a sender has addressed a topic that the nodes share.
+fn names_topic(to: &Addressee) -> bool {
+    let is_topic =
+        |address: &Address| matches!(address, Address::Topic(name) if !name.is_temporary());
+    match to {
+        Addressee::One(Recipient::Found(route)) => {
+            route.queue.kind() == QueueKind::Topic && !route.queue.is_transient()
+        }
+        Addressee::One(Recipient::Missing(address)) => is_topic(address),
+        Addressee::Several(addresses) => addresses.iter().any(is_topic),
+        _ => false,
     }
 }
 
