@@ -2,7 +2,7 @@
 
 use super::{Executor, Step, conflict, invalid, missing};
 use packhorse_access::Role;
-use packhorse_catalog::{Command, Condition, Disposal, ExchangeBinding, Key, Kind, Mode};
+use packhorse_catalog::{Command, Condition, Disposal, ExchangeBinding, Key, Kind, Lease, Mode};
 use packhorse_content::table::Table;
 use packhorse_engine::command::{
     self, BindingDefinition, ExchangeDefinition, ForwardingRule, QueueDeclaration, Refusal,
@@ -383,6 +383,26 @@ fn put_host(cx: &mut Context, topology: &Topology, host: VirtualHost) -> Prepare
     ))
 }
 
+/// Returns a node that may know a virtual host, and would miss its deletion. Messages that the node
+/// confirms meanwhile become dead letters, which could reach a later host of the same name.
+fn absent_node_with_host<'a>(cx: &'a Context, host: &str) -> Option<&'a str> {
+    let state = cx.catalog.state();
+    let generation = state
+        .get(Kind::VirtualHost, host)
+        .map_or(0, |record| record.generation);
+
+    for (id, member) in cx.members.others.iter() {
+        let is_absent = member.path.is_none() || member.is_synchronizing || member.has_lapsed;
+        let may_know = state
+            .node(*id)
+            .is_none_or(|node| node.lease != Lease::None || generation <= node.lease_end_revision);
+        if is_absent && may_know {
+            return Some(&member.name);
+        }
+    }
+    None
+}
+
 fn delete_host(cx: &Context, topology: &Topology, name: &str) -> Prepared {
     let prefix = host_prefix(name);
     let absent = || {
@@ -397,13 +417,7 @@ fn delete_host(cx: &Context, topology: &Topology, name: &str) -> Prepared {
         .get(&prefix)
         .ok_or_else(absent)?;
 
-    // An unreachable node may still confirm messages in the host. It keeps them when it returns,
-    // and a later host of the same name would get them.
-    let lapsed = cx.members.others.values().find(|member| member.has_lapsed);
-    if let Some(node) = cx
-        .unreachable_node()
-        .or(lapsed.map(|member| member.name.as_str()))
-    {
+    if let Some(node) = absent_node_with_host(cx, name) {
         let detail = format!(
             "cannot delete virtual host {name:?}: node {node:?} is unreachable and may hold its messages; try again when \
              the node is back, or remove it with `cluster abandon-peer`"

@@ -33,6 +33,18 @@ fn a_virtual_host_is_not_deleted_while_a_node_may_hold_its_messages() {
 }
 
 #[test]
+fn a_virtual_host_that_is_newer_than_an_outage_can_be_deleted() {
+    cluster(|mesh| {
+        isolate(mesh, C);
+        mesh.pass(9_000);
+        mesh.execute(A, put_host("shop", None));
+
+        let reply = mesh.execute(A, delete_host());
+        assert!(!matches!(reply, Reply::Refused(_)), "{reply:?}");
+    });
+}
+
+#[test]
 fn a_later_host_of_the_same_name_gets_no_connection_and_no_delayed_message() {
     cluster(|mesh| {
         mesh.execute(A, put_host("shop", None));
