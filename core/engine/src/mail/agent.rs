@@ -37,6 +37,8 @@ pub enum AgentMail {
     Count(Caller, QueueId, QueueCounts),
     /// The last consumer of a queue on this node has left, and it was an AMQP 0-9-1 consumer.
     Unused(QueueId),
+    /// In a cluster: a queue has a new consumer here, whose end can cause [`AgentMail::Unused`].
+    Consumed(QueueId),
     /// A `basic.get` or a cancelled consumer has just stopped using a quorum queue. This counts as
     /// a use for the queue's `x-expires`.
     Used(QueueId),

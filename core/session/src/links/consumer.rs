@@ -9,7 +9,8 @@ use crate::cluster::browsing::{ALL_NODES, Holder};
 use bytes::Bytes;
 use packhorse_engine::config::Config;
 use packhorse_engine::mail::{
-    CloseReason, ConsumerRole, Deliver, LinkRef, Request, Subscription, TxnHandle,
+    AgentMail, CloseReason, ConsumerRole, Deliver, LinkRef, REGISTRY, Request, Subscription,
+    TxnHandle,
 };
 use packhorse_model::{Content, Outcome, QueueId, QueueType, Resident, TxnId};
 use packhorse_queue::{ConsumerId, DeliveryKey, Input};
@@ -190,6 +191,13 @@ impl Consumer {
 
     pub fn set_role(&self, broker: &mut Broker<'_>, role: ConsumerRole) {
         broker.request(self.queue, Request::SetRole(self.id, role));
+
+        if broker.cx.network.cluster.is_some() && !matches!(role, ConsumerRole::Passive(_)) {
+            broker
+                .cx
+                .outbox
+                .send(REGISTRY, AgentMail::Consumed(self.queue).into());
+        }
     }
 
     /// Keeps deliveries unsettled when their transaction rolls back, because the client redelivers

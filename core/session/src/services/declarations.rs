@@ -4,6 +4,7 @@
 //! about to be deleted. Messages and consumers can be on any node, so a task asks every node for
 //! its counts of them ([`QueueCounts`]).
 
+mod auto_delete;
 mod exchanges;
 mod owners;
 mod records;
@@ -14,6 +15,7 @@ use super::host_connections::HostConnections;
 use super::leases::Leases;
 use super::route_removals::{self, Removal, RouteRemovals};
 use crate::links::Broker;
+use auto_delete::ConsumedQueues;
 use exchanges::change_exchange;
 use owners::Owners;
 use packhorse_catalog::{Kind, Mode};
@@ -31,6 +33,7 @@ use packhorse_model::{
     Address, QueueId, QueueKind, QueueName, ShardId, SortedMap, SortedSet, is_system_queue,
 };
 use std::collections::VecDeque;
+use std::sync::Arc;
 use task::{Call, Step, Task};
 
 /// How long a broker that has been in a cluster waits after its start before it examines its
@@ -43,6 +46,7 @@ const RETRY_MS: u64 = 1_000;
 #[derive(Default)]
 pub(super) struct Declarations {
     leases: Leases,
+    consumed: ConsumedQueues,
     pub(super) connections: HostConnections,
     removals: RouteRemovals,
     tasks: SortedMap<u64, Task>,
@@ -166,6 +170,11 @@ impl Declarations {
                 broker,
                 Task::new(task.name.clone(), QueueAction::Release(None)),
             );
+
+            // So may an auto-delete queue whose last consumer has ended on another node.
+            if self.consumed.contains(broker.cx, &task.name) {
+                self.add_if_unused(broker, task.name.clone(), QueueAction::Collect);
+            }
         }
 
         self.add(broker, task)
@@ -259,6 +268,7 @@ impl Declarations {
     /// Follows a change of a queue's declaration.
     pub(super) fn on_redeclared(&mut self, broker: &mut Broker<'_>, name: &QueueName) {
         self.leases.renew(broker, name);
+        self.consumed.on_redeclared(broker.cx, name);
 
         // A claim whose outcome was unknown can take effect after its connection has closed.
         if is_clustered(broker)
@@ -275,6 +285,18 @@ impl Declarations {
     pub(super) fn on_letter_probe(&mut self, broker: &mut Broker<'_>, probe: LetterProbe) {
         if let Some(Removal { link, user, change }) = self.removals.on_probe(broker, probe) {
             change_exchange(broker, link, user, change);
+        }
+    }
+
+    pub(super) fn on_consumed(&mut self, broker: &mut Broker<'_>, queue: QueueId) {
+        if let Some(Address::Queue(name)) = broker.topology.address_of(queue)
+            && let Some(declared) = broker.topology.exchanges().queues().get(name.as_str())
+            && declared.auto_delete
+            && declared.owner.is_none()
+            && let Some(generation) = broker.topology.generation(queue)
+        {
+            self.consumed
+                .on_local_consumer(broker.cx, &name, generation);
         }
     }
 
@@ -453,13 +475,21 @@ impl Declarations {
         let Ok((name, call)) = <(QueueName, Call)>::get(&mut payload) else {
             return broker.cx.respond(caller, Vec::new());
         };
+        // An older release names no generation.
+        let generation = Option::<u64>::get(&mut payload).unwrap_or(None);
+        if call == Call::NoteConsumer
+            && let Some(generation) = generation
+        {
+            self.consumed.insert(broker.cx, &name, generation);
+        }
+
         let Some(queue) = find(broker, &name) else {
             return broker.cx.respond(caller, QueueCounts::default().encode());
         };
 
-        // A late purge must not reach a successor. An older release names no generation.
+        // A late purge must not reach a successor.
         if call == Call::Purge
-            && let Ok(Some(named)) = Option::<u64>::get(&mut payload)
+            && let Some(named) = generation
             && broker
                 .topology
                 .generation(queue)
@@ -491,6 +521,7 @@ impl Declarations {
                     .into();
                 return broker.cx.respond(caller, counts.encode());
             }
+            Call::NoteConsumer => return broker.cx.respond(caller, counts.encode()),
             Call::Purge => Command::QueuePurge {
                 name: address,
                 by: None,
@@ -522,6 +553,11 @@ impl Declarations {
             ServiceEvent::Timer(START_TIMER) => self.start(broker),
             ServiceEvent::Timer(route_removals::TIMER) => self.removals.on_timer(broker),
             ServiceEvent::Timer(RETRY_TIMER) => self.retry_postponed(broker),
+            ServiceEvent::Timer(auto_delete::TIMER) => {
+                for name in self.consumed.take_due(broker.cx) {
+                    self.add_if_unused(broker, name, QueueAction::Collect);
+                }
+            }
             ServiceEvent::Timer(id @ DECLARATION_COMMANDS..) => self.resume(broker, id),
             ServiceEvent::Timer(_) => {
                 while let Some(name) = self.leases.pop_due(broker) {
@@ -552,6 +588,17 @@ impl Declarations {
             ServiceEvent::CurrencyChanged if broker.cx.is_current() => {
                 broker.topology.record_rights_of_declarers(broker.cx);
                 self.retry_postponed(broker);
+                self.consumed.schedule_all(broker.cx);
+            }
+            ServiceEvent::LogChanged => self.consumed.schedule_all(broker.cx),
+            ServiceEvent::MembersChanged(old) => {
+                let members = Arc::clone(&broker.cx.members);
+                for (node, member) in members.others.iter() {
+                    let old_path = old.others.get(node).and_then(|member| member.path);
+                    if member.path.is_some() && member.path != old_path {
+                        self.consumed.announce_to(broker.cx, *node);
+                    }
+                }
             }
             ServiceEvent::ClaimsLost => self.owners.close_claimants(broker),
             _ => {}

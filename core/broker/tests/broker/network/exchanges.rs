@@ -1,5 +1,6 @@
 //! AMQP 0-9-1 in a cluster.
 
+mod auto_delete;
 mod exclusive;
 mod outages;
 mod races;

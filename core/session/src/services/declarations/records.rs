@@ -10,7 +10,7 @@ use packhorse_engine::error::{Error, ErrorKind};
 use packhorse_engine::mail::Principal;
 use packhorse_engine::topology::arguments::{CONSUMER_TIMEOUT, DEAD_LETTER_STRATEGY};
 use packhorse_engine::topology::{check_equivalent, command_in_host, prerequisites_in_host};
-use packhorse_model::{BrokerId, FullName, Host};
+use packhorse_model::{FullName, Host};
 
 /// The records of a queue that is declared in a cluster.
 pub(super) struct NewQueue<'a> {
@@ -82,26 +82,10 @@ pub(super) fn touch(name: &str, old: &Record, value: Option<Vec<u8>>) -> Command
 }
 
 /// Returns the command that deletes a queue, unless its declaration changes first.
-pub(super) fn deletion(cx: &Context, name: &str, disposal: Disposal) -> Command {
+pub(super) fn deletion(cx: &Context, name: &str) -> Command {
     Command::new()
         .require(cx.catalog.unchanged(Kind::DeclaredQueue, name))
-        .delete(Kind::Queue, name, disposal)
-}
-
-/// Returns what becomes of the messages of a queue that is unused on all nodes but the `silent`
-/// ones. A node that was cut off while the queue existed may still be serving a consumer.
-pub(super) fn disposal_of_unused(cx: &Context, name: &str, silent: &[BrokerId]) -> Disposal {
-    let state = cx.catalog.state();
-    let generation = state
-        .get(Kind::Queue, name)
-        .map_or(0, |record| record.generation);
-
-    let mut nodes = silent.iter().filter_map(|node| state.node(*node));
-    if nodes.any(|node| !node.is_stopped && generation <= node.lease_end_revision) {
-        Disposal::DeadLetter
-    } else {
-        Disposal::Discard
-    }
+        .delete(Kind::Queue, name, Disposal::Discard)
 }
 
 /// Checks the rights for a queue's dead-letter exchange, if it has one.

@@ -14,8 +14,7 @@ use crate::services::DECLARATION_LINK;
 use crate::services::leases::Leases;
 use packhorse_access::Right;
 use packhorse_catalog::{
-    Command, Condition, Decision, DeclaredQueue, Disposal, Kind, Lease, Mode, REQUEST_TIMEOUT_MS,
-    Unavailable,
+    Command, Condition, Decision, DeclaredQueue, Kind, Lease, Mode, REQUEST_TIMEOUT_MS, Unavailable,
 };
 use packhorse_engine::command::{RefusalKind, Reply};
 use packhorse_engine::error::{Error, ErrorKind};
@@ -50,6 +49,8 @@ packhorse_lane::wire_enum! {
         3 => CountUsers,
         /// Counts one consumer if the connection that owns the exclusive queue is open.
         4 => FindOwner,
+        /// Announces that an auto-delete queue has had a consumer.
+        5 => NoteConsumer,
     }
 }
 
@@ -306,7 +307,7 @@ impl Task {
             if owners.contains(connection) {
                 return Err(locked);
             }
-            let command = records::deletion(broker.cx, self.name.as_str(), Disposal::Discard);
+            let command = records::deletion(broker.cx, self.name.as_str());
             return Ok(propose(Purpose::Unlock, command));
         }
 
@@ -315,7 +316,7 @@ impl Task {
             && broker.cx.mode() == Mode::Log
             && broker.cx.catalog.state().lease(node) == Lease::None
         {
-            let command = records::deletion(broker.cx, self.name.as_str(), Disposal::Discard);
+            let command = records::deletion(broker.cx, self.name.as_str());
             return Ok(propose(
                 Purpose::Unlock,
                 command.require(Condition::NoLease(node)),
@@ -536,8 +537,7 @@ impl Task {
         } else {
             &self.responses.silent[..]
         };
-        let disposal = records::disposal_of_unused(broker.cx, name, silent);
-        let mut command = records::deletion(broker.cx, name, disposal);
+        let mut command = records::deletion(broker.cx, name);
         if let Some(untouched) = &self.untouched
             && !command.conditions.contains(untouched)
         {
@@ -618,7 +618,7 @@ impl Task {
         let others = broker.cx.members.others.keys().copied();
         let nodes = Vec::from_iter(others.chain([broker.env().id]));
         let timeout_ms = match call {
-            Call::Count | Call::CountUsers => COUNT_TIMEOUT_MS,
+            Call::Count | Call::CountUsers | Call::NoteConsumer => COUNT_TIMEOUT_MS,
             Call::FindOwner => OWNER_TIMEOUT_MS,
             Call::Purge | Call::Delete { .. } => CHANGE_TIMEOUT_MS,
         };
@@ -666,7 +666,7 @@ impl Task {
         }
 
         match self.call {
-            Call::Purge | Call::Delete { .. } => Ok(Step::Done),
+            Call::Purge | Call::Delete { .. } | Call::NoteConsumer => Ok(Step::Done),
             Call::FindOwner if self.counts.consumers == 0 => Ok(Step::Wait(Wait::Lock)),
             Call::FindOwner => self.check_not_exclusive(broker).map(|()| Step::Begin),
             Call::Count | Call::CountUsers => self.on_counted(broker, leases),

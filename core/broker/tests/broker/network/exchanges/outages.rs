@@ -205,19 +205,64 @@ fn dead_letters_and_delayed_messages_wait_until_their_node_is_current() {
 }
 
 #[test]
-fn a_queue_that_expires_while_its_consumer_is_cut_off_leaves_dead_letters() {
+fn an_unused_queue_leaves_dead_letters_only_of_what_a_node_confirmed_while_not_current() {
+    for option in ["x-expires=2000", "+auto-delete"] {
+        cluster(|mesh| {
+            run(
+                mesh,
+                C,
+                &format!("queue q {option}; send - q x y; qos 1; consume q"),
+                "x",
+            );
+            isolate(mesh, C);
+            run(mesh, A, "send - q a", "");
+            run(mesh, B, "send - q b", "");
+            mesh.pass(3_000);
+            run(mesh, C, "confirms; send - q late", "ack:1");
+
+            mesh.pass(10_000);
+            run(mesh, A, "count q", "404");
+            heal(mesh);
+            assert_eq!(mesh.depths("DLQ"), [0, 0, 1]);
+            run(mesh, C, "get DLQ", "late");
+        });
+    }
+}
+
+#[test]
+fn a_rule_that_a_node_has_missed_loses_no_confirmed_message() {
+    for (source, holder) in [("topic://t", "target"), ("q", "q")] {
+        cluster(|mesh| {
+            let client = mesh[C].client("producer");
+            let link = mesh[C][client].sender(source);
+            mesh.run();
+            mesh.without_log = vec![C];
+            mesh.pass(3_000);
+            mesh.execute(A, rule(&format!("{source} > target")));
+
+            mesh[C][client].send(link, Msg::new(0).bytes());
+            mesh.pass(1_000);
+            heal(mesh);
+            assert_eq!(mesh[C][client].confirmed(link).len(), 1);
+            assert_eq!(mesh.depths(holder), [0, 0, 1]);
+        });
+    }
+}
+
+#[test]
+fn an_election_drops_no_unconfirmed_message_even_if_its_sender_hangs_up() {
     cluster(|mesh| {
-        run(
-            mesh,
-            C,
-            "queue q x-expires=2000; send - q x y; qos 1; consume q",
-            "x",
-        );
-        isolate(mesh, C);
-        mesh.pass(10_000);
-        run(mesh, A, "count q", "404");
+        run(mesh, A, "queue q; bind amq.fanout q -", "");
+        let [mut staying, mut leaving] = [B, C].map(|node| Client::connect(mesh, node));
+        mesh.without_log = vec![A, B, C];
+        mesh.pass(3_000);
+
+        staying.expect(mesh, "send amq.fanout - x y", "");
+        leaving.expect(mesh, "send amq.fanout - x y z", "");
+        leaving.hang_up(mesh);
+        mesh.pass(2_000);
 
         heal(mesh);
-        assert_eq!(mesh.depths("DLQ"), [0, 0, 2]);
+        assert_eq!(mesh.depths("q"), [0, 2, 3]);
     });
 }

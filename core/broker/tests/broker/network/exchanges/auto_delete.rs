@@ -1,0 +1,102 @@
+//! Auto-delete queues whose last consumer's node does not delete them.
+
+use super::{A, B, C, Client, cluster, heal, isolate, run};
+use crate::world::Mesh;
+
+const SUBSCRIBE: &str = "queue q +auto-delete; bind amq.direct q k; consume q";
+const PUBLISH: &str = "send amq.direct k x +mandatory";
+
+fn restart(mesh: &mut Mesh, node: usize) {
+    mesh.crash(node);
+    mesh.pass(3_000);
+}
+
+#[test]
+fn a_queue_ends_with_the_node_of_its_last_consumer() {
+    let shut_down: fn(&mut Mesh, usize) = |mesh, node| {
+        mesh[node].stop();
+        mesh.run();
+    };
+
+    for end in [shut_down, restart, isolate] {
+        cluster(|mesh| {
+            run(mesh, C, SUBSCRIBE, "");
+            run(mesh, C, "queue unread +auto-delete; get unread", "empty");
+            for node in [C, B] {
+                run(mesh, node, "queue shared +auto-delete; consume shared", "");
+            }
+            mesh.pass(6_000);
+
+            end(mesh, C);
+            mesh.pass(14_000);
+            run(mesh, A, PUBLISH, "returned:x");
+            run(
+                mesh,
+                A,
+                "count unread; count shared; count q",
+                "0/0 0/1 404",
+            );
+
+            restart(mesh, C);
+        });
+    }
+}
+
+#[test]
+fn nodes_that_have_restarted_know_that_a_queue_has_had_a_consumer() {
+    cluster(|mesh| {
+        run(mesh, C, SUBSCRIBE, "");
+        for node in [A, B, C] {
+            restart(mesh, node);
+        }
+
+        mesh.pass(8_000);
+        run(mesh, A, "count q", "404");
+    });
+}
+
+#[test]
+fn a_queue_survives_a_restart_of_all_nodes() {
+    cluster(|mesh| {
+        run(mesh, C, SUBSCRIBE, "");
+        mesh.isolated = vec![A, B, C];
+        for node in [A, B, C] {
+            mesh.crash(node);
+        }
+
+        heal(mesh);
+        run(mesh, A, "count q", "0/0");
+    });
+}
+
+#[test]
+fn a_declaration_after_the_last_consumer_gets_a_new_queue_that_stays() {
+    cluster(|mesh| {
+        run(mesh, C, SUBSCRIBE, "");
+        restart(mesh, C);
+
+        run(mesh, A, "queue q +auto-delete; send - q y", "");
+        run(mesh, B, PUBLISH, "returned:x");
+        mesh.pass(12_000);
+        run(mesh, B, "count q", "1/0");
+    });
+}
+
+#[test]
+fn a_declaration_that_races_with_the_last_consumer_keeps_no_binding() {
+    cluster(|mesh| {
+        let [mut consumer, mut declarer] = [A, B].map(|node| Client::connect(mesh, node));
+
+        for turns in 0..8 {
+            consumer.expect(mesh, SUBSCRIBE, "");
+            declarer.write(mesh, "queue q +auto-delete");
+            for _ in 0..turns {
+                mesh.turn();
+            }
+            consumer.expect(mesh, "cancel q", "");
+
+            mesh.pass(5_500);
+            declarer.expect(mesh, PUBLISH, "returned:x");
+        }
+    });
+}

@@ -1,0 +1,145 @@
+//! The auto-delete queues of a cluster that have had a consumer.
+//!
+//! Such a queue is normally deleted by the node that its last consumer leaves. That node may end
+//! with the consumer, or give way to a client that declares the queue and then never consumes. So
+//! the nodes tell each other of these queues, and all count the consumers again after either event.
+//!
+//! Nothing is stored: as on a single broker, a queue survives a restart of all nodes.
+
+use super::task::Call;
+use packhorse_catalog::{Kind, Mode};
+use packhorse_engine::context::Context;
+use packhorse_engine::mail::Service;
+use packhorse_lane::wire::Wire;
+use packhorse_model::{BrokerId, QueueName, SortedMap, SortedSet};
+
+pub(super) const TIMER: u64 = 4;
+/// How long a client that has declared the queue has to become its consumer.
+const GRACE_MS: u64 = 5_000;
+const ANNOUNCEMENT_TIMEOUT_MS: u64 = 5_000;
+/// The token of calls whose response is not needed.
+const NO_TASK: u64 = 0;
+
+struct Consumed {
+    generation: u64,
+    /// The monotonic time of the latest check that was scheduled.
+    check_at_ms: u64,
+}
+
+#[derive(Default)]
+pub(super) struct ConsumedQueues {
+    by_name: SortedMap<QueueName, Consumed>,
+    checks: SortedSet<(u64, QueueName)>,
+}
+
+fn generation_of(cx: &Context, name: &QueueName) -> Option<u64> {
+    Some(cx.catalog.get(Kind::Queue, name.as_str())?.generation)
+}
+
+fn announce(cx: &mut Context, node: BrokerId, name: &QueueName, generation: u64) {
+    let payload = ((name.clone(), Call::NoteConsumer), Some(generation)).encode();
+    cx.call(
+        node,
+        Service::Declarations,
+        NO_TASK,
+        ANNOUNCEMENT_TIMEOUT_MS,
+        payload,
+    );
+}
+
+impl ConsumedQueues {
+    /// Returns whether the present generation of a queue has had a consumer.
+    pub(super) fn contains(&self, cx: &Context, name: &QueueName) -> bool {
+        self.by_name
+            .get(name)
+            .is_some_and(|queue| Some(queue.generation) == generation_of(cx, name))
+    }
+
+    /// Tells all nodes that a queue has a consumer here, unless that is known.
+    pub(super) fn on_local_consumer(
+        &mut self,
+        cx: &mut Context,
+        name: &QueueName,
+        generation: u64,
+    ) {
+        if cx.mode() != Mode::Log || self.contains(cx, name) {
+            return;
+        }
+
+        self.insert(cx, name, generation);
+        for node in Vec::from_iter(cx.members.others.keys().copied()) {
+            announce(cx, node, name, generation);
+        }
+    }
+
+    /// Notes that a generation has had a consumer. This node may not have its record yet.
+    pub(super) fn insert(&mut self, cx: &mut Context, name: &QueueName, generation: u64) {
+        let queue = self.by_name.entry(name.clone()).or_insert(Consumed {
+            generation,
+            check_at_ms: 0,
+        });
+        queue.generation = queue.generation.max(generation);
+        self.schedule(cx, name, GRACE_MS);
+    }
+
+    /// Repeats all announcements for a node that may have missed or forgotten them.
+    pub(super) fn announce_to(&self, cx: &mut Context, node: BrokerId) {
+        for (name, queue) in self.by_name.iter() {
+            announce(cx, node, name, queue.generation);
+        }
+    }
+
+    /// Schedules a check of a queue that was touched or deleted.
+    pub(super) fn on_redeclared(&mut self, cx: &mut Context, name: &QueueName) {
+        self.schedule(cx, name, GRACE_MS);
+    }
+
+    /// Schedules a check of each queue, a millisecond apart, because a node may have ended.
+    pub(super) fn schedule_all(&mut self, cx: &mut Context) {
+        let names = Vec::from_iter(self.by_name.keys().cloned());
+        for (name, delay_ms) in names.iter().zip(GRACE_MS..) {
+            self.schedule(cx, name, delay_ms);
+        }
+    }
+
+    fn schedule(&mut self, cx: &mut Context, name: &QueueName, delay_ms: u64) {
+        let Some(queue) = self.by_name.get_mut(name) else {
+            return;
+        };
+
+        self.checks.remove(&(queue.check_at_ms, name.clone()));
+        queue.check_at_ms = cx.now.mono_ms() + delay_ms;
+        self.checks.insert((queue.check_at_ms, name.clone()));
+        self.set_timer(cx);
+    }
+
+    /// Returns the queues whose consumers must be counted now, and forgets those that have ended.
+    /// A node that is not current skips its checks, and schedules all when it is current again.
+    pub(super) fn take_due(&mut self, cx: &mut Context) -> Vec<QueueName> {
+        let now_ms = cx.now.mono_ms();
+        let mut due = Vec::new();
+        while self
+            .checks
+            .first()
+            .is_some_and(|(at_ms, _)| *at_ms <= now_ms)
+            && let Some((_, name)) = self.checks.pop_first()
+        {
+            if !cx.is_current() {
+                continue;
+            }
+            if self.contains(cx, &name) {
+                due.push(name);
+            } else {
+                self.by_name.remove(&name);
+            }
+        }
+
+        self.set_timer(cx);
+        due
+    }
+
+    fn set_timer(&self, cx: &mut Context) {
+        let next_ms = self.checks.first().map(|(at_ms, _)| *at_ms);
+        cx.set_timer(Service::Declarations, TIMER, next_ms);
+    }
+}
