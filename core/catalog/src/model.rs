@@ -8,7 +8,7 @@ use crate::log::{Entry, LogEvent, LogRequest, LogStatus};
 use crate::{LogId, State, stable_hash};
 use bytes::Bytes;
 use packhorse_lane::wire::Wire;
-use packhorse_model::{BrokerId, SortedMap, SortedSet};
+use packhorse_model::{BrokerId, SortedMap, SortedSet, sort_by_key};
 use std::collections::VecDeque;
 
 const MAX_VOTERS: usize = 5;
@@ -49,6 +49,7 @@ struct Log {
     /// The state before `entries`.
     compacted: State,
     entries: VecDeque<Entry>,
+    members: Vec<BrokerId>,
     voters: Vec<BrokerId>,
     leader: Option<BrokerId>,
     election_ends_ms: Option<u64>,
@@ -56,8 +57,11 @@ struct Log {
 
 impl Log {
     fn append(&mut self, bytes: Bytes, kept_entries: usize) {
-        if self.state.apply(&bytes).is_none() {
+        let Some(applied) = self.state.apply(&bytes) else {
             return;
+        };
+        if applied.has_changed_nodes {
+            self.members = self.state.members().map(|(node, _)| node).collect();
         }
 
         self.entries.push_back(Entry {
@@ -240,6 +244,7 @@ impl ModelLog {
             founder
         };
         let log = Log {
+            members: state.members().map(|(node, _)| node).collect(),
             compacted: state.clone(),
             state,
             entries: VecDeque::new(),
@@ -408,6 +413,9 @@ impl ModelLog {
     /// Makes the members that the leader reaches voters, and drops the voters that are no members.
     fn update_voters(&mut self, log_id: LogId) {
         let log = &self.logs[&log_id];
+        if log.voters == log.members {
+            return;
+        }
         let Some(leader) = log
             .leader
             .and_then(|leader| self.machine_of(log_id, leader))
@@ -420,11 +428,12 @@ impl ModelLog {
             })
         };
 
-        let members = log.state.members().map(|(node, _)| node);
+        let members = log.members.iter().copied();
         let (mut voters, others): (Vec<_>, Vec<_>) =
             members.partition(|node| log.voters.contains(node));
         voters.extend(others.into_iter().filter(|node| is_ready(*node)));
         voters.truncate(MAX_VOTERS);
+        sort_by_key(&mut voters, |voter| *voter);
         if !voters.is_empty() {
             self.logs.get_mut(&log_id).expect("the log exists").voters = voters;
         }

@@ -217,9 +217,16 @@ impl Catalog {
         batch: &mut Batch,
         command: &Command,
     ) -> Result<Vec<Key>, Condition> {
-        let (outcome, applied) = self.state.execute(command);
+        let (outcome, mut applied) = self.state.execute(command);
         if let Outcome::Rejected(index) = outcome {
             return Err(command.conditions[index as usize].clone());
+        }
+
+        // A single broker runs no service that would read a disposal, and so never drops one.
+        if !self.was_in_force {
+            for change in &mut applied.changes {
+                change.disposal = None;
+            }
         }
 
         if !applied.changes.is_empty() {
@@ -251,6 +258,24 @@ impl Catalog {
         self.stored.flags.has_local_changes = true;
         self.store(batch, &[change]);
         self.reapply(kind, name);
+    }
+
+    /// Like [`Catalog::import`], for a change that a single broker has carried out already. No
+    /// service is told, so nothing remains of a deleted record.
+    pub fn record_done(&mut self, batch: &mut Batch, key: Key, value: Option<Bytes>) {
+        if self
+            .state
+            .get(key.kind, &key.name)
+            .map(|record| &record.value)
+            == value.as_ref()
+        {
+            return;
+        }
+
+        let mut change = self.state.import(key, value, Disposal::Keep);
+        change.disposal = None;
+        self.stored.flags.has_local_changes = true;
+        self.store(batch, &[change]);
     }
 
     /// Applies the log's next proposal. Returns whether it has changed the table of nodes.

@@ -264,7 +264,12 @@ impl State {
 
     /// Returns the changes that turn this state into `new` on `node`.
     pub(crate) fn changes_to(&self, new: &State, node: BrokerId) -> Vec<Change> {
-        let disposal_of = |key: &Key, generation| {
+        let disposal_of = |key: &Key, old: &Record| {
+            if self.is_local_change(old) {
+                return Disposal::Keep;
+            }
+
+            let generation = old.generation;
             if new.log_id == self.log_id {
                 return new.disposal(node, key, generation);
             }
@@ -284,7 +289,7 @@ impl State {
 
             let key = Key::new(kind, name);
             let has_ended = successor.is_none_or(|record| record.generation != old.generation);
-            let disposal = has_ended.then(|| disposal_of(&key, old.generation));
+            let disposal = has_ended.then(|| disposal_of(&key, old));
             changes.push(Change {
                 key,
                 old: Some(old.clone()),

@@ -34,6 +34,8 @@ pub(crate) struct Stored {
     pub(crate) flags: Flags,
     /// By key and generation.
     disposals: SortedMap<(Key, u64), PendingDisposal>,
+    /// The disposals up to this version have been dropped.
+    dropped_version: u64,
 }
 
 /// Returns whether a change is written to the store. A client id is not, because only the log can
@@ -116,6 +118,10 @@ impl Stored {
 
     /// Forgets the disposals of the deletions that are in force.
     pub(super) fn drop_disposals(&mut self, batch: &mut Batch, version_in_force: u64) {
+        if std::mem::replace(&mut self.dropped_version, version_in_force) == version_in_force {
+            return;
+        }
+
         for (_, done) in self
             .disposals
             .extract_if(.., |_, pending| pending.version <= version_in_force)

@@ -5,7 +5,7 @@ use packhorse_catalog::contract::{node_id, node_name};
 use packhorse_catalog::log::LogRequest;
 use packhorse_catalog::model::{Behavior, ModelLog};
 use packhorse_catalog::{
-    Catalog, Command, Decision, Holder, Kind, LogPhase, Mode, Participant, RequestId,
+    Catalog, Command, Decision, Disposal, Holder, Kind, LogPhase, Mode, Participant, RequestId,
 };
 use packhorse_model::SortedMap;
 use packhorse_store::{Batch, Meta, Op};
@@ -34,7 +34,7 @@ pub(crate) struct Node {
     pub(crate) is_disk_stalled: bool,
     pub(crate) disk: SortedMap<(u8, Bytes), Meta>,
     pub(crate) writes: usize,
-    unflushed: Batch,
+    pub(crate) unflushed: Batch,
 }
 
 impl Node {
@@ -113,6 +113,13 @@ impl Cluster {
 
         let founder = &mut cluster.nodes[0];
         founder.create_locally("inherited");
+        founder.catalog.import(
+            &mut founder.unflushed,
+            Kind::Queue,
+            "legacy",
+            Some(Bytes::new()),
+            Disposal::Keep,
+        );
         founder
             .log
             .found(&founder.catalog, LOG_ID, Command::new(), 0);

@@ -2,7 +2,9 @@
 
 use crate::cluster::Cluster;
 use packhorse_catalog::contract::node_id;
-use packhorse_catalog::{Command, Decision, Disposal, Kind, LogPhase, Mode, Unavailable};
+use packhorse_catalog::{
+    Command, Decision, Disposal, Key, Kind, LEGACY_GENERATION, LogPhase, Mode, Unavailable,
+};
 
 const A: usize = 0;
 const B: usize = 1;
@@ -308,4 +310,51 @@ fn a_node_that_is_restored_from_before_an_upgrade_is_not_current_until_it_has_ca
         cluster.nodes[A].log.set_caught_up();
         assert!(cluster.is_current(A));
     }
+}
+
+#[test]
+fn a_former_node_keeps_a_queue_whose_name_was_deleted_after_an_upgrade() {
+    let mut cluster = Cluster::healthy(3);
+    cluster.decide(
+        A,
+        Command::new().delete(Kind::Queue, "legacy", Disposal::Discard),
+    );
+    cluster.crash(C);
+
+    let node = &mut cluster.nodes[C];
+    node.catalog.record_done(
+        &mut node.unflushed,
+        Key::new(Kind::Queue, "legacy"),
+        Some("".into()),
+    );
+    node.catalog.hold();
+    cluster.pass(1_000);
+
+    assert_eq!(
+        cluster.nodes[C]
+            .catalog
+            .disposal(Kind::Queue, "legacy", LEGACY_GENERATION),
+        Disposal::Keep
+    );
+}
+
+#[test]
+fn a_former_node_stores_nothing_for_a_deleted_queue() {
+    let mut cluster = Cluster::healthy(3);
+    cluster.model.cut_off.insert(C);
+    cluster.crash(C);
+    let node = &mut cluster.nodes[C];
+    let stored = node.disk.len();
+
+    for value in [Some("".into()), None] {
+        node.catalog
+            .record_done(&mut node.unflushed, Key::new(Kind::Queue, "q"), value);
+    }
+    let short_lived = create("r").delete(Kind::Queue, "r", Disposal::Discard);
+    node.catalog
+        .apply_locally(&mut node.unflushed, &short_lived)
+        .unwrap();
+    cluster.step();
+
+    assert_eq!(cluster.nodes[C].disk.len(), stored);
 }

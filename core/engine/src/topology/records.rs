@@ -7,7 +7,7 @@ use crate::mail::{
     Binding, Choosers, Definer, Origin, Principal, QueueDefinition, REGISTRY, SubscriptionKey,
 };
 use bytes::Bytes;
-use packhorse_catalog::{Disposal, Key, Kind};
+use packhorse_catalog::{Key, Kind};
 use packhorse_lane::wire::{Malformed, Wire};
 use packhorse_model::{
     Address, PolicyPatch, QueueId, QueueKind, QueueName, REROUTING_QUEUE, SettingKind,
@@ -218,13 +218,7 @@ impl Topology {
         };
 
         let value = exists.then(|| self.record(cx, queue).encode().into());
-        cx.catalog.import(
-            cx.storage.batch(),
-            key.kind,
-            &key.name,
-            value,
-            Disposal::Keep,
-        );
+        cx.catalog.record_done(cx.storage.batch(), key, value);
         self.set_generation(cx, id, None);
     }
 }
