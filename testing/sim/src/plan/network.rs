@@ -42,6 +42,8 @@ pub fn bridge_to(peer: usize) -> Bridge {
 pub fn cluster_member(host: usize) -> Cluster {
     let mut cluster = Cluster::new("simulated", Secret::new("secret of the simulated cluster"));
     (cluster.seeds, cluster.advertise) = (vec![address_of(0)], Some(address_of(host)));
+    // The wait for former peers would take most of a world's time, and a replaced node gets other seeds.
+    cluster.founding_delay_ms = 0;
     cluster
 }
 

@@ -220,6 +220,7 @@ impl World {
             &mut effects,
         );
         self.apply_effects(host, &mut effects);
+        self.exchange_with_log(host);
         self.advance(host);
         let at = self.replies.iter().position(|(of, _)| *of == id)?;
         Some(self.replies.swap_remove(at).1)

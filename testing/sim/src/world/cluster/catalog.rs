@@ -1,6 +1,6 @@
 //! Changes definitions on random nodes, and compares what is in force on each.
 
-use super::{Request, World, is_ready, query};
+use super::{Request, World, breach, is_ready, query};
 use crate::draw::Draw;
 use packhorse_broker::{
     Command, NetworkCommand, NetworkReply, Reply, SettingsCommand, SubscriptionDefinition,
@@ -84,6 +84,7 @@ impl Operator {
             let reply = request.poll(world);
             if let (Poll::Ready(Some(Reply::Created { .. })), Some(name)) = (&reply, kept) {
                 world.books.cluster.oracle.define(name.clone());
+                check_ready_nodes_have(world, name);
             }
             reply.is_pending()
         });
@@ -91,6 +92,18 @@ impl Operator {
 
     pub(super) fn is_idle(&self) -> bool {
         self.0.is_empty()
+    }
+}
+
+/// Checks that no node is ready without a queue whose declaration was acknowledged.
+fn check_ready_nodes_have(world: &mut World, name: &str) {
+    for host in 0..world.hosts.len() {
+        let get = Command::QueueGet { name: name.into() };
+        if is_ready(world, host) && matches!(query(world, host, get), Some(Reply::Refused(_))) {
+            let what =
+                format!("catalog: node {host} is ready without the acknowledged queue {name}");
+            world.breaches.push(breach(what));
+        }
     }
 }
 
