@@ -164,6 +164,9 @@ struct Definitions {
     /// Number of clusters that run at the same time
     #[arg(long, default_value_t = 3, value_parser = clap::value_parser!(u8).range(1..))]
     parallel: u8,
+    /// Lets a read of permissions be this old; PostgreSQL nodes poll their users
+    #[arg(long, default_value_t = 0)]
+    users_lag_ms: u64,
 }
 
 #[derive(clap::Args)]
@@ -351,6 +354,7 @@ fn contested_definitions(options: &Definitions) -> Result<bool, String> {
             faults,
             parallel: options.parallel.into(),
             on_postgres: options.store == "postgres",
+            users_lag_ms: options.users_lag_ms,
             binary: options.bin.as_deref(),
             seed,
         };

@@ -28,6 +28,8 @@ pub struct Plan<'a> {
     pub parallel: usize,
     /// Whether the nodes share a database instead of having journals.
     pub on_postgres: bool,
+    /// For how long a read of permissions may miss an acknowledged change.
+    pub users_lag_ms: u64,
     /// Replaces the broker under test.
     pub binary: Option<&'a Path>,
     /// The seed of the first round. Each further round has the next one.

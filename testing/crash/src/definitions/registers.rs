@@ -246,7 +246,7 @@ impl Registers {
         })
     }
 
-    pub(super) fn check(&self, dir: &Path, figures: &mut Figures) {
+    pub(super) fn check(&self, dir: &Path, users_lag_ms: u64, figures: &mut Figures) {
         for (definition, Record { calls, transcript }) in &*self.0.lock().unwrap() {
             let file = dir.join(definition.name()).with_extension("txt");
             std::fs::write(&file, transcript).expect("the directory is writable");
@@ -260,7 +260,13 @@ impl Registers {
                 figures.count(counter, 1);
             }
 
-            if !is_linearizable(calls) {
+            let mut calls = calls.clone();
+            if definition.kind == Kind::Permission {
+                for read in calls.iter_mut().filter(|call| call.operation.is_read()) {
+                    read.from_ms = read.from_ms.saturating_sub(users_lag_ms);
+                }
+            }
+            if !is_linearizable(&calls) {
                 figures
                     .found
                     .push(format!("not linearizable: {}", file.display()));

@@ -155,7 +155,9 @@ pub(super) fn run(dir: &Path, plan: Plan<'_>) -> Figures {
     }
 
     drop(cluster);
-    clients.registers.check(dir, &mut figures);
+    clients
+        .registers
+        .check(dir, plan.users_lag_ms, &mut figures);
     clients.owners.check(&mut figures);
     figures
 }
