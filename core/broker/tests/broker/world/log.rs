@@ -31,6 +31,10 @@ impl WorldLog {
         self.model.borrow_mut()
     }
 
+    pub(super) fn has_events(&self) -> bool {
+        self.model().next_deadline(self.machine).is_some()
+    }
+
     pub(super) fn kill(&self) {
         self.model().kill(self.machine);
     }

@@ -132,7 +132,22 @@ impl Mesh {
         panic!("the nodes do not come to rest");
     }
 
+    /// Like [`Mesh::run`], but turns only the nodes that have work. Most wake-ups merely renew a
+    /// lease, and would otherwise take most of a test's time.
+    fn run_woken(&mut self) {
+        for _ in 0..100_000 {
+            if !self.turn_if(World::has_work) && !self.nodes.iter_mut().any(World::has_work) {
+                return;
+            }
+        }
+        panic!("the nodes do not come to rest");
+    }
+
     pub(crate) fn turn(&mut self) -> bool {
+        self.turn_if(|_| true)
+    }
+
+    fn turn_if(&mut self, is_due: fn(&mut World) -> bool) -> bool {
         self.log().cut_off = self
             .muted
             .iter()
@@ -142,6 +157,10 @@ impl Mesh {
 
         let mut busy = false;
         for node in 0..self.nodes.len() {
+            if !is_due(&mut self[node]) {
+                continue;
+            }
+
             busy |= self[node].turn() || self[node].next_deadline() == Some(0);
             for (token, to) in std::mem::take(&mut self[node].dials) {
                 self.connect(node, token, &to);
@@ -228,8 +247,9 @@ impl Mesh {
                 now.mono_us += step_us;
             });
             (left_us, wakeups) = (left_us - step_us, wakeups + 1);
-            self.run();
+            self.run_woken();
         }
+        self.run();
         wakeups
     }
 

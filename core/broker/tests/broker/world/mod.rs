@@ -255,6 +255,8 @@ pub(crate) struct World {
     random: u64,
     /// What is submitted is durable at once.
     auto: bool,
+    /// The last turn has given clients or the store something to react to.
+    has_output: bool,
     pub(crate) logs: Vec<(Level, String)>,
     /// Shards that have stopped.
     pub(crate) stopped: Vec<usize>,
@@ -329,6 +331,7 @@ impl World {
             connections: 0,
             random: 0x1234_5678,
             auto: true,
+            has_output: false,
             logs: Vec::new(),
             stopped: Vec::new(),
             failed: None,
@@ -653,15 +656,31 @@ impl World {
             busy = self.kind.paged || self.table_sizes()["large transfers"] > 0;
         }
 
+        self.has_output = !effects.is_empty() || self.store.submitted() > submitted;
         for (shard, effect) in effects {
             busy = true;
             self.effect(usize::from(shard.0), effect);
         }
         for index in 0..self.pipes.len() {
-            busy |= self.drain(index);
+            self.has_output |= self.drain(index);
         }
 
-        busy
+        busy || self.has_output
+    }
+
+    /// Returns whether a turn is due, given that the test has done nothing since the last one.
+    fn has_work(&mut self) -> bool {
+        let has_bytes =
+            |pipe: &Pipe| !(pipe.gone || pipe.closed || pipe.paused || pipe.to_broker.is_empty());
+        self.has_output
+            || self.feeds.iter().any(|feeds| !feeds.is_empty())
+            || self.pipes.iter().any(has_bytes)
+            || self.memory.has_events()
+            || !self.outbox().events.is_empty()
+            || self
+                .next_deadline()
+                .is_some_and(|at_us| at_us <= self.now.mono_us)
+            || self.log.has_events()
     }
 
     /// Bytes on their way to the broker: all of them, or some.
