@@ -341,6 +341,12 @@ impl Participant {
         self.requests.add_command(command, None)
     }
 
+    /// Fails the clients' commands, and stops repeating those that were sent.
+    pub fn withdraw_commands(&mut self) {
+        self.requests.leave_log();
+        self.requests.refuse_commands(Unavailable::NotSent);
+    }
+
     /// Returns an id for a request that the caller decides itself.
     pub fn reserve_id(&mut self) -> RequestId {
         self.requests.next_id(None)
@@ -410,6 +416,7 @@ impl Participant {
             self.unavailable_since_ms.get_or_insert(now_ms);
         }
 
+        self.requests.time_out(now_ms);
         if self.is_stopping {
             self.continue_stop(catalog);
         }
@@ -605,6 +612,7 @@ impl Participant {
             }
         }
 
+        self.proposer.retain(|id| self.requests.is_queued(id));
         if has_log
             && self.fence <= catalog.version_in_force()
             && let Some(bytes) = self.proposer.take_due(now_ms)
@@ -782,7 +790,6 @@ impl Participant {
                 behind: behind.collect(),
             })
         });
-        self.requests.time_out(now_ms);
     }
 
     /// Returns when [`Participant::update`] is next due, given that it has just run.

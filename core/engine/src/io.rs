@@ -156,6 +156,12 @@ pub enum Input<'a> {
 pub struct Mail(#[doc(hidden)] pub Body);
 
 impl Mail {
+    /// Returns mail for every shard of a node that drops all its clients. Their requests stop
+    /// waiting for the cluster's log, so that none applies after its client has moved on.
+    pub fn suspended() -> Box<Mail> {
+        Box::new(Mail(ClusterMail::Suspended.into()))
+    }
+
     /// Returns mail for shard 0 with an event of the cluster's log.
     pub fn log(event: LogEvent) -> Box<Mail> {
         Box::new(Mail(ClusterMail::Log(event).into()))

@@ -158,6 +158,23 @@ impl Proposer {
         Some(bytes.into())
     }
 
+    /// Empties the commands that nobody waits for any more, so that a repeat cannot apply them long
+    /// after their clients have moved on. The log accepts only one of the two versions, and the
+    /// other outcomes keep their places.
+    pub(super) fn retain(&mut self, is_wanted: impl Fn(RequestId) -> bool) {
+        let Some(InFlight {
+            proposal, origins, ..
+        }) = &mut self.in_flight
+        else {
+            return;
+        };
+        for (command, origin) in proposal.commands.iter_mut().zip(origins.iter()) {
+            if matches!(origin, Origin::Request(id) if !is_wanted(*id)) {
+                *command = Command::new();
+            }
+        }
+    }
+
     pub(super) fn repeat_now(&mut self) {
         if let Some(in_flight) = &mut self.in_flight {
             in_flight.repeat_ms = 0;

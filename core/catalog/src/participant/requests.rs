@@ -242,6 +242,10 @@ impl Requests {
         }
     }
 
+    pub(super) fn is_queued(&self, id: RequestId) -> bool {
+        self.queued.contains_key(&id)
+    }
+
     fn is_unsent(&self, id: RequestId) -> bool {
         self.queued.get(&id).is_some_and(|queued| !queued.was_sent)
     }

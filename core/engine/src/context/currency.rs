@@ -87,6 +87,14 @@ impl Context {
         }
     }
 
+    /// Fails the clients' requests that wait for this node to be current, or for their turn in the
+    /// log.
+    pub fn withdraw_requests(&mut self) {
+        self.log.withdraw_commands();
+        self.currency.timeout_ms = Some(self.now.mono_ms());
+        self.report_currency();
+    }
+
     /// Registry only: gives all shards the node's mode and deadlines, if they have changed.
     pub fn share_currency(&mut self) {
         let mode = self.log.mode();

@@ -232,6 +232,8 @@ pub enum ClusterMail {
     Respond(Caller, Bytes),
     /// From the shell.
     Log(LogEvent),
+    /// From the shell, to every shard: the node drops all its clients.
+    Suspended,
     /// The node's part in the log has new work.
     Wake,
     /// The decision on a request. It follows the events of the changes before it.

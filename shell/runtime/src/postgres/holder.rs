@@ -209,7 +209,10 @@ fn watch(lease: &Lease, services: &Services) {
         let is_ready = node.phase() == Phase::Ready;
         match (was_valid, is_valid) {
             (true, false) if is_ready => {
-                tracing::warn!("the lease was not renewed in time: closing all AMQP connections")
+                tracing::warn!("the lease was not renewed in time: closing all AMQP connections");
+                for mailbox in mailboxes.iter() {
+                    mailbox.post(Post::Mail(Mail::suspended()));
+                }
             }
             (false, true) if is_ready => {
                 tracing::info!("the lease is renewed: accepting AMQP connections again")

@@ -136,3 +136,30 @@ fn short_lived_exclusive_queues_leave_nothing_behind_while_a_node_is_down() {
     };
     mesh(0, 3, |_, _| {}, scenario);
 }
+
+#[test]
+fn the_waiting_requests_of_a_suspended_node_never_apply() {
+    clusters(|mesh| {
+        let mut client = Rabbit::connect(&mut mesh[A]);
+        client.write(&mut mesh[A], "queue q; bind amq.direct q k");
+        mesh.pass(500);
+
+        mesh.without_log = vec![C];
+        mesh.pass(3_000);
+        for request in ["unbind amq.direct q k", "delete q"] {
+            Rabbit::connect(&mut mesh[C]).write(&mut mesh[C], request);
+        }
+        mesh[C].command(0, declare("late"));
+        mesh.pass(1_000);
+
+        mesh[C].suspend();
+        mesh.pass(500);
+        mesh.without_log.clear();
+        mesh.pass(2_000);
+
+        client.write(&mut mesh[A], "send amq.direct k x; consume q");
+        mesh.pass(500);
+        client.expect(&mut mesh[A], "", "x");
+        assert!(!mesh[A].exists("late"));
+    });
+}

@@ -41,6 +41,13 @@ impl WorldLog {
 }
 
 impl World {
+    /// Tells the shards that the node is suspended, as after a long outage of its database.
+    pub(crate) fn suspend(&mut self) {
+        for feeds in &mut self.feeds {
+            feeds.push_back(Feed::Mail(Some(Mail::suspended())));
+        }
+    }
+
     /// Carries requests to the log and events back. Returns whether there were any.
     pub(super) fn exchange_with_log(&mut self) -> bool {
         let requests = self.driver.shard(0).take_log_requests();
