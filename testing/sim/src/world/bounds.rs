@@ -25,6 +25,9 @@ pub(super) struct Reading {
 /// How long after the last consumer a lane, or a proxy for replies, may still have a timer running.
 const LANE_TIMERS_US: u64 = 45_000_000;
 
+/// How long after the last client a separated node may still wait for its log.
+const LOG_TIMERS_US: u64 = 15_000_000;
+
 /// Returns whether another node may have lent or returned a message to a queue since `since_us`.
 fn may_have_borrowed(world: &mut World, host: usize, queue: &str, since_us: u64) -> bool {
     if world.topology != Some(Topology::Cluster) || world.press.matching == Matching::None {
@@ -117,15 +120,17 @@ impl World {
         }
     }
 
-    /// Returns whether the check of idle tables must wait for a timer of a lane.
+    /// Returns whether the check of idle tables must wait for a timer of a lane, or for a request to the log to time out.
     pub(super) fn awaits_lane_timers(&self) -> bool {
+        let may_await_log =
+            self.books.cluster.exists && self.now_us < self.phase_since + LOG_TIMERS_US;
         let has_timer = |host: &Host| {
             let shards = host.process.iter().flat_map(|process| {
                 (0..host.setup.shards).map(|shard| process.node.shard(ShardId(shard)))
             });
             shards
                 .flat_map(|shard| shard.table_sizes())
-                .any(|(name, size)| name == "lane agenda" && size > 0)
+                .any(|(name, size)| size > 0 && (name == "lane agenda" || may_await_log))
         };
         self.now_us < self.phase_since + LANE_TIMERS_US && self.hosts.iter().any(has_timer)
     }
