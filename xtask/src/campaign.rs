@@ -54,6 +54,16 @@ const PARTS: &[Part] = &[
     ("cluster", "crash --nodes 3", true),
     ("balanced", "crash --balanced 100", true),
     ("balanced", "crash --balanced 100 --store postgres", true),
+    (
+        "definitions",
+        "test differential -- --peer cluster --seeds 100",
+        false,
+    ),
+    (
+        "definitions",
+        "test differential -- --peer node-down --seeds 100",
+        false,
+    ),
     ("definitions", "crash --definitions 200", true),
     (
         "definitions",

@@ -62,7 +62,7 @@ pub(crate) struct Suite {
 #[derive(clap::Args)]
 #[group(id = "differential-options")]
 pub(crate) struct Options {
-    /// With --differential, only this suite: rabbitmq, artemis, cluster or node-down.
+    /// With --differential, only this suite: rabbitmq, artemis, cluster or node-down. By default, the first two run.
     #[arg(long, value_name = "NAME", requires = "differential")]
     peer: Option<String>,
     /// With --differential, the number of scripts for each reference broker.
@@ -176,7 +176,9 @@ fn install_client(suite: &Suite, home: &Path) -> Result<Recipe, Missing> {
 
 fn selected_suites(options: &Options) -> Result<Vec<&'static Suite>, String> {
     let Some(name) = &options.peer else {
-        return Ok(SUITES.iter().collect());
+        // The cluster suites run only by name, because a seed does not fix their choice of nodes.
+        let has_peer = |suite: &&Suite| matches!(suite.reference, Reference::Peer(_));
+        return Ok(SUITES.iter().filter(has_peer).collect());
     };
 
     match SUITES.iter().find(|suite| suite.name == name) {
