@@ -15,11 +15,11 @@ use packhorse_lane::wire::{
 };
 use packhorse_lane::{Action, Route, Target, TargetAction, TargetRecord};
 use packhorse_model::{
-    DuplicateId, EntryKey, HeadFlags, LaneId, LargeId, Origin, Overlay, Planted, QueueName,
+    DuplicateId, EntryKey, HeadFlags, LaneId, LargeId, OnFull, Origin, Overlay, Planted, QueueName,
     Sequence, planted,
 };
 use packhorse_queue::entry::State;
-use packhorse_queue::{Arrival, Arrived, Enqueue};
+use packhorse_queue::{Arrival, Arrived, Enqueue, Queue};
 use packhorse_store::{LaneOp, RecoveredLane, Ticket};
 use std::collections::VecDeque;
 
@@ -67,6 +67,24 @@ struct Upload {
     /// The first chunk must still be searched for a duplicate id.
     checks_duplicate: bool,
     id: Option<DuplicateId>,
+}
+
+/// Returns whether a draining node's message would push another out of a queue that drops its
+/// oldest. Both were within their node's limits, so the drain must wait. A home's limits apply to
+/// the messages of all nodes.
+fn displaces_for_drain(via: &Pairing, queue: &Queue, length: u64) -> bool {
+    let is_drain = via.remote.evacuates && via.is_node() && !via.restrictions.is_homed;
+    if !is_drain || queue.on_full() != OnFull::DropOldest {
+        return false;
+    }
+
+    let limits = &queue.settings().limits;
+    let (messages, bytes) = queue.occupancy();
+    let is_full = limits.max_messages.is_some_and(|max| messages >= max)
+        || limits
+            .max_bytes
+            .is_some_and(|max| bytes.saturating_add(length) > max);
+    messages > 0 && is_full
 }
 
 impl Incoming {
@@ -362,7 +380,10 @@ impl Incoming {
             };
             let is_unlimited =
                 !queue.limited() || via.is_some_and(|via| via.restrictions.intake.ignores_limits());
-            is_unlimited || (capacity_for_peers(queue, length) > 0 && is_below_ceiling())
+            is_unlimited
+                || (capacity_for_peers(queue, length) > 0
+                    && is_below_ceiling()
+                    && !via.is_some_and(|via| displaces_for_drain(via, queue, length)))
         });
         let is_allowed = via.is_some_and(|via| {
             via.restrictions.intake != Intake::Closed && via.is_same_generation()

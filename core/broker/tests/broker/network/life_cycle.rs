@@ -292,3 +292,19 @@ fn a_shutdown_ends_although_the_log_loses_every_proposal() {
         mesh.pass(3_000);
     });
 }
+
+#[test]
+fn a_drain_waits_at_a_full_queue_that_drops_its_oldest() {
+    meshes(2, |mesh| {
+        join(mesh, &[A, B]);
+        mesh.execute(A, declaration("q", "max_messages=4 full=drop-oldest"));
+        mesh[A].fill("q", 0..3);
+        mesh[B].fill("q", 3..6);
+
+        mesh.ask(B, NetworkCommand::ClusterDrain(true)).unwrap();
+        mesh.pass(2_000);
+        assert_eq!(mesh.depths("q"), [4, 2]);
+        assert_eq!(mesh.consume(A, "q", 10_000), fresh(0..6));
+        assert!(mesh.cluster(B).drained);
+    });
+}
