@@ -26,7 +26,6 @@ use confirms::HeldConfirms;
 use drain::GroupDrain;
 use home::Home;
 use loans::Loans;
-use packhorse_engine::context::Context;
 use packhorse_engine::mail::{
     Body, HomeChange, HomeRecord, HomeTenure, HomesMail, LanesMail, REGISTRY, SessionRef,
 };
@@ -274,19 +273,8 @@ impl OrderState {
         self.loans.update(visit, ends_all_loans);
         self.borrowings.update(visit);
 
-        if !self.awaits_log(visit.env.cx) {
-            self.serve(visit, report);
-        }
+        self.serve(visit, report);
         self.apply_role(visit, is_homed);
-    }
-
-    /// Returns whether the catalog names this node as the home, but the log may name another.
-    fn awaits_log(&self, cx: &Context) -> bool {
-        match self.role {
-            Role::Yielded => true,
-            Role::Home(_) => self.tenure.is_leased() && !cx.holds_claims(),
-            Role::NoHome | Role::Follower { .. } => false,
-        }
     }
 
     /// On the home, directs the messages, and changes the home's record when that is due.
@@ -308,15 +296,6 @@ impl OrderState {
             };
             self.tenure.request(visit.env, HomeChange::Yield(successor));
             self.role = Role::Yielded;
-            return;
-        }
-
-        let is_in_use = home.is_handing_over()
-            || self.loans.open().next().is_some()
-            || !self.confirms.is_empty();
-        self.tenure.update(visit.env, is_in_use);
-        for pairing in visit.nodes_mut() {
-            pairing.restrictions.withholds_confirms = self.tenure.is_leased();
         }
     }
 
@@ -324,9 +303,8 @@ impl OrderState {
     /// `is_homed` says that the queue has a home or needs one.
     #[inline]
     fn apply_role(&mut self, visit: &mut Visit<'_, '_>, is_homed: bool) {
-        let awaits_log = self.awaits_log(visit.env.cx);
         match &mut self.role {
-            Role::Home(_) if !awaits_log => {}
+            Role::Home(_) => {}
 
             &mut Role::Follower {
                 home,
@@ -349,7 +327,7 @@ impl OrderState {
                 self.borrowings.return_messages(visit, None);
             }
 
-            Role::NoHome | Role::Yielded | Role::Home(_) => {
+            Role::NoHome | Role::Yielded => {
                 // Nothing moves until the catalog names a home.
                 visit.gate = Gate::closed();
                 visit.close_all(Flow::Withheld);
@@ -376,17 +354,14 @@ impl OrderState {
     fn update_confirms(&mut self, visit: &mut Visit<'_, '_>) {
         let home = visit.gate.home;
         let is_here = home == Some(visit.env.broker());
-        let holds_confirms = visit.gate.is_homed && (!is_here || self.tenure.is_leased());
+        let holds_confirms = visit.gate.is_homed && !is_here;
 
         if !holds_confirms || visit.is_bridged() {
             self.confirms.reset(visit.env);
         } else {
-            if !is_here {
-                self.confirms.release_forwarded(visit.env, home);
-            }
+            self.confirms.release_forwarded(visit.env, home);
             if !visit.must_reach_home() {
-                let is_disconnected =
-                    !is_here && home.is_some_and(|node| visit.node(node).is_none());
+                let is_disconnected = home.is_some_and(|node| visit.node(node).is_none());
                 if is_disconnected {
                     self.confirms.release_all(visit.env);
                 } else {

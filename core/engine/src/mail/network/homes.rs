@@ -18,8 +18,6 @@ pub struct HomeRecord {
 pub enum HomeTenure {
     /// Until it yields.
     Fixed,
-    /// While it holds its claims.
-    Leased,
     /// Not at all, because an earlier run may have lost the home.
     InDoubt,
 }
@@ -27,8 +25,8 @@ pub enum HomeTenure {
 /// What a home asks of the log.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum HomeChange {
+    /// Stays the home, so that an earlier run's `Yield` can no longer apply.
     Fix,
-    Lease,
     /// Carries the successor, if any.
     Yield(Option<BrokerId>),
 }

@@ -8,7 +8,7 @@ use crate::network::{A, B, C, fresh, send};
 use crate::world::{Mesh, Msg};
 use packhorse_broker::{Command, NetworkCommand};
 
-/// Longer than a home takes to be leased, and than a lease takes to expire.
+/// Longer than a node's lease and claims take to expire.
 const LEASE_MS: u64 = 10_000;
 
 fn restart(mesh: &mut Mesh, node: usize) {
@@ -58,25 +58,26 @@ fn duplicate_ids_leave_a_node_that_shuts_down() {
 }
 
 #[test]
-fn an_empty_home_moves_when_its_node_is_lost_and_delivers_nothing_there() {
-    for crashes in [false, true] {
+fn no_message_overtakes_one_in_transit_to_an_empty_home_that_is_silent() {
+    for producer in [B, C] {
         clusters(|mesh| {
             declare(mesh, &[("home", "a")]);
-            mesh.pass(LEASE_MS);
-            isolate(mesh, A);
-            if crashes {
-                mesh.crash(A);
+            let consumer = Consumer::new(mesh, A, EXCLUSIVE, 9);
+            mesh.pass(3_000);
+
+            mesh.muted.push(A);
+            mesh[A].hold_store();
+            for number in 0..3 {
+                let is_confirmed = send_one(mesh, producer, &Msg::new(number));
+                mesh.pass(LEASE_MS / 2);
+                assert!(is_confirmed(mesh));
             }
+            assert_eq!(mesh.consume(producer, "q", 500), []);
 
-            let [old, new] = [A, B].map(|node| Consumer::new(mesh, node, EXCLUSIVE, 9));
-            fill(mesh, C, [0]);
-            mesh.pass(LEASE_MS);
-            fill(mesh, A, [1]);
-            mesh.pass(2_000);
-            assert_eq!([old.numbers(mesh), new.numbers(mesh)], [vec![], vec![0]]);
-
+            mesh.muted.clear();
+            mesh[A].free_store();
             heal(mesh);
-            assert_eq!([old.numbers(mesh), new.numbers(mesh)], [vec![], vec![0, 1]]);
+            assert_eq!(consumer.numbers(mesh), [0, 1, 2]);
         });
     }
 }
