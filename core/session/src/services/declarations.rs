@@ -590,7 +590,10 @@ impl Declarations {
                 self.retry_postponed(broker);
                 self.consumed.schedule_all(broker.cx);
             }
-            ServiceEvent::LogChanged => self.consumed.schedule_all(broker.cx),
+            ServiceEvent::LogChanged => {
+                self.leases.renew_all(broker);
+                self.consumed.schedule_all(broker.cx);
+            }
             ServiceEvent::MembersChanged(old) => {
                 let members = Arc::clone(&broker.cx.members);
                 for (node, member) in members.others.iter() {

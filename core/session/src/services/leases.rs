@@ -34,6 +34,14 @@ impl Leases {
         self.restart(broker, name, had_consumers);
     }
 
+    /// Restarts all leases, because a node may have ended whose latest uses only it knew.
+    pub(super) fn renew_all(&mut self, broker: &mut Broker<'_>) {
+        for name in Vec::from_iter(self.by_name.keys().cloned()) {
+            let had_consumers = self.by_name[&name].had_consumers;
+            self.restart(broker, &name, had_consumers);
+        }
+    }
+
     /// Begins a new lease of `x-expires`. A queue that `had_consumers` is not examined again before
     /// [`MIN_INTERVAL_MS`].
     fn restart(&mut self, broker: &mut Broker<'_>, name: &QueueName, had_consumers: bool) {

@@ -52,7 +52,7 @@ fn unused_queues_are_deleted_while_a_node_is_down() {
         isolate(mesh, C);
 
         client.expect(mesh, "cancel q", "");
-        mesh.pass(9_000);
+        mesh.pass(11_000);
         run(
             mesh,
             B,
@@ -66,6 +66,21 @@ fn unused_queues_are_deleted_while_a_node_is_down() {
             "queue q +auto-delete; consume q; cancel q; count q",
             "404",
         );
+    });
+}
+
+#[test]
+fn a_queue_that_only_a_lost_node_has_used_gets_its_full_time_to_expire() {
+    cluster(|mesh| {
+        run(mesh, C, "queue q x-expires=12000; send - q x", "");
+        mesh.pass(10_000);
+        run(mesh, C, "count q", "1/0");
+
+        isolate(mesh, C);
+        mesh.pass(10_000);
+        assert!(mesh[A].exists("q"));
+        mesh.pass(12_000);
+        assert!(!mesh[A].exists("q"));
     });
 }
 
