@@ -113,9 +113,7 @@ impl QueueLanes {
                 None
             };
 
-            if !pairing.is_some_and(|pairing| pairing.restrictions.withholds_confirms) {
-                lane.confirm(env);
-            }
+            lane.confirm(env);
             lane.set_refusal(env, refusal);
         }
 

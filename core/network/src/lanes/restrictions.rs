@@ -13,8 +13,6 @@ pub(super) struct Restrictions {
     pub(super) flow: Flow,
     pub(super) send_policy: SendPolicy,
     pub(super) intake: Intake,
-    /// Arrivals stay unconfirmed, because this home would move if its node failed now.
-    pub(super) withholds_confirms: bool,
     /// The queue has a home, or waits for one.
     pub(super) is_homed: bool,
     /// What this node tells the peer about the queue's home and loans.
