@@ -58,20 +58,32 @@ fn example(method: &str, path: &str) -> (String, &'static str) {
     (segments.collect::<Vec<_>>().join("/"), body)
 }
 
+/// Returns the fields of a schema, including those of the schemas that it combines.
+fn fields<'a>(document: &'a Value, schema: &'a Value) -> Vec<&'a String> {
+    if let Some(reference) = schema["$ref"].as_str() {
+        return fields(document, document.pointer(&reference[1..]).unwrap());
+    }
+    match schema["allOf"].as_array() {
+        Some(parts) => parts
+            .iter()
+            .flat_map(|part| fields(document, part))
+            .collect(),
+        None => schema["properties"].as_object().unwrap().keys().collect(),
+    }
+}
+
 fn assert_described(document: &Value, operation: &Value, status: u16, body: &Value) {
     let reference = &operation["responses"][status.to_string()]["content"]["application/json"]["schema"]
         ["$ref"];
     let schema = reference
         .as_str()
         .and_then(|reference| document.pointer(&reference[1..]));
-    let described =
-        schema.unwrap_or_else(|| panic!("{status} is not described: {body}"))["properties"]
-            .as_object();
-    // Only a cluster has home nodes.
-    let described = described
-        .unwrap()
-        .keys()
-        .filter(|field| *field != "home_node");
+    let schema = schema.unwrap_or_else(|| panic!("{status} is not described: {body}"));
+
+    // Only a cluster has these fields.
+    let described = fields(document, schema)
+        .into_iter()
+        .filter(|field| !["home_node", "nodes_behind"].contains(&field.as_str()));
     assert!(body.as_object().unwrap().keys().eq(described), "{body}");
 }
 
