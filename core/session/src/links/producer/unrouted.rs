@@ -17,6 +17,7 @@ use packhorse_content::table::Table;
 use packhorse_engine::error::{Error, ErrorKind};
 use packhorse_engine::mail::{Body, LinksMail, ProducerSignal, Receipt};
 use packhorse_engine::storage::Due;
+use packhorse_engine::topology::Topology;
 use packhorse_model::{Address, Host, Planted, QueueKind, Temporary, planted};
 
 /// A backlogged message that waits for its node to be current.
@@ -82,7 +83,8 @@ impl Broker<'_> {
         let Addressee::Exchange(address) = to else {
             // A topic stores a message that it cannot refuse, which is safer than waiting in memory.
             let is_refusable = message.txn.is_some() || !message.pacing.is_unrefusable();
-            let is_deferred = names_topic(to) && !planted(Planted::RouteBeforeJoin);
+            let is_deferred =
+                may_reach_topic(self.topology, to) && !planted(Planted::RouteBeforeJoin);
             return Ok(may_wait && is_answered && is_refusable && is_deferred);
         };
         let (prefix, envelope) = envelope_of(address);
@@ -153,16 +155,20 @@ impl Broker<'_> {
     }
 }
 
-/// Returns whether a sender has addressed a topic that the nodes share.
-fn names_topic(to: &Addressee) -> bool {
-    let is_topic =
-        |address: &Address| matches!(address, Address::Topic(name) if !name.is_temporary());
+/// Returns whether a sender has addressed a topic that the nodes share, or the source of a rule,
+/// which may lead to one.
+fn may_reach_topic(topology: &Topology, to: &Addressee) -> bool {
+    let may_reach = |address: &Address| {
+        let is_topic = matches!(address, Address::Topic(name) if !name.is_temporary());
+        is_topic || topology.forwarding().of(address).next().is_some()
+    };
     match to {
         Addressee::One(Recipient::Found(route)) => {
-            route.queue.kind() == QueueKind::Topic && !route.queue.is_transient()
+            let is_topic = route.queue.kind() == QueueKind::Topic && !route.queue.is_transient();
+            is_topic || topology.is_forwarded(route.queue)
         }
-        Addressee::One(Recipient::Missing(address)) => is_topic(address),
-        Addressee::Several(addresses) => addresses.iter().any(is_topic),
+        Addressee::One(Recipient::Missing(address)) => may_reach(address),
+        Addressee::Several(addresses) => addresses.iter().any(may_reach),
         _ => false,
     }
 }

@@ -265,6 +265,25 @@ fn a_rule_that_a_node_has_missed_loses_no_confirmed_message() {
 }
 
 #[test]
+fn a_topic_behind_a_rule_follows_a_rule_that_its_node_has_missed() {
+    cluster(|mesh| {
+        mesh.execute(A, rule("q > topic://t"));
+        let client = mesh[C].client("producer");
+        let link = mesh[C][client].sender("q");
+        mesh.run();
+        mesh.without_log = vec![C];
+        mesh.pass(3_000);
+        mesh.execute(A, rule("topic://t > target"));
+
+        mesh[C][client].send(link, Msg::new(0).bytes());
+        mesh.pass(1_000);
+        heal(mesh);
+        assert_eq!(mesh[C][client].confirmed(link).len(), 1);
+        assert_eq!(mesh.depths("target"), [0, 0, 1]);
+    });
+}
+
+#[test]
 fn an_election_drops_no_unconfirmed_message_even_if_its_sender_hangs_up() {
     cluster(|mesh| {
         run(mesh, A, "queue q; bind amq.fanout q -", "");
