@@ -201,6 +201,11 @@ impl Catalog {
         self.own.iter()
     }
 
+    /// Takes the keys of the own records that have expired in the log since the last call.
+    pub fn take_expired_own(&mut self) -> SortedSet<Key> {
+        std::mem::take(&mut self.own.expired)
+    }
+
     pub(crate) fn on_own_outcome(&mut self, number: u64, outcome: Outcome) {
         let is_in_log = |key: &Key| self.state.get(key.kind, &key.name).is_some();
         if let Some(ended) = self.own.on_outcome(number, outcome, is_in_log) {
@@ -297,8 +302,8 @@ impl Catalog {
         for change in applied.changes {
             if change.disposal.is_some() && has_lease {
                 self.own.on_deleted(&change.key);
-            } else if change.disposal.is_some() {
-                self.own.register_again(&change.key);
+            } else if let Some(disposal) = change.disposal {
+                self.own.register_again(&change.key, disposal);
             }
             self.unapplied.insert(change.key);
         }
@@ -320,8 +325,8 @@ impl Catalog {
 
         for change in changes {
             // A snapshot does not tell an expiry from a deletion. The prerequisites decide.
-            if change.disposal.is_some() {
-                self.own.register_again(&change.key);
+            if let Some(disposal) = change.disposal {
+                self.own.register_again(&change.key, disposal);
             }
             self.unapplied.insert(change.key);
         }

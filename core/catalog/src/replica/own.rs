@@ -1,9 +1,9 @@
 //! *Own records*: claims that apply on their node before the log has them, such as a server-named
 //! exclusive queue. One that comes and goes during an outage leaves nothing behind.
 
-use crate::{Command, Key, Kind, Operation, Outcome, Record};
+use crate::{Command, Disposal, Key, Kind, Operation, Outcome, Record};
 use bytes::Bytes;
-use packhorse_model::SortedMap;
+use packhorse_model::{SortedMap, SortedSet};
 
 #[derive(Debug)]
 struct OwnRecord {
@@ -22,6 +22,8 @@ pub(crate) struct OwnRecords {
     /// The records whose command the log has yet to apply, by their numbers.
     pending: SortedMap<u64, Key>,
     last_number: u64,
+    /// The records that the other nodes have dropped for a while, until a service takes note.
+    pub(super) expired: SortedSet<Key>,
 }
 
 impl OwnRecords {
@@ -123,9 +125,15 @@ impl OwnRecords {
         }
     }
 
-    pub(super) fn register_again(&mut self, key: &Key) {
-        if let Some(own) = self.records.get(key) {
-            self.pending.insert(own.number, key.clone());
+    pub(super) fn register_again(&mut self, key: &Key, disposal: Disposal) {
+        let Some(own) = self.records.get(key) else {
+            return;
+        };
+        self.pending.insert(own.number, key.clone());
+
+        // `Keep` means that the node has entered another log, which never had the record.
+        if disposal != Disposal::Keep {
+            self.expired.insert(key.clone());
         }
     }
 

@@ -631,6 +631,12 @@ impl Channel {
                 }
             }
 
+            // A subscription to an exchange has missed messages while this node was cut off.
+            Answer::Ended(error)
+                if link == self.session.peer.origin && error.kind == ErrorKind::NotJoined =>
+            {
+                self.fail_channel(broker, CloseReason::Stolen, &error.text);
+            }
             Answer::Ended(error) => return self.on_link_ended(broker, link.generation, error),
             _ => {}
         }

@@ -591,6 +591,7 @@ impl Declarations {
                 self.consumed.schedule_all(broker.cx);
             }
             ServiceEvent::LogChanged => {
+                self.owners.close_interrupted(broker);
                 self.leases.renew_all(broker);
                 self.consumed.schedule_all(broker.cx);
             }

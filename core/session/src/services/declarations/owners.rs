@@ -1,10 +1,11 @@
 //! The connections of this node that have declared exclusive queues.
 
 use crate::links::Broker;
-use packhorse_catalog::Kind;
+use packhorse_catalog::{ExchangeBinding, Kind};
 use packhorse_engine::error::{Error, ErrorKind};
 use packhorse_engine::mail::{Answer, LinkRef};
 use packhorse_engine::topology::located;
+use packhorse_lane::wire::Wire;
 use packhorse_model::SortedMap;
 
 /// The open connections, by their numbers.
@@ -52,12 +53,37 @@ impl Owners {
                 continue;
             };
 
-            let text = format!(
-                "this node has lost contact with its cluster, and with that the exclusive queue {}; connect again",
-                located(queue)
-            );
-            let error = Error::new(ErrorKind::NotJoined, text);
-            broker.cx.outbox.answer(link, Answer::Ended(error));
+            let answer = lost_contact(queue);
+            broker.cx.outbox.answer(link, answer);
         }
     }
+
+    /// Closes the connections whose server-named queues have missed messages, because the other
+    /// nodes had dropped their bindings. The clients could not notice the gap otherwise.
+    pub(super) fn close_interrupted(&self, broker: &mut Broker<'_>) {
+        let mut queues_by_owner = SortedMap::new();
+        for key in broker.cx.catalog.take_expired_own() {
+            if key.kind == Kind::Binding
+                && let Some(value) = broker.cx.catalog.value(key.kind, &key.name)
+                && let Ok(binding) = ExchangeBinding::decode(value)
+                && let Some(connection) = local_owner(broker, &binding.destination)
+            {
+                queues_by_owner.insert(connection, binding.destination);
+            }
+        }
+
+        for (connection, queue) in queues_by_owner.iter() {
+            if let Some(&link) = self.0.get(connection) {
+                broker.cx.outbox.answer(link, lost_contact(queue));
+            }
+        }
+    }
+}
+
+fn lost_contact(queue: &str) -> Answer {
+    let text = format!(
+        "this node has lost contact with its cluster, and with that the exclusive queue {}; connect again",
+        located(queue)
+    );
+    Answer::Ended(Error::new(ErrorKind::NotJoined, text))
 }

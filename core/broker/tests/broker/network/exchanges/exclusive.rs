@@ -79,7 +79,7 @@ fn a_claim_that_outlives_its_connection_is_released() {
 }
 
 #[test]
-fn a_server_named_queue_needs_no_log_and_survives_an_outage() {
+fn a_server_named_queue_needs_no_log_and_its_owner_learns_of_a_gap() {
     const SUBSCRIBE: &str = "queue - +exclusive; bind e - k; count -; consume - +no-ack";
 
     cluster(|mesh| {
@@ -91,14 +91,16 @@ fn a_server_named_queue_needs_no_log_and_survives_an_outage() {
 
         late.expect(mesh, SUBSCRIBE, "0/0");
         run(mesh, A, "send e - x", "");
+        early.expect(mesh, "", "x");
+
         heal(mesh);
+        early.expect(mesh, "", "320");
+        early.hang_up(mesh);
         run(mesh, C, "confirms; send e - y", "ack:1");
-        early.expect(mesh, "", "x y");
         late.expect(mesh, "", "x y");
 
         let names = declarations(mesh);
         run(mesh, C, &format!("consume {}", names[0]), "405");
-        early.hang_up(mesh);
         late.expect(mesh, "delete -", "cancelled");
         for name in names {
             assert_eq!([A, B, C].map(|node| mesh[node].exists(&name)), [false; 3]);
@@ -143,5 +145,24 @@ fn a_stomp_subscription_to_an_exchange_is_bound_on_all_nodes() {
         client.write(&mut mesh[A], "UNSUBSCRIBE id:0");
         mesh.run();
         run(mesh, B, "send amq.direct k y +mandatory", "returned:y");
+    });
+}
+
+#[test]
+fn a_stomp_subscriber_of_an_exchange_learns_of_a_gap() {
+    cluster(|mesh| {
+        let client = mesh[A].stomp("");
+        client.write(
+            &mut mesh[A],
+            "SUBSCRIBE id:0 destination:/exchange/amq.direct/k",
+        );
+        mesh.run();
+
+        isolate(mesh, A);
+        mesh.pass(13_000);
+        client.expect(&mut mesh[A], "", "");
+
+        heal(mesh);
+        client.expect_error(&mut mesh[A], "", "lost contact with its cluster");
     });
 }
