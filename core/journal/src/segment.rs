@@ -189,14 +189,14 @@ mod tests {
     #[test]
     fn an_unsupported_version_is_reported() {
         let mut bytes = sample().encode();
-        bytes[8] = 9;
+        bytes[8] = 99;
         let checksum = crc(0, &bytes[..CHECKSUMMED_BYTES]);
         bytes[CHECKSUMMED_BYTES..CHECKSUMMED_BYTES + 4].copy_from_slice(&checksum.to_le_bytes());
-        assert_eq!(SegmentHeader::decode(&bytes), HeaderState::Version(9));
+        assert_eq!(SegmentHeader::decode(&bytes), HeaderState::Version(99));
         let mut store = encode_store([1; 16]);
         assert_eq!(decode_store(&store), Ok([1; 16]));
-        store[8] = 9;
-        assert_eq!(decode_store(&store), Err("format 9".into()));
+        store[8] = 99;
+        assert_eq!(decode_store(&store), Err("format 99".into()));
         assert!(decode_store(b"hello").is_err());
         assert!(decode_store(&encode_store([1; 16])[..20]).is_err());
     }

@@ -599,10 +599,10 @@ fn a_header_is_read_back_and_each_flipped_bit_is_noticed() {
     }
     assert_eq!(Header::decode(&bytes[..CHECKSUMMED_BYTES]), None);
     let mut other = bytes;
-    other[8] = 9;
+    other[8] = 99;
     let sum = crc(0, &other[..CHECKSUMMED_BYTES]);
     other[CHECKSUMMED_BYTES..CHECKSUMMED_BYTES + 4].copy_from_slice(&sum.to_le_bytes());
-    assert_eq!(Header::decode(&other), Some(Err(9)));
+    assert_eq!(Header::decode(&other), Some(Err(99)));
 }
 
 #[test]
