@@ -183,8 +183,10 @@ pub(crate) fn fields(out: &mut impl Encoder, event: &Event<'_>) {
             out.text(Key::Queue, queue);
             out.text(Key::Broker, broker);
         }
-        Event::Survey { start } => out.flag(Key::Start, start),
-        Event::Present { message, queue } | Event::Copy { message, queue } => {
+        Event::Survey { start } | Event::Audit { start } => out.flag(Key::Start, start),
+        Event::Present { message, queue }
+        | Event::Copy { message, queue }
+        | Event::Replayed { message, queue } => {
             put_message(out, message);
             out.text(Key::Queue, queue);
         }
@@ -220,6 +222,31 @@ pub(crate) fn fields(out: &mut impl Encoder, event: &Event<'_>) {
             out.number(Key::Operation, operation);
             out.text(Key::Queue, queue);
             out.text(Key::Target, target);
+            out.optional_number(Key::Messages, messages);
+        }
+
+        Event::Outcome {
+            message,
+            queue,
+            kind,
+            reason,
+            delivery_count,
+        } => {
+            put_message(out, message);
+            out.text(Key::Queue, queue);
+            out.text(Key::Kind, kind);
+            out.optional_text(Key::Reason, reason);
+            out.number(Key::DeliveryCount, u64::from(delivery_count));
+        }
+        Event::Replay {
+            queue,
+            target,
+            filtered,
+            messages,
+        } => {
+            out.text(Key::Queue, queue);
+            out.text(Key::Target, target);
+            out.flag(Key::Filtered, filtered);
             out.optional_number(Key::Messages, messages);
         }
 
@@ -373,5 +400,9 @@ pub(crate) fn kind(event: &Event<'_>) -> Kind {
         Event::Publish { .. } => Kind::Publish,
         Event::Published { .. } => Kind::Published,
         Event::Copy { .. } => Kind::Copy,
+        Event::Audit { .. } => Kind::Audit,
+        Event::Outcome { .. } => Kind::Outcome,
+        Event::Replay { .. } => Kind::Replay,
+        Event::Replayed { .. } => Kind::Replayed,
     }
 }

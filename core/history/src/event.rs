@@ -491,4 +491,43 @@ pub enum Event<'a> {
         /// The name of the subscription.
         queue: &'a str,
     },
+    /// Starts (an action) or completes an audit, while nothing is in flight. It lists each retained
+    /// message as an `Outcome`, and each waiting one as `Present`. All queues must have had
+    /// retention throughout the run.
+    Audit {
+        /// True at the start of the audit, false at its end.
+        start: bool,
+    },
+    /// Observation: the current audit found a retained message.
+    Outcome {
+        /// The message.
+        message: MessageId,
+        /// The queue that it has left.
+        queue: &'a str,
+        /// `acknowledged`, `dead-lettered`, `moved`, `forwarded`, or the reason for a discard.
+        kind: &'a str,
+        /// Why it was dead-lettered.
+        reason: Option<&'a str>,
+        /// Its deliveries, including the last.
+        delivery_count: u32,
+    },
+    /// Action, without `messages`: an operator replays a queue's acknowledged messages.
+    /// Observation, with `messages`: the replay is done, and all its copies have been recorded.
+    Replay {
+        /// The queue that has retained the messages.
+        queue: &'a str,
+        /// A queue that only this replay fills.
+        target: &'a str,
+        /// Whether the replay may cover only a part of the queue, such as that of one broker.
+        filtered: bool,
+        /// How many messages the broker says it has copied.
+        messages: Option<u64>,
+    },
+    /// Observation: a copy was taken from the target of a replay.
+    Replayed {
+        /// The message.
+        message: MessageId,
+        /// The target.
+        queue: &'a str,
+    },
 }

@@ -41,11 +41,13 @@ pub enum Invariant {
     Early,
     /// I15: a durable subscription missed a message that was published after it was acknowledged.
     Subscription,
+    /// I16: the recorded outcomes of a message, or its replayed copies, are missing or wrong.
+    Outcome,
 }
 
 impl Invariant {
     /// Every invariant, in order.
-    pub const ALL: [Invariant; 15] = [
+    pub const ALL: [Invariant; 16] = [
         Invariant::Lost,
         Invariant::Phantom,
         Invariant::Duplicate,
@@ -61,9 +63,10 @@ impl Invariant {
         Invariant::DeadLetter,
         Invariant::Early,
         Invariant::Subscription,
+        Invariant::Outcome,
     ];
 
-    /// `I1` to `I15`.
+    /// `I1` to `I16`.
     pub fn code(self) -> &'static str {
         self.names().0
     }
@@ -90,6 +93,7 @@ impl Invariant {
             Invariant::DeadLetter => ("I13", "healthy dead letter"),
             Invariant::Early => ("I14", "early"),
             Invariant::Subscription => ("I15", "missed subscription"),
+            Invariant::Outcome => ("I16", "recorded outcome"),
         }
     }
 }
@@ -227,6 +231,7 @@ impl Report {
     /// - I13: dead letters.
     /// - I14: delayed deliveries and expired messages.
     /// - I15: copies owed to subscriptions.
+    /// - I16: stored persistent messages in each audit, and replayed messages.
     pub fn judged(&self, invariant: Invariant) -> u64 {
         self.judged[invariant as usize]
     }

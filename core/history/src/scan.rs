@@ -361,6 +361,27 @@ fn event<'l>(kind: &str, take: &mut FieldReader<'_, 'l>) -> Result<Event<'l>, St
             queue: take.text("queue")?,
         },
 
+        "audit" => Event::Audit {
+            start: take.flag("start")?,
+        },
+        "outcome" => Event::Outcome {
+            message: take.message()?,
+            queue: take.text("queue")?,
+            kind: take.text("kind")?,
+            reason: take.optional_text("reason")?,
+            delivery_count: take.number_u32("delivery_count")?,
+        },
+        "replay" => Event::Replay {
+            queue: take.text("queue")?,
+            target: take.text("target")?,
+            filtered: take.flag("filtered")?,
+            messages: take.optional_number("messages")?,
+        },
+        "replayed" => Event::Replayed {
+            message: take.message()?,
+            queue: take.text("queue")?,
+        },
+
         other => return Err(format!("unknown kind of event `{other}`")),
     })
 }

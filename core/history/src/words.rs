@@ -142,6 +142,10 @@ words! {
     Publish = "publish",
     Published = "published",
     Copy = "copy",
+    Audit = "audit",
+    Outcome = "outcome",
+    Replay = "replay",
+    Replayed = "replayed",
 }
 
 #[cfg(test)]

@@ -142,6 +142,8 @@ pub(super) fn judge(record: &Record, report: &mut Report) {
                 judge.check_duplicates(report);
             }
             super::place::judge(record, &case, report);
+            super::outcomes::judge(record, &case, report);
+            super::replays::judge_message(record, &case, report);
             dead_letters.judge(&case, report);
             super::early::judge(record, &case, report);
             if !lost {
@@ -160,6 +162,7 @@ pub(super) fn judge(record: &Record, report: &mut Report) {
     super::order::judge(record, report);
     super::bounds::judge(record, report);
     super::subscriptions::judge(record, report);
+    super::replays::judge_totals(record, report);
     ledger.judge(record, report);
     report.totals = Totals {
         files: record.files.len() as u64,

@@ -18,10 +18,12 @@ mod judge;
 mod messages;
 mod operators;
 mod order;
+mod outcomes;
 mod place;
 mod prepared;
 mod queues;
 mod record;
+mod replays;
 mod subscriptions;
 mod transactions;
 

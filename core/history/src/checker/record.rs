@@ -11,7 +11,9 @@ use super::dead_letters::Policy;
 use super::early::ClockFaults;
 use super::messages::{Answer, End, Messages, NONE, Place, Receipt, Seen, Sent, Timing};
 use super::operators::{Operation, OperationKind, Operations};
+use super::outcomes::{Audits, Finding, State};
 use super::queues::{PresettledLoss, Queues, Reading, Unread};
+use super::replays::Replays;
 use super::subscriptions::Subscriptions;
 use super::transactions::{LocalReply, Moment, RequestKind, Transactions};
 use crate::event::{BrokerChange, Counters, Event, Header, MessageId};
@@ -92,6 +94,8 @@ pub(crate) struct Record {
     pub(crate) policy: Option<Policy>,
     pub(crate) clock_faults: ClockFaults,
     pub(crate) subscriptions: Subscriptions,
+    pub(crate) audits: Audits,
+    pub(crate) replays: Replays,
     pub(crate) browsers: SortedMap<u32, Browser>,
     /// The messages shown to browsers, in arrival order for each link.
     pub(crate) browsed: Vec<Browsed>,
@@ -418,6 +422,39 @@ impl Record {
                 let queue = self.queues.index(queue, at);
                 self.subscriptions.receive(message, queue);
             }
+
+            Event::Audit { start: true } => self.audits.begin(moment),
+            Event::Audit { start: false } => self.audits.complete()?,
+            Event::Outcome {
+                message,
+                queue,
+                kind,
+                reason,
+                delivery_count,
+            } => {
+                let finding = Finding {
+                    queue: self.queues.index(queue, at),
+                    state: State::of_outcome(kind, reason, delivery_count),
+                    place,
+                };
+                self.audits.add(message, finding)?;
+            }
+            Event::Replay {
+                queue,
+                target,
+                filtered,
+                messages: None,
+            } => {
+                let source = self.queues.index(queue, at);
+                self.replays.begin(source, target, filtered, moment)?;
+            }
+            Event::Replay {
+                target,
+                messages: Some(messages),
+                ..
+            } => self.replays.complete(target, messages)?,
+            Event::Replayed { message, queue } => self.replays.add_copy(queue, message, place)?,
+
             Event::Damaged { message } => self.mark_damaged(message, at)?,
             Event::Survey { start: true } => self.surveys.push(Survey {
                 at,
@@ -620,6 +657,7 @@ impl Record {
 
         let survey = self.surveys.len() as u32 - 1;
         let queue = self.queues.index(queue, at);
+        self.audits.add_waiting(message, queue, place);
         self.found.push(Found {
             message,
             survey,

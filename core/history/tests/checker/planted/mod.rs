@@ -18,6 +18,7 @@ mod phantom;
 mod place;
 mod prepared;
 mod priorities;
+mod retention;
 mod several_brokers;
 mod silent_duplicate;
 mod stuck;
