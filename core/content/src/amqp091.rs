@@ -4,16 +4,18 @@ mod deaths;
 mod incoming;
 pub(crate) mod keys;
 mod marks;
+mod origin;
 mod outgoing;
 
 pub use deaths::{Death, deaths};
 pub use incoming::{Incoming, readdress};
 pub use keys::{routing_headers, routing_keys, stored_routing_keys};
 pub use marks::{DELAY_HEADER, Mark, end_delay};
+pub use origin::{claimed_origin, record_origin, recorded_origin};
 pub use outgoing::{Buffers, describe};
 
 use packhorse_amqp10::message::MessageView;
-use packhorse_amqp091::Properties;
+use packhorse_amqp091::{Properties, Table};
 
 /// The annotations with a message's [`Envelope`], named as in RabbitMQ.
 pub(crate) const EXCHANGE: &str = "x-exchange";
@@ -40,6 +42,18 @@ pub fn queue_of(key: &str) -> &str {
         .unwrap_or(key)
 }
 
+/// Returns the headers that could not become application properties, such as `x-death`.
+pub fn structured_headers<'a>(view: &MessageView<'a>) -> Table<'a> {
+    extras(view)
+        .and_then(|extras| extras.headers)
+        .unwrap_or_default()
+}
+
+/// Returns whether an annotation holds the broker's own encoding of something.
+pub fn is_opaque_annotation(name: &str) -> bool {
+    name == EXTRAS || name == Mark::Recipients.name()
+}
+
 /// Returns the properties and headers in the annotation [`EXTRAS`].
 fn extras<'a>(view: &MessageView<'a>) -> Option<Properties<'a>> {
     let mut encoded = view.message_annotation(EXTRAS)?.as_binary()?;
@@ -50,7 +64,7 @@ fn extras<'a>(view: &MessageView<'a>) -> Option<Properties<'a>> {
 mod tests {
     use super::*;
     use crate::view::{Delivery, Outgoing};
-    use packhorse_amqp091::{Table, Value};
+    use packhorse_amqp091::Value;
 
     #[test]
     fn properties_and_headers_return_as_they_were_sent() {

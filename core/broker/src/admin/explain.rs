@@ -3,14 +3,19 @@
 use super::scan::Purpose;
 use super::{Executor, Step, missing};
 use packhorse_content::FIELDS_BYTES;
-use packhorse_engine::command::{Cause, ClientId, Diagnosis, MessageReport, Refusal, Scan, Slice};
-use packhorse_model::{OnFull, Reason, Sequence, TxnId};
+use packhorse_engine::command::{
+    Cause, ClientId, ConsumerReport, Diagnosis, MessageReport, Refusal, Scan, Slice,
+};
+use packhorse_model::{OnFull, Reason, Sequence, TxnId, sort_by_key};
 use packhorse_network::lanes::outgoing_lane_id;
 use packhorse_queue::entry::State;
 use packhorse_queue::{ConsumerId, EntryView, Gate, Queue};
+use std::cmp::Reverse;
 
 /// Maximum selectors that a cause quotes.
 const QUOTED_SELECTORS: usize = 3;
+/// Maximum consumers that a diagnosis describes.
+const LISTED_CONSUMERS: usize = 200;
 
 impl Executor<'_> {
     /// Begins a diagnosis by reading the message, because selectors and groups depend on its
@@ -116,14 +121,40 @@ impl Executor<'_> {
             });
         }
 
-        let is_dead_letter = has_dead_letter(&slice);
-        Diagnosis::new(
-            slice.queue,
-            None,
-            is_dead_letter,
-            causes,
-            self.queues.rates(queue, self.cx.now.mono_us),
-        )
+        let is_dead_letter = has_dead_letter(&slice)
+            || (causes.contains(&Cause::NoConsumer)
+                && self
+                    .topology
+                    .letter_queues()
+                    .contains(queue.name().as_str()));
+        let rates = self.queues.rates(queue, self.cx.now.mono_us);
+        let mut diagnosis = Diagnosis::new(slice.queue, None, is_dead_letter, causes, rates);
+        diagnosis.consumers = self.describe_consumers(queue);
+        diagnosis
+    }
+
+    fn describe_consumers(&self, queue: &Queue) -> Vec<ConsumerReport> {
+        let now_ms = self.cx.broker_ms();
+        let with_pace = |consumer| Some((consumer, queue.pace_of(consumer, now_ms)?));
+        let mut consumers = Vec::from_iter(queue.consumer_ids().filter_map(with_pace));
+        sort_by_key(&mut consumers, |(_, pace)| Reverse(pace.held_ms));
+        consumers.truncate(LISTED_CONSUMERS);
+
+        let mut reports = Vec::new();
+        for (consumer, pace) in consumers {
+            let options = queue.consumer_options(consumer);
+            let selector = options.and_then(|options| options.selector.as_deref());
+            reports.push(ConsumerReport {
+                link: self.link_id(consumer),
+                client: queue
+                    .actor_of(consumer)
+                    .map_or("", |actor| actor.consumer())
+                    .into(),
+                selector: selector.map(|selector| format!("{:.300}", selector.text())),
+                pace,
+            });
+        }
+        reports
     }
 
     /// Returns what a message waits for, or `None` if it has left the queue since it was read.
@@ -296,5 +327,5 @@ fn has_dead_letter(slice: &Slice) -> bool {
     slice
         .messages
         .iter()
-        .any(|message| message.overlay.dead_letter.is_some())
+        .any(|message| message.dead_letter().is_some())
 }

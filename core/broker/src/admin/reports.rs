@@ -80,10 +80,11 @@ impl Executor<'_> {
     }
 
     pub(super) fn list_dead_letter_queues(&self, user: &Principal) -> Reply {
-        let in_use = self
-            .queues
-            .iter()
-            .filter(|queue| queue.dead_letters() && queue.stats().depth > 0);
+        let letter_queues = self.topology.letter_queues();
+        let in_use = self.queues.iter().filter(|queue| {
+            let has_letters = queue.dead_letters() || letter_queues.contains(queue.name().as_str());
+            has_letters && queue.stats().depth > 0
+        });
         let readable = in_use.filter(|queue| {
             self.need(user, Right::Browse, queue.name().as_str())
                 .is_ok()
@@ -224,7 +225,7 @@ pub(super) fn counters(stats: &Stats) -> Counters {
         consumers: stats.consumers,
         credit: stats.credit,
         blocked_producers: 0,
-        enqueued_total: stats.enqueued_total,
+        enqueued_total: stats.enqueued_total - stats.transferred_in_total,
         acknowledged_total: stats.acknowledged_total,
         redelivered_total: stats.redelivered_total,
         duplicates_total: stats.duplicates_total,

@@ -3,12 +3,14 @@
 
 use super::{Executor, Step, not_found};
 use bytes::Bytes;
+use packhorse_content::FIELDS_BYTES;
 use packhorse_engine::command::{
     Command, Holder, MessageCommand, MessageReply, MessageReport, Refusal, Reply, Scan, Slice,
 };
 use packhorse_engine::storage::Client;
-use packhorse_model::{Content, LargeId, Sequence, SortedMap};
+use packhorse_model::{Content, DeadLetter, LargeId, Sequence, SortedMap};
 use packhorse_queue::{EntryView, Queue};
+use packhorse_session::services::routed_letter;
 use packhorse_store::Loaded;
 
 /// Maximum entries that one slice looks at.
@@ -32,6 +34,7 @@ pub(super) enum Purpose {
 #[derive(Debug)]
 pub(super) struct Reading {
     slice: Slice,
+    scan: Scan,
     purpose: Purpose,
     /// The priority level of each message whose body is not cached.
     bodies: SortedMap<Sequence, u8>,
@@ -62,9 +65,6 @@ fn includes(scan: &Scan, entry: &EntryView<'_>) -> bool {
     let letter = entry
         .overlay
         .and_then(|overlay| overlay.dead_letter.as_deref());
-    let allows = |wanted: &Option<String>, actual: Option<&str>| {
-        wanted.is_none() || wanted.as_deref() == actual
-    };
 
     // Without a list of states, a scan includes the entries that count toward the queue's depth.
     let has_state = if scan.states.is_empty() {
@@ -72,9 +72,47 @@ fn includes(scan: &Scan, entry: &EntryView<'_>) -> bool {
     } else {
         scan.states.contains(&entry.state)
     };
-    has_state
-        && allows(&scan.reason, letter.map(|letter| letter.reason.as_str()))
+
+    // Without a record, only the content shows whether the message is a dead letter.
+    has_state && (letter.is_none() || allows_letter(scan, letter))
+}
+
+/// Returns whether a message with this death passes the scan's `reason` and `origin`.
+fn allows_letter(scan: &Scan, letter: Option<&DeadLetter>) -> bool {
+    let allows = |wanted: &Option<String>, actual: Option<&str>| {
+        wanted.is_none() || wanted.as_deref() == actual
+    };
+    allows(&scan.reason, letter.map(|letter| letter.reason.as_str()))
         && allows(&scan.origin, letter.map(|letter| letter.address.as_str()))
+}
+
+/// Returns how much of a message the scan must read.
+fn bytes_to_read(scan: &Scan, message: &MessageReport) -> u64 {
+    let needs_letter = scan.finds_dead_letters || scan.reason.is_some() || scan.origin.is_some();
+    if needs_letter && message.dead_letter().is_none() {
+        scan.content_bytes.max(FIELDS_BYTES.into())
+    } else {
+        scan.content_bytes
+    }
+}
+
+/// Recognizes the letters of dead-letter exchanges, and applies the scan's conditions to them.
+fn select_letters(scan: &Scan, slice: &mut Slice) {
+    for message in &mut slice.messages {
+        if message.dead_letter().is_none()
+            && let Some(start) = &message.content
+        {
+            message.routed_letter =
+                routed_letter(&message.head, start, &slice.queue.name).map(Box::new);
+        }
+        // A user who has asked for no content may lack the right to see it.
+        if scan.content_bytes == 0 {
+            message.content = None;
+        }
+    }
+    slice
+        .messages
+        .retain(|message| allows_letter(scan, message.dead_letter()));
 }
 
 impl Executor<'_> {
@@ -146,8 +184,9 @@ impl Executor<'_> {
             }
 
             let mut message = self.message_report(queue, &entry);
+            let content_bytes = bytes_to_read(scan, &message);
             match entry.content {
-                _ if scan.content_bytes == 0 => {}
+                _ if content_bytes == 0 => {}
                 Content::Body(place) => {
                     bytes += message.bytes;
                     message.content = self.cx.storage.cache().get(place);
@@ -156,7 +195,7 @@ impl Executor<'_> {
                     }
                 }
                 Content::Large { id: file, length } => {
-                    let wanted = length.min(scan.content_bytes);
+                    let wanted = length.min(content_bytes);
                     bytes += wanted;
                     files.push(FileRead {
                         sequence: entry.sequence,
@@ -171,6 +210,7 @@ impl Executor<'_> {
 
         let reading = Reading {
             slice,
+            scan: scan.clone(),
             purpose,
             bodies,
             files,
@@ -290,7 +330,10 @@ impl Executor<'_> {
 
     fn finish_scan(&self, reading: Reading) -> Step {
         let Reading {
-            mut slice, purpose, ..
+            mut slice,
+            scan,
+            purpose,
+            ..
         } = reading;
         let queue = self
             .queues
@@ -304,6 +347,7 @@ impl Executor<'_> {
                 || queue.entry(message.sequence).is_some()
                 || queue.is_paged(message.sequence)
         });
+        select_letters(&scan, &mut slice);
 
         Ok(Some(Reply::Messages(match purpose {
             Purpose::Scan => MessageReply::Slice(Box::new(slice)),

@@ -5,6 +5,7 @@ use super::reports::{counters, is_listed};
 use packhorse_engine::command::{
     Counters, QueueFigures, QueueFilter, Survey, SurveyQuery, SurveyedQueue,
 };
+use packhorse_model::SortedSet;
 use packhorse_queue::{DiscardReason, Queue};
 
 impl Executor<'_> {
@@ -14,13 +15,15 @@ impl Executor<'_> {
         survey.deleted = counters(&retired.totals);
         survey.latency = retired.latency;
         survey.all.counters = survey.deleted;
+        survey.all.transferred_total = retired.totals.transferred_out_total;
+        let letter_queues = self.topology.letter_queues();
 
         let mut ranked = Vec::new();
         for queue in self
             .queues_to_survey(query)
             .filter(|queue| is_listed(queue))
         {
-            let figures = self.figures(queue);
+            let figures = self.figures(queue, &letter_queues);
             survey.all.add(&figures);
             survey.latency.add(&queue.latency());
             if figures.dead_letters {
@@ -42,7 +45,7 @@ impl Executor<'_> {
             SurveyedQueue::new(
                 queue.id(),
                 queue.name().to_string(),
-                self.figures(queue),
+                self.figures(queue, &letter_queues),
                 queue.latency(),
             )
         }));
@@ -75,7 +78,7 @@ impl Executor<'_> {
         }
     }
 
-    fn figures(&self, queue: &Queue) -> QueueFigures {
+    fn figures(&self, queue: &Queue, letter_queues: &SortedSet<String>) -> QueueFigures {
         let stats = queue.stats();
         let age =
             |since: Option<u64>| since.map_or(0, |since| self.cx.broker_ms().saturating_sub(since));
@@ -89,7 +92,13 @@ impl Executor<'_> {
         figures.matching = queue.matching_stats();
         figures.full = queue.full().is_some();
         figures.paused = queue.is_paused();
-        figures.dead_letters = queue.dead_letters();
+        figures.transferred_total = stats.transferred_out_total;
+
+        let rates = self.queues.rates(queue, self.cx.now.mono_us);
+        figures.keeps_up = rates.is_some_and(|rates| !rates.is_falling_behind());
+        // What consumers steadily take from behind a dead-letter exchange is delayed work.
+        figures.dead_letters = queue.dead_letters()
+            || (rates.is_none() && letter_queues.contains(queue.name().as_str()));
         figures
     }
 }

@@ -67,9 +67,19 @@ pub(crate) fn has_hidden(content: &[u8]) -> bool {
 /// Writes the section that puts the `CC` and `BCC` of `headers` in force. It must be the first of
 /// its content.
 pub(super) fn put_hidden(out: &mut Vec<u8>, headers: Table<'_>) {
+    put_hidden_with(out, headers, &[]);
+}
+
+/// As [`put_hidden`], and adds entries that a client must not be able to forge.
+pub(super) fn put_hidden_with<'a>(
+    out: &mut Vec<u8>,
+    headers: Table<'a>,
+    others: &[(&'a str, Value<'a>)],
+) {
+    let table = Table::encode(lists(headers).chain(others.iter().copied()));
     codec::put_descriptor(out, Section::DeliveryAnnotations.code().into());
     ValueWriter::map(out, |map| {
         codec::put_symbol(map.next(), ANNOTATION);
-        codec::put_binary(map.next(), &Table::encode(lists(headers)));
+        codec::put_binary(map.next(), &table);
     });
 }

@@ -21,6 +21,13 @@ pub struct Span {
     pub duration_ms: u64,
     /// The size of the message.
     pub bytes: u64,
+    /// The message's id, if it has one.
+    pub message_id: Option<String>,
+    /// The name and network address of the client that got the delivery.
+    pub consumer: Option<String>,
+    /// How the delivery ended: `acknowledged`, `returned`, `dead-lettered`, `rolled-back` or
+    /// `browsed`. After `unsettled`, a [`SpanEvent::Settle`] follows.
+    pub outcome: Option<&'static str>,
 }
 
 /// What a queue did with a message.
@@ -31,6 +38,13 @@ pub enum SpanEvent {
     Enqueue,
     /// The queue gave the message to a consumer.
     Deliver {
+        /// The message's number in the queue.
+        sequence: Sequence,
+        /// Earlier deliveries.
+        deliveries: u32,
+    },
+    /// A delivery has ended whose own span was exported before.
+    Settle {
         /// The message's number in the queue.
         sequence: Sequence,
         /// Earlier deliveries.

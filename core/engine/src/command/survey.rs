@@ -5,8 +5,10 @@ use super::Counters;
 use packhorse_model::{QueueId, SortedMap, sort_by};
 use packhorse_queue::{Latency, MatchingStats};
 
-/// Age from which a ready or unacknowledged message counts as waiting, in milliseconds.
+/// Age from which a ready message counts as waiting, in milliseconds.
 const WAITING_MS: u64 = 10_000;
+/// Age from which an unacknowledged delivery is a symptom, in milliseconds.
+const HELD_MS: u64 = 30_000;
 
 /// Which queues to report, and in which order.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -153,6 +155,10 @@ pub struct QueueFigures {
     pub paused: bool,
     /// The queue receives dead letters, which are not expected to move.
     pub dead_letters: bool,
+    /// Consumers work steadily on the queue's backlog, and keep up with its producers.
+    pub keeps_up: bool,
+    /// Part of `counters.moved_total`: messages that went to other nodes of the cluster.
+    pub transferred_total: u64,
 }
 
 impl QueueFigures {
@@ -180,11 +186,13 @@ impl QueueFigures {
             Some("paused")
         } else if self.full {
             Some("full")
-        } else if prepared_in + prepared_out > 0 {
+        } else if prepared_in + prepared_out > 0 && !self.keeps_up {
             Some("in doubt")
         } else if should_move && ready > 0 && consumers + moving == 0 {
             Some("no consumer")
-        } else if self.oldest_unacknowledged_ms >= WAITING_MS {
+        } else if self.keeps_up {
+            None
+        } else if self.oldest_unacknowledged_ms >= HELD_MS {
             Some("unacknowledged")
         } else if should_move && has_old_backlog {
             Some("backlog")
@@ -196,6 +204,7 @@ impl QueueFigures {
     #[doc(hidden)]
     pub fn add(&mut self, other: &QueueFigures) {
         self.counters.add(&other.counters);
+        self.transferred_total += other.transferred_total;
         self.matching.selector_consumers += other.matching.selector_consumers;
         self.matching.groups += other.matching.groups;
         self.matching.examined_total += other.matching.examined_total;
@@ -271,6 +280,7 @@ impl Survey {
             // `add` skips the age of a dead-letter queue, but that queue's own row must show it.
             figures.oldest_age_ms = figures.oldest_age_ms.max(other.oldest_age_ms);
             figures.full |= other.full;
+            figures.keeps_up |= other.keeps_up;
             figures.paused |= other.paused;
             figures.dead_letters |= other.dead_letters;
         }

@@ -8,6 +8,7 @@ use super::Context;
 use crate::io::Level;
 use crate::mail::AdvisoryKind;
 use crate::outbox::Outbox;
+use packhorse_catalog::stable_hash;
 use packhorse_model::{QueueName, Reason, SortedMap};
 use packhorse_queue::{DiscardReason, Discards, Queue};
 
@@ -32,6 +33,9 @@ pub(crate) enum Notice {
     /// A connection is no longer read, because its queue has used up the overflow allowance.
     Paused,
     Discarded(DiscardReason),
+    /// A message found no route. The notice's detail names the place, and the field is a hash of
+    /// that name, so that each place has its own counter.
+    NoRoute(u64),
 }
 
 impl Notice {
@@ -42,6 +46,7 @@ impl Notice {
         matches!(
             self,
             Notice::Discarded(Expired | Superseded | Unrouted | SubscriberLeft | TemporaryEnded)
+                | Notice::NoRoute(_)
         )
     }
 }
@@ -96,15 +101,20 @@ impl Context {
         } else {
             MAX_NAMED
         };
-        if self.notices.counters.len() >= max_named && !self.notices.counters.contains_key(&key) {
-            key = (None, notice);
+        let is_shared =
+            self.notices.counters.len() >= max_named && !self.notices.counters.contains_key(&key);
+        if is_shared {
+            key = match notice {
+                Notice::NoRoute(_) => (None, Notice::NoRoute(0)),
+                _ => (None, notice),
+            };
         }
 
         if let Some(counter) = self.notices.counters.get_mut(&key) {
             counter.count += count;
             self.notices.has_unlogged = true;
         } else {
-            let detail = detail();
+            let mut detail = detail();
             log(
                 &mut self.outbox,
                 queue,
@@ -112,6 +122,11 @@ impl Context {
                 &format!("count: {count}"),
                 &detail,
             );
+
+            // Later lines of a shared counter must not blame the first place for all others.
+            if is_shared && matches!(notice, Notice::NoRoute(_)) {
+                detail = "reason unrouted: at further exchanges or queues".into();
+            }
             self.notices
                 .counters
                 .insert(key, Counter { count: 0, detail });
@@ -155,7 +170,8 @@ impl Context {
     pub fn record_unrouted(&mut self, name: &str, why: &str) {
         self.notices.discards.add(DiscardReason::Unrouted, 1);
         let detail = || format!("reason unrouted: {why} \"{}\"", name.escape_debug());
-        self.record_notices(None, Notice::Discarded(DiscardReason::Unrouted), 1, &detail);
+        let place = stable_hash(name.as_bytes()) ^ stable_hash(why.as_bytes());
+        self.record_notices(None, Notice::NoRoute(place), 1, &detail);
     }
 
     /// Reports what a queue has discarded since its last dispatch.
@@ -226,6 +242,10 @@ fn explain(reason: DiscardReason, why: &str) -> String {
 
 fn log(outbox: &mut Outbox, queue: Option<&QueueName>, notice: Notice, count: &str, detail: &str) {
     let (level, what) = match notice {
+        Notice::NoRoute(_) => {
+            let text = format!("messages were discarded ({count}): {detail}");
+            return outbox.log(Level::Info, None, text);
+        }
         Notice::DeadLettered(Reason::Expired) => {
             (Level::Info, "a message was moved to the expiry queue")
         }

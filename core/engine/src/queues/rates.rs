@@ -102,9 +102,10 @@ impl Meters {
             return meter.record(totals, now_us);
         }
 
-        // A queue needs a meter only once it has a consumer.
+        // A queue needs a meter only once it has a consumer, here or on another node.
         let (consumers, _) = queue.consumer_demand();
-        if consumers > 0 {
+        let (_, taken) = totals;
+        if consumers > 0 || taken > 0 {
             self.0.get_or_default(slot).record(totals, now_us);
         }
     }

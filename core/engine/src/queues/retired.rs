@@ -28,6 +28,8 @@ impl Retired {
         totals.dead_lettered_total += stats.dead_lettered_total;
         totals.purged_total += stats.purged_total;
         totals.moved_total += stats.moved_total;
+        totals.transferred_in_total += stats.transferred_in_total;
+        totals.transferred_out_total += stats.transferred_out_total;
         self.latency.add(&queue.latency());
     }
 }

@@ -1,78 +1,142 @@
 //! Records spans for messages that carry a trace context. Without tracing, each hook costs one
 //! comparison.
 
-use crate::command::{Span, SpanEvent, TraceParent};
+use crate::command::{Span, SpanEvent};
 use crate::context::Context;
-use crate::mail::Payload;
-use packhorse_content::trace_parent;
-use packhorse_model::{Content, Head};
-use packhorse_queue::{Deliver, Queue};
-
-/// Maximum spans that wait for the exporter. A slow collector loses spans and never delays a
-/// message.
-const MAX_SPANS: usize = 8192;
+use crate::mail::{Payload, Subscription};
+use packhorse_content::{message_id_text, trace_parent};
+use packhorse_model::{Content, EntryKey, Head, Outcome, QueueId, Sequence, TxnId};
+use packhorse_queue::{Deliver, DeliveryKey, Queue};
 
 #[inline]
 pub(super) fn on_enqueue(cx: &mut Context, queue: &Queue, head: &Head, payload: &Payload<'_>) {
     if cx.spans.is_some()
-        && let Some(parent) = payload
-            .bytes()
-            .and_then(|content| trace_parent(head, content))
+        && let Some(content) = payload.bytes()
     {
-        record(
-            cx,
-            queue,
-            parent,
-            head,
-            payload.length(),
-            SpanEvent::Enqueue,
-        );
+        record_enqueue(cx, queue, head, content);
     }
 }
 
 #[inline]
-pub(super) fn on_deliver(cx: &mut Context, queue: &Queue, entry: &Deliver) {
-    if cx.spans.is_some()
-        && let Content::Body(place) = entry.content()
-        && let Some(parent) = cx
-            .storage
-            .cache()
-            .look(place)
-            .and_then(|content| trace_parent(&entry.head(), content))
-    {
-        let event = SpanEvent::Deliver {
-            sequence: entry.sequence,
-            deliveries: entry.deliveries,
-        };
-        record(cx, queue, parent, &entry.head(), place.length.into(), event);
+pub(super) fn on_deliver(
+    cx: &mut Context,
+    queue: &Queue,
+    entry: &Deliver,
+    subscription: &Subscription,
+) {
+    if cx.spans.is_some() {
+        record_delivery(cx, queue, entry, subscription);
+    }
+}
+
+/// Records what a settlement that the queue has accepted did to its entry.
+#[cold]
+pub(super) fn on_settled(cx: &mut Context, queue: &Queue, sequence: Sequence) {
+    let Some(tracer) = &mut cx.spans else { return };
+    let outcome = if queue.is_doomed(sequence) {
+        "dead-lettered"
+    } else if queue.entry(sequence).is_some() {
+        "returned"
+    } else {
+        "acknowledged"
+    };
+    tracer.settle(
+        EntryKey {
+            queue: queue.id(),
+            sequence,
+        },
+        outcome,
+        cx.now.wall_ms,
+    );
+}
+
+#[inline]
+pub(super) fn on_staged(
+    cx: &mut Context,
+    queue: QueueId,
+    txn: TxnId,
+    keys: &[DeliveryKey],
+    outcome: &Outcome,
+) {
+    let Some(tracer) = &mut cx.spans else { return };
+    let outcome = match outcome {
+        Outcome::Acknowledge => "acknowledged",
+        Outcome::Reject { .. } => "dead-lettered",
+        _ => "returned",
+    };
+    for &DeliveryKey { sequence, .. } in keys {
+        tracer.stage(EntryKey { queue, sequence }, txn, outcome);
     }
 }
 
 #[cold]
-fn record(
-    cx: &mut Context,
-    queue: &Queue,
-    parent: TraceParent,
-    head: &Head,
-    bytes: u64,
-    event: SpanEvent,
-) {
-    let id = cx.random().max(1);
-    let end_unix_ms = cx.now.wall_ms;
-    let duration_ms = cx.broker_ms().saturating_sub(head.arrived_ms);
-
-    let Some(buffer) = &mut cx.spans else { return };
-    if buffer.spans.len() < MAX_SPANS {
-        buffer.spans.push(Span {
-            parent,
-            id,
-            queue: queue.name().clone(),
-            event,
-            end_unix_ms,
-            duration_ms,
-            bytes,
-        });
-    } else {
-        buffer.dropped += 1;
+fn record_enqueue(cx: &mut Context, queue: &Queue, head: &Head, content: &[u8]) {
+    let Some(mut span) = describe(cx, queue, head, content) else {
+        return;
+    };
+    span.id = cx.random().max(1);
+    if let Some(tracer) = &mut cx.spans {
+        tracer.add(span);
     }
+}
+
+#[cold]
+fn record_delivery(cx: &mut Context, queue: &Queue, entry: &Deliver, subscription: &Subscription) {
+    let Content::Body(place) = entry.content() else {
+        return;
+    };
+    let content = cx.storage.cache().look(place).unwrap_or_default();
+    let Some(mut span) = describe(cx, queue, &entry.head(), content) else {
+        return;
+    };
+
+    let Deliver {
+        consumer,
+        sequence,
+        deliveries,
+        ..
+    } = *entry;
+    span.id = cx.random().max(1);
+    span.event = SpanEvent::Deliver {
+        sequence,
+        deliveries,
+    };
+    span.consumer = queue
+        .actor_of(consumer)
+        .map(|actor| actor.consumer().into());
+
+    let Some(tracer) = &mut cx.spans else { return };
+    if subscription.browses || subscription.pre_settled {
+        span.outcome = Some(if subscription.browses {
+            "browsed"
+        } else {
+            "acknowledged"
+        });
+        tracer.add(span);
+    } else {
+        tracer.open(
+            EntryKey {
+                queue: queue.id(),
+                sequence,
+            },
+            consumer,
+            span,
+        );
+    }
+}
+
+/// Returns a span from the message's arrival until now, without an id, if its trace is sampled.
+fn describe(cx: &Context, queue: &Queue, head: &Head, content: &[u8]) -> Option<Span> {
+    Some(Span {
+        parent: trace_parent(head, content)?,
+        id: 0,
+        queue: queue.name().clone(),
+        event: SpanEvent::Enqueue,
+        end_unix_ms: cx.now.wall_ms,
+        duration_ms: cx.broker_ms().saturating_sub(head.arrived_ms),
+        bytes: content.len() as u64,
+        message_id: message_id_text(head, content).map(|id| format!("{id:.256}")),
+        consumer: None,
+        outcome: None,
+    })
 }

@@ -191,6 +191,10 @@ impl Staged {
         txn: TxnId,
         resolution: Resolution,
     ) -> Vec<u64> {
+        if let Some(tracer) = &mut cx.spans {
+            tracer.resolve(queue, txn, resolution, cx.now.wall_ms);
+        }
+
         let mut first_sequence = 0;
         let pieces = if resolution == Resolution::Prepared {
             let Some(part) = self.parts.get_mut(&(queue, txn)) else {
@@ -319,6 +323,7 @@ impl Driver {
         {
             merge_earlier_annotations(queue, key, &mut outcome);
         }
+        super::spans::on_staged(cx, id, txn, &[key], &outcome);
         self.stage_removal(
             cx,
             id,
@@ -337,6 +342,7 @@ impl Driver {
         keys: &[DeliveryKey],
     ) {
         if cx.owns(id) {
+            super::spans::on_staged(cx, id, txn, keys, &Outcome::Acknowledge);
             self.stage_removal(cx, id, txn, keys, Input::StageAccept { txn, keys });
         } else {
             let request = Request::StageAccept {

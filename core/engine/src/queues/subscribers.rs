@@ -123,6 +123,10 @@ impl Subscribers {
 
     /// Ends the links of a deleted queue's consumers.
     pub(super) fn remove_queue(&mut self, cx: &mut Context, slot: usize, queue: QueueId) {
+        if let Some(tracer) = &mut cx.spans {
+            tracer.remove_queue(queue, cx.now.wall_ms);
+        }
+
         while let Some(&(_, id)) = self.by_queue.range(consumers_in(slot)).next()
             && let Some(subscriber) = self.remove(id)
         {
@@ -141,10 +145,15 @@ impl Subscribers {
         entry: &queue::Deliver,
         mut overlay: Option<Box<Overlay>>,
     ) {
-        let Some(&Subscriber { link, .. }) = self.by_id.get(&entry.consumer) else {
+        let Some(&Subscriber {
+            link,
+            ref subscription,
+            ..
+        }) = self.by_id.get(&entry.consumer)
+        else {
             return;
         };
-        super::spans::on_deliver(cx, queue, entry);
+        super::spans::on_deliver(cx, queue, entry, subscription);
 
         let key = entry.key();
         let content = entry.content();
@@ -275,6 +284,9 @@ impl Consumers<'_> {
             self.on_role_ended(subscriber.slot, subscriber.role);
         }
         let id = self.driver.slots[subscriber.slot].id();
+        if let Some(tracer) = &mut self.cx.spans {
+            tracer.remove_consumer(id, consumer, self.cx.now.wall_ms);
+        }
         if id.kind() == QueueKind::Subscription {
             self.cx.outbox.send(REGISTRY, TopicsMail::Left(id).into());
         }
@@ -472,6 +484,9 @@ impl Consumers<'_> {
             merge_earlier_annotations(&self.driver.slots[slot], key, &mut outcome);
             let input = Input::Settle { key, outcome };
             settled = self.driver.apply(self.cx, slot, input).settled();
+            if self.cx.spans.is_some() && settled {
+                super::spans::on_settled(self.cx, &self.driver.slots[slot], key.sequence);
+            }
         }
 
         let Some(receipt) = receipt else { return };

@@ -17,7 +17,7 @@ use packhorse_engine::mail::{
 };
 use packhorse_engine::topology::{Route, ServiceName, check_new_name, check_not_service};
 use packhorse_model::{Address, Outcome, Pattern, ProducerId, QueueId, Temporary, is_system_queue};
-use packhorse_queue::{ConsumerId, ConsumerOptions};
+use packhorse_queue::{Actor, ConsumerId, ConsumerOptions};
 use std::sync::Arc;
 
 /// What a link attaches to, and under which name.
@@ -197,6 +197,14 @@ impl Broker<'_> {
         let options = AddressOptions::from_query(options)?;
         if let LinkSpec::Consumer(spec) = &mut spec {
             options.apply(spec, &client_id);
+
+            // Each retained message stores these names, so they must be short.
+            let name = format!("{:.200}", user.name());
+            spec.options.actor = if spec.subscription.bridges {
+                Actor::bridge(&name, &format!("bridge to {peer}"))
+            } else {
+                Actor::new(&name, &format!("{client_id:.200} at {peer}"))
+            };
         }
 
         let role = if spec.is_producer() {

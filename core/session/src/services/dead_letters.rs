@@ -6,11 +6,13 @@ use crate::links::{Broker, Producer, UNCONVERTIBLE};
 use bytes::Bytes;
 use packhorse_catalog::stable_hash;
 use packhorse_content::amqp091::{
-    Buffers, Death, Envelope, Mark, deaths, describe, routing_headers, routing_keys,
+    Buffers, Death, Envelope, Mark, claimed_origin, deaths, describe, record_origin,
+    recorded_origin, routing_headers, routing_keys,
 };
 use packhorse_content::is_standard;
 use packhorse_content::table::Table;
 use packhorse_content::view::Outgoing;
+use packhorse_engine::command::RoutedLetter;
 use packhorse_engine::error::{Error, ErrorKind};
 use packhorse_engine::topology::arguments::DEAD_LETTER_STRATEGY;
 use packhorse_engine::topology::{DeadLetterMark, DeadLetterRoute, Expansion, Search};
@@ -160,7 +162,13 @@ pub(super) fn address(
     };
 
     let recipients = list_recipients(broker, producer);
-    Ok(Mark::Recipients.replace(&content, Some(&recipients)).into())
+    let content = Mark::Recipients.replace(&content, Some(&recipients));
+    Ok(
+        match overlay.and_then(|overlay| overlay.dead_letter.as_deref()) {
+            Some(letter) => record_origin(&content, letter).into(),
+            None => content.into(),
+        },
+    )
 }
 
 #[inline]
@@ -184,7 +192,7 @@ fn choose_queues(
     let is_allowed = match &origin.route {
         DeadLetterRoute::Discard => {
             broker.cx.record_unrouted(
-                origin.queue,
+                &origin.host.qualify(origin.queue),
                 "there is no dead-letter exchange for the queue",
             );
             producer.address_next(Addressee::Routed(Vec::new()));
@@ -338,4 +346,24 @@ fn was_sent_here(content: &[u8], queue: &str) -> bool {
     // An empty list means that the recipients were unknown or too many to record.
     let (digests, _) = recipients.as_chunks();
     recipients.is_empty() || digests.contains(&digest(queue))
+}
+
+/// Returns the latest death of a message, if a dead-letter exchange has routed it to `queue`.
+/// `start` is the first part of its content.
+pub fn routed_letter(head: &Head, start: &[u8], queue: &str) -> Option<RoutedLetter> {
+    let name = FullName::parse(queue);
+    if !is_standard(head) || !was_sent_here(start, name.local()) {
+        return None;
+    }
+
+    let recorded = recorded_origin(start);
+    let is_verified = recorded.is_some();
+    let letter = recorded.or_else(|| claimed_origin(start, name.host()))?;
+    if letter.address.as_str() == queue {
+        return None;
+    }
+    Some(RoutedLetter {
+        letter,
+        is_verified,
+    })
 }

@@ -141,7 +141,7 @@ pub(super) fn add_rows(broker: &Broker<'_>, inventory: &mut Inventory) {
 fn numbers_of(broker: &Broker<'_>, queue: &Queue) -> Vec<u64> {
     let stats = queue.stats();
     let enqueued = match queue.id().kind() {
-        QueueKind::Queue => stats.enqueued_total,
+        QueueKind::Queue => stats.enqueued_total - stats.transferred_in_total,
         _ => broker
             .queues
             .topics()
