@@ -97,3 +97,23 @@ groups:
         labels: {severity: critical}
         annotations:
           summary: The node reaches no majority of its cluster, or no database, so definitions cannot change.
+      - alert: PackhorseDiskFilling
+        expr: >-
+          packhorse_disk_free_bytes < 2 * packhorse_disk_watermark_bytes
+          or predict_linear(packhorse_disk_free_bytes[30m], 2 * 3600) < packhorse_disk_watermark_bytes
+        for: 5m
+        labels: {severity: warning}
+        annotations:
+          summary: The data disk is nearly full, or will block producers within two hours.
+      - alert: PackhorseMemoryHigh
+        expr: packhorse_process_resident_memory_bytes > 0.9 * packhorse_process_memory_limit_bytes
+        for: 5m
+        labels: {severity: warning}
+        annotations:
+          summary: The broker uses over 90 % of its memory limit.
+      - alert: PackhorseDescriptorsHigh
+        expr: packhorse_process_open_fds > 0.8 * packhorse_process_max_fds
+        for: 5m
+        labels: {severity: warning}
+        annotations:
+          summary: The broker uses over 80 % of its file descriptors.

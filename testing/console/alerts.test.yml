@@ -154,3 +154,36 @@ tests:
         exp_alerts:
           - exp_labels: {severity: critical}
             exp_annotations: {summary: "The node reaches no majority of its cluster, or no database, so definitions cannot change."}
+  - interval: 1m
+    input_series:
+      - {series: 'packhorse_disk_free_bytes', values: '10000x9 10000-100x50'}
+      - {series: 'packhorse_disk_watermark_bytes', values: '1000x60'}
+    alert_rule_test:
+      - {alertname: PackhorseDiskFilling, eval_time: 7m, exp_alerts: []}
+      - alertname: PackhorseDiskFilling
+        eval_time: 45m
+        exp_alerts:
+          - exp_labels: {severity: warning}
+            exp_annotations: {summary: "The data disk is nearly full, or will block producers within two hours."}
+  - interval: 1m
+    input_series:
+      - {series: 'packhorse_process_resident_memory_bytes', values: '50x9 95x50'}
+      - {series: 'packhorse_process_memory_limit_bytes', values: '100x60'}
+    alert_rule_test:
+      - {alertname: PackhorseMemoryHigh, eval_time: 7m, exp_alerts: []}
+      - alertname: PackhorseMemoryHigh
+        eval_time: 45m
+        exp_alerts:
+          - exp_labels: {severity: warning}
+            exp_annotations: {summary: "The broker uses over 90 % of its memory limit."}
+  - interval: 1m
+    input_series:
+      - {series: 'packhorse_process_open_fds', values: '50x9 85x50'}
+      - {series: 'packhorse_process_max_fds', values: '100x60'}
+    alert_rule_test:
+      - {alertname: PackhorseDescriptorsHigh, eval_time: 7m, exp_alerts: []}
+      - alertname: PackhorseDescriptorsHigh
+        eval_time: 45m
+        exp_alerts:
+          - exp_labels: {severity: warning}
+            exp_annotations: {summary: "The broker uses over 80 % of its file descriptors."}

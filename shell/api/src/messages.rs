@@ -19,6 +19,9 @@ pub struct Message {
     /// Time until a scheduled message becomes ready.
     pub due_in_ms: Option<u64>,
     pub holder: Option<Holder>,
+    /// Present if the message has left its queue. `state` is then its outcome.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub retained: Option<crate::retention::Retained>,
     /// The start of the body as text.
     pub preview: String,
     /// The size of the body if it is not text, in which case `preview` is unreadable.
@@ -101,6 +104,9 @@ pub struct MessageFields {
     /// Application properties.
     #[cfg_attr(feature = "schema", schema(value_type = Option<Object>))]
     pub properties: Option<Map<String, Value>>,
+    /// Headers of AMQP 0-9-1 that are tables or arrays, such as `x-death`. Ignored in a request.
+    #[cfg_attr(feature = "schema", schema(value_type = Option<Object>))]
+    pub headers: Option<Map<String, Value>>,
     /// Message annotations.
     #[cfg_attr(feature = "schema", schema(value_type = Option<Object>))]
     pub annotations: Option<Map<String, Value>>,
@@ -256,15 +262,39 @@ pub struct Explanation {
     pub also: Vec<Finding>,
     /// The message that was asked about, with its history.
     pub message: Option<Message>,
+    /// For a queue: up to 200 consumers of each node, those with the oldest deliveries first.
+    #[serde(default)]
+    #[cfg_attr(feature = "schema", schema(required))]
+    pub consumers: Vec<ConsumerRate>,
+}
+
+/// How fast one consumer has worked in the last 10 to 20 seconds of its activity.
+#[derive(Deserialize, Serialize)]
+#[cfg_attr(feature = "schema", derive(utoipa::ToSchema))]
+pub struct ConsumerRate {
+    pub link: String,
+    /// The client's name and address. Only viewers and administrators see it.
+    pub client: Option<String>,
+    /// The start of the selector. Only viewers and administrators see its text.
+    pub selector: Option<String>,
+    /// Deliveries that the consumer has settled.
+    pub settled: u64,
+    /// Settlements per second.
+    pub per_second: f64,
+    /// Time in which the consumer had a delivery to work on.
+    pub busy_ms: u64,
+    /// Time since its oldest unsettled delivery; null if it has none.
+    pub held_ms: Option<u64>,
 }
 
 /// One reason why messages wait.
-#[derive(Deserialize, Serialize)]
+#[derive(Clone, Deserialize, Serialize)]
 #[cfg_attr(feature = "schema", derive(utoipa::ToSchema))]
 pub struct Finding {
     /// `empty`, `delivering`, `paused`, `no-consumer`, `no-credit`, `slow-consumer`, `no-matching-selector`,
-    /// `refused`, `group-owner`, `exclusive-consumer`, `held`, `scheduled`, `in-transaction`, `in-doubt`, `moving`,
-    /// `home`, `bindings`, `bridge-down`, `target-full`, `full`, `damaged` or `dead-lettered`.
+    /// `slow-worker`, `refused`, `group-owner`, `exclusive-consumer`, `held`, `scheduled`, `in-transaction`, `in-doubt`, `moving`,
+    /// `home`, `bindings`, `bridge-down`, `target-full`, `full`, `damaged` or `dead-lettered`. For a retained
+    /// message, its outcome.
     pub cause: String,
     /// Whether someone probably has to act.
     pub stuck: bool,

@@ -76,6 +76,13 @@ pub struct Status {
     pub blocked: Vec<BlockedProducers>,
     /// Active alarms.
     pub alarms: Vec<AlarmLine>,
+    /// Resources that are running out: `disk-filling`, `memory-high` or `descriptors-high`.
+    #[serde(default)]
+    #[cfg_attr(feature = "schema", schema(required))]
+    pub warnings: Vec<AlarmLine>,
+    #[serde(default)]
+    #[cfg_attr(feature = "schema", schema(required))]
+    pub process: ProcessStatus,
 }
 
 /// Journal statistics.
@@ -216,4 +223,37 @@ pub struct Redundancy {
     pub outbox_oldest_age_ms: u64,
 }
 
-responses!(Listeners, Status);
+/// The resources of the broker's process. What the system does not report or limit is null.
+#[derive(Clone, Copy, Debug, Default, Deserialize, Serialize)]
+#[cfg_attr(feature = "schema", derive(utoipa::ToSchema))]
+#[non_exhaustive]
+pub struct ProcessStatus {
+    /// Resident memory.
+    pub resident_bytes: Option<u64>,
+    /// The memory limit of its control group.
+    pub memory_limit_bytes: Option<u64>,
+    pub open_descriptors: Option<u64>,
+    pub descriptor_limit: Option<u64>,
+}
+
+/// The queues of the broker or its cluster for which someone probably has to act.
+#[derive(Default, Deserialize, Serialize)]
+#[cfg_attr(feature = "schema", derive(utoipa::ToSchema))]
+pub struct StuckQueues {
+    pub count: u64,
+    /// Up to ten of them, the most harmful first.
+    pub queues: Vec<StuckQueue>,
+}
+
+/// A queue for which someone probably has to act.
+#[derive(Deserialize, Serialize)]
+#[cfg_attr(feature = "schema", derive(utoipa::ToSchema))]
+pub struct StuckQueue {
+    pub name: String,
+    /// A short label, such as `no consumer`.
+    pub symptom: String,
+    /// The cause and the remedy, if the queue was examined.
+    pub explanation: Option<String>,
+}
+
+responses!(Listeners, Status, StuckQueues);

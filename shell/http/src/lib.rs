@@ -37,6 +37,7 @@ mod nodes;
 #[cfg(test)]
 mod openapi;
 mod operations;
+mod permanence;
 mod problem;
 mod purge;
 mod queues;
@@ -44,12 +45,14 @@ mod rabbitmq;
 mod reload;
 mod render;
 mod request;
+mod resources;
 mod routes;
 mod server;
 mod service;
 mod settings;
 mod slots;
 mod status;
+mod stuck;
 mod topics;
 mod traces;
 mod transactions;
@@ -65,15 +68,17 @@ pub use directory::{BackupError, BackupStream, DataDirectory};
 pub use failpoints::Failpoints;
 pub use gateway::{Gateway, NoAnswer};
 pub use messages::{
-    MAX_EXPORT_BYTES, MAX_IMPORT_BYTES, message_date, message_json, parse_message_line, print,
-    value_json,
+    MAX_EXPORT_BYTES, MAX_IMPORT_BYTES, is_opaque_annotation, message_date, message_json,
+    parse_message_line, print, value_json,
 };
 pub use metrics::describe_metrics;
 pub use monitoring::Monitoring;
 pub use network::{PeerUrl, check_tls_files, has_credentials, parse_bridge};
 pub use node::{Node, Phase};
 pub use packhorse_api::settings::settings_json;
-pub use packhorse_api::status::{CompactionStatus, DatabaseStatus, DiskStatus, ScrubStatus};
+pub use packhorse_api::status::{
+    CompactionStatus, DatabaseStatus, DiskStatus, ProcessStatus, ScrubStatus,
+};
 pub use reload::ReloadRequest;
 pub use server::{HttpLimits, Server};
 pub use traces::TraceCollector;

@@ -9,13 +9,16 @@ mod json;
 pub(crate) mod pause;
 mod rates;
 mod readable;
+pub(crate) mod retention;
 mod sentences;
 mod shapes;
 pub(crate) mod single;
 pub(crate) mod transfer;
+pub(crate) mod workers;
 
 pub(crate) use handle::QueueHandle;
 pub use json::{message_json, print, value_json};
+pub use packhorse_content::amqp091::is_opaque_annotation;
 pub use readable::message_date;
 pub use transfer::{MAX_EXPORT_BYTES, MAX_IMPORT_BYTES, parse_message_line};
 

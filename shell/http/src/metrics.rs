@@ -9,7 +9,7 @@ mod queues;
 mod redundancy;
 mod topics;
 
-use crate::{CompactionStatus, DiskStatus, ScrubStatus};
+use crate::{CompactionStatus, DiskStatus, ProcessStatus, ScrubStatus};
 pub(crate) use network::Network;
 pub(crate) use nodes::NodeSeries;
 use packhorse_api::status::Redundancy;
@@ -36,6 +36,7 @@ pub(crate) struct About {
     /// The replication mode, and the standbys and replicas.
     pub(crate) redundancy: Option<(String, Redundancy)>,
     pub(crate) disk: Option<DiskStatus>,
+    pub(crate) process: ProcessStatus,
     pub(crate) compaction: Option<CompactionStatus>,
     pub(crate) scrub: Option<ScrubStatus>,
 }
@@ -89,7 +90,14 @@ fn encode(snapshot: Snapshot) -> String {
 pub fn describe_metrics() -> String {
     let mut redundancy = Redundancy::default();
     redundancy.replication_lag_bytes = Some(0);
+    let mut process = ProcessStatus::default();
+    process.resident_bytes = Some(0);
+    process.memory_limit_bytes = Some(0);
+    process.open_descriptors = Some(0);
+    process.descriptor_limit = Some(0);
+
     let about = About {
+        process,
         redundancy: Some(("sync".into(), redundancy)),
         version: env!("CARGO_PKG_VERSION"),
         certificate_expiry: Some(0),
@@ -222,6 +230,34 @@ fn process(out: &mut DescriptorEncoder<'_>, about: &About, is_standby: bool) -> 
 
     let help = "1 while this process is a standby, which has no broker metrics";
     metric(out, "standby", help, u64::from(is_standby))?;
+
+    let process = about.process;
+    for (name, help, value) in [
+        (
+            "process_resident_memory_bytes",
+            "Resident memory of the process, in bytes",
+            process.resident_bytes,
+        ),
+        (
+            "process_memory_limit_bytes",
+            "Memory limit of the process's control group, in bytes",
+            process.memory_limit_bytes,
+        ),
+        (
+            "process_open_fds",
+            "Open file descriptors of the process",
+            process.open_descriptors,
+        ),
+        (
+            "process_max_fds",
+            "Limit on the open file descriptors of the process",
+            process.descriptor_limit,
+        ),
+    ] {
+        if let Some(value) = value {
+            metric(out, name, help, value)?;
+        }
+    }
 
     if let Some(expiry) = about.certificate_expiry {
         let help = "When the TLS certificate expires, in seconds since the Unix epoch";

@@ -1,8 +1,8 @@
 //! The settings of metrics and traces, and the survey of queues that metrics and the console share.
 
-use crate::TraceCollector;
 use crate::api::{App, refusal};
 use crate::problem::Problem;
+use crate::{ProcessStatus, TraceCollector};
 use packhorse_broker::{Command, Reply, Survey, SurveyQuery};
 
 /// What the server observes besides the broker's status. Start from the default and assign fields.
@@ -12,6 +12,8 @@ pub struct Monitoring {
     pub max_queues: usize,
     /// Where spans are sent.
     pub collector: Option<TraceCollector>,
+    /// Measures the resources of the process.
+    pub process: fn() -> ProcessStatus,
 }
 
 impl Default for Monitoring {
@@ -19,6 +21,7 @@ impl Default for Monitoring {
         Monitoring {
             max_queues: 200,
             collector: None,
+            process: ProcessStatus::default,
         }
     }
 }

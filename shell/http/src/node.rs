@@ -50,6 +50,7 @@ pub struct Node {
     standby_alarms: OnceLock<Box<dyn Fn() -> Vec<Alarm> + Send + Sync>>,
     pub(crate) operations: Operations,
     pub(crate) silent: crate::nodes::SilentNodes,
+    pub(crate) streams: crate::nodes::Streams,
     pub(crate) uploads: Arc<Semaphore>,
     pub(crate) deep_scans: Arc<Semaphore>,
     #[cfg(feature = "failpoints")]
@@ -78,6 +79,7 @@ impl Node {
             standby_alarms: OnceLock::new(),
             operations: Operations::default(),
             silent: Default::default(),
+            streams: Default::default(),
             deep_scans: Arc::new(Semaphore::new(crate::messages::DEEP_SCANS)),
             uploads: Arc::new(Semaphore::new(crate::upload::CONCURRENT)),
             #[cfg(feature = "failpoints")]

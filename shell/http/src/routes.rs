@@ -8,12 +8,13 @@
 use crate::access::Rule;
 use crate::api::App;
 use crate::erased::erase;
+use crate::messages::retention::{erase, listing, replay, trace};
 use crate::messages::{self, bulk, dead_letters, explain, pause, single, transfer};
 use crate::service::{Request, Untyped, encode};
 use crate::users::{self, permissions, tokens};
 use crate::{
     backup, catalog, clients, definitions, exchanges, forwards, listeners, network, operations,
-    purge, queues, reload, settings, status, topics, transactions, vhosts,
+    purge, queues, reload, settings, status, stuck, topics, transactions, vhosts,
 };
 use axum::Router;
 use axum::routing::{MethodFilter, on};
@@ -29,6 +30,7 @@ use packhorse_api::network::{
 };
 use packhorse_api::operations::{Operation, OperationList};
 use packhorse_api::queues::{Paused, Queue, QueuePage, Removed};
+use packhorse_api::retention::{EraseArguments, ReplayArguments, RestorableList, Trace};
 use packhorse_api::routing::{
     Binding, BindingPage, Exchange, ExchangeArguments, ExchangePage, Forward, ForwardArguments,
     ForwardPage, Route, Vhost, VhostArguments, VhostPage,
@@ -97,6 +99,7 @@ routes! {
     fn broker() -> Router<Arc<App>>, at "/api/v1" {
         GET "/openapi.json" Login => status::openapi;
         GET "/status" Viewer => status::status() -> Status;
+        GET "/stuck-queues" Viewer => stuck::list_stuck_queues;
         GET "/listeners" Login => listeners::get_listeners;
         GET "/config" Viewer => status::config() -> Value;
         POST "/config/reload" Admin => reload::reload() -> Reloaded;
@@ -147,6 +150,13 @@ routes! {
             => explain::explain_message(name, sequence) -> Explanation;
         POST "/queues/{name}/messages/{sequence}/retry" Permission
             => single::retry_message(name, sequence; MessageFields) -> Enqueued;
+        GET "/queues/{name}/retained/messages" Login => listing::browse_retained(name) -> MessagePage;
+        GET "/queues/{name}/retained/messages/{sequence}" Login => listing::get_retained(name, sequence) -> Message;
+        POST "/queues/{name}/retained/erase" Permission => erase::erase_retained(name; EraseArguments) -> Operation;
+        POST "/queues/{name}/replay" Permission => replay::replay(name; ReplayArguments) -> Operation;
+        POST "/queues/{name}/restore" Permission => replay::restore(name; ReplayArguments) -> Operation;
+        GET "/restorable" Login => replay::list_restorable() -> RestorableList;
+        GET "/trace" Login => trace::trace() -> Trace;
         GET "/dead-letters" Login => dead_letters::list_dead_letter_queues() -> DeadLetterQueues;
         GET "/definitions" Viewer => definitions::export_definitions() -> Untyped;
         POST "/definitions" Admin => definitions::import_definitions() -> Imported;

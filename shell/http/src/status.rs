@@ -5,6 +5,7 @@ use crate::metrics::{self, About};
 use crate::monitoring::survey;
 use crate::problem::Problem;
 use crate::request::{ApiRequest, Parameters};
+use crate::resources::Resources;
 use crate::{Node, Phase, network, render};
 use axum::Json;
 use axum::extract::State;
@@ -89,6 +90,7 @@ pub(crate) async fn status(State(app): Shared) -> Answer<Status> {
     };
 
     let directory = node.directory.get();
+    let resources = Resources::measure(node);
     let status = Status {
         version: env!("CARGO_PKG_VERSION").into(),
         name: node.name.clone(),
@@ -106,7 +108,9 @@ pub(crate) async fn status(State(app): Shared) -> Answer<Status> {
             .into(),
         memory_bytes: report.memory_bytes,
         store: render::store(report.store),
-        disk: directory.and_then(|directory| directory.disk()),
+        warnings: resources.warnings(),
+        process: resources.process,
+        disk: resources.disk,
         compaction: directory.and_then(|directory| directory.compaction()),
         scrub: directory.and_then(|directory| directory.scrub()),
         database: node.database.get().cloned(),
@@ -149,13 +153,15 @@ pub(crate) async fn metrics(State(app): Shared, request: ApiRequest) -> Result<R
 
 fn describe_process(app: &App) -> About {
     let directory = app.node.directory.get();
+    let Resources { process, disk } = Resources::measure(&app.node);
     About {
         version: env!("CARGO_PKG_VERSION"),
         uptime_ms: uptime_ms(&app.node),
         shards: app.gateway.shards(),
         redundancy: app.node.redundancy(),
         certificate_expiry: app.node.certificate_expiry(),
-        disk: directory.and_then(|directory| directory.disk()),
+        process,
+        disk,
         compaction: directory.and_then(|directory| directory.compaction()),
         scrub: directory.and_then(|directory| directory.scrub()),
     }

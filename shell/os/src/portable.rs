@@ -16,6 +16,11 @@ pub fn open_descriptors() -> Option<usize> {
     fs::read_dir("/dev/fd").ok().map(Iterator::count)
 }
 
+/// Returns `None`: resident memory has no portable interface.
+pub fn resident_bytes() -> Option<u64> {
+    None
+}
+
 /// Returns `None`: boots have no portable identifier.
 pub fn boot_id() -> Option<String> {
     None

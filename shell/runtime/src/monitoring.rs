@@ -1,16 +1,28 @@
-//! Reads the settings of metrics and traces.
+//! Reads the settings of metrics and traces, and measures the process.
 
 use crate::load::{Effective, Mistake};
-use packhorse_http::{Monitoring, TraceCollector};
+use packhorse_http::{Monitoring, ProcessStatus, TraceCollector};
 use packhorse_tls::ClientOptions;
+use rustix::process::{Resource, getrlimit};
 
 pub(crate) fn options(effective: &Effective) -> Result<Monitoring, Mistake> {
     let mut monitoring = Monitoring::default();
+    monitoring.process = measure_process;
     monitoring.max_queues = effective.number("metrics.max_queues") as usize;
     if is_tracing(effective) {
         monitoring.collector = Some(collector(effective)?);
     }
     Ok(monitoring)
+}
+
+fn measure_process() -> ProcessStatus {
+    let mut process = ProcessStatus::default();
+    process.resident_bytes = packhorse_os::resident_bytes();
+    // Version 1 of control groups reports a number near `i64::MAX` for no limit.
+    process.memory_limit_bytes = packhorse_os::memory_limit().filter(|limit| *limit < 1 << 53);
+    process.open_descriptors = packhorse_os::open_descriptors().map(|count| count as u64);
+    process.descriptor_limit = getrlimit(Resource::Nofile).current;
+    process
 }
 
 pub(crate) fn is_tracing(effective: &Effective) -> bool {

@@ -4,6 +4,7 @@ use super::format::{Number, amount};
 use super::history::RANGES;
 use super::visit::Visit;
 use askama::Template;
+use chrono::{DateTime, Utc};
 use packhorse_model::QueueId;
 use std::time::Instant;
 
@@ -15,6 +16,8 @@ pub(super) struct Chart {
     /// The value at the upper edge.
     top: u64,
     minutes: u64,
+    /// The times at the left edge, in the middle and at the right edge.
+    times: [DateTime<Utc>; 3],
 }
 
 impl askama::filters::HtmlSafe for Chart {}
@@ -83,11 +86,16 @@ impl Chart {
             }
         });
 
+        let end_ms = crate::node::wall_ms() - end.elapsed().as_millis() as i64;
+        let half_ms = minutes as i64 * 30_000;
+        let times = [end_ms - 2 * half_ms, end_ms - half_ms, end_ms]
+            .map(|at_ms| DateTime::from_timestamp_millis(at_ms).unwrap_or_default());
         Chart {
             title,
             lines,
             top,
             minutes,
+            times,
         }
     }
 }

@@ -2,8 +2,8 @@
 //! those being viewed.
 
 use super::Console;
-use crate::monitoring::survey;
-use packhorse_broker::{Counters, QueueFilter, QueueOrder, SurveyQuery};
+use crate::nodes::survey::{ClusterSurvey, NodeSurvey};
+use packhorse_broker::{QueueFigures, QueueFilter, QueueOrder, SurveyQuery, SurveyedQueue};
 use packhorse_model::{QueueId, SortedMap};
 use std::collections::VecDeque;
 use std::sync::{Arc, Mutex};
@@ -33,19 +33,16 @@ pub(super) struct Sample {
     dequeued: u64,
 }
 
-impl Sample {
-    fn new(at: Instant, counters: &Counters) -> Sample {
-        let enqueued = counters.enqueued_total;
-        let dequeued = counters.acknowledged_total + counters.moved_total;
-        Sample {
-            at,
-            depth: counters.depth,
-            unacknowledged: counters.acquired,
-            enqueued,
-            dequeued,
-        }
-    }
+/// Returns how many messages have come in and gone out, without transfers between nodes.
+pub(super) fn flow(figures: &QueueFigures) -> [u64; 2] {
+    let counters = &figures.counters;
+    let moved = counters
+        .moved_total
+        .saturating_sub(figures.transferred_total);
+    [counters.enqueued_total, counters.acknowledged_total + moved]
+}
 
+impl Sample {
     /// Returns the messages per second that came in and went out.
     pub(super) fn rates_since(&self, earlier: &Sample) -> (f64, f64) {
         let rate =
@@ -57,41 +54,70 @@ impl Sample {
     }
 }
 
-/// The samples of each queue, in one series for each of the [`RANGES`]. The key `None` is the whole
-/// broker.
+/// The samples of one queue, or of all.
 #[derive(Default)]
-pub(super) struct History(Mutex<SortedMap<Option<QueueId>, [VecDeque<Sample>; RANGES.len()]>>);
+struct Series {
+    /// One list for each of the [`RANGES`].
+    ranges: [VecDeque<Sample>; RANGES.len()],
+    /// The [`flow`] of each node that was in the latest sample. Samples add up its increases, so
+    /// that a node that restarts or returns causes no spike.
+    flows: SortedMap<String, [u64; 2]>,
+}
+
+impl Series {
+    fn record(&mut self, at: Instant, parts: &[(&str, QueueFigures)]) {
+        let latest = self.ranges[0].back();
+        if latest.is_some_and(|latest| at < latest.at + SPACING) {
+            return;
+        }
+
+        let mut sample = Sample {
+            at,
+            depth: 0,
+            unacknowledged: 0,
+            enqueued: latest.map_or(0, |latest| latest.enqueued),
+            dequeued: latest.map_or(0, |latest| latest.dequeued),
+        };
+        let earlier = std::mem::take(&mut self.flows);
+        for (node, figures) in parts {
+            let now = flow(figures);
+            let before = earlier.get(*node).unwrap_or(&now);
+            sample.depth += figures.counters.depth;
+            sample.unacknowledged += figures.counters.acquired;
+            sample.enqueued += now[0].saturating_sub(before[0]);
+            sample.dequeued += now[1].saturating_sub(before[1]);
+            self.flows.insert((*node).into(), now);
+        }
+
+        for (samples, (_, length, spacing)) in self.ranges.iter_mut().zip(RANGES) {
+            while samples.front().is_some_and(|first| first.at + length < at) {
+                samples.pop_front();
+            }
+            if samples.back().is_none_or(|last| at >= last.at + spacing) {
+                samples.push_back(sample);
+            }
+        }
+    }
+}
+
+/// The samples of each queue, over all nodes. The key `None` stands for all queues.
+#[derive(Default)]
+pub(super) struct History(Mutex<SortedMap<Option<QueueId>, Series>>);
 
 impl History {
-    fn record(&self, samples: impl Iterator<Item = (Option<QueueId>, Sample)>) {
+    fn record(&self, key: Option<QueueId>, at: Instant, parts: &[(&str, QueueFigures)]) {
         let mut all = self
             .0
             .lock()
             .unwrap_or_else(std::sync::PoisonError::into_inner);
-
-        for (key, sample) in samples {
-            for (series, (_, length, spacing)) in all.entry(key).or_default().iter_mut().zip(RANGES)
-            {
-                while let Some(first) = series.front()
-                    && first.at + length < sample.at
-                {
-                    series.pop_front();
-                }
-                if series
-                    .back()
-                    .is_none_or(|last| sample.at >= last.at + spacing)
-                {
-                    series.push_back(sample);
-                }
-            }
-        }
+        all.entry(key).or_default().record(at, parts);
 
         // Forget the queues that were sampled least recently.
         if all.len() > MAX_SERIES {
             let excess = all.len() - MAX_SERIES;
             let mut queues = Vec::from_iter(
                 all.iter()
-                    .filter_map(|(key, series)| Some((series[0].back()?.at, (*key)?))),
+                    .filter_map(|(key, series)| Some((series.ranges[0].back()?.at, (*key)?))),
             );
             queues.sort_unstable();
             for (_, stale) in &queues[..excess] {
@@ -106,7 +132,7 @@ impl History {
             .0
             .lock()
             .unwrap_or_else(std::sync::PoisonError::into_inner);
-        let Some(series) = all.get(&key) else {
+        let Some(Series { ranges: series, .. }) = all.get(&key) else {
             return Vec::new();
         };
 
@@ -123,15 +149,25 @@ impl History {
             .0
             .lock()
             .unwrap_or_else(std::sync::PoisonError::into_inner);
-        let mut samples = all.get(&key)?[0].iter().rev();
+        let mut samples = all.get(&key)?.ranges[0].iter().rev();
         let latest = samples.next()?;
         let previous = samples.next()?;
         Some(latest.rates_since(previous))
     }
 
     /// Adds a sample of a queue, or of the whole broker.
-    pub(super) fn add(&self, key: Option<QueueId>, counters: &Counters) {
-        self.record([(key, Sample::new(Instant::now(), counters))].into_iter());
+    pub(super) fn add(&self, queue: Option<&SurveyedQueue>, nodes: &[NodeSurvey]) {
+        // Queues that only other nodes have share this id.
+        let key = queue.map(|queue| queue.id);
+        let name = queue.map(|queue| queue.name.as_str());
+        if key == Some(QueueId(0)) {
+            return;
+        }
+
+        let parts = nodes
+            .iter()
+            .filter_map(|node| Some((node.node.as_str(), node.part(name)?)));
+        self.record(key, Instant::now(), &Vec::from_iter(parts));
     }
 }
 
@@ -146,20 +182,16 @@ pub(super) async fn sample(console: Arc<Console>) {
 
         for order in [QueueOrder::Attention, QueueOrder::Enqueued] {
             let query = SurveyQuery::new(QueueFilter::Lasting, order, BACKGROUND_QUEUES);
-            let Ok(survey) = survey(&console.app, query).await else {
+            let Ok(survey) = ClusterSurvey::sample(&console.app, query).await else {
                 break;
             };
 
-            let now = Instant::now();
-            let all = survey
-                .queues
-                .iter()
-                .map(|queue| (Some(queue.id), &queue.figures))
-                .chain([(None, &survey.all)]);
-            console
-                .history
-                .record(all.map(|(key, figures)| (key, Sample::new(now, &figures.counters))));
-            queues = survey.matching;
+            console.history.add(None, &survey.nodes);
+            for queue in &survey.sums.queues {
+                console.history.add(Some(queue), &survey.nodes);
+            }
+
+            queues = survey.sums.matching;
             if queues <= BACKGROUND_QUEUES as u64 {
                 break;
             }
@@ -171,22 +203,42 @@ pub(super) async fn sample(console: Arc<Console>) {
 mod tests {
     use super::*;
 
+    fn totals(enqueued: u64, acknowledged: u64) -> QueueFigures {
+        let mut figures = QueueFigures::default();
+        figures.counters.enqueued_total = enqueued;
+        figures.counters.acknowledged_total = acknowledged;
+        figures
+    }
+
+    #[test]
+    fn rates_cover_all_nodes_and_a_returning_node_causes_no_spike() {
+        let history = History::default();
+        let start = Instant::now();
+        let sample = |second: u64, nodes: usize| {
+            let mut sender = totals(10 * second, 0);
+            sender.counters.moved_total = 10 * second;
+            sender.transferred_total = 10 * second;
+            let parts = [("a", sender), ("b", totals(0, 10 * second))];
+            history.record(None, start + Duration::from_secs(second), &parts[..nodes]);
+            history.rates(None)
+        };
+
+        assert_eq!(sample(100, 2), None);
+        assert_eq!(sample(102, 2), Some((10.0, 10.0)));
+        assert_eq!(sample(104, 1), Some((10.0, 0.0)));
+        assert_eq!(sample(106, 2), Some((10.0, 0.0)));
+        assert_eq!(sample(108, 2), Some((10.0, 10.0)));
+    }
+
     #[test]
     fn history_is_bounded_in_time_and_in_queues() {
         let history = History::default();
         let start = Instant::now();
         for second in 0..=1000 {
-            let counters = Counters {
-                enqueued_total: 5 * second,
-                acknowledged_total: second,
-                ..Counters::default()
-            };
-            let sample = Sample::new(start + Duration::from_secs(second), &counters);
-            history.record(
-                [0, second]
-                    .map(|id| (Some(QueueId(id)), sample))
-                    .into_iter(),
-            );
+            let at = start + Duration::from_secs(second);
+            for id in [0, second] {
+                history.record(Some(QueueId(id)), at, &[("a", totals(5 * second, second))]);
+            }
         }
 
         assert_eq!(history.0.lock().unwrap().len(), MAX_SERIES);
@@ -198,9 +250,9 @@ mod tests {
     fn each_range_is_covered_within_a_fixed_amount_of_memory() {
         let history = History::default();
         let start = Instant::now();
-        history.record(
-            (0..60_000).map(|n| (None, Sample::new(start + n * SPACING, &Counters::default()))),
-        );
+        for n in 0..60_000 {
+            history.record(None, start + n * SPACING, &[]);
+        }
 
         for (range, (_, length, spacing)) in RANGES.into_iter().enumerate() {
             let samples = history.samples(None, range);
@@ -211,6 +263,7 @@ mod tests {
         }
 
         let slots: usize = history.0.lock().unwrap()[&None]
+            .ranges
             .iter()
             .map(VecDeque::capacity)
             .sum();

@@ -1,16 +1,18 @@
 //! What pages show of the other nodes of a cluster.
 
 use super::format::Number;
+use super::history::flow;
 use super::meters::Rates;
 use super::snapshot::QueueRow;
 use super::visit::Visit;
 use crate::nodes::Nodes;
-use crate::nodes::survey::{NodeSurvey, of_others};
+use crate::nodes::survey::{ClusterSurvey, NodeSurvey};
 use crate::problem::Problem;
+use crate::stuck::{Verdict, judge};
 use packhorse_api::field;
 use packhorse_api::nodes::{NodePart, by_node, items, parts};
 use packhorse_api::topics::{Subscription, SubscriptionPage, Topic, TopicPage};
-use packhorse_broker::{QueueFilter, QueueOrder, Survey, SurveyQuery};
+use packhorse_broker::{QueueFilter, Survey};
 use packhorse_model::{SortedMap, sort_by};
 use serde_json::Value;
 use std::sync::MutexGuard;
@@ -31,23 +33,34 @@ pub(super) struct NodeColumn {
     pub(super) heading: &'static str,
     /// The fields that lead from a node's entry to the statistic, each named with [`field!`].
     path: &'static [&'static str],
+    is_size: bool,
 }
 
 impl NodeColumn {
     pub(super) const fn new(heading: &'static str, path: &'static [&'static str]) -> NodeColumn {
-        NodeColumn { heading, path }
+        NodeColumn {
+            heading,
+            path,
+            is_size: false,
+        }
+    }
+
+    /// Describes a column of bytes.
+    pub(super) const fn size(heading: &'static str, path: &'static [&'static str]) -> NodeColumn {
+        NodeColumn {
+            heading,
+            path,
+            is_size: true,
+        }
     }
 
     pub(super) fn cell(&self, node: &NodePart<'_>) -> String {
-        node.figure(&self.path.join("/"))
+        let text = node.figure(&self.path.join("/"));
+        match text.parse::<u64>() {
+            Ok(bytes) if self.is_size => bytes.as_size(),
+            _ => text,
+        }
     }
-}
-
-/// This node's part of a queue.
-#[derive(Clone, Copy, Default)]
-struct LocalPart {
-    depth: u64,
-    rates: Rates,
 }
 
 impl Visit {
@@ -111,90 +124,77 @@ impl Visit {
         let console = &self.console;
         let is_one = matches!(filter, QueueFilter::Named(_));
         let nodes = Nodes::list(&console.app, &self.principal).await?;
-        let others = if nodes.is_alone() {
-            Vec::new()
-        } else {
-            of_others(&nodes, &filter, None).await
-        };
-
-        let mut query = SurveyQuery::new(filter, QueueOrder::Name, usize::MAX);
-        query.skips_others = is_one;
-        query.hides_temporary = !is_one && !self.is_admin;
-
-        let mut survey = crate::monitoring::survey(&console.app, query).await?;
+        let ClusterSurvey {
+            mut sums,
+            nodes: parts,
+        } = ClusterSurvey::take(&nodes, filter).await?;
         let now = Instant::now();
-
-        if !is_one {
-            console.history.add(None, &survey.all.counters);
-        } else if let Some(queue) = survey.queues.first() {
-            console.history.add(Some(queue.id), &queue.figures.counters);
-        }
-
-        let own = self.local_parts(&survey, now);
-
-        for other in &others {
+        for other in &parts[1..] {
             self.notes().is_cluster = true;
-            survey.dead_letters += other.dead_letters;
-            match &other.queues {
-                Ok(queues) => survey.add_node(queues.clone()),
-                Err(why) => {
-                    self.notes().unknown.insert(other.node.clone(), why.clone());
-                }
+            if let Err(why) = &other.queues {
+                self.notes().unknown.insert(other.node.clone(), why.clone());
             }
         }
 
-        let mut rows = Vec::with_capacity(survey.queues.len());
-        for (at, queue) in std::mem::take(&mut survey.queues).into_iter().enumerate() {
-            // Queues that only other nodes have come last, and have no local part.
-            let local = own.get(at).copied().unwrap_or_default();
+        // The page of one queue has its whole explanation, and needs no verdict.
+        let queues = std::mem::take(&mut sums.queues);
+        let verdicts = if is_one {
+            if let Some(queue) = queues.first() {
+                console.history.add(Some(queue), &parts);
+            }
+            vec![Verdict::default()]
+        } else {
+            console.history.add(None, &parts);
+            judge(&console.app.node, &nodes, &queues).await
+        };
+
+        let mut rows = Vec::with_capacity(queues.len());
+        for (queue, verdict) in queues.into_iter().zip(verdicts) {
+            let rates = self.measure(&queue.name, &parts, now);
             rows.push(QueueRow {
-                shares: self.depth_by_node(&queue.name, local.depth, &others),
-                rates: local.rates,
-                ..QueueRow::new(queue.id, queue.name, queue.figures)
+                shares: depth_by_node(&queue.name, &parts),
+                rates: rates.or_else(|| console.history.rates(Some(queue.id))),
+                id: queue.id,
+                name: queue.name,
+                figures: queue.figures,
+                symptom: verdict.symptom,
+                severity: verdict.severity(),
+                explanation: verdict.explanation,
             });
         }
-
-        if rows.len() > own.len() {
+        if !nodes.is_alone() {
             sort_by(&mut rows, |a, b| a.name.cmp(&b.name));
         }
-        Ok((rows, survey))
+        Ok((rows, sums))
     }
 
-    /// Returns the depth and rates of each queue, from a survey that has no other nodes yet.
-    fn local_parts(&self, survey: &Survey, now: Instant) -> Vec<LocalPart> {
-        let mut parts = Vec::new();
-        for queue in &survey.queues {
-            let counters = &queue.figures.counters;
-            let totals = [
-                counters.enqueued_total,
-                counters.acknowledged_total + counters.moved_total,
-            ];
-            let measured = self.console.snapshots.meters.read(queue.id.0, totals, now);
-            parts.push(LocalPart {
-                depth: counters.depth,
-                rates: measured.or_else(|| self.console.history.rates(Some(queue.id))),
-            });
+    /// Returns a queue's rates. Each node is measured alone, because the sum of their totals jumps
+    /// when one of them restarts or does not answer.
+    fn measure(&self, name: &str, nodes: &[NodeSurvey], now: Instant) -> Rates {
+        let mut sum = Some((0.0, 0.0));
+        for node in nodes {
+            let totals = flow(&node.part(Some(name)).unwrap_or_default());
+            if totals == [0, 0] {
+                continue;
+            }
+            let key = (node.node.clone(), name.to_owned());
+            let rates = self.console.snapshots.meters.read(key, totals, now);
+            sum = sum
+                .zip(rates)
+                .map(|(sum, rates)| (sum.0 + rates.0, sum.1 + rates.1));
         }
-        parts
+        sum
     }
+}
 
-    /// Returns a text such as `a=10 b=0 c=unknown`, or `None` outside a cluster.
-    fn depth_by_node(&self, name: &str, local_depth: u64, others: &[NodeSurvey]) -> Option<String> {
-        if others.is_empty() {
-            return None;
-        }
-
-        let mut text = format!("{}={}", self.console.app.node.name, local_depth.grouped());
-        for other in others {
-            let depth = match &other.queues {
-                Ok(queues) => queues
-                    .get(name)
-                    .map_or(0, |queue| queue.counters.depth)
-                    .grouped(),
-                Err(_) => "unknown".into(),
-            };
-            text += &format!(" {}={depth}", other.node);
-        }
-        Some(text)
+/// Returns a text such as `a=10 b=0 c=unknown`, or `None` outside a cluster.
+fn depth_by_node(name: &str, nodes: &[NodeSurvey]) -> Option<String> {
+    if nodes.len() == 1 {
+        return None;
     }
+    let shares = nodes.iter().map(|node| match node.part(Some(name)) {
+        Some(part) => format!("{}={}", node.node, part.counters.depth.grouped()),
+        None => format!("{}=unknown", node.node),
+    });
+    Some(Vec::from_iter(shares).join(" "))
 }

@@ -10,9 +10,10 @@ use crate::problem::Problem;
 use crate::routes;
 use crate::service::Reply;
 use crate::status::node_report;
+use crate::stuck::OFFLINE;
 use packhorse_api::status::Status;
 use packhorse_broker::{Counters, QueueFigures, QueueFilter, ShardReport};
-use packhorse_model::{QueueId, QueueKind};
+use packhorse_model::QueueId;
 use std::sync::{Arc, Mutex};
 use std::time::{Duration, Instant};
 
@@ -22,22 +23,6 @@ const REUSE_PER_QUEUE: Duration = Duration::from_micros(1500);
 const MAX_REUSE: Duration = Duration::from_secs(30);
 const MAX_SNAPSHOTS: usize = 4;
 
-/// The symptom of a durable subscription whose subscriber is away, which is what such a
-/// subscription is for.
-pub(super) const OFFLINE: &str = "offline subscriber";
-/// The symptoms of a queue, from the least severe to the most severe.
-const SYMPTOMS: [&str; 9] = [
-    OFFLINE,
-    "paused",
-    "backlog",
-    "no consumer",
-    "unacknowledged",
-    "in doubt",
-    "full",
-    "damaged",
-    "producers blocked",
-];
-
 pub(super) struct QueueRow {
     pub(super) id: QueueId,
     pub(super) name: String,
@@ -45,41 +30,16 @@ pub(super) struct QueueRow {
     pub(super) figures: QueueFigures,
     /// The depth on each node of a cluster.
     pub(super) shares: Option<String>,
-    /// The rates on this node.
+    /// The rates over all nodes.
     pub(super) rates: Rates,
     pub(super) symptom: Option<&'static str>,
-    /// The rank of the symptom in [`SYMPTOMS`], counted from 1. It is 0 without a symptom.
+    /// The cause of the symptom and its remedy, if the queue was examined.
+    pub(super) explanation: Option<String>,
+    /// See [`crate::stuck::Verdict::severity`].
     pub(super) severity: u64,
 }
 
 impl QueueRow {
-    pub(super) fn new(id: QueueId, name: String, figures: QueueFigures) -> QueueRow {
-        let is_subscription = id.kind() == QueueKind::Subscription;
-        let symptom = figures.symptom().map(|symptom| {
-            if is_subscription && symptom == "no consumer" {
-                OFFLINE
-            } else {
-                symptom
-            }
-        });
-        let severity = symptom.map_or(0, |symptom| {
-            1 + SYMPTOMS
-                .iter()
-                .take_while(|known| **known != symptom)
-                .count() as u64
-        });
-
-        QueueRow {
-            id,
-            name,
-            figures,
-            shares: None,
-            rates: None,
-            symptom,
-            severity,
-        }
-    }
-
     /// Returns the CSS class for the queue's symptom.
     pub(super) fn tone(&self) -> &'static str {
         match self.symptom {
@@ -122,7 +82,8 @@ impl Snapshot {
 #[derive(Default)]
 pub(super) struct Snapshots {
     recent: Mutex<Vec<Arc<Snapshot>>>,
-    pub(super) meters: Meters<u64>,
+    /// By the names of the node and the queue.
+    pub(super) meters: Meters<(String, String)>,
 }
 
 impl Snapshots {

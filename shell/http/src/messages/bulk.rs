@@ -8,6 +8,7 @@ use super::{QueueHandle, open};
 use crate::api::Shared;
 use crate::arguments::{Arguments, Body};
 use crate::operations::{self, Progress, Started, Wait};
+use crate::permanence::Permanence;
 use crate::problem::Problem;
 use crate::request::ApiRequest;
 use axum::http::StatusCode;
@@ -23,6 +24,8 @@ use packhorse_model::{QueueId, Sequence, SortedMap, SortedSet};
 const CONCURRENT_ORIGINS: usize = 256;
 
 const IN_USE: &str = "some messages were unacknowledged, in a transaction or otherwise not ready";
+pub(super) const CLAIMED_ORIGIN: &str = "only the header x-death, which any sender can write, \
+    names the origin; check it, and name the queue with `packhorse queue retry --to`";
 const NO_ORIGIN: &str =
     "some messages are not dead letters, so they have no queue to return to; move them instead";
 
@@ -84,7 +87,7 @@ pub(crate) async fn retry_messages(app: Shared, request: ApiRequest, body: Body)
 /// Delete selected messages
 #[cfg_attr(test, utoipa::path(
     post, path = "/api/v1/queues/{name}/messages/delete",
-    params(QueuePath, Wait),
+    params(QueuePath, Wait, Permanence),
     request_body = BulkArguments,
     responses(
         (status = 200, body = Operation, description = "The operation has ended; see `state`"),
@@ -95,9 +98,12 @@ pub(crate) async fn delete_messages(app: Shared, request: ApiRequest, body: Body
     start(OperationKind::Delete, app, request, body).await
 }
 
-async fn start(kind: OperationKind, app: Shared, request: ApiRequest, body: Body) -> Started {
+async fn start(kind: OperationKind, app: Shared, mut request: ApiRequest, body: Body) -> Started {
+    let mut queue = open(app, &request)?;
+    if kind == OperationKind::Delete {
+        queue.permanence = Permanence::take(&mut request.query)?;
+    }
     let wait = Wait::parse(&request.query)?;
-    let queue = open(app, &request)?;
     let text = body
         .as_ref()
         .map(|bytes| format!("{:.1000}", String::from_utf8_lossy(bytes)))
@@ -185,6 +191,7 @@ impl Job {
         };
 
         let (mut scan, mut filter) = conditions.parse()?;
+        scan.finds_dead_letters = removal.is_none();
         if let Some(sequences) = sequences {
             let sequences: SortedSet<_> = sequences
                 .into_iter()
@@ -345,12 +352,19 @@ impl Job {
     ) -> SortedMap<String, Vec<Sequence>> {
         let mut by_origin = SortedMap::<String, Vec<Sequence>>::new();
         for message in batch {
-            let Some(letter) = &message.overlay.dead_letter else {
-                progress.skip(1, NO_ORIGIN);
+            let Some(origin) = message.retry_target() else {
+                let is_claimed = message.dead_letter().is_some();
+                progress.skip(
+                    1,
+                    if is_claimed {
+                        CLAIMED_ORIGIN
+                    } else {
+                        NO_ORIGIN
+                    },
+                );
                 continue;
             };
 
-            let origin = letter.address.as_str();
             if let Some(problem) = self.refusals.get(origin) {
                 progress.skip(1, &problem.detail);
             } else {

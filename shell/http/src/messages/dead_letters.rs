@@ -67,11 +67,12 @@ pub(crate) async fn count_dead_letters(
     let mut scan = Scan::default();
     let mut groups = SortedMap::new();
     scan.from = page_start(&request.query)?;
+    scan.finds_dead_letters = true;
 
     let next = loop {
         let slice = queue.advance(&mut scan).await?;
         for message in slice.messages {
-            let Some(letter) = message.overlay.dead_letter else {
+            let Some(letter) = message.dead_letter() else {
                 continue;
             };
 
@@ -82,7 +83,7 @@ pub(crate) async fn count_dead_letters(
                     origin: letter.address.to_string(),
                     messages: 0,
                     oldest_age_ms: 0,
-                    detail: letter.detail,
+                    detail: letter.detail.clone(),
                 });
             group.messages += 1;
             group.oldest_age_ms = group

@@ -3,11 +3,12 @@
 
 #[cfg(test)]
 use super::QueuePath;
+use super::retention::trace::explain_retained;
 use super::sentences::{Circumstances, dead_lettered, finding, quoted};
 #[cfg(test)]
 use super::single::MessagePath;
 use super::single::Subject;
-use super::{QueueHandle, dead_letters, open, pause};
+use super::{QueueHandle, dead_letters, open, pause, workers};
 use crate::api::{Answer, App, Shared};
 use crate::clients::Links;
 use crate::exchanges;
@@ -15,6 +16,8 @@ use crate::network;
 use crate::problem::Problem;
 use crate::request::ApiRequest;
 use axum::Json;
+use axum::http::StatusCode;
+use packhorse_access::Role;
 use packhorse_api::messages::{Explanation, Finding};
 use packhorse_broker::{
     BridgeDirection, BridgeReport, Cause, Command, Diagnosis, LaneFilter, LaneReport, LinkState,
@@ -35,14 +38,23 @@ pub(crate) async fn explain_queue(app: Shared, request: ApiRequest) -> Answer<Ex
 
 /// Explain why a message does not move
 ///
-/// A message that has left the queue is looked for among the dead letters.
+/// A message that has left the queue is looked for among the dead letters, and then among the retained messages.
 #[cfg_attr(test, utoipa::path(
     get, path = "/api/v1/queues/{name}/messages/{sequence}/explain",
     params(MessagePath),
     responses((status = 200, body = Explanation, description = "Where the message is, and what would move it"))
 ))]
 pub(crate) async fn explain_message(app: Shared, request: ApiRequest) -> Answer<Explanation> {
-    let mut subject = Subject::new(app, &request)?;
+    let subject = Subject::new(app, &request)?;
+    match explain_waiting(subject.clone()).await {
+        Err(absence) if absence.status == StatusCode::NOT_FOUND => {
+            explain_retained(&subject, absence).await.map(Json)
+        }
+        result => result,
+    }
+}
+
+async fn explain_waiting(mut subject: Subject) -> Answer<Explanation> {
     loop {
         if let Some((_, message)) = subject.find(0).await? {
             return explain(&subject.queue, Some(message.sequence))
@@ -60,17 +72,14 @@ pub(crate) async fn explain_message(app: Shared, request: ApiRequest) -> Answer<
 }
 
 async fn among_dead_letters(subject: &Subject) -> Result<Option<Explanation>, Problem> {
-    let QueueHandle { app, user, name } = &subject.queue;
+    let QueueHandle {
+        app, user, name, ..
+    } = &subject.queue;
     let mut scan = Scan::default();
     scan.origin = Some(crate::queues::resolve(app, name).await?);
 
     let had_sequence = |message: &MessageReport| {
-        message
-            .overlay
-            .dead_letter
-            .as_ref()
-            .map(|letter| letter.sequence)
-            == subject.sequence
+        message.dead_letter().map(|letter| letter.sequence) == subject.sequence
     };
 
     for name in dead_letters::queues(app, user).await? {
@@ -83,7 +92,7 @@ async fn among_dead_letters(subject: &Subject) -> Result<Option<Explanation>, Pr
             None => subject.find_id(&queue, scan.clone()).await?,
         };
         if let Some((_, message)) = found
-            && let Some(letter) = &message.overlay.dead_letter
+            && let Some(letter) = message.dead_letter()
         {
             let main = dead_lettered(&queue.name, message.sequence, letter);
             return Ok(Some(Explanation {
@@ -95,15 +104,33 @@ async fn among_dead_letters(subject: &Subject) -> Result<Option<Explanation>, Pr
     Ok(None)
 }
 
-async fn explain(queue: &QueueHandle, sequence: Option<Sequence>) -> Result<Explanation, Problem> {
+pub(crate) async fn explain(
+    queue: &QueueHandle,
+    sequence: Option<Sequence>,
+) -> Result<Explanation, Problem> {
     let MessageReply::Diagnosis(diagnosis) = queue.ask(MessageCommand::Explain(sequence)).await?
     else {
         return Err(Problem::unexpected_reply());
     };
 
     let circumstances = investigate(queue, &diagnosis).await?;
+    let role = queue.app.node.access().role(&queue.user);
+    let may_list_links = matches!(role, Some(Role::Admin | Role::Viewer));
+    let consumers = Vec::from_iter(
+        diagnosis
+            .consumers
+            .iter()
+            .map(|report| workers::shape(report, may_list_links)),
+    );
+
     let mut findings = circumstances.findings();
+    findings.extend(workers::slow_worker(&consumers));
     sort_by_key(&mut findings, |finding| !finding.stuck);
+    workers::name_slowest(&mut findings[0], &consumers);
+    if findings[0].stuck {
+        findings.iter_mut().for_each(workers::withdraw_reassurance);
+    }
+
     if diagnosis.causes.contains(&Cause::Empty) {
         findings.extend(describe_bindings(queue, &diagnosis.queue.name).await?);
     }
@@ -116,6 +143,7 @@ async fn explain(queue: &QueueHandle, sequence: Option<Sequence>) -> Result<Expl
         queue: diagnosis.queue.name.clone(),
         main: findings.remove(0),
         also: findings,
+        consumers,
         message,
     })
 }

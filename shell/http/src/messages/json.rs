@@ -1,6 +1,7 @@
 //! Messages as JSON, for operators and scripts (`docs/reference/message-json.md`).
 
 mod compose;
+mod headers;
 pub mod print;
 
 pub(super) use compose::{edit, parse};
@@ -9,7 +10,7 @@ use base64::prelude::{BASE64_STANDARD, Engine};
 use packhorse_amqp10::codec::{Data, Map, MessageId, Value};
 use packhorse_amqp10::message::{BodySection, MessageView};
 use packhorse_content::{Original, StoredMessage, lenient_limits};
-use packhorse_model::Sequence;
+use packhorse_model::{DeadLetter, Sequence};
 use serde_json::{Value as Json, json};
 
 pub(super) type Object = serde_json::Map<String, Json>;
@@ -85,16 +86,19 @@ pub(super) fn fields(message: &StoredMessage<'_>, with_body: bool) -> Object {
     object.insert("delivery_count".into(), message.deliveries.into());
 
     if let Some(letter) = &message.overlay.dead_letter {
-        let letter = json!({
-            "reason": letter.reason.as_str(),
-            "detail": letter.detail,
-            "origin": letter.address.as_str(),
-            "sequence": letter.sequence.to_string(),
-            "deliveries": letter.deliveries,
-        });
-        object.insert("dead_letter".into(), letter);
+        object.insert("dead_letter".into(), letter_json(letter));
     }
     object
+}
+
+pub(super) fn letter_json(letter: &DeadLetter) -> Json {
+    json!({
+        "reason": letter.reason.as_str(),
+        "detail": letter.detail,
+        "origin": letter.address.as_str(),
+        "sequence": letter.sequence.to_string(),
+        "deliveries": letter.deliveries,
+    })
 }
 
 /// Returns an object from which [`parse`] restores the content byte for byte, or `None` if the
@@ -110,6 +114,8 @@ pub(super) fn export(
 
     let readable = message.as_amqp10();
     let mut object = fields(&readable, readable.bytes <= READABLE_BYTES);
+    // An annotation has the same headers, and an older broker would refuse this field.
+    object.remove("headers");
     if let Some(original) = Original::of(&message.head) {
         object.insert(
             original.field.into(),
@@ -159,6 +165,7 @@ fn head_json(view: &MessageView<'_>) -> Object {
         ),
         ("delivery_count", json!(header.delivery_count.unwrap_or(0))),
         ("ttl_ms", json!(header.ttl)),
+        ("headers", headers::headers_json(view)),
         ("message_id", json!(properties.message_id.map(id_json))),
         (
             "correlation_id",

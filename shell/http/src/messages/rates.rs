@@ -4,12 +4,12 @@ use super::sentences::{NO_ACTION, duration, finding, quoted};
 use packhorse_api::messages::Finding;
 use packhorse_broker::{QueueReport, Rates};
 
-/// Rates within this factor of each other count as equal.
-const TOLERANCE: f64 = 1.05;
+/// A queue whose messages are all younger has no backlog worth the name, in milliseconds.
+const BACKLOG_MS: u64 = 1_000;
 
 pub(super) fn describe(
     queue: &QueueReport,
-    Rates {
+    measured @ Rates {
         enqueued,
         acknowledged,
     }: Rates,
@@ -43,7 +43,9 @@ pub(super) fn describe(
 
     if queue.full.is_some() || queue.counters.blocked_producers > 0 {
         slow("and it is full now")
-    } else if enqueued > acknowledged * TOLERANCE {
+    } else if queue.oldest_age_ms < Some(BACKLOG_MS) {
+        fine("and no message has waited for a second")
+    } else if measured.is_falling_behind() {
         slow(&match free_messages(queue) {
             Some(free) => format!("so it will be full in about {}", time_for(free, growth)),
             None => format!(
@@ -51,7 +53,7 @@ pub(super) fn describe(
                 per_second(growth)
             ),
         })
-    } else if acknowledged > enqueued * TOLERANCE {
+    } else if measured.is_catching_up() {
         fine(&format!(
             "so it will be empty in about {}",
             time_for(depth, -growth)
@@ -83,7 +85,7 @@ fn time_for(messages: u64, rate: f64) -> String {
     duration(((messages as f64 / rate).ceil() * 1000.0) as u64)
 }
 
-fn per_second(rate: f64) -> String {
+pub(super) fn per_second(rate: f64) -> String {
     let decimals = if rate == 0.0 || rate >= 10.0 {
         0
     } else if rate < 1.0 {

@@ -9,12 +9,14 @@ use packhorse_broker::{
 use packhorse_model::{DeadLetter, Sequence, TxnId};
 
 /// A delivery or a transaction that has been open for this long counts as stuck.
-const STUCK_MS: u64 = 30_000;
+pub(super) const STUCK_MS: u64 = 30_000;
+/// Fewer recent settlements than this show no steady work.
+const BRISK_MESSAGES: u64 = 5;
 
 pub(super) const NO_ACTION: &str = "no action is needed";
 const PROGRESSING: &str = "the consumers are working steadily, so no action is needed";
 
-pub(super) fn finding(cause: &'static str, stuck: bool, why: String, remedy: &str) -> Finding {
+pub(super) fn finding(cause: &str, stuck: bool, why: String, remedy: &str) -> Finding {
     Finding {
         cause: cause.into(),
         stuck,
@@ -87,6 +89,11 @@ impl Circumstances<'_> {
         match cause {
             Cause::Delivering | Cause::NoCredit { .. } | Cause::ExclusiveConsumer(_) => true,
             Cause::Held(holder) => self.is_prefetched(holder),
+            // The consumers are on other nodes.
+            Cause::NoConsumer => {
+                let is_sound = |lane: &LaneReport| lane.state == LinkState::Up;
+                self.has_other_nodes && !self.lanes.is_empty() && self.lanes.iter().all(is_sound)
+            }
             Cause::InTransaction(txn) => self
                 .transaction(*txn)
                 .is_none_or(|view| view.age_ms < STUCK_MS),
@@ -149,6 +156,16 @@ impl Circumstances<'_> {
                 finding("no-credit", !self.is_busy(), why, remedy)
             }
         })
+    }
+
+    /// Returns whether a consumer keeps settling messages, so that a moment's state says little.
+    fn has_brisk_consumer(&self) -> bool {
+        let mut paces = self
+            .diagnosis
+            .consumers
+            .iter()
+            .map(|consumer| consumer.pace);
+        paces.any(|pace| pace.settled >= BRISK_MESSAGES && pace.per_second > 0.0)
     }
 
     /// Returns whether consumers hold messages, and none for long.
@@ -384,7 +401,7 @@ impl Circumstances<'_> {
             return finding;
         }
         if let Some(message) = &self.diagnosis.message
-            && let Some(letter) = &message.overlay.dead_letter
+            && let Some(letter) = message.dead_letter()
         {
             return dead_lettered(name, message.sequence, letter);
         }
@@ -469,7 +486,7 @@ impl Circumstances<'_> {
                 "a consumer such as {} must start receiving or grant credit",
                 self.consumer(link)
             );
-            return finding("no-credit", true, why, &remedy);
+            return finding("no-credit", !self.has_brisk_consumer(), why, &remedy);
         };
 
         let why = format!(
@@ -557,7 +574,9 @@ impl Circumstances<'_> {
             "its transaction manager must decide it, or run `packhorse tx commit|rollback {xid} \
              --reason …`"
         );
-        finding("in-doubt", true, why, &remedy)
+        // In ordinary XA traffic, some branch is always between its prepare and its commit.
+        let is_stuck = *age_ms >= STUCK_MS || !self.has_brisk_consumer();
+        finding("in-doubt", is_stuck, why, &remedy)
     }
 
     fn moving(&self, id: &str) -> Finding {
@@ -692,7 +711,7 @@ fn unmarked(text: &str) -> String {
 
 /// Quotes a name for a shell, because operators paste the suggested commands. A name that looks
 /// like a flag gets `--` before it, so no flag may follow.
-fn shell_quote(name: &str) -> String {
+pub(super) fn shell_quote(name: &str) -> String {
     let separator = if name.starts_with('-') { "-- " } else { "" };
     if name
         .chars()

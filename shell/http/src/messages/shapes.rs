@@ -31,7 +31,7 @@ fn message(report: &MessageReport, links: &Links, max_body_bytes: u64) -> Messag
     let mut body_prefix = json::body(&readable);
     fields
         .entry(field!(MessageFields.dead_letter))
-        .or_insert(Value::Null);
+        .or_insert_with(|| report.dead_letter().map_or(Value::Null, json::letter_json));
 
     let read_bytes = report.content.as_ref().map_or(0, |content| content.len());
     let unread_bytes = report.bytes.saturating_sub(read_bytes as u64);
@@ -50,6 +50,7 @@ fn message(report: &MessageReport, links: &Links, max_body_bytes: u64) -> Messag
         age_ms: report.now_ms.saturating_sub(report.head.arrived_ms),
         attempts: report.attempts,
         due_in_ms: report.due_in_ms,
+        retained: None,
         holder: report.holder.map(|holder| {
             let client = links.get(holder.link);
             Holder {

@@ -5,6 +5,7 @@ use super::filter::state_name;
 use super::{MAX_MESSAGE_BYTES, PREFIX_BYTES, QueueHandle, invalid_message, json};
 use crate::api::{Answer, Shared};
 use crate::clients::Links;
+use crate::permanence::Permanence;
 use crate::problem::Problem;
 use crate::request::ApiRequest;
 use crate::upload;
@@ -33,10 +34,13 @@ pub(super) struct MessagePath {
 }
 
 /// The message that a path names.
+#[derive(Clone)]
 pub(super) struct Subject {
     pub(super) queue: QueueHandle,
     pub(super) sequence: Option<Sequence>,
     pub(super) id: String,
+    /// See [`Scan::finds_dead_letters`].
+    finds_dead_letters: bool,
 }
 
 type Found = (QueueId, MessageReport);
@@ -49,6 +53,7 @@ impl Subject {
         Ok(Subject {
             queue: QueueHandle::new(app, &request.caller, name),
             sequence: sequence.parse().ok(),
+            finds_dead_letters: false,
             id,
         })
     }
@@ -64,6 +69,7 @@ impl Subject {
         scan.below = sequence.saturating_add(1);
         scan.states = MessageState::ALL.into();
         scan.content_bytes = content_bytes;
+        scan.finds_dead_letters = self.finds_dead_letters;
         self.queue.find(scan, |_| true).await
     }
 
@@ -186,11 +192,14 @@ impl AsRef<[u8]> for Download {
 /// Fails with 409 while a consumer, a transaction or another broker has the message.
 #[cfg_attr(test, utoipa::path(
     delete, path = "/api/v1/queues/{name}/messages/{sequence}",
-    params(MessagePath),
+    params(MessagePath, Permanence),
     responses((status = 200, body = Removed, description = "The deletion is durable"))
 ))]
-pub(crate) async fn delete_message(app: Shared, request: ApiRequest) -> Answer<Removed> {
-    let subject = Subject::new(app, &request)?;
+pub(crate) async fn delete_message(app: Shared, mut request: ApiRequest) -> Answer<Removed> {
+    let permanence = Permanence::take(&mut request.query)?;
+    let mut subject = Subject::new(app, &request)?;
+    subject.queue.permanence = permanence;
+
     let messages = subject
         .remove(&subject.require(0).await?, Removal::Delete)
         .await?;
@@ -215,18 +224,20 @@ pub(crate) async fn retry_message(
     request: ApiRequest,
     body: Body,
 ) -> Answer<Enqueued> {
-    let subject = Subject::new(app, &request)?;
+    let mut subject = Subject::new(app, &request)?;
+    subject.finds_dead_letters = true;
     let changes = upload::object(&subject.queue.app, body).await?;
     let found = subject
         .require(if changes.is_empty() { 0 } else { PREFIX_BYTES })
         .await?;
     let (_, message) = &found;
-    let Some(to) = message
-        .overlay
-        .dead_letter
-        .as_ref()
-        .map(|letter| letter.address.to_string())
-    else {
+    let Some(to) = message.retry_target().map(str::to_owned) else {
+        if message.dead_letter().is_some() {
+            return Err(Problem::conflict(
+                "not-a-dead-letter",
+                super::bulk::CLAIMED_ORIGIN,
+            ));
+        }
         let detail = format!(
             "message {} is not a dead letter, so it has no queue to return to; move it instead",
             subject.id

@@ -163,7 +163,7 @@ impl Export {
     }
 }
 
-fn error_line(detail: &str) -> String {
+pub(crate) fn error_line(detail: &str) -> String {
     to_json(&ExportError {
         export_error: detail.into(),
     })

@@ -48,7 +48,10 @@ impl Call {
     fn timeout_ms(&self) -> u64 {
         if !self.method.is_safe() || super::parameter(&self.uri, "wait").is_some() {
             CHANGE_TIMEOUT_MS
-        } else if self.uri.contains("/messages") || self.uri.contains("/dead-letters") {
+        } else if ["/messages", "/dead-letters", "/trace?"]
+            .iter()
+            .any(|part| self.uri.contains(part))
+        {
             SCAN_TIMEOUT_MS
         } else {
             READ_TIMEOUT_MS
@@ -67,10 +70,11 @@ impl SilentNodes {
 }
 
 /// The other nodes of the cluster, and the user in whose name they are asked.
+#[derive(Clone)]
 pub(crate) struct Nodes {
     pub(super) app: Arc<App>,
     pub(super) principal: Principal,
-    others: Vec<String>,
+    pub(super) others: Vec<String>,
 }
 
 impl Nodes {
@@ -120,19 +124,36 @@ impl Nodes {
         join_all(Vec::from_iter(later.map(|node| self.ask(node, call)))).await
     }
 
-    pub(super) fn ask(&self, node: &str, call: &Call) -> BoxFuture<'static, NodeAnswer> {
-        let app = Arc::clone(&self.app);
-        let node = node.to_owned();
-        let is_read = call.method.is_safe();
+    fn encode(&self, call: &Call) -> Bytes {
         let request = json!({
             "method": call.method.as_str(),
             "uri": call.uri,
             "content_type": call.content_type,
             "body": call.body,
-            "node": app.node.name,
+            "node": self.app.node.name,
             "user": self.principal.for_other_node(),
-            "account": account_digest(&app.node.access(), &self.principal),
+            "account": account_digest(&self.app.node.access(), &self.principal),
         });
+        request.to_string().into()
+    }
+
+    /// Sends a request whose successful response is not JSON.
+    pub(super) async fn ask_bytes(&self, node: &str, call: &Call) -> Result<Bytes, NodeAnswer> {
+        let app = Arc::clone(&self.app);
+        match exchange(app, node.into(), CHANGE_TIMEOUT_MS, self.encode(call)).await {
+            Ok(payload) if payload.starts_with(&200_u16.to_be_bytes()) => Ok(payload.slice(2..)),
+            failure => {
+                let is_read = true;
+                Err(read_answer(node.into(), failure, is_read))
+            }
+        }
+    }
+
+    pub(super) fn ask(&self, node: &str, call: &Call) -> BoxFuture<'static, NodeAnswer> {
+        let app = Arc::clone(&self.app);
+        let node = node.to_owned();
+        let is_read = call.method.is_safe();
+        let request = self.encode(call);
 
         let timeout_ms = call.timeout_ms();
         let is_silent = is_read && app.node.silent.lock().contains(&node);
@@ -141,7 +162,7 @@ impl Nodes {
             let result = if is_silent && !probe(&app, &node).await {
                 Err(NoResponse::Unanswered)
             } else {
-                exchange(app, node.clone(), timeout_ms, request.to_string().into()).await
+                exchange(app, node.clone(), timeout_ms, request).await
             };
             read_answer(node, result, is_read)
         })

@@ -15,10 +15,14 @@ pub(crate) enum Reach {
     Names,
     /// A list of objects that each belong to one node, listed node after node.
     Chained(List),
+    /// A report whose lists with these names are joined whole. Its statistics are summed.
+    Joined(&'static [&'static str]),
     /// An object on one node, which any node can look up by the same name.
     Anywhere,
     /// An object whose id is valid only on its own node.
     One,
+    /// A file of any size, which another node sends in pieces.
+    Download,
     /// Acts on one node, or on all if the request says so.
     Change,
 }
@@ -58,6 +62,7 @@ impl Reach {
         let list = |field, key| List { field, key };
         Some(match (method.as_str(), route.strip_prefix("/api/v1/")?) {
             ("GET", "status") => Reach::Status,
+            ("POST", "backup") | ("GET", "queues/{name}/messages/export") => Reach::Download,
             ("GET", "queues") => Reach::Merged(list("queues", "name"), QUEUE),
             ("GET", "topics") => Reach::Merged(list("topics", "name"), TOPIC),
             ("GET", "subscriptions") => Reach::Merged(list("subscriptions", "queue"), SUBSCRIPTION),
@@ -68,7 +73,12 @@ impl Reach {
             ("GET", "queues/{name}/explain") => Reach::Explanation,
             ("GET", "dead-letters") => Reach::Names,
             ("GET", "queues/{name}/dead-letters") => Reach::Chained(list("groups", "")),
-            ("GET", "queues/{name}/messages") => Reach::Chained(list("messages", "sequence")),
+            ("GET", "trace") => Reach::Joined(&["copies", "searched"]),
+            ("GET", "restorable") => Reach::Joined(&["removals"]),
+            ("GET", "queues/{name}/retained/messages/{sequence}") => Reach::One,
+            ("GET", "queues/{name}/messages" | "queues/{name}/retained/messages") => {
+                Reach::Chained(list("messages", "sequence"))
+            }
             ("GET", "connections") => Reach::Chained(list("connections", "id")),
             ("GET", "sessions") => Reach::Chained(list("sessions", "id")),
             ("GET", "links") => Reach::Chained(list("links", "id")),
@@ -94,9 +104,18 @@ impl Reach {
             ("POST", route) => match route.strip_prefix("queues/{name}/")? {
                 "pause" | "resume" | "messages/{sequence}/retry" => Reach::Change,
                 "messages/move" | "messages/retry" | "messages/delete" => Reach::Change,
+                "restore" | "retained/erase" => Reach::Change,
+                // A replay fetches the messages of the other nodes itself.
+                "replay" => Reach::One,
                 _ => return None,
             },
             _ => return None,
         })
     }
+}
+
+/// Returns whether a change acts on all nodes unless it names one. Nobody expects a restore or an
+/// erasure to leave a part out.
+pub(super) fn defaults_to_all(route: &str) -> bool {
+    route.ends_with("/restore") || route.ends_with("/retained/erase")
 }

@@ -1,7 +1,7 @@
 //! Runs the requests of other nodes, under this node's access rules.
 
 use super::calls::{account_digest, command};
-use super::{parameter, survey, with_parameter};
+use super::{parameter, streams, survey, with_parameter};
 use crate::api::App;
 use crate::problem::Problem;
 use crate::service::Service;
@@ -75,7 +75,7 @@ async fn encode(response: Response) -> Vec<u8> {
 }
 
 async fn run(
-    app: &App,
+    app: &Arc<App>,
     service: &Service,
     request: &Value,
     uri: &str,
@@ -83,9 +83,18 @@ async fn run(
     // The status of a node that is still recovering has only zeros.
     crate::api::ready(app)?;
     let text = |field| request[field].as_str().unwrap_or_default();
+    if uri == survey::SAMPLE_PATH {
+        return survey::answer_sample(app).await;
+    }
+
     let principal = identify(&app.node.access(), request)?;
     if uri.starts_with(survey::PATH) {
         return survey::answer(app, &principal, uri).await;
+    }
+
+    let owner = format!("{} {}", request["node"], request["user"]);
+    if let Some(id) = uri.strip_prefix(streams::PATH) {
+        return app.node.streams.serve(&owner, text("method"), id).await;
     }
 
     let request = Request::builder()
@@ -94,9 +103,13 @@ async fn run(
         .header(header::CONTENT_TYPE, text("content_type"))
         .body(text("body").to_owned())
         .map_err(|error| Problem::bad("invalid-request", error.to_string()))?;
-    Ok(service
+    let response = service
         .run_forwarded(text("node"), principal, request)
-        .await)
+        .await;
+    if response.extensions().get::<streams::Streamed>().is_some() {
+        return streams::offer(app, owner, response.into_body());
+    }
+    Ok(response)
 }
 
 /// Returns the user of a forwarded request, who must have the same role and credentials on this

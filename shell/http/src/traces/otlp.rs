@@ -5,6 +5,7 @@ use bytes::Bytes;
 use packhorse_broker::{Span, SpanEvent};
 use serde_json::{Value, json};
 
+const KIND_INTERNAL: u8 = 1;
 const KIND_PRODUCER: u8 = 4;
 const KIND_CONSUMER: u8 = 5;
 /// The trace is sampled, and the parent is known to be remote.
@@ -33,7 +34,20 @@ fn span(span: &Span) -> Value {
         text("messaging.destination.name", span.queue.as_str()),
         number("messaging.message.envelope.size", span.bytes),
     ];
-    let (operation, kind) = if let SpanEvent::Deliver {
+    for (key, value) in [
+        ("messaging.message.id", span.message_id.as_deref()),
+        ("messaging.packhorse.consumer", span.consumer.as_deref()),
+        ("messaging.packhorse.outcome", span.outcome),
+    ] {
+        if let Some(value) = value {
+            attributes.push(text(key, value));
+        }
+    }
+    if let SpanEvent::Deliver {
+        sequence,
+        deliveries,
+    }
+    | SpanEvent::Settle {
         sequence,
         deliveries,
     } = span.event
@@ -43,9 +57,12 @@ fn span(span: &Span) -> Value {
             "messaging.packhorse.delivery_count",
             deliveries.into(),
         ));
-        ("deliver", KIND_PRODUCER)
-    } else {
-        ("enqueue", KIND_CONSUMER)
+    }
+
+    let (operation, kind) = match span.event {
+        SpanEvent::Deliver { .. } => ("deliver", KIND_PRODUCER),
+        SpanEvent::Settle { .. } => ("settle", KIND_INTERNAL),
+        _ => ("enqueue", KIND_CONSUMER),
     };
 
     attributes.push(text("messaging.operation.name", operation));

@@ -10,7 +10,7 @@ use crate::problem::Problem;
 use crate::routes;
 use askama::Template;
 use packhorse_api::clients::{Connection, Link};
-use packhorse_model::sort_by;
+use packhorse_model::{SortedMap, sort_by};
 use std::time::Instant;
 
 #[derive(Template)]
@@ -28,6 +28,8 @@ struct Detail<'a> {
     connection: Connection,
     rates: [String; 2],
     links: List<Link>,
+    /// Empty, because only a queue's page compares consumers.
+    link_rates: SortedMap<String, String>,
     table: Table<'a>,
 }
 
@@ -105,6 +107,7 @@ pub(super) async fn show(visit: &Visit) -> Result<Page, Problem> {
         connection,
         rates,
         links,
+        link_rates: SortedMap::new(),
         table,
     };
     Ok(Page::new(&format!("Connection {id}"), &content))

@@ -6,19 +6,23 @@ use crate::console::chart::Chart;
 use crate::console::format::{Number, Text, amounts};
 use crate::console::layout::Page;
 use crate::console::nodes::NodeColumn;
-use crate::console::snapshot::{OFFLINE, QueueRow, Snapshot};
+use crate::console::snapshot::{QueueRow, Snapshot};
 use crate::console::visit::Visit;
 use crate::database::{outage, unless_unavailable};
 use crate::problem::Problem;
+use crate::resources::Resources;
 use crate::routes;
+use crate::stuck::OFFLINE;
 use askama::Template;
 use futures_util::future::join_all;
 use packhorse_api::config::{Config, Setting};
 use packhorse_api::field;
-use packhorse_api::messages::Explanation;
+
 use packhorse_api::nodes::{NodePart, items, parts};
 use packhorse_api::queues::Counts;
-use packhorse_api::status::{AlarmLine, BlockedProducers, DiskStatus, Redundancy, Status, Store};
+use packhorse_api::status::{
+    AlarmLine, BlockedProducers, DiskStatus, ProcessStatus, Redundancy, Status, Store,
+};
 use packhorse_api::transactions::Figures;
 use packhorse_model::{SortedMap, sort_by_key};
 use std::cmp::Reverse;
@@ -37,6 +41,21 @@ const NODE_COLUMNS: &[NodeColumn] = &[
     NodeColumn::new(
         "In doubt",
         &[field!(Status.transactions), field!(Figures.in_doubt)],
+    ),
+    NodeColumn::size(
+        "Memory",
+        &[field!(Status.process), field!(ProcessStatus.resident_bytes)],
+    ),
+    NodeColumn::new(
+        "Descriptors",
+        &[
+            field!(Status.process),
+            field!(ProcessStatus.open_descriptors),
+        ],
+    ),
+    NodeColumn::size(
+        "Disk free",
+        &[field!(Status.disk), field!(DiskStatus.free_bytes)],
     ),
 ];
 
@@ -98,6 +117,9 @@ struct Overview<'a> {
     totals: Totals,
     nodes: Vec<NodePart<'a>>,
     disk: Option<DiskStatus>,
+    process: ProcessStatus,
+    /// The resources that are running out on any node.
+    warnings: Vec<String>,
     memory_budget: Option<u64>,
     store: Store,
     /// Whether the store is a database, and then whether that is available.
@@ -108,7 +130,7 @@ struct Overview<'a> {
     /// What is full, with the number of its blocked producers.
     blocked: Vec<(String, u64)>,
     alarms: Vec<Alarms<'a>>,
-    findings: Vec<(Finding<'a>, Option<Explanation>)>,
+    findings: Vec<(Finding<'a>, Option<String>)>,
     charts: [Chart; 2],
     uptime_ms: u64,
 }
@@ -147,6 +169,9 @@ impl Overview<'_> {
 
         // Stuck queues alone are only a warning.
         let tone = if concerns.is_empty() { "warn" } else { "bad" };
+        if !self.warnings.is_empty() {
+            concerns.push((self.warnings.len() as u64).of("warning"));
+        }
         if stuck > 0 {
             concerns.push(stuck.of("queue") + " stuck");
         }
@@ -183,12 +208,15 @@ pub(super) async fn page(visit: &Visit) -> Result<Page, Problem> {
     let budget = items(&config[field!(Config.settings)])
         .iter()
         .find(|setting| setting[field!(Setting.name)] == "limits.memory_bytes");
+    let resources = Resources::measure(node);
     let overview = Overview {
         visit,
         snapshot,
         totals: Totals::of(snapshot),
+        warnings: warnings(&resources, &nodes),
+        process: resources.process,
         nodes,
-        disk: node.directory.get().and_then(|directory| directory.disk()),
+        disk: resources.disk,
         memory_budget: budget.and_then(|setting| setting[field!(Setting.value)].as_u64()),
         store: crate::render::store(snapshot.status.store),
         database: node.database.get().map(|_| outage(node).is_none()),
@@ -240,6 +268,17 @@ fn blocked(snapshot: &Snapshot, nodes: &[NodePart<'_>]) -> Vec<(String, u64)> {
     all
 }
 
+fn warnings(here: &Resources, nodes: &[NodePart<'_>]) -> Vec<String> {
+    let mut all = Vec::from_iter(here.warnings().into_iter().map(|warning| warning.text));
+    for node in nodes.iter().skip(1) {
+        for warning in items(&node.json[field!(Status.warnings)]) {
+            let text = warning[field!(AlarmLine.text)].as_str().unwrap_or_default();
+            all.push(format!("on node {}: {text}", node.name));
+        }
+    }
+    all
+}
+
 fn alarms<'a>(snapshot: &'a Snapshot, nodes: &[NodePart<'a>]) -> Vec<Alarms<'a>> {
     let mut all: Vec<Alarms<'_>> = Vec::new();
     let mut add =
@@ -271,10 +310,15 @@ fn alarms<'a>(snapshot: &'a Snapshot, nodes: &[NodePart<'a>]) -> Vec<Alarms<'a>>
 }
 
 /// Returns `None` if the queue was deleted after the survey.
-async fn explain(visit: &Visit, queue: &QueueRow) -> Option<Explanation> {
+async fn explain(visit: &Visit, queue: &QueueRow) -> Option<String> {
+    if queue.explanation.is_some() {
+        return queue.explanation.clone();
+    }
+
     let request = routes::explain_queue(&queue.name);
     let found = unless_unavailable(&visit.console.app.node, visit.find(request)).await;
-    found.unwrap_or_else(|problem| Some(unexplained(&problem)))
+    let why = found.unwrap_or_else(|problem| Some(unexplained(&problem)))?;
+    Some(why.main.explanation)
 }
 
 /// Returns the page on which to follow up an alarm.

@@ -40,7 +40,8 @@ const FIELDS: [&str; 22] = [
     "amqp",
 ];
 /// Fields of a listing that describe a message's place in its queue. They are ignored.
-const DESCRIPTIVE: [&str; 11] = [
+const DESCRIPTIVE: &[&str] = &[
+    "headers",
     "sequence",
     "state",
     "bytes",

@@ -1,0 +1,199 @@
+//! Backups and exports of other nodes.
+
+use super::answers::NodeAnswer;
+use super::calls::{Call, Nodes};
+use super::streams::Reader;
+use super::{ClusterRequest, with_parameter};
+use crate::arguments::BODY_BYTES;
+use crate::messages::transfer::error_line;
+use crate::problem::Problem;
+use crate::request::invalid_parameter;
+use axum::body::Body;
+use axum::extract::Request;
+use axum::http::header;
+use axum::middleware::Next;
+use axum::response::{IntoResponse, Response};
+use futures_util::stream;
+use packhorse_api::messages::ExportError;
+use packhorse_api::nodes::CLUSTER;
+use std::collections::VecDeque;
+use std::convert::Infallible;
+
+pub(super) async fn run(
+    download: &ClusterRequest,
+    request: Request,
+    next: Next,
+) -> Result<Response, Problem> {
+    let ClusterRequest {
+        nodes,
+        scope,
+        query,
+        ..
+    } = download;
+    if scope.remote.is_none() && !scope.needs_all {
+        return Ok(next.run(request).await);
+    }
+
+    let call = Call {
+        method: request.method().clone(),
+        ..Call::get(&download.uri)
+    };
+    // Closing a connection with unread input would discard the end of the response.
+    crate::upload::read_limited(request.into_body(), BODY_BYTES).await?;
+
+    if download.route.ends_with("/backup") {
+        let Some(node) = &scope.remote else {
+            return Err(invalid_parameter(
+                CLUSTER,
+                "true",
+                "omitted; ask for each node's backup with node=NAME",
+            ));
+        };
+        return Ok(backup(nodes, node, &call).await.into_response());
+    }
+
+    if scope.needs_all
+        && let Some(after) = query.given("after")
+    {
+        return Err(invalid_parameter(
+            "after",
+            after,
+            "omitted for a cluster, because each node numbers its own messages",
+        ));
+    }
+    let pending = match &scope.remote {
+        Some(node) => [node.clone()].into(),
+        None => [&nodes.app.node.name]
+            .into_iter()
+            .chain(&nodes.others)
+            .cloned()
+            .collect(),
+    };
+    let export = Export {
+        nodes: nodes.clone(),
+        call,
+        pending,
+        reader: None,
+        remaining: query.whole_number("limit")?.unwrap_or(u64::MAX),
+        errors: Vec::new(),
+    };
+    Ok(export.respond().await)
+}
+
+async fn backup(nodes: &Nodes, node: &str, call: &Call) -> Result<Response, NodeAnswer> {
+    let reader = Reader::open(nodes, node, call).await?;
+    let pieces = stream::try_unfold(reader, |reader| async move {
+        let piece = reader.read().await.map_err(|failure| failure.error())?;
+        Ok::<_, String>(piece.map(|piece| (piece, reader)))
+    });
+    Ok((
+        [(header::CONTENT_TYPE, "application/octet-stream")],
+        Body::from_stream(pieces),
+    )
+        .into_response())
+}
+
+/// Joins the exports of several nodes. Its last line names every node whose part is incomplete.
+struct Export {
+    nodes: Nodes,
+    call: Call,
+    /// The nodes that have not been asked yet.
+    pending: VecDeque<String>,
+    reader: Option<Reader>,
+    /// How many more messages the request's limit allows.
+    remaining: u64,
+    errors: Vec<String>,
+}
+
+impl Export {
+    async fn respond(mut self) -> Response {
+        if let Some(refusal) = self.open_next().await {
+            return refusal.into_response();
+        }
+
+        let lines = stream::unfold(self, |mut export| async move {
+            let lines = export.next_lines().await?;
+            Some((Ok::<_, Infallible>(lines), export))
+        });
+        (
+            [(header::CONTENT_TYPE, "application/x-ndjson")],
+            Body::from_stream(lines),
+        )
+            .into_response()
+    }
+
+    /// Begins the export of the next node that has the queue. If none does, returns a refusal.
+    async fn open_next(&mut self) -> Option<NodeAnswer> {
+        self.reader = None;
+        self.call.uri = with_parameter(&self.call.uri, "limit", Some(&self.remaining.to_string()));
+
+        let mut refusal: Option<NodeAnswer> = None;
+        while let Some(node) = self.pending.pop_front() {
+            match Reader::open(&self.nodes, &node, &self.call).await {
+                Ok(reader) => {
+                    self.reader = Some(reader);
+                    return None;
+                }
+                Err(answer) => {
+                    if answer.is_unknown() {
+                        self.errors.push(answer.error());
+                    }
+                    if !refusal.as_ref().is_some_and(NodeAnswer::is_unknown) {
+                        refusal = Some(answer);
+                    }
+                }
+            }
+        }
+        refusal
+    }
+
+    async fn next_lines(&mut self) -> Option<String> {
+        while let Some(reader) = &self.reader {
+            match read_lines(reader).await {
+                Ok(Some(mut lines)) => {
+                    let last = lines.trim_end().rfind('\n').map_or(0, |end| end + 1);
+                    if let Some(ExportError { export_error }) = ExportError::parse(&lines[last..]) {
+                        self.errors
+                            .push(format!("node {}: {export_error}", reader.node));
+                        lines.truncate(last);
+                    }
+                    self.remaining = self.remaining.saturating_sub(lines.lines().count() as u64);
+                    return Some(lines);
+                }
+                Ok(None) => {}
+                Err(failure) => self.errors.push(failure.error()),
+            }
+
+            if self.remaining == 0 {
+                self.pending.clear();
+            }
+            self.open_next().await;
+        }
+
+        if self.errors.is_empty() {
+            return None;
+        }
+        Some(error_line(&std::mem::take(&mut self.errors).join("; ")))
+    }
+}
+
+/// Reads whole lines, so that a node that fails leaves no half message in the export.
+async fn read_lines(reader: &Reader) -> Result<Option<String>, NodeAnswer> {
+    let mut lines = Vec::new();
+    while let Some(piece) = reader.read().await? {
+        lines.extend_from_slice(&piece);
+        if lines.last().is_none_or(|byte| *byte == b'\n') {
+            return Ok(Some(String::from_utf8_lossy(&lines).into()));
+        }
+
+        if lines.len() > 2 * crate::MAX_IMPORT_BYTES {
+            let detail = format!(
+                "node {} sent a line of over {} bytes",
+                reader.node,
+                lines.len()
+            );
+            return Err(NodeAnswer::unavailable(&reader.node, detail));
+        }
+    }
+    Ok(None)
+}
