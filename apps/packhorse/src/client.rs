@@ -2,6 +2,7 @@
 //! TLS and login.
 
 pub(crate) mod amqp;
+pub(crate) mod coverage;
 pub(crate) mod credentials;
 pub(crate) mod endpoint;
 pub(crate) mod http;

@@ -53,6 +53,11 @@ impl Scope {
         }
     }
 
+    /// Returns whether `--cluster` was given.
+    pub(crate) fn covers_cluster(&self) -> bool {
+        self.is_cluster
+    }
+
     /// Returns whether either flag was given.
     pub(crate) fn is_given(&self) -> bool {
         self.node.is_some() || self.is_cluster

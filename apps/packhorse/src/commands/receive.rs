@@ -4,6 +4,7 @@ mod sink;
 
 use crate::client::amqp;
 use crate::client::endpoint::queue_address;
+use crate::client::operation::is_interrupted;
 use crate::client::options::Amqp;
 use crate::output::format::count;
 use crate::output::message::Format;
@@ -38,6 +39,9 @@ pub(crate) struct Receive {
     /// Stop after this long without a message, in milliseconds or with a unit (30s) [default: 10s with --count]
     #[arg(long, value_name = "DURATION", value_parser = parse_millis)]
     pub(crate) timeout: Option<u64>,
+    /// Keep waiting for new messages until Ctrl-C, or until --count or --timeout is reached
+    #[arg(short, long)]
+    pub(crate) follow: bool,
     /// Leave the messages in the queue
     #[arg(long)]
     pub(crate) no_ack: bool,
@@ -96,6 +100,8 @@ async fn receive(connection: &Connection, args: &Receive) -> Result<(), End> {
 enum Stop {
     Output(io::Error),
     TooFew(String),
+    /// A signal has ended `--follow`.
+    Interrupted,
     Broker(End),
 }
 
@@ -108,6 +114,7 @@ impl Stop {
             }
             Stop::TooFew(why) => Err(End::Refused(why)),
             Stop::Broker(end) => Err(end),
+            Stop::Interrupted => Ok(()),
         }
     }
 }
@@ -183,7 +190,7 @@ impl<'a> Receiver<'a> {
     /// Returns the next message, or `None` after the timeout. Without a timeout, `None` means that
     /// the queue is empty.
     async fn next(&self, credit: u32) -> Result<Option<Delivery>, Stop> {
-        self.check_reader()?;
+        self.check_wanted()?;
         if let Some(delivery) = self.consumer.try_receive()? {
             return Ok(Some(delivery));
         }
@@ -197,6 +204,10 @@ impl<'a> Receiver<'a> {
         match timeout_ms(self.args) {
             Some(ms) => Ok(self
                 .wait(Duration::from_millis(ms), self.consumer.receive())
+                .await?
+                .transpose()?),
+            None if self.args.follow => Ok(self
+                .wait(Duration::MAX, self.consumer.receive())
                 .await?
                 .transpose()?),
             None => {
@@ -221,7 +232,7 @@ impl<'a> Receiver<'a> {
             if let Ok(output) = timeout(left.min(POLL_INTERVAL), &mut future).await {
                 return Ok(Some(output));
             }
-            self.check_reader()?;
+            self.check_wanted()?;
             if self.consumer.status().is_receiving {
                 last_progress = Instant::now();
             }
@@ -229,9 +240,12 @@ impl<'a> Receiver<'a> {
         Ok(None)
     }
 
-    fn check_reader(&self) -> Result<(), Stop> {
+    /// Fails if the reader has gone, or if the user has interrupted the command.
+    fn check_wanted(&self) -> Result<(), Stop> {
         if self.sink.is_closed() {
             Err(Stop::Output(io::ErrorKind::BrokenPipe.into()))
+        } else if self.args.follow && is_interrupted() {
+            Err(Stop::Interrupted)
         } else {
             Ok(())
         }
@@ -320,8 +334,11 @@ impl<'a> Receiver<'a> {
     }
 }
 
-/// Returns how long to wait for a message, unless the command ends as soon as the queue is empty.
+/// Returns how long to wait for a message, if that time is limited.
 fn timeout_ms(args: &Receive) -> Option<u64> {
+    if args.follow {
+        return args.timeout;
+    }
     args.timeout.or(args.count.map(|_| COUNT_TIMEOUT_MS))
 }
 

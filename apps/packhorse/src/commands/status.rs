@@ -1,23 +1,37 @@
 //! `packhorse status`.
 
 use crate::CommandResult;
-use crate::client::http::{Answer, get};
+use crate::client::http::{Answer, Method, call, get};
 use crate::client::options::Online;
+use crate::client::scope::Scope;
 use crate::output::format::{blocked_producers, entries, text};
 use crate::output::nodes;
 use crate::output::table::Table;
 use packhorse_api::field;
 use packhorse_api::nodes::{items, parts};
-use packhorse_api::status::{BrokerState, Status};
+use packhorse_api::status::{BrokerState, Status, StuckQueues};
 use packhorse_model::SortedSet;
 
 pub(crate) fn run(online: &Online) -> CommandResult {
-    get(online, "/api/v1/status", print_status)
+    get(online, "/api/v1/status", |answer| {
+        print_status(answer, stuck_queues(online))
+    })
 }
 
-fn print_status(answer: Answer<Status>) {
+/// Returns `None` if the broker cannot tell, as a standby or an older version cannot.
+fn stuck_queues(online: &Online) -> Option<StuckQueues> {
+    // A queue is judged by its messages and consumers on all nodes.
+    let everywhere = Online {
+        scope: Scope::default(),
+        ..online.clone()
+    };
+    let reply = call(&everywhere, Method::GET, "/api/v1/stuck-queues", "").ok()?;
+    Some(reply.decode().ok()?.body)
+}
+
+fn print_status(answer: Answer<Status>, stuck: Option<StuckQueues>) {
     let status = &answer.body;
-    let mut table = Table::new(&["STATUS", &verdict(&answer)]);
+    let mut table = Table::new(&["STATUS", &verdict(&answer, stuck.as_ref())]);
     for cause in &status.blocked {
         let producers = blocked_producers(cause.producers);
         let full = cause.address.as_deref().unwrap_or("the data disk");
@@ -26,6 +40,11 @@ fn print_status(answer: Answer<Status>) {
             "BLOCKED",
             format!("{producers} because {full} is full (connections: {ids})")
         ]);
+    }
+
+    for queue in stuck.iter().flat_map(|stuck| &stuck.queues) {
+        let why = queue.explanation.as_ref().unwrap_or(&queue.symptom);
+        table.row(cells!["STUCK", format!("{}: {why}", queue.name)]);
     }
 
     // Each row has the name of its field.
@@ -63,6 +82,7 @@ fn print_status(answer: Answer<Status>) {
     rows!(status, memory_bytes);
 
     for part in [
+        field!(Status.process),
         field!(Status.transactions),
         field!(Status.store),
         field!(Status.disk),
@@ -79,12 +99,15 @@ fn print_status(answer: Answer<Status>) {
     for alarm in &status.alarms {
         table.row(cells![format!("ALARM {}", alarm.code), alarm.text]);
     }
+    for warning in &status.warnings {
+        table.row(cells![format!("WARNING {}", warning.code), warning.text]);
+    }
     table.print();
     nodes::print_status(&answer.json);
 }
 
 /// Says in one line whether the broker, or any node of its cluster, needs an operator.
-fn verdict(status: &Answer<Status>) -> String {
+fn verdict(status: &Answer<Status>, stuck: Option<&StuckQueues>) -> String {
     let nodes = parts(&status.json);
     let mut concerns = Vec::new();
     // The first part is this node, whose alarms are at the top level.
@@ -104,8 +127,15 @@ fn verdict(status: &Answer<Status>) -> String {
     for node in nodes.iter().filter(|node| node.is_unknown()) {
         concerns.push(format!("node {} unknown", node.name));
     }
-    let codes = SortedSet::from_iter(listed("alarms").filter_map(|alarm| alarm["code"].as_str()));
-    concerns.extend(codes.iter().map(|code| format!("alarm {code}")));
+    for (list, kind) in [("alarms", "alarm"), ("warnings", "warning")] {
+        let codes = SortedSet::from_iter(listed(list).filter_map(|alarm| alarm["code"].as_str()));
+        concerns.extend(codes.iter().map(|code| format!("{kind} {code}")));
+    }
+    match stuck.map_or(0, |stuck| stuck.count) {
+        0 => {}
+        1 => concerns.push("1 queue stuck".into()),
+        count => concerns.push(format!("{count} queues stuck")),
+    }
 
     if concerns.is_empty() {
         format!(

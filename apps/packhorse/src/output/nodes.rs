@@ -149,17 +149,24 @@ pub(crate) fn print_status(status: &Value) {
         "totals/depth",
         "totals/bytes",
         "transactions/in_doubt",
+        "totals/enqueued_total",
+        "totals/acknowledged_total",
+        "process/resident_bytes",
+        "process/open_descriptors",
+        "disk/free_bytes",
     ];
     print_statistics(status, &paths);
 
     for node in parts(status).iter().skip(1) {
-        for alarm in items(&node.json["alarms"]) {
-            outln!(
-                "node {}: alarm {}: {}",
-                escape(node.name),
-                text(&alarm["code"]),
-                text(&alarm["text"])
-            );
+        for (list, kind) in [("alarms", "alarm"), ("warnings", "warning")] {
+            for alarm in items(&node.json[list]) {
+                outln!(
+                    "node {}: {kind} {}: {}",
+                    escape(node.name),
+                    text(&alarm["code"]),
+                    text(&alarm["text"])
+                );
+            }
         }
         for cause in items(&node.json["blocked"]) {
             let full = escape(cause["address"].as_str().unwrap_or("the data disk"));

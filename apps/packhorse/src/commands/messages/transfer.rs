@@ -1,9 +1,10 @@
 //! Export and import of messages as JSON Lines. Neither holds the whole file in memory.
 
 use super::arguments::{Filter, Queue};
+use crate::client::coverage::Coverage;
 use crate::client::http::{Answer, Method, download};
-use crate::client::operation;
-use crate::client::url::query;
+use crate::client::url::{query, queue_path};
+use crate::client::{operation, scope};
 use crate::output::destination::Destination;
 use crate::output::escape;
 use crate::output::format::count;
@@ -24,6 +25,7 @@ const REQUEST_BYTES: usize = 2 << 20;
 #[derive(Subcommand)]
 pub(crate) enum Verb {
     /// Write the messages of a queue as JSON Lines, and leave them in the queue
+    #[command(args = scope::flags())]
     Export(Export),
     /// Append messages from JSON Lines to a queue; a bad line is reported before anything is imported
     Import(Import),
@@ -73,7 +75,18 @@ impl Export {
         ];
         let path = self.queue.path("messages/export")
             + &query(&[&self.filter.parameters()[..], &paging].concat());
-        let lines = BufReader::new(download(&self.queue.online, &Method::GET, &path)?).lines();
+        let online = &self.queue.online;
+        let coverage = || Coverage::fetch(online, &queue_path(&self.queue.name));
+        // If this fails, the export itself gives the better error.
+        let before = coverage();
+        if !online.scope.is_given()
+            && let Ok(before) = &before
+        {
+            before.warn_of_other_nodes("export");
+        }
+
+        let lines =
+            BufReader::new(download(online, &Method::GET, &online.scope.apply(&path))?).lines();
         let mut sink = self.destination.open()?;
 
         let mut exported = 0;
@@ -93,6 +106,9 @@ impl Export {
 
         sink.finish()?;
         errln!("packhorse: {} exported", count(exported));
+        if online.scope.covers_cluster() {
+            coverage()?.warn_of_transfers(&before?, "export");
+        }
         Ok(())
     }
 }
