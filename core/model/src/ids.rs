@@ -50,6 +50,24 @@ pub enum QueueKind {
 const KIND_SHIFT: u32 = 60;
 /// The bit that marks an ordinary queue as the consumer queue of a virtual topic.
 const VIRTUAL_BIT: u64 = 1 << 59;
+/// The position of the two bits of a [`Companion`] in the id of a queue that is not transient.
+const COMPANION_SHIFT: u32 = 57;
+
+/// A queue that exists only in the store, for the retained messages of another queue: its *source*.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub enum Companion {
+    /// The messages that the source's settings retain.
+    History = 1,
+    /// The messages whose removal an operator can undo.
+    Undo = 2,
+    /// The index of the ids of both kinds of message.
+    Index = 3,
+}
+
+impl Companion {
+    /// All companions.
+    pub const ALL: [Companion; 3] = [Companion::History, Companion::Undo, Companion::Index];
+}
 
 impl QueueId {
     /// The lowest id of a transient queue.
@@ -98,6 +116,35 @@ impl QueueId {
         self.serial() != self.0
     }
 
+    /// Returns the id of a companion of this queue, which must not be transient. It is higher than
+    /// this id, and belongs to the same shard.
+    #[must_use]
+    pub fn companion(self, companion: Companion) -> QueueId {
+        QueueId(self.0 | (companion as u64) << COMPANION_SHIFT)
+    }
+
+    /// Returns whether this is the id of a [`Companion`].
+    #[inline]
+    pub fn is_companion(self) -> bool {
+        self.source() != self
+    }
+
+    /// Returns the source of a [`Companion`], and any other id unchanged.
+    #[inline]
+    #[must_use]
+    pub fn source(self) -> QueueId {
+        if self.is_transient() {
+            self
+        } else {
+            QueueId(self.0 & !(3 << COMPANION_SHIFT))
+        }
+    }
+
+    /// Returns whether the id uses up a number of the series that a store remembers.
+    pub fn uses_stored_serial(self) -> bool {
+        !self.is_transient() && !self.is_companion()
+    }
+
     /// Returns the id without its kind. All kinds draw from one series of numbers.
     #[inline]
     pub fn serial(self) -> u64 {
@@ -117,7 +164,7 @@ impl QueueId {
         match self.kind() {
             QueueKind::Topic | QueueKind::Forwarder => ShardId(0),
             QueueKind::Queue | QueueKind::Subscription => {
-                ShardId((self.serial() % u64::from(shards)) as u16)
+                ShardId((self.source().serial() % u64::from(shards)) as u16)
             }
         }
     }

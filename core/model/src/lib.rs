@@ -38,7 +38,7 @@ pub use address::{
 };
 pub use content::{Content, ContentFormat, DeadLetter, Head, HeadFlags, Overlay, Reason, Resident};
 pub use deadlines::MAX_DURATION_MS;
-pub use ids::{ConnectionId, EntryKey, LargeId, QueueId, QueueKind, Sequence, ShardId};
+pub use ids::{Companion, ConnectionId, EntryKey, LargeId, QueueId, QueueKind, Sequence, ShardId};
 pub use lane::{LaneId, LaneRole, Origin};
 pub use map::{IdMap, Map, Seed};
 pub use outcome::Outcome;

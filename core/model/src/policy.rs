@@ -67,6 +67,12 @@ pub struct Policy {
     /// A queue that drops or rejects counts neither unacknowledged messages nor headers against its
     /// limits.
     pub limit_ready_only: bool,
+    /// How long a persistent message is kept after it has left the queue; 0 for not at all.
+    pub retain_ms: u64,
+    /// Upper bound of the total size of those messages on one node.
+    pub retain_bytes: Option<u64>,
+    /// How long an operator can undo a purge or a deletion; 0 for not at all.
+    pub undo_ms: u64,
     /// The type from the queue's AMQP 0-9-1 declaration, if it has one. Operators cannot set it.
     pub queue_type: Option<QueueType>,
 }
@@ -93,6 +99,9 @@ impl Default for Policy {
             max_ttl_ms: 0,
             max_priority: 0,
             limit_ready_only: false,
+            retain_ms: 0,
+            retain_bytes: None,
+            undo_ms: 3_600_000,
             queue_type: None,
         }
     }

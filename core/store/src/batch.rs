@@ -1,6 +1,8 @@
 //! A batch: the operations of one turn and the bytes that they refer to, stored atomically.
 
+use crate::retain::Retain;
 use crate::{Body, Op};
+use alloc::boxed::Box;
 use alloc::vec::Vec;
 use bytes::Bytes;
 use packhorse_model::{QueueId, Sequence};
@@ -161,6 +163,22 @@ impl Batch {
             first: sequence,
             last: sequence,
         });
+    }
+
+    /// Appends an [`Op::Retain`], or extends the previous one. The acknowledgement of the previous
+    /// one's entries may lie between them.
+    pub fn retain(&mut self, retain: Retain) {
+        let previous = match &mut self.ops[..] {
+            [.., Op::Retain(previous)] => Some(previous),
+            [.., Op::Retain(previous), Op::Acknowledge { last, .. }] if *last < retain.first => {
+                Some(previous)
+            }
+            _ => None,
+        };
+
+        if !previous.is_some_and(|previous| previous.try_extend(&retain)) {
+            self.push(Op::Retain(Box::new(retain)));
+        }
     }
 
     /// Closes the batch to further bodies and returns its pieces, so that a cache can share them.

@@ -114,7 +114,9 @@ macro_rules! contract_tests {
             ids_in_transactions_count_with_them,
             floors_outlive_messages_and_queues, an_arrival_and_its_floor_are_atomic, an_origin_lasts_as_long_as_its_entry,
             handovers_last_until_they_are_released, a_message_comes_home_to_its_sequence_number,
-            keyed_values_are_set_and_deleted, entries_are_loaded_by_range_and_level
+            keyed_values_are_set_and_deleted, entries_are_loaded_by_range_and_level,
+            a_retained_copy_keeps_its_head_and_outlives_its_queue, every_removal_is_atomic_with_its_copy,
+            a_retained_copy_keeps_its_file
         }
     };
     (@ list $store:ty; $($rule:ident),+) => {
@@ -1229,6 +1231,7 @@ mod lanes;
 mod paging;
 pub(crate) mod producers;
 mod remembered;
+mod retention;
 mod sharing;
 mod suspects;
 mod transactions;
@@ -1248,6 +1251,7 @@ pub use remembered::{
     outcomes_are_remembered, sessions_are_forgotten_in_time,
     the_oldest_outcomes_are_forgotten_first, the_sessions_used_last_are_remembered,
 };
+pub use retention::*;
 pub use sharing::*;
 pub use suspects::{
     a_mark_makes_suspects_of_its_range_once, a_stop_in_order_clears_all_suspects,

@@ -1,5 +1,6 @@
 //! Load requests, the events that a store reports, and the state that it recovers.
 
+use crate::retain::Shortfall;
 use crate::{
     Blame, LoadedEntries, Meta, OriginRun, OutboxEvent, RecoveredBranch, RecoveredLane,
     RecoveredOp, RecoveredPage, RecoveredSession, Ticket,
@@ -117,6 +118,9 @@ pub enum Event {
     Outbox(Box<(Arc<str>, OutboxEvent)>),
     /// The reply to a [`LoadEntries`](crate::LoadEntries).
     EntriesLoaded(Box<LoadedEntries>),
+    /// Free space is nearing the watermark. Sent to every shard after each such measurement, if the
+    /// store has retained messages.
+    Shortfall(Shortfall),
 }
 
 /// How much more a store can take and still record the operations that free space.

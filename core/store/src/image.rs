@@ -10,6 +10,7 @@ mod pages;
 mod producers;
 mod remembered;
 
+use crate::retain::Retain;
 use crate::{
     Blame, LargeOp, Load, Loaded, LoadedBody, Meta, Op, RESERVE, Recovered, RecoveredEntry,
     Remember, Stored,
@@ -315,7 +316,7 @@ impl Image {
                 settings,
                 reserved,
             } => {
-                if !id.is_transient() {
+                if id.uses_stored_serial() {
                     assert!(id.0 >= self.next_queue, "a queue's id is never used again");
                     self.next_queue = self.next_queue.max(id.serial() + 1);
                 }
@@ -382,6 +383,39 @@ impl Image {
             }
             Op::Lane(op) => self.apply_lane(op.0, &op.1),
             Op::Meta(meta) => self.apply_meta(meta),
+            Op::Retain(retain) => self.retain(retain),
+        }
+    }
+
+    fn retain(&mut self, retain: &Retain) {
+        self.queues.entry(retain.to).or_insert_with(|| Queue {
+            name: Retain::name_of(retain.to),
+            settings: QueueSettings::default(),
+            next: 0,
+            reserved: Retain::RESERVED,
+            entries: BTreeMap::new(),
+            marks: BTreeSet::new(),
+        });
+
+        let queue = retain.to.source();
+        for sequence in retain.sequences() {
+            let Some(original) = self.entry(&EntryKey { queue, sequence }).cloned() else {
+                continue;
+            };
+            if self.queues[&retain.to].entries.contains_key(&sequence) {
+                continue;
+            }
+
+            if let Payload::Large { id, .. } = original.content {
+                self.files.entry(id).and_modify(|file| file.references += 1);
+            }
+            let head = Retain::stored_head(original.head, retain.left_ms);
+            let copy = Entry {
+                deliveries: retain.deliveries,
+                overlay: Some(Box::new(retain.overlay.clone())),
+                ..Entry::new(head, original.content, original.volatile)
+            };
+            self.insert(retain.to, sequence, copy);
         }
     }
 

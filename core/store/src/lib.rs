@@ -40,6 +40,7 @@ mod migration;
 mod op;
 mod outbox;
 mod page;
+mod retain;
 mod runs;
 mod transaction;
 
@@ -58,6 +59,7 @@ pub use migration::{Migration, Phase, Predecessor};
 pub use op::{Body, LargeOp, Op, Stored};
 pub use outbox::{OtherNode, OutboxEvent, OutboxRequest, OutboxRow};
 pub use page::{LoadEntries, LoadedEntries, RecoveredPage, Summary};
+pub use retain::{Retain, Shortfall};
 pub use runs::{Run, Runs};
 pub use transaction::{
     Ahead, Commit, Decide, Figures, Heuristic, HeuristicOutcome, LostPart, Numbers, Prepare,

@@ -200,6 +200,13 @@ impl Memory {
         }
     }
 
+    /// Sends [`Event::Shortfall`] to every shard.
+    pub fn report_shortfall(&self, shortfall: crate::Shortfall) {
+        for shard in &mut self.world.borrow_mut().shards {
+            shard.events.push(Event::Shortfall(shortfall));
+        }
+    }
+
     /// Sends [`Event::LowSpace`] to every shard, and leaves no capacity for bodies while `low`.
     /// Batches still become durable.
     pub fn set_low_space(&self, low: bool) {

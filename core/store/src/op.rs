@@ -1,5 +1,7 @@
 //! The operations with which a shard records its state changes in the store.
 
+use crate::meta::MetaKind;
+use crate::retain::Retain;
 use crate::{Commit, Decide, Heuristic, LaneOp, Meta, Prepare, TxOps};
 use alloc::boxed::Box;
 use bytes::Bytes;
@@ -214,6 +216,8 @@ pub enum Op {
     Lane(Box<(LaneId, LaneOp)>),
     /// A keyed value changes.
     Meta(Box<Meta>),
+    /// Keeps copies of entries that this batch goes on to remove.
+    Retain(Box<Retain>),
 }
 
 impl Op {
@@ -235,13 +239,14 @@ impl Op {
             | Op::Redeliver { .. }
             | Op::DispatchMark { .. }
             | Op::ExactMark { .. }
+            | Op::Retain(_)
             | Op::TxDrop { .. } => false,
             Op::Enqueue { volatile, .. } => !volatile,
+            Op::Meta(meta) => meta.kind != MetaKind::BranchStarts as u8,
             Op::Lane(op) => !matches!(op.1, LaneOp::Release { .. }),
             Op::Relocate { .. }
             | Op::Reinsert { .. }
             | Op::ClearMarks { .. }
-            | Op::Meta(_)
             | Op::QueueCreate { .. }
             | Op::QueueChange { .. }
             | Op::QueueDelete { .. }

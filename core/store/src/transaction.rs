@@ -4,6 +4,7 @@
 //! [`TxOps`] records of about 1 MiB, so that no record is long. The commit or prepare record states
 //! how much was written ahead, and a log that contains less is corrupt.
 
+use crate::retain::Retain;
 use crate::{Batch, Body, Stored};
 use alloc::boxed::Box;
 use alloc::string::String;
@@ -113,6 +114,9 @@ pub struct TxnPart {
     /// Messages that were dropped from the part as duplicates. Only used while the part travels
     /// between shards.
     pub duplicates: Figures,
+    /// The operations that must precede the part's commit in its batch. Only used while the part
+    /// travels between shards.
+    pub retained: Vec<Retain>,
 }
 
 impl TxnPart {

@@ -130,6 +130,12 @@ impl PolicySetting {
             "Highest priority, and messages without one have the lowest; 0 for the JMS scale";
         "limit_ready_only", Flag, limit_ready_only, parse, show,
             "Drop or reject by the ready messages and their bodies alone, as RabbitMQ does";
+        "retain_ms", Millis, retain_ms, millis, show,
+            "How long to keep persistent messages that have left, for trace and replay; 0 for none";
+        "retain_bytes", Bytes, retain_bytes, optional(parse), show_optional,
+            "Maximum total size of the retained messages on each node";
+        "undo_ms", Millis, undo_ms, millis, show,
+            "How long to keep what an operator purges or deletes; 0 for no undo";
     };
 
     /// Returns the setting with this name.

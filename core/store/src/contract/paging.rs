@@ -6,7 +6,7 @@ use alloc::boxed::Box;
 use alloc::vec::Vec;
 use packhorse_model::{EntryKey, Head, HeadFlags, Overlay, QueueId, ShardId};
 
-fn load_entries<S: StoreUnderTest>(
+pub(super) fn load_entries<S: StoreUnderTest>(
     store: &mut S,
     shard: u16,
     load: LoadEntries,
