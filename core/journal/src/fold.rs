@@ -18,7 +18,7 @@ use crate::bytes_io::Malformed;
 use crate::index::{BatchSpan, Index, Place};
 use crate::page::Paged;
 use crate::record::transactions::Work;
-use crate::record::{BatchContent, Record, Records};
+use crate::record::{BatchContent, Record, Records, retained_keys};
 use crate::transactions::ApplyError;
 use checkpoint::Listed;
 use packhorse_model::{Map, QueueId};
@@ -134,12 +134,20 @@ impl Fold {
             // The entry that is moved may be in a page, which the index cannot read. Look up its
             // body here, hand that to the index, and remove the entry from the page.
             Record::Relocate { from, .. } => {
-                if let Some(stored) = self.paged_bodies.find(&self.index, from, read)? {
-                    self.index.record_source(from, stored);
+                if let Some(entry) = self.paged_bodies.find(&self.index, from, read)? {
+                    self.index.record_source(from, entry.stored(None));
                     self.index
                         .remove_entries(from.queue, from.sequence, from.sequence);
                 }
             }
+            Record::Retain(ref retain) => {
+                for key in retained_keys(retain) {
+                    if let Some(entry) = self.paged_bodies.find(&self.index, key, read)? {
+                        self.index.supply_paged(key, entry);
+                    }
+                }
+            }
+
             // Drop the origin of the key's previous entry. A repair may have skipped the damaged
             // record that removed that entry.
             Record::Reinsert { entry, .. } => {

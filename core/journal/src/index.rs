@@ -17,6 +17,7 @@ mod lookup;
 mod pages;
 mod queue;
 mod replay;
+mod retain;
 mod scrub;
 mod transactions;
 
@@ -339,6 +340,8 @@ pub(crate) struct Index {
     recent_settings: Arc<QueueSettings>,
     /// The ids of all queues, for iteration in order.
     ids: SortedSet<QueueId>,
+    /// The ids of the companions among them.
+    companions: SortedSet<QueueId>,
     next_queue: u64,
     /// Reference counts of the files of large messages.
     references: SortedMap<LargeId, u32>,
@@ -550,6 +553,7 @@ impl Index {
 
             Record::Lane(op) => self.apply_lane(op.0, op.1),
             Record::Value(meta) => self.values.apply(*meta),
+            Record::Retain(retain) => self.retain(&retain, unlinks)?,
             Record::Transaction(record) => {
                 self.apply_transaction(*record, batch.start, unlinks)?;
                 *slice = self.catch_up(*slice, unlinks)?;
@@ -654,7 +658,7 @@ impl Index {
         settings: QueueSettings,
         reserved: Sequence,
     ) {
-        if !id.is_transient() {
+        if id.uses_stored_serial() {
             self.next_queue = self.next_queue.max(id.serial() + 1);
         }
 
@@ -857,11 +861,15 @@ impl Index {
     /// Removes a queue with its entries. Its lanes and transactions stay.
     pub(crate) fn take_queue(&mut self, id: QueueId) -> Option<Box<QueueIndex>> {
         self.ids.remove(&id);
+        self.companions.remove(&id);
         self.queues.remove(&id)
     }
 
     pub(crate) fn insert_queue(&mut self, id: QueueId, queue: Box<QueueIndex>) {
         self.ids.insert(id);
+        if id.is_companion() {
+            self.companions.insert(id);
+        }
         self.queues.insert(id, queue);
     }
 

@@ -52,6 +52,8 @@ use space::{Allocation, DiskSpace};
 /// From this many unflushed bytes a shard may be throttling its producers, unless the capacity is
 /// smaller.
 const BACKLOG_BYTES: u64 = 8 << 20;
+/// The flush of a block of this size takes about as long in fresh space as in pre-written space.
+const LARGE_BLOCK_BYTES: u64 = 64 << 10;
 
 /// The state that recovery hands to a new log.
 pub(crate) struct InitialState {
@@ -519,6 +521,12 @@ impl Log {
             self.review_soon(now_us);
         }
 
+        // Retained messages keep their segments from being reused, so pre-writing would write every
+        // byte twice.
+        if plan.length >= LARGE_BLOCK_BYTES && self.space.has_retained() {
+            self.supply.pause_fill(now_us);
+        }
+
         let needs_next_segment = self.segments.active().is_half_full() && self.supply.is_idle();
         self.side_due |= needs_next_segment || self.checkpoints.is_due(now_us);
     }
@@ -959,6 +967,8 @@ impl Log {
 
         self.space
             .on_measured(available, now_us, &mut self.supply, &mut self.shards);
+        self.space
+            .report_shortfall(&self.index, &self.segments, &mut self.shards);
         self.with_reclaimer(|_, cx| cx.reclaim_if_scarce(available, now_us));
     }
 

@@ -20,7 +20,7 @@ use packhorse_model::{
     Overlay, Planted, ProducerId, QueueId, QueueLimits, QueueName, QueueSettings, Reason, Sequence,
     planted,
 };
-use packhorse_store::{Batch, LaneOp, Meta, Op, Stored};
+use packhorse_store::{Batch, LaneOp, Meta, Op, Retain, Stored};
 use transactions::{Content, TxnRecord, read_content};
 
 /// Record codes. Reserved for later: Schedule 4, Damage 6.
@@ -50,6 +50,7 @@ pub(crate) mod code {
     pub(crate) const TX_DROP: u8 = 25;
     pub(crate) const VALUE: u8 = 27;
     pub(crate) const PAGE: u8 = 28;
+    pub(crate) const RETAIN: u8 = 30;
     pub(crate) const BATCH: u8 = 64;
 }
 
@@ -89,8 +90,8 @@ pub struct Encoded {
     pub(crate) urgent: bool,
     /// The large messages that the batch refers to. Usually empty.
     pub(crate) large: Vec<LargeId>,
-    /// The entries that the batch relocates. The index must read their pages before it applies the
-    /// batch.
+    /// The entries that the batch relocates or retains. The index must read their pages before it
+    /// applies the batch.
     pub(crate) relocated: Vec<EntryKey>,
 }
 
@@ -157,6 +158,8 @@ impl Encoded {
                 op => {
                     if let Op::Relocate { from, .. } = op {
                         relocated.push(*from);
+                    } else if let Op::Retain(retain) = op {
+                        relocated.extend(retained_keys(retain));
                     }
                     put_op(&mut out, op, &bodies, &mut large);
                 }
@@ -183,6 +186,14 @@ impl Encoded {
     pub(crate) fn bytes(&self) -> usize {
         self.meta.len() + self.content as usize
     }
+}
+
+/// Returns the keys of the entries that an operation copies.
+pub(crate) fn retained_keys(retain: &Retain) -> impl Iterator<Item = EntryKey> {
+    let queue = retain.to.source();
+    retain
+        .sequences()
+        .map(move |sequence| EntryKey { queue, sequence })
 }
 
 /// How the previous run ended.
@@ -350,6 +361,11 @@ fn put_op(out: &mut Vec<u8>, op: &Op, bodies: &Content<'_>, large: &mut Vec<Larg
 
         Op::Lane(op) => lanes::put_lane(out, op.0, &op.1),
         Op::Meta(meta) => lanes::put_value(out, meta),
+        Op::Retain(retain) => put_record(out, code::RETAIN, 0, |out| {
+            put_u64s(out, &[retain.to.0, retain.first, retain.left_ms]);
+            put_u32s(out, &[retain.count.into(), retain.deliveries]);
+            put_overlay(out, &retain.overlay);
+        }),
         Op::Acknowledge { .. } => unreachable!("acknowledgements are encoded in runs"),
 
         Op::Redeliver {
@@ -643,6 +659,7 @@ pub(crate) enum Record<'a> {
     },
     Lane(Box<(LaneId, LaneOp)>),
     Value(Box<Meta>),
+    Retain(Box<Retain>),
     /// An index page. A replay ignores it, and uses only the pages that its checkpoint lists.
     Page {
         content: BatchContent,
@@ -852,12 +869,30 @@ fn decode(code: u8, flags: u8, body: &[u8]) -> Result<Record<'_>, Malformed> {
                 content: read_content(&mut reader, is_large)?,
             }
         }
+        code::RETAIN => Record::Retain(read_retain(reader)?),
         code::VALUE => Record::Value(lanes::read_value(flags, &mut reader)?),
         code::COMMIT..=code::FORGET | code::TX_DROP => {
             Record::Transaction(transactions::decode(code, flags, &mut reader)?)
         }
         _ => return Err(Malformed),
     })
+}
+
+#[inline(never)]
+fn read_retain(mut reader: Reader<'_>) -> Result<Box<Retain>, Malformed> {
+    let to = QueueId(reader.u64()?);
+    if !to.is_companion() {
+        return Err(Malformed);
+    }
+
+    Ok(Box::new(Retain {
+        to,
+        first: reader.u64()?,
+        left_ms: reader.u64()?,
+        count: reader.u32()?.try_into().map_err(|_| Malformed)?,
+        deliveries: reader.u32()?,
+        overlay: read_overlay(&mut reader)?,
+    }))
 }
 
 /// Decodes a Meta record, whose flags byte holds its `kind`.

@@ -10,9 +10,10 @@
 //!   no live body.
 
 use crate::block::UNIT;
+use crate::compaction::Occupancy;
 use crate::io::Volume;
 use crate::options::Options;
-use packhorse_store::Capacity;
+use packhorse_store::{Capacity, Shortfall};
 
 /// Segments shrink until the volume holds at least this many.
 const SEGMENTS_PER_VOLUME: u64 = 32;
@@ -20,6 +21,11 @@ const MIN_SCALED_SEGMENT_BYTES: u64 = 256 << 10;
 /// The reserve is four segments, or as few as two if they are this large together.
 const RESERVE_BYTES: u64 = 128 << 20;
 const MAX_DEFAULT_WATERMARK: u64 = 1 << 30;
+/// Retained messages leave this many segments free above the watermark. Producers use that margin
+/// while trimming, compaction and two checkpoints free more.
+const MARGIN_SEGMENTS: u64 = 8;
+/// The most space that counts as free because compaction could free it, which may take long.
+const COMPACTABLE_SEGMENTS: u64 = 3;
 /// Interval between measurements of free space, and the same when space is tight.
 const MEASURE_US: u64 = 1_000_000;
 const MEASURE_TIGHT_US: u64 = 100_000;
@@ -81,6 +87,8 @@ pub(crate) struct SpaceMonitor {
     /// `None` while a measurement runs.
     measure_at_us: Option<u64>,
     low: bool,
+    /// The store had retained messages at the last measurement.
+    has_retained: bool,
 }
 
 impl SpaceMonitor {
@@ -107,6 +115,7 @@ impl SpaceMonitor {
             consumed: 0,
             measure_at_us: Some(0),
             low: false,
+            has_retained: false,
         }
     }
 
@@ -118,7 +127,54 @@ impl SpaceMonitor {
     /// Returns whether the watermark is near, so that unused space should be reclaimed without
     /// delay.
     pub(crate) fn is_tight(&self) -> bool {
-        self.available / 2 < self.watermark
+        self.available / 2 < self.watermark || self.missing_margin() > 0
+    }
+
+    pub(crate) fn has_retained(&self) -> bool {
+        self.has_retained
+    }
+
+    pub(crate) fn set_has_retained(&mut self, has_retained: bool) {
+        self.has_retained = has_retained;
+    }
+
+    /// Returns how many bytes are missing of the margin that retained messages must leave.
+    fn missing_margin(&self) -> u64 {
+        if !self.has_retained {
+            return 0;
+        }
+        self.watermark
+            .saturating_add(MARGIN_SEGMENTS * self.segment_bytes)
+            .saturating_sub(self.available)
+    }
+
+    /// Returns how much of the retained messages must go, given the full `segments`.
+    pub(crate) fn shortfall(&self, segments: impl Iterator<Item = Occupancy>) -> Option<Shortfall> {
+        let missing = self.missing_margin();
+        if missing == 0 {
+            return None;
+        }
+
+        let mut stored_bytes = 0;
+        let mut empty = 0;
+        let mut compactable = 0;
+        for segment in segments {
+            stored_bytes += segment.weight();
+            if segment.bodies == 0 {
+                empty += segment.size;
+            } else {
+                compactable += segment.waste();
+            }
+        }
+
+        let freed_anyway = empty + compactable.min(COMPACTABLE_SEGMENTS * self.segment_bytes);
+        let bytes = missing.checked_sub(freed_anyway)?;
+        let is_urgent = missing - empty > MARGIN_SEGMENTS / 2 * self.segment_bytes;
+        Some(Shortfall {
+            bytes,
+            stored_bytes,
+            is_urgent,
+        })
     }
 
     pub(crate) fn space(&self, spares: u64) -> Space {

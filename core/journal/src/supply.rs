@@ -27,6 +27,8 @@ const FILL_PACE_US: u64 = 5_000;
 /// On a slow disk the interval is this many times what the write took, which leaves most of the
 /// disk's time to the log.
 const FILL_DUTY_FACTOR: u64 = 3;
+/// How long [`Supply::pause_fill`] lasts.
+const FILL_PAUSE_US: u64 = 100_000;
 /// After an allocation has found the disk full, the next one waits this long.
 const RETRY_US: u64 = 1_000_000;
 /// Spare files kept beyond the reserve: what a steady flow uses between two checkpoints.
@@ -138,6 +140,7 @@ pub(crate) struct Supply {
     /// `None` on a disk that does not report its free space.
     reserve: Option<Reserve>,
     fill: Fill,
+    fill_paused_until_us: u64,
     /// Renames freed segments into the pool, and deletes useless files.
     recycling: Job,
     /// The spare files that exist once `recycling` is complete.
@@ -168,6 +171,7 @@ impl Supply {
             unwritten: VecDeque::new(),
             reserve: None,
             fill: Fill::Idle { not_before_us: 0 },
+            fill_paused_until_us: 0,
             recycling: Job::default(),
             recycled: Vec::new(),
         }
@@ -423,6 +427,11 @@ impl Supply {
         }
     }
 
+    /// Writes no zeros for a moment.
+    pub(crate) fn pause_fill(&mut self, now_us: u64) {
+        self.fill_paused_until_us = now_us + FILL_PAUSE_US;
+    }
+
     /// Returns the next step of pre-writing a spare file with zeros, if one is due.
     fn fill_io(&mut self, now_us: u64) -> Option<DiskOp> {
         if let Fill::Idle { not_before_us } = self.fill
@@ -453,7 +462,7 @@ impl Supply {
                 written,
                 running,
                 next_at_us,
-            } if !*running && *next_at_us <= now_us => {
+            } if !*running && *next_at_us <= now_us && self.fill_paused_until_us <= now_us => {
                 *running = true;
                 *next_at_us = now_us;
                 let offset = *written;
@@ -481,7 +490,7 @@ impl Supply {
                 running: false,
                 next_at_us,
                 ..
-            } => Some(next_at_us),
+            } => Some(next_at_us.max(self.fill_paused_until_us)),
             _ => None,
         };
         let next = match self.next {

@@ -15,12 +15,12 @@ use crate::page::Paging;
 use crate::record::{Encoded, RunEnd, start_meta};
 use bytes::Bytes;
 use packhorse_model::{
-    ContentFormat, DeadLetter, EntryKey, Head, HeadFlags, LargeId, Overlay, QueueId, QueueLimits,
-    QueueName, QueueSettings, Reason, ShardId, TxnId, Xid,
+    Companion, ContentFormat, DeadLetter, EntryKey, Head, HeadFlags, LargeId, Overlay, QueueId,
+    QueueLimits, QueueName, QueueSettings, Reason, ShardId, TxnId, Xid,
 };
 use packhorse_store::{
     Ahead, BLAME_MS, Batch, Decide, Figures, Load, Op, PASSED, Prepare, RESERVE, Recovered,
-    Remember, Stored as Content, TxOps, TxnOp, TxnPart,
+    Remember, Retain, Stored as Content, TxOps, TxnOp, TxnPart,
 };
 use pages::PageFile;
 use std::collections::BTreeMap;
@@ -54,6 +54,7 @@ struct History {
     live: Vec<EntryKey>,
     queues: u64,
     with_lanes: bool,
+    with_retention: bool,
     transactions: transactions::Transactions,
 }
 
@@ -120,8 +121,12 @@ impl History {
     }
 
     fn op(&mut self, batch: &mut Batch) {
-        let what = if self.next.is_empty() {
+        let what = if self.next.is_empty() || (self.with_retention && self.next.len() < 3) {
             99
+        } else if self.with_retention {
+            // These histories delete many queues, and have no duplicate ids. The id of a queue that is
+            // deleted during a checkpoint evicts no other in the replay, which so remembers more.
+            self.below(94)
         } else {
             self.below(160)
         };
@@ -244,12 +249,45 @@ impl History {
         }
     }
 
+    /// Retains and removes one of the newest entries, or any entry. May also trim a copy, or delete
+    /// the queue.
+    fn retention_op(&mut self, batch: &mut Batch) {
+        if self.live.is_empty() || self.below(8) > 0 {
+            return;
+        }
+        let back = self.below(2) * self.below(self.live.len() as u64);
+        let EntryKey { queue, sequence } = self.live.remove(self.live.len() - 1 - back as usize);
+
+        let to = queue.companion(Companion::History);
+        batch.retain(Retain {
+            to,
+            first: sequence,
+            count: 1,
+            left_ms: 7,
+            deliveries: 2,
+            overlay: *self.overlay(),
+        });
+        batch.acknowledge(queue, sequence);
+        match self.below(4) {
+            0 => batch.acknowledge(to, self.below(sequence + 1)),
+            1 => {
+                self.next.remove(&queue.0);
+                self.live.retain(|key| key.queue != queue);
+                batch.push(Op::QueueDelete { id: queue });
+            }
+            _ => {}
+        }
+    }
+
     fn block(&mut self, n: u32) -> Block {
         let mut meta = Vec::new();
         for _ in 0..=self.below(2) {
             let mut batch = Batch::default();
             for _ in 0..self.below(6) {
                 self.op(&mut batch);
+                if self.with_retention {
+                    self.retention_op(&mut batch);
+                }
                 if self.with_lanes {
                     self.lane_op(&mut batch);
                 }
@@ -317,7 +355,10 @@ fn facts(fold: Fold, file: &PageFile, queues: u64) -> (Vec<Vec<Recovered>>, Vec<
     let mut index = Index::new(1);
     let (recovered, _) = fold.finish(&mut index, 2, 0);
     let mut places = Vec::new();
-    for queue in (1..=queues).map(QueueId) {
+    for queue in (1..=queues)
+        .map(QueueId)
+        .flat_map(|id| [id, id.companion(Companion::History)])
+    {
         for level in [0, 4, 9] {
             let load = Load {
                 queue,
@@ -352,10 +393,11 @@ fn a_checkpoint_plus_later_blocks_equals_the_whole_log() {
     let mut items_of = [0; 11];
     let mut told = [0; 6];
     let mut compacted = 0;
-    for seed in 0..1400 {
+    for seed in 0..1600 {
         let mut history = History {
             rng: Rng::new(seed),
-            with_lanes: seed >= 640,
+            with_lanes: (640..1400).contains(&seed),
+            with_retention: seed >= 1400,
             ..empty()
         };
         // The checkpoint is taken in the third of four runs. The first three end in a crash or, for
@@ -557,6 +599,7 @@ fn empty() -> History {
         live: Vec::new(),
         queues: 0,
         with_lanes: false,
+        with_retention: false,
         transactions,
     }
 }

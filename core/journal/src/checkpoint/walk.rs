@@ -234,8 +234,10 @@ impl Walk {
             let note = queue.note(entry.sequence);
             *budget = budget.saturating_sub(if note.is_some() { NOTE_COST } else { 1 });
             // Volatile entries do not survive a start, and the replay restores those stored beyond
-            // the boundary.
-            if entry.is_volatile() || (!entry.is_large() && entry.place > self.boundary) {
+            // the boundary. It cannot restore a retained copy whose source was deleted meanwhile.
+            let is_replayed =
+                !entry.is_large() && entry.place > self.boundary && !id.is_companion();
+            if entry.is_volatile() || is_replayed {
                 continue;
             }
 

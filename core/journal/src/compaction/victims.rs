@@ -18,8 +18,13 @@ pub(crate) struct Occupancy {
 
 impl Occupancy {
     /// The bytes that copies would take.
-    fn weight(&self) -> u64 {
+    pub(crate) fn weight(&self) -> u64 {
         self.bytes + self.bodies * ENQUEUE_BYTES as u64
+    }
+
+    /// The bytes that the segment takes beyond twice its live bytes.
+    pub(crate) fn waste(&self) -> u64 {
+        self.size.saturating_sub(2 * self.weight())
     }
 
     /// Less than half of it is live. The allowance for header and padding keeps a filled cold
@@ -75,10 +80,7 @@ impl Selector {
         });
         self.is_unsettled = sparse.len() < self.previous.len();
 
-        let wasted: u64 = sparse
-            .iter()
-            .map(|segment| segment.size.saturating_sub(2 * segment.weight()))
-            .sum();
+        let wasted: u64 = sparse.iter().map(Occupancy::waste).sum();
         if wasted <= self.allowance {
             return SortedSet::new();
         }

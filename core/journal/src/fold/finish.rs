@@ -8,7 +8,7 @@ use crate::transactions::{Branch, BranchFacts, Session, StoredWork};
 use packhorse_model::{QueueId, TxnId};
 use packhorse_store::{
     Figures, Recovered, RecoveredBranch, RecoveredOp, RecoveredPage, RecoveredProducer,
-    RecoveredSession, RecoveredWork,
+    RecoveredSession, RecoveredWork, Retain,
 };
 use std::mem::take;
 
@@ -40,7 +40,11 @@ impl Fold {
     ) -> (Vec<Vec<Recovered>>, u64) {
         self.index.transactions.expire_all(now_ms);
         self.prune_origins();
-        let total = self.entry_count();
+        let waiting = self
+            .index
+            .queues()
+            .filter(|(id, queue)| !Retain::is_hidden(*id, &queue.facts.settings));
+        let total = waiting.map(|(_, queue)| queue.entry_count()).sum();
         let next_queue = self.index.next_queue();
 
         // Every shard learns of all queues.

@@ -1,11 +1,11 @@
 //! Reads index pages during a replay. Only those whose entries have changed are read.
 
 use super::Fold;
-use crate::index::{Index, Place, Stored};
+use crate::index::{Entry, Index, Place};
 use crate::page::{Extent, Page, Paged};
 use crate::transactions::ApplyError;
 use bytes::Bytes;
-use packhorse_model::{EntryKey, Map, QueueId, QueueName, Sequence};
+use packhorse_model::{EntryKey, Map, QueueId, QueueName};
 
 /// Pages kept decoded for the replay of relocations.
 const MAX_DECODED: usize = 1024;
@@ -33,16 +33,16 @@ pub(super) fn read_entries(
 
 /// A cache of the bodies in pages, by the page's place.
 #[derive(Default)]
-pub(super) struct PagedBodies(Map<Place, Vec<(Sequence, Stored)>>);
+pub(super) struct PagedBodies(Map<Place, Vec<Entry>>);
 
 impl PagedBodies {
-    /// Returns the body of an entry, if the entry is in a page.
+    /// Returns an entry with the location of its body, if the entry is in a page.
     pub(super) fn find(
         &mut self,
         index: &Index,
         key: EntryKey,
         read: ReadPage<'_>,
-    ) -> Result<Option<Stored>, ApplyError> {
+    ) -> Result<Option<Entry>, ApplyError> {
         let Some(queue) = index.get(key.queue) else {
             return Ok(None);
         };
@@ -56,15 +56,11 @@ impl PagedBodies {
         let bodies = self.0.entry(page.extent.place).or_default();
         if bodies.is_empty() {
             let entries = read_entries(page, &queue.facts.name, read)?;
-            bodies.extend(
-                entries
-                    .iter()
-                    .map(|paged| (paged.entry.sequence, paged.entry.stored(None))),
-            );
+            bodies.extend(entries.iter().map(|paged| paged.entry));
         }
 
-        match bodies.binary_search_by_key(&key.sequence, |(sequence, _)| *sequence) {
-            Ok(at) => Ok(Some(bodies[at].1)),
+        match bodies.binary_search_by_key(&key.sequence, |entry| entry.sequence) {
+            Ok(at) => Ok(Some(bodies[at])),
             Err(_) => Err(damage(page, &queue.facts.name)),
         }
     }

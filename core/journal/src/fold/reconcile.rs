@@ -9,7 +9,7 @@ use packhorse_model::{
     ContentFormat, Head, HeadFlags, Map, QueueId, QueueKind, Sequence, SortedSet, TxnId,
     sort_by_key,
 };
-use packhorse_store::{Handover, LaneOp, Meta, RESERVE};
+use packhorse_store::{Handover, LaneOp, Meta, RESERVE, Retain};
 use std::sync::Arc;
 
 /// Queue ids that are left unused after a gap, which may have used some.
@@ -157,7 +157,11 @@ impl Fold {
         let keys: SortedSet<u64> = keys.map(u64::from_be_bytes).collect();
 
         // Newest first, so that the newest queue keeps a contested name.
-        let mut ids: Vec<QueueId> = self.queue_ids().collect();
+        let named = self
+            .index
+            .queues()
+            .filter(|(id, queue)| !Retain::is_hidden(*id, &queue.facts.settings));
+        let mut ids: Vec<QueueId> = named.map(|(id, _)| id).collect();
         sort_by_key(&mut ids, |id| std::cmp::Reverse(id.serial()));
         let mut names = SortedSet::new();
         let mut renamed = Map::default();

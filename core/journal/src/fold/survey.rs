@@ -90,10 +90,10 @@ impl Fold {
     }
 
     pub(super) fn entry_count(&self) -> u64 {
-        let paged = self.pages().map(|(_, page)| page.members.len());
-        paged
-            .chain(self.index.queues().map(|(_, queue)| queue.resident()))
-            .sum::<usize>() as u64
+        self.index
+            .queues()
+            .map(|(_, queue)| queue.entry_count())
+            .sum()
     }
 
     /// Returns the next entries of a queue in ascending order: at most `limit`, and none only if

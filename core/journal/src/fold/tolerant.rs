@@ -7,7 +7,7 @@ use crate::record::transactions::{Part, TxnRecord};
 use crate::record::{Record, Records};
 use crate::transactions::ApplyError;
 use packhorse_model::{Map, QueueId, QueueName, QueueSettings, Sequence, SortedSet, TxnId};
-use packhorse_store::Numbers;
+use packhorse_store::{Numbers, Retain};
 
 /// What a replay with gaps keeps beside its fold.
 #[derive(Default)]
@@ -72,7 +72,7 @@ impl Tolerance {
         fold: &Fold,
     ) -> Vec<(QueueId, Sequence, Option<Sequence>)> {
         let mut skipped = self.skipped.clone();
-        for id in fold.queue_ids() {
+        for id in fold.queue_ids().filter(|id| !id.is_companion()) {
             let (next, gaps) = self.latest.get(&id).copied().unwrap_or_default();
             if gaps < self.gaps {
                 skipped.push((id, next, None));
@@ -86,7 +86,7 @@ impl Tolerance {
     fn on_added(&mut self, queue: QueueId, Numbers { first, count }: Numbers) {
         let (next, gaps) = self.latest.entry(queue).or_default();
         let follows_gap = *gaps < self.gaps;
-        if follows_gap && *next < first {
+        if follows_gap && *next < first && !queue.is_companion() {
             self.skipped.push((queue, *next, Some(first - 1)));
         }
 
@@ -231,8 +231,12 @@ impl Fold {
         tolerance: &mut Tolerance,
     ) -> Result<(), ApplyError> {
         if !id.is_transient() && !self.has_queue(id) && !tolerance.deleted.contains(&id) {
-            tolerance.undefined.insert(id);
-            let name = substitute_name(id);
+            let name = if id.is_companion() {
+                Retain::name_of(id)
+            } else {
+                tolerance.undefined.insert(id);
+                substitute_name(id)
+            };
             let settings = QueueSettings::default();
             let create = Record::QueueCreate {
                 id,

@@ -39,7 +39,7 @@ pub(crate) struct Pager {
     pub(super) replay_cost: usize,
     /// Verified bytes of pages, oldest first.
     cache: VecDeque<(Place, Bytes)>,
-    /// The paged entries that the next block relocates.
+    /// The paged entries that the next block relocates or retains.
     pub(super) sources: Map<EntryKey, Entry>,
     pub(super) spares: Spares,
 }

@@ -160,6 +160,12 @@ impl QueueIndex {
         })
     }
 
+    /// Counts the entries in memory and in pages.
+    pub(crate) fn entry_count(&self) -> u64 {
+        let paged: usize = self.pages.iter().map(|page| page.members.len()).sum();
+        (paged + self.resident()) as u64
+    }
+
     pub(crate) fn note(&self, sequence: Sequence) -> Option<&Note> {
         self.notes.get(&sequence).map(Box::as_ref)
     }

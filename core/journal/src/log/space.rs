@@ -1,6 +1,9 @@
 //! Tracks whether disk space is low or exhausted, and tells the shards when that changes.
 
+use super::segments::Segments;
 use super::shards::Shards;
+use crate::compaction::Occupancy;
+use crate::index::Index;
 use crate::io::FileName;
 use crate::space::{Space, SpaceMonitor};
 use crate::supply::Supply;
@@ -57,6 +60,12 @@ impl DiskSpace {
 
     pub(super) fn is_tight(&self) -> bool {
         self.monitor.as_ref().is_some_and(SpaceMonitor::is_tight)
+    }
+
+    pub(super) fn has_retained(&self) -> bool {
+        self.monitor
+            .as_ref()
+            .is_some_and(SpaceMonitor::has_retained)
     }
 
     fn is_low(&self) -> bool {
@@ -128,6 +137,35 @@ impl DiskSpace {
             for name in self.attic.drain(..) {
                 supply.discard(name);
             }
+        }
+    }
+
+    /// Asks the shards to trim retained messages if the last measurement was near the watermark.
+    pub(super) fn report_shortfall(
+        &mut self,
+        index: &Index,
+        segments: &Segments,
+        shards: &mut Shards,
+    ) {
+        let Some(monitor) = &mut self.monitor else {
+            return;
+        };
+        monitor.set_has_retained(index.has_retained());
+
+        let full = segments
+            .all()
+            .range(..segments.active().id)
+            .map(|(&id, info)| {
+                let (bodies, bytes) = index.occupancy(id);
+                Occupancy {
+                    id,
+                    size: info.size,
+                    bodies,
+                    bytes,
+                }
+            });
+        if let Some(shortfall) = monitor.shortfall(full) {
+            shards.broadcast(|| Event::Shortfall(shortfall));
         }
     }
 

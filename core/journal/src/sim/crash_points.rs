@@ -553,6 +553,7 @@ impl Player {
                     Event::LargeWritten { .. }
                     | Event::Space { .. }
                     | Event::LowSpace { .. }
+                    | Event::Shortfall(_)
                     | Event::Outbox(_) => {}
                     Event::Failed(failure) => panic!("no fault was injected: {}", failure.what),
                 }

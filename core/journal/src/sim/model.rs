@@ -11,7 +11,7 @@ use packhorse_model::{
     Content, DuplicateId, EntryKey, Head, Origin, Overlay, ProducerId, QueueId, QueueName,
     QueueSettings, Sequence,
 };
-use packhorse_store::{Op, PASSED, RESERVE, Recovered, RecoveredEntry, Stored};
+use packhorse_store::{Op, PASSED, RESERVE, Recovered, RecoveredEntry, Retain, Stored};
 use std::collections::{BTreeMap, BTreeSet};
 
 use transactions::Transactions;
@@ -124,6 +124,31 @@ fn same(expected: &Payload, found: &Content) -> bool {
 }
 
 impl Model {
+    fn retain(&mut self, retain: &Retain) {
+        self.queues.entry(retain.to).or_insert_with(|| Queue {
+            name: Retain::name_of(retain.to),
+            settings: QueueSettings::default(),
+            next: 0,
+            reserved: Retain::RESERVED,
+            marks: Vec::new(),
+        });
+
+        for key in crate::record::retained_keys(retain) {
+            if let Some(original) = self.entries.get(&key) {
+                let head = Retain::stored_head(original.head, retain.left_ms);
+                let mut copy = Entry::new(head, original.content.clone(), original.volatile);
+                copy.deliveries = retain.deliveries;
+                copy.overlay = Some(Box::new(retain.overlay.clone()));
+                self.entries
+                    .entry(EntryKey {
+                        queue: retain.to,
+                        ..key
+                    })
+                    .or_insert(copy);
+            }
+        }
+    }
+
     /// Applies one batch.
     pub(crate) fn apply(&mut self, ops: &[Op], pieces: &[Bytes]) {
         for op in ops {
@@ -187,6 +212,8 @@ impl Model {
                     }
                 }
 
+                Op::Retain(retain) => self.retain(retain),
+
                 Op::DispatchMark {
                     queue,
                     first,
@@ -235,7 +262,9 @@ impl Model {
                         marks: Vec::new(),
                     };
                     self.queues.insert(*id, queue);
-                    self.next_queue = id.0 + 1;
+                    if !id.is_companion() {
+                        self.next_queue = id.0 + 1;
+                    }
                 }
                 Op::QueueChange { id, settings } => {
                     let queue = self
@@ -401,7 +430,7 @@ impl Model {
 
     /// Returns the ids of all queues.
     pub(crate) fn queues(&self) -> impl Iterator<Item = QueueId> + '_ {
-        self.queues.keys().copied()
+        self.queues.keys().copied().filter(|id| !id.is_companion())
     }
 
     /// Returns the sequence numbers of a queue's entries that no branch holds.

@@ -193,6 +193,16 @@ pub fn workloads() -> Vec<Workload> {
         turn: pages::turn,
         ..base
     });
+    all.push(Workload {
+        name: "retention",
+        segment_bytes: 16 * 1024,
+        slow: 4,
+        checkpoints: often(8 * 1024, 16),
+        earlier: 1,
+        turns: 12,
+        turn: pages::turn_with_retention,
+        ..base
+    });
     all.extend(transactions::workloads(base));
     all.push(Workload {
         name: "lanes",

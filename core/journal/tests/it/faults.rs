@@ -71,6 +71,7 @@ impl Observed {
                     Event::LargeWritten { .. }
                     | Event::LargeLoaded { .. }
                     | Event::LowSpace { .. }
+                    | Event::Shortfall(_)
                     | Event::EntriesLoaded(_)
                     | Event::Outbox(_) => {}
                 }

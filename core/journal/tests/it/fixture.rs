@@ -5,20 +5,52 @@ use bytes::Bytes;
 use packhorse_journal::sim::{CrashMode, Sim, SimDisk};
 use packhorse_journal::{Checkpoints, Dir, FileName, Options, Slot};
 use packhorse_model::{
-    BrokerId, ClientSession, Content, ContentFormat, DeadLetter, DuplicateId, EntryKey, Head,
-    HeadFlags, LaneId, LaneRole, LargeId, Now, OnFull, Overlay, ProducerId, QueueId, QueueLimits,
-    QueueName, QueueSettings, Reason, ShardId, Token, TxnId, Xid,
+    BrokerId, ClientSession, Companion, Content, ContentFormat, DeadLetter, DuplicateId, EntryKey,
+    Head, HeadFlags, LaneId, LaneRole, LargeId, Now, OnFull, Overlay, ProducerId, QueueId,
+    QueueLimits, QueueName, QueueSettings, Reason, ShardId, Token, TxnId, Xid,
 };
 use packhorse_store::{
     Ahead, Batch, Blame, Commit, Decide, Event, Figures, Handover, Heuristic, HeuristicOutcome,
     LaneOp, LargeOp, Load, LoadLarge, LostPart, Meta, Numbers, Op, Prepare, RESERVE, Recovered,
     RecoveredBranch, RecoveredEntry, RecoveredEpoch, RecoveredLane, RecoveredOp, RecoveredProducer,
-    RecoveredSession, RecoveredWork, Redelivery, Run, Store, Stored, TxOps, TxnOp, TxnPart,
+    RecoveredSession, RecoveredWork, Redelivery, Retain, Run, Store, Stored, TxOps, TxnOp, TxnPart,
 };
 use std::sync::Arc;
 
 /// The files that the current version writes for [`history`].
 const FILES: [(FileName, &[u8]); 5] = [
+    (FileName::Store, include_bytes!("../fixtures/v10/STORE")),
+    (
+        FileName::Segment(1),
+        include_bytes!("../fixtures/v10/00000001.seg"),
+    ),
+    (
+        FileName::Segment(3),
+        include_bytes!("../fixtures/v10/00000003.seg"),
+    ),
+    (
+        FileName::Segment(5),
+        include_bytes!("../fixtures/v10/00000005.seg"),
+    ),
+    (
+        FileName::Large(0x1_0000_0001),
+        include_bytes!("../fixtures/v10/0000000100000001"),
+    ),
+];
+
+const CHECKPOINTS: [(FileName, &[u8]); 2] = [
+    (
+        FileName::Checkpoint(Slot::A),
+        include_bytes!("../fixtures/v10/ckpt.A"),
+    ),
+    (
+        FileName::Checkpoint(Slot::B),
+        include_bytes!("../fixtures/v10/ckpt.B"),
+    ),
+];
+
+/// The files that version 9 wrote for the same history.
+const FILES_9: [(FileName, &[u8]); 5] = [
     (FileName::Store, include_bytes!("../fixtures/v9/STORE")),
     (
         FileName::Segment(1),
@@ -38,7 +70,7 @@ const FILES: [(FileName, &[u8]); 5] = [
     ),
 ];
 
-const CHECKPOINTS: [(FileName, &[u8]); 2] = [
+const CHECKPOINTS_9: [(FileName, &[u8]); 2] = [
     (
         FileName::Checkpoint(Slot::A),
         include_bytes!("../fixtures/v9/ckpt.A"),
@@ -997,6 +1029,27 @@ const PAGED: [(FileName, &[u8]); 5] = [
     FILES[0],
     (
         FileName::Segment(1),
+        include_bytes!("../fixtures/v10/paged/00000001.seg"),
+    ),
+    (
+        FileName::Segment(2),
+        include_bytes!("../fixtures/v10/paged/00000002.seg"),
+    ),
+    (
+        FileName::Segment(4),
+        include_bytes!("../fixtures/v10/paged/00000004.seg"),
+    ),
+    (
+        FileName::Checkpoint(Slot::B),
+        include_bytes!("../fixtures/v10/paged/ckpt.B"),
+    ),
+];
+
+/// The files that version 9 wrote for [`paged_history`].
+const PAGED_9: [(FileName, &[u8]); 5] = [
+    FILES_9[0],
+    (
+        FileName::Segment(1),
         include_bytes!("../fixtures/v9/paged/00000001.seg"),
     ),
     (
@@ -1108,8 +1161,71 @@ fn paged_history() -> SimDisk {
 fn pages_are_written_and_read() {
     same_bytes(&paged_history(), &PAGED);
     check_pages(&PAGED);
+    check_pages(&PAGED_9);
     check_pages(&PAGED_8);
     check_pages(&PAGED_7);
+}
+
+/// A store whose only message is retained from a deleted queue.
+const RETAINED: [(FileName, &[u8]); 2] = [
+    FILES[0],
+    (
+        FileName::Segment(1),
+        include_bytes!("../fixtures/v10/retained/00000001.seg"),
+    ),
+];
+
+#[test]
+fn retained_copies_are_written_and_read() {
+    let to = A.companion(Companion::Undo);
+    let mut batch = Batch::default();
+    batch.push(Op::QueueCreate {
+        id: A,
+        name: QueueName::new("orders").unwrap(),
+        settings: settings(NONE),
+        reserved: RESERVE,
+    });
+    let content = Stored::Body(batch.copy_body(b"body"));
+    batch.push(Op::Enqueue {
+        queue: A,
+        sequence: 5,
+        head: head(7),
+        content,
+        volatile: false,
+    });
+    batch.retain(Retain {
+        to,
+        first: 5,
+        count: 1,
+        left_ms: 900,
+        deliveries: 2,
+        overlay: *overlay(),
+    });
+    batch.push(Op::QueueDelete { id: A });
+
+    let sim = open_with(SimDisk::new(1), Checkpoints::never());
+    sim.handle(ShardId(0)).submit(batch);
+    sim.settle();
+    same_bytes(&sim.stop(), &RETAINED);
+
+    let mut found = Vec::new();
+    open(planted(&RETAINED))
+        .handle(ShardId(0))
+        .recover(100, &mut found);
+    let Some(Recovered::Entry(copy)) = found.pop() else {
+        panic!("no entry follows {found:?}");
+    };
+    assert_eq!(
+        copy.key,
+        EntryKey {
+            queue: to,
+            sequence: 5
+        }
+    );
+    assert_eq!(
+        (copy.head.arrived_ms, copy.deliveries, copy.overlay),
+        (900, 2, Some(overlay()))
+    );
 }
 
 fn check_pages(files: &[(FileName, &[u8])]) {
@@ -1148,13 +1264,20 @@ fn every_version_verifies_and_is_salvaged_unchanged() {
         (FILES_6, CHECKPOINTS_6),
         (FILES_7, CHECKPOINTS_7),
         (FILES_8, CHECKPOINTS_8),
+        (FILES_9, CHECKPOINTS_9),
         (FILES, CHECKPOINTS),
     ];
 
     let stores = versions
         .iter()
         .flat_map(|(files, checkpoints)| [files.to_vec(), [&files[..], checkpoints].concat()]);
-    for files in stores.chain([PAGED_7.to_vec(), PAGED_8.to_vec(), PAGED.to_vec()]) {
+    for files in stores.chain([
+        PAGED_7.to_vec(),
+        PAGED_8.to_vec(),
+        PAGED_9.to_vec(),
+        RETAINED.to_vec(),
+        PAGED.to_vec(),
+    ]) {
         let (findings, saved) = crate::repair::salvage(planted(&files));
         assert!(
             !findings.is_damaged() && findings.messages > 0,
@@ -1168,10 +1291,22 @@ fn every_version_verifies_and_is_salvaged_unchanged() {
 }
 
 #[test]
-fn version_9_is_read() {
+fn version_10_is_read() {
     check(open(planted(&FILES)), 4, (3, None), LIMITS, 7);
     check(
         open(planted(&[&FILES[..], &CHECKPOINTS].concat())),
+        4,
+        (3, None),
+        LIMITS,
+        7,
+    );
+}
+
+#[test]
+fn version_9_is_read() {
+    check(open(planted(&FILES_9)), 4, (3, None), LIMITS, 7);
+    check(
+        open(planted(&[&FILES_9[..], &CHECKPOINTS_9].concat())),
         4,
         (3, None),
         LIMITS,

@@ -5,8 +5,10 @@ use crate::small::{self, HEAD, QUEUE, SEGMENT};
 use bytes::Bytes;
 use packhorse_journal::sim::{CrashMode, Points, Sim, SimDisk, crash_everywhere_on, workloads};
 use packhorse_journal::{Checkpoints, Dir, FileName, Options};
-use packhorse_model::{BrokerId, DuplicateId, LaneId, LaneRole, LargeId, Now, ShardId};
-use packhorse_store::{Batch, Event, Handover, LaneOp, LargeOp, Op, Run, Store, Stored};
+use packhorse_model::{
+    BrokerId, Companion, DuplicateId, LaneId, LaneRole, LargeId, Now, Overlay, ShardId,
+};
+use packhorse_store::{Batch, Event, Handover, LaneOp, LargeOp, Op, Retain, Run, Store, Stored};
 use std::ops::Range;
 
 const VOLUME: u64 = 32 * SEGMENT;
@@ -17,6 +19,8 @@ struct Rig {
     live: Range<u64>,
     low: bool,
     full: bool,
+    /// The bytes of the latest [`Event::Shortfall`].
+    shortfall: u64,
 }
 
 impl Rig {
@@ -42,6 +46,7 @@ impl Rig {
             live,
             low: false,
             full: false,
+            shortfall: 0,
         };
         rig.poll();
         rig
@@ -62,6 +67,7 @@ impl Rig {
             match event {
                 Event::LowSpace { low } => assert_ne!(std::mem::replace(&mut self.low, low), low),
                 Event::Space { full } => self.full = full,
+                Event::Shortfall(shortfall) => self.shortfall = shortfall.bytes,
                 Event::Failed(failure) => panic!("{}", failure.what),
                 _ => {}
             }
@@ -396,4 +402,38 @@ fn crashes_on_a_tight_volume_leave_a_durable_prefix() {
             );
         }
     }
+}
+
+#[test]
+fn trimming_each_shortfall_keeps_producers_going() {
+    const BYTES: u64 = 3_000;
+    let to = QUEUE.companion(Companion::History);
+    let mut rig = Rig::new(1);
+    let mut retained = 0..0;
+
+    for first in 0..3 * VOLUME / BYTES {
+        rig.send(BYTES);
+        retained.end += 1;
+        let surplus = std::mem::take(&mut rig.shortfall).div_ceil(BYTES);
+        rig.commit(|batch| {
+            batch.retain(Retain {
+                to,
+                first,
+                count: 1,
+                left_ms: first,
+                deliveries: 1,
+                overlay: Overlay::default(),
+            });
+            batch.acknowledge(QUEUE, first);
+            for sequence in retained.by_ref().take(surplus as usize) {
+                batch.acknowledge(to, sequence);
+            }
+        });
+        rig.sim.advance(rig.sim.now().mono_us + 1_000);
+        assert!(!rig.low && !rig.full, "with {retained:?} retained");
+    }
+    assert!(
+        (retained.end - retained.start) * BYTES > VOLUME / 8,
+        "only {retained:?} are retained"
+    );
 }

@@ -657,7 +657,7 @@ fn a_directory_of_another_version_is_refused() {
     drop(open(dir.path()));
     let path = dir.path().join("STORE");
     let mut bytes = std::fs::read(&path).unwrap();
-    bytes[8] = 10;
+    bytes[8] = 99;
     std::fs::write(&path, bytes).unwrap();
     let error = DiskStore::open(&options(dir.path()), Arc::new(|_| {}))
         .err()
@@ -665,7 +665,7 @@ fn a_directory_of_another_version_is_refused() {
     assert!(
         error
             .to_string()
-            .starts_with("STORE holds format 10, but this version supports formats 1 to 9;"),
+            .starts_with("STORE holds format 99, but this version supports formats 1 to 10;"),
         "{error}"
     );
     assert_eq!(error.exit_code(), 65);

@@ -45,12 +45,15 @@ impl PageFile {
         self.write(index, content.segment);
         let mut records = Records::new(meta);
         while let Some(record) = records.next().unwrap() {
-            if let Record::Relocate { from, .. } = record {
-                assert!(
-                    index.resolve_sources(&[from]).is_empty(),
-                    "the cache is never trimmed"
-                );
-            }
+            let sources = match record {
+                Record::Relocate { from, .. } => vec![from],
+                Record::Retain(retain) => crate::record::retained_keys(&retain).collect(),
+                _ => continue,
+            };
+            assert!(
+                index.resolve_sources(&sources).is_empty(),
+                "the cache is never trimmed"
+            );
         }
         index.apply(meta, content, &mut Vec::new()).unwrap();
     }

@@ -2,7 +2,8 @@
 
 use super::{create, enqueue, letter, queue_of, relocate, some_entry};
 use crate::sim::Player;
-use packhorse_store::{Batch, Load, Op};
+use packhorse_model::Companion;
+use packhorse_store::{Batch, Load, Op, Retain};
 
 /// Grows one of three queues, and applies three random operations to its entries.
 pub(super) fn turn(player: &mut Player, _turn: u64) {
@@ -63,4 +64,30 @@ pub(super) fn turn(player: &mut Player, _turn: u64) {
         }
         player.submit(0, batch);
     }
+}
+
+/// As [`turn`], and then retains a queue's oldest entries, and trims its earlier copies.
+pub(super) fn turn_with_retention(player: &mut Player, number: u64) {
+    turn(player, number);
+
+    let mut batch = Batch::default();
+    let queue = queue_of(player, &mut batch, 0, 1);
+    let to = queue.companion(Companion::History);
+    batch.push(Retain::create(to));
+    if let Some(copy) = some_entry(player, to) {
+        batch.acknowledge(to, copy.sequence);
+    }
+
+    for first in player.state().sequences(queue).into_iter().take(5) {
+        batch.retain(Retain {
+            to,
+            first,
+            count: 1,
+            left_ms: number,
+            deliveries: 1,
+            overlay: *letter(number),
+        });
+        batch.acknowledge(queue, first);
+    }
+    player.submit(0, batch);
 }
