@@ -44,7 +44,7 @@ const OTHER_NODES: &str = "
     SELECT name, expires FROM packhorse.node
     WHERE name <> $1 AND state = 'active' AND (holder IS NOT NULL OR NOT draining
         OR id = (SELECT outbox_node FROM packhorse.meta)
-        OR EXISTS (SELECT FROM packhorse.ref WHERE ref.node = node.id)
+        OR packhorse.has_messages(node.id)
         OR EXISTS (SELECT FROM packhorse.prepared WHERE prepared.node = node.id))
         AND NOT EXISTS (SELECT FROM packhorse.definition AS fact WHERE (fact.node, kind, key) = (node.id, 29, 'removed'))";
 

@@ -25,7 +25,7 @@ pub(crate) fn query(is_other: &str, is_wanted: &str) -> String {
         WHERE {is_other} AND state = 'active'
             AND NOT EXISTS (SELECT FROM packhorse.definition AS fact WHERE (fact.node, kind, key) = (node.id, 29, 'removed'))
             AND NOT EXISTS (SELECT FROM packhorse.definition AS fact WHERE (fact.node, kind, key) = (node.id, 29, 'alone'))
-            AND (holder IS NOT NULL OR NOT draining OR EXISTS (SELECT FROM packhorse.ref WHERE ref.node = node.id))
+            AND (holder IS NOT NULL OR NOT draining OR packhorse.has_messages(node.id))
         ORDER BY id"
     )
 }

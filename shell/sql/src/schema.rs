@@ -76,6 +76,10 @@ const MIGRATIONS: &[Migration] = &[
         sql: include_str!("../migrations/0013_catalog_log.sql"),
         older_brokers: CannotStart,
     },
+    Migration {
+        sql: include_str!("../migrations/0014_retention.sql"),
+        older_brokers: CannotStart,
+    },
 ];
 
 /// The schema version that this build writes.

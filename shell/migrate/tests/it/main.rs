@@ -151,12 +151,12 @@ fn a_migration_keeps_shared_bodies_and_never_overwrites_another_broker() {
             .unwrap()
             .unwrap()
             .messages,
-        12
+        21
     );
     assert_eq!(
         server
             .query("SELECT count(*), count(DISTINCT body) FROM packhorse.ref WHERE sequence >= 8"),
-        ["4|2"]
+        ["6|2"]
     );
     for (from, to) in [
         (&second, &postgres),

@@ -100,6 +100,13 @@ pub(super) enum Change {
         attempts: u32,
         overlay: Box<StoredOverlay>,
     },
+    /// Copies the messages into a companion of their queue.
+    Retain {
+        to_queue: u64,
+        left_ms: u64,
+        deliveries: u32,
+        overlay: Box<StoredOverlay>,
+    },
     State {
         state: char,
     },
@@ -284,6 +291,13 @@ impl Block {
                 ..
             } => {
                 let target = Span::new(QueueId(to_queue), to_sequence, to_sequence);
+                self.schedule(Step::Change, &[span, target])
+            }
+            Change::Retain { to_queue, .. } => {
+                let target = Span {
+                    queue: to_queue,
+                    ..span
+                };
                 self.schedule(Step::Change, &[span, target])
             }
             _ => self.schedule(Step::Change, &[span]),

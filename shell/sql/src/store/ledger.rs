@@ -15,7 +15,7 @@ mod work;
 
 pub(super) use recovery::Start;
 
-use super::block::{Block, Change, Span};
+use super::block::{Block, Change, Location, Span};
 use super::pages::Pages;
 use super::table::{Row, Table};
 use crate::codec::{Hex, StoredOverlay, StoredRedelivery};
@@ -24,8 +24,8 @@ use branches::Branch;
 use bytes::Bytes;
 use history::History;
 use lanes::Lanes;
-use packhorse_model::{EntryKey, Head, QueueId};
-use packhorse_store::{Meta, Op, Redelivery, Stored};
+use packhorse_model::{Companion, EntryKey, Head, QueueId, QueueSettings};
+use packhorse_store::{Meta, Op, Redelivery, Retain, Stored};
 use queues::Queues;
 use serde::{Deserialize, Serialize};
 use work::Parts;
@@ -169,7 +169,7 @@ impl Ledger {
                 reserved,
             } => {
                 self.queues.create(id, name, settings, reserved);
-                if !id.is_transient() {
+                if id.uses_stored_serial() {
                     let next = Some(id.serial() + 1);
                     self.block.more.next_queue = self.block.more.next_queue.max(next);
                 }
@@ -205,15 +205,47 @@ impl Ledger {
 
             Op::Lane(op) => self.lanes.apply(op.0, op.1, &mut self.block),
             Op::Meta(meta) => self.define(*meta),
+            Op::Retain(retain) => self.retain(*retain),
         }
     }
 
     fn enqueue(&mut self, key: EntryKey, head: &Head, content: Stored, volatile: bool) {
         if self.queues.contains(key.queue) {
-            let location = self.bodies.locate(content, &mut self.block);
+            let location = self.locate(key.queue, content);
             self.block.insert(key, head, location, volatile);
         } else {
             bodies::discard(content, &mut self.block);
+        }
+    }
+
+    /// Decides where a message's content goes. In a queue with retention, a copy will share it.
+    fn locate(&mut self, queue: QueueId, content: Stored) -> Location {
+        let is_retained =
+            queue.uses_stored_serial() && self.queues.contains(queue.companion(Companion::History));
+        self.bodies.locate(content, is_retained, &mut self.block)
+    }
+
+    fn retain(&mut self, retain: Retain) {
+        let to = retain.to;
+        if !self.queues.contains(to) {
+            self.queues.create(
+                to,
+                Retain::name_of(to),
+                QueueSettings::default(),
+                Retain::RESERVED,
+            );
+        }
+
+        if self.queues.contains(to.source())
+            && let Some(span) = Span::counted(to.source(), retain.first, retain.count.into())
+        {
+            let change = Change::Retain {
+                to_queue: to.0,
+                left_ms: retain.left_ms,
+                deliveries: retain.deliveries,
+                overlay: StoredOverlay::new(retain.overlay),
+            };
+            self.block.change(span, change);
         }
     }
 

@@ -108,7 +108,9 @@ impl Recovery {
 
     /// Queues an entry for its shard, in the compact form if that loses nothing.
     pub(super) fn push_entry(&mut self, entry: RecoveredEntry) {
-        self.messages += 1;
+        if !entry.key.queue.is_companion() {
+            self.messages += 1;
+        }
 
         let key = entry.key;
         let head = entry.head;
@@ -161,7 +163,9 @@ impl Recovery {
 
             // The rest goes to the shard that owns the queue.
             Recovered::Page(ref page) => {
-                self.messages += page.count();
+                if !page.queue.is_companion() {
+                    self.messages += page.count();
+                }
                 self.owner(page.queue).rest.push_back(item);
             }
             Recovered::BranchOp(ref op) => self.owner(op.queue).rest.push_back(item),

@@ -12,6 +12,8 @@ use std::path::{Path, PathBuf};
 
 /// The first version with the catalog's log.
 const LOG_VERSION: usize = 13;
+/// The first version with retained messages.
+const RETENTION_VERSION: usize = 14;
 
 fn path(relative: &str) -> PathBuf {
     Path::new(env!("CARGO_MANIFEST_DIR")).join(relative)
@@ -103,7 +105,14 @@ fn the_rows_of_every_released_schema_open_whole() {
 
         packhorse_sql::upgrade(&database(&server)).unwrap();
         let mut node = Node::open_with(&database(&server), "a", OpenOptions::new(1));
-        sample::check(&mut node.shards[0], || node.store.settle().unwrap());
+        let settle = || node.store.settle().unwrap();
+        if version >= RETENTION_VERSION {
+            sample::check(&mut node.shards[0], settle);
+        } else {
+            sample::check_against(&mut node.shards[0], settle, |model| {
+                sample::write_without_retained(model, || {})
+            });
+        }
         if version >= LOG_VERSION {
             Member::open(0, node.lease.clone()).await_queue("logged");
         }

@@ -3,14 +3,14 @@
 
 use bytes::Bytes;
 use packhorse_model::{
-    BrokerId, ClientSession, ContentFormat, DeadLetter, DuplicateId, EntryKey, Head, HeadFlags,
-    LaneId, LaneRole, LargeId, OnFull, Overlay, ProducerId, QueueId, QueueLimits, QueueName,
-    QueueSettings, Reason, ShardId, Token, TxnId, Xid,
+    BrokerId, ClientSession, Companion, ContentFormat, DeadLetter, DuplicateId, EntryKey, Head,
+    HeadFlags, LaneId, LaneRole, LargeId, OnFull, Overlay, ProducerId, QueueId, QueueLimits,
+    QueueName, QueueSettings, Reason, ShardId, Token, TxnId, Xid,
 };
 use packhorse_store::{
     Batch, Commit, Decide, Event, Figures, Handover, Heuristic, HeuristicOutcome, LaneOp, LargeOp,
-    Load, LoadLarge, Memory, Meta, Numbers, Op, Prepare, RESERVE, Recovered, Redelivery, Run,
-    Store, Stored, TxnOp, TxnPart,
+    Load, LoadLarge, Memory, Meta, Numbers, Op, Prepare, RESERVE, Recovered, Redelivery, Retain,
+    Run, Store, Stored, TxnOp, TxnPart,
 };
 
 pub(crate) const A: QueueId = QueueId(1);
@@ -312,6 +312,21 @@ fn transactions() -> Batch {
 
 /// Fills an empty store with one shard. `settle` waits until the store is idle.
 pub(crate) fn write(store: &mut dyn Store, settle: impl Fn()) {
+    write_without_retained(store, &settle);
+    let retain = Retain {
+        to: A.companion(Companion::History),
+        first: 0,
+        count: 10,
+        left_ms: 900,
+        deliveries: 2,
+        overlay: *overlay().unwrap(),
+    };
+    store.submit(batch([Op::Retain(Box::new(retain))]));
+    settle();
+}
+
+/// Writes the sample as the fixtures have it up to version 13.
+pub(crate) fn write_without_retained(store: &mut dyn Store, settle: impl Fn()) {
     for op in [
         LargeOp::Begin { id: LARGE },
         LargeOp::Chunk {
@@ -330,8 +345,13 @@ pub(crate) fn write(store: &mut dyn Store, settle: impl Fn()) {
 
 /// Checks that a store which was just opened has the sample. This commits the prepared branch.
 pub(crate) fn check(store: &mut dyn Store, settle: impl Fn()) {
+    check_against(store, settle, |model| write(model, || {}));
+}
+
+/// As [`check`], for the sample that `fill` writes.
+pub(crate) fn check_against(store: &mut dyn Store, settle: impl Fn(), fill: fn(&mut dyn Store)) {
     let model = Memory::new(1, true);
-    write(&mut model.handle(ShardId(0)), || {});
+    fill(&mut model.handle(ShardId(0)));
     assert_eq!(
         contents(store, settle),
         contents(&mut model.restart(1).handle(ShardId(0)), || {})
@@ -372,7 +392,13 @@ fn contents(store: &mut dyn Store, settle: impl Fn()) -> (Vec<Recovered>, Vec<(u
         length: 100,
     });
     settle();
-    for (queue, level) in [(A, 0), (A, 4), (A, 8), (B, 4)] {
+    for (queue, level) in [
+        (A, 0),
+        (A, 4),
+        (A, 8),
+        (B, 4),
+        (A.companion(Companion::History), 4),
+    ] {
         store.load(Load {
             queue,
             level,

@@ -41,7 +41,7 @@ fn counts<const N: usize>(server: &Postgres, tables: [&str; N]) -> [u64; N] {
 fn rows_show_moving_and_prepared_messages_and_damage_is_detected() {
     let server = Postgres::start().expect("needs PostgreSQL");
     let mut node = Node::open(&database(&server), "a", 1);
-    sample::write(&mut node.shards[0], || node.store.settle().unwrap());
+    sample::write_without_retained(&mut node.shards[0], || node.store.settle().unwrap());
     let special =
         "SELECT sequence, state, held FROM packhorse.ref WHERE state = 'S' OR held ORDER BY 1";
     assert_eq!(server.query(special), ["2|C|t", "3|C|t", "4|S|f"]);

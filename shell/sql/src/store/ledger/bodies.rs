@@ -75,11 +75,19 @@ impl Bodies {
 
     /// Returns where a message's content goes: into its own row, or into `body` if it is shared or
     /// large.
-    pub(super) fn locate(&mut self, content: Stored, block: &mut Block) -> Location {
+    pub(super) fn locate(
+        &mut self,
+        content: Stored,
+        is_retained: bool,
+        block: &mut Block,
+    ) -> Location {
+        let is_shared = |body: Body| {
+            (is_retained && body.length >= SHARE_FROM_BYTES)
+                || self.shared.contains_key(&self.address(body))
+        };
+
         match content {
-            Stored::Body(body) if !self.shared.contains_key(&self.address(body)) => {
-                Location::Inline(self.bytes(body))
-            }
+            Stored::Body(body) if !is_shared(body) => Location::Inline(self.bytes(body)),
             _ => {
                 let (id, length) = self.store(content, block);
                 Location::Body { id, length }
