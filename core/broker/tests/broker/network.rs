@@ -12,9 +12,11 @@ mod identity;
 mod joining;
 mod life_cycle;
 mod log;
+mod logins;
 mod matching;
 mod plain;
 mod propagation;
+mod replay;
 mod replies;
 mod revocation;
 mod services;
@@ -31,6 +33,34 @@ use packhorse_broker::{Command, OnFull, QueueLimits, QueuePatch};
 const A: usize = 0;
 const B: usize = 1;
 const C: usize = 2;
+
+/// Joins three nodes, runs a test, and disconnects them so that their tables become empty.
+fn run_in_cluster(mesh: &mut Mesh, test: impl Fn(&mut Mesh)) {
+    for node in [A, B, C] {
+        mesh.join(node, "main", "correct horse battery");
+    }
+    mesh.pass(1_000);
+    test(mesh);
+
+    mesh.isolated = vec![A, B, C];
+    for node in [A, B, C] {
+        mesh.cut(node);
+    }
+    mesh.pass(3_000);
+}
+
+/// Gives the nodes one database before they join.
+fn share_database(mesh: &mut Mesh) {
+    mesh.log().behavior.is_database = true;
+    for options in &mut mesh.options {
+        options.network.shares_database = true;
+    }
+}
+
+/// Runs a long test once, on three nodes that are each in another kind of world.
+fn cluster(test: impl Fn(&mut Mesh)) {
+    world::mesh(1, 3, |_, _| {}, |mesh| run_in_cluster(mesh, &test));
+}
 
 /// Returns what a consumer gets of messages that were never delivered before.
 fn fresh(numbers: impl IntoIterator<Item = u64>) -> Vec<(u64, u32)> {

@@ -70,10 +70,12 @@ struct Upload {
 }
 
 /// Returns whether a draining node's message would push another out of a queue that drops its
-/// oldest. Both were within their node's limits, so the drain must wait. A home's limits apply to
-/// the messages of all nodes.
+/// oldest. Both were within their node's limits, so the drain must wait.
 fn displaces_for_drain(via: &Pairing, queue: &Queue, length: u64) -> bool {
-    let is_drain = via.remote.evacuates && via.is_node() && !via.restrictions.is_homed;
+    // A node pushes new messages to their home at all times, and those do replace the oldest.
+    let is_leaving =
+        !via.restrictions.is_homed || via.remote.refusal == Some(LaneRefusal::Draining);
+    let is_drain = via.remote.evacuates && via.is_node() && is_leaving;
     if !is_drain || queue.on_full() != OnFull::DropOldest {
         return false;
     }
@@ -465,10 +467,15 @@ impl Incoming {
             home: resumes_position,
         };
 
-        match env
-            .queues
-            .change(env.cx, env.id, |queue, turn, _| queue.arrive(arrival, turn))
-        {
+        let is_from_node = env.cx.members.others.contains_key(&self.id.peer);
+        let arrived = env.queues.change(env.cx, env.id, |queue, turn, _| {
+            let arrived = queue.arrive(arrival, turn);
+            if is_from_node && arrived != Arrived::Duplicate {
+                queue.count_transfer_in();
+            }
+            arrived
+        });
+        match arrived {
             // The content is only in memory, not in the store.
             Some(Arrived::Stored(sequence)) if stored.is_none() => {
                 let key = EntryKey {

@@ -5,6 +5,7 @@ use crate::consumers::ConsumerId;
 use crate::entry::{Event, State};
 use crate::input::{Effect, Turn};
 use crate::list::{List, Place};
+use crate::matching::Gate;
 use alloc::vec::Vec;
 use packhorse_model::{Content, Head, QueueType, Sequence};
 
@@ -137,6 +138,15 @@ impl IndexedEntries {
     /// oldest, but in a queue of AMQP 0-9-1 the next to be delivered, as in RabbitMQ. If it may be
     /// paged, asks for the page and returns `None`.
     pub(crate) fn next_to_drop(&mut self) -> Option<(u8, Place)> {
+        // What comes from another home is older than this node's messages, even if it came later.
+        if let Some(sequence) = Gate::first_from_home(self) {
+            let Some((level, place, state)) = self.find_live(sequence) else {
+                self.pager.need(sequence);
+                return None;
+            };
+            return (state == State::Available).then_some((level, place));
+        }
+
         if !self.base.has_rabbitmq_semantics() {
             return self.oldest_ready().map(|(level, _, place)| (level, place));
         }

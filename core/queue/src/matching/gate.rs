@@ -7,6 +7,7 @@
 
 use super::groups::Owner;
 use crate::entry::State;
+use crate::indexed::IndexedEntries;
 use crate::queue::Queue;
 use alloc::vec::Vec;
 use packhorse_model::{BrokerId, HeadFlags, Origin, QueueKind, Sequence};
@@ -106,6 +107,24 @@ impl Gate {
             matches!(gate.serving, Serving::Paused | Serving::Standby)
                 || !gate.admits(queue.origin_of(sequence))
         })
+    }
+
+    /// Returns the first entry that has passed another home, and is or may be about to be ready.
+    pub(crate) fn first_from_home(entries: &IndexedEntries) -> Option<Sequence> {
+        let gate = entries.matching().matcher.as_ref()?.gate.as_deref()?;
+        gate.only_from?;
+
+        let may_be_ready = |sequence: &Sequence| match entries.find_live(*sequence) {
+            Some((.., state)) => matches!(state, State::Staged | State::Available),
+            None => {
+                let mut lists = entries.base.lists();
+                entries.is_paged(*sequence) && lists.any(|list| list.pages.may_be_ready(*sequence))
+            }
+        };
+        let runs = entries.base.origins().iter_from(0);
+        runs.filter(|run| gate.has_passed_home(Origin::lender(&run.tag)))
+            .flat_map(|run| run.keys())
+            .find(may_be_ready)
     }
 
     /// Returns whether the gate keeps any message or group from a consumer.

@@ -93,11 +93,11 @@ fn a_removed_node_is_forgotten_also_by_one_that_was_down_and_does_not_return() {
             mesh.isolated.clear();
             mesh.start_on(B, backup);
 
-            let mut received = mesh.consume(C, "q", 5_000);
-            received.sort_unstable();
+            let depths = mesh.depths("q");
             assert_eq!(
-                (received, readiness(mesh, B)),
-                (fresh(0..5), "node-removed")
+                (mesh.consume(C, "q", 5_000), readiness(mesh, B)),
+                (fresh(0..5), "node-removed"),
+                "the drain has left {depths:?}"
             );
             assert_eq!(
                 [A, C].map(|node| (mesh.cluster(node).peers.len(), mesh[node].alarms().len())),

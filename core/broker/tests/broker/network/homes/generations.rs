@@ -1,26 +1,15 @@
 //! Messages stay in their queue's generation while a connected node is behind the log.
 
 use super::{Consumer, declare, fill};
-use crate::network::{A, B, C, fresh};
+use crate::network::{A, B, C, fresh, run_in_cluster, share_database};
 use crate::world::{Mesh, meshes};
 use packhorse_broker::{Command, NetworkCommand, Reply};
 
 /// Runs a test on three nodes with one database, which a node can lose without losing its sessions.
 fn clusters(test: impl Fn(&mut Mesh)) {
     meshes(3, |mesh| {
-        mesh.log().behavior.is_database = true;
-        for node in [A, B, C] {
-            mesh.options[node].network.shares_database = true;
-            mesh.join(node, "main", "secret");
-        }
-        mesh.pass(1_000);
-        test(mesh);
-
-        mesh.isolated = vec![A, B, C];
-        for node in [A, B, C] {
-            mesh.cut(node);
-        }
-        mesh.pass(3_000);
+        share_database(mesh);
+        run_in_cluster(mesh, &test);
     });
 }
 
