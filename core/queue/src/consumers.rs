@@ -7,14 +7,17 @@
 //! consumer has refused is *restricted*.
 
 mod demand;
+mod pace;
 
 pub(crate) use demand::{Demand, MAX_BLOCKED_CREDIT};
+pub use pace::Pace;
 
 use crate::exclusions::Exclusions;
 use crate::footprint::{Empty, Lazy};
 use crate::history::{Chain, Histories, History, NOBODY, NONE};
 use crate::lanes::Guests;
 use crate::list::{List, Place};
+use crate::retention::Actor;
 use alloc::boxed::Box;
 use alloc::collections::VecDeque;
 use alloc::vec::Vec;
@@ -28,6 +31,7 @@ pub struct ConsumerId(pub u64);
 #[derive(Debug, Default)]
 pub(crate) struct Consumer {
     pub(crate) id: ConsumerId,
+    pub(crate) actor: Actor,
     /// The consumer's deliveries count as acknowledged when they are sent.
     pub(crate) pre_settled: bool,
     /// After a rollback, the consumer keeps its deliveries, and its client redelivers them.
@@ -44,6 +48,7 @@ pub(crate) struct Consumer {
     blocked_credit: u32,
     /// The unsettled deliveries.
     pub(crate) chain: Chain,
+    pace: pace::PaceMeter,
     /// The consumer is in [`Consumers::ring`].
     is_in_ring: bool,
     /// For each level, the sequence number below which the consumer has refused all restricted
@@ -140,6 +145,10 @@ impl Consumers {
         let before = self.by_id.insert(id, index as u32);
         assert!(before.is_none(), "a consumer's id is used once");
         index as u32
+    }
+
+    pub(crate) fn set_actor(&mut self, index: u32, actor: Actor) {
+        self.all[index as usize].actor = actor;
     }
 
     pub(crate) fn indexes(&self) -> impl Iterator<Item = (ConsumerId, u32)> {

@@ -59,6 +59,10 @@ pub struct Stats {
     pub purged_total: u64,
     /// Entries that operators moved to other queues, or lanes to other brokers.
     pub moved_total: u64,
+    /// Part of `enqueued_total`: entries from other nodes of the cluster.
+    pub transferred_in_total: u64,
+    /// Part of `moved_total`: entries that went to other nodes of the cluster.
+    pub transferred_out_total: u64,
     /// Broker time at which the oldest entry arrived, ms.
     pub oldest_arrived_ms: Option<u64>,
 }
@@ -76,6 +80,12 @@ pub(crate) struct Counts {
     /// The sizes of bodies without their headers. Empty unless the queue has a limit on them.
     pub(crate) bodies: BodySizes,
     enqueued: u64,
+    /// Entries from other nodes of the cluster, including those that are still staged.
+    transferred_in: u64,
+    /// The value of [`Counts::published`] before the latest transfer. It keeps that total from
+    /// falling while the transfer is staged.
+    published_floor: u64,
+    pub(crate) transferred_out: u64,
     recovered: u64,
     /// Entries that have left the depth, by [`Reason`].
     gone: [u64; REASONS],
@@ -98,6 +108,9 @@ impl Counts {
         unflushed_delayed: 0,
         bodies: BodySizes::EMPTY,
         enqueued: 0,
+        transferred_in: 0,
+        published_floor: 0,
+        transferred_out: 0,
         recovered: 0,
         gone: [0; REASONS],
         redelivered: 0,
@@ -117,6 +130,9 @@ impl Counts {
             unflushed_delayed: _,
             bodies: _,
             enqueued,
+            transferred_in,
+            published_floor,
+            transferred_out,
             recovered,
             gone,
             redelivered,
@@ -129,6 +145,9 @@ impl Counts {
 
         let others = [
             enqueued,
+            transferred_in,
+            published_floor,
+            transferred_out,
             recovered,
             redelivered,
             duplicates,
@@ -149,6 +168,20 @@ impl Counts {
         } else {
             self.staged_bytes += length;
         }
+    }
+
+    pub(crate) fn on_transfer_in(&mut self, is_staged: bool) {
+        if is_staged {
+            self.published_floor = self.published();
+        }
+        self.transferred_in += 1;
+    }
+
+    /// Returns the enqueued entries that are not from another node.
+    fn published(&self) -> u64 {
+        self.enqueued
+            .saturating_sub(self.transferred_in)
+            .max(self.published_floor)
     }
 
     /// Counts recovered entries as ready.
@@ -251,7 +284,9 @@ impl Counts {
     pub(crate) fn totals_during_backlog(&self) -> Option<(u64, u64)> {
         let backlog =
             self.of(State::Available) + self.of(State::Acquired) + self.of(State::Removing);
-        (backlog > 0).then_some((self.enqueued, self.gone[Reason::Acknowledged as usize]))
+        // What goes to another node is taken by the consumers there.
+        let taken = self.gone[Reason::Acknowledged as usize] + self.transferred_out;
+        (backlog > 0).then_some((self.enqueued, taken))
     }
 
     /// Returns the statistics of the entries. Those of consumers and transactions are left at zero.
@@ -267,6 +302,8 @@ impl Counts {
             depth: self.depth(),
             bytes: self.bytes,
             enqueued_total: self.enqueued,
+            transferred_in_total: self.enqueued - self.published(),
+            transferred_out_total: self.transferred_out,
             acknowledged_total: self.gone[Reason::Acknowledged as usize],
             redelivered_total: self.redelivered,
             duplicates_total: self.duplicates,

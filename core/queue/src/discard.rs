@@ -7,6 +7,8 @@
 use packhorse_model::SortedMap;
 
 /// Why a message was discarded (`docs/getting-started/guarantees.md`).
+///
+/// Retained messages store the position of their reason in this list, so add new ones at the end.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum DiscardReason {
     /// An operator purged its queue.

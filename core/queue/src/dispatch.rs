@@ -283,6 +283,10 @@ fn give(cx: &mut Context<'_, '_>, index: u32, level: u8, place: Place) -> bool {
     // is sent, because its file is deleted with the entry. A message in another format than the
     // default stays until the link has converted it, because that may fail.
     if pre_settled && !packed.has(Flag::Large) && packed.head().format == ContentFormat::default() {
+        if cx.entries.base.has_retention() {
+            cx.entries.retain_acknowledged(level, place, index, cx.turn);
+        }
+
         let mut deliveries = 0;
         if history_index != NONE {
             let history = cx.entries.history_mut(history_index);
@@ -292,6 +296,10 @@ fn give(cx: &mut Context<'_, '_>, index: u32, level: u8, place: Place) -> bool {
             }
         }
         cx.out.push(deliver(deliveries));
+        let now_ms = cx.turn.broker_ms;
+        cx.entries
+            .consumers_mut()
+            .count_settlement(index, now_ms, now_ms);
         cx.transition(level, place, Event::Acknowledge);
         return false;
     }

@@ -15,6 +15,7 @@ use crate::history::{Histories, History, NONE};
 use crate::input::{DeliveryKey, Turn};
 use crate::limits::{Capacity, Usage};
 use crate::list::{List, Place};
+use crate::retention::Retention;
 use crate::returns::ReturnOrder;
 use crate::settle::Past;
 use crate::slot::{Flag, Slot};
@@ -86,6 +87,7 @@ struct Rare {
     return_order: ReturnOrder,
     /// The reserved copies that have been neither released nor abandoned.
     undecided_copies: Usage,
+    retention: Retention,
 }
 
 impl Empty for Rare {
@@ -95,6 +97,7 @@ impl Empty for Rare {
         discards: Discards::NONE,
         origins: Runs::new(),
         return_order: ReturnOrder::EMPTY,
+        retention: Retention::EMPTY,
         undecided_copies: Usage {
             messages: 0,
             bytes: 0,
@@ -113,9 +116,11 @@ impl Rare {
             origins,
             return_order,
             undecided_copies,
+            retention,
         } = self;
         undecided_copies.messages == 0
             && held.is_empty()
+            && retention.is_unused()
             && damaged.is_empty()
             && discards.total() == 0
             && origins.is_empty()
@@ -539,6 +544,15 @@ impl Entries {
             origins: &self.rare.origins,
         };
         (reader, &mut self.capacity.counts_mut().examined)
+    }
+
+    #[inline]
+    pub(crate) fn retention(&self) -> &Retention {
+        &self.rare.retention
+    }
+
+    pub(crate) fn retention_mut(&mut self) -> &mut Retention {
+        &mut self.rare.retention
     }
 
     pub(crate) fn origins(&self) -> &Runs<Bytes> {

@@ -21,6 +21,7 @@ use crate::list::{List, Place};
 use crate::matching::{Contents, Matcher, Matching, Scan};
 use crate::options::ConsumerOptions;
 use crate::paging::Pager;
+use crate::retention::Remover;
 use crate::slot::{Flag, Slot};
 use crate::timers::Timers;
 use alloc::vec::Vec;
@@ -325,8 +326,12 @@ impl IndexedEntries {
         level: u8,
         place: Place,
         reason: DiscardReason,
+        remover: &Remover,
         turn: &mut Turn<'_>,
     ) {
+        self.base
+            .retain_discarded(level, place, reason, remover, turn);
+
         let event = if reason == DiscardReason::Expired {
             Event::Discard
         } else {
@@ -518,11 +523,16 @@ impl IndexedEntries {
         }
     }
 
+    /// Writes the records that delete the queue's back-offs and commit times.
+    pub(crate) fn delete_stored_times(&self, turn: &mut Turn<'_>) {
+        self.timers.delete_backoffs(&self.base, turn);
+        self.timers.commits.delete_all(self.id(), turn.batch);
+    }
+
     /// Writes the records that delete the queue, its back-offs and its commit times.
     pub(crate) fn delete_from_store(&self, turn: &mut Turn<'_>) {
         let id = self.id();
-        self.timers.delete_backoffs(&self.base, turn);
-        self.timers.commits.delete_all(id, turn.batch);
+        self.delete_stored_times(turn);
 
         if self.base.is_registered() {
             turn.batch.push(Op::QueueDelete { id });

@@ -76,6 +76,7 @@ mod pending;
 mod planted;
 mod queue;
 pub mod relocate;
+mod retention;
 mod returns;
 mod round;
 mod settle;
@@ -86,6 +87,7 @@ mod timers;
 mod transactions;
 
 pub use consumers::ConsumerId;
+pub use consumers::Pace;
 pub use counts::Stats;
 pub use discard::{DiscardReason, Discards};
 pub use duplicates::{IdBounds, Known, KnownIds};
@@ -104,6 +106,9 @@ pub use operator::MoveKind;
 pub use options::{ConsumerOptions, Passive};
 pub use paging::Window;
 pub use queue::Queue;
+pub use retention::{
+    Actor, Keep, OutcomeKind, Remover, Retained, RetainedOutcome, RetentionChange, Section,
+};
 pub use settle::Past;
 pub use timers::{BACKOFF_KIND, Backoff};
 pub use transactions::PartItem;

@@ -62,6 +62,14 @@ pub(crate) fn delete_entry(
         return false;
     }
 
-    relocations.discard(entries, level, place, DiscardReason::MessageDeleted, turn);
+    let remover = entries.base.retention().remover.clone();
+    relocations.discard(
+        entries,
+        level,
+        place,
+        DiscardReason::MessageDeleted,
+        &remover,
+        turn,
+    );
     true
 }

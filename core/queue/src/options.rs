@@ -1,5 +1,6 @@
 //! What a consumer can ask for, beyond taking turns with the others.
 
+use crate::retention::Actor;
 use alloc::sync::Arc;
 use packhorse_selector::Selector;
 
@@ -18,6 +19,8 @@ pub struct ConsumerOptions {
     pub sees_moving: bool,
     /// A browser skips the entries that a consumer has acquired.
     pub skips_acquired: bool,
+    /// How the outcomes of retained messages name the consumer.
+    pub actor: Actor,
 }
 
 /// Why a consumer stays attached although no client has subscribed through it.

@@ -7,7 +7,7 @@ use crate::browse::Browsers;
 use crate::consumers::{ConsumerId, Leaving};
 use crate::context::Context;
 use crate::counts::Stats;
-use crate::discard::Discards;
+use crate::discard::{DiscardReason, Discards};
 use crate::duplicates::{Duplicates, IdBounds, Known};
 use crate::entries::{Entries, Setting};
 use crate::entry::{Event, State};
@@ -29,6 +29,7 @@ use crate::operator::{self, Commands, MoveKind};
 use crate::options::{ConsumerOptions, Passive};
 use crate::paging::Window;
 use crate::relocate::{Cause, Relocations};
+use crate::retention::{Actor, Keep, Remover, RetentionChange, Section};
 use crate::round::Round;
 use crate::settle::{Past, Settlement};
 use crate::slot::Slot;
@@ -48,7 +49,7 @@ use packhorse_model::{
 };
 use packhorse_store::{
     Batch, HandoverRun, LoadEntries, LoadedEntries, Meta, Op, OriginRun, RecoveredLane,
-    RecoveredPage, Ticket,
+    RecoveredPage, Retain, Ticket,
 };
 
 /// A queue: a state machine without I/O, owned by one shard.
@@ -436,7 +437,7 @@ impl Queue {
 
             // Operators' commands.
             Input::Purge { token } => {
-                self.commands.begin_purge(&self.entries.base, token);
+                self.commands.begin_purge(&mut self.entries.base, token);
                 self.has_pending_work = true;
             }
             Input::Move {
@@ -446,7 +447,7 @@ impl Queue {
             } => {
                 let kind = MoveKind::Plain { strip_ttl };
                 self.commands
-                    .move_oldest(&self.entries.base, token, limit, kind);
+                    .move_oldest(&mut self.entries.base, token, limit, kind);
                 self.has_pending_work = true;
             }
 
@@ -879,7 +880,20 @@ impl Queue {
         turn: &mut Turn<'_>,
     ) -> Resolved {
         self.lanes
-            .left(&mut self.entries, lane, epoch, numbers, turn)
+            .left(&mut self.entries, lane, epoch, numbers, None, turn)
+    }
+
+    /// As [`Queue::left`], for entries that leave the cluster, and so have an outcome.
+    pub fn forwarded(
+        &mut self,
+        bridge: &Actor,
+        lane: LaneId,
+        epoch: u64,
+        numbers: Range<u64>,
+        turn: &mut Turn<'_>,
+    ) -> Resolved {
+        self.lanes
+            .left(&mut self.entries, lane, epoch, numbers, Some(bridge), turn)
     }
 
     /// Takes entries back at their original positions, and returns their sequence numbers.
@@ -1123,6 +1137,91 @@ impl Queue {
     pub fn clear_marks(&mut self, turn: &mut Turn<'_>) {
         self.marks
             .clear(&self.entries.base, &self.relocations, turn);
+    }
+
+    // Retention.
+
+    /// Returns whether the queue keeps all persistent messages that leave it.
+    #[inline]
+    pub fn has_retention(&self) -> bool {
+        self.entries.base.has_retention()
+    }
+
+    /// Returns where a removal keeps its messages, if anywhere.
+    pub fn section_for(&self, keep: Keep) -> Option<Section> {
+        self.entries.base.section_for(keep)
+    }
+
+    /// Sets who performs the next purge or move. [`Queue::delete_entry`] and [`Queue::salvage`] use
+    /// the remover too, until [`Queue::take_remover`].
+    pub fn set_remover(&mut self, remover: Remover) {
+        self.entries.base.retention_mut().remover = remover;
+    }
+
+    /// Returns the remover, and resets it.
+    pub fn take_remover(&mut self) -> Remover {
+        self.entries.base.take_remover()
+    }
+
+    /// As [`Input::Delete`], but only marks the stored queue as deleted. The caller retains its
+    /// stored entries, and then deletes it.
+    pub fn delete_retaining(
+        &mut self,
+        reason: DiscardReason,
+        remover: &Remover,
+        turn: &mut Turn<'_>,
+        out: &mut Vec<Effect>,
+    ) {
+        self.reclaim_all(turn, out);
+        self.entries.base.retain_unstored(reason, remover, turn);
+        self.transactions.discard_files(out);
+        self.entries.delete_stored_times(turn);
+
+        let id = self.id();
+        turn.batch.push(Op::QueueChange {
+            id,
+            settings: Retain::deletion_mark(id),
+        });
+    }
+
+    /// Returns how outcomes name a consumer.
+    pub fn actor_of(&self, consumer: ConsumerId) -> Option<&Actor> {
+        let consumers = self.entries.consumers();
+        Some(&consumers.get(consumers.index(consumer)?).actor)
+    }
+
+    /// Names the target of a relocating entry, for its outcome.
+    pub fn set_relocation_target(&mut self, sequence: Sequence, target: &QueueName) {
+        if let Some((level, ..)) = self.entries.find_live(sequence) {
+            self.relocations.set_target(level, sequence, target);
+        }
+    }
+
+    /// Returns whether [`Queue::take_retention_changes`] has anything to report.
+    #[inline]
+    pub fn has_retention_changes(&self) -> bool {
+        !self.entries.base.retention().changes.is_empty()
+    }
+
+    /// Takes what was retained since the last call.
+    pub fn take_retention_changes(&mut self) -> impl Iterator<Item = RetentionChange> {
+        self.entries.base.retention_mut().changes.drain(..)
+    }
+
+    /// Returns the earliest time of leaving that a commit in progress may still report.
+    pub fn retaining_since_ms(&self) -> Option<u64> {
+        self.transactions.retaining_since_ms()
+    }
+
+    /// Restores the consumers of a branch in doubt. Returns false if the branch has no part here.
+    pub fn recover_actors(&mut self, meta: &Meta) -> bool {
+        self.transactions.recover_actors(meta)
+    }
+
+    /// Assigns a sequence number that no entry will have, for a retained message of another node.
+    pub fn draw_sequence(&mut self, turn: &mut Turn<'_>) -> Sequence {
+        let (sequence, _) = self.entries.base.draw(1, turn);
+        sequence
     }
 
     // Limits.
@@ -1548,6 +1647,25 @@ impl Queue {
     #[inline]
     pub fn longest_held(&self) -> Option<EntryView<'_>> {
         self.entries.longest_held()
+    }
+
+    /// Returns how fast a consumer works, at this broker time.
+    pub fn pace_of(&self, consumer: ConsumerId, now_ms: u64) -> Option<crate::Pace> {
+        self.entries
+            .consumers()
+            .pace_of(consumer, self.entries.base.histories(), now_ms)
+    }
+
+    /// Notes that the entry that has just arrived is from another node of the cluster.
+    pub fn count_transfer_in(&mut self) {
+        // A transient queue has no record to wait for.
+        let is_staged = !self.id().is_transient();
+        self.entries.counts_mut().on_transfer_in(is_staged);
+    }
+
+    /// Notes that this many of the entries that have left went to another node of the cluster.
+    pub fn count_transfers_out(&mut self, count: u64) {
+        self.entries.counts_mut().transferred_out += count;
     }
 
     /// Returns one of the entries that are set aside as unreadable.

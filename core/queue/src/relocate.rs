@@ -24,11 +24,14 @@ use crate::limits::Usage;
 use crate::list::Place;
 use crate::marks::Marks;
 use crate::operator::MoveKind;
+use crate::retention::{Actor, OutcomeKind, Removal, Remover, Section};
 use crate::slot::{Flag, Slot};
 use alloc::boxed::Box;
 use alloc::string::String;
 use bytes::Bytes;
-use packhorse_model::{DeadLetter, EntryKey, Planted, Reason, Sequence, SortedMap, planted};
+use packhorse_model::{
+    DeadLetter, EntryKey, Planted, QueueName, Reason, Sequence, SortedMap, planted,
+};
 use packhorse_store::Op;
 
 /// How long an entry that the dead-letter queue could not take waits before it is offered again,
@@ -56,6 +59,48 @@ struct PendingRelocation {
     cause: Cause,
     /// Annotations that replace the entry's own in the target queue.
     annotations: Option<Bytes>,
+    /// The consumer or operator that has caused the relocation.
+    actor: Actor,
+    /// The target's name, in a queue with retention.
+    target: Option<QueueName>,
+}
+
+impl PendingRelocation {
+    fn new(epoch: u32, cause: Cause) -> PendingRelocation {
+        PendingRelocation {
+            epoch,
+            cause,
+            annotations: None,
+            actor: Actor::NOBODY,
+            target: None,
+        }
+    }
+
+    /// Describes the relocation for the entry's retained copy.
+    fn removal(&self) -> Removal {
+        let (kind, ends_delivery) = match self.cause {
+            Cause::DeadLetter { reason, .. } => {
+                (OutcomeKind::DeadLettered(reason), ends_delivery(reason))
+            }
+            Cause::Move { .. } => (OutcomeKind::Moved, false),
+        };
+
+        let mut outcome = self.actor.outcome(kind);
+        if let Some(target) = &self.target {
+            outcome.target = target.as_str().into();
+        }
+        Removal {
+            section: Section::History,
+            outcome: outcome.encode(),
+            ends_delivery,
+        }
+    }
+}
+
+/// Returns whether a dead letter's last delivery has yet to be counted. Recovery has counted one
+/// that ended in a crash, and the other reasons involve no delivery.
+fn ends_delivery(reason: Reason) -> bool {
+    matches!(reason, Reason::Rejected | Reason::DeliveryLimit)
 }
 
 /// The entries that are on their way to other queues.
@@ -127,11 +172,7 @@ impl Relocations {
 
         let Slot { sequence, packed } = *cx.entries.slot(level, place);
         self.bytes += packed.length();
-        let pending = PendingRelocation {
-            epoch: cx.entries.base.next_epoch(),
-            cause,
-            annotations: None,
-        };
+        let pending = PendingRelocation::new(cx.entries.base.next_epoch(), cause);
         self.pending.insert((level, sequence), pending);
     }
 
@@ -146,11 +187,7 @@ impl Relocations {
         let relocation = relocation(&cx.entries.base, key, place, &cause);
         self.pending.insert(
             (key.level, key.sequence),
-            PendingRelocation {
-                epoch: key.epoch,
-                cause,
-                annotations: None,
-            },
+            PendingRelocation::new(key.epoch, cause),
         );
         self.bytes += relocation.content.length();
         cx.out.push(Effect::Relocate(Box::new(relocation)));
@@ -161,6 +198,19 @@ impl Relocations {
             && pending.epoch == key.epoch
         {
             pending.annotations = Some(annotations);
+        }
+    }
+
+    /// Notes who has sent an entry on its way, if it is.
+    pub(crate) fn set_actor(&mut self, level: u8, sequence: Sequence, actor: Actor) {
+        if let Some(pending) = self.pending.get_mut(&(level, sequence)) {
+            pending.actor = actor;
+        }
+    }
+
+    pub(crate) fn set_target(&mut self, level: u8, sequence: Sequence, target: &QueueName) {
+        if let Some(pending) = self.pending.get_mut(&(level, sequence)) {
+            pending.target = Some(target.clone());
         }
     }
 
@@ -200,11 +250,18 @@ impl Relocations {
         stored: bool,
     ) -> Option<Cause> {
         let place = self.pending_place(&cx.entries.base, key)?;
-        let PendingRelocation {
-            cause, annotations, ..
-        } = self
+        let pending = self
             .end_relocation(&cx.entries.base, key.level, key.sequence, place)
             .expect("it was just found");
+        if cx.entries.base.has_retention() {
+            cx.entries
+                .base
+                .retain(key.level, place, pending.removal(), cx.turn);
+        }
+
+        let PendingRelocation {
+            cause, annotations, ..
+        } = pending;
 
         let mut relocation = relocation(&cx.entries.base, key, place, &cause);
         if let Some(annotations) = annotations {
@@ -411,11 +468,12 @@ impl Relocations {
         level: u8,
         place: Place,
         reason: DiscardReason,
+        remover: &Remover,
         turn: &mut Turn<'_>,
     ) {
         let sequence = entries.slot(level, place).sequence;
         self.end_relocation(&entries.base, level, sequence, place);
-        entries.discard(level, place, reason, turn);
+        entries.discard(level, place, reason, remover, turn);
     }
 
     /// Dead-letters ready entries while the queue exceeds a limit. Returns false if `work` ran out.
@@ -463,18 +521,12 @@ fn relocation(entries: &Entries, key: DeliveryKey, place: Place, cause: &Cause) 
 
     match cause {
         Cause::DeadLetter { reason, detail } => {
-            // Count the delivery that has just failed. Recovery has counted one that ended in a
-            // crash, and the other reasons involve no delivery.
-            let ends_delivery = !matches!(
-                reason,
-                Reason::BrokerCrash | Reason::Overflow | Reason::Refused | Reason::Expired
-            );
             overlay.dead_letter = Some(Box::new(DeadLetter {
                 reason: *reason,
                 detail: detail.clone(),
                 address: entries.name().clone(),
                 sequence: key.sequence,
-                deliveries: deliveries.saturating_add(u32::from(ends_delivery)),
+                deliveries: deliveries.saturating_add(u32::from(ends_delivery(*reason))),
                 leaving: false,
             }));
             deliveries = 0;

@@ -67,11 +67,19 @@ impl Settlement<'_, '_> {
 
         match self.verdict(outcome) {
             Verdict::Acknowledged => {
+                if self.cx.entries.base.has_retention() {
+                    let history = self.cx.entries.slot(key.level, place).packed.history;
+                    let consumer = self.cx.entries.history(history).consumer;
+                    self.cx
+                        .entries
+                        .retain_acknowledged(key.level, place, consumer, self.cx.turn);
+                }
                 self.release_delivery(key.level, place);
                 self.cx.transition(key.level, place, Event::Acknowledge);
             }
             Verdict::Back(back) => self.return_delivery(key, place, back),
             Verdict::Rejected(detail) => {
+                let actor = self.cx.entries.holder_of(key.level, place).clone();
                 self.release_delivery(key.level, place);
                 let cause = Cause::DeadLetter {
                     reason: Reason::Rejected,
@@ -79,6 +87,7 @@ impl Settlement<'_, '_> {
                 };
                 self.relocations
                     .begin_relocation(&mut self.cx, key, place, cause);
+                self.relocations.set_actor(key.level, key.sequence, actor);
             }
         }
         true
@@ -280,6 +289,12 @@ impl Settlement<'_, '_> {
         let index = slot.packed.history;
         let sequence = slot.sequence;
         let (consumers, histories) = self.cx.entries.split_consumers();
+        let history = histories.get(index);
+        consumers.count_settlement(
+            history.consumer,
+            history.acquired_ms,
+            self.cx.turn.broker_ms,
+        );
         consumers.detach(histories, index);
 
         if self.suspects.has_probation() {
@@ -309,6 +324,8 @@ impl Settlement<'_, '_> {
             };
             self.relocations
                 .begin_relocation(&mut self.cx, key, place, cause);
+            let actor = self.cx.entries.consumers().get(consumer).actor.clone();
+            self.relocations.set_actor(level, key.sequence, actor);
             return;
         }
 

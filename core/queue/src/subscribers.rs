@@ -14,7 +14,13 @@ pub(crate) struct Subscribers<'a> {
 }
 
 impl Subscribers<'_> {
-    pub(crate) fn set_options(self, id: ConsumerId, options: ConsumerOptions) {
+    pub(crate) fn set_options(self, id: ConsumerId, mut options: ConsumerOptions) {
+        // The actor has no effect on dispatch, so it must not make the queue use a matcher.
+        let actor = core::mem::take(&mut options.actor);
+        if let Some(index) = self.entries.consumers().index(id) {
+            self.entries.consumers_mut().set_actor(index, actor);
+        }
+
         if options == ConsumerOptions::default() {
             return;
         }

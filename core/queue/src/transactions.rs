@@ -14,6 +14,7 @@
 
 mod ending;
 mod part;
+mod retention;
 
 pub(crate) use part::{Destination, OnCommit};
 
@@ -465,6 +466,9 @@ impl<'t> Parts<'_, 't> {
         let consumer = self.cx.entries.history(packed.history).consumer;
         let consumer = self.cx.entries.consumers().get(consumer);
         let holder = consumer.retains.then_some(consumer.id);
+        if self.cx.entries.base.has_retention() && packed.persistent() {
+            self.transactions.part_of(txn).note_actor(&consumer.actor);
+        }
 
         self.settlement().release_delivery(level, place);
         self.cx.transition(level, place, Event::Remove);
@@ -609,10 +613,16 @@ impl<'t> Parts<'_, 't> {
         part.gather_request = None;
         let persistent = part.persistent;
         let volatile = part.volatile;
-        let part = part.take_record(purpose);
+        let mut record = part.take_record(purpose);
+        if purpose == Purpose::Prepare {
+            part.store_actors(self.cx.entries.id(), txn, self.cx.turn);
+        } else if self.cx.entries.base.has_retention() {
+            record.retained = part.retain_ops(&self.cx.entries.base, self.cx.turn.broker_ms);
+        }
+
         self.cx.out.push(Effect::Gathered(Box::new(Gathered {
             txn,
-            part,
+            part: record,
             persistent,
             volatile,
         })));
@@ -725,6 +735,7 @@ impl<'t> Parts<'_, 't> {
     ) {
         self.transactions.last_size = part.size();
         let is_commit = resolution == Resolution::Commit;
+        part.end_retention(&mut self.cx.entries.base, txn, is_commit, self.cx.turn);
         if is_commit {
             self.cx.entries.counts_mut().duplicates += part.duplicates.adds;
         } else {

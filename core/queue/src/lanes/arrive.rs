@@ -10,7 +10,7 @@ use crate::list::Place;
 use crate::marks::Marks;
 use crate::slot::{Flag, Packed, Slot};
 use alloc::vec::Vec;
-use packhorse_model::{EntryKey, LaneId, Origin, Sequence};
+use packhorse_model::{BrokerId, EntryKey, LaneId, Origin, Sequence};
 use packhorse_store::{Handover, LaneOp, Op, Run};
 
 /// How far a message's time of arrival may drift on a round trip to other brokers, whose clocks run
@@ -91,7 +91,7 @@ impl Arrivals<'_, '_> {
         *floor = number.saturating_add(1).max(*floor);
 
         let position = if home {
-            self.vacate_home(origin.sequence, &message, &mut deliveries)
+            self.vacate_home(lane.peer, origin.sequence, &message, &mut deliveries)
         } else {
             Some(Position::Tail)
         };
@@ -164,6 +164,7 @@ impl Arrivals<'_, '_> {
     /// message. Returns `None` for a duplicate of an entry that was reclaimed in doubt.
     fn vacate_home(
         &mut self,
+        peer: BrokerId,
         sequence: Sequence,
         message: &Enqueue,
         deliveries: &mut u32,
@@ -194,6 +195,10 @@ impl Arrivals<'_, '_> {
             }
             Some((.., state)) if was_in_doubt && state != State::Damaged => return None,
             Some(_) => return Some(Position::Tail),
+            None if message.head.persistent() && self.entries.base.has_retention() => self
+                .entries
+                .base
+                .withdraw_outcome(sequence, message.content.length(), peer, self.turn),
             None => {}
         }
         Some(Position::Home(sequence))

@@ -13,6 +13,7 @@ use crate::indexed::IndexedEntries;
 use crate::input::Turn;
 use crate::list::Place;
 use crate::relocate::{Cause, Relocations};
+use crate::retention::Actor;
 use alloc::vec::Vec;
 use core::ops::Range;
 use packhorse_model::{LaneId, Reason, Sequence};
@@ -57,6 +58,7 @@ impl Lanes {
         lane: LaneId,
         epoch: u64,
         numbers: Range<u64>,
+        bridge: Option<&Actor>,
         turn: &mut Turn<'_>,
     ) -> Resolved {
         let mut resolved = Resolved::default();
@@ -81,6 +83,13 @@ impl Lanes {
 
                 resolved.count += 1;
                 resolved.bytes += entries.slot(level, place).packed.length();
+                if let Some(bridge) = bridge
+                    && entries.base.has_retention()
+                {
+                    entries
+                        .base
+                        .retain_forwarded(level, place, bridge, lane.peer, turn);
+                }
                 entries.transition_or_panic(level, place, Event::Left, turn);
             }
         }

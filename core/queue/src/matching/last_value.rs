@@ -12,6 +12,7 @@ use crate::discard::DiscardReason;
 use crate::dispatch::Progress;
 use crate::entries::Entries;
 use crate::history::NONE;
+use crate::retention::Remover;
 use alloc::string::String;
 use packhorse_model::{QueueKind, Seed};
 use packhorse_selector::{Field, Value};
@@ -212,7 +213,12 @@ fn discard_superseded(cx: &mut Context<'_, '_>, position: Position, paged_length
     }
 
     let place = position.place_in(&cx.entries.base);
-    cx.entries
-        .discard(level, place, DiscardReason::Superseded, cx.turn);
+    cx.entries.discard(
+        level,
+        place,
+        DiscardReason::Superseded,
+        &Remover::BROKER,
+        cx.turn,
+    );
     cx.entries.counts_mut().superseded += 1;
 }

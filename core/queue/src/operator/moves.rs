@@ -13,6 +13,7 @@ use crate::footprint::Lazy;
 use crate::input::Effect;
 use crate::marks::Marks;
 use crate::relocate::{Cause, Relocations};
+use crate::retention::Actor;
 use packhorse_model::Sequence;
 
 /// Maximum entries that a move offers at a time.
@@ -35,7 +36,7 @@ pub enum MoveKind {
 }
 
 /// A move in progress.
-#[derive(Clone, Copy, Debug)]
+#[derive(Debug)]
 pub(super) struct Mover {
     token: u64,
     /// Entries from this sequence number on arrived after the request, and stay.
@@ -48,6 +49,7 @@ pub(super) struct Mover {
     in_flight: u64,
     moved: u64,
     kind: MoveKind,
+    actor: Actor,
 }
 
 impl Commands {
@@ -55,13 +57,14 @@ impl Commands {
     #[cold]
     pub(crate) fn move_oldest(
         &mut self,
-        entries: &Entries,
+        entries: &mut Entries,
         token: u64,
         limit: u64,
         kind: MoveKind,
     ) {
         let count = limit.min(entries.counts().of(State::Available));
-        self.begin_move(token, entries.next_sequence(), count, kind);
+        let actor = entries.take_remover().actor;
+        self.begin_move(token, entries.next_sequence(), count, kind, actor);
     }
 
     /// Begins to move those of the given entries that are ready.
@@ -76,17 +79,26 @@ impl Commands {
         // All offers are made here, so the move selects no entries and only counts the answers.
         let below = 0;
         let remaining = 0;
-        self.begin_move(token, below, remaining, kind);
+        let actor = cx.entries.base.take_remover().actor;
+        self.begin_move(token, below, remaining, kind, actor.clone());
 
         for &sequence in sequences {
             if let Some((level, place, State::Available)) = cx.entries.find_live(sequence) {
                 self.mover(token).in_flight += 1;
                 relocations.divert(cx, level, place, Cause::Move { token, kind });
+                relocations.set_actor(level, sequence, actor.clone());
             }
         }
     }
 
-    fn begin_move(&mut self, token: u64, below: Sequence, remaining: u64, kind: MoveKind) {
+    fn begin_move(
+        &mut self,
+        token: u64,
+        below: Sequence,
+        remaining: u64,
+        kind: MoveKind,
+        actor: Actor,
+    ) {
         self.moves.push_back(Mover {
             token,
             below,
@@ -95,6 +107,7 @@ impl Commands {
             in_flight: 0,
             moved: 0,
             kind,
+            actor,
         });
     }
 
@@ -115,6 +128,7 @@ impl Commands {
                 in_flight,
                 moved,
                 kind,
+                ref actor,
             } = *mover;
 
             let oldest = cx
@@ -164,6 +178,7 @@ impl Commands {
             mover.window = window - 1;
             mover.in_flight = in_flight + 1;
             relocations.divert(cx, level, place, Cause::Move { token, kind });
+            relocations.set_actor(level, sequence, actor.clone());
         }
         Progress::Done
     }

@@ -15,11 +15,12 @@ use crate::indexed::IndexedEntries;
 use crate::input::Effect;
 use crate::marks::Marks;
 use crate::relocate::Relocations;
+use crate::retention::Remover;
 use crate::timers::Timer;
 use packhorse_model::Sequence;
 
 /// A purge in progress.
-#[derive(Clone, Copy, Debug)]
+#[derive(Debug)]
 pub(super) struct Purge {
     token: u64,
     /// Entries from this sequence number on arrived after the request, and stay.
@@ -28,6 +29,7 @@ pub(super) struct Purge {
     /// The purge's cursor in the delay timers. The entries of earlier timers are purged, or arrived
     /// after the request.
     delayed: Timer,
+    remover: Remover,
 }
 
 impl Purge {
@@ -56,12 +58,13 @@ impl Purge {
 
 impl Commands {
     #[cold]
-    pub(crate) fn begin_purge(&mut self, entries: &Entries, token: u64) {
+    pub(crate) fn begin_purge(&mut self, entries: &mut Entries, token: u64) {
         self.purges.push_back(Purge {
             token,
             below: entries.next_sequence(),
             count: 0,
             delayed: Timer::default(),
+            remover: entries.take_remover(),
         });
     }
 
@@ -89,7 +92,14 @@ impl Commands {
                 }
 
                 *work -= 1;
-                relocations.discard(cx.entries, level, place, DiscardReason::Purged, cx.turn);
+                relocations.discard(
+                    cx.entries,
+                    level,
+                    place,
+                    DiscardReason::Purged,
+                    &purge.remover,
+                    cx.turn,
+                );
                 purge.count += 1;
             }
 

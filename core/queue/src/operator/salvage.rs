@@ -53,7 +53,8 @@ impl Commands {
             let (level, place, state) = cx.entries.find_live(sequence).expect("it was just found");
             if sequence < from || state == State::Damaged {
                 let reason = DiscardReason::QueueDeleted;
-                relocations.discard(cx.entries, level, place, reason, cx.turn);
+                let remover = cx.entries.base.retention().remover.clone();
+                relocations.discard(cx.entries, level, place, reason, &remover, cx.turn);
             } else {
                 let cause = Cause::DeadLetter {
                     reason: Reason::Refused,

@@ -4,6 +4,7 @@
 use super::{Cause, Relocations};
 use crate::context::Context;
 use crate::discard::DiscardReason;
+use crate::retention::Remover;
 use alloc::string::String;
 use packhorse_model::{DELAY_QUEUE, Reason, Sequence};
 
@@ -23,8 +24,13 @@ impl Relocations {
             // that role. In the delay queue, the time to live is meant for the final queue.
             cx.entries.slot_mut(level, place).packed.clear_ttl();
         } else if cx.entries.policy().discard_expired {
-            cx.entries
-                .discard(level, place, DiscardReason::Expired, cx.turn);
+            cx.entries.discard(
+                level,
+                place,
+                DiscardReason::Expired,
+                &Remover::BROKER,
+                cx.turn,
+            );
         } else {
             let cause = Cause::DeadLetter {
                 reason: Reason::Expired,
@@ -48,7 +54,14 @@ impl Relocations {
                     .entries
                     .find(level, sequence)
                     .expect("an expired entry is in its list");
-                self.discard(cx.entries, level, place, DiscardReason::Expired, cx.turn);
+                self.discard(
+                    cx.entries,
+                    level,
+                    place,
+                    DiscardReason::Expired,
+                    &Remover::BROKER,
+                    cx.turn,
+                );
             } else {
                 self.offer_relocation(cx, level, sequence);
             }

@@ -166,7 +166,18 @@ impl Parts<'_, '_> {
                 self.commit_add(add, ending.number(add), part)
             }
             Some(add) => self.roll_back_add(add, part),
-            None => self.end_remove(&part.removes[ending.done - adds], ending),
+            None => {
+                let index = ending.done - adds;
+                let remove = &part.removes[index];
+                self.end_remove(remove, ending);
+
+                // The entry may have become a dead letter.
+                if part.retention.is_some()
+                    && let Some(relocations) = self.relocations.allocated()
+                {
+                    relocations.set_actor(remove.level, remove.sequence, part.actor_of(index));
+                }
+            }
         }
     }
 

@@ -7,6 +7,7 @@
 //! Until then, the shard keeps the bodies in buffers called *pieces*. A prepare or a commit moves
 //! the pieces into the body cache, where they get new buffer numbers.
 
+use super::retention::PartRetention;
 use crate::ConsumerId;
 use crate::entry::{Event, State};
 use crate::history::History;
@@ -187,6 +188,7 @@ pub(super) struct Part {
     pub(super) identities: Vec<Identity>,
     /// Sent messages that are not added, because the queue already has them.
     pub(super) duplicates: Figures,
+    pub(super) retention: Option<Box<PartRetention>>,
     /// The next add's index.
     next_index: u32,
     /// The operations that have not been written.
@@ -443,6 +445,7 @@ impl Part {
                 ahead: self.ahead,
                 numbers: self.numbers,
                 duplicates: self.duplicates,
+                retained: Vec::new(),
             },
         }
     }
