@@ -17,9 +17,11 @@ mod definitions;
 mod link;
 mod network;
 mod queue;
+mod replay;
 mod rounds;
 mod targets;
 mod topics;
+mod undo;
 mod xa;
 
 pub use agent::{
@@ -33,10 +35,11 @@ pub use cluster::{
     Path, Service, ServiceEvent, hex, parse_hex,
 };
 pub use declarations::{
-    ConsumerRole, Declaration, ExchangeChange, HostLimits, QueueAction, QueueCounts, Requester,
+    Applicant, ApplicantKey, ConsumerRole, Declaration, ExchangeChange, HostLimits, QueueAction,
+    QueueCounts, Requester,
 };
 pub use definitions::{
-    Attempt, DefinitionsMail, Deleter, Deletion, DeletionTerms, Eviction, Inquiry,
+    Attempt, DefinitionsMail, Deleter, Deletion, DeletionTerms, Eviction, Holding, Inquiry,
     ROLLBACK_COMMANDS, StoredGeneration, UsageRules,
 };
 pub use link::{
@@ -55,6 +58,11 @@ pub use queue::{
     Claim, CloseReason, Completion, Message, Numbering, OnDuplicate, Pacing, Payload, Receipt,
     Request, Subscription,
 };
+pub use replay::{
+    DeletedList, FreeCapacity, HandedOver, JobContent, JobCursor, JobEnd, JobFilter, JobItem,
+    JobKind, JobMessage, JobOwner, JobRecord, JobSubject, ListId, ListsFor, LocalBacklog,
+    ReplayMail, SourceList, StoreResult,
+};
 pub(crate) use rounds::{
     CopySource, CopyVerdict, Offer, Position, RoundContents, RoundCopy, RoundId, RoundMail,
     RoundMessage, Vote,
@@ -65,10 +73,12 @@ pub(crate) use targets::{Fill, Report};
 pub use topics::{
     Binding, ClientKey, Definer, Join, MAX_MEMBERS, Origin, SubscriptionKey, TopicsMail,
 };
+pub use undo::{Account, DeletedQueue, RemovalIntent, UndoRecord};
 pub use xa::{XaMail, XaMode, XaQuery, XaRequest};
 
 use crate::command::{Command, Reply};
 use crate::error::Error;
+use crate::retained::{Asker, Found};
 use bytes::Bytes;
 use packhorse_access::{Access, Verdict};
 use packhorse_catalog::Kind;
@@ -246,6 +256,10 @@ pub enum QueuesMail {
     },
     /// To the source: the target is full or missing.
     NotReserved(EntryKey),
+    /// The flush that the retained list of this queue has waited for is complete.
+    RetainedFlushed(QueueId),
+    /// A part of a large message that the retained list of this queue has read.
+    RetainedRead(QueueId, Option<Bytes>),
 }
 
 /// A temporary destination that is to be created.
@@ -367,11 +381,20 @@ pub enum AdminMail {
     /// id of each interrupted purge, and the number of messages that it had removed.
     QueueDeleted(QueueId, Vec<(u64, u64)>),
     /// The home has answered an operator's decision.
-    Decided { question: u32, code: Code },
+    Decided {
+        question: u32,
+        code: Code,
+    },
     /// To the queue's shard: a client deletes a queue or topic.
-    DeleteUnused { queue: QueueId, receipt: Receipt },
+    DeleteUnused {
+        queue: QueueId,
+        receipt: Receipt,
+    },
     /// An operator's decision is durable and must be logged.
     Audit(Box<Audit>),
+    Replay(Box<ReplayMail>),
+    /// The answer to a query about retained messages.
+    Retained(Asker, Box<Found>),
 }
 
 /// The next step of an operator's command.

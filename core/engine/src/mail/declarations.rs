@@ -42,13 +42,28 @@ impl ExchangeChange {
     }
 }
 
+/// Identifies a `basic.consume` on this node.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
+pub struct ApplicantKey {
+    pub connection: u64,
+    pub number: u64,
+}
+
+/// A consumer that asks to be admitted to a queue.
+#[derive(Clone, Copy, Debug)]
+pub struct Applicant {
+    pub key: ApplicantKey,
+    pub is_exclusive: bool,
+}
+
 /// A request about a queue of AMQP 0-9-1.
 #[derive(Debug)]
 pub enum QueueAction {
     Inspect,
     Declare(DeclaredQueue, PolicyPatch),
-    /// As `Inspect`, for a client that is about to become a consumer.
-    Consume,
+    /// As `Inspect`, for a client that is about to become a consumer. It is admitted unless the
+    /// counts [exclude](QueueCounts::excludes) it. [`Declaration::Withdraw`] must follow.
+    Consume(Applicant),
     /// As `Inspect`, for a client that is about to take one message.
     Get,
     Purge,
@@ -72,6 +87,9 @@ pub enum Declaration {
     Queue(QueueName, QueueAction),
     /// As `Queue`, for a name that this broker has just generated, and so no other node uses.
     ServerNamed(QueueName, QueueAction),
+    /// Ends a [`QueueAction::Consume`]: the request has failed, an ordinary consumer's link is open,
+    /// or an exclusive consumer has ended. There is no answer.
+    Withdraw(ApplicantKey),
     /// Waits until this node has deleted the auto-delete queues that have lost their last consumer,
     /// so that the client finds them gone on other nodes too.
     AwaitCollection,
@@ -124,6 +142,11 @@ impl QueueCounts {
 
         let padded = [payload, &(0_u64, false).encode()].concat();
         QueueCounts::get(&mut &padded[..]).ok()
+    }
+
+    /// Returns whether the counted consumers rule out a new one.
+    pub fn excludes(&self, applicant: Applicant) -> bool {
+        self.has_sole_consumer || (applicant.is_exclusive && self.consumers > 0)
     }
 
     /// Adds the counts of another node.

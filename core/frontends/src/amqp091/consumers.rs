@@ -12,7 +12,8 @@ use packhorse_amqp091::Method;
 use packhorse_content::amqp091::DIRECT_REPLY_TO;
 use packhorse_engine::error::ErrorKind;
 use packhorse_engine::mail::{
-    Answer, CloseReason, ConsumerRole, Declaration, LinkRef, QueueAction, Subscription, TxnHandle,
+    Answer, Applicant, ApplicantKey, CloseReason, ConsumerRole, Declaration, LinkRef, QueueAction,
+    Subscription, TxnHandle,
 };
 use packhorse_model::{FullName, Outcome, QueueName, QueueType, SortedMap};
 use packhorse_queue::{ConsumerOptions, Passive};
@@ -44,6 +45,8 @@ pub(super) struct Consumers {
     /// The links that `basic.get` has opened, by queue.
     fetchers: SortedMap<QueueName, u32>,
     timeouts: SortedMap<u32, Timeout>,
+    /// The admissions of the exclusive consumers.
+    exclusive: SortedMap<u32, ApplicantKey>,
     ledger: Ledger,
     /// The prefetch count for the next consumer.
     prefetch: u32,
@@ -219,11 +222,15 @@ impl Consumers {
         if FullName::parse(queue.as_str()).local() == DIRECT_REPLY_TO {
             queue = self.open_replies(broker, shared, no_ack)?;
         } else {
+            let applicant = Applicant {
+                key: shared.applicant_key(),
+                is_exclusive: exclusive,
+            };
             let queue_stats = shared.declare(
                 broker,
-                Declaration::Queue(queue.clone(), QueueAction::Consume),
+                Declaration::Queue(queue.clone(), QueueAction::Consume(applicant)),
             )?;
-            if queue_stats.has_sole_consumer || (exclusive && queue_stats.consumers > 0) {
+            if queue_stats.excludes(applicant) {
                 let text = format!("queue {} in exclusive use", located(queue.as_str()));
                 return refuse(ACCESS_REFUSED, text);
             }
@@ -242,6 +249,9 @@ impl Consumers {
         };
         let (options, timeout_ms) = consumer_options(arguments, exclusive)?;
         let number = self.open(broker, shared, queue, options, role)?;
+        if exclusive && let Some(key) = shared.applicant.take() {
+            self.exclusive.insert(number, key);
+        }
 
         let queue_timeout_ms = shared.queue_stats.and_then(|stats| stats.timeout_ms);
         if let Some(ms) = timeout_ms.or(queue_timeout_ms) {
@@ -380,7 +390,14 @@ impl Consumers {
             subscriber.terms.mode = Mode::Idle;
             shared.needs_barrier = true;
             self.ledger.release_claim(number);
+            self.end_exclusive_use(broker, shared, number);
             self.run(broker, shared, number, None);
+        }
+    }
+
+    fn end_exclusive_use(&mut self, broker: &mut Broker<'_>, shared: &Shared, number: u32) {
+        if let Some(key) = self.exclusive.remove(&number) {
+            shared.withdraw(broker, key);
         }
     }
 
@@ -676,6 +693,7 @@ impl Consumers {
             mut pump, terms, ..
         } = self.all.remove(&number)?;
         self.timeouts.remove(&number);
+        self.end_exclusive_use(broker, shared, number);
         self.ledger.release_claim(number);
         if let Mode::Consuming(tag) = &terms.mode {
             self.by_tag.remove(tag);

@@ -6,7 +6,9 @@ use packhorse_amqp091::{Frame, Method};
 use packhorse_content::amqp091::Buffers;
 use packhorse_engine::error::{Error, Throttle};
 use packhorse_engine::io::Level;
-use packhorse_engine::mail::{CloseReason, Declaration, LinkRef, QueueCounts, Receipt};
+use packhorse_engine::mail::{
+    ApplicantKey, CloseReason, Declaration, LinkRef, QueueCounts, Receipt,
+};
 use packhorse_model::{FullName, Host, QueueName, host_prefix};
 use packhorse_session::links::{Broker, LinkSpec};
 use packhorse_session::session::{Link, Output, Session};
@@ -42,6 +44,9 @@ pub(crate) struct Shared {
     pub(super) opened: Option<Link>,
     /// The result of the waiting frame's declaration, with the queue's statistics.
     pub(super) queue_stats: Option<QueueCounts>,
+    /// The key of the running `basic.consume`, which is withdrawn when the frame ends.
+    pub(super) applicant: Option<ApplicantKey>,
+    last_applicant: u64,
     /// The error with which the waiting frame's request has failed.
     pub(super) failure: Option<Stop>,
     /// The client has published, settled or closed a link since the last barrier, so the queues may
@@ -79,6 +84,8 @@ impl Shared {
             wait: None,
             opened: None,
             queue_stats: None,
+            applicant: None,
+            last_applicant: 0,
             failure: None,
             needs_barrier: false,
             streaming: None,
@@ -138,6 +145,22 @@ impl Shared {
         self.synchronize(broker)?;
         self.send_declaration(broker, request);
         self.retry_after(Wait::Answers(1))
+    }
+
+    /// Returns the key of the running `basic.consume`.
+    pub(super) fn applicant_key(&mut self) -> ApplicantKey {
+        *self.applicant.get_or_insert_with(|| {
+            self.last_applicant += 1;
+            ApplicantKey {
+                connection: self.session.peer.origin.connection.0,
+                number: self.last_applicant,
+            }
+        })
+    }
+
+    #[cold]
+    pub(super) fn withdraw(&self, broker: &mut Broker<'_>, consumer: ApplicantKey) {
+        self.send_declaration(broker, Declaration::Withdraw(consumer));
     }
 
     /// As [`Shared::synchronize`], after consumers have ended. In a cluster, also waits for the
@@ -265,6 +288,9 @@ impl Shared {
     #[inline]
     pub(super) fn finish_frame(&mut self, broker: &mut Broker<'_>) {
         self.queue_stats = None;
+        if let Some(consumer) = self.applicant.take() {
+            self.withdraw(broker, consumer);
+        }
         while let Some((channel, tag)) = self.cancelled.pop() {
             let method = Method::Cancel {
                 consumer: &tag,

@@ -5,10 +5,18 @@
 //! its counts of them ([`QueueCounts`]).
 
 mod auto_delete;
+mod consumers;
+mod creation;
 mod exchanges;
+mod lock_wait;
 mod owners;
 mod records;
+mod removal;
+mod request;
+mod round;
+mod step;
 mod task;
+mod usage;
 
 use super::DECLARATION_COMMANDS;
 use super::host_connections::HostConnections;
@@ -16,15 +24,16 @@ use super::leases::Leases;
 use super::route_removals::{self, Removal, RouteRemovals};
 use crate::links::Broker;
 use auto_delete::ConsumedQueues;
+use consumers::Admissions;
 use exchanges::change_exchange;
 use owners::Owners;
-use packhorse_catalog::{Kind, Mode};
+use packhorse_catalog::{Holder, Kind, Lease, Mode};
 use packhorse_engine::command::{Command, RefusalKind, Reply, RoutingReply, TopicReply};
 use packhorse_engine::error::{Error, ErrorKind};
 use packhorse_engine::mail::{
     AgentMail, Answer, Body, Caller, CommandStep, Declaration, ExchangeChange, LetterProbe,
-    LinkRef, LinksMail, Principal, QueueAction, QueueCounts, REGISTRY, Requester, Service,
-    ServiceEvent,
+    LinkRef, LinksMail, Principal, QueueAction, QueueCounts, REGISTRY, RemovalIntent, ReplayMail,
+    Requester, Service, ServiceEvent,
 };
 use packhorse_engine::storage::Due;
 use packhorse_engine::topology::ExchangeEditor;
@@ -32,9 +41,12 @@ use packhorse_lane::wire::Wire;
 use packhorse_model::{
     Address, QueueId, QueueKind, QueueName, ShardId, SortedMap, SortedSet, is_system_queue,
 };
+use request::Request;
+use round::Call;
 use std::collections::VecDeque;
 use std::sync::Arc;
-use task::{Call, Step, Task};
+use step::Step;
+use task::Task;
 
 /// How long a broker that has been in a cluster waits after its start before it examines its
 /// queues. By then it knows whether it is a node again.
@@ -42,6 +54,8 @@ const START_DELAY_MS: u64 = 3_000;
 const START_TIMER: u64 = 1;
 const RETRY_TIMER: u64 = 3;
 const RETRY_MS: u64 = 1_000;
+/// Maximum queues whose `x-expires` is examined in one turn.
+const EXPIRIES_PER_TURN: usize = 256;
 
 #[derive(Default)]
 pub(super) struct Declarations {
@@ -55,6 +69,9 @@ pub(super) struct Declarations {
     /// The purges and deletions that nodes have asked of this one.
     changes: SortedMap<u64, Caller>,
     owners: Owners,
+    admissions: Admissions,
+    /// The runs of the nodes that had a lease at the log's last news.
+    runs: Vec<Holder>,
     /// The ids of the tasks that delete an exclusive or auto-delete queue after its last use.
     cleanups: SortedSet<u64>,
     /// The connections that wait for the cleanups below an id, oldest first.
@@ -114,6 +131,7 @@ impl Declarations {
             + self.connections.len()
             + self.removals.len()
             + self.owners.len()
+            + self.admissions.len()
     }
 
     pub(super) fn on_recovered(&mut self, broker: &mut Broker<'_>) {
@@ -141,25 +159,33 @@ impl Declarations {
         let names: Vec<_> = declared.flat_map(|name| QueueName::new(name)).collect();
         for name in names {
             self.leases.renew(broker, &name);
-            self.add(broker, Task::new(name, QueueAction::Release(None)));
+            self.add(broker, Task::of_broker(name, QueueAction::Release(None)));
         }
     }
 
     /// Adds the task for a client's or an operator's request about a queue.
-    pub(super) fn on_action(
+    pub(super) fn on_command(
         &mut self,
         broker: &mut Broker<'_>,
-        from: Requester,
-        user: Principal,
+        id: u64,
+        intent: RemovalIntent,
         name: QueueName,
         action: QueueAction,
     ) {
-        self.add_request(broker, Task::requested(from, user, name, action));
+        let request = Request::of_client(Requester::Command(id), intent.user.clone(), name, action);
+        self.add_request(broker, Task::new(Request { intent, ..request }));
     }
 
     fn add_request(&mut self, broker: &mut Broker<'_>, task: Task) {
-        if let QueueAction::Declare(new, _) = &task.action {
-            if let Some(Requester::Link(link)) = task.client
+        if let QueueAction::Consume(applicant) = task.request.action
+            && let Some(Requester::Link(link)) = task.request.client
+        {
+            self.admissions
+                .insert(applicant.key, link, task.request.name.clone());
+        }
+
+        if let QueueAction::Declare(new, _) = &task.request.action {
+            if let Some(Requester::Link(link)) = task.request.client
                 && new.owner.is_some()
             {
                 self.owners.insert(link);
@@ -168,12 +194,12 @@ impl Declarations {
             // An exclusive queue from before a restart may still have the name. Release it first.
             self.add(
                 broker,
-                Task::new(task.name.clone(), QueueAction::Release(None)),
+                Task::of_broker(task.request.name.clone(), QueueAction::Release(None)),
             );
 
             // So may an auto-delete queue whose last consumer has ended on another node.
-            if self.consumed.contains(broker.cx, &task.name) {
-                self.add_if_unused(broker, task.name.clone(), QueueAction::Collect);
+            if self.consumed.contains(broker.cx, &task.request.name) {
+                self.add_if_unused(broker, task.request.name.clone(), QueueAction::Collect);
             }
         }
 
@@ -189,10 +215,13 @@ impl Declarations {
     ) {
         let from = Requester::Link(link);
         match request {
-            Declaration::Queue(name, action) => self.on_action(broker, from, user, name, action),
+            Declaration::Queue(name, action) => self.add_request(
+                broker,
+                Task::new(Request::of_client(from, user, name, action)),
+            ),
             Declaration::ServerNamed(name, action) => {
-                let mut task = Task::requested(from, user, name, action);
-                task.is_server_named = true;
+                let mut task = Task::new(Request::of_client(from, user, name, action));
+                task.request.is_server_named = true;
                 self.add_request(broker, task);
             }
 
@@ -211,6 +240,7 @@ impl Declarations {
                 self.release_exclusive_queues(broker, link);
                 self.await_cleanups(broker, link);
             }
+            Declaration::Withdraw(consumer) => self.admissions.remove(broker.cx, consumer),
             Declaration::AwaitCollection => self.await_cleanups(broker, link),
 
             Declaration::Exchange(
@@ -227,17 +257,17 @@ impl Declarations {
         let declaring = self
             .tasks
             .values()
-            .filter(|task| task.client == Some(from))
-            .map(|task| task.name.clone());
+            .filter(|task| task.request.client == Some(from))
+            .map(|task| task.request.name.clone());
         let owned = broker
             .topology
             .exchanges()
             .owned_by(link.connection.0)
             .flat_map(QueueName::new);
         for name in Vec::from_iter(owned.chain(declaring)) {
-            let mut task = Task::new(name, QueueAction::Release(Some(link.connection.0)));
+            let mut task = Task::of_broker(name, QueueAction::Release(Some(link.connection.0)));
             if link.shard != REGISTRY {
-                task.closed_on = Some(link.shard);
+                task.removal.closed_on = Some(link.shard);
             }
             self.add(broker, task);
         }
@@ -277,7 +307,7 @@ impl Declarations {
         {
             self.add(
                 broker,
-                Task::new(name.clone(), QueueAction::Release(Some(connection))),
+                Task::of_broker(name.clone(), QueueAction::Release(Some(connection))),
             );
         }
     }
@@ -319,8 +349,8 @@ impl Declarations {
             .cx
             .catalog
             .unchanged(Kind::DeclaredQueue, name.as_str());
-        let mut task = Task::new(name, action);
-        task.untouched = Some(untouched);
+        let mut task = Task::of_broker(name, action);
+        task.removal.untouched = Some(untouched);
         self.add(broker, task);
     }
 
@@ -339,12 +369,12 @@ impl Declarations {
     /// Adds a task, and begins it unless another one for its name is running.
     fn add(&mut self, broker: &mut Broker<'_>, task: Task) {
         let id = self.next_id();
-        let is_first = self.first_of(&task.name).is_none();
-        if task.is_cleanup() {
+        let is_first = self.first_of(&task.request.name).is_none();
+        if task.request.is_cleanup() {
             self.cleanups.insert(id);
         }
 
-        self.order.insert((task.name.clone(), id));
+        self.order.insert((task.request.name.clone(), id));
         self.tasks.insert(id, task);
         if is_first {
             self.resume(broker, id);
@@ -360,7 +390,15 @@ impl Declarations {
     fn advance(&mut self, broker: &mut Broker<'_>, mut id: u64, mut step: Result<Step, Error>) {
         while let Some(task) = self.tasks.get_mut(&id) {
             match step {
-                Ok(Step::Begin) => step = task.begin(broker, &mut self.leases, &self.owners, id),
+                Ok(Step::Begin) => {
+                    step = task.begin(
+                        broker,
+                        &mut self.leases,
+                        &self.owners,
+                        &mut self.admissions,
+                        id,
+                    )
+                }
                 Ok(Step::Wait(wait)) => return task.wait(broker, id, wait),
                 Ok(Step::Done) | Err(_) => {
                     let Some(next) = self.finish(broker, id, step.map(drop)) else {
@@ -381,17 +419,17 @@ impl Declarations {
         result: Result<(), Error>,
     ) -> Option<u64> {
         let task = self.tasks.remove(&id)?;
-        self.order.remove(&(task.name.clone(), id));
-        let next = self.first_of(&task.name);
+        self.order.remove(&(task.request.name.clone(), id));
+        let next = self.first_of(&task.request.name);
         if self.cleanups.remove(&id) {
             self.report_cleanups(broker);
         }
 
-        match (&task.action, &result) {
+        match (&task.request.action, &result) {
             (QueueAction::Release(_), Err(_)) => {
                 // Nobody could receive the messages that are routed to the queue meanwhile.
                 if !is_clustered(broker) {
-                    editor(broker).unbind_queue(task.name.as_str());
+                    editor(broker).unbind_queue(task.request.name.as_str());
                 }
                 self.postpone(broker, task);
             }
@@ -412,9 +450,14 @@ impl Declarations {
         }
 
         // A release deletes the queue in any case, so a collection must not replace it.
-        let is_release = |task: &Task| matches!(task.action, QueueAction::Release(_));
-        if is_release(&task) || !self.postponed.get(&task.name).is_some_and(is_release) {
-            self.postponed.insert(task.name.clone(), task);
+        let is_release = |task: &Task| matches!(task.request.action, QueueAction::Release(_));
+        if is_release(&task)
+            || !self
+                .postponed
+                .get(&task.request.name)
+                .is_some_and(is_release)
+        {
+            self.postponed.insert(task.request.name.clone(), task);
         }
     }
 
@@ -499,15 +542,20 @@ impl Declarations {
         }
 
         let mut counts = QueueCounts {
-            is_recent: self.leases.is_recent(broker, &name),
+            is_recent: !self.leases.has_run_out(broker, &name),
+            has_sole_consumer: self.admissions.has_exclusive(queue),
             ..QueueCounts::default()
         };
         let address = Address::Queue(name.clone()).qualified();
         let command = match call {
-            Call::Count | Call::CountUsers => {
-                if call == Call::CountUsers && self.is_being_touched(&name) {
-                    counts.consumers = 1;
-                }
+            Call::Count | Call::CountUsers | Call::CountRivals => {
+                let expects_consumer = match call {
+                    Call::CountUsers => self.is_being_touched(&name),
+                    Call::CountRivals => self.admissions.has_admitted(queue),
+                    _ => false,
+                };
+                counts.consumers = expects_consumer.into();
+
                 let mail = AgentMail::Count(caller, queue, counts);
                 return broker
                     .cx
@@ -539,13 +587,39 @@ impl Declarations {
 
         let id = self.next_id();
         self.changes.insert(id, caller);
-        broker.cx.outbox.post(CommandStep::Run(command).of(id));
+        let mail = match RemovalIntent::get_trailing(&broker.cx.access, payload) {
+            Some(intent) => ReplayMail::Remove(id, intent, command).into(),
+            None => CommandStep::Run(command).of(id),
+        };
+        broker.cx.outbox.post(mail);
     }
 
     /// Returns whether a client's use of a queue may be in the log, but has not been answered yet.
     fn is_being_touched(&self, name: &QueueName) -> bool {
         self.first_of(name)
             .is_some_and(|id| self.tasks[&id].has_proposed_use())
+    }
+
+    /// Notices that a run of a node has ended, and with it the uses of queues that only it knew.
+    fn follow_runs(&mut self, broker: &mut Broker<'_>) {
+        let state = broker.cx.catalog.state();
+        let mut runs = Vec::new();
+        for (node, _) in state.members() {
+            if let Some(known) = state.node(node)
+                && known.lease != Lease::None
+            {
+                runs.push(Holder {
+                    node,
+                    run: known.run,
+                });
+            }
+        }
+
+        if !self.runs.iter().all(|run| runs.contains(run)) {
+            self.leases.renew_all(broker);
+            self.consumed.schedule_all(broker.cx);
+        }
+        self.runs = runs;
     }
 
     pub(super) fn serve(&mut self, broker: &mut Broker<'_>, event: ServiceEvent) {
@@ -560,7 +634,7 @@ impl Declarations {
             }
             ServiceEvent::Timer(id @ DECLARATION_COMMANDS..) => self.resume(broker, id),
             ServiceEvent::Timer(_) => {
-                while let Some(name) = self.leases.pop_due(broker) {
+                for name in self.leases.take_due(broker, EXPIRIES_PER_TURN) {
                     if self.first_of(&name).is_none() {
                         self.add_if_unused(broker, name, QueueAction::Expire);
                     }
@@ -572,9 +646,9 @@ impl Declarations {
                 from,
                 result,
             } if let Some(task) = self.tasks.get_mut(&token) => {
-                let is_last = task.on_response(from, result.ok().as_deref());
+                let is_last = task.round.on_response(from, result.ok().as_deref());
                 if is_last {
-                    let step = task.conclude(broker, &mut self.leases);
+                    let step = task.conclude(broker, &mut self.leases, &mut self.admissions);
                     self.advance(broker, token, step);
                 }
             }
@@ -588,12 +662,13 @@ impl Declarations {
             ServiceEvent::CurrencyChanged if broker.cx.is_current() => {
                 broker.topology.record_rights_of_declarers(broker.cx);
                 self.retry_postponed(broker);
+                // A whole run of another node may have passed meanwhile.
+                self.leases.renew_all(broker);
                 self.consumed.schedule_all(broker.cx);
             }
             ServiceEvent::LogChanged => {
                 self.owners.close_interrupted(broker);
-                self.leases.renew_all(broker);
-                self.consumed.schedule_all(broker.cx);
+                self.follow_runs(broker);
             }
             ServiceEvent::MembersChanged(old) => {
                 let members = Arc::clone(&broker.cx.members);
@@ -604,7 +679,10 @@ impl Declarations {
                     }
                 }
             }
-            ServiceEvent::ClaimsLost => self.owners.close_claimants(broker),
+            ServiceEvent::ClaimsLost => {
+                self.owners.close_claimants(broker);
+                self.admissions.close_claimants(broker.cx);
+            }
             _ => {}
         }
     }

@@ -12,7 +12,8 @@ const MIN_INTERVAL_MS: u64 = 1_000;
 /// How long a queue counts as used. Times are monotonic milliseconds.
 #[derive(Clone, Copy, Default)]
 struct Lease {
-    used_until: u64,
+    used_at: u64,
+    duration_ms: u64,
     /// When to check next whether the queue has expired.
     examined_at: u64,
     /// The latest check found consumers. Consumers of other protocols do not report when they
@@ -24,6 +25,8 @@ struct Lease {
 pub(super) struct Leases {
     by_name: SortedMap<QueueName, Lease>,
     by_time: SortedSet<(u64, QueueName)>,
+    /// Every queue counts as used at this time.
+    all_used_at: u64,
 }
 
 impl Leases {
@@ -35,11 +38,12 @@ impl Leases {
     }
 
     /// Restarts all leases, because a node may have ended whose latest uses only it knew.
-    pub(super) fn renew_all(&mut self, broker: &mut Broker<'_>) {
-        for name in Vec::from_iter(self.by_name.keys().cloned()) {
-            let had_consumers = self.by_name[&name].had_consumers;
-            self.restart(broker, &name, had_consumers);
-        }
+    pub(super) fn renew_all(&mut self, broker: &Broker<'_>) {
+        self.all_used_at = broker.mono_ms();
+    }
+
+    fn used_until(&self, lease: &Lease) -> u64 {
+        lease.used_at.max(self.all_used_at) + lease.duration_ms
     }
 
     /// Begins a new lease of `x-expires`. A queue that `had_consumers` is not examined again before
@@ -54,7 +58,8 @@ impl Leases {
         let now = broker.mono_ms();
         let least = if had_consumers { MIN_INTERVAL_MS } else { 0 };
         let lease = duration.map(|duration_ms| Lease {
-            used_until: now + duration_ms,
+            used_at: now,
+            duration_ms,
             examined_at: now + duration_ms.max(least),
             had_consumers,
         });
@@ -82,24 +87,34 @@ impl Leases {
     pub(super) fn is_recent(&self, broker: &Broker<'_>, name: &QueueName) -> bool {
         self.by_name
             .get(name)
-            .is_some_and(|lease| lease.used_until > broker.mono_ms())
+            .is_some_and(|lease| self.used_until(lease) > broker.mono_ms())
     }
 
-    /// Returns a queue that is due for a check, and schedules another check in case the queue
-    /// survives.
-    pub(super) fn pop_due(&mut self, broker: &mut Broker<'_>) -> Option<QueueName> {
-        let (due_ms, name) = self.by_time.first()?;
-        if *due_ms > broker.mono_ms() {
-            return None;
-        }
+    /// Returns whether a queue is known to be unused. Just after a start, it has no lease yet.
+    pub(super) fn has_run_out(&self, broker: &Broker<'_>, name: &QueueName) -> bool {
+        self.by_name.contains_key(name) && !self.is_recent(broker, name)
+    }
 
-        let name = name.clone();
-        let postponed = Lease {
-            examined_at: broker.mono_ms() + MIN_INTERVAL_MS,
-            ..self.by_name[&name]
-        };
-        self.set(broker, &name, Some(postponed));
-        Some(name)
+    /// Examines up to `limit` leases that are due, and returns the queues whose lease has run out.
+    /// Schedules another check of each, in case the queue survives.
+    pub(super) fn take_due(&mut self, broker: &mut Broker<'_>, limit: usize) -> Vec<QueueName> {
+        let now_ms = broker.mono_ms();
+        let due = self
+            .by_time
+            .iter()
+            .take_while(|(at_ms, _)| *at_ms <= now_ms);
+
+        let mut unused = Vec::new();
+        for (_, name) in Vec::from_iter(due.take(limit).cloned()) {
+            let mut lease = self.by_name[&name];
+            lease.examined_at = self.used_until(&lease);
+            if lease.examined_at <= now_ms {
+                lease.examined_at = now_ms + MIN_INTERVAL_MS;
+                unused.push(name.clone());
+            }
+            self.set(broker, &name, Some(lease));
+        }
+        unused
     }
 
     fn set(&mut self, broker: &mut Broker<'_>, name: &QueueName, new: Option<Lease>) {

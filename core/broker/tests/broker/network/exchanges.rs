@@ -2,37 +2,17 @@
 
 mod auto_delete;
 mod exclusive;
+mod exclusive_consumers;
+mod late;
 mod outages;
 mod races;
 mod virtual_hosts;
 
 use super::fairness::clusters;
-use super::{A, B, C};
+use super::{A, B, C, cluster};
 use crate::amqp091::client::Rabbit;
-use crate::world::{Mesh, mesh};
+use crate::world::Mesh;
 use packhorse_broker::Lost;
-
-/// Runs a long test once, on three nodes that are each in another kind of world.
-fn cluster(test: impl Fn(&mut Mesh)) {
-    mesh(
-        1,
-        3,
-        |_, _| {},
-        |mesh| {
-            for node in [A, B, C] {
-                mesh.join(node, "main", "correct horse battery");
-            }
-            mesh.pass(1_000);
-            test(mesh);
-
-            mesh.isolated = vec![A, B, C];
-            for node in [A, B, C] {
-                mesh.cut(node);
-            }
-            mesh.pass(3_000);
-        },
-    );
-}
 
 /// A connection to one node.
 struct Client {

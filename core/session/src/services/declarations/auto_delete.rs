@@ -6,12 +6,13 @@
 //!
 //! Nothing is stored: as on a single broker, a queue survives a restart of all nodes.
 
-use super::task::Call;
+use super::round::Call;
 use packhorse_catalog::{Kind, Mode};
 use packhorse_engine::context::Context;
 use packhorse_engine::mail::Service;
 use packhorse_lane::wire::Wire;
 use packhorse_model::{BrokerId, QueueName, SortedMap, SortedSet};
+use std::ops::Bound;
 
 pub(super) const TIMER: u64 = 4;
 /// How long a client that has declared the queue has to become its consumer.
@@ -26,10 +27,19 @@ struct Consumed {
     check_at_ms: u64,
 }
 
+/// A check of all queues, in the order of their names.
+struct Sweep {
+    /// The monotonic time of the next queue's check.
+    due_ms: u64,
+    /// Where the remaining names begin.
+    from: Bound<QueueName>,
+}
+
 #[derive(Default)]
 pub(super) struct ConsumedQueues {
     by_name: SortedMap<QueueName, Consumed>,
     checks: SortedSet<(u64, QueueName)>,
+    sweep: Option<Sweep>,
 }
 
 fn generation_of(cx: &Context, name: &QueueName) -> Option<u64> {
@@ -96,10 +106,37 @@ impl ConsumedQueues {
 
     /// Schedules a check of each queue, a millisecond apart, because a node may have ended.
     pub(super) fn schedule_all(&mut self, cx: &mut Context) {
-        let names = Vec::from_iter(self.by_name.keys().cloned());
-        for (name, delay_ms) in names.iter().zip(GRACE_MS..) {
-            self.schedule(cx, name, delay_ms);
+        if !self.by_name.is_empty() {
+            self.sweep = Some(Sweep {
+                due_ms: cx.now.mono_ms() + GRACE_MS,
+                from: Bound::Unbounded,
+            });
+            self.set_timer(cx);
         }
+    }
+
+    /// Schedules the sweep's next queue, unless that waits for a check of its own.
+    fn continue_sweep(&mut self, cx: &mut Context) {
+        let now_ms = cx.now.mono_ms();
+        let Some(sweep) = self.sweep.take_if(|sweep| sweep.due_ms <= now_ms) else {
+            return;
+        };
+        let Some((name, queue)) = self
+            .by_name
+            .range::<QueueName>((sweep.from, Bound::Unbounded))
+            .next()
+        else {
+            return;
+        };
+
+        let name = name.clone();
+        if queue.check_at_ms <= now_ms {
+            self.schedule(cx, &name, 0);
+        }
+        self.sweep = Some(Sweep {
+            due_ms: now_ms + 1,
+            from: Bound::Excluded(name),
+        });
     }
 
     fn schedule(&mut self, cx: &mut Context, name: &QueueName, delay_ms: u64) {
@@ -116,6 +153,8 @@ impl ConsumedQueues {
     /// Returns the queues whose consumers must be counted now, and forgets those that have ended.
     /// A node that is not current skips its checks, and schedules all when it is current again.
     pub(super) fn take_due(&mut self, cx: &mut Context) -> Vec<QueueName> {
+        self.continue_sweep(cx);
+
         let now_ms = cx.now.mono_ms();
         let mut due = Vec::new();
         while self
@@ -139,7 +178,9 @@ impl ConsumedQueues {
     }
 
     fn set_timer(&self, cx: &mut Context) {
-        let next_ms = self.checks.first().map(|(at_ms, _)| *at_ms);
+        let check_ms = self.checks.first().map(|(at_ms, _)| *at_ms);
+        let sweep_ms = self.sweep.as_ref().map(|sweep| sweep.due_ms);
+        let next_ms = check_ms.into_iter().chain(sweep_ms).min();
         cx.set_timer(Service::Declarations, TIMER, next_ms);
     }
 }

@@ -1,0 +1,178 @@
+//! The steps that purge or delete a queue, for a client or after its last use.
+
+use super::owners::local_owner;
+use super::request::Request;
+use super::round::{Call, Round};
+use super::step::{Purpose, Step, Wait, call, propose};
+use super::{editor, is_clustered, records};
+use crate::links::Broker;
+use crate::services::leases::Leases;
+use packhorse_catalog::{Condition, Lease, Unavailable};
+use packhorse_engine::error::{Error, ErrorKind};
+use packhorse_engine::mail::{QueueAction, QueueCounts};
+use packhorse_engine::topology::check_current;
+use packhorse_model::{BrokerId, QueueId, ShardId};
+
+#[derive(Default)]
+pub(super) struct QueueRemoval {
+    /// When releasing an exclusive queue, the shard of its closed connection. That connection's
+    /// last rejections may still be on their way to the queue.
+    pub(super) closed_on: Option<ShardId>,
+    /// When deleting an unused queue, the condition that no client has touched it since.
+    pub(super) untouched: Option<Condition>,
+}
+
+impl QueueRemoval {
+    /// Returns the first step of a client's purge or deletion.
+    pub(super) fn begin(
+        request: &Request,
+        broker: &Broker<'_>,
+        queue: QueueId,
+    ) -> Result<Step, Error> {
+        let is_own = request.is_own(broker);
+        if !is_own {
+            check_current(broker.cx)?;
+        }
+
+        let QueueAction::Delete {
+            if_unused,
+            if_empty,
+        } = request.action
+        else {
+            return Ok(call(Call::Purge));
+        };
+        // An own queue has its consumers here, but its messages can be on any node.
+        if is_clustered(broker) && (!is_own || if_empty) {
+            return Ok(Step::Wait(Wait::Deletion {
+                queue,
+                if_unused,
+                if_empty,
+            }));
+        }
+        Ok(call(Call::Count))
+    }
+
+    /// Returns the first step in deleting an exclusive queue, provided that its owner is gone.
+    /// `closed` is the connection that has closed, or `None` for any from before this node's
+    /// restart.
+    pub(super) fn begin_release(
+        &mut self,
+        request: &Request,
+        broker: &mut Broker<'_>,
+        closed: Option<u64>,
+    ) -> Result<Step, Error> {
+        let is_over = |(node, (run, connection))| {
+            let is_this_run = run == broker.cx.incarnation;
+            let has_closed = match closed {
+                Some(closed) => is_this_run && closed == connection,
+                None => !is_this_run,
+            };
+            node == broker.env().id && has_closed
+        };
+        if !request
+            .declared(broker)
+            .and_then(|queue| queue.owner)
+            .is_some_and(is_over)
+        {
+            return Ok(Step::Done);
+        }
+
+        match self.closed_on.take() {
+            Some(shard) => Ok(Step::Wait(Wait::Mail(shard))),
+            None => self.discard_queue(request, broker, &[]),
+        }
+    }
+
+    /// Returns the step after the nodes have counted their messages and consumers.
+    pub(super) fn on_counted(
+        &self,
+        request: &Request,
+        round: &Round,
+        broker: &mut Broker<'_>,
+        leases: &mut Leases,
+    ) -> Result<Step, Error> {
+        let QueueCounts {
+            depth,
+            unacknowledged,
+            consumers,
+            is_recent,
+            ..
+        } = round.counts;
+        let refuse = |why| Err(request.error(ErrorKind::Invalid, why));
+
+        // A quorum queue is also in use while a `basic.get` or a cancelled consumer holds one of
+        // its messages.
+        let is_in_use = consumers > 0
+            || (unacknowledged > 0 && broker.topology.is_declared_as_quorum(&request.name));
+
+        let force = match request.action {
+            QueueAction::Delete {
+                if_unused: true, ..
+            } if consumers > 0 => return refuse("in use"),
+            QueueAction::Delete { if_empty: true, .. } if depth > unacknowledged => {
+                return refuse("not empty");
+            }
+            QueueAction::Delete { if_empty, .. } => {
+                !if_empty || consumers > 0 || unacknowledged > 0
+            }
+            QueueAction::Collect if consumers == 0 => true,
+            QueueAction::Expire
+                if leases.review(broker, &request.name, is_in_use) && !is_recent =>
+            {
+                true
+            }
+            _ => return Ok(Step::Done),
+        };
+
+        if round.counts.is_in_doubt {
+            return refuse("in use by a prepared transaction");
+        }
+        if force {
+            self.discard_queue(request, broker, &round.silent)
+        } else {
+            Ok(call(Call::Delete { force }))
+        }
+    }
+
+    /// Returns the step that deletes the queue with its messages. The `silent` nodes were not counted.
+    fn discard_queue(
+        &self,
+        request: &Request,
+        broker: &mut Broker<'_>,
+        silent: &[BrokerId],
+    ) -> Result<Step, Error> {
+        let name = request.name.as_str();
+        if !is_clustered(broker) {
+            return Ok(call(Call::Delete { force: true }));
+        }
+        if request.is_own(broker) {
+            editor(broker).delete_own_queue(name);
+            return Ok(Step::Done);
+        }
+
+        check_current(broker.cx)?;
+        if broker.cx.log.is_outage(broker.mono_ms()) {
+            return Err(Unavailable::NotSent.into());
+        }
+
+        // An exclusive queue has its consumers on one node.
+        let is_owned_here = local_owner(broker, name).is_some();
+        let silent = if is_owned_here { &[] } else { silent };
+        let mut command = records::deletion(broker.cx, name);
+        if let Some(untouched) = &self.untouched
+            && !command.conditions.contains(untouched)
+        {
+            return Ok(Step::Done);
+        }
+
+        // A node that has not answered may have consumers, until the cluster gives up on it.
+        for &node in silent {
+            if broker.cx.catalog.state().lease(node) != Lease::None {
+                let why = "may be in use on a node that is unreachable";
+                return Err(request.error(ErrorKind::NotJoined, why));
+            }
+            command = command.require(Condition::NoLease(node));
+        }
+        Ok(propose(Purpose::Delete, command))
+    }
+}
