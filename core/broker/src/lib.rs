@@ -19,6 +19,7 @@ mod cluster;
 mod definitions;
 mod frontend;
 mod node;
+mod replay;
 mod shard;
 
 pub use node::Node;
@@ -43,14 +44,20 @@ pub use packhorse_engine::command::{
 };
 pub use packhorse_engine::command::{CatalogConflict, CatalogReport, LogMember, LogReport};
 pub use packhorse_engine::command::{
-    Cause, Diagnosis, Holder, MessageCommand, MessageReply, MessageReport, NewMessage, Rates,
-    Removal, Scan, Slice,
+    Cause, ConsumerReport, Diagnosis, Holder, MessageCommand, MessageReply, MessageReport,
+    NewMessage, Rates, Removal, RoutedLetter, Scan, Slice,
 };
 pub use packhorse_engine::command::{
     MAX_MANAGEMENT_BYTES, ManagementCommand, ManagementReply, NoResponse,
 };
 pub use packhorse_engine::command::{
     QueueFigures, QueueFilter, QueueOrder, Survey, SurveyQuery, SurveyedQueue,
+};
+pub use packhorse_engine::command::{
+    ReplayCommand, ReplayReply, ReplayReport, ReplayRequest, ReplayState, Restorable,
+};
+pub use packhorse_engine::command::{
+    RetainedCommand, RetainedRange, RetainedReply, RetainedReport, RetainedSlice, RetentionReport,
 };
 pub use packhorse_engine::command::{SettingsCommand, SettingsReport};
 pub use packhorse_engine::command::{Span, SpanEvent, Spans, TraceParent};
@@ -70,12 +77,16 @@ pub use packhorse_engine::options::{
     Bridge, BridgeDirection, BridgeMode, BridgeProtocol, Cluster, DialTls, FailoverServer,
     HostPort, LaneOptions, NetworkOptions, RestoreOptions, Secret, Window,
 };
+#[doc(hidden)]
+pub use packhorse_engine::queues::check_retention_formats;
 pub use packhorse_model::{OnFull, QueueLimits};
 pub use packhorse_queue::entry::State as MessageState;
 pub use packhorse_queue::{
-    DiscardReason, Discards, Histogram, IdBounds, Latency, Limit, MatchingStats,
+    DiscardReason, Discards, Histogram, IdBounds, Latency, Limit, MatchingStats, Pace,
 };
 pub use packhorse_selector::Selector;
 pub use packhorse_txn::state::State as TxState;
 pub use packhorse_txn::{Act, Audit, Part, Stats, View};
+#[doc(hidden)]
+pub use replay::fuzz as fuzz_replay;
 pub use shard::{Recovery, Shard};

@@ -27,6 +27,7 @@ pub mod outbox;
 mod per_slot;
 pub mod publish;
 pub mod queues;
+pub mod retained;
 pub mod storage;
 pub mod topology;
 pub mod transactions;

@@ -26,6 +26,7 @@ mod recovery;
 mod refusals;
 mod relocation;
 mod reserved_ids;
+mod retention;
 mod retired;
 mod seals;
 mod slots;
@@ -39,6 +40,7 @@ mod waiting;
 mod watch;
 
 pub use relocation::Move;
+pub use retention::{Retention, check_retention_formats};
 pub use seals::arrivals;
 pub use topics::Subscriptions;
 pub use watch::{Demand, POLL_WAIT_MS, capacity_for_peers, needs_home};
@@ -53,6 +55,7 @@ use crate::mail::{
 };
 use crate::options::Options;
 use crate::publish::{Reservations, Rounds};
+use crate::retained::{ListReport, Remover};
 use crate::topology::{FIRST_RESERVE, Topology};
 use auto_delete::AutoDelete;
 use backpressure::Backpressure;
@@ -74,6 +77,7 @@ use paging::Paging;
 use publish::Publisher;
 use rates::Meters;
 use recovery::Recovery;
+use retention::{Lists, Reply};
 use retired::Retired;
 use slots::Admission;
 use subscribers::Consumers;
@@ -120,6 +124,7 @@ pub struct QueueSet {
     memory: Memory,
     meters: Meters,
     retired: Retired,
+    lists: Lists,
     clock: ClockWatch,
 }
 
@@ -250,6 +255,15 @@ impl QueueSet {
         }
     }
 
+    /// Borrows the retained messages.
+    pub fn retention<'a>(&'a mut self, cx: &'a mut Context) -> Retention<'a> {
+        Retention {
+            lists: &mut self.lists,
+            driver: &mut self.driver,
+            cx,
+        }
+    }
+
     /// Borrows what restoring the contents of queues needs.
     pub fn recovery(&mut self) -> Recovery<'_> {
         Recovery {
@@ -356,6 +370,19 @@ impl QueueSet {
         self.driver.staged.has_record_in_flight(id)
     }
 
+    /// Describes what this shard retains, also of deleted queues.
+    pub fn retained_lists(&self, cx: &Context) -> Vec<ListReport> {
+        self.lists
+            .ids()
+            .filter_map(|id| self.retained_list(cx, id))
+            .collect()
+    }
+
+    /// Describes a queue's retained messages, if it has any or has retention.
+    pub fn retained_list(&self, cx: &Context, id: QueueId) -> Option<ListReport> {
+        self.lists.report(cx, &self.driver.slots, id)
+    }
+
     /// Returns the statistics of deleted queues.
     pub fn retired(&self) -> &Retired {
         &self.retired
@@ -373,6 +400,7 @@ impl QueueSet {
         self.memory
             .estimate(self.driver.slots.iter().len(), self.id_budget.estimate())
             + self.backpressure.waiting.bytes()
+            + self.lists.memory_bytes()
     }
 
     /// Lists the queues and topics of this shard that have blocked producers.
@@ -503,6 +531,7 @@ impl QueueSet {
         );
         queue.set_policy(policy);
         queue.remember_ids(cx.config.duplicate_ids);
+        self.lists.on_configured(cx, &queue);
 
         let slot = self.driver.slots.insert(queue);
         if id.kind() == QueueKind::Topic {
@@ -552,7 +581,7 @@ impl QueueSet {
             self.disconnect(cx, slot);
         }
 
-        self.driver.apply(cx, slot, Input::Delete);
+        self.retention(cx).delete_queue(slot, reason);
         if let Some(paging) = &mut self.driver.paging {
             paging.remove_queue(cx, slot, id);
         }
@@ -670,6 +699,14 @@ impl QueueSet {
         &mut self.unchecked_ids
     }
 
+    /// Sets who performs the next purge, move or deletion in a queue, and what becomes of the
+    /// messages.
+    pub fn set_remover(&mut self, id: QueueId, remover: Remover) {
+        if let Some(slot) = self.driver.slots.find(id) {
+            self.driver.slots[slot].set_remover(remover);
+        }
+    }
+
     /// Begins a purge, which ends with `CommandStep::Purged`.
     pub fn purge(&mut self, cx: &mut Context, id: QueueId, command: u64) {
         self.driver
@@ -714,6 +751,9 @@ impl QueueSet {
                     self.driver
                         .change(cx, id, |queue, _, _| queue.set_policy(policy.clone()));
                 }
+                if let Some(queue) = self.driver.slots.get(id) {
+                    self.lists.on_configured(cx, queue);
+                }
             }
             QueuesMail::NoProducers(id) => self.delete_if_unused(cx, id),
 
@@ -735,12 +775,16 @@ impl QueueSet {
                 }
             }
 
+            QueuesMail::RetainedFlushed(id) => self.lists.resume(cx, id, Reply::Proceed),
+            QueuesMail::RetainedRead(id, bytes) => self.lists.resume(cx, id, Reply::File(bytes)),
+
             // The steps of an entry's relocation to another queue.
             QueuesMail::Route(from) => self.driver.route_relocation(cx, topology, from),
             QueuesMail::Reserve { from, to, entry } => {
                 self.driver.reserve_position(cx, from, to, entry)
             }
             QueuesMail::Reserved { from, to, level } => {
+                self.driver.name_target(topology, from, to.queue);
                 self.driver.write_relocation(cx, from, to, level)
             }
             QueuesMail::NotReserved(from) => self.driver.postpone_relocation(cx, from),
@@ -899,6 +943,9 @@ impl QueueSet {
         if !self.evictions.is_empty() {
             self.evictor(cx, topology).resume();
         }
+        if self.lists.has_ready() {
+            self.lists.run(cx, &self.driver.slots);
+        }
         if let Some(paging) = &mut self.driver.paging {
             paging.resize_window(&mut self.driver.slots);
         }
@@ -954,6 +1001,9 @@ impl QueueSet {
 
         if queue.has_discards() {
             cx.report_discards(queue);
+        }
+        if queue.has_retention_changes() {
+            self.lists.collect(cx, queue);
         }
         self.meters.update(slot, queue, cx.now.mono_us);
         self.memory.update(cx, slot, queue);
@@ -1039,6 +1089,12 @@ impl QueueSet {
         cx.storage.on_entries_loaded();
 
         let load = loaded.load;
+        if retention::is_for_list(&load) {
+            return self
+                .lists
+                .resume(cx, load.queue.source(), Reply::Entries(loaded.entries));
+        }
+
         let missing = self.driver.change(cx, load.queue, |queue, turn, _| {
             queue.on_page_loaded(loaded, turn)
         });
@@ -1087,6 +1143,7 @@ impl QueueSet {
         timer
             .into_iter()
             .chain(self.memory.next_deadline())
+            .chain(self.lists.next_deadline())
             .chain(self.driver.seals.next_deadline())
             .min()
     }
@@ -1098,6 +1155,7 @@ impl QueueSet {
             .check(cx, self.driver.slots.next_deadline().is_some());
 
         self.driver.slots.wake_expired(cx.now.mono_us);
+        self.lists.tick(cx);
         cx.tick_notices();
 
         let now_us = cx.now.mono_us;
@@ -1134,8 +1192,10 @@ impl QueueSet {
         }
     }
 
-    /// Ends the dispatch marks of all queues, as the last step of a graceful shutdown.
+    /// Ends the dispatch marks of all queues and the work on retained messages, as the last step of
+    /// a graceful shutdown.
     pub fn clear_marks(&mut self, cx: &mut Context) {
+        self.lists.stop(cx, &self.driver.slots);
         for slot in self.driver.slots.occupied() {
             self.driver
                 .lend(cx, slot, |queue, turn, _| queue.clear_marks(turn));

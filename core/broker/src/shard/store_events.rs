@@ -86,6 +86,7 @@ impl StoreEvents {
             Event::Loaded(loaded) => match cx.storage.finish_peek(loaded.load) {
                 Some(Peeker::Command(id)) => cx.outbox.post(CommandStep::Peeked(loaded).of(id)),
                 Some(Peeker::Promotion) => queues.on_loaded_for_promotion(cx, &loaded),
+                Some(Peeker::Retention) => queues.retention(cx).on_loaded(&loaded),
                 None => queues.on_loaded(cx, &loaded),
             },
             Event::EntriesLoaded(loaded) => queues.on_entries_loaded(cx, *loaded),
@@ -96,6 +97,7 @@ impl StoreEvents {
             Event::LargeLoaded { token, bytes } => {
                 cx.storage.large().on_read(token, bytes, &mut cx.outbox)
             }
+            Event::Shortfall(shortfall) => queues.retention(cx).on_shortfall(shortfall),
             Event::LowSpace { low } => {
                 cx.storage.set_low_space(low);
                 links.on_pressure_changed(cx);

@@ -6,7 +6,7 @@ use super::cache::{NO_WRITE, Spill, Spilling};
 use crate::mail::Payload;
 use bytes::Bytes;
 use packhorse_model::{Content, EntryKey, Head, QueueId, Resident, Sequence};
-use packhorse_store::{Batch, Body, Load, Loaded, Op, Stored};
+use packhorse_store::{Batch, Body, Load, Loaded, Op, Retain, Stored};
 
 /// Size from which a body that already has its own buffer is shared instead of copied.
 const SHARE_FROM_BYTES: usize = 64 << 10;
@@ -26,6 +26,8 @@ pub enum Peeker {
     Command(u64),
     /// An entry that becomes persistent as it moves to another queue.
     Promotion,
+    /// A list of retained messages.
+    Retention,
 }
 
 /// The open cache buffer that non-persistent bodies are copied into.
@@ -186,6 +188,19 @@ impl Storage {
             bytes: PEEK_BYTES,
         };
         self.peeks.push((load, Peeker::Promotion));
+        self.load(load);
+    }
+
+    /// Loads bodies from a companion of a queue.
+    pub(crate) fn peek_retained(&mut self, companion: QueueId, from: Sequence, count: u32) {
+        let load = Load {
+            queue: companion,
+            level: Retain::LEVEL,
+            from,
+            count,
+            bytes: PEEK_BYTES,
+        };
+        self.peeks.push((load, Peeker::Retention));
         self.load(load);
     }
 

@@ -18,6 +18,26 @@ pub(super) fn operation(mut record: Record<TxnPart>, batch: &mut Batch) -> Op {
         parts.retain(|(queue, _)| !queue.is_transient());
     }
 
+    // The copies of retained entries must precede the record that removes the entries.
+    if let Record::Commit { parts, .. }
+    | Record::Decide {
+        parts,
+        decision: Decision::Commit,
+        ..
+    }
+    | Record::Heuristic {
+        parts,
+        decision: Decision::Commit,
+        ..
+    } = &mut record
+    {
+        for (_, part) in parts {
+            for retain in part.retained.drain(..) {
+                batch.retain(retain);
+            }
+        }
+    }
+
     match record {
         Record::Commit {
             txn,

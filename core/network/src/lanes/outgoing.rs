@@ -11,7 +11,7 @@ use packhorse_lane::wire::{
 };
 use packhorse_lane::{Action, Phase, Source, SourceAction, SourceRecord};
 use packhorse_model::{LaneId, QueueName, Sequence};
-use packhorse_queue::Reclaim;
+use packhorse_queue::{Actor, Reclaim};
 use packhorse_store::{LaneOp, RecoveredLane};
 use std::collections::VecDeque;
 use std::ops::Range;
@@ -46,6 +46,8 @@ pub(super) struct Outgoing {
     pub(super) bounced_ms: Option<u64>,
     /// The lane has sent a lent message for which the loan has yet to be recorded.
     pub(super) has_lent: bool,
+    /// The bridge of the latest session, unless that led to another node of the cluster.
+    bridge: Option<Actor>,
     source: Source,
     credit: Credit,
     window: u64,
@@ -71,6 +73,7 @@ impl Outgoing {
             waiting_since_ms: 0,
             bounced_ms: None,
             has_lent: false,
+            bridge: None,
             source: Source::default(),
             credit: Credit::default(),
             window: 0,
@@ -171,6 +174,11 @@ impl Outgoing {
             self.window = session.terms.window.into();
             self.retry_at_ms = 0;
             self.meter.label = Some(session.label.clone());
+            self.bridge = session
+                .terms
+                .bridge
+                .as_ref()
+                .map(|name| Actor::bridge("", name.as_str()));
         }
     }
 
@@ -372,8 +380,16 @@ impl Outgoing {
                     self.waiting_since_ms = env.now_ms();
                 }
                 Action::Write(SourceRecord::Left(epoch, numbers)) => {
+                    let is_to_node = env.cx.members.others.contains_key(&self.id.peer);
                     let left = env.queues.change(env.cx, env.id, |queue, turn, _| {
-                        queue.left(self.id, epoch, numbers, turn)
+                        let left = match &self.bridge {
+                            Some(bridge) => queue.forwarded(bridge, self.id, epoch, numbers, turn),
+                            None => queue.left(self.id, epoch, numbers, turn),
+                        };
+                        if is_to_node {
+                            queue.count_transfers_out(left.count);
+                        }
+                        left
                     });
                     let left = left.unwrap_or_default();
                     self.meter.totals.confirmed_total += left.count;

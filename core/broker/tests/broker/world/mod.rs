@@ -648,9 +648,11 @@ impl World {
         busy |= self.feeds.iter().any(|feeds| !feeds.is_empty());
 
         let submitted = self.store.submitted();
+        let loads = self.store.background_loads();
         let effects = self.drive();
         busy |= self.exchange_with_log();
         busy |= self.store.submitted() > submitted;
+        busy |= self.store.background_loads() > loads;
         busy |= !self.outbox().events.is_empty();
         if !busy && (self.memory.has_events() || self.next_deadline() == Some(0)) {
             busy = self.kind.paged || self.table_sizes()["large transfers"] > 0;

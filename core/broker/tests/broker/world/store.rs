@@ -25,6 +25,7 @@ struct State {
     /// Batches that the memory store has not seen, oldest first.
     withheld: Vec<(ShardId, Batch)>,
     submitted: u64,
+    background_loads: u64,
     body_bytes: usize,
     outbox: Outbox,
 }
@@ -41,6 +42,11 @@ impl SharedStore {
     /// Returns the number of batches that all shards have submitted.
     pub(super) fn submitted(&self) -> u64 {
         self.0.borrow().submitted
+    }
+
+    /// Counts the loads of entries and of retained bodies. They come in chains without other effects.
+    pub(super) fn background_loads(&self) -> u64 {
+        self.0.borrow().background_loads
     }
 
     /// Returns what outlasts the broker's process.
@@ -141,6 +147,7 @@ impl Store for WorldStore {
     }
 
     fn load(&mut self, load: Load) {
+        self.state.borrow_mut().background_loads += u64::from(load.queue.is_companion());
         self.memory.load(load);
     }
 
@@ -149,6 +156,7 @@ impl Store for WorldStore {
     }
 
     fn load_entries(&mut self, load: LoadEntries) {
+        self.state.borrow_mut().background_loads += 1;
         self.memory.load_entries(load);
     }
 

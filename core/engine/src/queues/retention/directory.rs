@@ -1,0 +1,182 @@
+//! What memory holds of one section of a list: its totals, and when the messages of each *bucket*
+//! of sequence numbers left.
+
+use super::io::Wait;
+use crate::retained::{RetainedScan, SectionReport};
+use packhorse_model::{QueueId, Sequence, SortedMap, SortedSet};
+use packhorse_store::{RecoveredEntry, RecoveredPage, Ticket};
+
+/// The sequence numbers in a bucket, which one load reads.
+pub(super) const BUCKET_SPAN: u64 = 2048;
+
+/// Returns the first sequence number of a message's bucket, which names the bucket.
+pub(super) fn bucket_of(sequence: Sequence) -> Sequence {
+    sequence - sequence % BUCKET_SPAN
+}
+
+/// The times may include messages that are gone, or that only share a page with the bucket.
+#[derive(Clone, Copy, Debug)]
+pub(super) struct Bucket {
+    pub(super) oldest_ms: u64,
+    pub(super) newest_ms: u64,
+    /// The batch with the latest change, which a load must wait for.
+    written: Ticket,
+}
+
+#[derive(Debug, Default)]
+pub(super) struct Directory {
+    buckets: SortedMap<Sequence, Bucket>,
+    /// The buckets by their `oldest_ms`.
+    by_age: SortedSet<(u64, Sequence)>,
+    /// The `oldest_ms` of the bucket that is checked out.
+    checked_out_ms: Option<u64>,
+    messages: u64,
+    bytes: u64,
+    newest_ms: u64,
+}
+
+impl Directory {
+    pub(super) fn add(&mut self, sequence: Sequence, bytes: u64, left_ms: u64, written: Ticket) {
+        self.messages += 1;
+        self.bytes += bytes;
+        self.widen(
+            bucket_of(sequence),
+            Bucket {
+                oldest_ms: left_ms,
+                newest_ms: left_ms,
+                written,
+            },
+        );
+    }
+
+    pub(super) fn add_page(&mut self, page: &RecoveredPage) {
+        for summary in &page.levels {
+            self.messages += summary.count;
+            self.bytes += summary.bytes;
+
+            // A retained entry looks due one millisecond after it has left.
+            let times = Bucket {
+                oldest_ms: summary.arrived_ms,
+                newest_ms: summary
+                    .last_due_ms
+                    .saturating_sub(1)
+                    .max(summary.arrived_ms),
+                written: Ticket::default(),
+            };
+            for range in &page.sequences {
+                for first in (bucket_of(range.start)..range.end).step_by(BUCKET_SPAN as usize) {
+                    self.widen(first, times);
+                }
+            }
+        }
+    }
+
+    fn widen(&mut self, first: Sequence, times: Bucket) {
+        let bucket = self.buckets.entry(first).or_insert(Bucket {
+            oldest_ms: u64::MAX,
+            ..times
+        });
+        if times.oldest_ms < bucket.oldest_ms {
+            self.by_age.remove(&(bucket.oldest_ms, first));
+            self.by_age.insert((times.oldest_ms, first));
+            bucket.oldest_ms = times.oldest_ms;
+        }
+
+        bucket.newest_ms = bucket.newest_ms.max(times.newest_ms);
+        bucket.written = times.written;
+        self.newest_ms = self.newest_ms.max(times.newest_ms);
+    }
+
+    /// Deducts a message from the totals.
+    pub(super) fn subtract(&mut self, bytes: u64) {
+        self.messages = self.messages.saturating_sub(1);
+        self.bytes = self.bytes.saturating_sub(bytes);
+    }
+
+    /// Takes a bucket out, and returns the load of its entries. Messages that are added before
+    /// [`Directory::check_in`] form the bucket anew, because the load may miss them.
+    pub(super) fn check_out(&mut self, companion: QueueId, first: Sequence) -> Option<Wait> {
+        let bucket = self.buckets.remove(&first)?;
+        self.by_age.remove(&(bucket.oldest_ms, first));
+        self.checked_out_ms = Some(bucket.oldest_ms);
+        Some(Wait::entries(
+            companion,
+            first,
+            first + BUCKET_SPAN - 1,
+            BUCKET_SPAN as usize,
+            bucket.written,
+        ))
+    }
+
+    /// Puts back the entries of a bucket that stay. `written` covers the removal of the others.
+    pub(super) fn check_in(&mut self, first: Sequence, kept: &[RecoveredEntry], written: Ticket) {
+        self.checked_out_ms = None;
+        let times = || kept.iter().map(|entry| entry.head.arrived_ms);
+
+        if let Some((oldest_ms, newest_ms)) = times().min().zip(times().max()) {
+            self.widen(
+                first,
+                Bucket {
+                    oldest_ms,
+                    newest_ms,
+                    written,
+                },
+            );
+        } else if let Some(bucket) = self.buckets.get_mut(&first) {
+            bucket.written = written;
+        } else if self.buckets.is_empty() {
+            *self = Directory::default();
+        }
+    }
+
+    pub(super) fn buckets(&self) -> &SortedMap<Sequence, Bucket> {
+        &self.buckets
+    }
+
+    /// Returns the `oldest_ms` and the name of the oldest bucket that is not checked out.
+    pub(super) fn oldest_bucket(&self) -> Option<(u64, Sequence)> {
+        self.by_age.first().copied()
+    }
+
+    pub(super) fn oldest_ms(&self) -> Option<u64> {
+        let listed = self.oldest_bucket().map(|(oldest_ms, _)| oldest_ms);
+        listed.into_iter().chain(self.checked_out_ms).min()
+    }
+
+    /// Returns the buckets that may have messages for a scan, in order.
+    pub(super) fn matching(&self, scan: &RetainedScan) -> impl Iterator<Item = Sequence> {
+        self.buckets
+            .range(bucket_of(scan.from)..)
+            .take_while(|(first, _)| scan.from.max(**first) < scan.below)
+            .filter(|(_, bucket)| {
+                bucket.newest_ms >= scan.since_ms && bucket.oldest_ms <= scan.until_ms
+            })
+            .map(|(first, _)| *first)
+    }
+
+    /// Estimates the disk space of the messages that left up to `until_ms`, as if they had left at
+    /// an even rate.
+    pub(super) fn disk_bytes_until(&self, until_ms: u64) -> u64 {
+        let Some(oldest_ms) = self.oldest_ms().filter(|oldest_ms| *oldest_ms <= until_ms) else {
+            return 0;
+        };
+
+        let part = u128::from(until_ms.min(self.newest_ms) - oldest_ms) + 1;
+        let whole = u128::from(self.newest_ms - oldest_ms) + 1;
+        (u128::from(disk_bytes(self.messages, self.bytes)) * part / whole) as u64
+    }
+
+    pub(super) fn report(&self) -> SectionReport {
+        SectionReport {
+            messages: self.messages,
+            bytes: self.bytes,
+            oldest_ms: self.oldest_ms(),
+        }
+    }
+}
+
+/// Estimates the disk space of messages with `bytes` of content in all.
+pub(super) fn disk_bytes(messages: u64, bytes: u64) -> u64 {
+    const RECORD_BYTES: u64 = 64;
+    bytes + messages * RECORD_BYTES
+}

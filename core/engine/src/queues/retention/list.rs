@@ -1,0 +1,331 @@
+//! The retained messages of one queue, as far as memory knows them.
+
+use super::chunk::Position;
+use super::directory::Directory;
+use super::index::Index;
+use super::record::{self, Record};
+use crate::context::Context;
+use crate::retained::{ListReport, SectionReport};
+use bytes::Bytes;
+use packhorse_lane::wire::Wire;
+use packhorse_model::{Companion, Content, EntryKey, Head, QueueId, Sequence};
+use packhorse_queue::{Queue, Retained, RetentionChange, Section};
+use packhorse_store::{MetaKind, Op, Retain, Stored, Ticket};
+use std::collections::VecDeque;
+
+/// The estimated memory of a list, and of one bucket of its directories.
+const LIST_BYTES: usize = 1024;
+const BUCKET_BYTES: usize = 64;
+
+/// A non-persistent message that is kept for undo, and waits for its turn to be written.
+struct Unstored {
+    copy: Box<Retain>,
+    head: Head,
+    body: Bytes,
+}
+
+pub(super) struct List {
+    pub(super) queue: QueueId,
+    pub(super) record: Record,
+    pub(super) index: Index,
+    /// The record or that of the index has changed in this turn.
+    pub(super) is_changed: bool,
+    /// The latest batch that may have changed the list.
+    pub(super) written: Ticket,
+    /// By section, the disk space to free for the store's last shortfall.
+    pub(super) owed_bytes: [u64; 2],
+    directories: [Directory; 2],
+    unstored: VecDeque<Unstored>,
+    unstored_bytes: usize,
+}
+
+impl List {
+    pub(super) fn new(cx: &mut Context, queue: QueueId) -> List {
+        let record = Record {
+            name: Retain::name_of(queue),
+            retain_ms: 0,
+            retain_bytes: None,
+            undo_ms: 0,
+            complete_since_ms: None,
+            deleted_ms: None,
+            remains: None,
+        };
+        List {
+            queue,
+            record,
+            index: Index::new(queue, (cx.random(), cx.random())),
+            is_changed: false,
+            written: Ticket::default(),
+            owed_bytes: [0; 2],
+            directories: Default::default(),
+            unstored: VecDeque::new(),
+            unstored_bytes: 0,
+        }
+    }
+
+    pub(super) fn directory(&self, section: Section) -> &Directory {
+        &self.directories[section as usize]
+    }
+
+    pub(super) fn directory_mut(&mut self, section: Section) -> &mut Directory {
+        &mut self.directories[section as usize]
+    }
+
+    /// Returns when the oldest stored message left.
+    pub(super) fn oldest_ms(&self) -> Option<u64> {
+        self.directories
+            .iter()
+            .filter_map(Directory::oldest_ms)
+            .min()
+    }
+
+    pub(super) fn is_empty(&self) -> bool {
+        self.oldest_ms().is_none() && self.record.remains.is_none() && self.unstored.is_empty()
+    }
+
+    /// Takes over the name and the settings of the queue.
+    pub(super) fn follow(&mut self, cx: &mut Context, queue: &Queue) {
+        let policy = queue.policy();
+        let mut record = Record {
+            name: queue.name().clone(),
+            retain_ms: policy.retain_ms,
+            retain_bytes: policy.retain_bytes,
+            undo_ms: policy.undo_ms,
+            ..self.record.clone()
+        };
+
+        if policy.retain_ms == 0 {
+            record.complete_since_ms = None;
+        } else if record.complete_since_ms.is_none() {
+            record.complete_since_ms = Some(cx.broker_ms());
+            // This tells the store that the queue's bodies will be shared.
+            cx.storage
+                .batch()
+                .push(Retain::create(Section::History.of(self.queue)));
+        }
+
+        self.is_changed |= record != self.record;
+        self.record = record;
+    }
+
+    /// Takes in what the queue has retained.
+    pub(super) fn collect(&mut self, cx: &mut Context, queue: &mut Queue) {
+        self.written = cx.storage.last_written();
+        for change in queue.take_retention_changes() {
+            match change {
+                RetentionChange::Added(message) => self.add(cx, &message),
+                RetentionChange::Unstored(message, copy) => {
+                    cx.storage.seal_volatile();
+                    if let Content::Body(place) = message.content
+                        && let Some(body) = cx.storage.cache().get(place)
+                    {
+                        self.unstored_bytes += body.len();
+                        self.unstored.push_back(Unstored {
+                            copy,
+                            head: message.head,
+                            body,
+                        });
+                    }
+                }
+                RetentionChange::Returned { bytes } => {
+                    self.directory_mut(Section::History).subtract(bytes)
+                }
+            }
+        }
+    }
+
+    fn add(&mut self, cx: &Context, message: &Retained) {
+        let Retained {
+            section,
+            sequence,
+            ref head,
+            content,
+            left_ms,
+        } = *message;
+        // Most undo sections are never searched, so they are indexed only for a lookup.
+        if section == Section::History
+            && let Content::Body(place) = content
+            && let Some(body) = cx.storage.cache().look(place)
+        {
+            self.count(section, sequence, content.length(), left_ms);
+            self.index.add(
+                Position::new(section, sequence),
+                left_ms,
+                head,
+                body,
+                content.length(),
+            );
+        } else {
+            self.add_unindexed(section, sequence, content.length(), left_ms);
+        }
+    }
+
+    /// Adds a message that the batch `written` stores, without reading its ids.
+    pub(super) fn add_unindexed(
+        &mut self,
+        section: Section,
+        sequence: Sequence,
+        bytes: u64,
+        left_ms: u64,
+    ) {
+        self.count(section, sequence, bytes, left_ms);
+        self.index.add_gap(section, sequence..sequence + 1, left_ms);
+    }
+
+    fn count(&mut self, section: Section, sequence: Sequence, bytes: u64, left_ms: u64) {
+        self.directories[section as usize].add(sequence, bytes, left_ms, self.written);
+
+        let indexed_ms = self.index.record.indexed_ms(section);
+        if left_ms < *indexed_ms {
+            *indexed_ms = left_ms;
+            self.is_changed = true;
+        }
+    }
+
+    /// Stores the entry that `copy` describes, for a message whose original the store lacks.
+    pub(super) fn insert(
+        &mut self,
+        cx: &mut Context,
+        section: Section,
+        copy: Retain,
+        head: Head,
+        content: Stored,
+    ) {
+        let queue = copy.to;
+        let sequence = copy.first;
+        let batch = cx.storage.batch();
+        if self.directory(section).oldest_ms().is_none() {
+            batch.push(Retain::create(queue));
+        }
+        batch.push(Op::Enqueue {
+            queue,
+            sequence,
+            head: Retain::stored_head(head, copy.left_ms),
+            content,
+            volatile: !head.persistent(),
+        });
+        batch.push(Op::Redeliver {
+            entry: EntryKey { queue, sequence },
+            deliveries: copy.deliveries,
+            attempts: 0,
+            overlay: Some(Box::new(copy.overlay)),
+        });
+
+        let bytes = match content {
+            Stored::Body(body) => body.length.into(),
+            Stored::Large { length, .. } => length,
+        };
+        self.written = cx.storage.ticket();
+        self.add_unindexed(section, sequence, bytes, copy.left_ms);
+    }
+
+    /// Writes non-persistent messages until the batch is full, or drops them if the disk is.
+    /// Returns whether more are left.
+    pub(super) fn write_unstored(&mut self, cx: &mut Context) -> bool {
+        while !self.unstored.is_empty()
+            && !cx.storage.is_batch_full()
+            && let Some(Unstored { copy, head, body }) = self.unstored.pop_front()
+        {
+            self.unstored_bytes -= body.len();
+            if cx.storage.can_store(body.len() as u64) && !cx.storage.pressure().low_space {
+                let content = Stored::Body(cx.storage.batch().copy_body(&body));
+                self.insert(cx, Section::Undo, *copy, head, content);
+            }
+        }
+
+        if self.unstored.is_empty() {
+            self.unstored = VecDeque::new();
+        }
+        !self.unstored.is_empty()
+    }
+
+    /// Returns the number and the size of the messages that [`List::write_unstored`] has to write.
+    pub(super) fn unstored(&self) -> (u64, u64) {
+        (self.unstored.len() as u64, self.unstored_bytes as u64)
+    }
+
+    pub(super) fn find_gaps(&mut self) {
+        for (section, directory) in Section::ALL.into_iter().zip(&self.directories) {
+            self.index.find_gaps(section, directory);
+        }
+    }
+
+    /// Replaces a damaged index by gaps.
+    pub(super) fn rebuild_index(&mut self, cx: &mut Context) {
+        cx.outbox.warn(format!(
+            "queue \"{}\": the index of its retained messages is damaged, and will be rebuilt",
+            self.record.name
+        ));
+        self.index.clear(cx.storage.batch());
+        self.find_gaps();
+        self.is_changed = true;
+    }
+
+    /// Writes the record if it has changed. That must happen in the batch of the change.
+    pub(super) fn save(&mut self, cx: &mut Context) {
+        if std::mem::take(&mut self.is_changed) {
+            let value = record::encode(&self.record, &self.index.record);
+            cx.storage
+                .set_meta(MetaKind::RetainedList, self.queue.encode(), Some(value));
+            self.written = cx.storage.ticket();
+        }
+    }
+
+    /// Deletes everything that the store has of a deleted queue.
+    pub(super) fn delete(&self, cx: &mut Context) {
+        let companions = Companion::ALL.map(|companion| self.queue.companion(companion));
+        for id in companions.into_iter().chain([self.queue]) {
+            cx.storage.batch().push(Op::QueueDelete { id });
+        }
+        cx.storage
+            .set_meta(MetaKind::RetainedList, self.queue.encode(), None);
+    }
+
+    pub(super) fn memory_bytes(&self) -> u64 {
+        let buckets: usize = self
+            .directories
+            .iter()
+            .map(|directory| directory.buckets().len())
+            .sum();
+        (LIST_BYTES + buckets * BUCKET_BYTES + self.index.memory_bytes() + self.unstored_bytes)
+            as u64
+    }
+
+    pub(super) fn report(&self, now_ms: u64) -> ListReport {
+        let record = &self.record;
+        ListReport {
+            queue: self.queue,
+            name: record.name.clone(),
+            deleted_ms: record.deleted_ms,
+            retain_ms: record.retain_ms,
+            retain_bytes: record.retain_bytes,
+            undo_ms: record.undo_ms,
+            history: self.section_report(Section::History),
+            undo: self.section_report(Section::Undo),
+            complete_since_ms: record.complete_since_ms,
+            now_ms,
+        }
+    }
+
+    /// Describes a section, including the messages that are still on their way into it.
+    fn section_report(&self, section: Section) -> SectionReport {
+        let mut report = self.directory(section).report();
+        if let Some(remains) = &self.record.remains
+            && remains.section() == section
+        {
+            report.messages += remains.messages;
+            report.bytes += remains.bytes;
+            report.oldest_ms = report.oldest_ms.or(self.record.deleted_ms);
+        }
+
+        if section == Section::Undo
+            && let Some(first) = self.unstored.front()
+        {
+            let (messages, bytes) = self.unstored();
+            report.messages += messages;
+            report.bytes += bytes;
+            report.oldest_ms.get_or_insert(first.copy.left_ms);
+        }
+        report
+    }
+}

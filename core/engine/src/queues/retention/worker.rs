@@ -1,0 +1,262 @@
+//! Runs the *jobs* of one list: short pieces of work that wait for the store.
+//!
+//! A list runs one job at a time, so no job sees another one's work half done. Queries take turns
+//! with upkeep.
+
+use super::chunk::{Position, Posting};
+use super::io::{Reply, Wait};
+use super::list::List;
+use super::lookup::{ChunkReader, Lookup};
+use super::remains;
+use super::scan::Scan;
+use super::trimming::{self, Erase, Trim};
+use crate::context::Context;
+use crate::mail::{AdminMail, Body};
+use crate::retained::{Asker, Found, Query};
+use packhorse_queue::Section;
+use std::collections::VecDeque;
+
+enum Job {
+    Scan(Asker, Scan),
+    Lookup(Asker, Box<Lookup>),
+    Erase(Asker, Erase),
+    WriteUnstored,
+    RetainRemains,
+    Trim(Trim),
+    /// One step of a merge in the index, with the postings that it has read.
+    Merge(ChunkReader, Vec<Posting>),
+    /// Indexes the messages of a gap.
+    FillGap(Section, Scan),
+}
+
+impl Job {
+    /// Returns what the job waits for next, or `None` if it only has to finish.
+    fn step(&mut self, list: &mut List, cx: &mut Context, reply: Reply<'_>) -> Option<Wait> {
+        match self {
+            Job::Scan(_, scan) | Job::FillGap(_, scan) => scan.step(list, reply),
+            Job::Lookup(_, lookup) => lookup.step(list, cx, reply),
+            Job::Erase(_, erase) => erase.step(list, cx, reply),
+            Job::WriteUnstored => list.write_unstored(cx).then_some(Wait::Flush),
+            Job::RetainRemains => remains::step(list, cx, reply),
+            Job::Trim(trim) => trim.step(list, cx, reply),
+            Job::Merge(reader, postings) => {
+                reader.step(list, cx, reply, |posting| postings.push(posting))
+            }
+        }
+    }
+
+    fn finish(self, list: &mut List, cx: &mut Context) {
+        match self {
+            Job::Scan(asker, scan) => cx.outbox.post(answer(asker, scan.found)),
+            Job::Lookup(asker, lookup) => cx.outbox.post(answer(asker, lookup.found)),
+            Job::Erase(asker, Erase { erased, .. }) => {
+                let found = Found {
+                    erased,
+                    ..Found::nothing(list.queue)
+                };
+                cx.send_when_durable(cx.shard(), answer(asker, found));
+            }
+
+            Job::Merge(reader, postings) if !reader.has_failed => {
+                list.index.finish_merge_step(cx.storage.batch(), postings);
+                list.is_changed = true;
+            }
+            Job::FillGap(section, Scan { request, found, .. }) => {
+                for message in found.messages {
+                    if let Some(start) = &message.content {
+                        let position = Position::new(section, message.sequence);
+                        list.index.add(
+                            position,
+                            message.left_ms,
+                            &message.head,
+                            start,
+                            message.bytes,
+                        );
+                    }
+                }
+                if let Some(next) = found.next {
+                    list.index
+                        .add_gap(section, next..request.below, request.since_ms);
+                }
+            }
+
+            Job::WriteUnstored | Job::RetainRemains | Job::Trim(_) | Job::Merge(..) => {}
+        }
+    }
+}
+
+pub(super) fn answer(asker: Asker, found: Found) -> Body {
+    Body::Admin(AdminMail::Retained(asker, Box::new(found)))
+}
+
+struct Question {
+    asker: Asker,
+    query: Query,
+    asked_ms: u64,
+}
+
+pub(super) struct Worker {
+    pub(super) list: List,
+    job: Option<Job>,
+    questions: VecDeque<Question>,
+    is_upkeep_next: bool,
+}
+
+impl Worker {
+    pub(super) fn new(list: List) -> Worker {
+        Worker {
+            list,
+            job: None,
+            questions: VecDeque::new(),
+            is_upkeep_next: false,
+        }
+    }
+
+    pub(super) fn is_busy(&self) -> bool {
+        self.job.is_some()
+    }
+
+    pub(super) fn is_trimming(&self) -> bool {
+        matches!(self.job, Some(Job::Trim(_)))
+    }
+
+    pub(super) fn ask(&mut self, asker: Asker, query: Query, asked_ms: u64) {
+        self.questions.push_back(Question {
+            asker,
+            query,
+            asked_ms,
+        });
+    }
+
+    /// Continues the running job.
+    pub(super) fn resume(&mut self, cx: &mut Context, reply: Reply<'_>) {
+        let Some(mut job) = self.job.take() else {
+            return;
+        };
+        match job.step(&mut self.list, cx, reply) {
+            Some(wait) => {
+                wait.submit(cx, self.list.queue);
+                self.job = Some(job);
+            }
+            None => job.finish(&mut self.list, cx),
+        }
+    }
+
+    /// Runs jobs until one must wait. If none does, returns when the list has work again.
+    ///
+    /// The queue has reported every message that left before `reported_ms`.
+    pub(super) fn run(&mut self, cx: &mut Context, reported_ms: u64) -> Option<u64> {
+        let now_ms = cx.broker_ms();
+        if self
+            .list
+            .index
+            .pending_due_ms(now_ms)
+            .is_some_and(|at_ms| at_ms <= now_ms)
+        {
+            self.store_postings(cx, reported_ms);
+        }
+        let oldest_ms = self.list.oldest_ms().unwrap_or(u64::MAX);
+        self.list.is_changed |= self.list.index.trim(cx.storage.batch(), oldest_ms);
+        self.list.save(cx);
+
+        while let Some(job) = self.next_job(now_ms) {
+            self.job = Some(job);
+            self.resume(cx, Reply::Proceed);
+            if self.is_busy() {
+                return None;
+            }
+        }
+
+        let trims = Section::ALL.map(|section| trimming::due_ms(&self.list, section));
+        trims
+            .into_iter()
+            .flatten()
+            .chain(self.list.index.pending_due_ms(now_ms))
+            .min()
+    }
+
+    /// Stores the pending part of the index, unless a job is running, which may be filling a gap.
+    pub(super) fn store_postings(&mut self, cx: &mut Context, reported_ms: u64) {
+        if !self.is_busy() && self.list.index.pending_due_ms(cx.broker_ms()).is_some() {
+            self.list
+                .index
+                .store_pending(cx.storage.batch(), reported_ms);
+            self.list.is_changed = true;
+        }
+    }
+
+    fn next_job(&mut self, now_ms: u64) -> Option<Job> {
+        let (unstored, _) = self.list.unstored();
+        if unstored > 0 {
+            return Some(Job::WriteUnstored);
+        }
+        if self.list.record.remains.is_some() {
+            return Some(Job::RetainRemains);
+        }
+
+        self.is_upkeep_next = !self.is_upkeep_next;
+        if self.is_upkeep_next {
+            self.next_upkeep(now_ms).or_else(|| self.next_query())
+        } else {
+            self.next_query().or_else(|| self.next_upkeep(now_ms))
+        }
+    }
+
+    fn next_query(&mut self) -> Option<Job> {
+        let question = self.questions.pop_front()?;
+
+        // A lookup needs all earlier messages in the index. Other queries pass it meanwhile.
+        let has_gap = |section: &Section| {
+            self.list
+                .index
+                .oldest_gap(*section)
+                .is_some_and(|(since_ms, _)| since_ms <= question.asked_ms)
+        };
+        if matches!(question.query, Query::Find { .. })
+            && let Some(section) = Section::ALL.into_iter().find(has_gap)
+        {
+            self.questions.push_back(question);
+            return self.fill_gap(section);
+        }
+
+        let asker = question.asker;
+        Some(match question.query {
+            Query::Scan(request) => Job::Scan(asker, Scan::new(&self.list, request)),
+            Query::Find { id, content_bytes } => {
+                Job::Lookup(asker, Box::new(Lookup::new(&self.list, &id, content_bytes)))
+            }
+            Query::Erase(sequences) => Job::Erase(asker, Erase::new(sequences)),
+        })
+    }
+
+    fn next_upkeep(&mut self, now_ms: u64) -> Option<Job> {
+        if let Some(trim) = Trim::due(&self.list, now_ms) {
+            return Some(Job::Trim(trim));
+        }
+        if let Some(chunks) = self.list.index.next_merge_step() {
+            return Some(Job::Merge(ChunkReader::new(chunks), Vec::new()));
+        }
+        self.fill_gap(Section::History)
+    }
+
+    fn fill_gap(&mut self, section: Section) -> Option<Job> {
+        let request = self.list.index.take_gap(section)?;
+        Some(Job::FillGap(section, Scan::new(&self.list, request)))
+    }
+
+    /// Deletes the list, and answers its queries with nothing.
+    pub(super) fn delete(self, cx: &mut Context) {
+        self.list.delete(cx);
+
+        let running = match self.job {
+            Some(Job::Scan(asker, _) | Job::Lookup(asker, _) | Job::Erase(asker, _)) => Some(asker),
+            _ => None,
+        };
+        for asker in running
+            .into_iter()
+            .chain(self.questions.iter().map(|question| question.asker))
+        {
+            cx.send_when_durable(cx.shard(), answer(asker, Found::nothing(self.list.queue)));
+        }
+    }
+}
