@@ -16,6 +16,7 @@ pub(crate) use source::Holder;
 use crate::links::Broker;
 use bytes::Bytes;
 use merge::Browse;
+use packhorse_catalog::Mode;
 use packhorse_engine::context::Context;
 use packhorse_engine::error::Error;
 use packhorse_engine::mail::{Answer, Caller, LinkRef, Service, ServiceEvent};
@@ -59,7 +60,7 @@ impl Browsers {
         self.by_number.len().max(self.numbers.len())
     }
 
-    /// Opens a browser. The link gets `OpenStep::Subscribed` once every node has answered, or
+    /// Opens a browser. The link gets `OpenStep::Subscribed` once every reachable node has answered, or
     /// `Answer::Ended` if the browser fails.
     pub(crate) fn open(
         &mut self,
@@ -78,11 +79,23 @@ impl Browsers {
             .selector
             .as_ref()
             .map(|selector| selector.text().to_owned());
+        // An older release does not know `OpenUnacquired`.
+        let opening = if options.skips_acquired && cx.mode() != Mode::Upgrading {
+            Request::OpenUnacquired {
+                cursor: cursor.clone(),
+                selector,
+            }
+        } else {
+            Request::Open {
+                cursor: cursor.clone(),
+                selector,
+            }
+        };
 
         self.numbers.insert(link, self.last_number);
         self.by_number
             .entry(self.last_number)
-            .or_insert(Browse::new(cx, link, queue, cursor, selector))
+            .or_insert(Browse::new(cx, link, queue, cursor, opening))
             .advance(cx);
     }
 
@@ -212,6 +225,7 @@ impl Browsing<'_, '_> {
         let mut shard = None;
         match &request {
             Request::Open { cursor, .. }
+            | Request::OpenUnacquired { cursor, .. }
             | Request::Read { cursor, .. }
             | Request::Close(cursor) => {
                 if let Some(found) = topology.directory().by_name(cursor.queue.as_str()) {

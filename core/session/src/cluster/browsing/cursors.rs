@@ -92,15 +92,24 @@ impl Cursors {
             number: id.number,
         };
 
+        let skips_acquired = matches!(request, Request::OpenUnacquired { .. });
         let response = match (request, queue) {
-            (Request::Open { .. } | Request::Read { .. }, None) => Response::NoQueue,
+            (
+                Request::Open { .. } | Request::OpenUnacquired { .. } | Request::Read { .. },
+                None,
+            ) => Response::NoQueue,
             // Opening a cursor that exists only renews its lease.
-            (Request::Open { cursor, .. }, _) if self.renew(cx, key(&cursor)).is_some() => {
+            (Request::Open { cursor, .. } | Request::OpenUnacquired { cursor, .. }, _)
+                if self.renew(cx, key(&cursor)).is_some() =>
+            {
                 Response::Done
             }
-            (Request::Open { cursor, selector }, Some(queue)) => {
+            (
+                Request::Open { cursor, selector } | Request::OpenUnacquired { cursor, selector },
+                Some(queue),
+            ) => {
                 let cursor = Cursor::new(key(&cursor), cursor, queue, cx.now.mono_ms());
-                match self.insert(cx, queues, cursor, selector) {
+                match self.insert(cx, queues, cursor, selector, skips_acquired) {
                     Ok(()) => Response::Done,
                     Err(reason) => Response::Refused(reason),
                 }
@@ -167,6 +176,7 @@ impl Cursors {
         queues: &mut QueueSet,
         cursor: Cursor,
         selector: Option<String>,
+        skips_acquired: bool,
     ) -> Result<(), String> {
         if self.open.len() >= MAX_CURSORS {
             return Err(describe_limit());
@@ -180,6 +190,7 @@ impl Cursors {
         let mut options = Box::<ConsumerOptions>::default();
         options.selector = selector.map(Into::into);
         options.sees_moving = true;
+        options.skips_acquired = skips_acquired;
         let subscription = Subscription {
             pre_settled: false,
             browses: true,

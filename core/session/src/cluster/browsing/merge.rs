@@ -13,7 +13,7 @@ use packhorse_lane::wire::Wire;
 use packhorse_model::{BrokerId, Content, LargeId, QueueId, Resident, SortedMap};
 use packhorse_queue::{DeliveryKey, Past};
 
-/// How long a browser waits for a node that cannot be reached.
+/// How long a browser waits for a node that it has lost, or that is still synchronizing.
 const UNREACHABLE_MS: u64 = 10_000;
 const RETRY_MS: u64 = 100;
 /// How often a waiting browser looks for the queue on a node that lacks it.
@@ -39,7 +39,8 @@ pub(super) struct Browse {
     link: LinkRef,
     pub(super) queue: QueueId,
     cursor: CursorId,
-    selector: Option<String>,
+    /// The request that opens or renews a cursor.
+    opening: Request,
     /// One source per node, this node's first. The list only grows, because the epoch of a
     /// delivery's key is an index into it.
     sources: Vec<Source>,
@@ -62,13 +63,13 @@ impl Browse {
         link: LinkRef,
         queue: QueueId,
         cursor: CursorId,
-        selector: Option<String>,
+        opening: Request,
     ) -> Browse {
         Browse {
             link,
             queue,
             cursor,
-            selector,
+            opening,
             sources: vec![Source::new(cx.storage.broker_id())],
             phase: Phase::Opening,
             limit: 0,
@@ -112,11 +113,7 @@ impl Browse {
         let renews = self.renew_at_ms <= cx.now.mono_ms();
         if renews {
             self.renew_at_ms = cx.now.mono_ms() + RENEW_MS;
-            let request = Request::Open {
-                cursor: self.cursor.clone(),
-                selector: self.selector.clone(),
-            };
-            self.tell_all(cx, &request);
+            self.tell_all(cx, &self.opening);
         }
 
         // Poll every node at each renewal, because its `Wake` may have been lost. Always poll a
@@ -260,10 +257,10 @@ impl Browse {
                 source.is_at_end = false;
             }
 
-            // The browser must not wait for a node that has left, or is too old to serve cursors.
-            let is_remote = index != OWN_SOURCE;
-            let others = &cx.members.others;
-            if is_remote && !others.contains_key(&source.node) {
+            // The browser does not wait for a node that has left, or was down when it was first needed.
+            let member = cx.members.others.get(&source.node);
+            let is_absent = member.is_none_or(|member| member.path.is_none() && !source.has_cursor);
+            if index != OWN_SOURCE && (is_absent || source.is_abandoned) {
                 source.has_answered = true;
                 source.is_at_end = true;
             }
@@ -408,7 +405,12 @@ impl Browse {
         if !is_ready {
             let deadline_ms = *source.missed_ms.get_or_insert(now_ms) + UNREACHABLE_MS;
             if now_ms >= deadline_ms {
-                self.fail_at(cx, index, why);
+                // A large message that has begun cannot be left out.
+                if index == OWN_SOURCE || source.chunk.is_some() {
+                    self.fail_at(cx, index, why);
+                } else {
+                    source.is_abandoned = true;
+                }
             }
             return Some(deadline_ms);
         } else if now_ms < source.retry_at_ms {
@@ -416,7 +418,7 @@ impl Browse {
         }
 
         source.is_asked = true;
-        let request = source.next_request(self.cursor.clone(), self.selector.as_deref());
+        let request = source.next_request(self.cursor.clone(), &self.opening);
         let token = self.cursor.number << SOURCE_BITS | index as u64;
         cx.call(
             source.node,

@@ -53,6 +53,8 @@ pub(super) struct Source {
     pub(super) chunk: Option<Request>,
     /// Since when the browser has needed the node and could not reach it.
     pub(super) missed_ms: Option<u64>,
+    /// The node was unreachable for too long, and the browser goes on without it.
+    pub(super) is_abandoned: bool,
     pub(super) retry_at_ms: u64,
     /// The number of bytes of the cursor's stream that have arrived.
     offset: u64,
@@ -79,6 +81,7 @@ impl Source {
             is_asked: false,
             chunk: None,
             missed_ms: None,
+            is_abandoned: false,
             retry_at_ms: 0,
             offset: 0,
             partial: Vec::new(),
@@ -116,17 +119,14 @@ impl Source {
         })
     }
 
-    pub(super) fn next_request(&self, cursor: CursorId, selector: Option<&str>) -> Request {
+    pub(super) fn next_request(&self, cursor: CursorId, opening: &Request) -> Request {
         match &self.chunk {
             Some(chunk) => chunk.clone(),
             None if self.has_cursor => Request::Read {
                 cursor,
                 offset: self.offset,
             },
-            None => Request::Open {
-                cursor,
-                selector: selector.map(Into::into),
-            },
+            None => opening.clone(),
         }
     }
 

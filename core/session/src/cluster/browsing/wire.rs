@@ -24,6 +24,8 @@ wire_enum! {
         4 => Chunk { file: u64, offset: u64, length: u32 },
         /// To the browser's node: a cursor that had reached its end has more.
         5 => Wake(cursor: CursorId),
+        /// As `Open`, for a cursor that skips the messages which consumers hold.
+        6 => OpenUnacquired { cursor: CursorId, selector: Option<String> },
     }
 }
 

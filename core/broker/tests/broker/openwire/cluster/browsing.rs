@@ -1,4 +1,4 @@
-//! A browser sees the messages of all nodes, or an error.
+//! A browser sees the messages of all reachable nodes.
 
 use super::*;
 use crate::world::Msg;
@@ -190,7 +190,7 @@ fn a_message_between_two_nodes_is_seen() {
 }
 
 #[test]
-fn a_browser_waits_for_an_unreachable_node_and_then_fails() {
+fn a_browser_goes_on_without_an_unreachable_node() {
     clusters(|mesh| {
         [A, B]
             .into_iter()
@@ -198,20 +198,20 @@ fn a_browser_waits_for_an_unreachable_node_and_then_fails() {
         let mut client = Client::connect(mesh, B, "b", None);
         let (c, b) = open(mesh, C, 0);
         isolate(mesh, A);
-        let id = client.request(mesh, browser("", 100));
+        client.ok(mesh, browser("", 100));
+        assert_eq!(client.events(mesh), "1 end");
+        client.ok(mesh, close_consumer(-1));
+
+        // A browser that was open before gives the node time to return.
         mesh[C][c].credit(b, 10);
         mesh[C][c].drain(b);
         mesh.pass(9_000);
-        assert_eq!(client.result(mesh, id), PENDING);
-        mesh.pass(2_000);
-        assert_eq!([client.result(mesh, id), client.events(mesh)], [FAILED, ""]);
-        for why in [&client.jms.error, &mesh[C][c].links[b].why] {
-            assert!(
-                why.contains("node \"a\": it is unreachable; retry later"),
-                "{why}"
-            );
-        }
         assert_eq!(mesh[C][c].links[b].drained, 0);
+        mesh.pass(2_000);
+        assert_eq!(mesh[C][c].links[b].drained, 1);
+        assert_eq!(mesh[C][c].numbers(b), [1]);
+        mesh[C][c].close();
+
         heal(mesh);
         mesh.pass(10_000);
         assert_eq!(
