@@ -9,6 +9,10 @@ use serde_json::Value;
 pub const CLUSTER: &str = "cluster";
 pub const NODES: &str = "nodes";
 pub const NODE: &str = "node";
+/// The field that lists the nodes which have not applied a change of definitions.
+pub const NODES_BEHIND: &str = "nodes_behind";
+/// The header with the same list. Its names are percent-encoded, with commas between them.
+pub const NODES_BEHIND_HEADER: &str = "packhorse-nodes-behind";
 
 /// One node's part of a response.
 #[derive(Clone, Copy)]

@@ -5,7 +5,7 @@
 //!
 //! 1. the time limit;
 //! 2. [`access::guard`]: the login, the route's access rule and the audit line;
-//! 3. [`nodes::extend`]: the fan-out to the other nodes of a cluster;
+//! 3. [`nodes`]: the names of the nodes that miss a change, and the fan-out to other nodes;
 //! 4. the limit on the size of the body;
 //! 5. the handler.
 //!
@@ -79,6 +79,10 @@ impl Service {
             .method_not_allowed_fallback(erase(no_method))
             .layer(DefaultBodyLimit::max(BODY_BYTES))
             .layer(from_fn_with_state(Arc::clone(&app), nodes::extend))
+            .layer(from_fn_with_state(
+                Arc::clone(&app),
+                nodes::behind::name_nodes,
+            ))
             .layer(from_fn_with_state(Arc::clone(&app), access::guard))
             .layer(from_fn(
                 move |request: axum::extract::Request, next: Next| {

@@ -1,6 +1,7 @@
 //! Passes management requests between the API layers of two nodes. It runs on the registry.
 
 use bytes::Bytes;
+use packhorse_catalog::Mode;
 use packhorse_engine::command::{
     MAX_MANAGEMENT_BYTES, ManagementCommand, ManagementReply, NetworkReply, NoResponse, Reply,
 };
@@ -22,6 +23,18 @@ pub(crate) struct Management {
     /// Where to send the response to each request, by its number.
     callers: SortedMap<u64, Caller>,
     last_number: u64,
+}
+
+/// Returns the nodes that lack an acknowledged change. A healthy node lacks only later ones.
+fn nodes_behind(cx: &Context) -> Vec<String> {
+    let mut names = Vec::new();
+    for (name, &node) in nodes(cx).iter() {
+        let first_unapplied = cx.log.reported_position(node).saturating_add(1);
+        if cx.mode() == Mode::Log && cx.log.is_acknowledged(&cx.catalog, first_unapplied) {
+            names.push(name.clone());
+        }
+    }
+    names
 }
 
 impl Management {
@@ -63,6 +76,11 @@ impl Management {
                     ManagementReply::Response(Err(NoResponse::Unreachable)),
                 ),
             },
+
+            ManagementCommand::Behind => {
+                let names = nodes_behind(cx);
+                reply(cx, id, ManagementReply::Behind(names));
+            }
 
             ManagementCommand::Accept => {
                 self.acceptor = Some(id);

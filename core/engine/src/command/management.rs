@@ -26,6 +26,9 @@ pub enum ManagementCommand {
     Accept,
     /// Responds to the request with this number. Answered by [`ManagementReply::Sent`].
     Respond(u64, Bytes),
+    /// Lists the nodes that have not applied every acknowledged change of the catalog. Answered by
+    /// [`ManagementReply::Behind`].
+    Behind,
 }
 
 /// The reply to a [`ManagementCommand`].
@@ -45,6 +48,8 @@ pub enum ManagementReply {
     Request(u64, Bytes),
     /// The response is on its way.
     Sent,
+    /// The names of the nodes that are behind, sorted.
+    Behind(Vec<String>),
 }
 
 /// Why a node has not responded.
