@@ -6,20 +6,21 @@
 //! 2. If the queue must be empty, every node counts again and seals its part against new messages.
 //! 3. One command deletes the generation that was counted. Each node then evicts its part.
 //!
-//! A queue that must be empty stays while a silent node may hold its messages. One that must only
-//! be unused goes when that node's lease has ended. The other nodes then seal their parts to record
-//! that they agree, and the silent node's messages become dead letters.
+//! A conditional deletion passes over a silent node when that node's lease has ended, unless the
+//! queue must be empty and the node has recorded messages of it at its shutdown. The other nodes
+//! seal their parts to record that they agree, and what the silent node has becomes dead letters.
 
 use super::can_propose;
+use super::holdings::{self, Recorded};
 use super::refusals::Failure;
 use super::usage::{Obstacle, Request, Usage};
 use packhorse_catalog::{
-    Command, Condition, Decision, Disposal, Key, Lease, Mode, REQUEST_TIMEOUT_MS,
+    Command, Condition, Decision, Disposal, Key, Kind, Lease, Mode, REQUEST_TIMEOUT_MS,
 };
 use packhorse_engine::command::{By, Reply, TopicReply};
 use packhorse_engine::context::Context;
 use packhorse_engine::error::{Error, ErrorKind};
-use packhorse_engine::mail::{Answer, Deleter, Deletion, Inquiry, Service};
+use packhorse_engine::mail::{Answer, Deleter, Deletion, Inquiry, Service, UndoRecord};
 use packhorse_engine::queues::QueueSet;
 use packhorse_engine::topology::Topology;
 use packhorse_lane::wire::Wire;
@@ -261,19 +262,25 @@ impl Coordinator<'_> {
             return self.retry(token, task, &why);
         }
 
-        let may_know = |node: &&BrokerId| {
-            state
-                .node(**node)
-                .is_none_or(|node| task.generation <= node.lease_end_revision)
-        };
-        if task.deletion.if_empty
-            && let Some(&node) = task.silent.iter().find(may_know)
-        {
-            let why = format!(
-                "node {} is unreachable and may hold its messages",
-                node_name(self.cx, node)
-            );
-            return self.give_up(token, task, &why);
+        if task.deletion.if_empty {
+            for node in task.silent.clone() {
+                let name = node_name(self.cx, node);
+                match holdings::find(self.cx, node, &task.key, task.generation) {
+                    Recorded::Nothing => {}
+                    Recorded::Messages(messages) => {
+                        let usage = Usage {
+                            messages,
+                            obstacle: Some(Obstacle::NotEmpty),
+                            ..Usage::default()
+                        };
+                        return self.fail(token, task, Failure::Objection(name, usage));
+                    }
+                    Recorded::Incomplete => {
+                        let why = format!("node {name} is down and may hold its messages");
+                        return self.give_up(token, task, &why);
+                    }
+                }
+            }
         }
 
         if task.round == Round::Count && task.disposal() == Disposal::DeadLetter {
@@ -291,12 +298,27 @@ impl Coordinator<'_> {
     }
 
     fn command(&self, task: &Task) -> Command {
-        let delete = |command: Command, key: &Key, generation| {
+        let delete = |mut command: Command, id, key: &Key, generation| {
+            if let Some(undo) = self
+                .topology
+                .undo_record(self.cx, id, &task.deletion.intent)
+            {
+                command = command.put(
+                    Kind::Undo,
+                    &UndoRecord::record_name(key, generation),
+                    undo.encode(),
+                );
+            }
             command
                 .if_generation(key.kind, &key.name, generation)
                 .delete(key.kind, &key.name, task.disposal())
         };
-        let mut command = delete(Command::new(), &task.key, task.generation);
+        let mut command = delete(
+            Command::new(),
+            task.deletion.queue,
+            &task.key,
+            task.generation,
+        );
         command
             .conditions
             .extend_from_slice(&task.deletion.conditions);
@@ -309,7 +331,7 @@ impl Coordinator<'_> {
                 if let Some(key) = self.topology.key_of(id)
                     && let Some(generation) = self.topology.generation(id)
                 {
-                    command = delete(command, &key, generation);
+                    command = delete(command, id, &key, generation);
                 }
             }
         }

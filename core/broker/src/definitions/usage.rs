@@ -13,6 +13,7 @@ use packhorse_engine::topology::Topology;
 use packhorse_lane::wire::Wire;
 use packhorse_lane::{wire_enum, wire_struct};
 use packhorse_model::{Address, QueueId, QueueKind, SortedMap};
+use packhorse_queue::Queue;
 
 wire_struct! {
     /// A call about one generation of a queue. The response is a [`Usage`].
@@ -160,6 +161,12 @@ pub(super) fn answer(
     cx.respond(caller, usage.encode());
 }
 
+/// Counts a queue's messages, including the uncommitted ones.
+pub(super) fn count_messages(queue: &Queue) -> u64 {
+    let stats = queue.stats();
+    stats.depth + stats.staged - queue.rolling_back()
+}
+
 fn measure(
     cx: &mut Context,
     queues: &mut QueueSet,
@@ -170,7 +177,7 @@ fn measure(
     let queue = queues.get(id)?;
     let stats = queue.stats();
 
-    let mut messages = stats.depth + stats.staged - queue.rolling_back();
+    let mut messages = count_messages(queue);
     let mut consumers = stats.consumers;
     if id.kind() == QueueKind::Topic {
         let topics = queues.topics();

@@ -110,6 +110,15 @@ impl Evictor<'_> {
         if decided == Disposal::DeadLetter && has_agreed && !seals.is_broken(queue) {
             return Disposal::Discard;
         }
+
+        // The messages of an exclusive queue must not pass to the next user of its name.
+        let has_late_sends = seals.has_overflowed(queue.id()) && has_messages(queue);
+        if decided == Disposal::DeadLetter
+            && has_late_sends
+            && !self.topology.was_exclusive(queue.id())
+        {
+            return Disposal::Keep;
+        }
         decided
     }
 

@@ -4,7 +4,8 @@
 //! unconfirmed. They fail if the queue is deleted, and go on if another node objects.
 //!
 //! Bridges and operators are told to try again. So are producers if too many sends wait. A send
-//! that cannot be refused then enters the queue, and becomes a dead letter if that is deleted.
+//! that cannot be refused then enters the queue. If the deletion still succeeds, that send counts
+//! as the first use of a new queue.
 
 use super::limits::Rejection;
 use super::publish::Publisher;
@@ -52,6 +53,11 @@ pub fn arrivals(queue: &Queue) -> u64 {
 impl Seals {
     pub(super) fn contains(&self, id: QueueId) -> bool {
         self.0.contains_key(&id)
+    }
+
+    /// Returns whether a send that could neither wait nor be refused has entered a sealed queue.
+    pub(super) fn has_overflowed(&self, id: QueueId) -> bool {
+        self.0.get(&id).is_some_and(|seal| seal.has_overflowed)
     }
 
     /// Returns whether a queue that was sealed as empty has gained messages or prepared work.

@@ -9,7 +9,7 @@ use crate::context::Context;
 use crate::mail::{Body, DefinitionsMail, LanesMail, REGISTRY, StoredGeneration, TopologyMail};
 use packhorse_catalog::{DeclaredQueue, Key, Kind};
 use packhorse_lane::wire::Wire;
-use packhorse_model::QueueId;
+use packhorse_model::{Host, QueueId};
 use packhorse_store::{Meta, MetaKind};
 
 impl Topology {
@@ -38,6 +38,19 @@ impl Topology {
     /// Returns whether a deleted queue has given up its name, but still has contents.
     pub(crate) fn is_defunct(&self, id: QueueId) -> bool {
         self.defunct.contains(&id)
+    }
+
+    /// Registry only: keeps the remaining dead letters of a deleted virtual host from its successor.
+    pub fn make_defunct_private(&mut self, cx: &mut Context, host: &str) {
+        for id in Vec::from_iter(self.defunct.iter().copied()) {
+            if let Some(queue) = self.directory.by_id(id)
+                && Host::of(queue.name.as_str()).name() == host
+                && let Some(mut stored) = self.stored_generation(id)
+            {
+                stored.is_exclusive = true;
+                self.set_generation(cx, id, Some(stored));
+            }
+        }
     }
 
     /// Registry only: returns whether the catalog has ended the generation of a local queue.

@@ -495,7 +495,8 @@ impl Topology {
     ) -> Cow<'a, str> {
         let queue = self.directory.by_id(source);
         let host = queue.map_or(Host::DEFAULT, |queue| Host::of(queue.name.as_str()));
-        let is_private = self.was_exclusive(source) && !cx.access.is_open();
+        // Even a broker without users keeps the generations of a virtual host apart.
+        let is_private = self.was_exclusive(source) && !(cx.access.is_open() && host.is_default());
 
         if is_private || !self.hosts.by_prefix().contains_key(host.prefix()) {
             PRIVATE_DEAD_LETTER_QUEUE.into()

@@ -2,11 +2,12 @@
 //! homes, and then its lease, claims and vote. Its sessions stay open until the log is closed.
 
 use packhorse_engine::context::Context;
-use packhorse_engine::mail::{Body, ClusterMail, LanesMail};
+use packhorse_engine::mail::{Body, ClusterMail, DefinitionsMail, LanesMail};
+use packhorse_model::ShardId;
 
 /// How long the shards have to give up their homes.
 const HOMES_MS: u64 = 1_000;
-/// How long the log has to record the stop, and to find another leader.
+/// How long the log has to record the node's holdings and its stop, and to find another leader.
 const LOG_MS: u64 = 2_000;
 
 #[derive(Clone, Copy, Debug, Default)]
@@ -60,7 +61,9 @@ impl HandOver {
 
                 let deadline_ms = now_ms + LOG_MS;
                 *self = HandOver::LeavingLog { deadline_ms };
-                cx.stop_log();
+                let last_shard = ShardId(cx.config.shards - 1);
+                cx.outbox
+                    .send(last_shard, DefinitionsMail::ListHoldings(Vec::new()).into());
                 Some(deadline_ms)
             }
             HandOver::LeavingLog { deadline_ms } if now_ms < deadline_ms => Some(deadline_ms),

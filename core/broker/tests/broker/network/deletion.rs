@@ -2,7 +2,7 @@
 
 use super::catalog::{assert_unavailable, delete, exists, heal, isolate, refusal};
 use super::fairness::clusters;
-use super::{A, B, C, fresh, send};
+use super::{A, B, C, cluster, fresh, run_in_cluster, send, share_database};
 use crate::address_settings::declaration;
 use crate::amqp091::client::Rabbit;
 use crate::amqp091::virtual_hosts::put_host;
@@ -13,7 +13,8 @@ use packhorse_amqp10::transaction::{
     Request, XaCommit, XaEnd, XaForget, XaPrepare, XaRollback, XaStart, flags,
 };
 use packhorse_broker::{
-    By, Command, MessageCommand, NewMessage, Reply, RoutingCommand, TopicCommand, Window,
+    By, Command, ManagementCommand, ManagementReply, MessageCommand, NetworkCommand, NetworkReply,
+    NewMessage, Reply, RoutingCommand, TopicCommand, Window,
 };
 use packhorse_model::PRIVATE_DEAD_LETTER_QUEUE;
 
@@ -198,19 +199,99 @@ fn an_earlier_outage_does_not_turn_deleted_messages_into_dead_letters() {
 }
 
 #[test]
-fn a_queue_counts_as_empty_only_if_a_node_that_is_down_cannot_know_it() {
+fn a_stopped_node_prevents_a_conditional_deletion_only_of_the_queues_that_it_has_messages_of() {
     clusters(|mesh| {
-        mesh.execute(A, declaration("q", ""));
+        run(
+            mesh,
+            C,
+            "queue q; queue empty; queue replaced; send - q x; send - replaced y",
+        );
+        mesh[C].stop();
+        mesh.run();
         isolate(mesh, C);
-        assert_unavailable(&mesh.execute(A, delete_if_empty()));
-        assert_eq!(exists(mesh, "q"), [true; 3]);
 
-        delete(mesh, A, "q");
-        mesh.execute(A, declaration("q", ""));
+        assert_eq!(refusal(mesh, A, delete_if_empty()), "queue-in-use");
+        assert_eq!(run(mesh, B, "delete q +if-empty"), "406");
+        assert_eq!(run(mesh, B, "delete empty +if-empty; count empty"), "404");
+        assert_eq!(
+            run(
+                mesh,
+                B,
+                "delete replaced; queue replaced; delete replaced +if-empty"
+            ),
+            ""
+        );
+
+        mesh.crash(C);
+        heal(mesh);
+        assert_eq!(exists(mesh, "empty"), [false; 3]);
+        assert_eq!(mesh.depths("DLQ"), [0; 3]);
+        assert_eq!(run(mesh, A, "get q +no-ack"), "x");
+
+        // The record of the earlier run no longer counts.
+        isolate(mesh, C);
         assert_eq!(
             mesh.execute(A, delete_if_empty()),
             Reply::Deleted { messages: 0 }
         );
+    });
+}
+
+#[test]
+fn a_conditional_deletion_destroys_no_message_of_a_failed_node() {
+    cluster(|mesh| {
+        run(mesh, C, "queue q; send - q x y");
+        isolate(mesh, C);
+        assert_eq!(
+            mesh.execute(A, delete_if_empty()),
+            Reply::Deleted { messages: 0 }
+        );
+
+        heal(mesh);
+        assert_eq!(exists(mesh, "q"), [false; 3]);
+        assert_eq!(mesh.depths("DLQ"), [0, 0, 2]);
+    });
+}
+
+#[test]
+fn a_conditional_deletion_leaves_a_failed_node_of_a_database_to_its_adopter() {
+    mesh(
+        1,
+        3,
+        |_, _| {},
+        |mesh| {
+            share_database(mesh);
+            run_in_cluster(mesh, |mesh| {
+                run(mesh, C, "queue q; send - q x");
+                mesh.without_log = vec![C];
+                isolate(mesh, C);
+                mesh.pass(10_000);
+                assert_unavailable(&mesh.execute(A, delete_if_empty()));
+
+                mesh.without_log.clear();
+                heal(mesh);
+                assert_eq!(mesh.depths("q"), [0, 0, 1]);
+            });
+        },
+    );
+}
+
+#[test]
+fn only_a_node_that_lacks_an_acknowledged_change_is_behind() {
+    cluster(|mesh| {
+        let declare = |mesh: &mut Mesh, queue: &str| {
+            mesh.execute(A, declaration(queue, ""));
+            match mesh.ask(A, NetworkCommand::Management(ManagementCommand::Behind)) {
+                Ok(NetworkReply::Management(ManagementReply::Behind(names))) => names.join(" "),
+                other => panic!("{other:?}"),
+            }
+        };
+
+        assert_eq!(declare(mesh, "before"), "");
+        isolate(mesh, C);
+        assert_eq!(declare(mesh, "during"), "c");
+        heal(mesh);
+        assert_eq!(declare(mesh, "after"), "");
     });
 }
 
@@ -498,5 +579,39 @@ fn no_message_becomes_a_dead_letter_while_the_log_decides_on_an_empty_queue() {
         assert!(mesh[B][c].confirmed(sender).is_empty());
         assert_eq!(mesh.depths("DLQ"), [0; 3]);
         assert_eq!(mesh.consume(B, QUEUE, 10_000), fresh([0]));
+    });
+}
+
+#[test]
+fn sends_that_can_neither_wait_nor_be_refused_outlive_a_conditional_deletion() {
+    let small_memory = |_, config: &mut packhorse_broker::Config| config.memory_bytes = 1 << 20;
+    mesh(1, 2, small_memory, |mesh| {
+        for node in [A, B] {
+            mesh.join(node, "main", "secret");
+        }
+        mesh.execute(A, declaration("q", ""));
+        let c = mesh[B].client("producer");
+        let sender = mesh[B][c].sender("q");
+        mesh.pass(100);
+
+        mesh.log().behavior.loss_percent = 100;
+        let id = mesh[A].command(0, delete_if_empty());
+        mesh.run();
+        let is_settled = true;
+        for number in 0..3 {
+            mesh[B][c].send_as(
+                sender,
+                Msg::new(number).length(40_000).bytes(),
+                is_settled,
+                0,
+            );
+        }
+        mesh.run();
+
+        mesh.log().behavior.loss_percent = 0;
+        mesh.pass(3_000);
+        assert_eq!(mesh[A].reply(id), Some(Reply::Deleted { messages: 0 }));
+        assert_eq!(mesh.depths("DLQ"), [0; 2]);
+        assert_eq!(mesh.consume(A, "q", 3_000), fresh(0..3));
     });
 }

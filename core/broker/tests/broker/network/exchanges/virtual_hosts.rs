@@ -4,6 +4,7 @@ use super::{A, B, C, Client, cluster, heal, isolate};
 use crate::amqp091::virtual_hosts::put_host;
 use crate::world::meshes;
 use packhorse_broker::{Command, Reply, RoutingCommand, TopicCommand};
+use packhorse_model::PRIVATE_DEAD_LETTER_QUEUE;
 
 const DECLARE: &str = "exchange e x-delayed-message x-delayed-type=fanout";
 
@@ -14,34 +15,32 @@ fn delete_host() -> Command {
 }
 
 #[test]
-fn a_virtual_host_is_not_deleted_while_a_node_may_hold_its_messages() {
-    cluster(|mesh| {
-        mesh.execute(A, put_host("shop", None));
-        isolate(mesh, C);
-        mesh.pass(15_000);
+fn a_node_that_misses_the_deletion_of_a_host_keeps_its_late_messages_from_the_successor() {
+    for restarts in [false, true] {
+        cluster(|mesh| {
+            mesh.execute(A, put_host("shop", None));
+            let mut old = Client::enter(mesh, C, "shop");
+            old.expect(mesh, "queue q; send - q early", "");
+            isolate(mesh, C);
+            mesh.pass(4_000);
 
-        let reply = mesh.execute(A, delete_host());
-        assert!(
-            matches!(&reply, Reply::Refused(refusal) if refusal.code == "node-unreachable"),
-            "{reply:?}"
-        );
+            Client::enter(mesh, A, "shop").expect(mesh, "delete q", "");
+            let reply = mesh.execute(A, delete_host());
+            assert!(!matches!(reply, Reply::Refused(_)), "{reply:?}");
+            mesh.execute(A, put_host("shop", None));
+            Client::enter(mesh, A, "shop").expect(mesh, "queue q", "");
 
-        heal(mesh);
-        let reply = mesh.execute(A, delete_host());
-        assert!(!matches!(reply, Reply::Refused(_)), "{reply:?}");
-    });
-}
+            old.expect(mesh, "confirms; send - q late", "ack:1");
+            if restarts {
+                mesh.crash(C);
+            }
+            heal(mesh);
 
-#[test]
-fn a_virtual_host_that_is_newer_than_an_outage_can_be_deleted() {
-    cluster(|mesh| {
-        isolate(mesh, C);
-        mesh.pass(9_000);
-        mesh.execute(A, put_host("shop", None));
-
-        let reply = mesh.execute(A, delete_host());
-        assert!(!matches!(reply, Reply::Refused(_)), "{reply:?}");
-    });
+            assert_eq!(mesh.depths("vhost:shop.q"), [0; 3]);
+            assert_eq!(mesh.depths("vhost:shop.DLQ"), [0; 3]);
+            assert_eq!(mesh.depths(PRIVATE_DEAD_LETTER_QUEUE), [0, 0, 1]);
+        });
+    }
 }
 
 #[test]
