@@ -8,7 +8,7 @@ use std::{
     time::Duration,
 };
 
-use crate::cluster::{Cluster, Store};
+use crate::cluster::{Cluster, Store, await_formation, on_all_at_once};
 use packhorse_certs::Authority;
 use packhorse_test_support::{
     BrokerProcess, HANG_TIMEOUT, Log, log_tail, read_ready_file, serve_with,
@@ -261,10 +261,22 @@ impl Broker {
         self.restart()
     }
 
-    /// Shuts it down gracefully and starts it again on the same data. The nodes of a cluster do so in turn.
+    /// Shuts it down gracefully and starts it again on the same data. The nodes of a cluster do so together.
     pub(crate) fn stop_and_restart(&mut self) -> Result<(), String> {
+        if self.nodes.is_empty() {
+            self.stop()?;
+            return self.launch();
+        }
+
+        // Nodes that restarted in turn would pass their consumers' messages to each other.
+        on_all_at_once(&mut self.nodes, Broker::stop)?;
+        on_all_at_once(&mut self.nodes, Broker::launch)?;
+        await_formation(&self.nodes)
+    }
+
+    fn stop(&mut self) -> Result<(), String> {
         let Some(process) = &mut self.process else {
-            return self.nodes.iter_mut().try_for_each(Broker::stop_and_restart);
+            return Ok(());
         };
 
         let status = process.stop(HANG_TIMEOUT)?;
@@ -274,15 +286,12 @@ impl Broker {
                 self.log_tail()
             ));
         }
-
-        self.launch()
+        Ok(())
     }
 
     /// Shuts the founder of a cluster down for good. It stays a member.
     pub(crate) fn stop_first_node(&mut self) -> Result<(), String> {
-        let mut node = self.nodes.remove(0);
-        let process = node.process.as_mut().ok_or("the node is not running")?;
-        process.stop(HANG_TIMEOUT).map(drop)
+        self.nodes.remove(0).stop()
     }
 
     /// SIGKILL, and waits for the end. The nodes of a cluster take turns.

@@ -6,6 +6,7 @@ use packhorse_postgres::Postgres;
 use packhorse_test_support::{ReservedPort, Wait};
 use std::net::SocketAddr;
 use std::path::Path;
+use std::thread;
 
 const NODES: [&str; 3] = ["a", "b", "c"];
 const LISTENERS: [(&str, &str); 4] = [
@@ -68,7 +69,7 @@ impl Cluster {
                 settings,
             )?);
         }
-        nodes.iter().try_for_each(await_peers)?;
+        await_formation(&nodes)?;
         let mut balancers = Vec::new();
         for (index, (scheme, _)) in LISTENERS.into_iter().enumerate() {
             let mut targets = Vec::from_iter(ports.iter().map(|ports| ports[index].address()));
@@ -97,7 +98,31 @@ impl Cluster {
     }
 }
 
-fn await_peers(node: &Broker) -> Result<(), String> {
+/// Runs an action on all nodes concurrently.
+pub(crate) fn on_all_at_once(
+    nodes: &mut [Broker],
+    action: fn(&mut Broker) -> Result<(), String>,
+) -> Result<(), String> {
+    thread::scope(|scope| {
+        let threads = Vec::from_iter(
+            nodes
+                .iter_mut()
+                .map(|node| scope.spawn(move || action(node))),
+        );
+        threads
+            .into_iter()
+            .try_for_each(|thread| thread.join().expect("the action does not panic"))
+    })
+}
+
+/// Returns when these nodes are ready and connected to each other.
+pub(crate) fn await_formation(nodes: &[Broker]) -> Result<(), String> {
+    nodes
+        .iter()
+        .try_for_each(|node| await_peers(node, nodes.len() - 1))
+}
+
+fn await_peers(node: &Broker, count: usize) -> Result<(), String> {
     let mut status = serde_json::Value::Null;
     let has_formed = Wait::up_to(START_LIMIT)
         .every_ms(20)
@@ -105,7 +130,7 @@ fn await_peers(node: &Broker) -> Result<(), String> {
             (_, status) = node.get("/api/v1/cluster")?.unwrap_or_default();
             let peers = status["peers"].as_array().into_iter().flatten();
             let connected = peers.filter(|peer| peer["state"] == "up").count();
-            Ok(connected == NODES.len() - 1 && matches!(node.get("/readyz")?, Some((200, _))))
+            Ok(connected == count && matches!(node.get("/readyz")?, Some((200, _))))
         })?;
 
     if !has_formed {

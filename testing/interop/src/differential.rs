@@ -31,8 +31,10 @@ const CONFIRMATIONS: usize = 2;
 const SUITES: &[Suite] = &[
     rabbitmq::SUITE,
     artemis::SUITE,
-    cluster::HEALTHY,
-    cluster::NODE_DOWN,
+    cluster::AMQP091,
+    cluster::AMQP091_NODE_DOWN,
+    cluster::CORE,
+    cluster::CORE_NODE_DOWN,
 ];
 
 /// What Packhorse is compared with.
@@ -62,7 +64,7 @@ pub(crate) struct Suite {
 #[derive(clap::Args)]
 #[group(id = "differential-options")]
 pub(crate) struct Options {
-    /// With --differential, only this suite: rabbitmq, artemis, cluster or node-down. By default, the first two run.
+    /// With --differential, only this suite: rabbitmq, artemis, cluster, node-down, core-cluster or core-node-down.
     #[arg(long, value_name = "NAME", requires = "differential")]
     peer: Option<String>,
     /// With --differential, the number of scripts for each reference broker.
@@ -73,6 +75,10 @@ pub(crate) struct Options {
         requires = "differential"
     )]
     seeds: u64,
+    /// With --differential, the number of scripts for each comparison of a cluster with a single broker. By default, it is
+    /// that of --seeds with --peer, and otherwise a tenth of it.
+    #[arg(long, value_name = "COUNT", requires = "differential")]
+    cluster_seeds: Option<u64>,
     /// With --differential, the first seed.
     #[arg(
         long,
@@ -97,6 +103,18 @@ pub(crate) struct Options {
     print: bool,
 }
 
+impl Options {
+    fn seed_count(&self, suite: &Suite) -> u64 {
+        match (suite.reference, self.cluster_seeds) {
+            (Reference::SingleBroker { .. }, Some(count)) => count,
+            (Reference::SingleBroker { .. }, None) if self.peer.is_none() => {
+                self.seeds.div_ceil(10)
+            }
+            _ => self.seeds,
+        }
+    }
+}
+
 /// A script with the name under which it is reported.
 struct Case {
     label: String,
@@ -114,8 +132,8 @@ struct Results {
     agreed: usize,
     /// The number of cases by the name of the intended difference that they met.
     explained: BTreeMap<&'static str, usize>,
-    /// The labels of cases whose difference did not appear again at a slow pace.
-    unstable: Vec<String>,
+    /// The differences that did not appear again at a slow pace, by the labels of their cases.
+    unstable: BTreeMap<String, String>,
     failures: Vec<Failure>,
 }
 
@@ -176,16 +194,15 @@ fn install_client(suite: &Suite, home: &Path) -> Result<Recipe, Missing> {
 
 fn selected_suites(options: &Options) -> Result<Vec<&'static Suite>, String> {
     let Some(name) = &options.peer else {
-        // The cluster suites run only by name, because a seed does not fix their choice of nodes.
-        let has_peer = |suite: &&Suite| matches!(suite.reference, Reference::Peer(_));
-        return Ok(SUITES.iter().filter(has_peer).collect());
+        return Ok(SUITES.iter().collect());
     };
 
     match SUITES.iter().find(|suite| suite.name == name) {
         Some(suite) => Ok(vec![suite]),
-        None => Err(format!(
-            "--peer must be rabbitmq, artemis, cluster or node-down, got '{name}'"
-        )),
+        None => {
+            let names = Vec::from_iter(SUITES.iter().map(|suite| suite.name)).join(", ");
+            Err(format!("--peer must be one of {names}, got '{name}'"))
+        }
     }
 }
 
@@ -198,7 +215,7 @@ fn cases(suite: &Suite, options: &Options) -> Result<Vec<Case>, String> {
         }]);
     }
 
-    let seeds = options.first_seed..options.first_seed + options.seeds;
+    let seeds = options.first_seed..options.first_seed + options.seed_count(suite);
     Ok(seeds
         .map(|seed| Case {
             label: format!("seed {seed}"),
@@ -211,9 +228,9 @@ fn cases(suite: &Suite, options: &Options) -> Result<Vec<Case>, String> {
 fn run_cases(suite: &Suite, sides: &mut Sides, cases: Vec<Case>) -> Result<Results, String> {
     let mut results = Results::default();
     let mut failures = run_round(suite, sides, cases, Pace::Normal, &mut results)?;
-    let mut suspects: Vec<String> = failures
+    let mut suspects: BTreeMap<_, _> = failures
         .iter()
-        .map(|failure| failure.case.label.clone())
+        .map(|failure| (failure.case.label.clone(), failure.difference.to_string()))
         .collect();
 
     for _ in 0..CONFIRMATIONS {
@@ -221,7 +238,7 @@ fn run_cases(suite: &Suite, sides: &mut Sides, cases: Vec<Case>) -> Result<Resul
         failures = run_round(suite, sides, cases, Pace::Slow, &mut results)?;
     }
 
-    suspects.retain(|label| failures.iter().all(|failure| failure.case.label != *label));
+    suspects.retain(|label, _| failures.iter().all(|failure| failure.case.label != *label));
     results.unstable = suspects;
     results.failures = failures;
     Ok(results)
@@ -283,11 +300,10 @@ fn print_results(suite: &Suite, results: &Results) {
             suite.name
         );
     }
-    if !results.unstable.is_empty() {
+    for (label, difference) in &results.unstable {
         println!(
-            "{}: passed only when repeated slowly: {}",
-            suite.name,
-            results.unstable.join(", ")
+            "{}: {label} passed only when repeated slowly: {difference}",
+            suite.name
         );
     }
     println!(

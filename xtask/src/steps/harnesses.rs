@@ -231,7 +231,7 @@ pub(super) fn differential(context: &mut Context) -> Result<Outcome, String> {
         .env("PACKHORSE_BIN", program(context, "packhorse")?)
         .args(&context.passed_on);
     if context.sample {
-        driver.args(["--seeds", "25", "--shrink", "1"]);
+        driver.args(["--seeds", "25", "--cluster-seeds", "3", "--shrink", "1"]);
     }
 
     let finished = run(context, &mut driver, "differential")?;

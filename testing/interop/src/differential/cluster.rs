@@ -1,27 +1,73 @@
-//! The suites that compare three nodes behind a balancer with a single broker, on the scripts for RabbitMQ.
+//! The suites that compare three nodes with a single broker, on the scripts of the other suites.
 //!
-//! The scripts of a batch share the balancer, so their timing decides which node a connection gets.
+//! The seed chooses each connection's node, so a script meets the same nodes when it is repeated or shrunk.
 
+mod routes;
+
+use fastrand::Rng;
+use serde_json::{Value as Json, json};
+
+use super::intended::{Handling, Intended};
 use super::script::Script;
-use super::{Reference, Suite, rabbitmq};
+use super::{Reference, Suite, artemis, rabbitmq};
 use crate::broker::Source;
 use crate::cluster::Store;
 
-pub(super) const HEALTHY: Suite = Suite {
+const ALL_NODES: Reference = Reference::SingleBroker {
+    stops_a_node: false,
+};
+const ONE_STOPPED: Reference = Reference::SingleBroker { stops_a_node: true };
+
+pub(super) const AMQP091: Suite = Suite {
     name: "cluster",
-    reference: Reference::SingleBroker {
-        stops_a_node: false,
-    },
-    peer_environment: &[],
-    generate,
-    intended: &[],
+    reference: ALL_NODES,
+    generate: |seed| amqp091_script(seed, 3),
+    intended: &[
+        Intended {
+            name: "Order",
+            handling: Handling::Explained(routes::amqp091_has_overtaken),
+        },
+        Intended {
+            name: "Limits of queues, users and virtual hosts",
+            handling: Handling::Avoided,
+        },
+        Intended {
+            name: "Consumer priorities",
+            handling: Handling::Avoided,
+        },
+    ],
     ..rabbitmq::SUITE
 };
 
-pub(super) const NODE_DOWN: Suite = Suite {
+pub(super) const AMQP091_NODE_DOWN: Suite = Suite {
     name: "node-down",
-    reference: Reference::SingleBroker { stops_a_node: true },
-    ..HEALTHY
+    reference: ONE_STOPPED,
+    generate: |seed| amqp091_script(seed, 2),
+    ..AMQP091
+};
+
+pub(super) const CORE: Suite = Suite {
+    name: "core-cluster",
+    reference: ALL_NODES,
+    generate: |seed| core_script(seed, 3),
+    intended: &[
+        Intended {
+            name: "Order",
+            handling: Handling::Explained(routes::core_has_overtaken),
+        },
+        Intended {
+            name: "Duplicate ids",
+            handling: Handling::Avoided,
+        },
+    ],
+    ..artemis::SUITE
+};
+
+pub(super) const CORE_NODE_DOWN: Suite = Suite {
+    name: "core-node-down",
+    reference: ONE_STOPPED,
+    generate: |seed| core_script(seed, 2),
+    ..CORE
 };
 
 /// The limits of a queue, which each node applies to its own messages.
@@ -40,8 +86,14 @@ pub(super) fn sources(source: &Source) -> Result<(Source, Source), String> {
     ))
 }
 
-fn generate(seed: u64) -> Script {
+fn amqp091_script(seed: u64, node_count: u8) -> Script {
     let mut script = (rabbitmq::SUITE.generate)(seed);
+    let mut rng = Rng::with_seed(!seed);
+
+    let nodes = Json::from_iter(["a", "b", "c"].map(|name| (name, rng.u8(..node_count))));
+    script
+        .steps
+        .insert(0, json!({"do": "place", "nodes": nodes}));
 
     // A node prefers its own consumers to those with a higher priority on other nodes.
     script
@@ -54,6 +106,30 @@ fn generate(seed: u64) -> Script {
             .and_then(|arguments| arguments.as_object_mut())
         {
             arguments.retain(|name, _| !PER_NODE_ARGUMENTS.contains(&name.as_str()));
+        }
+    }
+    script
+}
+
+fn core_script(seed: u64, node_count: u8) -> Script {
+    let mut script = (artemis::SUITE.generate)(seed);
+    let mut rng = Rng::with_seed(!seed);
+
+    for step in &mut script.steps {
+        if step["do"] == "connect" {
+            step["node"] = rng.u8(..node_count).into();
+        }
+    }
+
+    // Each node checks duplicate ids on its own, so an id is repeated only through the same node.
+    let placed = script.steps.clone();
+    for step in &mut script.steps {
+        if let Some(id) = step["id"].as_str()
+            && let Some(node) = routes::node_of(&placed, step)
+        {
+            step["id"] = format!("{id}-at-{node}").into();
+        } else if step["keepId"] == true {
+            step["keepId"] = false.into();
         }
     }
     script

@@ -1,10 +1,11 @@
 //! The differences from the reference brokers that Packhorse has on purpose. `docs/migration/differences.md` gives their reasons.
+//! Those of a cluster from a single broker are in `docs/operations/cluster-guarantees.md`.
 
 use super::compare::Difference;
 use super::script::Script;
 
 pub(super) struct Intended {
-    /// The second cell of its row in the manual's table.
+    /// The subject of its row in the manual's table.
     pub(super) name: &'static str,
     pub(super) handling: Handling,
 }
@@ -27,13 +28,32 @@ impl Intended {
 
 #[cfg(test)]
 mod tests {
-    use super::super::SUITES;
+    use super::super::{Reference, SUITES, Suite};
+
+    fn has_peer(suite: &Suite) -> bool {
+        matches!(suite.reference, Reference::Peer(_))
+    }
+
+    #[test]
+    fn a_cluster_differs_only_as_its_guarantees_say() {
+        let page = include_str!("../../../../docs/operations/cluster-guarantees.md");
+
+        for suite in SUITES.iter().filter(|suite| !has_peer(suite)) {
+            for rule in suite.intended {
+                assert!(
+                    page.contains(&format!("\n| {} |", rule.name)),
+                    "{}",
+                    rule.name
+                );
+            }
+        }
+    }
 
     #[test]
     fn the_manual_lists_exactly_the_intended_differences() {
         let manual = include_str!("../../../../docs/migration/differences.md");
 
-        for suite in SUITES {
+        for suite in SUITES.iter().filter(|suite| has_peer(suite)) {
             let mut documented = Vec::new();
             for row in manual.lines() {
                 let cells: Vec<&str> = row.split('|').map(str::trim).collect();

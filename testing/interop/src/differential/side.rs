@@ -1,6 +1,6 @@
 //! Runs a batch of scripts on both brokers, each through its own process of the client program.
 //!
-//! The client program answers two commands, each a line of JSON with the broker's `port` and the `pace`:
+//! The client program answers two commands, each a line of JSON with the `ports` of the running nodes and the `pace`:
 //!
 //! - `{"do": "run", "scripts": [{"name": …, "steps": […]}, …]}` runs one phase of each script, concurrently, and leaves the
 //!   connections open. The answer's `observations` has a list for each script, with one value per step.
@@ -9,7 +9,6 @@
 //!
 //! A script's `name` is unique, and the client puts it before every name that it uses in the broker.
 
-use std::net::SocketAddr;
 use std::path::Path;
 use std::thread;
 
@@ -72,11 +71,12 @@ impl Sides {
             }
             Reference::SingleBroker { stops_a_node } => {
                 let (nodes, single) = cluster::sources(source)?;
-                let mut ours = Broker::start_with(&nodes, environment.collect())?;
+                let mut ours = Broker::start_with(&nodes, environment.clone().collect())?;
                 if stops_a_node {
                     ours.stop_first_node()?;
                 }
-                (ours, Server::Packhorse(Box::new(Broker::start(&single)?)))
+                let single = Broker::start_with(&single, environment.collect())?;
+                (ours, Server::Packhorse(Box::new(single)))
             }
         };
 
@@ -185,8 +185,8 @@ impl Side {
     /// Sends a command, and returns the client's answer for each script.
     fn call(&mut self, verb: &str, scripts: Vec<Json>, pace: Pace) -> Result<Vec<Json>, String> {
         let count = scripts.len();
-        let port = self.server.address().port();
-        let command = json!({"do": verb, "port": port, "pace": pace as u32, "scripts": scripts});
+        let ports = self.server.ports();
+        let command = json!({"do": verb, "ports": ports, "pace": pace as u32, "scripts": scripts});
 
         let mut answer = self
             .client
@@ -202,10 +202,14 @@ impl Side {
 }
 
 impl Server {
-    fn address(&self) -> SocketAddr {
+    fn ports(&self) -> Vec<u16> {
         match self {
-            Server::Peer(peer) => peer.address(),
-            Server::Packhorse(broker) => broker.amqp(),
+            Server::Peer(peer) => vec![peer.address().port()],
+            Server::Packhorse(broker) => broker
+                .nodes()
+                .iter()
+                .map(|node| node.amqp().port())
+                .collect(),
         }
     }
 

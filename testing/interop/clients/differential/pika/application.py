@@ -44,6 +44,8 @@ class Application:
 
     def __init__(self, broker: Broker) -> None:
         self.broker = broker
+        # The node of a cluster that each connection goes to.
+        self.nodes: dict[str, int] = {}
         self.connections: dict[str, Connection] = {}
         self.channels: dict[str, Channel] = {}
         self.queues: dict[str, Queue] = {}
@@ -53,7 +55,8 @@ class Application:
 
     async def connection(self, name: str) -> Connection:
         if name not in self.connections or not self.connections[name].is_open:
-            self.connections[name] = await Connection.open(self.broker.port)
+            port = self.broker.port_of(self.nodes.get(name, 0))
+            self.connections[name] = await Connection.open(port)
         return self.connections[name]
 
     async def channel(self, name: str) -> Channel:

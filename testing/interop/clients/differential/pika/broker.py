@@ -13,21 +13,16 @@ QUIET_SECONDS = 0.005
 BARRIER_QUEUE = f"barrier-{os.getpid()}"
 
 
-class Broker:
-    """The broker of one command, with a channel that all its scripts share."""
+class Node:
+    """A connection to one node, on which a confirm shows that the node has flushed."""
 
-    def __init__(
-        self, port: int, pace: int, connection: Connection, channel: Channel
-    ) -> None:
+    def __init__(self, port: int, connection: Connection, channel: Channel) -> None:
         self.port = port
-        self.pace = pace
-        self._connection = connection
+        self.connection = connection
         self._channel = channel
-        self._flushing = asyncio.Lock()
-        self._flushes_begun = 0
 
     @classmethod
-    async def connect(cls, port: int, pace: int) -> "Broker":
+    async def connect(cls, port: int) -> "Node":
         connection = await Connection.open(port)
         channel = await Channel.open(connection)
 
@@ -38,10 +33,36 @@ class Broker:
             arguments={"x-queue-type": "quorum", "x-max-length": 1},
         )
         await channel.call("confirm_delivery", ack_nack_callback=channel.on_reply)
-        return cls(port, pace, connection, channel)
+        return cls(port, connection, channel)
+
+    async def flush(self) -> None:
+        await self._channel.await_reply(self._publish)
+
+    def _publish(self) -> None:
+        properties = pika.BasicProperties(delivery_mode=2)
+        self._channel.raw.basic_publish("", BARRIER_QUEUE, b"", properties)
+
+
+class Broker:
+    """The broker or cluster of one command, which all its scripts share."""
+
+    def __init__(self, nodes: list[Node], pace: int) -> None:
+        self.pace = pace
+        self._nodes = nodes
+        self._flushing = asyncio.Lock()
+        self._flushes_begun = 0
+
+    @classmethod
+    async def connect(cls, ports: list[int], pace: int) -> "Broker":
+        return cls([await Node.connect(port) for port in ports], pace)
+
+    def port_of(self, node: int) -> int:
+        """Returns a node's port. A single broker stands for every node."""
+        return self._nodes[node % len(self._nodes)].port
 
     async def close(self) -> None:
-        await self._connection.close()
+        for node in self._nodes:
+            await node.connection.close()
 
     async def pause(self) -> None:
         await asyncio.sleep(QUIET_SECONDS * self.pace * self.pace)
@@ -58,8 +79,4 @@ class Broker:
                 return
 
             self._flushes_begun += 1
-            await self._channel.await_reply(self._publish)
-
-    def _publish(self) -> None:
-        properties = pika.BasicProperties(delivery_mode=2)
-        self._channel.raw.basic_publish("", BARRIER_QUEUE, b"", properties)
+            await asyncio.gather(*(node.flush() for node in self._nodes))

@@ -16,7 +16,7 @@ from wrappers import Json
 
 
 async def execute(command: Json, scripts: dict[str, Script]) -> list[Any]:
-    broker = await Broker.connect(command["port"], command["pace"])
+    broker = await Broker.connect(command["ports"], command["pace"])
 
     tasks: list[Any] = []
     for request in command["scripts"]:

@@ -137,6 +137,9 @@ class Script:
 
     # Connections
 
+    async def do_place(self, step: Json) -> None:
+        self.application.nodes = step["nodes"]
+
     async def do_restart(self, _step: Json) -> None:
         """Reconnects, and deletes what only Packhorse keeps across a restart."""
         application = self.application

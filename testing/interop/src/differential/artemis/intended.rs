@@ -40,7 +40,6 @@ pub(super) const DIFFERENCES: &[Intended] = &[
     avoided("Another connection consumes from a temporary queue through the Core API"),
     avoided("A send to a temporary destination that has ended"),
     avoided("`JMSReplyTo` is a temporary topic, or another user's temporary queue"),
-    avoided("A browser in a cluster"),
     explained(
         "A query for a queue or address",
         broker_refused_to_unsubscribe,

@@ -1,3 +1,4 @@
+import com.google.gson.JsonArray;
 import com.google.gson.JsonElement;
 import com.google.gson.JsonObject;
 import jakarta.jms.DeliveryMode;
@@ -59,7 +60,9 @@ final class Application {
     private final Map<String, Destination> temporaries = new TreeMap<>();
     /** The broker's names of the queues and durable subscriptions that the script may have created. */
     private final Set<String> queues = new TreeSet<>();
-    private int port;
+    private JsonArray ports;
+    /** The node of a cluster that the latest connection went to. A single broker stands for every node. */
+    private int node;
     private int pace;
 
     Application(String script) {
@@ -68,8 +71,8 @@ final class Application {
         branches = new Branches(script);
     }
 
-    void setBroker(int port, int pace) {
-        this.port = port;
+    void setBroker(JsonArray ports, int pace) {
+        this.ports = ports;
         this.pace = pace;
     }
 
@@ -156,13 +159,15 @@ final class Application {
 
     /** Without prefetch, a message stays in its queue until a step receives it, so that consumers cannot race. */
     private ActiveMQConnectionFactory factory(boolean prefetches) {
-        String url = "tcp://127.0.0.1:" + port + "?blockOnNonDurableSend=true" + (prefetches ? "" : "&consumerWindowSize=0");
+        String url = "tcp://127.0.0.1:" + ports.get(node % ports.size()) + "?blockOnNonDurableSend=true&useTopologyForLoadBalancing=false"
+            + (prefetches ? "" : "&consumerWindowSize=0");
         return FACTORIES.computeIfAbsent(url, ActiveMQConnectionFactory::new);
     }
 
     private void connect(Step step) throws JMSException {
         Step.skipUnless(!connections.containsKey(step.text("connection")));
 
+        node = step.number("node", 0);
         ActiveMQConnection connection = (ActiveMQConnection) factory(step.flag("prefetch")).createXAConnection();
         try {
             if (step.text("clientId") != null) {

@@ -49,7 +49,7 @@ public final class Main {
     private static JsonElement run(JsonObject command, JsonObject script) throws Exception {
         String name = script.get("name").getAsString();
         Application application = APPLICATIONS.computeIfAbsent(name, Application::new);
-        application.setBroker(command.get("port").getAsInt(), command.get("pace").getAsInt());
+        application.setBroker(command.getAsJsonArray("ports"), command.get("pace").getAsInt());
 
         if (command.get("do").getAsString().equals("finish")) {
             APPLICATIONS.remove(name);
