@@ -26,6 +26,27 @@ impl PasswordHash {
     /// The prefix of a hash that was imported from RabbitMQ, which follows in base64. Its SCRAM
     /// verifier matches nothing.
     pub const IMPORTED: &str = "$rabbitmq$";
+
+    /// Begins an Argon2 salt whose next three bytes are a check value of the user's name and
+    /// password.
+    pub const CHECKED_SALT: [u8; 3] = *b"tag";
+
+    /// Returns whether two hashes of one user are known to be of the same password. They are if
+    /// they are equal, or if both have the same [check value](PasswordHash::CHECKED_SALT).
+    pub fn has_same_password(&self, other: &PasswordHash) -> bool {
+        self == other
+            || self
+                .check_value()
+                .is_some_and(|own| Some(own) == other.check_value())
+    }
+
+    fn check_value(&self) -> Option<&str> {
+        /// [`PasswordHash::CHECKED_SALT`] in base64, where three bytes take four characters.
+        const PREFIX: &str = "dGFn";
+
+        let salt = self.argon2id.rsplit('$').nth(1)?;
+        salt.strip_prefix(PREFIX)?.get(..PREFIX.len())
+    }
 }
 
 impl fmt::Debug for PasswordHash {

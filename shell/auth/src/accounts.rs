@@ -3,6 +3,7 @@
 use crate::secrets::random;
 use packhorse_access::{Access, Error, ErrorKind, Policy, Users};
 use std::any::Any;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, OnceLock};
 
 /// How often a change is made before it gives way to the changes of other nodes.
@@ -71,6 +72,7 @@ pub struct Accounts {
     store: Mutex<Box<dyn UserStore>>,
     current: Mutex<Arc<Access>>,
     replica: OnceLock<Arc<dyn Replica>>,
+    needs_replica: AtomicBool,
     publish: Box<dyn Fn(Arc<Access>) + Send + Sync>,
 }
 
@@ -88,6 +90,7 @@ impl Accounts {
             store: Mutex::new(Box::new(store)),
             current: Mutex::new(access),
             replica: OnceLock::new(),
+            needs_replica: AtomicBool::new(false),
             publish: Box::new(publish),
         })
     }
@@ -95,6 +98,12 @@ impl Accounts {
     /// Shares all later changes with other nodes. Only the first call has an effect.
     pub fn set_replica(&self, replica: Arc<dyn Replica>) {
         self.replica.get_or_init(|| replica);
+    }
+
+    /// Refuses changes until there is a [`Replica`], which alone can put them in force on the other
+    /// nodes that use the store.
+    pub fn require_replica(&self) {
+        self.needs_replica.store(true, Ordering::Relaxed);
     }
 
     /// Returns whether changes are shared through a [`Replica`].
@@ -140,6 +149,13 @@ impl Accounts {
         change: impl FnOnce(&mut Users) -> Result<T, Error>,
     ) -> Result<Option<Edited<T>>, Error> {
         let Some(replica) = self.replica() else {
+            if self.needs_replica.load(Ordering::Relaxed) {
+                return Err(ErrorKind::Unavailable.error(
+                    "this process is a standby or is still starting; change users on a node that \
+                     is ready, or with --store URL",
+                ));
+            }
+
             let value = self.edit_store(change)?;
             return Ok(Some(Edited {
                 value,
@@ -151,7 +167,19 @@ impl Accounts {
         let access = self.access();
         let before = access.users();
         let mut after = before.cloned().unwrap_or_else(|| Users::new(random()));
-        let value = change(&mut after)?;
+        let value = match change(&mut after) {
+            // Whoever revokes something takes "not found" to mean that it is gone for good. Storing
+            // the same users again puts them in force, and defeats a grant that is still on its way.
+            Err(error) if error.kind == ErrorKind::NotFound => {
+                if let Some(users) = before
+                    && replica.replace(before, users)? == Replacement::Outdated
+                {
+                    return Ok(None);
+                }
+                return Err(error);
+            }
+            result => result?,
+        };
 
         // The store must stay unlocked, because the cluster waits until this node has reloaded it.
         let nodes_behind = match replica.replace(before, &after)? {

@@ -55,6 +55,29 @@ pub fn hash_password(password: &str) -> Result<PasswordHash, Error> {
     hash_password_with_salt(password, random())
 }
 
+/// As [`hash_password`], but brokers that later form a cluster can tell with
+/// [`PasswordHash::has_same_password`] that each was given the same password for `user`.
+///
+/// The check value is in the Argon2 salt, which no client sees. It comes from Argon2 too, so it is
+/// no cheaper to test a guess against than the hash.
+pub fn hash_comparable_password(user: &str, password: &str) -> Result<PasswordHash, Error> {
+    let mut check = [0; 32];
+    let fixed_salt = scram::hmac(b"packhorse check value", user.as_bytes());
+    Argon2::default()
+        .hash_password_into(
+            scram::normalize(password).as_bytes(),
+            &fixed_salt,
+            &mut check,
+        )
+        .map_err(|error| ErrorKind::Storage.error(format!("cannot hash the password: {error}")))?;
+
+    let mut salt = random::<32>();
+    let argon2_salt = &mut salt[16..];
+    argon2_salt[..3].copy_from_slice(&PasswordHash::CHECKED_SALT);
+    argon2_salt[3..6].copy_from_slice(&check[..3]);
+    hash_password_with_salt(password, salt)
+}
+
 /// As [`hash_password`], for nodes that must arrive at the same hash independently.
 pub fn hash_password_with_salt(password: &str, salt: [u8; 32]) -> Result<PasswordHash, Error> {
     let normalized = scram::normalize(password);
@@ -180,6 +203,19 @@ mod tests {
                 ..hash
             }
         ));
+    }
+
+    #[test]
+    fn comparable_hashes_differ_and_still_show_an_equal_password() {
+        let [first, same, other] = ["secret", "secret", "other"]
+            .map(|password| hash_comparable_password("admin", password).unwrap());
+        assert!(first != same && verify_password("secret", &first));
+        assert!(first.has_same_password(&same));
+        assert!(!first.has_same_password(&other));
+
+        let [first, other] =
+            ["secret", "other"].map(|password| hash_password_with_salt(password, [7; 32]).unwrap());
+        assert!(!first.has_same_password(&other));
     }
 
     #[test]

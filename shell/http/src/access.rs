@@ -3,6 +3,7 @@
 
 pub(crate) mod browser;
 mod caller;
+pub(crate) mod currency;
 mod guest;
 pub(crate) mod login;
 mod rules;
@@ -101,7 +102,17 @@ async fn serve(
     };
 
     let is_forwarded = head.extensions.get::<FromNode>().is_some();
-    let (principal, scheme) = identify_user(app, channel, &mut head).await?;
+    let doubt = match route {
+        // The node that forwards a request has judged its login.
+        Some(route) if !is_forwarded => currency::await_users(app, &head.method, route).await.err(),
+        _ => None,
+    };
+
+    let mut login = identify_user(app, channel, &mut head).await;
+    if let Some(doubt) = doubt {
+        login = currency::restrict(app, login, doubt).await;
+    }
+    let (principal, scheme) = login?;
 
     let caller = Caller::new(principal, app.node.accounts(), channel, &head);
     let response = match authorize(app, caller.principal(), scheme, route, &mut head).await {

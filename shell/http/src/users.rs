@@ -16,9 +16,9 @@ use axum::http::StatusCode;
 use axum::{Json, Router};
 use hyper::service::Service;
 use hyper_util::service::TowerToHyperService;
-use packhorse_access::{Channel, Error, ErrorKind, Principal, Role, Token, Users};
+use packhorse_access::{Channel, Error, ErrorKind, PasswordHash, Principal, Role, Token, Users};
 use packhorse_api::users::{ChangedUser, PasswordArguments, User, UserArguments, UserPage};
-use packhorse_auth::{Accounts, Edited, hash_password, new_user_id};
+use packhorse_auth::{Accounts, Edited, hash_comparable_password, hash_password, new_user_id};
 use std::io;
 use std::sync::Arc;
 
@@ -160,6 +160,15 @@ async fn edit_user(
     Ok(changed(edited.value, edited.nodes_behind))
 }
 
+/// Hashes a new password. One that is set without a login is usually part of a broker's set-up, and
+/// may be set on each node of a future cluster.
+fn hash_for(caller: &Principal, user: &str, password: &str) -> Result<PasswordHash, Error> {
+    match caller {
+        Principal::System | Principal::Guest(_) => hash_comparable_password(user, password),
+        _ => hash_password(password),
+    }
+}
+
 fn changed(user: User, nodes_behind: Vec<String>) -> Json<ChangedUser> {
     Json(ChangedUser { user, nodes_behind })
 }
@@ -211,9 +220,11 @@ pub(crate) async fn put_user(request: ApiRequest, body: Body) -> StatusAnswer<Ch
         .transpose();
     let exists =
         exists.map_err(|_| Problem::bad("invalid-parameter", "exists must be true or false"))?;
-    let arguments = UserArguments::parse(body)?;
+    let mut arguments = UserArguments::parse(body)?;
     request.caller.record_change(shapes::describe(&arguments));
 
+    let password = arguments.password.take();
+    let caller = request.caller.principal().clone();
     let edited = apply(request.caller, move |users| {
         let (status, user) = if exists.unwrap_or(users.get(&name).is_some()) {
             (StatusCode::OK, users.get_mut(&name)?)
@@ -221,6 +232,10 @@ pub(crate) async fn put_user(request: ApiRequest, body: Body) -> StatusAnswer<Ch
             (StatusCode::CREATED, users.add(&name, new_user_id())?)
         };
         shapes::apply(arguments, user)?;
+        if let Some(password) = password {
+            let hash = password.map(|password| hash_for(&caller, &name, &password));
+            user.password = hash.transpose()?;
+        }
         Ok((status, shapes::report(&name, user)))
     })
     .await?;
@@ -258,8 +273,9 @@ pub(crate) async fn delete_user(request: ApiRequest) -> Answer<ChangedUser> {
 pub(crate) async fn set_password(request: ApiRequest, body: Body) -> Answer<ChangedUser> {
     let [name] = names(&request, &[])?;
     let PasswordArguments { password } = PasswordArguments::parse(body)?;
-    edit_user(request.caller, name, move |user| {
-        user.password = Some(hash_password(&password)?);
+    let caller = request.caller.principal().clone();
+    edit_user(request.caller, name.clone(), move |user| {
+        user.password = Some(hash_for(&caller, &name, &password)?);
         Ok(())
     })
     .await

@@ -198,6 +198,8 @@ impl Running {
 
         if let Some(sharing) = sharing {
             users::follow(sharing, &process.accounts)?;
+        } else if let Some(database) = postgres::database(&config.effective)? {
+            users::follow_table(&database, &process.accounts, &process.registry)?;
         }
 
         if process.network.is_clustered() {

@@ -35,7 +35,7 @@ pub(crate) fn options(
         .map(BridgeTable::load)
         .collect::<Result<_, _>>()?;
     options.cluster = cluster(effective, listeners)?;
-    options.shares_users = options.cluster.is_some() && !crate::postgres::is_configured(effective);
+    options.shares_users = options.cluster.is_some();
 
     options.restore.site = options
         .cluster

@@ -253,7 +253,7 @@ fn options(config: &ServeConfig, lease: &Lease, context: &OpenContext<'_>) -> Op
     options
 }
 
-fn pause(interval: Duration) {
+pub(crate) fn pause(interval: Duration) {
     #[expect(
         clippy::disallowed_methods,
         reason = "the database is polled, because LISTEN does not pass a pooler"

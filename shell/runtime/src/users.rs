@@ -3,6 +3,9 @@
 
 mod first_admin;
 mod sharing;
+mod table;
+
+pub(crate) use table::follow_table;
 
 use crate::config::invalid;
 use crate::exit::ExitReason;
@@ -187,6 +190,9 @@ pub(crate) fn start(
         );
     }
     add_first_admin(&accounts, settings).map_err(exit)?;
+    if database.is_some() {
+        accounts.require_replica();
+    }
     warn_of_doubtful_setup(settings, &accounts, &file, database.is_some());
 
     let checker = start_checker(settings, &accounts)?;

@@ -57,20 +57,36 @@ impl UserTable {
         Ok(row.get(1))
     }
 
+    /// As [`UserTable::save`], for a writer that does not hold the lock. It waits for those who do.
+    /// Returns `false` if the document has changed.
+    pub fn try_save(&self, document: &str) -> Result<bool, Error> {
+        let sql = "WITH turn AS MATERIALIZED (SELECT pg_advisory_xact_lock('packhorse.users'::regclass::int8))
+                   UPDATE packhorse.users SET revision = revision + 1, document = $2 FROM turn WHERE revision = $1
+                   RETURNING revision, packhorse.commit_durably()";
+        self.update(sql, document)
+    }
+
     /// Replaces the document, unless it has changed since [`UserTable::load`].
     pub fn save(&self, document: &str) -> Result<(), Error> {
         let sql =
             "UPDATE packhorse.users SET revision = revision + 1, document = $2 WHERE revision = $1
                    RETURNING revision, packhorse.commit_durably()";
+        if !self.update(sql, document)? {
+            return Err(ErrorKind::InUse.error("another process has changed the users; try again"));
+        }
+        Ok(())
+    }
+
+    fn update(&self, sql: &str, document: &str) -> Result<bool, Error> {
         let rows = block_on(self.connection().query(
             sql,
             &[(&self.revision.get(), Type::INT8), (&document, Type::TEXT)],
         ))?;
 
-        let row = rows.first().ok_or_else(|| {
-            ErrorKind::InUse.error("another process has changed the users; try again")
-        })?;
+        let Some(row) = rows.first() else {
+            return Ok(false);
+        };
         self.revision.set(row.get(0));
-        Ok(())
+        Ok(true)
     }
 }

@@ -12,6 +12,7 @@ pub enum UserCommand {
     /// share.
     Exchange(Option<Box<StoredUsers>>),
     /// As `Exchange`, for a node that cannot read its stored users. The result must not be stored.
+    /// The node of a database sends this before it reads its table, and gets `Done`.
     Read,
     /// Reports that the users from the last exchange have been applied, and waits for changes.
     /// Answered by `Done` when another exchange is needed, or when a new `Watch` replaces this one.
@@ -33,6 +34,28 @@ pub enum UserCommand {
         /// The changed users.
         after: Box<Users>,
     },
+    /// Makes the nodes of a database read its users again. Answered by
+    /// [`crate::command::NetworkReply::Acknowledged`] when every current node has done so, or by
+    /// `Done` if this node follows no log.
+    Barrier,
+    /// Answered by `Done` if this node knows of every acknowledged revocation. If the refusal has
+    /// the code [`UserCommand::CATCHING_UP`], a login should wait and ask again.
+    CheckCurrent,
+    /// Answered by `Done` if the user with this name and id was added to the users file while this
+    /// node was not current. No other node can have revoked such a user.
+    CheckLocalUser {
+        /// The user's name.
+        name: String,
+        /// [`packhorse_access::User::id`].
+        id: u32,
+    },
+}
+
+impl UserCommand {
+    /// The code of a node that is not current, and may be so again after an election.
+    pub const CATCHING_UP: &str = "catching-up";
+    /// The code of a node that has not been current for longer than requests wait.
+    pub const NOT_CURRENT: &str = "not-current";
 }
 
 /// Users, as a node stores them.

@@ -1,7 +1,7 @@
 //! The handshake: mechanisms, credentials, limits and the virtual host.
 
 use super::shared::{MAX_FRAME_BYTES, Shared, Wait};
-use super::{ACCESS_REFUSED, COMMAND_INVALID, NOT_ALLOWED, Stop, refuse};
+use super::{ACCESS_REFUSED, COMMAND_INVALID, CONNECTION_FORCED, NOT_ALLOWED, Stop, refuse};
 use packhorse_amqp091::{MIN_FRAME_BYTES, Method, Table, Value};
 use packhorse_engine::error::{Error, ErrorKind};
 use packhorse_engine::io::Level;
@@ -199,6 +199,9 @@ impl Login {
             Ok(LoginStep::Accepted(..)) => self.stage = Stage::Accepted,
             Ok(_) => return shared.retry_after(Wait::Login),
             Err(error) if error.kind == ErrorKind::Limit => return refuse(NOT_ALLOWED, error.text),
+            Err(error) if error.kind == ErrorKind::NotJoined => {
+                return refuse(CONNECTION_FORCED, error.text);
+            }
             Err(error) => {
                 // Only the log gets the reason, which would reveal whether the user exists.
                 let peer = &shared.session.peer;

@@ -87,7 +87,7 @@ impl Connection {
                 );
                 broker.log(Level::Warn, self.id, text);
 
-                let code = if error.kind == ErrorKind::Limit {
+                let code = if matches!(error.kind, ErrorKind::Limit | ErrorKind::NotJoined) {
                     SaslCode::SysTemp
                 } else {
                     SaslCode::Auth

@@ -109,7 +109,9 @@ impl Login {
         match step {
             Ok(LoginStep::Accepted(..)) => shared.session.admit(broker, XaMode::Explicit)?,
             Ok(_) => return shared.retry_after(Wait::Login),
-            Err(error) if error.kind == ErrorKind::Limit => return Err(error.into()),
+            Err(error) if matches!(error.kind, ErrorKind::Limit | ErrorKind::NotJoined) => {
+                return Err(error.into());
+            }
             Err(error) => {
                 // Only the log gets the reason, which would reveal whether the user exists.
                 let peer = &shared.session.peer;

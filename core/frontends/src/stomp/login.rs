@@ -80,7 +80,9 @@ impl Connection {
         match step {
             Ok(LoginStep::Accepted(..)) => {}
             Ok(_) => return Ok(()),
-            Err(error) if error.kind == ErrorKind::Limit => return Err(error),
+            Err(error) if matches!(error.kind, ErrorKind::Limit | ErrorKind::NotJoined) => {
+                return Err(error);
+            }
             Err(_) if self.handshake.tries_unescaped => {
                 return self.authenticate(broker, Escapes::Keep);
             }

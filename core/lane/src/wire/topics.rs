@@ -37,6 +37,10 @@ wire_enum! {
         9 => Sync { relay: bool },
         /// Answers the `Sync` with the same flag.
         10 => Synced { relay: bool },
+        /// Between nodes of a cluster, from version 8 on: the broker that a bridge leads to. It
+        /// precedes that broker's interests. `address` is empty unless a configuration file defines
+        /// the bridge.
+        11 => BridgePeer { bridge: QueueName, address: String, peer: BrokerId },
     }
 }
 

@@ -224,6 +224,17 @@ impl Interests {
         self.tables.keys()
     }
 
+    /// Returns the interests in a topic that come from `broker`, or have passed through it.
+    pub(super) fn by_way_of(&self, broker: BrokerId, topic: &QueueName) -> Vec<Interest> {
+        let tag = Tag::from(broker).value;
+        self.tables
+            .values()
+            .flat_map(|table| table.received.matching(topic))
+            .filter(|interest| interest.path.contains(&tag))
+            .cloned()
+            .collect()
+    }
+
     pub(super) fn recover(&mut self, meta: &Meta) {
         let received = Received::decode(meta.value.as_deref().unwrap_or_default());
         if let (Ok(neighbor), Ok(received)) = (Neighbor::decode(&meta.key), received) {

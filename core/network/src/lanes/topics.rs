@@ -29,6 +29,9 @@ pub(super) const SUBSCRIPTION_ADVERT: u8 = 1;
 /// interests.
 const INTERESTS_PER_MS: usize = 100;
 
+/// The first version of the lane protocol with [`TopicFrame::BridgePeer`].
+const BRIDGE_PEER_VERSION: u16 = 8;
+
 #[derive(Debug, Default)]
 pub(super) struct TopicExchange {
     pub(super) interests: Interests,
@@ -54,6 +57,7 @@ struct Sent {
     interests: Option<Vec<Interest>>,
     names: Option<Vec<NamedSubscription>>,
     standing: Option<Standing>,
+    bridge_peers: Vec<TopicFrame>,
 }
 
 impl TopicExchange {
@@ -131,6 +135,8 @@ impl Lanes {
             SortedSet::from_iter([pattern.as_name().clone()])
         };
         for name in names.iter().filter(|name| !name.is_temporary()) {
+            self.release_to_found_peers(host, name);
+
             let forwarders = &mut self.shared.forwarders;
             for id in forwarders.route(host, &self.topics.interests, name) {
                 self.by_queue.entry(id).or_default().invalidate_pairings();
@@ -219,6 +225,11 @@ impl Lanes {
                 .named_subscriptions(MAX_LIST_BYTES, &|binding| is_on_every_node(cx, binding))
         });
 
+        let bridge_peers = topics
+            .interests
+            .awaited
+            .peer_frames(cx, topics.interests.neighbors());
+
         let outlets = &mut self.shared.outlets;
         let sessions = outlets.sessions().filter(|session| session.carries_topics);
         let sessions: Vec<_> = sessions.cloned().collect();
@@ -241,6 +252,14 @@ impl Lanes {
                 interest.interrupted |= self.shared.draining;
             }
             work += wanted.len().max(queues.topics().bindings().count());
+
+            let takes_peers = session.is_cluster() && session.lane_version >= BRIDGE_PEER_VERSION;
+            if takes_peers && sent.bridge_peers != bridge_peers {
+                sent.bridge_peers.clone_from(&bridge_peers);
+                for frame in &bridge_peers {
+                    outlets.send_topic(session.id, frame.clone());
+                }
+            }
 
             // The names go first, because they say which of the interests are no-local.
             if session.is_cluster() && sent.names.as_ref() != Some(&*names) {
@@ -304,6 +323,16 @@ impl Lanes {
                     self.route_topics(host, &Pattern::any());
                 }
             }
+
+            TopicFrame::BridgePeer {
+                bridge,
+                address,
+                peer,
+            } if from.is_cluster() => self
+                .topics
+                .interests
+                .awaited
+                .on_peer_found(host.cx, bridge, &address, peer),
 
             TopicFrame::Sync { relay } if from.is_cluster() => {
                 self.topics.propagation.on_sync(host.cx, from.id, relay)

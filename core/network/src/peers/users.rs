@@ -1,19 +1,24 @@
-//! Shares the users of a journal node through the catalog.
+//! Shares the users of a node through the catalog.
 //!
-//! The catalog has the users, and the shell keeps a copy in the users file. A change through the API
-//! goes to the log first, with [`UserCommand::Replace`]. The shell passes the file in with
-//! [`UserCommand::Exchange`] for a *sync*, which finds its offline edits and returns what it should
-//! now hold.
+//! On journal nodes, the catalog has the users, and the shell keeps a copy in the users file. A
+//! change through the API goes to the log first, with [`UserCommand::Replace`]. The shell passes the
+//! file in with [`UserCommand::Exchange`] for a *sync*, which finds its offline edits and returns
+//! what it should now hold.
+//!
+//! The nodes of a database have their users in a table. After a change, the log gets a *barrier*,
+//! which is in force on a node once its shell has read the table again.
 
 mod edits;
 mod fields;
 mod file;
+mod logins;
 mod records;
 
 pub(super) use records::is_equivalent;
 
 use super::commands::reply_when_durable;
 use file::FileState;
+use logins::LocalUsers;
 use packhorse_access::Users;
 use packhorse_catalog::{Command, Decision, LogPhase, Mode};
 use packhorse_engine::command::{
@@ -37,6 +42,9 @@ pub(super) struct SharedUsers {
     is_holding: bool,
     /// A command with the pending edits has yet to be decided.
     is_proposing: bool,
+    /// The shell has read the users in this run, so any further edit of the file is a new one.
+    has_synced: bool,
+    local: LocalUsers,
 }
 
 /// Returns whether the catalog is still this broker's own, with which it founds or joins a cluster.
@@ -52,9 +60,13 @@ impl SharedUsers {
             return;
         }
 
-        let has_users = !cx.access.is_open() || records::requires_login(cx);
+        // Only the shell can tell whether a database has users.
+        let has_users =
+            cx.network.shares_database || !cx.access.is_open() || records::requires_login(cx);
         match event {
             ServiceEvent::Started | ServiceEvent::Defined(..) if has_users => self.request_sync(cx),
+            _ if cx.network.shares_database => {}
+            ServiceEvent::CurrencyChanged if cx.is_current() => self.local = LocalUsers::default(),
             ServiceEvent::Decided { .. } => {
                 self.is_proposing = false;
                 self.propose_edits(cx);
@@ -64,7 +76,7 @@ impl SharedUsers {
         }
     }
 
-    /// Tells the shell that the users file is outdated.
+    /// Tells the shell that its users are outdated.
     fn request_sync(&mut self, cx: &mut Context) {
         self.is_stale = true;
 
@@ -83,6 +95,7 @@ impl SharedUsers {
         // Only one command can wait, so an earlier one is answered.
         self.wake_watcher(cx);
         self.watcher = Some(id);
+        self.has_synced = true;
 
         if self.is_stale {
             self.wake_watcher(cx);
@@ -114,10 +127,26 @@ impl SharedUsers {
             UserCommand::Replace { before, after } => {
                 return self.replace(cx, id, before.as_deref(), &after);
             }
-            UserCommand::CheckGuest { grants_access } => match check_guest(cx, grants_access) {
-                Ok(()) => None,
-                Err(refusal) => return cx.outbox.reply(id, Reply::Refused(refusal)),
-            },
+            UserCommand::Barrier if cx.mode() != Mode::Log => None,
+            UserCommand::Barrier => {
+                let barrier = records::barrier(cx);
+                return propose(cx, id, barrier, acknowledged);
+            }
+
+            UserCommand::CheckGuest { grants_access } => {
+                let outcome = logins::check_guest(cx, grants_access);
+                return answer_check(cx, id, outcome);
+            }
+            UserCommand::CheckCurrent => {
+                let outcome = logins::check_current(cx);
+                return answer_check(cx, id, outcome);
+            }
+            UserCommand::CheckLocalUser { name, id: user_id } => {
+                let outcome = self.local.check(cx, &name, user_id);
+                return answer_check(cx, id, outcome);
+            }
+
+            UserCommand::Read | UserCommand::Exchange(_) if cx.network.shares_database => None,
             UserCommand::Read => self.file.pending.users(cx).map(|users| StoredUsers {
                 users,
                 revision: None,
@@ -146,9 +175,7 @@ impl SharedUsers {
         }
 
         let command = self.file.pending.command(cx, after);
-        propose(cx, id, command, |behind| NetworkReply::Acknowledged {
-            behind,
-        });
+        propose(cx, id, command, acknowledged);
     }
 
     /// Takes in the file's edits. Returns what the file should hold, or `None` if there are no users.
@@ -156,7 +183,7 @@ impl SharedUsers {
         let before = self.file.clone();
         self.file.pending.prune(cx);
         if let Some(file) = file {
-            self.file.record_edits(cx, file);
+            self.record_edits(cx, file);
         }
 
         if has_own_catalog(cx) {
@@ -172,6 +199,18 @@ impl SharedUsers {
                 .set_meta(MetaKind::UsersFile, Vec::new(), Some(self.file.encode()));
         }
         Some(StoredUsers { users, revision })
+    }
+
+    fn record_edits(&mut self, cx: &mut Context, file: &StoredUsers) {
+        if cx.is_current() || !self.has_synced {
+            return self.file.record_edits(cx, file);
+        }
+
+        let before = self.file.pending.users(cx);
+        self.file.record_edits(cx, file);
+        if let Some(after) = self.file.pending.users(cx) {
+            self.local.on_edit(before.as_ref(), &after);
+        }
     }
 
     fn propose_edits(&mut self, cx: &mut Context) {
@@ -199,27 +238,22 @@ fn propose(cx: &mut Context, id: u64, command: Command, success: fn(Vec<String>)
     });
 }
 
+fn answer_check(cx: &mut Context, id: u64, outcome: Result<(), Refusal>) {
+    let reply = match outcome {
+        Ok(()) => Reply::Network(NetworkReply::Done),
+        Err(refusal) => Reply::Refused(refusal),
+    };
+    cx.outbox.reply(id, reply);
+}
+
+fn acknowledged(behind: Vec<String>) -> NetworkReply {
+    NetworkReply::Acknowledged { behind }
+}
+
 fn outdated() -> Refusal {
     Refusal {
         kind: RefusalKind::Conflict,
         code: "users-changed",
         detail: "the users have changed meanwhile; try again".into(),
     }
-}
-
-/// Allows a change without a login only if the cluster is known to require none. A node that is not
-/// current cannot know that, and refuses changes that grant access.
-fn check_guest(cx: &Context, grants_access: bool) -> Result<(), Refusal> {
-    let has_caught_up = cx.members.is_complete && (cx.is_current() || !grants_access);
-    if has_caught_up && !records::requires_login(cx) {
-        return Ok(());
-    }
-
-    let detail = "this node has not caught up with its cluster, which may require a login for this change; try again \
-                  when `packhorse cluster status` shows the other nodes as up, or add a user with --data DIR";
-    Err(Refusal {
-        kind: RefusalKind::Unavailable,
-        code: "not-joined",
-        detail: detail.into(),
-    })
 }

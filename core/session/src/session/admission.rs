@@ -162,7 +162,7 @@ impl Session {
     }
 
     /// Takes one step of a login. If that is pending, [`Notice::Login`] follows. An error of kind
-    /// `Limit` is temporary.
+    /// `Limit` or `NotJoined` is temporary.
     pub fn log_in(
         &mut self,
         broker: &mut Broker<'_>,

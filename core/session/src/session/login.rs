@@ -1,11 +1,14 @@
 //! The server's side of a login, for any protocol. The shell hashes passwords and throttles
 //! failures.
+//!
+//! A node that is not current may lack a revocation, so it judges no login of a stored user. The
+//! login waits as long as any other request does, and then fails with a temporary error.
 
 use crate::links::Broker;
 use packhorse_access::{Access, Attempt, Channel, Proof, Provider, Verdict};
 use packhorse_engine::error::{Error, ErrorKind};
 use packhorse_engine::io::{Effect, LoginCheck};
-use packhorse_engine::mail::Principal;
+use packhorse_engine::mail::{Body, Due, LinksMail, Principal};
 use packhorse_model::ConnectionId;
 use packhorse_sasl::{Claim, Mechanism, scram};
 use std::sync::Arc;
@@ -28,6 +31,8 @@ enum State {
         attempt: Arc<Attempt>,
         final_data: Option<Vec<u8>>,
     },
+    /// The login begins again with this message, once the node is current.
+    AwaitsCurrency(Mechanism, Option<Vec<u8>>),
     /// The result of a node's login is known, but is held back until the shell's throttle releases
     /// it.
     Throttled {
@@ -77,15 +82,15 @@ impl Login {
         }
 
         let claim = packhorse_sasl::parse(mechanism, response.unwrap_or_default());
-        let principal = match claim.map_err(|malformed| refusal(malformed.to_string()))? {
+        let claim = claim.map_err(|malformed| refusal(malformed.to_string()))?;
+        if !broker.cx.is_current() && self.depends_on_stored_users(access, &claim) {
+            let state = State::AwaitsCurrency(mechanism, response.map(<[u8]>::to_vec));
+            return self.await_currency(broker, state, Verdict::Busy);
+        }
+
+        let principal = match claim {
             Claim::Anonymous => Principal::Guest(None),
-            // Where guests are admitted, a name that no account or identity provider covers logs in
-            // as a guest.
-            Claim::Password { user, password }
-                if access.admits_guest(&self.channel)
-                    && access.user(&user).is_none()
-                    && access.provider_for(&user, &password).is_none() =>
-            {
+            Claim::Password { user, password } if self.is_guest(access, &user, &password) => {
                 Principal::Guest(Some(user.into()))
             }
             Claim::Password { user, password } => {
@@ -117,6 +122,52 @@ impl Login {
             }
         };
         Ok(LoginStep::Accepted(principal, None))
+    }
+
+    /// Where guests are admitted, a name that no account or identity provider covers logs in as a
+    /// guest.
+    fn is_guest(&self, access: &Access, user: &str, password: &str) -> bool {
+        access.admits_guest(&self.channel)
+            && access.user(user).is_none()
+            && access.provider_for(user, password).is_none()
+    }
+
+    fn depends_on_stored_users(&self, access: &Access, claim: &Claim) -> bool {
+        match claim {
+            Claim::Anonymous => false,
+            Claim::Password { user, password } => {
+                !self.is_guest(access, user, password)
+                    && access.provider_for(user, password).is_none()
+            }
+            Claim::Scram(_) | Claim::External { .. } => true,
+        }
+    }
+
+    /// Continues in `state` with `verdict` when the node is current, or requests stop waiting for
+    /// that. Fails if they already have.
+    fn await_currency(
+        &mut self,
+        broker: &mut Broker<'_>,
+        state: State,
+        verdict: Verdict,
+    ) -> Result<LoginStep, Error> {
+        if let Some(closure) = broker.cx.closure {
+            return Err(Error::new(ErrorKind::NotJoined, closure.refusal().detail));
+        }
+        if !broker.cx.may_await_currency() {
+            let text = "this node is cut off from its cluster or has not joined it, so it cannot \
+                        tell whether a login was revoked; retry later or at another node";
+            return Err(Error::new(ErrorKind::NotJoined, text));
+        }
+
+        self.state = state;
+        let mail = LinksMail::Login {
+            connection: self.connection,
+            verdict,
+        };
+        let due = Due::mail(broker.cx.shard(), Body::Links(mail));
+        broker.cx.when_current(due);
+        Ok(LoginStep::Pending)
     }
 
     /// Begins a login for a protocol without SASL. A client that gives no password may be known by
@@ -210,7 +261,7 @@ impl Login {
         attempt
     }
 
-    /// Handles `Event::Login`. An error of kind `Limit` is temporary.
+    /// Handles `Event::Login`. An error of kind `Limit` or `NotJoined` is temporary.
     pub(super) fn finish_login(
         &mut self,
         broker: &mut Broker<'_>,
@@ -223,6 +274,20 @@ impl Login {
                 Err(Error::new(ErrorKind::Limit, attempt.why_unchecked()))
             }
             State::Throttled { result, .. } => *result,
+            State::AwaitsCurrency(mechanism, response) => {
+                self.authenticate(broker, mechanism, response.as_deref())
+            }
+            // A client can draw out a login that it began while the node was current.
+            State::AwaitsVerdict {
+                attempt,
+                final_data,
+            } if attempt.provider.is_none() && !broker.cx.is_current() => {
+                let state = State::AwaitsVerdict {
+                    attempt,
+                    final_data,
+                };
+                self.await_currency(broker, state, verdict)
+            }
             State::AwaitsVerdict {
                 attempt,
                 final_data,

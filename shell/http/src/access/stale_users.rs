@@ -1,7 +1,7 @@
-//! Limits what a login can do on a node whose users may be older than those of its cluster.
+//! Limits what a login can do on a journal node that runs on a copy or a backup.
 //!
-//! Such a node accepts passwords and tokens that the cluster has revoked. A user that they added
-//! here would later reach all nodes.
+//! Such a node can take itself to be current, and accept passwords and tokens that the cluster has
+//! revoked. A user that they added here would later reach all nodes.
 
 use crate::api::{App, refusal};
 use crate::problem::Problem;
@@ -17,7 +17,8 @@ const STATUS_ROUTES: [&str; 3] = ["/api/v1/status", "/api/v1/cluster", "/metrics
 pub(super) async fn check(app: &App, method: &Method, route: &str) -> Result<(), Problem> {
     let accounts = app.node.accounts();
     let shares_users = accounts.is_some_and(|accounts| accounts.is_shared());
-    if !shares_users || STATUS_ROUTES.contains(&route) {
+    let has_database = app.node.holder.get().is_some();
+    if !shares_users || has_database || STATUS_ROUTES.contains(&route) {
         return Ok(());
     }
 

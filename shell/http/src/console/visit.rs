@@ -10,7 +10,7 @@ use crate::service::Client;
 use crate::slots::Slot;
 use axum::extract::FromRequestParts;
 use axum::http::request::Parts;
-use axum::http::{StatusCode, Uri};
+use axum::http::{Method, StatusCode, Uri};
 use axum::response::{IntoResponse, Redirect, Response};
 use packhorse_access::{Access, Principal, Role};
 use std::sync::{Arc, Mutex};
@@ -55,6 +55,10 @@ impl Visit {
         let channel = channel(&head.extensions);
         let cookie = login::cookie(&head.headers);
         require_privacy(node, &channel)?;
+
+        // The session is checked after any wait, so that a revocation applies which arrives
+        // meanwhile. If the wait fails, the API refuses all but the status.
+        let _ = crate::access::currency::await_users(&console.app, &Method::GET, "/console").await;
 
         let session_user = console
             .sessions

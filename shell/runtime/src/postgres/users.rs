@@ -27,6 +27,12 @@ impl UsersDatabase {
     pub fn is_used(&self) -> Result<bool, packhorse_sql::Error> {
         self.0.has_nodes()
     }
+
+    /// Replaces the users without the lock. Returns `false` if they have changed since they were
+    /// loaded.
+    pub(crate) fn try_save(&self, users: &Users) -> Result<bool, Error> {
+        self.0.try_save(&format::encode(users)).map_err(failed)
+    }
 }
 
 impl UserStore for UsersDatabase {

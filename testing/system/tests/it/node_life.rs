@@ -55,13 +55,13 @@ fn admin(broker: &Broker, line: &str) -> String {
     )
 }
 
-fn offline(dir: &Path, node: &str, line: &str) {
+fn offline(dir: &Path, node: &str, line: &str) -> String {
     done(
         packhorse()
             .args(line.split(' '))
             .arg("--data")
             .arg(dir.join(node).join("data")),
-    );
+    )
 }
 
 #[test]
@@ -92,7 +92,8 @@ fn all_nodes_have_the_same_users_whatever_happens_to_a_file() {
         .unwrap();
         let b = start(dir, "b", None, &[]);
         assert!(!b.run(&["receive", "q"]).status.success());
-        let users = admin(&b, "user list");
+        // Without its majority, the node lists its users to no login.
+        let users = offline(dir, "b", "user list");
         assert!(users.contains("bob") && !users.contains("ann"), "{users}");
     }
 }
@@ -178,6 +179,29 @@ fn a_broker_with_the_same_first_administrator_joins_and_locks_nobody_out() {
 
     admin(&b, "user add ann --no-password");
     assert!(admin(&a, "user list").contains("ann"));
+}
+
+#[test]
+fn nodes_that_were_each_given_the_same_administrator_join() {
+    let dir = tempfile::tempdir().unwrap();
+    let dir = dir.path();
+    let file = dir.join("password");
+    let add = format!(
+        "user add admin --role admin --password-file {}",
+        file.display()
+    );
+    for (node, password) in [("a", "secret"), ("b", "secret"), ("c", "another")] {
+        std::fs::write(&file, password).unwrap();
+        offline(dir, node, &add);
+    }
+
+    let a = joined(dir, "a", None, &[]);
+    let b = joined(dir, "b", Some(&a), &[]);
+    admin(&b, "user add ann --no-password");
+    assert!(admin(&a, "user list").contains("ann"));
+
+    let c = start(dir, "c", Some(&a), &[]);
+    until("the conflict", || readiness(&c) == "definition-conflict");
 }
 
 #[test]

@@ -449,6 +449,30 @@ fn messages_wait_for_the_first_connection_of_a_bridge_without_delaying_local_sub
 }
 
 #[test]
+fn messages_that_wait_for_a_new_bridge_arrive_if_another_node_connects_first() {
+    meshes(3, |mesh| {
+        for node in [A, B] {
+            mesh.join(node, "main", "a secret of the cluster");
+        }
+        mesh.pass(5_000);
+        DURABLE.take(&mut mesh[C], "far");
+        mesh.isolated.push(C);
+        mesh.separate([A, C]);
+        mesh.bridge(A, C, |bridge| bridge.mode = BridgeMode::Static);
+        send(mesh, A, 0..3);
+
+        mesh.isolated.clear();
+        mesh.pass(5_000);
+        send(mesh, A, 3..5);
+
+        mesh.separated.clear();
+        mesh.pass(15_000);
+        send(mesh, A, 5..7);
+        assert_eq!(DURABLE.take(&mut mesh[C], "far"), Vec::from_iter(0..7));
+    });
+}
+
+#[test]
 fn a_new_bridge_does_not_repeat_what_another_route_has_delivered() {
     meshes(3, |mesh| {
         DURABLE.take(&mut mesh[C], "a");

@@ -55,6 +55,7 @@ impl Nodes<'_> {
             .ask(node, NetworkCommand::Users(exchange))
             .unwrap()
         {
+            self.mesh[node].set_users(file.users.clone());
             self.files[node] = Some(*file);
         }
         self.watches[node] = self.send(node, UserCommand::Watch);

@@ -1,7 +1,7 @@
 //! The catalog's records of users (`docs/formats/users.md`). Each user is one record. Every other
 //! record of this kind has a colon in its name.
 
-use super::fields::{self, Fields, ID};
+use super::fields::{self, Fields};
 use bytes::Bytes;
 use packhorse_access::{User, Users};
 use packhorse_catalog::{Command, Disposal, Kind};
@@ -11,6 +11,8 @@ use packhorse_lane::wire::Wire;
 /// The name of a record that exists once the cluster requires a login, and is never removed. Its
 /// value is [`Users::secret`]. Every change of users gives it a new revision.
 const LOGIN: &str = ":login";
+/// The name of the record that changes with each barrier.
+const TABLE: &str = ":table";
 
 pub(super) fn encode(user: &User) -> Bytes {
     Vec::from_iter(fields::split(user)).encode().into()
@@ -22,12 +24,24 @@ pub(super) fn decode(value: &[u8]) -> Fields {
 
 /// Returns whether two records of a user give the same access.
 pub(in crate::peers) fn is_equivalent(own: &[u8], theirs: &[u8]) -> bool {
-    let [own, theirs] = [own, theirs].map(|value| {
-        let mut fields = decode(value);
-        fields.remove(ID);
-        fields
-    });
+    let [Some(mut own), Some(theirs)] = [own, theirs].map(|value| fields::join(&decode(value)))
+    else {
+        return own == theirs;
+    };
+
+    own.id = theirs.id;
+    if let Some(own_hash) = &own.password
+        && let Some(their_hash) = &theirs.password
+        && own_hash.has_same_password(their_hash)
+    {
+        own.password = theirs.password.clone();
+    }
     own == theirs
+}
+
+/// Returns the command that makes every node of a database read the table of users again.
+pub(super) fn barrier(cx: &mut Context) -> Command {
+    Command::new().put(Kind::User, TABLE, cx.random().encode())
 }
 
 pub(super) fn requires_login(cx: &Context) -> bool {

@@ -1,0 +1,105 @@
+//! A node that is not current judges no login, because it may lack a revocation.
+
+use super::users::{Nodes, add, remove};
+use super::{A, C};
+use crate::permissions::users;
+use crate::world::{Mesh, mesh};
+use packhorse_broker::{NetworkCommand, UserCommand};
+
+/// Longer than a node stays current without the log.
+const LAPSE_MS: u64 = 3_000;
+/// Longer than a request waits for the node to be current.
+const TIMEOUT_MS: u64 = 11_000;
+
+fn with_nodes(test: impl Fn(&mut Nodes<'_>)) {
+    let run = |mesh: &mut Mesh| test(&mut Nodes::start(mesh, users(&[("ann", ""), ("bob", "")])));
+    mesh(0, 3, |_, _| {}, run);
+}
+
+fn check(nodes: &mut Nodes<'_>, command: UserCommand) -> bool {
+    nodes.mesh.ask(C, NetworkCommand::Users(command)).is_ok()
+}
+
+fn is_local_user(nodes: &mut Nodes<'_>, name: &str) -> bool {
+    let id = nodes.users(C).get(name).unwrap().id;
+    let name = name.into();
+    check(nodes, UserCommand::CheckLocalUser { name, id })
+}
+
+#[test]
+fn a_short_lapse_delays_logins_and_they_are_judged_by_the_new_users() {
+    with_nodes(|nodes| {
+        nodes.isolate(C);
+        let replace_bob = |all: &mut _| *all = users(&[("ann", ""), ("new", "")]);
+        nodes.change(A, replace_bob).unwrap();
+
+        let clients = ["ann", "bob", "new"].map(|user| nodes.mesh[C].unopened_client(user));
+        assert_eq!(
+            clients.map(|client| nodes.mesh[C][client].opened),
+            [false; 3]
+        );
+
+        nodes.heal();
+        assert_eq!(
+            clients.map(|client| nodes.mesh[C][client].opened),
+            [true, false, true]
+        );
+    });
+}
+
+#[test]
+fn a_long_outage_refuses_logins_and_leaves_established_clients_alone() {
+    with_nodes(|nodes| {
+        let established = nodes.mesh[C].unopened_client("ann");
+        nodes.pass(1_000);
+        nodes.isolate(C);
+        nodes.pass(LAPSE_MS + TIMEOUT_MS);
+        assert!(!check(nodes, UserCommand::CheckCurrent));
+
+        let world = &mut nodes.mesh[C];
+        let late = world.unopened_client("ann");
+        assert!(!world[late].opened);
+        assert!(world.logged("whether a login was revoked"));
+        assert!(world[established].opened && world[established].closed.is_none());
+    });
+}
+
+#[test]
+fn a_login_that_began_before_a_revocation_does_not_complete_after_it() {
+    with_nodes(|nodes| {
+        nodes.mesh[C].held_logins = Some(Vec::new());
+        let client = nodes.mesh[C].unopened_client("bob");
+        nodes.isolate(C);
+        nodes.change(A, remove("bob")).unwrap();
+
+        for (shard, check) in nodes.mesh[C].held_logins.take().unwrap() {
+            nodes.mesh[C].check_login(shard, check);
+        }
+        nodes.pass(500);
+        nodes.heal();
+        assert!(!nodes.mesh[C][client].opened);
+    });
+}
+
+#[test]
+fn only_a_user_who_is_added_offline_during_the_outage_is_trusted() {
+    with_nodes(|nodes| {
+        nodes.edit_offline(C, add("before"));
+        nodes.isolate(C);
+        nodes.pass(LAPSE_MS);
+        nodes.edit_offline(C, add("during"));
+        let trusted = ["ann", "before", "during"].map(|name| is_local_user(nodes, name));
+        assert_eq!(trusted, [false, false, true]);
+
+        // The cluster now has the user, and could remove it during the next outage.
+        nodes.heal();
+        nodes.isolate(C);
+        nodes.pass(LAPSE_MS);
+        assert!(!is_local_user(nodes, "during"));
+
+        // An edit that the node finds at its start could come from a backup.
+        nodes.mesh.crash(C);
+        nodes.edit_offline(C, add("stopped"));
+        assert!(!is_local_user(nodes, "stopped"));
+    });
+}
