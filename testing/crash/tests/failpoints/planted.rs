@@ -33,6 +33,9 @@ fn the_transform_run_detects_partial_commits() {
         messages: 2_000,
         environment,
         life_ms: 100,
+        // The fault drops messages only from memory. A restart after the last commit would bring
+        // them all back, and leave nothing to detect.
+        kills_broker: false,
     };
     let figures = transform::run(&plan).unwrap_or_else(|why| {
         let mut broken = Figures::new(1);

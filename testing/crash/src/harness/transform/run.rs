@@ -51,6 +51,8 @@ pub struct Plan {
     pub environment: Vec<(String, String)>,
     /// Upper bound on the random part of the delay between two kills, in milliseconds.
     pub life_ms: u64,
+    /// Whether the random kills hit the broker too. It is always killed once at the end.
+    pub kills_broker: bool,
 }
 
 /// A worker, across its restarts.
@@ -214,7 +216,7 @@ impl Run<'_> {
                 // Keep waiting. The last messages may be fewer than `PROGRESS`, and then no further kill happens.
                 pause(Duration::from_millis(2));
             }
-            if self.random.below(2) == 0 {
+            if self.plan.kills_broker && self.random.below(2) == 0 {
                 self.writer.record(&Event::Broker {
                     change: BrokerChange::Kill,
                 })?;
