@@ -139,7 +139,7 @@ pub(crate) const STEPS: &[Step] = &[
     },
     Step {
         name: "differential",
-        what: "RabbitMQ and Artemis agree",
+        what: "RabbitMQ, Artemis and a cluster agree",
         quick: false,
         run: harnesses::differential,
     },
@@ -191,7 +191,7 @@ pub(crate) const ON_REQUEST: &[Step] = &[
     },
     Step {
         name: "scenarios",
-        what: "the largest simulator scenarios",
+        what: "the longest scenarios of the simulator and of real clusters",
         quick: false,
         run: unit::long_scenarios,
     },

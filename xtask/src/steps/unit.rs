@@ -202,12 +202,16 @@ pub(super) fn postgres(context: &mut Context) -> Result<Outcome, String> {
     sum(context, results)
 }
 
-/// Runs the simulator scenarios that are too large for every run.
+/// Runs the scenarios of the simulator and of real clusters that are too large for every run.
 pub(super) fn long_scenarios(context: &mut Context) -> Result<Outcome, String> {
     let built = context.built()?;
     let broker = built.program("packhorse")?.0;
     let simulated = suites(context, built).filter(|suite| suite.package.folder == "testing/sim");
+    let clusters = suites(context, built).filter(|suite| {
+        suite.package.folder == "testing/crash" && suite.target() == "packhorse_crash"
+    });
     let results = simulated
+        .chain(clusters)
         .map(|suite| suite.run(context, broker, Mode::Long))
         .collect();
     sum(context, results)

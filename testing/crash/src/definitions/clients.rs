@@ -4,7 +4,7 @@ use packhorse_amqp091::{FRAME_OVERHEAD, Frame, Method, PROTOCOL_HEADER, Properti
 use packhorse_test_support::ReservedPort;
 use serde_json::Value;
 use std::io::{BufRead, BufReader, Read, Write};
-use std::net::TcpStream;
+use std::net::{SocketAddr, TcpStream};
 use std::time::Duration;
 
 pub(super) const USER: &str = "admin";
@@ -46,6 +46,19 @@ impl Ports {
         crate::http::request(to, method, &format!("/api/v1/{resource}"), &body).unwrap_or_default()
     }
 
+    /// Returns the status of a request that needs nothing but a valid token.
+    pub(super) fn try_token(&self, token: &str) -> Option<u16> {
+        let mut socket = connect(self.http.address())?;
+        let request = format!(
+            "GET /api/v1/listeners HTTP/1.1\r\nhost: localhost\r\nauthorization: Bearer {token}\r\n\r\n"
+        );
+        socket.get_mut().write_all(request.as_bytes()).ok()?;
+
+        let mut line = String::new();
+        socket.read_line(&mut line).ok()?;
+        line.split(' ').nth(1)?.parse().ok()
+    }
+
     /// Returns the body of a successful response.
     pub(super) fn call(&self, method: &str, resource: &str, body: &Value) -> Option<Value> {
         let (status, body) = self.request(method, resource, body);
@@ -53,8 +66,8 @@ impl Ports {
     }
 }
 
-fn connect(port: &ReservedPort) -> Option<BufReader<TcpStream>> {
-    let socket = TcpStream::connect(port.address()).ok()?;
+pub(super) fn connect(address: SocketAddr) -> Option<BufReader<TcpStream>> {
+    let socket = TcpStream::connect(address).ok()?;
     socket.set_read_timeout(Some(TIMEOUT)).ok()?;
     socket.set_nodelay(true).ok()?;
     Some(BufReader::new(socket))
@@ -94,7 +107,7 @@ impl Channel {
             Frame::Method(method).encode(CHANNEL, &mut out);
         }
 
-        let mut channel = Channel(connect(&ports.amqp)?);
+        let mut channel = Channel(connect(ports.amqp.address())?);
         channel.exchange(&out, |reply| matches!(reply, Method::ConfirmSelectOk))?;
         Some(channel)
     }
@@ -110,9 +123,19 @@ impl Channel {
             no_wait: false,
             arguments: Table(&[]),
         };
+        self.call(declare, |reply| {
+            matches!(reply, Method::QueueDeclareOk { .. })
+        })
+    }
+
+    pub(super) fn call(
+        &mut self,
+        method: Method<'_>,
+        is_reply: fn(&Method<'_>) -> bool,
+    ) -> Option<()> {
         let mut out = Vec::new();
-        Frame::Method(declare).encode(CHANNEL, &mut out);
-        self.exchange(&out, |reply| matches!(reply, Method::QueueDeclareOk { .. }))
+        Frame::Method(method).encode(CHANNEL, &mut out);
+        self.exchange(&out, is_reply)
     }
 
     /// Publishes a persistent message, and waits for its confirm.
@@ -135,7 +158,11 @@ impl Channel {
         self.exchange(&out, |reply| matches!(reply, Method::Ack { .. }))
     }
 
-    fn exchange(&mut self, request: &[u8], is_reply: fn(&Method<'_>) -> bool) -> Option<()> {
+    pub(super) fn exchange(
+        &mut self,
+        request: &[u8],
+        is_reply: fn(&Method<'_>) -> bool,
+    ) -> Option<()> {
         self.0.get_mut().write_all(request).ok()?;
         loop {
             let mut start = [0; FRAME_OVERHEAD - 1];
@@ -158,17 +185,25 @@ impl Channel {
     }
 }
 
-/// A STOMP connection with a client id.
+/// A STOMP connection with a client id, unless that is empty.
 pub(super) struct Stomp(BufReader<TcpStream>);
 
 impl Stomp {
     pub(super) fn connect(ports: &Ports, client_id: &str) -> Option<Stomp> {
-        let mut stomp = Stomp(connect(&ports.stomp)?);
+        let mut stomp = Stomp(connect(ports.stomp.address())?);
         let request = format!(
             "CONNECT\naccept-version:1.2\nlogin:{USER}\npasscode:{PASSWORD}\nclient-id:{client_id}\n\n\0"
         );
         stomp.exchange(&request, "CONNECTED")?;
         Some(stomp)
+    }
+
+    /// Sends a persistent message, and waits for its receipt. Each of `headers` ends its line.
+    pub(super) fn send(&mut self, destination: &str, headers: &str, body: &str) -> Option<()> {
+        let request = format!(
+            "SEND\ndestination:{destination}\npersistent:true\nreceipt:r\n{headers}\n{body}\0"
+        );
+        self.exchange(&request, "RECEIPT")
     }
 
     /// Checks that the broker still serves the connection.

@@ -16,6 +16,8 @@ pub(super) enum Operation {
     Ensured(u64),
     Saw(Option<u64>),
     SawAny,
+    /// The definition is absent, or has another value.
+    SawOther(u64),
     /// The outcome is unknown, so it may take effect at any later time, or never.
     MayCreate(u64),
     MayDelete,
@@ -27,7 +29,10 @@ impl Operation {
     }
 
     pub(super) fn is_read(self) -> bool {
-        matches!(self, Operation::Saw(_) | Operation::SawAny)
+        matches!(
+            self,
+            Operation::Saw(_) | Operation::SawAny | Operation::SawOther(_)
+        )
     }
 }
 
@@ -85,6 +90,7 @@ impl Specification for Register {
             Operation::MayDelete => (true, None),
             Operation::Saw(value) => (state == value, state),
             Operation::SawAny => (state.is_some(), state),
+            Operation::SawOther(value) => (state != Some(value), state),
         }
     }
 }

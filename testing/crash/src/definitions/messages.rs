@@ -1,6 +1,6 @@
 //! Publishers that use a route on any node as soon as one node has acknowledged it.
 
-use super::clients::{Channel, Ports};
+use super::clients::{Channel, Ports, Stomp};
 use super::round::Scene;
 use crate::Random;
 use crate::transact::Figures;
@@ -116,6 +116,7 @@ impl Messages {
     pub(super) fn publish(&self, scene: &Scene, node: usize, random: &mut Random) -> Option<()> {
         let ports = &scene.ports[node];
         let mut channel = Channel::open(ports)?;
+        let mut stomp = Stomp::connect(ports, "")?;
         while scene.rest(random, 400) {
             let route = self
                 .routes
@@ -129,10 +130,7 @@ impl Messages {
             match route.via {
                 Via::Queue => channel.publish("", &route.name, &body)?,
                 Via::Exchange => channel.publish("amq.direct", &route.name, &body)?,
-                Via::Topic => {
-                    let resource = format!("addresses/topic%3A%2F%2F{}/messages", route.name);
-                    ports.call("POST", &resource, &json!({ "body": body, "durable": true }))?;
-                }
+                Via::Topic => stomp.send(&format!("/topic/{}", route.name), "", &body)?,
             }
 
             let confirmed_ms = scene.now_ms();

@@ -2,14 +2,18 @@
 //!
 //! Changes must be linearizable (`registers.rs`), no name may have two owners (`owners.rs`), and no
 //! confirmed message may be lost (`messages.rs`). Start reading at `round.rs`, which has the faults.
+//! The tests in `scenarios` apply single faults to the same clusters.
 
 mod clients;
+mod cluster;
 mod history;
 mod messages;
 mod owners;
 mod registers;
 mod relay;
 mod round;
+#[cfg(test)]
+mod scenarios;
 
 use crate::transact::Figures;
 use std::path::Path;
@@ -28,8 +32,6 @@ pub struct Plan<'a> {
     pub parallel: usize,
     /// Whether the nodes share a database instead of having journals.
     pub on_postgres: bool,
-    /// For how long a read of permissions may miss an acknowledged change.
-    pub users_lag_ms: u64,
     /// Replaces the broker under test.
     pub binary: Option<&'a Path>,
     /// The seed of the first round. Each further round has the next one.

@@ -1,4 +1,6 @@
-//! Operators that create, delete and read one queue, binding, subscription and permission.
+//! Operators that create, delete and read one queue, binding, subscription, permission and token.
+//!
+//! Only a current node accepts their logins, so every answer counts, whatever happens to its node.
 
 use super::clients::Ports;
 use super::history::{Call, Operation, is_linearizable};
@@ -20,13 +22,15 @@ enum Kind {
     Binding,
     Subscription,
     Permission,
+    Token,
 }
 
-const KINDS: [Kind; 4] = [
+const KINDS: [Kind; 5] = [
     Kind::Queue,
     Kind::Binding,
     Kind::Subscription,
     Kind::Permission,
+    Kind::Token,
 ];
 
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
@@ -35,16 +39,29 @@ struct Definition {
     number: u32,
 }
 
-/// A node's answer, and its meaning. A failed read has none.
+/// A token, and the value that stands for it in the history.
+#[derive(Clone, Default)]
+struct Token {
+    value: u64,
+    secret: String,
+}
+
+/// A node's answer, and its meaning. A failed read has none, and neither has a request that never ran.
 struct Answer {
     operation: Option<Operation>,
     text: String,
+    new_token: Option<Token>,
 }
 
 impl Answer {
     fn new(operation: Option<Operation>, status: u16, body: &Value) -> Answer {
+        let was_refused = matches!(
+            body["code"].as_str(),
+            Some("not-current" | "standby" | "recovering")
+        );
         Answer {
-            operation,
+            operation: if was_refused { None } else { operation },
+            new_token: None,
             text: format!("{status} {}", body["detail"].as_str().unwrap_or_default()),
         }
     }
@@ -57,8 +74,8 @@ impl Definition {
 
     fn create(self, node: &Ports, random: &mut Random) -> Answer {
         let name = self.name();
-        let value = if self.kind == Kind::Queue {
-            1 + random.below(1_000) as u64
+        let value = if matches!(self.kind, Kind::Queue | Kind::Token) {
+            1 + random.below(1_000_000) as u64
         } else {
             1
         };
@@ -83,17 +100,25 @@ impl Definition {
                 &format!("permissions/ann/{name}"),
                 &json!({ "rights": ["send"] }),
             ),
+            Kind::Token => node.request("POST", "users/ann/tokens", &json!({ "name": name })),
         };
 
         let operation = match (status, self.kind) {
             (200, Kind::Binding | Kind::Permission) => Operation::Ensured(value),
             (200, _) => Operation::Saw(Some(value)),
             (201, _) => Operation::Created(value),
+            (409, Kind::Token) => Operation::SawAny,
             _ if body["code"] == "deleted-meanwhile" => Operation::Created(value),
             _ if body["code"] == "queue-exists" => Operation::SawAny,
             _ => Operation::MayCreate(value),
         };
-        Answer::new(Some(operation), status, &body)
+        Answer {
+            new_token: body["token"].as_str().map(|secret| Token {
+                value,
+                secret: secret.into(),
+            }),
+            ..Answer::new(Some(operation), status, &body)
+        }
     }
 
     fn delete(self, node: &Ports) -> Answer {
@@ -115,6 +140,9 @@ impl Definition {
             Kind::Permission => {
                 node.request("DELETE", &format!("permissions/ann/{name}"), &Value::Null)
             }
+            Kind::Token => {
+                node.request("DELETE", &format!("users/ann/tokens/{name}"), &Value::Null)
+            }
         };
 
         let operation = match status {
@@ -125,13 +153,14 @@ impl Definition {
         Answer::new(Some(operation), status, &body)
     }
 
-    fn read(self, node: &Ports) -> Answer {
+    fn read(self, node: &Ports, token: &Token) -> Answer {
         let name = self.name();
         let resource = match self.kind {
             Kind::Queue => format!("queues/{name}?cluster=false"),
             Kind::Binding => "exchanges/amq.topic/bindings".into(),
             Kind::Subscription => format!("subscriptions/{name}?cluster=false"),
             Kind::Permission => "permissions/ann".into(),
+            Kind::Token => return token.log_in(node),
         };
         let (status, body) = node.request("GET", &resource, &Value::Null);
 
@@ -147,8 +176,22 @@ impl Definition {
     }
 }
 
+impl Token {
+    fn log_in(&self, node: &Ports) -> Answer {
+        let status = node.try_token(&self.secret).unwrap_or(0);
+        let operation = match status {
+            200 => Some(Operation::Saw(Some(self.value))),
+            401 => Some(Operation::SawOther(self.value)),
+            _ => None,
+        };
+        Answer::new(operation, status, &Value::Null)
+    }
+}
+
 #[derive(Default)]
 struct Record {
+    /// The latest token that was created under this name.
+    token: Token,
     calls: Vec<Call>,
     /// The calls with their nodes and answers, for a person to read.
     transcript: String,
@@ -201,8 +244,20 @@ impl Registers {
         self.record(scene, node, definition, |ports| match random.below(3) {
             0 => definition.create(ports, random),
             1 => definition.delete(ports),
-            _ => definition.read(ports),
+            _ => self.read(definition, ports),
         })
+    }
+
+    fn read(&self, definition: Definition, node: &Ports) -> Answer {
+        let token = self
+            .0
+            .lock()
+            .unwrap()
+            .entry(definition)
+            .or_default()
+            .token
+            .clone();
+        definition.read(node, &token)
     }
 
     fn record(
@@ -212,20 +267,25 @@ impl Registers {
         definition: Definition,
         request: impl FnOnce(&Ports) -> Answer,
     ) -> Option<()> {
-        let from_ms = scene.now_ms();
-        let was_ready = scene.ports[node].readiness()?;
-        let Answer { operation, text } = request(&scene.ports[node]);
-        let until_ms = scene.now_ms();
+        // A request to a node that is down would count as one with an unknown outcome.
+        if scene.is_victim(node) {
+            scene.ports[node].readiness()?;
+        }
 
-        // A node that is not ready may answer from an old catalog, as long as it changes nothing.
-        let operation = match operation? {
-            operation if operation.is_read() && !was_ready => return None,
-            Operation::Ensured(value) if !was_ready => Operation::MayCreate(value),
-            operation => operation,
-        };
+        let from_ms = scene.now_ms();
+        let Answer {
+            operation,
+            text,
+            new_token,
+        } = request(&scene.ports[node]);
+        let until_ms = scene.now_ms();
+        let operation = operation?;
 
         let mut records = self.0.lock().unwrap();
         let record = records.entry(definition).or_default();
+        if let Some(token) = new_token {
+            record.token = token;
+        }
         record.calls.push(Call {
             operation,
             from_ms,
@@ -240,14 +300,22 @@ impl Registers {
         let definitions = Vec::from_iter(self.0.lock().unwrap().keys().copied());
         definitions.into_iter().all(|definition| {
             (0..scene.ports.len()).all(|node| {
-                self.record(scene, node, definition, |ports| definition.read(ports))
-                    .is_some()
+                self.record(scene, node, definition, |ports| {
+                    self.read(definition, ports)
+                })
+                .is_some()
             })
         })
     }
 
-    pub(super) fn check(&self, dir: &Path, users_lag_ms: u64, figures: &mut Figures) {
-        for (definition, Record { calls, transcript }) in &*self.0.lock().unwrap() {
+    pub(super) fn check(&self, dir: &Path, figures: &mut Figures) {
+        for (
+            definition,
+            Record {
+                calls, transcript, ..
+            },
+        ) in &*self.0.lock().unwrap()
+        {
             let file = dir.join(definition.name()).with_extension("txt");
             std::fs::write(&file, transcript).expect("the directory is writable");
 
@@ -260,13 +328,7 @@ impl Registers {
                 figures.count(counter, 1);
             }
 
-            let mut calls = calls.clone();
-            if definition.kind == Kind::Permission {
-                for read in calls.iter_mut().filter(|call| call.operation.is_read()) {
-                    read.from_ms = read.from_ms.saturating_sub(users_lag_ms);
-                }
-            }
-            if !is_linearizable(&calls) {
+            if !is_linearizable(calls) {
                 figures
                     .found
                     .push(format!("not linearizable: {}", file.display()));

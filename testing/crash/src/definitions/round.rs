@@ -1,25 +1,23 @@
 //! One cluster with its clients, and one fault after another.
 
 use super::Plan;
-use super::clients::{PASSWORD, Ports, USER};
+use super::clients::Ports;
+use super::cluster::Cluster;
 use super::messages::{DiskLoss, Messages};
 use super::owners::{Claim, Owners};
 use super::registers::Registers;
-use super::relay::{Cut, NAMES, Relay, Switch};
+use super::relay::{Cut, NAMES};
 use crate::Random;
-use crate::nodes::{Node, SECRET};
 use crate::transact::Figures;
-use packhorse_postgres::{Postgres, libfaketime, url_at};
+use packhorse_postgres::Postgres;
 use packhorse_test_support::{Wait, pause};
 use rustix::process::Signal;
-use serde_json::json;
 use std::fs::{self, File};
 use std::io::Write;
-use std::net::Ipv4Addr;
 use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::path::Path;
-use std::sync::Mutex;
 use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::{Arc, Mutex};
 use std::thread::{self, Scope};
 use std::time::{Duration, Instant};
 
@@ -28,6 +26,7 @@ const LONG_FAULT_MS: usize = 9_000;
 /// Short faults end on either side of an election and of a lease.
 const SHORT_FAULT_MS: usize = 4_000;
 const SETTLE_TIMEOUT: Duration = Duration::from_secs(20);
+const ADOPTION_TIMEOUT: Duration = Duration::from_secs(90);
 
 #[derive(Clone, Copy, Debug)]
 enum Fault {
@@ -44,7 +43,7 @@ enum Fault {
 
 /// What the clients know about the round.
 pub(super) struct Scene {
-    pub(super) ports: [Ports; 3],
+    pub(super) ports: Arc<[Ports; 3]>,
     origin: Instant,
     victim: Mutex<Option<usize>>,
     has_ended: AtomicBool,
@@ -122,167 +121,100 @@ impl Clients {
 
 /// Runs a round. If the cluster gets stuck, that is a violation, and the histories still count.
 pub(super) fn run(dir: &Path, plan: Plan<'_>) -> Figures {
+    let cluster = prepare(dir, plan);
     let scene = Scene {
-        ports: NAMES.map(|_| Ports::reserve()),
+        ports: Arc::clone(&cluster.ports),
         origin: Instant::now(),
         victim: Mutex::default(),
         has_ended: false.into(),
     };
     let clients = Clients::default();
-    let mut cluster = Cluster::new(dir, &scene, plan);
+    let mut round = Round {
+        scene: &scene,
+        cluster,
+        losses: Vec::new(),
+        random: Random::new(plan.seed),
+        timeline: File::create(dir.join("faults.txt")).expect("the directory is writable"),
+    };
     let mut figures = Figures::new(plan.seed);
 
     let outcome = thread::scope(|scope| {
         let outcome = catch_unwind(AssertUnwindSafe(|| {
-            cluster.start();
-            clients.start(scope, &scene, &mut cluster.random);
-            for fault in cluster.draw_faults(plan.faults as usize) {
-                figures.fault(cluster.inject(fault));
+            round.start();
+            clients.start(scope, &scene, &mut round.random);
+            for fault in round.draw_faults(plan.faults as usize) {
+                figures.fault(round.inject(fault));
             }
         }));
         scene.has_ended.store(true, Ordering::Relaxed);
         outcome
     });
-    let outcome = outcome.and_then(|()| {
-        catch_unwind(AssertUnwindSafe(|| {
-            cluster.check_end(&clients, &mut figures)
-        }))
-    });
+    let outcome = outcome
+        .and_then(|()| catch_unwind(AssertUnwindSafe(|| round.check_end(&clients, &mut figures))));
     if outcome.is_err() {
         figures
             .found
             .push(format!("stuck or ended early: {}", dir.display()));
     }
 
-    drop(cluster);
-    clients
-        .registers
-        .check(dir, plan.users_lag_ms, &mut figures);
+    drop(round);
+    clients.registers.check(dir, &mut figures);
     clients.owners.check(&mut figures);
     figures
 }
 
-struct Cluster<'a> {
+fn prepare(dir: &Path, plan: Plan<'_>) -> Cluster {
+    let mut cluster = Cluster::new(dir, plan.on_postgres);
+    cluster.require_login();
+    if plan.on_postgres {
+        // A long fault outlasts the lease, so that the node is suspended and may be adopted.
+        cluster.set("store.lease_ms=5s");
+        cluster.set("store.adopt_after_ms=3s");
+    }
+    for node in &mut cluster.nodes {
+        node.binary = plan.binary.map(Path::to_owned);
+    }
+    cluster
+}
+
+struct Round<'a> {
     scene: &'a Scene,
-    nodes: Vec<Node>,
-    relays: Vec<Relay>,
-    database: Option<Postgres>,
-    peer_switch: Switch,
-    database_switch: Switch,
+    cluster: Cluster,
     losses: Vec<DiskLoss>,
     random: Random,
     timeline: File,
 }
 
-impl<'a> Cluster<'a> {
-    fn new(dir: &Path, scene: &'a Scene, plan: Plan<'_>) -> Cluster<'a> {
-        fs::create_dir_all(dir).expect("the directory is writable");
-        let mut cluster = Cluster {
-            scene,
-            nodes: Vec::new(),
-            relays: Vec::new(),
-            database: plan
-                .on_postgres
-                .then(|| Postgres::start().expect("needs PostgreSQL")),
-            peer_switch: Switch::default(),
-            database_switch: Switch::default(),
-            losses: Vec::new(),
-            random: Random::new(plan.seed),
-            timeline: File::create(dir.join("faults.txt")).expect("the directory is writable"),
-        };
-
-        let dir = std::path::absolute(dir).expect("a path");
-        for index in 0..NAMES.len() {
-            let mut node = cluster.configure(&dir, index);
-            node.binary = plan.binary.map(Path::to_owned);
-            cluster.nodes.push(node);
-        }
-        cluster
-    }
-
-    fn configure(&mut self, dir: &Path, index: usize) -> Node {
-        let ports = &self.scene.ports[index];
-        let relay = Relay::start(ports.amqp.address(), index, &self.peer_switch);
-        let mut node = Node::new(dir, NAMES[index])
-            .with(&["--shards", &(1 + index % 2).to_string()])
-            .with(&["--listen", &ports.amqp.address().to_string()])
-            .with(&["--http", &ports.http.address().to_string()])
-            .with(&["--stomp", &ports.stomp.address().to_string()])
-            .with(&["--advertise", &relay.address.to_string()])
-            .with(&["--set", &format!("auth.admin_password={PASSWORD}")]);
-        node.login = Some((USER, PASSWORD));
-        self.relays.push(relay);
-
-        set_clock(&node, "+0");
-        node.environment.extend([
-            ("LD_PRELOAD", libfaketime().expect("needs faketime")),
-            (
-                "FAKETIME_TIMESTAMP_FILE",
-                node.dir.join("clock").display().to_string(),
-            ),
-            ("FAKETIME_CACHE_DURATION", "1".into()),
-            ("FAKETIME_DONT_FAKE_MONOTONIC", "1".into()),
-            ("NO_FAKE_STAT", "1".into()),
-        ]);
-
-        if let Some(database) = &self.database {
-            let relay = Relay::start(
-                (Ipv4Addr::LOCALHOST, database.port()).into(),
-                index,
-                &self.database_switch,
-            );
-            node.flags
-                .push(format!("--store={}", url_at(&[relay.address.port()])));
-            self.relays.push(relay);
-            return node;
-        }
-        if index > 0 {
-            node.flags
-                .push(format!("--join={}", self.relays[0].address));
-        }
-        node.with(&[
-            "--cluster",
-            "test",
-            "--set",
-            &format!("cluster.secret={SECRET}"),
-        ])
-    }
-
+impl Round<'_> {
     fn start(&mut self) {
-        for node in &mut self.nodes {
-            node.start();
-            node.await_ready();
+        self.cluster.start();
+
+        // Without seeds, a wiped first node founds a second cluster if the others are slow to call.
+        if self.cluster.database.is_none() {
+            let seed = self.cluster.peer_relays[1].address;
+            self.cluster.nodes[0].flags.push(format!("--join={seed}"));
         }
-        self.await_health();
-        self.nodes[0].until("the first definitions", || {
+
+        self.cluster.nodes[0].until("the first definitions", || {
             Registers::prepare(&self.scene.ports[0]).is_some()
         });
     }
 
-    /// Waits until each node is ready, reaches the others, and has its vote if there are votes.
-    fn await_health(&self) {
-        for (node, ports) in self.nodes.iter().zip(&self.scene.ports) {
-            node.until("a healthy cluster", || {
-                let (_, status) = ports.request("GET", "cluster", &json!(null));
-                let peers = status["peers"].as_array().into_iter().flatten();
-                let members = status["log"]["members"].as_array().into_iter().flatten();
-                let voters = members.filter(|member| member["voter"] == true).count();
-
-                peers.filter(|peer| peer["state"] == "up").count() == NAMES.len() - 1
-                    && [0, NAMES.len()].contains(&voters)
-                    && ports.readiness() == Some(true)
-            });
-        }
-    }
-
     /// Returns up to ten faults in random order. Ten include every kind that the store has.
     fn draw_faults(&mut self, count: usize) -> Vec<Fault> {
-        let mut deck = [Fault::Kill, Fault::Pause, Fault::Partition].repeat(2);
-        deck.push(Fault::ClockStep);
-        if self.database.is_some() {
+        let mut deck = vec![
+            Fault::Kill,
+            Fault::Pause,
+            Fault::Pause,
+            Fault::Partition,
+            Fault::ClockStep,
+            Fault::Restore,
+            Fault::Wipe,
+        ];
+        if self.cluster.database.is_some() {
             deck.extend([Fault::Isolation, Fault::Isolation, Fault::DatabaseCrash]);
         } else {
-            deck.extend([Fault::Partition, Fault::Restore, Fault::Wipe]);
+            deck.extend([Fault::Kill, Fault::Partition, Fault::Partition]);
         }
         (0..count)
             .map(|_| deck.swap_remove(self.random.below(deck.len())))
@@ -306,7 +238,7 @@ impl<'a> Cluster<'a> {
         let counter = self.apply(fault, index, duration);
 
         self.note("ended");
-        self.await_health();
+        self.cluster.await_health();
         *self.scene.victim.lock().unwrap() = None;
         self.note("healthy");
         counter
@@ -317,7 +249,7 @@ impl<'a> Cluster<'a> {
     }
 
     fn apply(&mut self, fault: Fault, index: usize, duration: Duration) -> &'static str {
-        let node = &mut self.nodes[index];
+        let node = &mut self.cluster.nodes[index];
         let cut = Cut {
             node: index,
             is_silent: self.random.below(2) == 0,
@@ -336,19 +268,21 @@ impl<'a> Cluster<'a> {
                 "pauses"
             }
             Fault::Partition => {
-                separate(&[&self.peer_switch], cut, duration);
+                self.cluster.partition(cut);
+                pause(duration);
+                self.cluster.heal();
                 "partitions"
             }
             Fault::Isolation => {
-                separate(&[&self.peer_switch, &self.database_switch], cut, duration);
+                self.cluster.isolate(cut);
+                pause(duration);
+                self.cluster.heal();
                 "partitions from the database too"
             }
             Fault::ClockStep => {
                 // The clock stays wrong during the later faults.
-                set_clock(
-                    node,
-                    self.random.pick::<&str>(&["+30", "-30", "+1h", "-1h"]),
-                );
+                let offset = self.random.pick::<&str>(&["+30", "-30", "+1h", "-1h"]);
+                self.cluster.set_clock(index, offset);
                 "clock steps"
             }
             Fault::Restore => {
@@ -360,7 +294,11 @@ impl<'a> Cluster<'a> {
                 "wipes"
             }
             Fault::DatabaseCrash => {
-                let database = self.database.as_ref().expect("drawn only with a database");
+                let database = self
+                    .cluster
+                    .database
+                    .as_ref()
+                    .expect("drawn only with a database");
                 database.crash();
                 pause(duration);
                 database.launch();
@@ -370,32 +308,41 @@ impl<'a> Cluster<'a> {
     }
 
     fn restore(&mut self, index: usize, age: Duration) {
+        if let Some(database) = &self.cluster.database {
+            return restore_database(database, age);
+        }
+
         let backup_ms = self.scene.now_ms();
-        self.nodes[index].cli("backup saved");
+        self.cluster.back_up(index);
         pause(age);
 
-        self.lose_disk(index, backup_ms);
-        let node = &mut self.nodes[index];
-        fs::rename(node.dir.join("saved"), node.dir.join("data")).expect("the backup exists");
-        node.start();
+        self.cluster.wipe(index);
+        self.record_loss(index, backup_ms);
+        self.cluster.restore(index);
     }
 
     fn wipe(&mut self, index: usize) {
-        let lost = json!({ "peer": self.nodes[index].get("status?cluster=false")["broker_id"] });
-        self.lose_disk(index, 0);
-        self.nodes[index].start();
+        let id = self.cluster.wipe(index);
 
-        let other = (index + 1) % NAMES.len();
-        self.nodes[other].until("the abandonment", || {
-            let (status, _) =
-                self.scene.ports[other].request("POST", "cluster/abandon-peer", &lost);
-            status == 200
-        });
+        // The node of a database loses nothing with its machine. Another adopts it meanwhile.
+        if let Some(database) = &self.cluster.database {
+            let row = format!("FROM packhorse.node WHERE name = '{}'", NAMES[index]);
+            let holder = || database.query(&format!("SELECT holder {row}"));
+            let killed = holder();
+            let wait = Wait::up_to(ADOPTION_TIMEOUT).every_ms(1_000);
+            assert!(
+                wait.until(|| holder() != killed),
+                "node {index} is not adopted"
+            );
+            return self.cluster.nodes[index].start();
+        }
+
+        self.record_loss(index, 0);
+        self.cluster.nodes[index].start();
+        self.cluster.abandon((index + 1) % NAMES.len(), &id);
     }
 
-    fn lose_disk(&mut self, node: usize, from_ms: u64) {
-        self.nodes[node].kill();
-        fs::remove_dir_all(self.nodes[node].dir.join("data")).expect("the directory exists");
+    fn record_loss(&mut self, node: usize, from_ms: u64) {
         self.losses.push(DiskLoss {
             node,
             from_ms,
@@ -405,7 +352,7 @@ impl<'a> Cluster<'a> {
 
     /// Checks the cluster once its clients have left.
     fn check_end(&self, clients: &Clients, figures: &mut Figures) {
-        self.nodes[0].until("the last reads", || clients.registers.read_all(self.scene));
+        self.cluster.nodes[0].until("the last reads", || clients.registers.read_all(self.scene));
 
         let wait = || Wait::up_to(SETTLE_TIMEOUT).backing_off_ms(500, 5_000);
         if !wait().until(|| Owners::are_free(self.scene)) {
@@ -430,19 +377,17 @@ impl<'a> Cluster<'a> {
     }
 }
 
-fn separate(switches: &[&Switch], cut: Cut, duration: Duration) {
-    let set = |cut| {
-        for switch in switches {
-            *switch.lock().unwrap() = cut;
-        }
-    };
-    set(Some(cut));
-    pause(duration);
-    set(None);
-}
+/// Replaces the database's files with a base backup of this age, recovered to the end of its
+/// write-ahead log. An earlier point would rightly lose what was acknowledged.
+fn restore_database(database: &Postgres, age: Duration) {
+    let backup = database.replica();
+    pause(age);
+    database.stop();
+    backup.promote();
+    backup.stop();
 
-fn set_clock(node: &Node, offset: &str) {
-    let new = node.dir.join("clock.new");
-    fs::write(&new, offset).expect("the directory is writable");
-    fs::rename(new, node.dir.join("clock")).expect("the directory is writable");
+    let data = database.dir().join("data");
+    fs::remove_dir_all(&data).expect("the directory is writable");
+    fs::rename(backup.dir().join("data"), data).expect("both are in one directory");
+    database.launch();
 }
