@@ -15,6 +15,7 @@ cargo xtask sim --seeds N [--jobs J] [--from S] | --seed N [--faults 3,17] | --p
   --network      only worlds of 2 to 4 brokers with bridges or a cluster [default: every fifth seed]
   --topics       only worlds in which a topic feeds eight subscriptions on four shards
   --cluster      only worlds in which clients and operators pick a random node of a changing cluster
+  --retention    all queues retain their messages, and operators replay them before crashes
   --planted      check that the simulator detects each planted fault, or the named ones
   --profile P    cargo profile [default: campaign]
   --record       replace the result in docs/reference/durability-report.md (with --planted: docs/internals/mutants.md)
@@ -31,7 +32,8 @@ pub(crate) const COUNTS: &str = "packhorse-sim/coverage";
 /// Where a campaign keeps its state, in the target folder.
 pub(crate) const FOLDER: &str = "sim";
 /// The same for the flags that select one kind of world, so that the totals count only that kind.
-const SELECTIONS: [(&str, &str); 3] = [
+const SELECTIONS: [(&str, &str); 4] = [
+    ("--retention", "sim-retention"),
     ("--network", "sim-network"),
     ("--topics", "sim-topics"),
     ("--cluster", "sim-cluster"),

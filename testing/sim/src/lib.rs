@@ -57,6 +57,7 @@ pub use times::backoff_rule;
 pub use topics::TOPIC_SEEDS;
 pub use trial::trial;
 pub use verdict::{Breach, Occurred, Totals, Verdict};
+pub use world::retention::RETENTION_SEEDS;
 pub use world::run;
 pub use world::script::{
     Branch, Control, Coordinator, Heard, Held, Machine, Receiver, Script, Sender, Who,

@@ -26,6 +26,7 @@ packhorse-sim --seeds N [--from S] [--jobs J] [--dir DIR] [--report FILE] [--com
   --topics       only worlds in which a topic feeds eight subscriptions on four shards: adds 2000000000 to each seed
   --cluster      only worlds in which clients and operators pick random nodes of a cluster: adds 3000000000 to each seed
   --amqp091      most clients speak AMQP 0-9-1, and an exchange takes the place of the topic: adds 500000000 to each seed
+  --retention    all queues retain their messages, and operators replay them before crashes: adds 250000000 to each seed
   --jobs J       processes side by side; 2 by default
   --dir DIR      where the state is kept; target/sim by default
   --report FILE  what all of it came to, as JSON
@@ -99,19 +100,22 @@ fn main() -> ExitCode {
         ("--cluster", CLUSTER_SEEDS),
     ];
     selected.retain(|(flag, _)| arguments.flag(flag));
-    let offset = match selected[..] {
+    let mut offset = match selected[..] {
         [] => 0,
         [(_, offset)] => offset,
         [(one, _), (other, _), ..] => {
             return exit_code(Err(format!("{one} and {other} exclude each other")));
         }
     };
-    let offset = offset
-        + if arguments.flag("--amqp091") {
-            packhorse_sim::AMQP091_SEEDS
-        } else {
-            0
-        };
+    for (flag, seeds) in [
+        ("--amqp091", packhorse_sim::AMQP091_SEEDS),
+        ("--retention", packhorse_sim::RETENTION_SEEDS),
+    ] {
+        if arguments.flag(flag) {
+            offset += seeds;
+        }
+    }
+
     let result = match arguments.number("--seed") {
         Ok(Some(seed)) => run_seed(seed.saturating_add(offset), arguments),
         Ok(None) => run_campaign(offset, arguments),

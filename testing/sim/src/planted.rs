@@ -35,7 +35,8 @@ const ONE: &str = "planted-one";
 pub(crate) fn expected(fault: Planted) -> &'static [&'static str] {
     match fault {
         Planted::SkipFlush | Planted::ConfirmEarly | Planted::DropLastRecord => &["I1"],
-        Planted::DropWhenFull | Planted::ForgetDeadLetterHalf | Planted::ShowEarly => &["I1"],
+        Planted::DropWhenFull | Planted::ShowEarly => &["I1"],
+        Planted::ForgetDeadLetterHalf => &["I1", "I16"],
         Planted::WrongQueue => &["I2"],
         Planted::ForgetAcknowledgement | Planted::ResurrectAcknowledged => &["I3"],
         Planted::DeliverTwice | Planted::DeliverToTwo | Planted::StoreAgain => &["I3", "I4"],
@@ -84,6 +85,7 @@ fn seed_offset(name: &str) -> u64 {
             | Planted::SendBeforeLeave
             | Planted::RouteBeforeJoin,
         ) => NETWORK_SEEDS,
+        Some(Planted::ForgetDeadLetterHalf) => crate::RETENTION_SEEDS,
         _ => 0,
     }
 }

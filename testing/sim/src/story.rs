@@ -19,7 +19,7 @@ pub fn story(files: &[(String, Vec<u8>)], about: Option<MessageId>, book: &str) 
                 | Event::Fault { .. }
                 | Event::Survey { .. }
                 | Event::Drained { .. } => true,
-                Event::Purge { .. } | Event::Move { .. } => true,
+                Event::Purge { .. } | Event::Move { .. } | Event::Replay { .. } => true,
                 Event::Counters { .. } | Event::Host { .. } | Event::Tick => false,
                 Event::Attach { .. } | Event::Detach { .. } => about.is_some(),
                 _ => about.is_some() && message_of(&event) == about,
@@ -52,6 +52,8 @@ fn message_of(event: &Event<'_>) -> Option<MessageId> {
         | Event::Dlq { message, .. }
         | Event::Damaged { message }
         | Event::Present { message, .. }
+        | Event::Outcome { message, .. }
+        | Event::Replayed { message, .. }
         | Event::Browsed { message, .. } => Some(message),
         _ => None,
     }

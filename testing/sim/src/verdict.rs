@@ -7,7 +7,7 @@ use std::fmt;
 /// A violated guarantee.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Breach {
-    /// One of the checker's invariants, `I1` to `I15`, or one of the simulator's own checks: `start`, `exit`,
+    /// One of the checker's invariants, `I1` to `I16`, or one of the simulator's own checks: `start`, `exit`,
     /// `liveness`, `audit`, `topic`, `protocol`, `history` or `panic`. Cluster worlds add `owner`, `order`, `waiting`,
     /// `catalog`, `loss`, `duplicate` and `phantom`.
     pub code: String,

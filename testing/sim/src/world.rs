@@ -12,6 +12,7 @@ mod operators;
 mod peers;
 mod phases;
 mod power;
+pub(crate) mod retention;
 pub(crate) mod script;
 
 use crate::books::{Books, SHARED_PREFIX};
@@ -39,6 +40,7 @@ use packhorse_journal::sim::Struck;
 use packhorse_model::{ConnectionId, ShardId};
 use packhorse_workload::Protocol;
 use phases::Phase;
+use retention::Retention;
 use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet, BinaryHeap};
 
@@ -76,6 +78,8 @@ enum Due {
     Operator,
     /// The limits of a broker's queues are removed.
     Lift(usize),
+    /// An operator begins a replay on a broker.
+    Replay(usize),
     /// Does nothing but advance the clock to its time.
     Nothing,
 }
@@ -93,6 +97,8 @@ pub(crate) struct World {
     aim: peers::Aim,
     /// Only a cluster world has one.
     director: Option<Director>,
+    /// Only a world whose queues retain their messages has it.
+    retention: Option<Retention>,
     people: Vec<Person>,
     books: Books,
     /// Index of the history that records the events of brokers, faults and operators.
@@ -161,6 +167,7 @@ impl World {
             world.press.matching = Matching::of_seed(settings.seed);
             world.press.timing = Timing::of_seed(settings.seed);
         }
+        retention::set_up(&mut world, settings);
         world.record_policy();
         world
     }
@@ -222,6 +229,7 @@ impl World {
             partitions: peers::Partitions::default(),
             aim: peers::Aim::default(),
             director: None,
+            retention: None,
             people: Vec::new(),
             books,
             book,
@@ -376,6 +384,7 @@ impl World {
                 Due::EndFault(active) => self.end_fault(active),
                 Due::Operator => self.next_action(),
                 Due::Lift(host) => self.lift(host),
+                Due::Replay(host) => retention::begin_replay(self, host),
                 Due::Nothing => {}
                 Due::Check => {
                     self.periodic_check();

@@ -350,14 +350,14 @@ fn take_reply(world: &mut World, id: u64) -> Option<Reply> {
 
 /// A command whose reply comes later.
 #[derive(Debug)]
-struct Request {
+pub(super) struct Request {
     id: u64,
     host: usize,
     starts: u32,
 }
 
 impl Request {
-    fn send(world: &mut World, host: usize, command: Command) -> Request {
+    pub(super) fn send(world: &mut World, host: usize, command: Command) -> Request {
         world.asked += 1;
         let (id, shards) = (world.asked, world.hosts[host].setup.shards);
         world.note(|world| format!("operator asks {} {id}: {command:?}", world.hosts[host].name));
@@ -375,7 +375,7 @@ impl Request {
     }
 
     /// The result is `None` if the process has ended without a reply.
-    fn poll(&self, world: &mut World) -> Poll<Option<Reply>> {
+    pub(super) fn poll(&self, world: &mut World) -> Poll<Option<Reply>> {
         let reply = take_reply(world, self.id);
         if reply.is_none()
             && world.hosts[self.host].is_up()
@@ -409,7 +409,7 @@ fn status(world: &mut World, host: usize) -> Option<Box<ClusterReport>> {
 }
 
 /// Returns whether all nodes whose time to join has come are ready and connected to each other.
-fn is_meshed(world: &mut World) -> bool {
+pub(super) fn is_meshed(world: &mut World) -> bool {
     let count = world
         .hosts
         .iter()

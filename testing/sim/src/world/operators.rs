@@ -340,6 +340,15 @@ impl World {
                 }
             }
         };
+
+        let is_undoable = self.retention.is_some()
+            && !matches!(command, Command::QueueMove { .. })
+            && draw.chance(50);
+        let command = if is_undoable {
+            command.by_operator(false)
+        } else {
+            command
+        };
         self.command(
             draw,
             PendingCommand {

@@ -1,7 +1,7 @@
 //! The phases that end a run. After the last fault, the clients leave and the brokers become idle. Then the queues are
 //! counted, surveyed, drained and counted again. Each phase must finish within a timeout.
 
-use super::{Director, World};
+use super::{Director, World, retention};
 use crate::books::{SHARED_PREFIX, queue_name};
 use crate::client::{Consumer, In, Manner, Queue, Role, Stage, Subscriber, Use};
 use crate::draw::Draw;
@@ -87,6 +87,8 @@ impl World {
         match phase {
             Phase::Work if Director::step(self) => {}
             Phase::Work => {
+                retention::aim_replay(self);
+
                 let healed =
                     self.faults.is_empty() && self.active_faults.iter().all(|active| active.over);
                 let up = self
@@ -103,12 +105,14 @@ impl World {
                         self.enter(Phase::Work);
                     } else {
                         self.dismiss();
+                        retention::await_replays(self);
                         self.enter(Phase::Leaving);
                     }
                 }
             }
             Phase::Leaving if !self.may_expire() && self.comes_to_rest() => {
                 self.count(true);
+                retention::begin_audit(self);
                 self.books.put(self.book, &Event::Survey { start: true });
                 set_standalone(self, true);
                 self.add_final_consumers(Use::Survey);
@@ -116,6 +120,7 @@ impl World {
             }
             Phase::Survey if self.is_quiet() => {
                 self.books.put(self.book, &Event::Survey { start: false });
+                retention::complete_audit(self);
                 self.count(true);
                 self.partitions.isolated = false;
                 set_standalone(self, false);
@@ -128,7 +133,14 @@ impl World {
                 self.dismiss();
                 self.enter(Phase::Closing);
             }
-            Phase::Closing if self.comes_to_rest() && !self.awaits_lane_timers() => {
+            Phase::Closing if self.retention.is_some() && self.comes_to_rest() => {
+                retention::finish(self)
+            }
+            Phase::Closing
+                if self.retention.is_none()
+                    && self.comes_to_rest()
+                    && !self.awaits_lane_timers() =>
+            {
                 self.count(true);
                 self.history().drained();
                 self.record_idle_gauges();

@@ -2,7 +2,9 @@
 //! each run has enough messages and faults.
 
 use packhorse_history::{Event, Invariant, Options, Source, XaVerb, check_files};
-use packhorse_sim::{AMQP091_SEEDS, CLUSTER_SEEDS, NETWORK_SEEDS, Settings, TOPIC_SEEDS, run};
+use packhorse_sim::{
+    AMQP091_SEEDS, CLUSTER_SEEDS, NETWORK_SEEDS, RETENTION_SEEDS, Settings, TOPIC_SEEDS, run,
+};
 use std::collections::BTreeMap;
 use std::process::Command;
 
@@ -203,4 +205,35 @@ fn operator_decisions(files: &[(String, Vec<u8>)]) -> u64 {
         }
     }
     decided
+}
+
+#[test]
+fn outcomes_and_replays_agree_with_what_clients_saw() {
+    let mut outcomes = 0;
+    let mut copies = 0;
+
+    for seed in 1..=3 {
+        let verdict = run(&Settings::new(RETENTION_SEEDS + seed));
+        assert!(
+            verdict.breaches.is_empty(),
+            "retention seed {seed}: {:?}",
+            verdict.breaches
+        );
+
+        for (name, bytes) in &verdict.files {
+            let mut source = Source::open(name.clone(), &bytes[..]).unwrap().unwrap();
+            while source.advance().unwrap() {
+                match source.event().unwrap() {
+                    Event::Outcome { .. } => outcomes += 1,
+                    Event::Replayed { .. } => copies += 1,
+                    _ => {}
+                }
+            }
+        }
+    }
+
+    assert!(
+        outcomes > 1_000 && copies > 0,
+        "{outcomes} outcomes, {copies} copies"
+    );
 }
