@@ -64,6 +64,16 @@ const PARTS: &[Part] = &[
         "test differential -- --peer node-down --seeds 100",
         false,
     ),
+    (
+        "definitions",
+        "test differential -- --peer core-cluster --seeds 100",
+        false,
+    ),
+    (
+        "definitions",
+        "test differential -- --peer core-node-down --seeds 100",
+        false,
+    ),
     ("definitions", "crash --definitions 200", true),
     (
         "definitions",
@@ -87,6 +97,8 @@ const PARTS: &[Part] = &[
     ("sim", "sim --seeds 20000", true),
     ("sim", "sim --network --seeds 2000", false),
     ("sim-topics", "sim --topics --seeds 2000", false),
+    ("sim-retention", "sim --retention --seeds 1000", false),
+    ("kills-retention", "crash --kills 60 --retention", false),
     ("sim-cluster", "sim --cluster --seeds 5000", false),
     ("amqp091", "test openwire -- --feature rabbitmq", false),
     ("amqp091", "sim --amqp091 --seeds 1000", false),

@@ -36,6 +36,7 @@ cargo xtask crash --kills N | --power N | --flushes N | --xa N | --pipeline N | 
   --seed S       seed of the first run [default: from the clock]
   --profile P    cargo profile [default: campaign]
   --faults       also delay, cut and drop client connections through a TCP proxy
+  --retention    give all queues retention, kill during replays, and check the recorded outcomes
   --record       replace this experiment's result in docs/reference/durability-report.md
   --per-run N    crashes per run [default: 5]
   --keep         keep the files of successful runs
@@ -134,7 +135,9 @@ impl Wanted {
         ] {
             if let Some(count) = command::take(&mut rest, &format!("--{verb}"))? {
                 let arguments = [vec![verb.to_owned(), "--count".to_owned(), count], rest].concat();
-                let faults = if arguments.iter().any(|word| word == FAULTS) {
+                let faults = if arguments.iter().any(|word| word == "--retention") {
+                    " with retention"
+                } else if arguments.iter().any(|word| word == FAULTS) {
                     " with faults"
                 } else {
                     ""

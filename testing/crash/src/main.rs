@@ -97,6 +97,9 @@ struct Kills {
     /// Connects the clients through a proxy that injects network faults
     #[arg(long)]
     faults: bool,
+    /// Gives all queues retention, kills during replays, and checks the recorded outcomes
+    #[arg(long)]
+    retention: bool,
     /// Also writes the results to this file, as JSON
     #[arg(long)]
     report: Option<PathBuf>,
@@ -164,9 +167,6 @@ struct Definitions {
     /// Number of clusters that run at the same time
     #[arg(long, default_value_t = 3, value_parser = clap::value_parser!(u8).range(1..))]
     parallel: u8,
-    /// Lets a read of permissions be this old; PostgreSQL nodes poll their users
-    #[arg(long, default_value_t = 0)]
-    users_lag_ms: u64,
 }
 
 #[derive(clap::Args)]
@@ -233,6 +233,7 @@ fn main() -> ExitCode {
             &Kills {
                 only_ours: true,
                 faults: false,
+                retention: false,
                 ..options
             },
             "--planted",
@@ -354,7 +355,6 @@ fn contested_definitions(options: &Definitions) -> Result<bool, String> {
             faults,
             parallel: options.parallel.into(),
             on_postgres: options.store == "postgres",
-            users_lag_ms: options.users_lag_ms,
             binary: options.bin.as_deref(),
             seed,
         };
@@ -375,6 +375,7 @@ fn transformed(dir: &Path, messages: u64, seed: u64) -> Figures {
             messages,
             environment,
             life_ms: LIFE_MS,
+            kills_broker: true,
         })
     });
     ran.unwrap_or_else(|why| {
@@ -427,6 +428,7 @@ fn campaign(options: &Kills, flag: &str) -> Result<Campaign, String> {
         kills: options.count,
         kills_per_run: options.per_run,
         faults: options.faults,
+        retention: options.retention,
         keep: options.keep,
         command: format!("cargo xtask crash {flag}"),
     })

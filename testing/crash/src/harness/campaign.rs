@@ -41,6 +41,8 @@ pub struct Campaign {
     pub kills_per_run: u32,
     /// Whether clients connect through a proxy that injects network faults.
     pub faults: bool,
+    /// Whether all queues retain their messages, and kills interrupt replays.
+    pub retention: bool,
     /// Whether to keep the directories of clean runs.
     pub keep: bool,
     /// The command that repeats a run, without its kill count and seed.
@@ -96,6 +98,8 @@ pub struct Verdict {
     pub amid_decisions: u64,
     /// Kills while branches were in doubt.
     pub amid_doubt: u64,
+    /// Kills while a replay was running, if there was retention.
+    pub amid_replays: Option<u64>,
     /// Number of cases checked, by invariant.
     pub judged: Vec<(Invariant, u64)>,
     /// The violated invariants, each with its number of violations.
@@ -143,6 +147,9 @@ impl Verdict {
         };
         self.amid_decisions += kills(|kill| kill.deciding);
         self.amid_doubt += kills(|kill| kill.in_doubt);
+        if let Some(sum) = &mut self.amid_replays {
+            *sum += outcome.amid_replays;
+        }
         self.broken.extend(outcome.broken.iter().cloned());
         if self.judged.is_empty() {
             self.judged = Invariant::ALL.map(|invariant| (invariant, 0)).to_vec();
@@ -198,6 +205,9 @@ impl fmt::Display for Verdict {
             "{} transactions committed, {} branches decided; at {} {}s the end of one was asked for, at {} branches were in doubt",
             self.committed, self.decided, self.amid_decisions, self.word, self.amid_doubt
         )?;
+        if let Some(count) = self.amid_replays {
+            writeln!(f, "{count} {}s during replays", self.word)?;
+        }
         if let Some(hits) = &self.hits {
             writeln!(f, "faults of the network while work was in flight: {hits}")?;
         }
@@ -234,6 +244,7 @@ impl Campaign {
             word: death.word(),
             seed: self.seed,
             hits,
+            amid_replays: self.retention.then_some(0),
             ..Verdict::default()
         };
         let begin = Instant::now();
@@ -291,6 +302,7 @@ impl Campaign {
         };
         let mut plan = Plan::new(seed, kills, self.program.clone(), clients);
         plan.faults = self.faults;
+        plan.retention = self.retention;
         let [amqp, openwire, stomp, http] = Setup::free_ports(seed)?;
         let mut setup = Setup {
             bin: self.bin.clone(),
@@ -313,8 +325,9 @@ impl Campaign {
     fn replay(&self, seed: u64) -> String {
         let commit = commit().unwrap_or_else(|| "unknown".to_owned());
         let faults = if self.faults { " --faults" } else { "" };
+        let retention = if self.retention { " --retention" } else { "" };
         format!(
-            "{} {}{faults} --seed {seed}   (commit {commit})",
+            "{} {}{faults}{retention} --seed {seed}   (commit {commit})",
             self.command, self.kills_per_run
         )
     }
@@ -355,7 +368,11 @@ fn coverage_gaps(verdict: &Verdict, kills: u64) -> Vec<String> {
         .hits
         .iter()
         .flat_map(|hits| hits.each().chain([("pause", verdict.pauses)]));
-    let too_rare = faults.chain(met).filter(|(_, hits)| *hits < least);
+    let replays = verdict.amid_replays.map(|count| ("amid a replay", count));
+    let too_rare = faults
+        .chain(met)
+        .chain(replays)
+        .filter(|(_, hits)| *hits < least);
     too_rare
         .map(|(kind, hits)| format!("blind: `{kind}` hit {hits} times, not {least}"))
         .collect()
@@ -433,6 +450,7 @@ mod tests {
             kills: 20,
             kills_per_run: 5,
             faults: false,
+            retention: false,
             keep: false,
             command: "cargo xtask crash --kills".into(),
         }

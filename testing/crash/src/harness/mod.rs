@@ -22,6 +22,7 @@ mod orders;
 mod plan;
 mod process;
 mod report;
+mod retention;
 mod roles;
 mod run;
 mod socket;

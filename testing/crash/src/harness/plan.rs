@@ -58,6 +58,8 @@ pub struct Plan {
     pub life_ms: (u64, u64),
     /// Whether clients connect through a proxy that injects network faults.
     pub faults: bool,
+    /// Whether all queues retain their messages, and kills interrupt replays.
+    pub retention: bool,
     /// Path of this program, whose subcommands are the clients.
     program: PathBuf,
     clients: Clients,
@@ -103,6 +105,7 @@ impl Plan {
             shards,
             life_ms: (50, 2_000),
             faults: false,
+            retention: false,
             program,
             clients,
         }

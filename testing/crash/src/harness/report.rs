@@ -8,7 +8,7 @@ impl Verdict {
     /// Returns the seeds, the counts and faults in display order, and the failures.
     pub fn report(&self) -> Value {
         let word = self.word;
-        let counts = [
+        let mut counts = vec![
             (format!("{word}s counted"), self.counted),
             (format!("{word}s made"), self.made),
             ("runs".to_owned(), self.runs),
@@ -33,6 +33,11 @@ impl Verdict {
             ),
             (format!("{word}s with branches in doubt"), self.amid_doubt),
         ];
+        counts.extend(
+            self.amid_replays
+                .map(|count| (format!("{word}s during replays"), count)),
+        );
+
         let violations: u64 = self.violated.iter().map(|(_, count)| count).sum();
         let seeds = match self.runs {
             0 | 1 => self.seed.to_string(),

@@ -11,6 +11,7 @@ use super::history::HistoryWriter;
 use super::network::{Hits, Network};
 use super::plan::{CLIENTS, CONSUMERS, PRODUCERS, Plan};
 use super::process::{Broker, Death, Setup};
+use super::retention::{self, Retention};
 use super::tally::Tally;
 use super::topics::TopicLoad;
 use crate::Random;
@@ -38,10 +39,10 @@ const MAX_KILL_DELAY: Duration = Duration::from_millis(500);
 const CLIENT_LIMIT: u32 = 6;
 
 /// Gives some queues a redelivery delay, which is far below the checker's threshold for a stall.
-const ADDRESSES: &str = "address = [
+const ADDRESSES: &str = "
     { match = 'queue-0', redelivery_delay_ms = 5, redelivery_multiplier = 2 },
     { match = 'queue-1', redelivery_delay_ms = 50 },
-]";
+";
 
 /// The results of one run.
 #[derive(Debug, Default)]
@@ -64,6 +65,8 @@ pub struct Outcome {
     pub hits: Hits,
     /// Brokers killed before they were ready.
     pub killed_starting: u64,
+    /// Kills while a replay was running.
+    pub amid_replays: u64,
     /// Graceful shutdowns before the final one.
     pub stopped: u64,
     /// Segments that compaction emptied, as far as the broker logged them before it was killed.
@@ -124,6 +127,7 @@ struct Run<'a> {
     canary: Canary,
     /// Set if the run has network faults. The proxy keeps forwarding after they have ended.
     network: Option<Network>,
+    retention: Option<Retention>,
     random: Random,
     killed_at: Vec<u64>,
     /// How long the last undisturbed start took.
@@ -142,7 +146,13 @@ pub fn run(plan: &Plan, mut setup: Setup, death: &mut dyn Death) -> Result<Outco
     fs::create_dir_all(&dir).map_err(|e| format!("{}: {e}", dir.display()))?;
     setup.settings.extend(plan.settings.iter().cloned());
     let config = setup.dir.join("packhorse.toml");
-    fs::write(&config, ADDRESSES).map_err(|e| format!("{}: {e}", config.display()))?;
+    let retention = if plan.retention {
+        retention::ADDRESS
+    } else {
+        ""
+    };
+    fs::write(&config, format!("address = [{ADDRESSES}{retention}]"))
+        .map_err(|e| format!("{}: {e}", config.display()))?;
     setup
         .environment
         .push(("PACKHORSE_CONFIG".into(), config.display().to_string()));
@@ -176,6 +186,7 @@ pub fn run(plan: &Plan, mut setup: Setup, death: &mut dyn Death) -> Result<Outco
     }
     let mut run = Run {
         plan,
+        retention: plan.retention.then(|| Retention::new(&setup, plan.run)),
         setup,
         death,
         writer,
@@ -279,6 +290,14 @@ impl Run<'_> {
                 }
                 _ => {}
             }
+
+            if let Some(retention) = &mut self.retention {
+                let queue = self.random.pick(&self.plan.queues);
+                let lead = Duration::from_micros(self.random.number() % 20_000);
+                let is_running = retention.begin_replay(queue, lead, &mut self.writer)?;
+                self.outcome.amid_replays += u64::from(is_running);
+            }
+
             self.kill(broker)?;
             if self.random.below(5) == 0 {
                 self.kill_starting()?;
@@ -556,6 +575,10 @@ impl Run<'_> {
                 .push(format!("a healthy message was dead-lettered: {letter:?}"));
         }
         self.record_idle_counters(broker)?;
+        if let Some(retention) = &self.retention {
+            retention.finish(self.plan, &mut self.writer)?;
+        }
+
         let until = Instant::now() + TIMEOUT;
         while self.setup.large_files() > 0 {
             if Instant::now() > until {

@@ -15,6 +15,7 @@ fn campaign(dir: &Path, seed: u64, kills: u64) -> Campaign {
         kills,
         kills_per_run: 2,
         faults: false,
+        retention: false,
         keep: false,
         command: "cargo xtask crash --kills".into(),
     }
@@ -64,6 +65,27 @@ fn a_run_with_faults_of_the_network_is_judged_and_clean() {
     );
     assert!(
         verdict.counted >= 1 && verdict.confirmed > 1_000 && verdict.acknowledged > 1_000,
+        "{verdict}"
+    );
+}
+
+#[test]
+fn a_run_with_retention_has_its_outcomes_and_replays_checked() {
+    let dir = tempfile::tempdir().unwrap();
+    let campaign = Campaign {
+        retention: true,
+        ..campaign(dir.path(), 3_001, 1)
+    };
+
+    let verdict = campaign.run(&mut KillNine).unwrap();
+
+    assert!(verdict.is_clean(), "{verdict}");
+    let checked = verdict
+        .judged
+        .iter()
+        .find(|(invariant, _)| invariant.code() == "I16");
+    assert!(
+        checked.is_some_and(|(_, count)| *count >= verdict.confirmed_persistent),
         "{verdict}"
     );
 }
