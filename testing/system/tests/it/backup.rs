@@ -133,7 +133,7 @@ fn a_stalled_backup_blocks_only_other_backups_and_damage_is_reported() {
         code == Some(1) && said.contains("another backup is running") && !target.exists(),
         "{said}"
     );
-    broker.done(&["queue", "purge", "large"]);
+    broker.done(&["queue", "purge", "large", "--permanent"]);
     broker.done(&["send", "orders", "<order>"]);
     let large_files = || {
         fs::read_dir(dir.path().join("data/large"))

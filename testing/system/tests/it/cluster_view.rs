@@ -1,5 +1,7 @@
 //! Any node shows the whole cluster, and a change says on which nodes it was made.
 
+mod coverage;
+
 use crate::common::{Broker, get, get_text, packhorse, refused};
 use packhorse_test_support::until;
 use rustix::process::Signal;
@@ -26,7 +28,7 @@ fn start(dir: &Path, node: &str, seed: Option<&Broker>) -> Broker {
     Broker::start(&dir, &flags)
 }
 
-fn cluster<const N: usize>() -> (TempDir, [Broker; N]) {
+pub(crate) fn cluster<const N: usize>() -> (TempDir, [Broker; N]) {
     let (dir, mut nodes) = (tempfile::tempdir().unwrap(), Vec::new());
     for name in &["a", "b", "c"][..N] {
         nodes.push(start(dir.path(), name, nodes.first()));
@@ -76,7 +78,7 @@ fn fail(node: &Broker, line: &str) -> String {
 }
 
 #[track_caller]
-fn has(text: &str, part: &str) {
+pub(crate) fn has(text: &str, part: &str) {
     assert!(text.contains(part), "{part:?} is not in: {text}");
 }
 
@@ -320,6 +322,24 @@ fn a_node_that_is_paused_or_down_is_unknown() {
         "carried out on b, c only; node a",
     );
     assert_eq!(c.queue("orders")["depth"], 0);
+
+    for line in [
+        "queue create later",
+        "topic create news",
+        "vhost create shop",
+        "vhost delete shop",
+    ] {
+        let output = b
+            .command(&Vec::from_iter(line.split(' ').chain(["--json"])))
+            .output()
+            .unwrap();
+        has(
+            &String::from_utf8_lossy(&output.stderr),
+            "node a is down or cut off",
+        );
+        let answer: Value = serde_json::from_slice(&output.stdout).unwrap();
+        assert_eq!(answer["nodes_behind"].to_string(), r#"["a"]"#, "{line}");
+    }
 }
 
 #[test]

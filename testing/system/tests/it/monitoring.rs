@@ -63,6 +63,14 @@ fn collect(mut stream: &TcpStream, status: u16) -> (Vec<String>, Value) {
     (head, body)
 }
 
+fn attribute<'a>(span: &'a Value, key: &str) -> &'a str {
+    let mut attributes = span["attributes"].as_array().unwrap().iter();
+    let found = attributes.find(|attribute| attribute["key"] == key);
+    found
+        .and_then(|attribute| attribute["value"]["stringValue"].as_str())
+        .unwrap_or_default()
+}
+
 #[test]
 fn spans_continue_a_sampled_trace_and_outlast_a_busy_collector() {
     let (dir, collector) = (
@@ -90,6 +98,7 @@ fn spans_continue_a_sampled_trace_and_outlast_a_busy_collector() {
             "send",
             "orders",
             "text",
+            "--message-id=order-7",
             "--property",
             &format!("traceparent=00-{trace}-{parent}-{flags}"),
         ]);
@@ -110,6 +119,19 @@ fn spans_continue_a_sampled_trace_and_outlast_a_busy_collector() {
                 span["traceId"] == *trace && span["parentSpanId"] == *parent,
                 "{span}"
             );
+
+            assert_eq!(attribute(span, "messaging.message.id"), "order-7");
+            if span["name"] == "deliver orders" {
+                assert_eq!(
+                    attribute(span, "messaging.packhorse.outcome"),
+                    "acknowledged"
+                );
+                assert!(
+                    attribute(span, "messaging.packhorse.consumer").contains("127.0.0.1"),
+                    "{span}"
+                );
+            }
+
             names.push(span["name"].clone());
         }
     }

@@ -12,6 +12,7 @@ mod rabbitmq;
 mod targets;
 mod transfer;
 mod translation;
+mod views;
 
 use crate::common::Broker;
 use crate::manual::words;

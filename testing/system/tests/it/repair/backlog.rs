@@ -6,7 +6,7 @@ use std::io::Write;
 use std::net::TcpStream;
 
 impl Rig {
-    fn page(&self, path: &str) -> String {
+    pub(super) fn page(&self, path: &str) -> String {
         get_text(&format!("http://{}", self.broker.http()), path)
     }
 }
@@ -67,7 +67,7 @@ async fn a_blocked_producer_is_marked_and_listed_first() {
             .lines()
             .next()
             .unwrap()
-            .contains("healthy: ready")
+            .contains("needs attention: 2 queues stuck")
     );
 
     let mut stomp = TcpStream::connect(rig.broker.facts["stomp"][0].as_str().unwrap()).unwrap();

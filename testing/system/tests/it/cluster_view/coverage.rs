@@ -1,0 +1,122 @@
+//! Backups, exports, rates and explanations cover the whole cluster, or say what they leave out.
+
+use super::*;
+use packhorse_client::{AckMode, ConnectOptions, Connection, Consumer, ConsumerOptions};
+
+/// Returns what a successful command has written to standard output and to standard error.
+fn outputs(node: &Broker, arguments: &[&str]) -> [String; 2] {
+    let output = node.command(arguments).output().unwrap();
+    assert!(output.status.success(), "{arguments:?}: {output:?}");
+
+    [output.stdout, output.stderr].map(|bytes| String::from_utf8(bytes).unwrap())
+}
+
+async fn worker(node: &Broker, id: &str) -> (Connection, Consumer) {
+    let options = ConnectOptions::new(format!("amqp://{}", node.amqp())).unwrap();
+    let connection = options.client_id(id).connect().await.unwrap();
+    let session = connection.session_with(AckMode::Individual).await.unwrap();
+    let consumer = session
+        .consumer_with("jobs", ConsumerOptions::new().prefetch(0))
+        .await
+        .unwrap();
+
+    (connection, consumer)
+}
+
+#[test]
+fn an_export_covers_all_nodes_or_says_what_it_lacks() {
+    let (_dir, [a, b]) = cluster();
+    run(&b, "send orders saddle --count 1300");
+    await_queue(&a, "orders");
+
+    let [lines, warning] = outputs(&a, &["queue", "export", "orders"]);
+    assert_eq!(lines, "");
+    has(
+        &warning,
+        "covers only node a, and leaves out 1300 messages on node b",
+    );
+
+    run(&a, "send orders bridle --count 2");
+    let [lines, warning] = outputs(&a, &["queue", "export", "orders", "--cluster"]);
+    assert_eq!(lines.lines().count(), 1302);
+    assert!(!warning.contains("warning"), "{warning}");
+
+    let [lines, _] = outputs(&a, &["queue", "export", "orders", "--node", "b"]);
+    assert_eq!(lines.lines().count(), 1300);
+
+    b.kill();
+    has(&fail(&a, "queue export orders --cluster"), "node b");
+}
+
+#[test]
+fn a_backup_covers_all_nodes_or_says_what_it_lacks() {
+    let (dir, [a, b]) = cluster();
+    let path = |name: &str| dir.path().join(name).display().to_string();
+    run(&b, "send orders saddle --count 1300");
+
+    let [_, warning] = outputs(&a, &["backup", &path("one")]);
+    has(
+        &warning,
+        "covers only node a, and leaves out 1300 messages on node b",
+    );
+
+    let [report, _] = outputs(&a, &["backup", &path("all"), "--cluster"]);
+    has(&report, "node a: backed up");
+    has(report.split_once("node b: backed up").unwrap().1, "1300");
+
+    b.kill();
+    has(
+        &fail(&a, &format!("backup {} --cluster", path("partial"))),
+        "the backup lacks node b",
+    );
+}
+
+#[test]
+fn a_message_that_changes_nodes_is_enqueued_once() {
+    let (_dir, [a, b]) = cluster();
+    run(&a, "send orders saddle --count 20");
+    await_queue(&b, "orders");
+
+    run(&b, "receive orders --count 20 --timeout 60s");
+
+    for node in [&a, &b] {
+        let queue = || api(node, "queues/orders")["cluster"].take();
+        until("the acknowledgements", || {
+            queue()["acknowledged_total"] == 20
+        });
+        assert_eq!(queue()["enqueued_total"], 20);
+        assert_eq!(
+            api(node, "status")["cluster"]["totals"]["enqueued_total"],
+            20
+        );
+    }
+}
+
+#[tokio::test]
+async fn every_view_names_a_slow_worker_on_another_node() {
+    let (_dir, [a, b]) = cluster();
+    run(&b, "send jobs long");
+    let (_connection, snail) = worker(&b, "snail").await;
+    let _held = snail.receive().await.unwrap();
+
+    run(&a, "send jobs short --count 50");
+    let (_connection, hare) = worker(&a, "hare").await;
+    for _ in 0..50 {
+        hare.receive().await.unwrap().ack().unwrap();
+    }
+
+    hare.drain().await.unwrap();
+    until("the explanation", || {
+        run(&a, "queue explain jobs").contains("on node b is slow")
+    });
+
+    for view in [
+        run(&a, "queue explain jobs"),
+        run(&a, "status"),
+        page(&a, "/console/queue?name=jobs"),
+    ] {
+        has(&view, "snail");
+        has(&view, "on node b is slow");
+        assert!(!view.contains("no action is needed"), "{view}");
+    }
+}
