@@ -28,8 +28,10 @@ mod delivery;
 mod derived;
 mod error;
 mod fields;
+mod ids;
 pub mod openwire;
 mod operator;
+pub mod replay;
 pub mod schedule;
 pub mod stomp;
 pub mod stream;
@@ -46,6 +48,7 @@ pub use fields::{
     Location, MessageFields, fields_length, stated_duplicate_id, stored_duplicate_id,
     stored_user_id,
 };
+pub use ids::{for_each_id, id_spellings, message_id_text};
 pub use operator::{NewMessage, Original, StoredMessage, lenient_limits, parse_stored};
 pub use trace::{TraceParent, trace_parent};
 

@@ -21,14 +21,20 @@ pub enum Mark {
     Recipients,
     /// The exchanges that route a delayed message when it is due.
     DelayedRoute,
+    /// The retained message that a replayed one is a copy of, in its overlay.
+    ReplayOriginal,
+    /// Where and when a retained message left, in its overlay, once a drain has moved it.
+    HandedOver,
 }
 
 impl Mark {
-    fn name(self) -> &'static str {
+    pub(crate) fn name(self) -> &'static str {
         match self {
             Mark::DeadLetterRoute => "x-opt-packhorse-dead-letter-route",
             Mark::Recipients => "x-opt-packhorse-recipients",
             Mark::DelayedRoute => "x-opt-packhorse-delayed-route",
+            Mark::ReplayOriginal => "x-opt-packhorse-replay-of",
+            Mark::HandedOver => "x-opt-packhorse-handed-over",
         }
     }
 

@@ -3,6 +3,7 @@
 use super::{DIRECT_REPLY_TO, EXCHANGE, Envelope, ROUTING_KEY, extras};
 use crate::amqp10::{DUPLICATE_ID, jms_correlation_id};
 use crate::openwire::property_text;
+use crate::replay::{REPLAYED, replay_of};
 use crate::view::Outgoing;
 use packhorse_amqp10::codec::{Data, MessageId};
 use packhorse_amqp091::{Properties, Table, Value};
@@ -65,11 +66,13 @@ fn put_reply_to(address: &str, out: &mut Vec<u8>) {
 fn put_headers(message: &Outgoing<'_>, unmapped: Table<'_>, table: &mut Vec<u8>) {
     let Outgoing { view, delivery, .. } = message;
 
+    let replay = replay_of(delivery.overlay);
     table.clear();
     for (name, value) in view.application_properties().unwrap_or_default().iter() {
         let Some(name) = name.as_text() else { continue };
         let is_outdated = match name {
             DELIVERY_COUNT => delivery.deliveries > 0,
+            REPLAYED => replay.is_some(),
             // Nothing else marks a dead letter in this protocol, so its queue would take it for a
             // duplicate if it came back.
             DUPLICATE_ID => message.is_dead_letter(),
@@ -80,6 +83,9 @@ fn put_headers(message: &Outgoing<'_>, unmapped: Table<'_>, table: &mut Vec<u8>)
         }
     }
     table.extend_from_slice(unmapped.0);
+    if let Some(replay) = replay {
+        Value::from(replay).put_entry(REPLAYED, table);
+    }
     if delivery.deliveries > 0 {
         Value::I64(delivery.deliveries.into()).put_entry(DELIVERY_COUNT, table);
     }

@@ -5,6 +5,7 @@ use super::{Buffers, ORIGINAL_ADDRESS, ORIGINAL_QUEUE, PREFIXES, RAW_KIND, parse
 use crate::amqp10::{self, jms_correlation_id, jms_message_id};
 use crate::derived::{self, FAILURE_CAUSE};
 use crate::openwire::{body_scalar, property as property_scalar};
+use crate::replay::{REPLAYED, replay_of};
 use crate::stream::Outline;
 use crate::view::{Delivery, Target};
 use packhorse_amqp10::Limits;
@@ -202,11 +203,17 @@ impl Outgoing<'_> {
             }
         }
 
+        let replay = replay_of(self.delivery.overlay);
+        if let Some(replay) = replay {
+            map.put_text(REPLAYED, &[replay]);
+        }
+
         // These application properties are left out. Otherwise a producer could claim another
         // user's name, or make the client skip or misread the message.
         let is_taken = |name: &&str| {
             property::RESERVED.contains(name)
                 || *name == "JMSXUserID"
+                || replay.is_some() && *name == REPLAYED
                 || letter.is_some() && DEAD_LETTER_PROPERTIES.contains(name)
         };
         for (name, value) in view.application_properties().unwrap_or_default().iter() {

@@ -3,6 +3,7 @@
 use super::{Strings, check_destination, from_amqp10, is_temporary, target, temporary_reply_to};
 use crate::Error;
 use crate::derived::{self, FAILURE_CAUSE, ORIGINAL_EXPIRATION};
+use crate::replay::{REPLAYED, replay_of};
 use crate::schedule;
 use crate::view::Target;
 use packhorse_model::{BrokerId, ContentFormat, DeadLetter, EntryKey, Head, Overlay, Temporary};
@@ -85,11 +86,13 @@ pub fn outgoing<'a>(
         needs_job_id,
         is_misread,
     } = examine_properties(&message, source.strings);
-    if letter.is_some() || needs_job_id || is_misread {
+    let replay = replay_of(source.overlay);
+    if letter.is_some() || needs_job_id || replay.is_some() || is_misread {
         let properties = with_history(
             &message,
             needs_job_id,
             letter,
+            replay,
             source.strings,
             &mut scratch.properties,
         )?;
@@ -189,12 +192,13 @@ pub(super) fn needs_job_id(properties: Map<'_>) -> bool {
 }
 
 /// Returns the properties in the client's encoding, with those that Classic adds to dead letters
-/// and to scheduled messages.
+/// and to scheduled messages, and the mark of a replay.
 #[cold]
 fn with_history<'a>(
     message: &Message<'_>,
     needs_job_id: bool,
     letter: Option<&DeadLetter>,
+    replay: Option<&str>,
     strings: Strings,
     out: &'a mut Vec<u8>,
 ) -> Result<&'a [u8], Error> {
@@ -204,6 +208,7 @@ fn with_history<'a>(
         match &*name.to_str() {
             FAILURE_CAUSE | ORIGINAL_EXPIRATION if letter.is_some() => {}
             schedule::JOB_ID if needs_job_id => {}
+            REPLAYED if replay.is_some() => {}
             _ => strings.put(&mut properties, name, value),
         }
     }
@@ -215,6 +220,9 @@ fn with_history<'a>(
             Primitive::String(derived::failure_cause(letter).into()),
         );
         properties.put(ORIGINAL_EXPIRATION, Primitive::Long(message.expiration));
+    }
+    if let Some(replay) = replay {
+        strings.put(&mut properties, REPLAYED, Primitive::String(replay.into()));
     }
     if needs_job_id {
         let id = message.message_id.to_string();

@@ -5,6 +5,7 @@ use super::json_map::{self, TRANSFORMATION, TRANSFORMATION_ERROR};
 use crate::amqp10::{self, CONTENT_TYPE};
 use crate::derived::{self, FAILURE_CAUSE, ORIGINAL_EXPIRATION};
 use crate::openwire::property_text;
+use crate::replay::{REPLAYED, replay_of};
 use crate::view::{Delivery, Kind, Outgoing, id_text};
 use packhorse_amqp10::message::BodySection;
 use packhorse_model::HeadFlags;
@@ -107,6 +108,8 @@ impl<'a> Outgoing<'a> {
                 .header(FAILURE_CAUSE, derived::failure_cause(letter))
                 .header(ORIGINAL_EXPIRATION, stated_expiry);
         }
+        let replay = replay_of(overlay);
+        frame.optional(REPLAYED, replay);
         if let Some((name, value)) = &self.transformed {
             frame.header(name, value);
         }
@@ -116,6 +119,7 @@ impl<'a> Outgoing<'a> {
         let is_written = |name: &str| match name {
             _ if transformation_header == Some(name) => true,
             CONTENT_TYPE => content_type.is_some(),
+            REPLAYED => replay.is_some(),
             "original-destination" | FAILURE_CAUSE | ORIGINAL_EXPIRATION => letter.is_some(),
             _ => name.is_empty() || is_reserved(name),
         };

@@ -246,6 +246,7 @@ pub(super) fn outcome_of(state: &DeliveryState<'_>) -> Option<Outcome> {
 }
 
 fn modified(delivery_failed: bool, undeliverable_here: bool, annotations: Bytes) -> Outcome {
+    let annotations = packhorse_content::replay::without_marks(annotations);
     if delivery_failed {
         Outcome::ReturnSeen {
             undeliverable_here,

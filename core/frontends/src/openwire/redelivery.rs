@@ -11,6 +11,7 @@
 
 use bytes::Bytes;
 use packhorse_content::openwire::Source;
+use packhorse_content::replay::replay_of;
 use packhorse_engine::error::Error;
 use packhorse_engine::mail::Deliver;
 use packhorse_model::{HeadFlags, Outcome};
@@ -77,6 +78,7 @@ impl Duplicate {
     }
 }
 
+/// A replayed message has a new number from the start, because the client has seen its old one.
 #[inline]
 fn is_renumbered(deliver: &Deliver) -> bool {
     let entry = &RENUMBERED[MAP_HEADER_BYTES..];
@@ -85,6 +87,7 @@ fn is_renumbered(deliver: &Deliver) -> bool {
             .annotations
             .windows(entry.len())
             .any(|bytes| bytes == entry)
+            || replay_of(Some(overlay)).is_some()
     })
 }
 

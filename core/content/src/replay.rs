@@ -1,0 +1,72 @@
+//! The mark of a message that an operator has replayed.
+
+use crate::amqp10::added_annotation;
+use crate::amqp091::Mark;
+use crate::classic::copy_entries;
+use crate::{lenient_limits, merge_annotations};
+use bytes::Bytes;
+use packhorse_amqp10::codec::{self, Map, ValueWriter};
+use packhorse_model::Overlay;
+use packhorse_selector::Value;
+use std::borrow::Cow;
+
+/// The annotation with the id of the replay. Protocols without annotations show it as a property.
+pub const REPLAYED: &str = "x-opt-packhorse-replayed";
+
+/// Returns the annotations of an overlay with the mark of a replay.
+pub fn mark(overlay: &Overlay, replay: &str) -> Bytes {
+    let mut added = Vec::new();
+    ValueWriter::map(&mut added, |map| {
+        codec::put_symbol(map.next(), REPLAYED);
+        codec::put_string(map.next(), replay);
+    });
+    merge_annotations(&overlay.annotations, &added)
+}
+
+/// Returns the id of the replay that has made a message, if any.
+#[inline]
+pub fn replay_of(overlay: Option<&Overlay>) -> Option<&str> {
+    let overlay = overlay?;
+    match added_annotation(Some(overlay), REPLAYED)? {
+        Value::Text(Cow::Borrowed(replay)) => Some(replay),
+        _ => None,
+    }
+}
+
+/// Removes the marks of replays and drains from the annotations that a consumer adds. With them, it
+/// could hide a message from a replay, or falsify when it left.
+#[cold]
+pub fn without_marks(annotations: Bytes) -> Bytes {
+    let marks = [
+        REPLAYED,
+        Mark::ReplayOriginal.name(),
+        Mark::HandedOver.name(),
+    ];
+    let map = Map::from_encoded(&annotations, &lenient_limits()).ok();
+    if !map.is_some_and(|map| marks.iter().any(|name| map.get(name).is_some())) {
+        return annotations;
+    }
+
+    let mut kept = Vec::new();
+    ValueWriter::map(&mut kept, |to| {
+        copy_entries(to, map, |name| !marks.contains(&name))
+    });
+    kept.into()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_consumer_cannot_add_the_mark() {
+        let mut overlay = Overlay::default();
+        overlay.annotations = Mark::Recipients.add_to_overlay(&overlay, b"other");
+        overlay.annotations = mark(&overlay, "7");
+        assert_eq!(replay_of(Some(&overlay)), Some("7"));
+
+        overlay.annotations = without_marks(overlay.annotations);
+        assert_eq!(replay_of(Some(&overlay)), None);
+        assert!(Mark::Recipients.read_overlay(&overlay).is_some());
+    }
+}
