@@ -9,13 +9,18 @@ mod management;
 mod messages;
 mod proposals;
 mod queue_commands;
+mod removals;
+mod replay;
 pub(crate) mod reports;
+mod restore;
+mod retained;
 mod routing;
 mod scan;
 mod settings;
 mod survey;
 mod topics;
 
+use crate::replay::{DeletedQueues, Replays};
 use branches::Question;
 use declare::AwaitingQueue;
 use forced::Forced;
@@ -27,9 +32,10 @@ use packhorse_engine::command::{
 use packhorse_engine::context::Context;
 use packhorse_engine::mail::{
     AGENT_COMMANDS, AdminMail, Body, ClusterMail, CommandStep, DefinitionsMail, PeersMail,
-    Principal, REGISTRY, ROLLBACK_COMMANDS, Receipt, ReportAs,
+    Principal, REGISTRY, ROLLBACK_COMMANDS, Receipt, RemovalIntent, ReplayMail, ReportAs,
 };
 use packhorse_engine::queues::QueueSet;
+use packhorse_engine::retained::Asker;
 use packhorse_engine::topology::Topology;
 use packhorse_engine::transactions::Transactions;
 use packhorse_model::{Address, QueueId, ShardId, SortedMap, SortedSet};
@@ -42,6 +48,12 @@ pub(crate) struct Admin {
     awaiting_queue: SortedMap<u64, AwaitingQueue>,
     /// The commands that run again after the cluster has created what they ask for.
     creators: SortedSet<u64>,
+    /// The restores that have begun to create their queue.
+    restorers: SortedSet<u64>,
+    /// The removals that have not reached their queue yet.
+    intents: SortedMap<u64, RemovalIntent>,
+    deleted: DeletedQueues,
+    pub(crate) replays: Replays,
     /// Purges and moves, with the queue that each empties.
     emptying: SortedMap<u64, QueueId>,
     /// Deletions that wait for the dead letters of their queue, or for a transaction record that
@@ -112,6 +124,7 @@ impl Admin {
             .copied()
             .chain(waiting)
             .chain(decisions)
+            .chain(self.replays.jobs.take_commands())
         {
             let moved = queues
                 .operator(cx)
@@ -184,6 +197,10 @@ impl Executor<'_> {
     pub(crate) fn on_mail(&mut self, mail: AdminMail) {
         self.admin.serves_agent =
             matches!(&mail, AdminMail::Step(id, _) if AGENT_COMMANDS.contains(id));
+        let is_forcing = matches!(
+            &mail,
+            AdminMail::Step(_, CommandStep::InDoubt(..)) | AdminMail::Decided { .. }
+        );
         let (id, step) = match mail {
             AdminMail::Step(id, step) => (id, self.advance(id, step)),
             AdminMail::Decided { question, code } => match self.admin.questions.remove(&question) {
@@ -199,6 +216,11 @@ impl Executor<'_> {
                 return self.delete_unused(queue, receipt);
             }
             AdminMail::QueueDeleted(queue, purges) => return self.on_queue_deleted(queue, &purges),
+            AdminMail::Replay(mail) => return self.on_replay_mail(*mail),
+            AdminMail::Retained(Asker::Replay(token), found) => {
+                return self.admin.replays.readers.on_found(self.cx, token, *found);
+            }
+            AdminMail::Retained(Asker::Command(id), found) => (id, self.on_retained(*found)),
             AdminMail::Audit(audit) => return self.log_audit(&audit),
         };
 
@@ -209,6 +231,14 @@ impl Executor<'_> {
         };
         self.queues.unpin(self.cx, id);
         self.admin.creators.remove(&id);
+        self.admin.restorers.remove(&id);
+        self.admin.intents.remove(&id);
+        if is_forcing {
+            // The command ends on the registry, but its intent is on the queue's shard.
+            self.cx
+                .outbox
+                .send_to_others(|| ReplayMail::Intent(id, None).into());
+        }
         send_reply(self.cx, id, reply);
     }
 
@@ -237,7 +267,28 @@ impl Executor<'_> {
             Command::As { user, command } => (user, *command),
             command => (Principal::System, command),
         };
+        if let Command::Messages {
+            command:
+                MessageCommand::ByOperator {
+                    command,
+                    is_permanent,
+                },
+            ..
+        } = command
+        {
+            return self.run_by_operator(id, user, *command, is_permanent);
+        }
+
         self.authorize(&user, &command)?;
+
+        // These also reach deleted queues, which only their own shard knows.
+        if let Command::Messages {
+            command: MessageCommand::Retained(command),
+            ..
+        } = command
+        {
+            return self.run_retained(id, user, command);
+        }
 
         if self.admin.stopping && is_refused_during_shutdown(&command) {
             return Err(stopping(None));
@@ -267,6 +318,7 @@ impl Executor<'_> {
             return self.continue_on(shard, CommandStep::Run(command).of(id));
         }
 
+        self.note_remover(id, &user, &command);
         self.run_here(id, user, command)
     }
 
@@ -320,6 +372,10 @@ impl Executor<'_> {
             ))),
             Command::TxLocals { limit } => Ok(Some(Reply::Transactions(self.list_locals(limit)))),
 
+            Command::Messages {
+                queue,
+                command: MessageCommand::Replay(command),
+            } => self.run_replay_command(id, user, queue, command),
             Command::Messages { queue, command } => {
                 self.on_message_command(id, &user, queue, command)
             }
@@ -332,7 +388,8 @@ impl Executor<'_> {
             Command::TxFind(txn) => Ok(Some(Reply::Transactions(self.find_transaction(txn)))),
             Command::Survey(query) => Ok(Some(Reply::Survey(Box::new(self.survey(&query))))),
             Command::TakeSpans => {
-                let spans = self.cx.spans.as_mut().map(std::mem::take);
+                let wall_ms = self.cx.now.wall_ms;
+                let spans = self.cx.spans.as_mut().map(|tracer| tracer.take(wall_ms));
                 Ok(Some(Reply::Spans(spans.unwrap_or_default())))
             }
 
@@ -370,6 +427,10 @@ impl Executor<'_> {
                 REGISTRY
             }
             Command::Topics(_) | Command::Publish { .. } => REGISTRY,
+            Command::Messages {
+                command: MessageCommand::Replay(_),
+                ..
+            } => REGISTRY,
             Command::TxPart { queue, .. } => self.cx.outbox.owner(*queue),
 
             // An insert creates a missing queue, and any shard can request that.

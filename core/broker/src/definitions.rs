@@ -11,6 +11,7 @@
 //! | of a generation that has ended | any | evict the queue |
 
 mod deletions;
+mod holdings;
 mod hosts;
 mod refusals;
 mod usage;
@@ -20,8 +21,8 @@ use hosts::KnownHosts;
 use packhorse_catalog::{DeclaredQueue, Disposal, Key, Kind, LogPhase, Mode};
 use packhorse_engine::context::Context;
 use packhorse_engine::mail::{
-    DefinitionsMail, Eviction, QueueDefinition, REGISTRY, ServiceEvent, StoredGeneration,
-    SubscriptionKey,
+    DefinitionsMail, Eviction, QueueDefinition, REGISTRY, ReplayMail, ServiceEvent,
+    StoredGeneration, SubscriptionKey, UndoRecord,
 };
 use packhorse_engine::queues::QueueSet;
 use packhorse_engine::topology::{Record, Topology, command_in_host};
@@ -29,6 +30,7 @@ use packhorse_lane::wire::Wire;
 use packhorse_model::{Address, Host, QueueId, QueueName, ShardId, SortedMap, SortedSet};
 use packhorse_queue::DiscardReason;
 use packhorse_session::links::Links;
+use packhorse_store::Meta;
 use usage::Inquiries;
 
 /// A record that is compared again when a step is done. Each has called `Catalog::hold` once.
@@ -54,6 +56,14 @@ pub(crate) struct Definitions {
     inquiries: Inquiries,
 }
 
+impl Definitions {
+    pub(crate) fn recover_host(&mut self, cx: &Context, meta: &Meta) {
+        if cx.shard() == REGISTRY {
+            self.hosts.recover(meta);
+        }
+    }
+}
+
 /// Returns the address that the record of a queue or topic defines, if its name is valid.
 fn address_of(key: &Key) -> Option<Address> {
     let name = QueueName::new(&key.name).ok()?;
@@ -64,7 +74,7 @@ fn address_of(key: &Key) -> Option<Address> {
 }
 
 /// Returns the local queue that has a record's name, even if its creation is not complete.
-fn find_local(topology: &Topology, key: &Key) -> Option<QueueId> {
+pub(crate) fn find_local(topology: &Topology, key: &Key) -> Option<QueueId> {
     if key.kind != Kind::Subscription {
         return topology.id_of(&address_of(key)?);
     }
@@ -99,7 +109,9 @@ pub(crate) struct Reconciler<'a> {
 
 impl Reconciler<'_> {
     pub(crate) fn on_event(&mut self, event: ServiceEvent) {
-        self.state.hosts.follow_log(&self.cx.catalog);
+        if self.state.has_started {
+            self.state.hosts.follow_log(self.cx);
+        }
 
         match event {
             ServiceEvent::Started => self.start(),
@@ -165,6 +177,9 @@ impl Reconciler<'_> {
             DefinitionsMail::Inquire(caller, id, inquiry) => {
                 usage::answer(self.cx, self.queues, caller, id, &inquiry)
             }
+            DefinitionsMail::ListHoldings(listed) => {
+                holdings::list(self.cx, self.topology, self.queues, listed)
+            }
             DefinitionsMail::RolledBack(command) => {
                 self.state.inquiries.on_rolled_back(self.cx, command)
             }
@@ -199,10 +214,14 @@ impl Reconciler<'_> {
             }
             self.cx.catalog.reapply(key.kind, &key.name);
         }
+
+        self.state.hosts.resume(self.cx);
     }
 
     fn on_host_defined(&mut self, host: &str) {
-        if self.state.hosts.has_ended(&self.cx.catalog, host) {
+        if self.state.hosts.has_ended(self.cx, host) {
+            self.topology.make_defunct_private(self.cx, host);
+
             let queues = self.topology.directory().queues();
             let in_host = queues.filter(|queue| Host::of(queue.name.as_str()).name() == host);
             for id in Vec::from_iter(in_host.map(|queue| queue.id)) {
@@ -213,7 +232,7 @@ impl Reconciler<'_> {
             }
         }
 
-        self.state.hosts.update(&self.cx.catalog, host);
+        self.state.hosts.update(self.cx, host);
         self.topology.share_route(self.cx, Kind::VirtualHost, host);
     }
 
@@ -223,7 +242,7 @@ impl Reconciler<'_> {
         let host = Host::of(&key.name);
         if key.kind != Kind::Queue
             || host.is_default()
-            || !self.state.hosts.has_ended(&self.cx.catalog, &host.name())
+            || !self.state.hosts.has_ended(self.cx, &host.name())
         {
             return;
         }
@@ -473,6 +492,17 @@ impl Reconciler<'_> {
 
     fn evict(&mut self, queue: QueueId, key: &Key, disposal: Disposal) {
         let stored = self.topology.stored_generation(queue);
+        let name = UndoRecord::record_name(key, stored.map_or(0, |stored| stored.number));
+        if disposal != Disposal::Keep
+            && let Some(value) = self.cx.catalog.value(Kind::Undo, &name)
+            && let Ok(undo) = UndoRecord::decode(value)
+        {
+            self.cx.outbox.send(
+                self.cx.outbox.owner(queue),
+                ReplayMail::Undo(queue, undo).into(),
+            );
+        }
+
         let step = DefinitionsMail::Evict(Eviction {
             queue,
             disposal,

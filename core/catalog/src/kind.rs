@@ -31,6 +31,12 @@ pub enum Kind {
     VirtualHost = 12,
     /// A client id that a connection has claimed.
     ClientId = 13,
+    /// The exclusive consumer of a queue, by the queue's name.
+    SoleConsumer = 14,
+    /// What is needed to restore a queue that an operator has deleted, until all nodes have that.
+    Undo = 15,
+    /// A page of the XA branches that one of two nodes has begun without the other.
+    BranchStarts = 16,
 }
 
 impl Kind {
@@ -50,6 +56,9 @@ impl Kind {
             Kind::DeclaredQueue,
             Kind::VirtualHost,
             Kind::ClientId,
+            Kind::SoleConsumer,
+            Kind::Undo,
+            Kind::BranchStarts,
         ];
         all.into_iter().find(|kind| *kind as u8 == number)
     }
@@ -65,6 +74,11 @@ impl Kind {
                 | Kind::DeclaredQueue
                 | Kind::VirtualHost
         )
+    }
+
+    /// Returns whether records of this kind define nothing, and only lock a name for a connection.
+    pub fn is_lock(self) -> bool {
+        matches!(self, Kind::ClientId | Kind::SoleConsumer)
     }
 
     /// Returns whether nodes store messages for a definition of this kind.
@@ -88,6 +102,9 @@ impl Kind {
             Kind::DeclaredQueue => "queue declaration",
             Kind::VirtualHost => "virtual host",
             Kind::ClientId => "client id",
+            Kind::SoleConsumer => "exclusive consumer",
+            Kind::Undo => "undo record",
+            Kind::BranchStarts => "XA starts",
         }
     }
 }

@@ -5,7 +5,8 @@ mod stored;
 
 use crate::state::Change;
 use crate::{
-    Command, Condition, Disposal, Key, Kind, Lease, LogId, Outcome, Record, State, stable_hash,
+    Command, Condition, Disposal, Key, Kind, Lease, LogId, Outcome, Record, State, fence,
+    stable_hash,
 };
 use bytes::Bytes;
 use own::OwnRecords;
@@ -166,7 +167,10 @@ impl Catalog {
         let mut count = 0;
         let mut hash = 0;
         for (kind, name, record) in self.state.records() {
-            if kind != Kind::ClientId {
+            if !kind.is_lock()
+                && !matches!(kind, Kind::BranchStarts | Kind::Undo)
+                && !fence::is_fence(kind, name)
+            {
                 count += 1;
                 hash ^= stable_hash(&((kind, name), &record.value[..]).encode());
             }

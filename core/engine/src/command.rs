@@ -5,6 +5,8 @@ mod clients;
 mod management;
 mod messages;
 mod network;
+mod replay;
+mod retained;
 mod routing;
 mod settings;
 mod spans;
@@ -20,14 +22,20 @@ pub use clients::{
 };
 pub use management::{MAX_MANAGEMENT_BYTES, ManagementCommand, ManagementReply, NoResponse};
 pub use messages::{
-    Cause, Diagnosis, Holder, MessageCommand, MessageReply, MessageReport, Rates, Removal, Scan,
-    Slice,
+    Cause, ConsumerReport, Diagnosis, Holder, MessageCommand, MessageReply, MessageReport, Rates,
+    Removal, RoutedLetter, Scan, Slice,
 };
 pub use network::{
     BridgeReport, ClusterReport, LaneFilter, LaneReport, LinkState, NetworkCommand, NetworkReply,
     PeerReport, Stall, Traffic,
 };
 pub use packhorse_content::{NewMessage, TraceParent};
+pub use replay::{
+    ReplayCommand, ReplayReply, ReplayReport, ReplayRequest, ReplayState, Restorable,
+};
+pub use retained::{
+    RetainedCommand, RetainedRange, RetainedReply, RetainedReport, RetainedSlice, RetentionReport,
+};
 pub use routing::{
     Argument, Arguments, BindingDefinition, ExchangeDefinition, ForwardingRule, QueueDeclaration,
     RoutingCommand, RoutingReply, VirtualHost,

@@ -7,6 +7,7 @@ mod currency;
 mod homes;
 mod notices;
 mod tallies;
+mod tracer;
 
 pub use catalog::Continuations;
 pub use currency::ShardCurrency;
@@ -14,7 +15,6 @@ pub(crate) use notices::Notice;
 pub use notices::Notices;
 pub use tallies::{CREDIT_TAG, Tallies};
 
-use crate::command::Spans;
 use crate::config::Config;
 use crate::delivery_marker::DeliveryMarker;
 use crate::mail::{
@@ -57,6 +57,8 @@ pub struct Context {
     pub closure: Option<Closure>,
     /// Whether this broker has ever had a session with another.
     pub has_peers: bool,
+    /// Registry only: the running replays, restores and handovers, which a drain must wait for.
+    pub running_jobs: u64,
     /// The queues whose home is another node.
     pub remote_homes: homes::RemoteHomes,
     /// The confirms of this shard's producers that wait for several queues.
@@ -72,7 +74,7 @@ pub struct Context {
     /// See [`crate::options::Options::stomp_rabbitmq_topics`].
     pub stomp_rabbitmq_topics: bool,
     /// Spans that await export. `None` without tracing.
-    pub spans: Option<Spans>,
+    pub spans: Option<tracer::Tracer>,
     /// See [`crate::options::Options::crashed_queue`].
     pub crashed_queue: Option<QueueId>,
     /// Tells the crash handler which queue is delivering.

@@ -12,6 +12,7 @@ mod exchange_changes;
 mod exchanges;
 mod forwarding;
 mod generations;
+mod letter_queues;
 mod names;
 mod policies;
 mod records;
@@ -20,6 +21,7 @@ mod routing;
 pub mod shapes;
 mod subscriptions;
 mod transient;
+mod undo;
 mod virtual_hosts;
 
 pub use dead_letter_routes::{

@@ -23,13 +23,15 @@ mod statistics;
 pub(crate) use job::Job;
 pub(crate) use requests::parse_request;
 
+pub use dead_letters::routed_letter;
+
 use crate::links::{BARE_IS_QUEUE, Broker, Producer, ProducerSpec, Publish, Published, TxnWork};
 use advisories::Advisories;
 use packhorse_content::classic::Stamp;
 use packhorse_engine::error::Error;
 use packhorse_engine::mail::{
     AGENT, AGENT_COMMANDS, AgentMail, Answer, ClientKey, LinkRef, Pacing, Payload, Principal,
-    ProducerSignal, REGISTRY, Requester, Service, ServiceEvent, TxnHandle,
+    ProducerSignal, REGISTRY, Service, ServiceEvent, TxnHandle,
 };
 use packhorse_engine::topology::Route;
 use packhorse_lane::wire::Wire;
@@ -109,10 +111,9 @@ impl Agent {
             AgentMail::Declare(link, user, request) => {
                 self.declarations.on_request(broker, link, user, request)
             }
-            AgentMail::Manage(id, user, name, action) => {
-                self.declarations
-                    .on_action(broker, Requester::Command(id), user, name, action)
-            }
+            AgentMail::Manage(id, intent, name, action) => self
+                .declarations
+                .on_command(broker, id, intent, name, action),
             AgentMail::Publish(id, user, to, message) => {
                 self.publications.begin(broker, id, user, &to, &message)
             }

@@ -104,6 +104,20 @@ meta_kinds! {
     Upgrade = 66,
     /// This node has begun to give up being a queue's home.
     HomeRelease = 67,
+    /// The progress of a replay, a restore or a handover.
+    ReplayJob = 72,
+    /// What is needed to restore a deleted queue. The key is its id.
+    DeletedQueue = 73,
+    /// Another node is taking a retained list from this one.
+    Handover = 74,
+    /// The settings and the index of a queue's retained messages.
+    RetainedList = 68,
+    /// The consumers whose deliveries a prepared branch settles, in a queue with retention.
+    BranchActors = 69,
+    /// A page of the XA branches that a node has begun. Writing it forces no flush.
+    BranchStarts = 76,
+    /// The generation of a virtual host that this node's queues belong to. The key is its name.
+    HostGeneration = 78,
 }
 
 /// Sets or deletes one value. All changes of one key must come from the same shard, because only

@@ -45,6 +45,7 @@ impl Executor<'_> {
 
         let queue = self.local_queue(&name)?.id();
         match command {
+            MessageCommand::Retained(_) => unreachable!("Executor::execute runs these"),
             MessageCommand::Scan(scan) => self.scan(id, &name, &scan, Purpose::Scan),
             MessageCommand::Explain(sequence) => self.explain(id, &name, sequence),
             MessageCommand::Remove { queue: scanned, .. } if scanned != queue => Err(
@@ -75,6 +76,9 @@ impl Executor<'_> {
                 Ok(Some(Reply::Messages(MessageReply::Purging(
                     purged.flatten(),
                 ))))
+            }
+            MessageCommand::Replay(_) | MessageCommand::ByOperator { .. } => {
+                unreachable!("these run on the registry")
             }
             MessageCommand::Pause(paused) => {
                 self.queues.operator(self.cx).set_paused(queue, paused);
@@ -139,6 +143,10 @@ impl Executor<'_> {
             && self.cx.access.role(user) != Some(Role::Viewer);
 
         match command {
+            // These check their rights on the shard that has the messages.
+            MessageCommand::Retained(_) => Ok(()),
+            // These check their rights once they know what they act on.
+            MessageCommand::Replay(_) | MessageCommand::ByOperator { .. } => Ok(()),
             MessageCommand::Explain(None)
                 if self.is_visible(user, self.topology.queue_name(queue)?.as_str()) =>
             {
@@ -217,6 +225,7 @@ impl Executor<'_> {
     ) -> Step {
         let (to, kind, edited) = match removal {
             Removal::Delete => {
+                self.apply_intent(id, source);
                 let deleted = self
                     .queues
                     .operator(self.cx)
@@ -254,6 +263,7 @@ impl Executor<'_> {
         }
 
         progress.is_selective = true;
+        self.apply_intent(id, source);
         self.admin.emptying.insert(id, source);
         self.queues
             .operator(self.cx)

@@ -51,10 +51,7 @@ impl Executor<'_> {
     /// would undo the deletion that has followed.
     pub(super) fn check_first_creation(&mut self, id: u64, kind: QueueKind) -> Result<(), Refusal> {
         if self.admin.creators.remove(&id) {
-            let detail = format!(
-                "the {kind} was created, and another request has deleted it meanwhile; create it again if it is still needed"
-            );
-            return Err(conflict("deleted-meanwhile", detail));
+            return Err(deleted_meanwhile(kind));
         }
         Ok(())
     }
@@ -78,20 +75,25 @@ impl Executor<'_> {
         queue: QueueId,
         next: Due,
     ) -> Step {
-        let (Some(key), Some(_)) = (self.topology.key_of(queue), self.topology.generation(queue))
+        let (Some(key), Some(generation)) =
+            (self.topology.key_of(queue), self.topology.generation(queue))
         else {
             self.cx.when_defined(next);
             return Ok(None);
         };
 
+        let name = key.name.clone();
         self.cx
-            .when_acknowledged(key.kind, &key.name, move |cx, decision| {
-                if let Decision::Unavailable(why) = decision {
-                    let reply = Reply::Refused(Error::from(why).into());
-                    cx.outbox.post(CommandStep::Reply(reply).of(id));
-                } else {
-                    next.send(&mut cx.outbox);
-                }
+            .when_acknowledged(key.kind, &name, move |cx, decision| {
+                let record = cx.catalog.get(key.kind, &key.name);
+                let has_ended = record.is_none_or(|record| record.generation != generation);
+                let refusal = match decision {
+                    Decision::Unavailable(why) => Error::from(why).into(),
+                    Decision::Rejected(_) if has_ended => deleted_meanwhile(queue.kind()),
+                    _ => return next.send(&mut cx.outbox),
+                };
+                cx.outbox
+                    .post(CommandStep::Reply(Reply::Refused(refusal)).of(id));
             });
         Ok(None)
     }
@@ -104,7 +106,12 @@ impl Executor<'_> {
         force: bool,
         by: Option<By>,
     ) -> Step {
+        let intent = match deleter {
+            Deleter::Command(id) | Deleter::TopicCommand(id) => self.admin.intents.remove(&id),
+            Deleter::Client(_) | Deleter::AutoDelete => None,
+        };
         let deletion = Deletion {
+            intent: intent.unwrap_or_default(),
             if_unused: !force,
             if_empty: !force,
             by: if force { by } else { None },
@@ -112,4 +119,11 @@ impl Executor<'_> {
         };
         self.continue_on(REGISTRY, DefinitionsMail::Delete(Box::new(deletion)).into())
     }
+}
+
+fn deleted_meanwhile(kind: QueueKind) -> Refusal {
+    let detail = format!(
+        "the {kind} was created, and another request has deleted it meanwhile; create it again if it is still needed"
+    );
+    conflict("deleted-meanwhile", detail)
 }

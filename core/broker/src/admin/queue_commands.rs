@@ -103,6 +103,7 @@ impl Executor<'_> {
             return Ok(None);
         }
 
+        self.apply_intent(id, queue);
         self.queues.delete(self.cx, queue, deletion_reason(queue));
         if messages > 0 {
             self.cx.outbox.info(format!(
@@ -195,6 +196,7 @@ impl Executor<'_> {
 
         let queue = queue.id();
         self.admin.emptying.insert(id, queue);
+        self.apply_intent(id, queue);
         self.queues.purge(self.cx, queue, id);
         Ok(None)
     }
@@ -226,6 +228,7 @@ impl Executor<'_> {
             Ok(target) => {
                 let strip_ttl = self.topology.is_dead_letter_queue(&self.cx.config, &name);
                 self.admin.emptying.insert(id, source);
+                self.apply_intent(id, source);
                 self.queues
                     .operator(self.cx)
                     .begin_move(id, source, target, limit, strip_ttl);

@@ -2,11 +2,11 @@
 
 use super::{Executor, Step, conflict, invalid, missing};
 use packhorse_access::Role;
-use packhorse_catalog::{Command, Condition, Disposal, ExchangeBinding, Key, Kind, Lease, Mode};
+use packhorse_catalog::{Command, Condition, Disposal, ExchangeBinding, Key, Kind, Mode};
 use packhorse_content::table::Table;
 use packhorse_engine::command::{
-    self, BindingDefinition, ExchangeDefinition, ForwardingRule, QueueDeclaration, Refusal,
-    RefusalKind, Reply, RoutingCommand, RoutingReply, TopicCommand, TopicReply, VirtualHost,
+    self, BindingDefinition, ExchangeDefinition, ForwardingRule, QueueDeclaration, Refusal, Reply,
+    RoutingCommand, RoutingReply, TopicCommand, TopicReply, VirtualHost,
 };
 use packhorse_engine::context::Context;
 use packhorse_engine::error::{Error, ErrorKind};
@@ -100,9 +100,11 @@ impl Executor<'_> {
 
         // Only commands on queues get here. The agent runs them with the user's rights.
         self.topology.check_exclusive_user(self.cx, user, &name)?;
+        let mut intent = self.admin.intents.remove(&id).unwrap_or_default();
+        intent.user = user.clone();
         self.cx
             .outbox
-            .post(AgentMail::Manage(id, user.clone(), parse(&name)?, action).into());
+            .post(AgentMail::Manage(id, intent, parse(&name)?, action).into());
         Ok(None)
     }
 
@@ -383,26 +385,6 @@ fn put_host(cx: &mut Context, topology: &Topology, host: VirtualHost) -> Prepare
     ))
 }
 
-/// Returns a node that may know a virtual host, and would miss its deletion. Messages that the node
-/// confirms meanwhile become dead letters, which could reach a later host of the same name.
-fn absent_node_with_host<'a>(cx: &'a Context, host: &str) -> Option<&'a str> {
-    let state = cx.catalog.state();
-    let generation = state
-        .get(Kind::VirtualHost, host)
-        .map_or(0, |record| record.generation);
-
-    for (id, member) in cx.members.others.iter() {
-        let is_absent = member.path.is_none() || member.is_synchronizing || member.has_lapsed;
-        let may_know = state
-            .node(*id)
-            .is_none_or(|node| node.lease != Lease::None || generation <= node.lease_end_revision);
-        if is_absent && may_know {
-            return Some(&member.name);
-        }
-    }
-    None
-}
-
 fn delete_host(cx: &Context, topology: &Topology, name: &str) -> Prepared {
     let prefix = host_prefix(name);
     let absent = || {
@@ -416,18 +398,6 @@ fn delete_host(cx: &Context, topology: &Topology, name: &str) -> Prepared {
         .by_prefix()
         .get(&prefix)
         .ok_or_else(absent)?;
-
-    if let Some(node) = absent_node_with_host(cx, name) {
-        let detail = format!(
-            "cannot delete virtual host {name:?}: node {node:?} is unreachable and may hold its messages; try again when \
-             the node is back, or remove it with `cluster abandon-peer`"
-        );
-        return Err(Refusal {
-            kind: RefusalKind::Unavailable,
-            code: "node-unreachable",
-            detail,
-        });
-    }
 
     let count = topology.count_in_host(&prefix);
     if prefix.is_empty() {

@@ -228,6 +228,9 @@ impl Executor<'_> {
             return Ok(None);
         }
 
+        for queue in Vec::from_iter(self.queues.topics().exact_subscriptions(name)) {
+            self.apply_intent_to_subscription(id, queue);
+        }
         self.queues
             .delete(self.cx, topic, DiscardReason::TopicDeleted);
         let reply = Reply::Topics(TopicReply::Deleted(name.to_string(), messages));
@@ -386,6 +389,7 @@ impl Executor<'_> {
             return Err(conflict("subscription-in-use", detail));
         }
 
+        self.apply_intent_to_subscription(id, queue);
         self.queues
             .subscriptions(self.cx, self.topology)
             .end_subscription(queue, DiscardReason::Unsubscribed);

@@ -29,7 +29,7 @@ use std::sync::Arc;
 pub(super) struct Owners {
     pub(super) cx: Context,
     pub(super) topology: Topology,
-    definitions: Definitions,
+    pub(super) definitions: Definitions,
     pub(super) queues: QueueSet,
     pub(super) transactions: Transactions,
     pub(super) lanes: Lanes,
@@ -60,6 +60,7 @@ impl Owners {
             disputed_subscriptions: Default::default(),
             closure: None,
             has_peers: false,
+            running_jobs: 0,
             remote_homes: Default::default(),
             tallies: Default::default(),
             incarnation: holder.run,
@@ -175,6 +176,9 @@ impl Owners {
             Body::Queues(mail) => queues.on_mail(cx, topology, mail),
             Body::Transactions(mail) => self.transactions.on_mail(cx, queues, mail),
             Body::Lanes(mail) => {
+                if let LanesMail::Draining(is_draining) = mail {
+                    self.admin.replays.drain.set_draining(cx, is_draining);
+                }
                 let has_new_settings = matches!(mail, LanesMail::Configure(_));
                 self.lanes.on_mail(
                     &mut Host {
@@ -237,6 +241,7 @@ impl Owners {
             Service::Requests | Service::Advisories | Service::Declarations => connections
                 .agent
                 .on_service_event(&mut self.broker(), service, event),
+            Service::Replay => self.executor().on_replay_event(event),
             Service::Management => self.admin.management.on_event(&mut self.cx, event),
         }
     }

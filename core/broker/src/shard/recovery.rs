@@ -28,6 +28,10 @@ impl Recovery {
                 lanes,
                 ..
             } = owners;
+            if queues.retention(cx).recover(&item) {
+                continue;
+            }
+
             self.entries += match &item {
                 Recovered::Entry(_) => 1,
                 Recovered::Page(page) => page.count(),
@@ -106,6 +110,7 @@ fn restore_meta(owners: &mut Owners, meta: &Meta) {
         peers,
         cluster,
         links,
+        definitions,
         ..
     } = owners;
 
@@ -118,12 +123,16 @@ fn restore_meta(owners: &mut Owners, meta: &Meta) {
         Some(MetaKind::Publisher) => queues.topics_mut().recover_publisher(meta),
         Some(MetaKind::ForgottenIds) => queues.topics_mut().recover_forgotten_ids(meta),
         Some(MetaKind::UncheckedIds) => queues.unchecked_ids().recover(cx, meta),
+        Some(MetaKind::RetainedList) => queues.retention(cx).recover_list(meta),
+        Some(MetaKind::BranchActors) => queues.retention(cx).recover_actors(meta),
         Some(MetaKind::Paused) => queues.operator(cx).recover_paused(meta),
         Some(MetaKind::Interests | MetaKind::Forwarder) => lanes.recover_topics(cx, queues, meta),
         Some(MetaKind::HomeRelease) => lanes.recover_home_release(cx, meta),
         Some(MetaKind::Loan) => lanes.recover_loan(cx, meta),
         Some(MetaKind::OrderedSession) => links.recover_ordered_session(meta),
+        Some(MetaKind::BranchStarts) => links.recover_branch_starts(cx, meta),
         Some(MetaKind::Generation) => topology.recover_generation(cx, meta),
+        Some(MetaKind::HostGeneration) => definitions.recover_host(cx, meta),
         Some(MetaKind::LapseMark) => queues.recover_lapse_mark(cx, meta),
         Some(MetaKind::Defunct) => queues.recover_defunct(cx, topology, meta),
         Some(MetaKind::CatalogRecord | MetaKind::CatalogHeader | MetaKind::CatalogDisposal) => {
@@ -147,6 +156,9 @@ fn restore_meta(owners: &mut Owners, meta: &Meta) {
             cluster.legacy.recover(cx, meta);
             peers.recover(cx, kind, meta);
         }
+        Some(kind @ (MetaKind::ReplayJob | MetaKind::DeletedQueue | MetaKind::Handover)) => {
+            owners.executor().replayer().recover(kind, meta)
+        }
         Some(kind) => peers.recover(cx, kind, meta),
         None => {}
     }
@@ -164,6 +176,7 @@ fn finish_recovery(owners: &mut Owners, connections: &mut Connections) {
     } = owners;
     cluster.legacy.finish_recovery(cx, topology);
     cluster.reset_mode(cx);
+    queues.retention(cx).finish_recovery();
 
     lanes.configure_topics(cx, topology);
     topology.resolve_default_dead_letter_queue(cx);

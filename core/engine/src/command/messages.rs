@@ -4,7 +4,8 @@
 use super::{ClientId, QueueReport, Refusal};
 use bytes::Bytes;
 use packhorse_content::{NewMessage, StoredMessage};
-use packhorse_model::{Head, Overlay, QueueId, Sequence, TxnId};
+use packhorse_model::{DeadLetter, Head, Overlay, QueueId, Sequence, TxnId};
+use packhorse_queue::Pace;
 use packhorse_queue::entry::State;
 use packhorse_selector::Selector;
 use std::borrow::Cow;
@@ -34,6 +35,18 @@ pub enum MessageCommand {
     Insert(Vec<NewMessage>),
     /// Pauses (`true`) or resumes delivery. Answered by [`MessageReply::Done`] when durable.
     Pause(bool),
+    /// Acts on retained messages, and ignores the name of the queue. Answered by
+    /// [`MessageReply::Retained`].
+    Retained(super::RetainedCommand),
+    /// Brings retained messages back. Answered by [`MessageReply::Replay`].
+    Replay(super::ReplayCommand),
+    /// See [`Command::by_operator`](super::Command::by_operator).
+    ByOperator {
+        /// The purge or the deletion.
+        command: Box<super::Command>,
+        /// Nothing is kept.
+        is_permanent: bool,
+    },
     /// Asks how far a purge is. Answered by [`MessageReply::Purging`].
     PurgeProgress {
         /// The id of the command that began the purge.
@@ -81,6 +94,9 @@ pub struct Scan {
     pub limit: usize,
     /// How much to read of a large message. With 0, no message's content is read.
     pub content_bytes: u64,
+    /// Finds the letters of dead-letter exchanges even if `content_bytes` is 0, for which the
+    /// broker must read each message. `reason` and `origin` imply this.
+    pub finds_dead_letters: bool,
 }
 
 impl Default for Scan {
@@ -93,6 +109,7 @@ impl Default for Scan {
             origin: None,
             limit: usize::MAX,
             content_bytes: 0,
+            finds_dead_letters: false,
         }
     }
 }
@@ -107,6 +124,10 @@ pub enum MessageReply {
     Diagnosis(Box<Diagnosis>),
     /// The messages that a purge has removed so far, or `None` if it is not running.
     Purging(Option<u64>),
+    /// The reply to [`MessageCommand::Replay`].
+    Replay(super::ReplayReply),
+    /// The reply to [`MessageCommand::Retained`].
+    Retained(super::RetainedReply),
     /// The change is durable.
     Done {
         /// Messages that were removed or inserted.
@@ -167,6 +188,8 @@ pub struct MessageReport {
     pub attempts: u32,
     /// The message's dead-letter record, and annotations that consumers added.
     pub overlay: Overlay,
+    /// Set if a dead-letter exchange has routed the message to this queue.
+    pub routed_letter: Option<Box<RoutedLetter>>,
     /// The consumer that has received the message and not yet settled it.
     pub holder: Option<Holder>,
     /// Milliseconds until a delayed message becomes ready.
@@ -194,6 +217,7 @@ impl MessageReport {
             attempts: 0,
             overlay,
             holder: None,
+            routed_letter: None,
             due_in_ms: None,
             now_ms,
         }
@@ -217,6 +241,24 @@ impl MessageReport {
             overlay,
             now_ms,
         }
+    }
+
+    /// Returns why and from where the message was dead-lettered, directly or through an exchange.
+    pub fn dead_letter(&self) -> Option<&DeadLetter> {
+        let routed = self.routed_letter.as_ref().map(|routed| &routed.letter);
+        self.overlay.dead_letter.as_deref().or(routed)
+    }
+
+    /// Returns the queue to which a retry returns the message.
+    pub fn retry_target(&self) -> Option<&str> {
+        if self
+            .routed_letter
+            .as_ref()
+            .is_some_and(|routed| !routed.is_verified)
+        {
+            return None;
+        }
+        Some(self.dead_letter()?.address.as_str())
     }
 
     /// Returns whether all of the content was read.
@@ -265,6 +307,28 @@ impl MessageReport {
     }
 }
 
+/// The latest death of a message that a dead-letter exchange has routed.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct RoutedLetter {
+    /// Where and why the message died.
+    pub letter: DeadLetter,
+    /// The broker has recorded this. Otherwise it is from `x-death`, which any sender can write.
+    pub is_verified: bool,
+}
+
+/// One consumer of a queue, and how fast it works.
+#[derive(Clone, Debug, PartialEq)]
+pub struct ConsumerReport {
+    /// The consumer's link.
+    pub link: ClientId,
+    /// The client's name and network address.
+    pub client: String,
+    /// The start of the consumer's selector.
+    pub selector: Option<String>,
+    /// The consumer's recent work.
+    pub pace: Pace,
+}
+
 /// A consumer with an unsettled message.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 #[non_exhaustive]
@@ -303,6 +367,8 @@ pub struct Diagnosis {
     pub causes: Vec<Cause>,
     /// Set while consumers work steadily on a backlog.
     pub rates: Option<Rates>,
+    /// Up to 200 consumers of the queue, those with the oldest deliveries first.
+    pub consumers: Vec<ConsumerReport>,
 }
 
 impl Diagnosis {
@@ -320,6 +386,7 @@ impl Diagnosis {
             is_dead_letter,
             causes,
             rates,
+            consumers: Vec::new(),
         }
     }
 }
@@ -331,6 +398,21 @@ pub struct Rates {
     pub enqueued: f64,
     /// Messages that consumers acknowledged. Always above zero.
     pub acknowledged: f64,
+}
+
+impl Rates {
+    /// Rates within this factor of each other count as equal.
+    const TOLERANCE: f64 = 1.05;
+
+    /// Returns whether the backlog grows.
+    pub fn is_falling_behind(&self) -> bool {
+        self.enqueued > self.acknowledged * Rates::TOLERANCE
+    }
+
+    /// Returns whether the backlog shrinks.
+    pub fn is_catching_up(&self) -> bool {
+        self.acknowledged > self.enqueued * Rates::TOLERANCE
+    }
 }
 
 /// What a message waits for.

@@ -25,8 +25,8 @@ pub enum AgentMail {
     Recovered,
     Subscribed(LinkRef, QueueId, ConsumerId),
     Declare(LinkRef, Principal, Declaration),
-    /// An operator's request about a queue. The first field is the command's id.
-    Manage(u64, Principal, QueueName, super::QueueAction),
+    /// An operator's request about a queue. The fields begin with the command's id and its user.
+    Manage(u64, super::RemovalIntent, QueueName, super::QueueAction),
     /// An operator's request to publish: the command's id, the user, the address and the message.
     Publish(u64, Principal, String, Box<packhorse_content::NewMessage>),
     /// The virtual host with this prefix was deleted.

@@ -90,11 +90,12 @@ pub enum Service {
     Requests = 10,
     Advisories = 11,
     Declarations = 12,
+    Replay = 13,
 }
 
 impl Service {
     /// Every service, in the order of their numbers.
-    pub const ALL: [Service; 12] = [
+    pub const ALL: [Service; 13] = [
         Service::Definitions,
         Service::Users,
         Service::Lifecycle,
@@ -107,6 +108,7 @@ impl Service {
         Service::Requests,
         Service::Advisories,
         Service::Declarations,
+        Service::Replay,
     ];
 
     /// Returns the service that puts definitions of this kind in force.
@@ -115,7 +117,10 @@ impl Service {
             Kind::Node | Kind::Bridge => Service::Lifecycle,
             Kind::User => Service::Users,
             Kind::ClientId => Service::ClientIds,
+            Kind::SoleConsumer => Service::Declarations,
             Kind::Home => Service::Homes,
+            Kind::Undo => Service::Replay,
+            Kind::BranchStarts => Service::Transactions,
             Kind::Queue | Kind::Topic | Kind::Subscription => Service::Definitions,
             Kind::Forward
             | Kind::Exchange

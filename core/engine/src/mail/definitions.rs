@@ -1,7 +1,7 @@
 //! The steps by which the registry puts the catalog's queues, topics and subscriptions in force on
 //! their shards, and deletes them from the cluster.
 
-use super::{AGENT_COMMANDS, Body, Caller, Choosers, Receipt};
+use super::{AGENT_COMMANDS, Body, Caller, Choosers, Receipt, RemovalIntent};
 use crate::command::By;
 use packhorse_catalog::{Condition, Disposal, Key};
 use packhorse_lane::{wire_enum, wire_struct};
@@ -45,6 +45,9 @@ pub enum DefinitionsMail {
     Inquire(Caller, QueueId, Inquiry),
     /// One of the [`ROLLBACK_COMMANDS`] has ended.
     RolledBack(u64),
+    /// To each shard from the last to the registry, at a graceful shutdown: adds the shard's queues
+    /// that have messages. The registry records the list, and then leaves the log.
+    ListHoldings(Vec<Holding>),
 }
 
 impl From<DefinitionsMail> for Body {
@@ -63,6 +66,15 @@ wire_struct! {
         pub is_exclusive: bool,
         /// The record is one of this node's own records.
         pub is_own: bool,
+    }
+}
+
+wire_struct! {
+    /// The messages that a node has in one queue when it shuts down.
+    pub struct Holding {
+        /// The hash of the key of the queue's record.
+        pub key_hash: u64,
+        pub messages: u64,
     }
 }
 
@@ -89,6 +101,7 @@ pub struct Deletion {
     pub conditions: Vec<Condition>,
     /// Allows rolling back the work of in-doubt branches.
     pub by: Option<By>,
+    pub intent: RemovalIntent,
 }
 
 impl Deletion {
@@ -101,6 +114,7 @@ impl Deletion {
             if_empty: false,
             conditions: Vec::new(),
             by: None,
+            intent: RemovalIntent::default(),
         }
     }
 

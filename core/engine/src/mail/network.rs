@@ -385,6 +385,8 @@ pub struct Survey {
     pub lanes: Vec<LaneReport>,
     pub messages: u64,
     pub open_lanes: u64,
+    /// During a drain, the retained messages that another node can take.
+    pub retained: u64,
 }
 
 /// What a survey of the lanes is for.

@@ -2,7 +2,8 @@
 //! messages. Their moves are in [`super::relocation`].
 
 use super::driver::Driver;
-use super::limits::describe_full;
+use super::limits::{describe_full, header_bytes};
+use super::relocation::exempt_from_duplicate_check;
 use crate::command::NewMessage;
 use crate::context::Context;
 use crate::error::{Error, ErrorKind};
@@ -57,6 +58,7 @@ impl Operator<'_> {
                     deleted += 1;
                 }
             }
+            queue.take_remover();
             deleted
         });
         driver.relocations.settle_removed(cx, &driver.slots[slot]);
@@ -76,10 +78,46 @@ impl Operator<'_> {
             .slot_with_capacity(id, payload.length())
             .inspect_err(|_| self.cx.storage.discard(&payload))?;
 
-        let Operator { driver, cx } = self;
         let mut head = head.for_queue(id);
-        driver.slots[slot].apply_durability(&mut head);
-        driver.slots[slot].apply_default_times(&mut head);
+        self.driver.slots[slot].apply_durability(&mut head);
+        self.driver.slots[slot].apply_default_times(&mut head);
+
+        let overlay = Overlay {
+            dead_letter: message.dead_letter,
+            ..Overlay::default()
+        };
+        self.enqueue(slot, head, payload, message.deliveries, overlay);
+        Ok(())
+    }
+
+    /// Enqueues a message that the broker has had before. The caller has checked that it fits.
+    pub fn reinsert(
+        &mut self,
+        id: QueueId,
+        head: Head,
+        payload: Payload<'_>,
+        deliveries: u32,
+        mut overlay: Overlay,
+    ) {
+        let slot = self.driver.slots.find(id).expect("the queue has capacity");
+        if self.driver.slots[slot].limits_bodies() {
+            self.driver.slots[slot].measure_header(header_bytes(&head, &payload));
+        }
+
+        exempt_from_duplicate_check(self.cx, &mut overlay);
+        self.enqueue(slot, head, payload, deliveries, overlay);
+    }
+
+    fn enqueue(
+        &mut self,
+        slot: usize,
+        head: Head,
+        payload: Payload<'_>,
+        deliveries: u32,
+        overlay: Overlay,
+    ) {
+        let Operator { driver, cx } = self;
+        let id = driver.slots[slot].id();
 
         let (content, stored) = cx.storage.keep(payload, head.persistent());
         let entered = driver.apply(
@@ -106,18 +144,12 @@ impl Operator<'_> {
             );
         }
 
-        let overlay = message.dead_letter.map(|letter| {
-            Box::new(Overlay {
-                dead_letter: Some(letter),
-                ..Overlay::default()
-            })
-        });
-        if overlay.is_some() || message.deliveries > 0 {
+        let overlay = (overlay != Overlay::default()).then(|| Box::new(overlay));
+        if overlay.is_some() || deliveries > 0 {
             driver.lend(cx, slot, |queue, turn, _| {
-                queue.restore_history(sequence, message.deliveries, overlay, turn)
+                queue.restore_history(sequence, deliveries, overlay, turn)
             });
         }
-        Ok(())
     }
 
     fn slot_with_capacity(&self, id: QueueId, length: u64) -> Result<usize, Error> {

@@ -143,15 +143,8 @@ impl Relocations {
         queue: QueueId,
         mut relocation: Box<Relocation>,
     ) {
-        if !is_dead_letter(&relocation)
-            && cx.network.cluster.is_some()
-            && relocation.overlay.annotations.is_empty()
-        {
-            // In a cluster, the target's home node may have seen this message's duplicate id and
-            // would drop it. That node exempts messages with an overlay, so a message that an
-            // operator moves gets an empty map of annotations.
-            const EMPTY_MAP: &[u8] = &[0xc1, 1, 0];
-            relocation.overlay.annotations = Bytes::from_static(EMPTY_MAP);
+        if !is_dead_letter(&relocation) {
+            exempt_from_duplicate_check(cx, &mut relocation.overlay);
         }
 
         let from = EntryKey {
@@ -586,6 +579,15 @@ impl Driver {
                 format!("reason {}", reason.as_str())
             });
         }
+    }
+}
+
+/// Prepares a message that an operator moves. In a cluster, the target's home node may have seen its
+/// duplicate id and would drop it. That node exempts messages with an overlay.
+pub(super) fn exempt_from_duplicate_check(cx: &Context, overlay: &mut Overlay) {
+    const EMPTY_MAP: &[u8] = &[0xc1, 1, 0];
+    if cx.network.cluster.is_some() && overlay.annotations.is_empty() {
+        overlay.annotations = Bytes::from_static(EMPTY_MAP);
     }
 }
 

@@ -3,7 +3,7 @@
 use super::spools::Spools;
 use crate::mail::{
     Answer, Body, CommandStep, LanesMail, LargeEvent, LinkRef, LinksMail, ProducerSignal,
-    QueuesMail,
+    QueuesMail, ReplayMail,
 };
 use crate::outbox::Outbox;
 use bytes::Bytes;
@@ -21,20 +21,28 @@ pub enum Client {
     Lanes(QueueId),
     /// A queue that needs the fields of this entry.
     Prefix(EntryKey),
+    /// The retained list of this queue.
+    Retained(QueueId),
     /// The operator's command with this id.
     Command(u64),
+    /// The job with this id that writes a file, or the request with this token that reads one.
+    Replay(u64),
 }
 
 impl Client {
     fn answer_read(self, token: u64, bytes: Option<Bytes>, outbox: &mut Outbox) {
         match self {
             Client::Command(id) => outbox.post(CommandStep::Chunk(bytes).of(id)),
+            Client::Replay(request) => outbox.post(ReplayMail::FileRead(request, bytes).into()),
             Client::Link(link) => outbox.answer(link, Answer::LargeLoaded(bytes)),
             Client::Spool(link) => signal_backlog(link, ProducerSignal::SpoolRead(bytes), outbox),
             Client::Lanes(queue) => outbox.post(Body::Lanes(LanesMail::Large(
                 queue,
                 LargeEvent::Read(token, bytes),
             ))),
+            Client::Retained(queue) => {
+                outbox.post(Body::Queues(QueuesMail::RetainedRead(queue, bytes)))
+            }
             Client::Prefix(key) => outbox.post(Body::Queues(QueuesMail::PrefixRead(key, bytes))),
         }
     }
@@ -155,6 +163,13 @@ impl LargeBodies {
             Some(Client::Link(link)) => {
                 signal_backlog(link, ProducerSignal::LargeWritten { id, written }, outbox)
             }
+            Some(Client::Replay(job)) => outbox.post(
+                ReplayMail::FileWritten {
+                    job,
+                    bytes: written,
+                }
+                .into(),
+            ),
             Some(Client::Spool(origin)) => {
                 self.on_spool_written(origin.connection, id, written);
                 outbox.answer(origin, Answer::Producer(ProducerSignal::StoreChanged));
@@ -163,12 +178,13 @@ impl LargeBodies {
                 queue,
                 LargeEvent::Written(id, written),
             ))),
-            Some(Client::Prefix(_) | Client::Command(_)) | None => {}
+            Some(Client::Prefix(_) | Client::Retained(_) | Client::Command(_)) | None => {}
         }
     }
 
     pub fn on_synced(&mut self, id: LargeId, outbox: &mut Outbox) {
         match self.writers.remove(&id.0) {
+            Some(Client::Replay(job)) => outbox.post(ReplayMail::FileSynced { job }.into()),
             Some(Client::Command(command)) => outbox.post(CommandStep::FileSynced(id).of(command)),
             Some(Client::Link(link)) => {
                 signal_backlog(link, ProducerSignal::LargeSynced(id), outbox)
@@ -176,7 +192,7 @@ impl LargeBodies {
             Some(Client::Lanes(queue)) => {
                 outbox.post(Body::Lanes(LanesMail::Large(queue, LargeEvent::Synced(id))))
             }
-            Some(Client::Prefix(_) | Client::Spool(_)) | None => {}
+            Some(Client::Prefix(_) | Client::Retained(_) | Client::Spool(_)) | None => {}
         }
     }
 

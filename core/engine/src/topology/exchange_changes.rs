@@ -140,7 +140,7 @@ fn check_match_mode(binding: &ExchangeBinding) -> Result<(), Error> {
 }
 
 /// Returns the name of a binding's record in the catalog, which is a hash of the binding.
-fn record_name(binding: &ExchangeBinding) -> String {
+pub(super) fn record_name(binding: &ExchangeBinding) -> String {
     format!(
         "{:032x}",
         u128::from_be_bytes(DuplicateId::of(&binding.encode()).0)

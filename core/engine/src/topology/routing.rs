@@ -7,7 +7,7 @@ use super::Topology;
 use super::forwarding::{Rule, Rules};
 use crate::context::Context;
 use crate::error::{Error, ErrorKind};
-use crate::mail::{AgentMail, Body, TopologyMail};
+use crate::mail::{AgentMail, Body, ReplayMail, TopologyMail};
 use packhorse_catalog::{Command, Disposal, Kind, Mode};
 use packhorse_model::{Address, Pattern, QueueId, QueueKind, QueueName, host_prefix};
 
@@ -154,6 +154,8 @@ impl Topology {
             old_generation.is_some_and(|old| !self.hosts.has_generation(&prefix, old));
         let is_deleted = value.is_none();
         if (is_deleted || is_replaced) && name != "/" {
+            cx.outbox
+                .send_to_all(|| ReplayMail::HostDeleted(prefix.clone()).into());
             cx.outbox.post(AgentMail::HostDeleted(prefix).into());
         }
     }

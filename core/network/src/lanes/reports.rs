@@ -494,6 +494,12 @@ impl Lanes {
         Self::count_messages(queues, survey);
         self.count_open_lanes(cx, survey);
         self.sum_traffic(cx, queues, survey);
+
+        if self.shared.draining && !cx.retaining_nodes().is_empty() {
+            for list in queues.retained_lists(cx) {
+                survey.retained += list.history.messages + list.undo.messages;
+            }
+        }
     }
 
     /// Counts this shard's messages, and those that wait for each disconnected bridge.

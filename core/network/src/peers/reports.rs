@@ -49,6 +49,7 @@ impl Peers {
             lanes: Vec::new(),
             messages: 0,
             open_lanes: 0,
+            retained: 0,
         }
     }
 
@@ -221,8 +222,12 @@ impl Peers {
         report.node = cx.config.broker_name.clone();
         report.advertise = cluster.and_then(|cluster| cluster.advertise.clone());
         report.draining = self.draining;
-        report.drained = self.draining && survey.messages == 0 && survey.open_lanes == 0;
-        report.drain_obstacle = self.drain_obstacle(survey);
+        let retention_obstacle = self.retention_obstacle(cx, survey);
+        report.drained = self.draining
+            && survey.messages == 0
+            && survey.open_lanes == 0
+            && retention_obstacle.is_none();
+        report.drain_obstacle = self.drain_obstacle(survey).or(retention_obstacle);
         report.messages = survey.messages;
         report.peers = peers;
         report.log = cx.log_report();

@@ -11,7 +11,12 @@ pub(super) fn collect(cx: &Context) -> SortedMap<Key, Bytes> {
     let mut definitions = SortedMap::new();
     for (kind, name, record) in cx.catalog.state().records() {
         let is_definition = match kind {
-            Kind::Node | Kind::Home | Kind::ClientId => false,
+            Kind::Node
+            | Kind::Home
+            | Kind::ClientId
+            | Kind::BranchStarts
+            | Kind::SoleConsumer
+            | Kind::Undo => false,
             Kind::User => !name.starts_with(":edits:"),
             // Own records enter every log by themselves.
             _ => !cx.catalog.is_own(kind, name),

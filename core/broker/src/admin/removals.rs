@@ -1,0 +1,152 @@
+//! Tells a queue who removes its messages, and whether it must keep them for an undo.
+//!
+//! A command may wait and run again several times, so its intent is kept by its id, on its shard.
+
+use super::{Executor, Step, conflict, invalid};
+use crate::replay::new_id;
+use packhorse_engine::command::{
+    Command, MessageCommand, Refusal, Removal, RoutingCommand, TopicCommand,
+};
+use packhorse_engine::mail::{
+    CommandStep, Principal, REGISTRY, RemovalIntent, ReplayMail, UndoRecord,
+};
+use packhorse_lane::wire::Wire;
+use packhorse_model::QueueId;
+
+/// Maximum size of an undo record, which must fit into one command and one call.
+const MAX_UNDO_RECORD_BYTES: usize = 2 << 20;
+
+impl Executor<'_> {
+    /// Runs a command that [`Command::by_operator`] has wrapped.
+    pub(super) fn run_by_operator(
+        &mut self,
+        id: u64,
+        user: Principal,
+        command: Command,
+        is_permanent: bool,
+    ) -> Step {
+        if self.cx.shard() != REGISTRY {
+            let command = Box::new(command.by_operator(is_permanent));
+            return self.continue_on(
+                REGISTRY,
+                CommandStep::Run(Command::As { user, command }).of(id),
+            );
+        }
+        if !is_discard(&command) {
+            return Err(invalid(
+                "invalid-command",
+                "only a purge or a deletion can be undoable or permanent".into(),
+            ));
+        }
+        self.authorize(&user, &command)?;
+
+        let intent = RemovalIntent::of_operator(user.clone(), new_id(self.cx), is_permanent);
+        self.run_with_intent(id, user, command, intent)
+    }
+
+    /// Registry only: sends a command to its shard, directly behind its intent.
+    pub(super) fn run_with_intent(
+        &mut self,
+        id: u64,
+        user: Principal,
+        command: Command,
+        mut intent: RemovalIntent,
+    ) -> Step {
+        let shard = self.shard_of(&command).map_err(|refusal| match command {
+            Command::QueueDelete { .. } => self.qualify_absence(refusal),
+            _ => refusal,
+        })?;
+
+        if let Command::QueueDelete { name, .. } = &command {
+            let queue = self.find(name)?;
+            if let Some(undo) = self.topology.undo_record(self.cx, queue, &intent) {
+                check_size(&undo)?;
+                intent.undo = Some((queue, Box::new(undo)));
+            }
+        }
+
+        let command = Box::new(command);
+        self.cx
+            .outbox
+            .send(shard, ReplayMail::Intent(id, Some(intent)).into());
+        self.continue_on(
+            shard,
+            CommandStep::Run(Command::As { user, command }).of(id),
+        )
+    }
+
+    /// Remembers the user of a command that removes messages, unless it has an intent.
+    pub(super) fn note_remover(&mut self, id: u64, user: &Principal, command: &Command) {
+        let is_move = matches!(
+            command,
+            Command::QueueMove { .. }
+                | Command::Messages {
+                    command: MessageCommand::Remove { .. },
+                    ..
+                }
+        );
+        if is_move || is_discard(command) {
+            self.admin.intents.entry(id).or_insert(RemovalIntent {
+                user: user.clone(),
+                ..RemovalIntent::default()
+            });
+        }
+    }
+
+    /// Must directly precede the purge, move or deletion that command `id` makes in a local queue.
+    pub(super) fn apply_intent(&mut self, id: u64, queue: QueueId) {
+        let intent = self.admin.intents.remove(&id).unwrap_or_default();
+        match intent.undo {
+            Some((deleted, undo)) if deleted == queue => {
+                self.admin
+                    .deleted
+                    .record(self.cx, self.queues, queue, *undo)
+            }
+            _ => self.queues.set_remover(queue, intent.remover()),
+        }
+    }
+
+    /// On the registry of a single broker: must directly precede the end of a subscription.
+    pub(super) fn apply_intent_to_subscription(&mut self, id: u64, queue: QueueId) {
+        if let Some(intent) = self.admin.intents.get(&id)
+            && let Some(undo) = self.topology.undo_record(self.cx, queue, intent)
+        {
+            self.admin.deleted.record(self.cx, self.queues, queue, undo);
+        }
+    }
+}
+
+fn is_discard(command: &Command) -> bool {
+    matches!(
+        command,
+        Command::QueuePurge { .. }
+            | Command::QueueDelete { .. }
+            | Command::Topics(
+                TopicCommand::Delete { .. }
+                    | TopicCommand::SubscriptionDelete { .. }
+                    | TopicCommand::Routing(
+                        RoutingCommand::QueuePurge(_) | RoutingCommand::QueueDelete { .. }
+                    )
+            )
+            | Command::Messages {
+                command: MessageCommand::Remove {
+                    removal: Removal::Delete,
+                    ..
+                },
+                ..
+            }
+    )
+}
+
+fn check_size(undo: &UndoRecord) -> Result<(), Refusal> {
+    let bytes = undo.encode().len();
+    if bytes <= MAX_UNDO_RECORD_BYTES {
+        return Ok(());
+    }
+
+    let detail = format!(
+        "the bindings of queue \"{}\" take {bytes} bytes, and at most {MAX_UNDO_RECORD_BYTES} can be kept for a restore; remove some, or delete it permanently",
+        undo.name
+    );
+    Err(conflict("too-many-bindings", detail))
+}

@@ -1,0 +1,458 @@
+//! Begins, lists and cancels replays, on the registry.
+
+use super::{Executor, Step, conflict, invalid, missing, not_found, stopping};
+use crate::replay::{Replayer, collect_lists, new_record, source_list, subject_of};
+use packhorse_access::{Right, Role};
+use packhorse_engine::command::{
+    Command, MessageReply, Refusal, ReplayCommand, ReplayReply, ReplayRequest, Reply,
+};
+use packhorse_engine::error::{Error, ErrorKind};
+use packhorse_engine::mail::{
+    Account, CommandStep, JobFilter, JobKind, JobOwner, JobRecord, JobSubject, ListsFor, Principal,
+    REGISTRY, ReplayMail, ServiceEvent,
+};
+use packhorse_engine::retained::ListReport;
+use packhorse_engine::topology::check_not_service;
+use packhorse_model::{QueueId, QueueName, ShardId};
+use packhorse_queue::DiscardReason;
+use packhorse_selector::Selector;
+
+/// The outcomes other than the reasons for a discard.
+const OUTCOMES: [&str; 4] = ["acknowledged", "dead-lettered", "moved", "forwarded"];
+
+/// A command to begin a replay or a restore.
+pub(super) struct Order<'a> {
+    pub(super) id: u64,
+    pub(super) user: &'a Principal,
+    pub(super) name: QueueName,
+    pub(super) request: &'a ReplayRequest,
+    /// The retained lists of all shards.
+    pub(super) lists: &'a [ListReport],
+    /// Runs the command again.
+    pub(super) again: Command,
+}
+
+impl Executor<'_> {
+    pub(crate) fn replayer(&mut self) -> Replayer<'_> {
+        Replayer {
+            state: &mut self.admin.replays,
+            deleted: &mut self.admin.deleted,
+            cx: self.cx,
+            topology: self.topology,
+            queues: self.queues,
+        }
+    }
+
+    /// Ignores the event during a shutdown. The jobs continue at the next start.
+    pub(crate) fn on_replay_event(&mut self, event: ServiceEvent) {
+        if !self.admin.stopping {
+            self.replayer().on_event(event);
+        }
+    }
+
+    pub(super) fn on_replay_mail(&mut self, mut mail: ReplayMail) {
+        if let ReplayMail::Lists(_, lists) = &mut mail {
+            lists.extend(self.queues.retained_lists(self.cx));
+            if self.cx.shard() != REGISTRY {
+                return self
+                    .cx
+                    .outbox
+                    .send(ShardId(self.cx.shard().0 - 1), mail.into());
+            }
+        }
+
+        match mail {
+            ReplayMail::Intent(id, Some(intent)) => {
+                self.admin.intents.insert(id, intent);
+            }
+            ReplayMail::Intent(id, None) => {
+                self.admin.intents.remove(&id);
+            }
+            ReplayMail::Lists(
+                ListsFor::Command {
+                    id,
+                    user,
+                    queue,
+                    command,
+                },
+                lists,
+            ) => {
+                let step = self.run_with_lists(id, &user, &queue, &command, &lists);
+                self.reply_unless_pending(id, step);
+            }
+            ReplayMail::Remove(id, intent, command) => {
+                let step = self.run_with_intent(id, Principal::System, command, intent);
+                self.reply_unless_pending(id, step);
+            }
+            ReplayMail::Store { .. } | ReplayMail::Stored(_) | ReplayMail::Serve(..)
+                if self.admin.stopping => {}
+            mail => self.replayer().on_mail(mail),
+        }
+    }
+
+    fn reply_unless_pending(&mut self, id: u64, step: Step) {
+        if let Some(reply) = step.unwrap_or_else(|refusal| Some(Reply::Refused(refusal))) {
+            self.cx.outbox.post(CommandStep::Reply(reply).of(id));
+        }
+    }
+
+    pub(super) fn run_replay_command(
+        &mut self,
+        id: u64,
+        user: Principal,
+        queue: String,
+        command: ReplayCommand,
+    ) -> Step {
+        let jobs = &self.admin.replays.jobs;
+        match command {
+            ReplayCommand::List => {
+                let name = self.optional_name(&queue)?;
+                let is_named =
+                    |job: &JobRecord| name.as_ref().is_none_or(|name| *name == job.queue);
+                let is_viewer = self.cx.access.role(&user) == Some(Role::Viewer);
+                let reports = jobs.reports(self.cx, |job| {
+                    is_named(job) && (is_viewer || self.may_control(&user, job))
+                });
+                return reply(ReplayReply::Jobs(reports));
+            }
+            ReplayCommand::Cancel(_) if self.admin.stopping => return Err(stopping(None)),
+            ReplayCommand::Cancel(wanted) => {
+                if jobs
+                    .reports(self.cx, |job| {
+                        job.id == wanted && self.may_control(&user, job)
+                    })
+                    .is_empty()
+                {
+                    return Err(missing(
+                        "replay-not-found",
+                        format!("this node has no replay or restore {wanted}"),
+                    ));
+                }
+                self.admin.replays.jobs.cancel(self.cx, wanted, id);
+            }
+            command => collect_lists(
+                self.cx,
+                ListsFor::Command {
+                    id,
+                    user,
+                    queue,
+                    command,
+                },
+            ),
+        }
+        Ok(None)
+    }
+
+    fn optional_name(&self, text: &str) -> Result<Option<QueueName>, Error> {
+        if text.is_empty() {
+            return Ok(None);
+        }
+        self.former_name(text).map(Some)
+    }
+
+    /// Parses the name of a queue that may have been deleted. That of a subscription is no valid
+    /// address once its queue is gone.
+    fn former_name(&self, text: &str) -> Result<QueueName, Error> {
+        let mut deleted = self.admin.deleted.iter();
+        let is_deleted = deleted.any(|(_, queue)| queue.undo.name.as_str() == text);
+        let parsed = self.topology.queue_name(text);
+        if is_deleted || (parsed.is_err() && text.contains("::")) {
+            return Ok(QueueName::new(text)?);
+        }
+        parsed
+    }
+
+    /// Returns whether a user may see and cancel a job: its own, or one that fills a queue which it
+    /// manages.
+    fn may_control(&self, user: &Principal, job: &JobRecord) -> bool {
+        let owner = job.owner.as_ref().map(|owner| &owner.account);
+        let is_owner = owner.is_some() && owner == Account::of(user).as_ref();
+        let target = job
+            .target
+            .and_then(|id| self.topology.directory().by_id(id));
+
+        is_owner
+            || self.cx.access.role(user) == Some(Role::Admin)
+            || target
+                .is_some_and(|queue| self.need_on(user, Right::Manage, queue.address()).is_ok())
+    }
+
+    fn run_with_lists(
+        &mut self,
+        id: u64,
+        user: &Principal,
+        queue: &str,
+        command: &ReplayCommand,
+        lists: &[ListReport],
+    ) -> Step {
+        let (ReplayCommand::Replay(request) | ReplayCommand::Restore(request)) = command else {
+            let name = self.optional_name(queue)?;
+            return reply(ReplayReply::Restorable(self.list_restorable(
+                user,
+                name.as_ref(),
+                lists,
+            )));
+        };
+        if self.admin.stopping {
+            return Err(stopping(None));
+        }
+
+        let order = Order {
+            id,
+            user,
+            name: self.former_name(queue)?,
+            request,
+            lists,
+            again: Command::As {
+                user: user.clone(),
+                command: Box::new(command.clone().on(queue)),
+            },
+        };
+        match command {
+            ReplayCommand::Restore(_) => self.restore(order),
+            _ => self.replay(order),
+        }
+    }
+
+    fn replay(&mut self, order: Order<'_>) -> Step {
+        let Some(queue) = self
+            .topology
+            .directory()
+            .by_name(order.name.as_str())
+            .cloned()
+        else {
+            return self.replay_deleted(order);
+        };
+        self.need_on(order.user, Right::Manage, queue.address())?;
+
+        let lists = self.admin.deleted.lists_of_queue(order.lists, queue.id);
+        let mut record = self.new_job(&order, JobKind::Replay, queue.address(), &lists)?;
+        if let Some(subject) = subject_of(self.topology, queue.id) {
+            self.include_other_nodes(&mut record, &subject);
+        }
+        if lists.is_empty() {
+            let detail = format!(
+                "queue \"{}\" has no retention; `packhorse queue update --retain` keeps its messages from now on",
+                order.name
+            );
+            if record.unopened.is_empty() {
+                return Err(missing("nothing-retained", detail));
+            }
+            record.notes.push(detail);
+        }
+        self.begin_job(order, record)
+    }
+
+    /// Replays what the latest queue of a name has retained, into another queue.
+    fn replay_deleted(&mut self, order: Order<'_>) -> Step {
+        let Order { user, ref name, .. } = order;
+        let deleted = &self.admin.deleted;
+        let latest = deleted
+            .iter()
+            .filter(|(id, queue)| {
+                queue.undo.name == *name && self.need_on_deleted(user, Right::Manage, *id).is_ok()
+            })
+            .map(|(_, queue)| &queue.undo)
+            .max_by_key(|undo| undo.deleted_ms);
+
+        let removal = latest.map_or(0, |undo| undo.id);
+        let address = latest.map_or(name.to_string(), |undo| undo.address.clone());
+        self.need_on(user, Right::Manage, &address)?;
+
+        let lists = deleted.lists_of_removal(order.lists, name, removal);
+        let is_known = latest.is_some()
+            || lists
+                .iter()
+                .any(|list| self.need_on_list(user, Right::Manage, list).is_ok());
+        if !is_known {
+            return Err(not_found(name.as_str()));
+        }
+        if order.request.to.is_none() {
+            let detail =
+                format!("queue \"{name}\" was deleted; restore it first, or name a target");
+            return Err(missing("queue-not-found", detail));
+        }
+
+        let mut record = self.new_job(&order, JobKind::Replay, &address, &lists)?;
+        self.include_other_nodes(
+            &mut record,
+            &JobSubject::Deleted {
+                name: name.clone(),
+                removal,
+            },
+        );
+        self.begin_job(order, record)
+    }
+
+    fn include_other_nodes(&self, record: &mut JobRecord, subject: &JobSubject) {
+        let nodes = self.cx.retaining_nodes().into_iter();
+        record.unopened = nodes.map(|node| (node, subject.clone())).collect();
+    }
+
+    /// Checks an order for the queue with the permissions of `address`, and returns its job, which
+    /// has no target yet.
+    pub(super) fn new_job(
+        &mut self,
+        order: &Order<'_>,
+        kind: JobKind,
+        address: &str,
+        lists: &[&ListReport],
+    ) -> Result<JobRecord, Refusal> {
+        let mut record = new_record(self.cx, kind, &order.name);
+        record.lists = lists
+            .iter()
+            .map(|list| source_list(self.cx, list))
+            .collect();
+        if let Some(to) = &order.request.to {
+            record.to = self.topology.queue_name(to)?;
+            record.is_target_explicit = true;
+        }
+
+        // To undo a removal takes no more rights than the removal did.
+        let mut sends_to = None;
+        if record.kind == JobKind::Replay || record.is_target_explicit {
+            self.need_target(order.user, record.to.as_str())?;
+            let target = self.topology.directory().by_name(record.to.as_str());
+            sends_to = Some(
+                target
+                    .map_or(record.to.as_str(), |queue| queue.address())
+                    .to_owned(),
+            );
+        }
+        record.owner = Account::of(order.user).map(|account| JobOwner {
+            account,
+            manages: address.into(),
+            sends_to,
+        });
+
+        record.filter = filter_of(order.request)?;
+        check_not_service(record.to.as_str())?;
+        self.check_lists_are_free(&record)?;
+        self.admin.replays.jobs.check_limit()?;
+        Ok(record)
+    }
+
+    fn check_lists_are_free(&self, record: &JobRecord) -> Result<(), Refusal> {
+        let name = &record.queue;
+        for list in &record.lists {
+            if self.admin.replays.drain.is_handing_over(list.id.queue) {
+                let detail = format!(
+                    "a drain is moving the retained messages of queue \"{name}\" to another node; try again when it is complete"
+                );
+                return Err(conflict("node-draining", detail));
+            }
+            if record.kind == JobKind::Restore && self.admin.replays.jobs.is_restoring(list.id) {
+                let detail =
+                    format!("queue \"{name}\" is being restored; wait for that or cancel it");
+                return Err(conflict("restore-running", detail));
+            }
+        }
+        Ok(())
+    }
+
+    /// Gives a job its target, unless it has one or is a dry run, and begins it.
+    pub(super) fn begin_job(&mut self, order: Order<'_>, mut record: JobRecord) -> Step {
+        if !order.request.is_dry_run && record.target.is_none() {
+            let Ok(target) = self.find(record.to.as_str()) else {
+                return self.create_target(order.id, order.user, record.to, order.again);
+            };
+            if target.is_transient() {
+                let detail = format!(
+                    "queue \"{}\" is temporary, so a crash would lose the messages; name another target",
+                    record.to
+                );
+                return Err(invalid("temporary-queue", detail));
+            }
+            record.target = Some(target);
+        }
+
+        self.admin
+            .replays
+            .jobs
+            .begin(self.cx, record, Some(order.id));
+        Ok(None)
+    }
+
+    /// Checks a right on the messages of a retained list, whose queue may have been deleted.
+    pub(super) fn need_on_list(
+        &self,
+        user: &Principal,
+        right: Right,
+        list: &ListReport,
+    ) -> Result<(), Error> {
+        match self.topology.directory().by_name(list.name.as_str()) {
+            Some(queue) if queue.id == list.queue => self.need_on(user, right, queue.address()),
+            _ => self.need_on_deleted(user, right, list.queue),
+        }
+    }
+
+    pub(super) fn need_on_deleted(
+        &self,
+        user: &Principal,
+        right: Right,
+        id: QueueId,
+    ) -> Result<(), Error> {
+        if let Some(queue) = self.admin.deleted.get(id) {
+            self.cx.access.authorize(user, right, &queue.undo.address)?;
+        }
+        if self
+            .admin
+            .deleted
+            .admits(self.cx, self.topology, user, right, id)
+        {
+            return Ok(());
+        }
+
+        let text = "the messages belong to a deleted queue; only its users and administrators can read or manage them";
+        Err(Error::new(ErrorKind::Unauthorized, text))
+    }
+}
+
+fn reply(reply: ReplayReply) -> Step {
+    Ok(Some(Reply::Messages(MessageReply::Replay(reply))))
+}
+
+fn filter_of(request: &ReplayRequest) -> Result<JobFilter, Refusal> {
+    let selector = request
+        .selector
+        .clone()
+        .filter(|text| !text.trim().is_empty());
+    if let Some(Err(error)) = selector.as_deref().map(Selector::parse) {
+        return Err(invalid("invalid-selector", error.to_string()));
+    }
+    if let (Some(since_ms), Some(until_ms)) = (request.since_ms, request.until_ms)
+        && since_ms > until_ms
+    {
+        let detail = format!(
+            "since must not be after until, but is {} ms later",
+            since_ms - until_ms
+        );
+        return Err(invalid("invalid-argument", detail));
+    }
+
+    let mut outcomes = Vec::from_iter(
+        OUTCOMES
+            .into_iter()
+            .chain(DiscardReason::ALL.map(DiscardReason::as_str))
+            .map(String::from),
+    );
+    if let Some(unknown) = request
+        .outcomes
+        .iter()
+        .find(|outcome| !outcomes.contains(outcome))
+    {
+        let detail = format!(
+            "outcome must be one of {}, got \"{unknown:.40}\"",
+            outcomes.join(", ")
+        );
+        return Err(invalid("invalid-argument", detail));
+    }
+    outcomes.retain(|outcome| request.outcomes.contains(outcome));
+
+    Ok(JobFilter {
+        since_ms: request.since_ms,
+        until_ms: request.until_ms,
+        selector,
+        outcomes,
+    })
+}

@@ -1,0 +1,407 @@
+//! Undoes an operator's purge or deletion, on the registry.
+//!
+//! A deleted queue first gets its definitions back. That adds only what is missing, so each node of
+//! a cluster can repeat it. A job then moves this node's messages.
+
+use super::replay::Order;
+use super::{Executor, Step, conflict, invalid, missing};
+use crate::definitions::find_local;
+use crate::replay::to_wall_ms;
+use packhorse_access::{Right, Role};
+use packhorse_catalog::{self as catalog, ExchangeBinding, Key, Kind};
+use packhorse_engine::command::{Refusal, ReplayCommand, Restorable};
+use packhorse_engine::error::Error;
+use packhorse_engine::mail::{
+    Account, CommandStep, DefinitionsMail, JobKind, JobRecord, Principal, REGISTRY, ReplayMail,
+    TargetMail, UndoRecord,
+};
+use packhorse_engine::retained::ListReport;
+use packhorse_engine::topology::{Record, check_current, command_in_host};
+use packhorse_lane::wire::Wire;
+use packhorse_model::{
+    Address, PolicyPatch, QueueId, QueueKind, QueueName, SortedMap, SortedSet, sort_by,
+};
+use std::cmp::Reverse;
+
+/// The routes of an undo record that the catalog lacks.
+struct MissingRoutes {
+    command: catalog::Command,
+    /// The bindings whose exchange has been deleted.
+    orphans: usize,
+}
+
+impl Executor<'_> {
+    /// Lists what a user can restore, in the order of [`ReplayReply::Restorable`].
+    ///
+    /// [`ReplayReply::Restorable`]: packhorse_engine::command::ReplayReply::Restorable
+    pub(super) fn list_restorable(
+        &self,
+        user: &Principal,
+        name: Option<&QueueName>,
+        lists: &[ListReport],
+    ) -> Vec<Restorable> {
+        let mut all = self.restorable_deletions(user, name, lists);
+        for list in lists {
+            let is_wanted = name.is_none_or(|name| *name == list.name)
+                && list.undo.messages > 0
+                && self.find(list.name.as_str()) == Ok(list.queue)
+                && self.admin.deleted.get(list.queue).is_none()
+                && self.need_on_list(user, Right::Manage, list).is_ok();
+            if is_wanted {
+                let mut purged = Restorable::default();
+                purged.queue = list.name.to_string();
+                purged.messages = list.undo.messages;
+                purged.removed_ms = to_wall_ms(self.cx, list.undo.oldest_ms.unwrap_or(list.now_ms));
+                purged.until_ms = purged
+                    .removed_ms
+                    .saturating_add(list.undo_ms.max(list.retain_ms));
+                all.push(purged);
+            }
+        }
+
+        let rank = |item: &Restorable| (item.removal != 0, Reverse(item.removed_ms));
+        sort_by(&mut all, |a, b| {
+            a.queue.cmp(&b.queue).then(rank(a).cmp(&rank(b)))
+        });
+        all
+    }
+
+    fn restorable_deletions(
+        &self,
+        user: &Principal,
+        name: Option<&QueueName>,
+        lists: &[ListReport],
+    ) -> Vec<Restorable> {
+        let lists = SortedMap::from_iter(lists.iter().map(|list| (list.queue, list)));
+
+        // After a drain, one deletion can have several lists.
+        let mut deletions = SortedMap::<(&QueueName, u64), Restorable>::new();
+        for (id, queue) in self.admin.deleted.iter() {
+            let undo = &queue.undo;
+            let list = lists.get(&id).filter(|list| list.undo.messages > 0);
+            let has_definition =
+                queue.heir.is_none() && !undo.is_exclusive && self.cx.wall_ms() < undo.until_ms();
+            let is_wanted = name.is_none_or(|name| *name == undo.name)
+                && !undo.is_permanent
+                && (list.is_some() || has_definition)
+                && self.need_on_deleted(user, Right::Manage, id).is_ok();
+            if !is_wanted {
+                continue;
+            }
+
+            let deletion = deletions.entry((&undo.name, undo.id)).or_default();
+            deletion.queue = undo.name.to_string();
+            deletion.removal = undo.id;
+            deletion.messages += list.map_or(0, |list| list.undo.messages);
+            deletion.removed_ms = undo.deleted_ms;
+            deletion.until_ms = undo.until_ms();
+            deletion.user = undo.deleter.as_ref().map(|user| user.name.clone());
+        }
+        deletions.into_values().collect()
+    }
+
+    pub(super) fn restore(&mut self, order: Order<'_>) -> Step {
+        let name = &order.name;
+        let restorable = self.list_restorable(order.user, Some(name), order.lists);
+        let mut removals = restorable.iter().map(|item| item.removal);
+        let Some(removal) = removals.find(|removal| {
+            order
+                .request
+                .removal
+                .is_none_or(|wanted| wanted == *removal)
+        }) else {
+            let queue = self.topology.directory().by_name(name.as_str());
+            self.need_on(
+                order.user,
+                Right::Manage,
+                queue.map_or(name.as_str(), |queue| queue.address()),
+            )?;
+            let detail = format!(
+                "there is nothing to restore for queue \"{name}\"; what an operator purges or deletes is kept for undo_ms, unless that was permanent"
+            );
+            return Err(missing("nothing-to-restore", detail));
+        };
+
+        let undo = self
+            .admin
+            .deleted
+            .iter()
+            .map(|(_, queue)| &queue.undo)
+            .find(|undo| undo.id == removal && undo.name == *name)
+            .cloned();
+        match undo {
+            Some(undo) => self.restore_deleted(order, &undo),
+            None => self.restore_purged(order),
+        }
+    }
+
+    fn restore_purged(&mut self, order: Order<'_>) -> Step {
+        let queue = self.topology.directory().by_name(order.name.as_str());
+        let queue = queue.expect("its messages were just listed").clone();
+
+        let lists = Vec::from_iter(order.lists.iter().filter(|list| list.queue == queue.id));
+        let job = self.new_job(&order, JobKind::Restore, queue.address(), &lists)?;
+        self.begin_job(order, job)
+    }
+
+    fn restore_deleted(&mut self, order: Order<'_>, undo: &UndoRecord) -> Step {
+        let lists = self
+            .admin
+            .deleted
+            .lists_of_removal(order.lists, &order.name, undo.id);
+        let mut job = self.new_job(&order, JobKind::Restore, &undo.address, &lists)?;
+        if undo.is_exclusive && !job.is_target_explicit {
+            let detail = format!(
+                "queue \"{}\" was exclusive to a connection; name a target for its messages",
+                order.name
+            );
+            return Err(conflict("queue-was-exclusive", detail));
+        }
+        if order.request.is_dry_run || undo.is_exclusive || job.to != job.queue {
+            return self.begin_job(order, job);
+        }
+
+        // A canceled restore goes on without the definitions, which may have been changed since.
+        let successor = find_local(self.topology, &undo.key);
+        if successor.is_some()
+            && lists
+                .iter()
+                .any(|list| self.admin.deleted.heir_of(list.queue) == successor)
+        {
+            job.target = successor;
+            return self.begin_job(order, job);
+        }
+
+        check_current(self.cx)?;
+        let Ok(record) = Record::decode(&undo.record) else {
+            return Err(invalid(
+                "invalid-definition",
+                "the queue's stored definition is invalid; name a target".into(),
+            ));
+        };
+        match successor {
+            Some(successor) => self.restore_into(order, job, undo, &record, successor),
+            None => self.create_again(order, undo, &record),
+        }
+    }
+
+    /// Creates a deleted queue with its routes, and then runs the command again.
+    fn create_again(&mut self, order: Order<'_>, undo: &UndoRecord, record: &Record) -> Step {
+        let Order { id, user, .. } = order;
+        let kind = if record.binding.is_some() {
+            QueueKind::Subscription
+        } else {
+            QueueKind::Queue
+        };
+        self.check_first_creation(id, kind)?;
+        if kind == QueueKind::Queue {
+            self.need_on(user, Right::Create, &undo.address)?;
+        }
+        self.topology
+            .check_creation(self.cx, user.user(), kind, &undo.name)?;
+
+        let routes = self.missing_routes(user, undo)?.command;
+        let pattern = record.binding.as_ref().map(|binding| &binding.topic);
+        let topic = pattern
+            .filter(|pattern| !pattern.has_wildcards())
+            .map(|topic| topic.as_name().clone());
+        self.admin.restorers.insert(id);
+
+        if self.is_in_cluster() {
+            let Key { kind, name } = &undo.key;
+            let mut change = routes
+                .if_absent(*kind, name)
+                .put(*kind, name, undo.record.clone());
+            if let Some(topic) = topic {
+                change =
+                    change.put_if_absent(Kind::Topic, topic.as_str(), Record::default().encode());
+            }
+            return self.propose_restore(order, change);
+        }
+
+        if let Some(topic) = topic.map(Address::Topic)
+            && self.topology.id_of(&topic).is_none()
+        {
+            self.topology
+                .copy_queue(self.cx, &topic, &Record::default());
+        }
+        let queue = if kind == QueueKind::Queue {
+            self.topology
+                .copy_queue(self.cx, &Address::Queue(undo.name.clone()), record)
+        } else {
+            let mut subscriptions = self.queues.subscriptions(self.cx, self.topology);
+            subscriptions
+                .copy_subscription(record)
+                .ok_or_else(Error::deleted)?
+        };
+        self.add_local_routes(&routes);
+
+        // The detour through the queue's shard lets its announcement arrive first.
+        let back =
+            TargetMail::Forward(REGISTRY, Box::new(CommandStep::Created(order.again).of(id)));
+        let there = TargetMail::Forward(self.cx.outbox.owner(queue), Box::new(back.into()));
+        self.continue_when_durable(there.into())
+    }
+
+    /// Gives the queue that has the name now what it lacks of a deleted one, and begins the job.
+    fn restore_into(
+        &mut self,
+        order: Order<'_>,
+        mut job: JobRecord,
+        undo: &UndoRecord,
+        old: &Record,
+        successor: QueueId,
+    ) -> Step {
+        let is_ending = self.admin.deleted.get(successor).is_some()
+            || self.topology.is_outdated(self.cx, successor);
+        let (Some(queue), false) = (self.topology.directory().by_id(successor), is_ending) else {
+            let detail = format!(
+                "queue \"{}\" is being created or deleted; try again",
+                order.name
+            );
+            return Err(conflict("queue-changing", detail));
+        };
+        let mut record = self.topology.record(self.cx, queue);
+
+        let has_defined = self.admin.creators.contains(&order.id);
+        job.has_created_queue = has_defined && self.admin.restorers.contains(&order.id);
+        if !job.has_created_queue {
+            self.check_successor(order.user, undo, successor, job.is_target_explicit)?;
+        }
+
+        // A queue that a client has created on first use has no settings yet.
+        let has_settings = |record: &Record| {
+            record
+                .settings()
+                .is_some_and(|(own, _)| own != PolicyPatch::default())
+        };
+        let is_declared = self
+            .cx
+            .catalog
+            .get(Kind::DeclaredQueue, undo.name.as_str())
+            .is_some();
+        let takes_settings = has_settings(old) && !has_settings(&record) && !is_declared;
+        let settings = if takes_settings { old.settings() } else { None };
+
+        let MissingRoutes { command, orphans } = self.missing_routes(order.user, undo)?;
+        if !self.is_in_cluster() {
+            self.add_local_routes(&command);
+            if let Some((own, choosers)) = settings {
+                // The settings must be durable before the queue counts as restored.
+                let shard = self.cx.outbox.owner(successor);
+                let mail = DefinitionsMail::SetSettings(successor, own, choosers);
+                self.cx.outbox.send(shard, mail.into());
+                return self.continue_on(
+                    shard,
+                    ReplayMail::RunWhenDurable(order.id, order.again).into(),
+                );
+            }
+        } else if !has_defined && (takes_settings || !command.operations.is_empty()) {
+            if let Some((own, choosers)) = settings {
+                record.set_settings(&own, &choosers);
+            }
+            let Key { kind, name } = &undo.key;
+            let change = command.require(self.cx.catalog.unchanged(*kind, name));
+            self.admin.restorers.remove(&order.id);
+            return self.propose_restore(order, change.put(*kind, name, record.encode()));
+        }
+
+        if orphans > 0 {
+            job.notes.push(format!(
+                "{orphans} bindings were not restored, because their exchange was deleted"
+            ));
+        }
+        self.admin
+            .deleted
+            .set_heir(self.cx, self.queues, undo, successor);
+        job.target = Some(successor);
+        self.begin_job(order, job)
+    }
+
+    /// Fails if a restore would give the messages to a new owner of the name.
+    fn check_successor(
+        &self,
+        user: &Principal,
+        undo: &UndoRecord,
+        successor: QueueId,
+        is_explicit: bool,
+    ) -> Result<(), Refusal> {
+        let name = &undo.name;
+        let queue = self.topology.directory().by_id(successor);
+        let has_same_address = queue.is_some_and(|queue| queue.address() == undo.address);
+        if !has_same_address || self.topology.exchanges().is_exclusive(name.as_str()) {
+            let detail = format!(
+                "the name \"{name}\" now belongs to an exclusive queue or to another topic; name another target"
+            );
+            return Err(conflict("name-taken", detail));
+        }
+
+        let Some(owner) = self.topology.creator_account(self.cx, successor) else {
+            return Ok(());
+        };
+        let is_own = self.cx.access.role(user) == Some(Role::Admin)
+            && Account::of(user).as_ref() == Some(&owner);
+        if is_explicit || is_own || undo.creator.as_ref() == Some(&owner) {
+            return Ok(());
+        }
+
+        let detail = format!(
+            "user \"{}\" has created another queue \"{name}\", and would get the deleted queue's messages; restore them with --to and another name, or with --to {name} to accept that",
+            owner.name
+        );
+        Err(conflict("name-taken", detail))
+    }
+
+    fn missing_routes(&self, user: &Principal, undo: &UndoRecord) -> Result<MissingRoutes, Error> {
+        let catalog = &self.cx.catalog;
+        let mut command = command_in_host(self.cx, undo.name.as_str());
+        let mut orphans = 0;
+        let mut new_exchanges = SortedSet::new();
+
+        for (Key { kind, name }, value) in &undo.routes {
+            if catalog.get(*kind, name).is_some() {
+                continue;
+            }
+
+            if *kind == Kind::Exchange {
+                new_exchanges.insert(name.clone());
+            } else if *kind == Kind::Binding
+                && let Ok(binding) = ExchangeBinding::decode(value)
+            {
+                let source = &binding.source;
+                // An exchange that has outlived the queue has lost no binding through its deletion.
+                if binding.to_exchange && !new_exchanges.contains(&binding.destination) {
+                    continue;
+                }
+                if !new_exchanges.contains(source)
+                    && !self
+                        .topology
+                        .exchanges()
+                        .all()
+                        .contains_key(source.as_str())
+                {
+                    orphans += 1;
+                    continue;
+                }
+
+                let may = |right| self.cx.access.authorize(user, right, source);
+                may(Right::Manage).or(may(Right::Receive))?;
+                command = command.require(catalog.unchanged(Kind::Exchange, source));
+            }
+            command = command.put_if_absent(*kind, name, value.clone());
+        }
+        Ok(MissingRoutes { command, orphans })
+    }
+
+    fn add_local_routes(&mut self, routes: &catalog::Command) {
+        if !routes.operations.is_empty() {
+            self.topology.change_routes(self.cx, routes);
+        }
+    }
+
+    fn propose_restore(&mut self, order: Order<'_>, change: catalog::Command) -> Step {
+        let request = Box::new(order.request.clone());
+        let command = ReplayCommand::Restore(request).on(order.name.as_str());
+        self.propose_for(order.id, order.user, command, change, CommandStep::Created)
+    }
+}

@@ -1,0 +1,269 @@
+//! Takes retained messages to a queue: replays, restores, and the handovers of a drain.
+//!
+//! Each is a *job* on the registry of the node that receives the messages. It reads its lists by
+//! calls, also on its own node, and mails the messages to the target's shard. That shard stores the
+//! job's cursors in the same batch, so a crash neither repeats nor skips a message.
+
+mod deleted;
+mod feeds;
+mod handover;
+mod job;
+mod jobs;
+mod source;
+mod target;
+mod wire;
+
+pub(crate) use deleted::DeletedQueues;
+pub(crate) use jobs::{new_id, new_record};
+pub(crate) use source::source_list;
+pub use wire::fuzz;
+
+use crate::definitions::find_local;
+use bytes::Bytes;
+use handover::Drain;
+use jobs::Jobs;
+use packhorse_engine::context::Context;
+use packhorse_engine::mail::{
+    Caller, CommandStep, JobSubject, ListsFor, REGISTRY, ReplayMail, ServiceEvent,
+};
+use packhorse_engine::queues::QueueSet;
+use packhorse_engine::retained::ListReport;
+use packhorse_engine::topology::Topology;
+use packhorse_lane::wire::Wire;
+use packhorse_model::{BrokerId, QueueId, ShardId};
+use packhorse_store::{Meta, MetaKind};
+use source::Readers;
+use wire::{Request, Response};
+
+/// The tokens of timers and calls. Any other is the id of a job.
+const DRAIN: u64 = 1;
+const CLEANUP: u64 = 2;
+const CATALOG_CLEANUP: u64 = 3;
+
+/// A shard's part in the jobs. `jobs` and `drain` are empty on all shards but the registry.
+#[derive(Debug, Default)]
+pub(crate) struct Replays {
+    pub(crate) jobs: Jobs,
+    pub(crate) drain: Drain,
+    pub(crate) readers: Readers,
+}
+
+/// Passes mail and events to the owners of that state.
+pub(crate) struct Replayer<'a> {
+    pub(crate) state: &'a mut Replays,
+    pub(crate) deleted: &'a mut DeletedQueues,
+    pub(crate) cx: &'a mut Context,
+    pub(crate) topology: &'a mut Topology,
+    pub(crate) queues: &'a mut QueueSet,
+}
+
+impl Replayer<'_> {
+    pub(crate) fn recover(&mut self, kind: MetaKind, meta: &Meta) {
+        match kind {
+            MetaKind::DeletedQueue => self.deleted.recover(self.cx, self.queues, meta),
+            _ if self.cx.shard() != REGISTRY => {}
+            MetaKind::Handover => self.state.drain.recover(self.cx, meta),
+            _ => self.state.jobs.recover(self.cx, meta),
+        }
+    }
+
+    pub(crate) fn on_mail(&mut self, mail: ReplayMail) {
+        let Replayer {
+            state,
+            deleted,
+            cx,
+            queues,
+            ..
+        } = self;
+        match mail {
+            ReplayMail::Undo(id, undo) => deleted.record(cx, queues, id, undo),
+            ReplayMail::RunWhenDurable(id, command) => {
+                cx.send_when_durable(REGISTRY, CommandStep::Run(command).of(id))
+            }
+            ReplayMail::Remover(id, remover) => queues.set_remover(id, remover),
+            ReplayMail::Deleted(id, queue) => deleted.apply(cx, queues, id, queue),
+            ReplayMail::HostDeleted(prefix) => deleted.on_host_deleted(cx, queues, &prefix),
+
+            ReplayMail::Serve(caller, id, payload) => {
+                state.readers.serve(cx, queues, caller, id, &payload)
+            }
+            ReplayMail::FileRead(token, bytes) => state.readers.on_file_read(cx, token, bytes),
+
+            ReplayMail::Store {
+                record,
+                items,
+                home,
+            } => target::store(cx, queues, record, items, home),
+            ReplayMail::Forget(id) => cx.storage.set_meta(MetaKind::ReplayJob, id.encode(), None),
+            ReplayMail::Stored(result) => state
+                .jobs
+                .update(cx, result.record.id, |job, cx| job.on_stored(cx, result)),
+            ReplayMail::FileWritten { job, bytes } => state
+                .jobs
+                .update(cx, job, |job, _| job.on_file_written(bytes)),
+            ReplayMail::FileSynced { job } => {
+                state.jobs.update(cx, job, |job, _| job.on_file_synced())
+            }
+
+            ReplayMail::Lists(ListsFor::OtherNode(caller, subject), lists) => {
+                let response = self.open(&subject, &lists);
+                self.cx.respond(caller, response.encode());
+            }
+            ReplayMail::Lists(ListsFor::Drain, lists) => {
+                let offers = lists
+                    .iter()
+                    .filter_map(|list| handover::offer(cx, self.topology, deleted, list));
+                let offers = offers.take(handover::MAX_OFFERS).collect();
+                state.drain.begin_round(cx, &state.jobs, offers);
+            }
+            ReplayMail::Lists(ListsFor::Cleanup, lists) => {
+                // A handover may be about to create the list of a deleted queue.
+                let in_use = lists
+                    .iter()
+                    .map(|list| list.queue)
+                    .chain(state.jobs.targets());
+                deleted.clean_up(cx, self.topology, queues, &in_use.collect());
+            }
+            ReplayMail::Intent(..)
+            | ReplayMail::Remove(..)
+            | ReplayMail::Lists(ListsFor::Command { .. }, _) => {
+                unreachable!("the executor of commands takes this mail")
+            }
+        }
+    }
+
+    pub(crate) fn on_event(&mut self, event: ServiceEvent) {
+        let Replays { jobs, drain, .. } = &mut *self.state;
+        match event {
+            ServiceEvent::Request(caller, payload) => self.on_request(caller, payload),
+            ServiceEvent::Response {
+                token,
+                from,
+                result,
+            } => {
+                let response = result
+                    .ok()
+                    .and_then(|payload| Response::decode(&payload).ok());
+                if drain.has_called(token) {
+                    drain.on_response(self.cx, jobs, token, from, response);
+                } else {
+                    jobs.update(self.cx, token, |job, cx| {
+                        job.on_response(cx, from, response)
+                    });
+                }
+            }
+
+            ServiceEvent::Defined(..) => self.deleted.schedule_catalog_cleanup(self.cx),
+            ServiceEvent::Timer(CATALOG_CLEANUP) => self.deleted.clean_up_catalog(self.cx),
+            ServiceEvent::Timer(CLEANUP) => collect_lists(self.cx, ListsFor::Cleanup),
+            ServiceEvent::Timer(DRAIN) => collect_lists(self.cx, ListsFor::Drain),
+            ServiceEvent::Timer(id) => jobs.update(self.cx, id, |job, _| job.wake()),
+            _ => {}
+        }
+    }
+
+    fn on_request(&mut self, caller: Caller, payload: Bytes) {
+        let response = match Request::decode(&payload) {
+            Ok(Request::Open(subject)) => {
+                return collect_lists(self.cx, ListsFor::OtherNode(caller, subject));
+            }
+            Ok(Request::List { queue, .. }) => return self.pass_on(caller, queue, payload),
+            Ok(Request::Capacity(name)) => match self.topology.directory().by_name(name.as_str()) {
+                Some(queue) => return self.pass_on(caller, queue.id, payload),
+                None => Response::Busy,
+            },
+            Ok(Request::Standing) => Response::Standing {
+                is_reading: self.state.jobs.reads_from(caller.node),
+                can_take: self.state.drain.can_take(self.cx),
+            },
+            Ok(Request::Take { id, offer }) => handover::take(self, caller.node, id, *offer),
+            Err(_) => Response::Busy,
+        };
+        self.cx.respond(caller, response.encode());
+    }
+
+    fn pass_on(&mut self, caller: Caller, queue: QueueId, payload: Bytes) {
+        let mail = ReplayMail::Serve(caller, queue, payload);
+        self.cx
+            .outbox
+            .send(self.cx.outbox.owner(queue), mail.into());
+    }
+
+    /// Names this node's lists for another node's replay.
+    fn open(&mut self, subject: &JobSubject, all: &[ListReport]) -> Response {
+        let lists = match subject {
+            JobSubject::Deleted { name, removal } => {
+                self.deleted.lists_of_removal(all, name, *removal)
+            }
+            existing => match self.find(existing) {
+                Some(queue) => self.deleted.lists_of_queue(all, queue),
+                None => Vec::new(),
+            },
+        };
+
+        if lists.is_empty() && !self.cx.is_current() {
+            return Response::Busy;
+        }
+        if lists
+            .iter()
+            .any(|list| self.state.drain.is_handing_over(list.queue))
+        {
+            return Response::HandingOver;
+        }
+        self.state.drain.on_opened();
+        Response::Lists(
+            lists
+                .iter()
+                .map(|list| source_list(self.cx, list))
+                .collect(),
+        )
+    }
+
+    /// Returns the local queue that another node means, if that exists.
+    fn find(&self, subject: &JobSubject) -> Option<QueueId> {
+        let JobSubject::Existing { key, generation } = subject else {
+            return None;
+        };
+        let id = self
+            .topology
+            .directory()
+            .by_id(find_local(self.topology, key)?)?
+            .id;
+        (self.topology.generation(id) == Some(*generation)).then_some(id)
+    }
+}
+
+/// Names a local queue for other nodes, unless the cluster does not know it.
+pub(crate) fn subject_of(topology: &Topology, queue: QueueId) -> Option<JobSubject> {
+    Some(JobSubject::Existing {
+        key: topology.key_of(queue)?,
+        generation: topology.generation(queue)?,
+    })
+}
+
+/// Has the retained lists of all shards brought to the registry.
+pub(crate) fn collect_lists(cx: &mut Context, purpose: ListsFor) {
+    let last = ShardId(cx.config.shards - 1);
+    cx.outbox
+        .send(last, ReplayMail::Lists(purpose, Vec::new()).into());
+}
+
+/// Converts broker time to milliseconds since 1970.
+pub(crate) fn to_wall_ms(cx: &Context, broker_ms: u64) -> u64 {
+    broker_ms
+        .saturating_add(cx.wall_ms())
+        .saturating_sub(cx.broker_ms())
+}
+
+/// Converts milliseconds since 1970 to broker time, which is 0 for a time before its beginning.
+fn to_broker_ms(cx: &Context, wall_ms: u64) -> u64 {
+    wall_ms
+        .saturating_add(cx.broker_ms())
+        .saturating_sub(cx.wall_ms())
+}
+
+/// Returns whether a node is known to be no member of this broker's cluster any more.
+fn has_left(cx: &Context, node: BrokerId) -> bool {
+    let knows_members = cx.members.is_complete || cx.network.cluster.is_none();
+    knows_members && node != cx.storage.broker_id() && !cx.members.others.contains_key(&node)
+}

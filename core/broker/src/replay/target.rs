@@ -1,0 +1,335 @@
+//! Stores a job's messages together with its progress, on the shard that owns the target.
+
+use super::to_broker_ms;
+use super::wire::Original;
+use packhorse_content::amqp091::Mark;
+use packhorse_content::replay;
+use packhorse_engine::context::Context;
+use packhorse_engine::mail::{
+    DeletedList, FreeCapacity, HandedOver, JobContent, JobEnd, JobItem, JobKind, JobMessage,
+    JobRecord, LocalBacklog, Payload, REGISTRY, ReplayMail, StoreResult,
+};
+use packhorse_engine::queues::QueueSet;
+use packhorse_engine::retained::{
+    ListReport, RetainedMessage, RetainedOutcome, Section, SectionReport,
+};
+use packhorse_lane::wire::Wire;
+use packhorse_model::{Head, HeadFlags, OnFull, Overlay, QueueId};
+use packhorse_queue::Queue;
+use packhorse_store::MetaKind;
+
+/// Why the target does not take a message.
+enum Obstacle {
+    Temporary(String),
+    Permanent(String),
+}
+
+/// Stores the first `items` that fit, and answers the job when they are durable. Without any items,
+/// it stores only the record.
+pub(super) fn store(
+    cx: &mut Context,
+    queues: &mut QueueSet,
+    record: JobRecord,
+    mut items: Vec<JobItem>,
+    home: Option<FreeCapacity>,
+) {
+    let id = record.target.expect("a dry run stores nothing");
+    let mark = record.id.to_string();
+    let mut target = Target {
+        cx,
+        queues,
+        id,
+        record,
+        mark,
+        home,
+    };
+
+    let mut stored = 0;
+    let result = items.iter().try_for_each(|item| {
+        target.take(item)?;
+        stored += 1;
+        Ok(())
+    });
+
+    let Target { mut record, .. } = target;
+    let mut obstacle = None;
+    match result {
+        Ok(()) => {}
+        Err(Obstacle::Temporary(why)) => obstacle = Some(why),
+        Err(Obstacle::Permanent(why)) => {
+            record.end = Some(JobEnd::Failed(why));
+            record.ended_ms = cx.wall_ms();
+        }
+    }
+    if stored > 0 || obstacle.is_none() {
+        cx.storage.set_meta(
+            MetaKind::ReplayJob,
+            record.id.encode(),
+            Some(record.encode()),
+        );
+    }
+
+    let result = StoreResult {
+        record,
+        rest: items.split_off(stored),
+        obstacle,
+        backlog: queues.get(id).and_then(backlog),
+    };
+    cx.send_when_durable(REGISTRY, ReplayMail::Stored(result).into());
+}
+
+pub(super) fn free_capacity(queue: &Queue) -> FreeCapacity {
+    let (messages, bytes) = queue.free_capacity();
+    let (held, _) = queue.occupancy();
+    FreeCapacity {
+        messages: messages.unwrap_or(u64::MAX),
+        bytes: bytes.unwrap_or(u64::MAX),
+        is_empty: held == 0,
+    }
+}
+
+fn backlog(queue: &Queue) -> Option<LocalBacklog> {
+    let (messages, bytes) = queue.occupancy();
+    let is_selective = queue.limited() || queue.policy().last_value_key.is_some();
+    is_selective.then_some(LocalBacklog { messages, bytes })
+}
+
+struct Target<'a> {
+    cx: &'a mut Context,
+    queues: &'a mut QueueSet,
+    id: QueueId,
+    record: JobRecord,
+    mark: String,
+    home: Option<FreeCapacity>,
+}
+
+impl Target<'_> {
+    /// Stores one message, unless it is unreadable, and moves its cursor past it.
+    fn take(&mut self, item: &JobItem) -> Result<(), Obstacle> {
+        let payload = match (&item.message.content, item.copy) {
+            (JobContent::Body(bytes), _) => Some(Payload::Shared(bytes.clone())),
+            (&JobContent::File { length, .. }, Some(id)) => Some(Payload::Large { id, length }),
+            _ => None,
+        };
+        let must_erase = match self.record.kind {
+            JobKind::Replay => false,
+            JobKind::Restore => payload.is_some(),
+            // A damaged message would keep the drain from finishing.
+            JobKind::Handover(_) => true,
+        };
+
+        if let Some(payload) = payload {
+            let storage = &self.cx.storage;
+            if storage.pressure().low_space || !storage.has_space_for(&item.message.head, &payload)
+            {
+                return Err(Obstacle::Temporary(
+                    "the disk is full; free some space".into(),
+                ));
+            }
+
+            if let JobKind::Handover(deleted) = self.record.kind.clone() {
+                self.retain(item, payload, deleted)?;
+            } else {
+                self.enqueue(item, payload)?;
+            }
+            self.record.messages += 1;
+        }
+
+        let cursor = &mut self.record.cursors[item.cursor];
+        cursor.next = item.message.sequence.saturating_add(1);
+        if must_erase {
+            cursor.unerased.push(item.message.sequence);
+        }
+        Ok(())
+    }
+
+    fn deleted(&self) -> Obstacle {
+        Obstacle::Permanent(format!("queue \"{}\" was deleted", self.record.to))
+    }
+
+    fn enqueue(&mut self, item: &JobItem, payload: Payload<'_>) -> Result<(), Obstacle> {
+        let queue = self.queues.get(self.id).ok_or_else(|| self.deleted())?;
+        self.check_capacity(queue, payload.length())?;
+        if let Some(home) = &mut self.home {
+            home.messages -= 1;
+            home.bytes -= payload.length();
+        }
+
+        let head = self.new_head(queue, &item.message);
+        let overlay = self.new_overlay(item);
+        let deliveries = match self.record.kind {
+            JobKind::Restore => item.message.deliveries,
+            _ => 0,
+        };
+        self.queues
+            .operator(self.cx)
+            .reinsert(self.id, head, payload, deliveries, overlay);
+        Ok(())
+    }
+
+    /// Fails unless a message fits without pushing another one out.
+    fn check_capacity(&self, queue: &Queue, length: u64) -> Result<(), Obstacle> {
+        let name = queue.name();
+        if self.queues.is_sealed(self.id) {
+            return Err(Obstacle::Temporary(format!(
+                "queue \"{name}\" is being deleted"
+            )));
+        }
+
+        let free = free_capacity(queue);
+        let is_empty = free.is_empty && self.home.is_none_or(|home| home.is_empty);
+        let has_newer_values =
+            queue.policy().last_value_key.is_some() && self.record.messages == 0 && !is_empty;
+        if has_newer_values && !self.record.is_target_explicit {
+            return Err(Obstacle::Permanent(format!(
+                "old messages would replace newer ones in the last-value queue \"{name}\"; name another target, or this queue to accept that"
+            )));
+        }
+
+        let fits_in = |free: FreeCapacity| free.messages > 0 && free.bytes >= length;
+        let fits_here = if queue.on_full() == OnFull::DropOldest {
+            fits_in(free)
+        } else {
+            queue.takes(length)
+        };
+        if fits_here && self.home.is_none_or(fits_in) {
+            Ok(())
+        } else if is_empty && !fits_here {
+            Err(Obstacle::Permanent(format!(
+                "a message of {length} bytes exceeds the limits of the empty queue \"{name}\"; raise them, or name another target"
+            )))
+        } else {
+            Err(Obstacle::Temporary(format!(
+                "queue \"{name}\" is full; consume from it or raise its limit"
+            )))
+        }
+    }
+
+    fn is_same_queue(&self) -> bool {
+        self.record.to == self.record.queue
+    }
+
+    /// Returns the head of a message that arrives now. Only a restore keeps the rest of a delay.
+    fn new_head(&self, queue: &Queue, message: &JobMessage) -> Head {
+        let old = message.head;
+        let mut head = Head {
+            arrived_ms: self.cx.broker_ms(),
+            ttl_ms: 0,
+            flags: old.flags.without(HeadFlags::DELAYED),
+            ..old
+        };
+        if self.record.kind == JobKind::Restore && old.due_ms().is_some() {
+            head.delay_by(old.arrived_ms.saturating_sub(self.cx.wall_ms()));
+        }
+
+        queue.apply_default_times(&mut head);
+        if self.is_same_queue() && queue.policy().max_priority != 0 {
+            // The queue has scaled the priority before.
+            head.priority = old.priority;
+        }
+        if head.flags.has(HeadFlags::ABSOLUTE_EXPIRY) {
+            // With any time to live, consumers would see the old expiry time and drop the message.
+            head.ttl_ms = 0;
+        }
+        head
+    }
+
+    fn new_overlay(&self, item: &JobItem) -> Overlay {
+        let mut overlay = item.message.overlay.clone();
+        if HandedOver::of(&overlay).is_some() {
+            overlay.annotations = Mark::HandedOver.add_to_overlay(&overlay, &[]);
+        }
+        if self.record.kind != JobKind::Replay {
+            return overlay;
+        }
+
+        let original = Original {
+            list: self.record.cursors[item.cursor].list,
+            left_ms: item.message.left_ms,
+        };
+        overlay.annotations = replay::mark(&overlay, &self.mark);
+        overlay.annotations = Mark::ReplayOriginal.add_to_overlay(&overlay, &original.encode());
+        if !self.is_same_queue() {
+            overlay.dead_letter = None;
+        }
+        overlay
+    }
+
+    /// Adds a draining node's message to the target's retained list.
+    fn retain(
+        &mut self,
+        item: &JobItem,
+        payload: Payload<'_>,
+        deleted: Option<DeletedList>,
+    ) -> Result<(), Obstacle> {
+        let message = self.import(item, &payload)?;
+        let is_retained = match deleted {
+            None => self
+                .queues
+                .retention(self.cx)
+                .adopt(self.id, &message, payload),
+            Some(deleted) => {
+                let list = ListReport {
+                    queue: self.id,
+                    name: self.record.to.clone(),
+                    deleted_ms: Some(to_broker_ms(self.cx, deleted.deleted_ms)),
+                    retain_ms: deleted.retain_ms,
+                    retain_bytes: deleted.retain_bytes,
+                    undo_ms: deleted.undo_ms,
+                    history: SectionReport::default(),
+                    undo: SectionReport::default(),
+                    complete_since_ms: None,
+                    now_ms: self.cx.broker_ms(),
+                };
+                self.queues
+                    .retention(self.cx)
+                    .adopt_deleted(&list, &message, payload)
+            }
+        };
+        if is_retained {
+            Ok(())
+        } else {
+            Err(self.deleted())
+        }
+    }
+
+    fn import(&self, item: &JobItem, payload: &Payload<'_>) -> Result<RetainedMessage, Obstacle> {
+        let message = &item.message;
+        let Some((outcome, _)) = RetainedOutcome::decode(&message.outcome) else {
+            return Err(Obstacle::Permanent(
+                "a message has an unknown outcome; upgrade this node".into(),
+            ));
+        };
+
+        let departure = HandedOver {
+            left_on: self.record.cursors[item.cursor].left_on,
+            arrived_ms: message.head.arrived_ms,
+            left_ms: message.left_ms,
+        };
+        let mut overlay = message.overlay.clone();
+        overlay.annotations = Mark::HandedOver.add_to_overlay(&overlay, &departure.encode());
+
+        Ok(RetainedMessage {
+            sequence: message.sequence,
+            section: if message.is_undoable {
+                Section::Undo
+            } else {
+                Section::History
+            },
+            head: Head {
+                arrived_ms: to_broker_ms(self.cx, message.head.arrived_ms),
+                ..message.head
+            },
+            overlay,
+            bytes: payload.length(),
+            file: item.copy,
+            content: match &message.content {
+                JobContent::Body(bytes) => Some(bytes.clone()),
+                JobContent::File { .. } | JobContent::Unreadable => None,
+            },
+            deliveries: message.deliveries,
+            left_ms: to_broker_ms(self.cx, message.left_ms).min(self.cx.broker_ms()),
+            outcome,
+        })
+    }
+}

@@ -1,0 +1,116 @@
+//! The calls between a job and the nodes that have its messages (`docs/formats/replay.md`).
+
+use bytes::Bytes;
+use packhorse_engine::mail::{
+    DeletedList, DeletedQueue, FreeCapacity, JobFilter, JobMessage, JobRecord, JobSubject, ListId,
+    SourceList, UndoRecord,
+};
+use packhorse_lane::wire::Wire;
+use packhorse_lane::{wire_enum, wire_struct};
+use packhorse_model::{BrokerId, QueueId, QueueName, Sequence};
+
+/// The size of one read from a large message's file.
+pub(super) const CHUNK_BYTES: u32 = 512 << 10;
+
+wire_enum! {
+    pub(super) enum Request {
+        /// Answered by `Lists` or `HandingOver`.
+        1 => Open(subject: JobSubject),
+        2 => List { queue: QueueId, request: ListRequest },
+        /// To the home of a job's target.
+        3 => Capacity(queue: QueueName),
+        /// From a draining node.
+        4 => Standing,
+        /// From a draining node, until the answer is `Ended`: runs the handover with this id.
+        5 => Take { id: u64, offer: Box<Offer> },
+    }
+}
+
+wire_enum! {
+    /// A request about one retained list. Repeating it is harmless.
+    pub(super) enum ListRequest {
+        1 => Count(selection: Selection),
+        2 => Read { selection: Selection, left_on: BrokerId },
+        3 => Chunk { file: u64, offset: u64, length: u32 },
+        4 => Erase(sequences: Vec<Sequence>),
+    }
+}
+
+wire_struct! {
+    /// The messages that a job wants from a range of a list.
+    pub(super) struct Selection {
+        pub(super) from: Sequence,
+        pub(super) below: Sequence,
+        /// See [`SourceList::horizon_ms`].
+        pub(super) horizon_ms: u64,
+        pub(super) filter: JobFilter,
+        pub(super) is_undo_only: bool,
+        /// The id of a replay, which must not select its own copies.
+        pub(super) replay: Option<u64>,
+        /// All lists of that replay.
+        pub(super) lists: Vec<SourceList>,
+    }
+}
+
+wire_enum! {
+    pub(super) enum Response {
+        /// The caller should ask again later.
+        0 => Busy,
+        1 => Lists(lists: Vec<SourceList>),
+        2 => HandingOver,
+        3 => Counted { counts: Vec<Count>, next: Option<Sequence> },
+        4 => Page { messages: Vec<JobMessage>, next: Option<Sequence> },
+        /// `None` if the file is unreadable.
+        5 => Chunk(bytes: Option<Bytes>),
+        6 => Erased,
+        7 => Capacity(free: FreeCapacity),
+        /// `is_reading` says that a replay needs the caller's lists to stay where they are.
+        8 => Standing { is_reading: bool, can_take: bool },
+        /// The handover does not run, and will not run without another request.
+        9 => Ended,
+    }
+}
+
+wire_struct! {
+    /// The selected messages of one slice that left the broker on one node.
+    pub(super) struct Count {
+        pub(super) left_on: BrokerId,
+        pub(super) first: Sequence,
+        pub(super) last: Sequence,
+        pub(super) messages: u64,
+    }
+}
+
+wire_struct! {
+    /// A retained list that a draining node wants to hand over.
+    pub(super) struct Offer {
+        pub(super) list: QueueId,
+        pub(super) name: QueueName,
+        /// The list's queue, or the heir of a deleted one.
+        pub(super) queue: Option<JobSubject>,
+        pub(super) deleted: Option<DeletedList>,
+        pub(super) undo: Option<UndoRecord>,
+    }
+}
+
+wire_struct! {
+    /// The retained message that a replayed one is a copy of.
+    pub(super) struct Original {
+        pub(super) list: ListId,
+        pub(super) left_ms: u64,
+    }
+}
+
+/// Checks that whatever decodes as a call or a stored record of a replay survives a round trip.
+pub fn fuzz(data: &[u8]) {
+    fn check<T: for<'a> Wire<'a> + PartialEq + std::fmt::Debug>(data: &[u8]) {
+        if let Ok(value) = T::decode(data) {
+            assert_eq!(T::decode(&value.encode()), Ok(value));
+        }
+    }
+
+    check::<Request>(data);
+    check::<Response>(data);
+    check::<JobRecord>(data);
+    check::<DeletedQueue>(data);
+}

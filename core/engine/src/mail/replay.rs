@@ -1,0 +1,281 @@
+//! The jobs that take retained messages to a queue, and their mail (`docs/formats/replay.md`).
+//!
+//! A job spans nodes, whose broker times differ. So its times are milliseconds since 1970.
+
+use super::{Account, AdminMail, Body, Caller, DeletedQueue, Principal, RemovalIntent, UndoRecord};
+use crate::command::{Command, ReplayCommand};
+use crate::retained::ListReport;
+use bytes::Bytes;
+use packhorse_catalog::Key;
+use packhorse_content::amqp091::Mark;
+use packhorse_lane::wire::Wire;
+use packhorse_lane::{wire_enum, wire_struct};
+use packhorse_model::{BrokerId, Head, LargeId, Overlay, QueueId, QueueName, Sequence};
+use packhorse_queue::Remover;
+use std::sync::Arc;
+
+/// Mail about replays and undo. It goes to the registry unless a variant says otherwise.
+#[derive(Debug)]
+pub enum ReplayMail {
+    /// To the shard that will run the command with this id. `None` once the command has failed.
+    Intent(u64, Option<RemovalIntent>),
+    /// Runs the agent's command with this id, for an operator whose rights it has checked.
+    Remove(u64, RemovalIntent, Command),
+    /// To any shard: runs the command with this id again once that shard's writes are durable.
+    RunWhenDurable(u64, Command),
+    /// To the queue's shard, just before the queue is evicted.
+    Undo(QueueId, UndoRecord),
+    /// To the shard of a subscription, just before the subscription ends.
+    Remover(QueueId, Remover),
+    /// To every shard: a deleted queue's record has changed.
+    Deleted(QueueId, Option<Arc<DeletedQueue>>),
+    /// To every shard: the virtual host with this prefix was deleted.
+    HostDeleted(String),
+
+    /// To each shard from the last to the registry, which add their retained lists.
+    Lists(ListsFor, Vec<ListReport>),
+    /// To the queue's shard: a job's request.
+    Serve(Caller, QueueId, Bytes),
+    /// To the same shard: the chunk for the request with this token.
+    FileRead(u64, Option<Bytes>),
+
+    /// To the target's shard: stores the messages that fit, and the job's progress with them.
+    Store {
+        record: JobRecord,
+        items: Vec<JobItem>,
+        /// What the target's home can take, if that is another node.
+        home: Option<FreeCapacity>,
+    },
+    /// The answer to `Store`, once that is durable.
+    Stored(StoreResult),
+    /// To the target's shard: deletes the record of a finished job.
+    Forget(u64),
+    FileWritten {
+        job: u64,
+        bytes: u64,
+    },
+    FileSynced {
+        job: u64,
+    },
+}
+
+impl From<ReplayMail> for Body {
+    fn from(mail: ReplayMail) -> Body {
+        Body::Admin(AdminMail::Replay(Box::new(mail)))
+    }
+}
+
+/// What continues once the retained lists of all shards are known.
+#[derive(Debug)]
+pub enum ListsFor {
+    Command {
+        id: u64,
+        user: Principal,
+        queue: String,
+        command: ReplayCommand,
+    },
+    OtherNode(Caller, JobSubject),
+    Drain,
+    Cleanup,
+}
+
+wire_enum! {
+    /// Names a queue on all nodes.
+    pub enum JobSubject {
+        1 => Existing { key: Key, generation: u64 },
+        /// `removal` is the id of its undo record, or 0 if it has none.
+        2 => Deleted { name: QueueName, removal: u64 },
+    }
+}
+
+wire_enum! {
+    /// What a job does with the messages that it selects.
+    pub enum JobKind {
+        /// Enqueues marked copies.
+        1 => Replay,
+        /// Enqueues them, and erases them from their list.
+        2 => Restore,
+        /// Retains them, and erases them on a draining node.
+        3 => Handover(deleted: Option<DeletedList>),
+    }
+}
+
+wire_struct! {
+    /// The settings of a retained list that has no queue.
+    pub struct DeletedList {
+        pub deleted_ms: u64,
+        pub retain_ms: u64,
+        pub retain_bytes: Option<u64>,
+        pub undo_ms: u64,
+    }
+}
+
+wire_struct! {
+    /// See [`crate::command::ReplayRequest`].
+    #[derive(Default)]
+    pub struct JobFilter {
+        pub since_ms: Option<u64>,
+        pub until_ms: Option<u64>,
+        pub selector: Option<String>,
+        pub outcomes: Vec<String>,
+    }
+}
+
+wire_struct! {
+    /// Identifies a retained list in a cluster.
+    #[derive(Copy)]
+    pub struct ListId {
+        pub node: BrokerId,
+        pub queue: QueueId,
+    }
+}
+
+wire_struct! {
+    /// A list that a job reads.
+    pub struct SourceList {
+        pub id: ListId,
+        /// When the oldest message of its history left.
+        pub oldest_ms: Option<u64>,
+        /// When the job began, in the broker time of the list's node. What has left later stays out.
+        pub horizon_ms: u64,
+        /// Where counting continues, until that is complete.
+        pub count_from: Option<Sequence>,
+    }
+}
+
+wire_struct! {
+    /// A job's position among the messages of one list that left the broker on one node.
+    pub struct JobCursor {
+        pub list: ListId,
+        /// Differs from the list's node for messages that a drain has brought there.
+        pub left_on: BrokerId,
+        pub next: Sequence,
+        pub below: Sequence,
+        /// The messages that the target has, and that must still be erased from the list.
+        pub unerased: Vec<Sequence>,
+    }
+}
+
+wire_enum! {
+    pub enum JobEnd {
+        1 => Done,
+        2 => Canceled,
+        3 => Failed(why: String),
+    }
+}
+
+wire_struct! {
+    /// The user who has begun a job, and the rights without which it ends.
+    pub struct JobOwner {
+        pub account: Account,
+        pub manages: String,
+        pub sends_to: Option<String>,
+    }
+}
+
+wire_struct! {
+    /// All that a job needs to continue after a crash.
+    pub struct JobRecord {
+        pub id: u64,
+        pub kind: JobKind,
+        pub queue: QueueName,
+        pub to: QueueName,
+        /// `None` for a dry run, which is never stored.
+        pub target: Option<QueueId>,
+        /// The operator has named the target.
+        pub is_target_explicit: bool,
+        pub has_created_queue: bool,
+        pub owner: Option<JobOwner>,
+        pub started_ms: u64,
+        /// 0 until the job ends.
+        pub ended_ms: u64,
+        pub filter: JobFilter,
+        /// The nodes that have yet to name their lists, each with what it is asked for.
+        pub unopened: Vec<(BrokerId, JobSubject)>,
+        pub lists: Vec<SourceList>,
+        pub cursors: Vec<JobCursor>,
+        pub total: u64,
+        pub messages: u64,
+        /// What the job has left out.
+        pub notes: Vec<String>,
+        pub end: Option<JobEnd>,
+    }
+}
+
+wire_struct! {
+    /// A retained message on its way to a job. Its head has the arrival in milliseconds since 1970.
+    pub struct JobMessage {
+        pub sequence: Sequence,
+        pub is_undoable: bool,
+        pub head: Head,
+        pub overlay: Overlay,
+        pub deliveries: u32,
+        pub left_ms: u64,
+        pub outcome: Bytes,
+        pub content: JobContent,
+    }
+}
+
+wire_enum! {
+    pub enum JobContent {
+        0 => Unreadable,
+        1 => Body(bytes: Bytes),
+        /// A file on the list's node.
+        2 => File { id: u64, length: u64 },
+    }
+}
+
+/// A message that a job has read.
+#[derive(Debug)]
+pub struct JobItem {
+    /// Its index in [`JobRecord::cursors`].
+    pub cursor: usize,
+    pub message: JobMessage,
+    /// The job's synced copy of a large message's file.
+    pub copy: Option<LargeId>,
+}
+
+wire_struct! {
+    /// What a queue can take without pushing a message out.
+    #[derive(Copy)]
+    pub struct FreeCapacity {
+        pub messages: u64,
+        pub bytes: u64,
+        pub is_empty: bool,
+    }
+}
+
+/// The messages that a queue has on this node.
+#[derive(Clone, Copy, Debug)]
+pub struct LocalBacklog {
+    pub messages: u64,
+    pub bytes: u64,
+}
+
+#[derive(Debug)]
+pub struct StoreResult {
+    pub record: JobRecord,
+    /// The messages that were not stored.
+    pub rest: Vec<JobItem>,
+    /// What they wait for.
+    pub obstacle: Option<String>,
+    /// `None` if the target takes any number of messages.
+    pub backlog: Option<LocalBacklog>,
+}
+
+wire_struct! {
+    /// Where and when a retained message left the broker, if a drain has moved it since. Those times
+    /// may precede the beginning of this node's broker time.
+    #[derive(Copy)]
+    pub struct HandedOver {
+        pub left_on: BrokerId,
+        pub arrived_ms: u64,
+        pub left_ms: u64,
+    }
+}
+
+impl HandedOver {
+    pub fn of(overlay: &Overlay) -> Option<HandedOver> {
+        HandedOver::decode(Mark::HandedOver.read_overlay(overlay)?).ok()
+    }
+}
