@@ -15,6 +15,7 @@ mod losses;
 mod privacy;
 mod producing;
 mod refusals;
+mod replay;
 mod stops;
 mod subscriptions;
 mod transactions;

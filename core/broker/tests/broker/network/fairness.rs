@@ -1,23 +1,14 @@
 //! Messages reach consumers on other nodes despite backlogs, brief consumers, broken links and
 //! delays.
 
-use super::{A, B, C, fresh, send};
+use super::{A, B, C, fresh, run_in_cluster, send};
 use crate::matching::{select, tagged};
 use crate::timers::delayed;
 use crate::world::{Mesh, Msg, meshes};
 use packhorse_broker::{Command, NetworkCommand};
 
 pub(super) fn clusters(test: impl Fn(&mut Mesh)) {
-    meshes(3, |mesh| {
-        [A, B, C]
-            .into_iter()
-            .for_each(|node| mesh.join(node, "main", "correct horse battery"));
-        mesh.pass(1_000);
-        test(mesh);
-        mesh.isolated = vec![A, B, C];
-        [A, B, C].into_iter().for_each(|node| mesh.cut(node));
-        mesh.pass(3_000);
-    });
+    meshes(3, |mesh| run_in_cluster(mesh, &test));
 }
 
 #[test]

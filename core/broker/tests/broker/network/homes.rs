@@ -2,6 +2,7 @@
 
 mod failures;
 mod generations;
+mod overflow;
 
 use super::fairness::clusters;
 use super::upgrade::{record, upgrade};
@@ -84,7 +85,7 @@ fn heal(mesh: &mut Mesh) {
     mesh.pass(10_000);
 }
 
-fn identified(number: u64, id: &str) -> Msg {
+pub(super) fn identified(number: u64, id: &str) -> Msg {
     identified_with_delay(number, id, None)
 }
 

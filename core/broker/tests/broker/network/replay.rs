@@ -1,0 +1,270 @@
+//! Replays, restores and drains of the messages that the nodes of a cluster have retained.
+
+use super::catalog::{exists, heal, isolate};
+use super::fairness::clusters;
+use super::homes::identified;
+use super::{A, B, C, fresh, run_in_cluster, send};
+use crate::address_settings::{change, declaration};
+use crate::amqp091::client::Rabbit;
+use crate::replay::undo::{
+    delete, plain_delete, purge, restorable, restore, through_rabbitmq_api, unsubscribe,
+};
+use crate::replay::{
+    LARGE_BYTES, RETAIN, job_of, progress, replay, replay_to, replay_with, subscription_queues,
+};
+use crate::topics::{DURABLE, TOPIC};
+use crate::world::{Mesh, Msg, mesh};
+use packhorse_broker::{Command, NetworkCommand, ReplayReport, ReplayState, RoutingCommand};
+use std::cell::Cell;
+use std::ops::Range;
+
+fn one_cluster(test: impl Fn(&mut Mesh)) {
+    mesh(2, 3, |_, _| {}, |mesh| run_in_cluster(mesh, &test));
+}
+
+#[track_caller]
+fn begin(mesh: &mut Mesh, node: usize, command: Command) -> ReplayReport {
+    let id = job_of(mesh.execute(node, command)).id;
+    mesh.pass(4_000);
+    progress(&mut mesh[node], id)
+}
+
+/// Sends messages to `q` on one node, and acknowledges them there.
+fn consume(mesh: &mut Mesh, node: usize, numbers: Range<u64>) {
+    mesh[node].fill("q", numbers.clone());
+    assert_eq!(mesh.consume(node, "q", 100), fresh(numbers));
+    mesh.pass(1_000);
+}
+
+fn numbers(mesh: &mut Mesh, node: usize, queue: &str) -> Vec<u64> {
+    let got = mesh.consume(node, queue, 1_000);
+    got.into_iter().map(|(number, _)| number).collect()
+}
+
+fn restore_on(mesh: &mut Mesh, nodes: &[usize]) {
+    for &node in nodes {
+        for removed in restorable(&mut mesh[node]) {
+            let report = begin(mesh, node, restore(&removed.queue));
+            assert_eq!(report.state, ReplayState::Done, "{report:?}");
+        }
+    }
+}
+
+fn drain(mesh: &mut Mesh, node: usize) {
+    mesh.ask(node, NetworkCommand::ClusterDrain(true)).unwrap();
+    mesh.pass(5_000);
+}
+
+#[test]
+fn a_replay_merges_the_messages_of_all_nodes() {
+    one_cluster(|mesh| {
+        mesh.execute(A, declaration("q", RETAIN));
+        consume(mesh, C, 0..2);
+        consume(mesh, A, 2..4);
+        send(mesh, B, "q", [Msg::new(4).length(LARGE_BYTES)]);
+        mesh.consume(B, "q", 500);
+        consume(mesh, C, 5..7);
+
+        assert_eq!(
+            begin(mesh, B, replay_with(|request| request.is_dry_run = true)).total,
+            7
+        );
+        assert_eq!(begin(mesh, A, replay("q")).state, ReplayState::Done);
+        assert_eq!(mesh.consume(B, "q", 1_000), fresh(0..7));
+    });
+}
+
+#[test]
+fn a_replay_names_a_node_that_is_down_and_takes_its_messages_later() {
+    clusters(|mesh| {
+        mesh.execute(A, declaration("q", RETAIN));
+        consume(mesh, B, 0..2);
+        consume(mesh, C, 2..4);
+        isolate(mesh, C);
+
+        let report = begin(mesh, A, replay("q"));
+        assert_eq!((report.state, report.messages), (ReplayState::Running, 2));
+        assert_eq!(report.missing_nodes, ["c"]);
+
+        // What leaves after the start is no part of the replay.
+        consume(mesh, C, 4..5);
+        mesh.crash(A);
+        heal(mesh);
+        assert_eq!(progress(&mut mesh[A], report.id).state, ReplayState::Done);
+        assert_eq!(numbers(mesh, A, "q"), [0, 1, 2, 3]);
+    });
+}
+
+#[test]
+fn a_home_drops_no_copy_as_a_duplicate_and_pushes_none_out() {
+    clusters(|mesh| {
+        mesh.execute(A, declaration("q", &format!("{RETAIN} home=a")));
+        mesh.pass(1_000);
+        send(
+            mesh,
+            B,
+            "q",
+            (0..6).map(|number| identified(number, &number.to_string())),
+        );
+        assert_eq!(mesh.consume(C, "q", 1_000), fresh(0..6));
+        mesh.execute(A, change("q", "max_messages=2 full=drop-oldest"));
+        mesh.pass(1_000);
+
+        assert_eq!(begin(mesh, B, replay("q")).messages, 2);
+        assert_eq!(mesh.consume(A, "q", 1_000), fresh(0..6));
+        assert_eq!(mesh.depths("DLQ"), [0; 3]);
+    });
+}
+
+#[test]
+fn a_deletion_is_undone_also_on_a_node_that_was_down() {
+    for restores_early in [false, true] {
+        clusters(|mesh| {
+            Rabbit::connect(&mut mesh[A])
+                .write(&mut mesh[A], "queue q x-max-length=50; bind amq.direct q k");
+            mesh.pass(1_000);
+            mesh[B].fill("q", 0..2);
+            mesh[C].fill("q", 2..5);
+            let settings = mesh[A].queue("q").settings;
+
+            isolate(mesh, C);
+            mesh.execute(A, delete("q"));
+            mesh.pass(12_000);
+            if restores_early {
+                restore_on(mesh, &[A, B]);
+            }
+            mesh.crash(C);
+            heal(mesh);
+            assert_eq!(exists(mesh, "q"), [restores_early; 3]);
+
+            restore_on(mesh, &[C, A, B]);
+            Rabbit::connect(&mut mesh[A]).expect(
+                &mut mesh[A],
+                "send amq.direct k x +mandatory",
+                "",
+            );
+            assert_eq!(mesh.depths("q"), [1, 2, 3]);
+            assert_eq!(mesh[B].queue("q").settings, settings);
+        });
+    }
+}
+
+#[test]
+fn a_permanent_deletion_leaves_nothing_on_a_node_that_was_down() {
+    one_cluster(|mesh| {
+        mesh.pass(1_000);
+        let before = mesh[A].stored_items();
+        mesh.execute(A, declaration("q", RETAIN));
+        consume(mesh, C, 0..2);
+        mesh[C].fill("q", 2..4);
+        isolate(mesh, C);
+        mesh.execute(A, plain_delete("q").by_operator(true));
+        heal(mesh);
+
+        assert_eq!(restorable(&mut mesh[C]), []);
+        let count = replay_with(|request| {
+            request.to = Some("other".into());
+            request.is_dry_run = true;
+        });
+        assert_eq!(begin(mesh, C, count).total, 0);
+
+        mesh.pass(60_000);
+        assert_eq!(mesh[A].stored_items(), before);
+    });
+}
+
+#[test]
+fn a_purge_of_all_nodes_and_the_deletion_of_a_subscription_are_undone() {
+    clusters(|mesh| {
+        mesh.execute(A, declaration("q", ""));
+        mesh[B].fill("q", 0..2);
+        mesh.execute(
+            A,
+            through_rabbitmq_api(RoutingCommand::QueuePurge("q".into())),
+        );
+
+        DURABLE.take_at(mesh, A, "app");
+        send(mesh, B, TOPIC, (0..3).map(Msg::new));
+        let queue = subscription_queues(&mut mesh[C]).remove(0);
+        mesh.execute(C, unsubscribe(&queue));
+        assert!(subscription_queues(&mut mesh[B]).is_empty());
+
+        restore_on(mesh, &[A, B, C]);
+        send(mesh, B, TOPIC, [Msg::new(3)]);
+        assert_eq!(DURABLE.take_at(mesh, C, "app"), [0, 1, 2, 3]);
+        assert_eq!(mesh.depths("q"), [0, 2, 0]);
+    });
+}
+
+/// Leaves acknowledged and purged messages, and those of a deleted queue, on node c.
+fn retain_on_c(mesh: &mut Mesh) {
+    mesh.execute(A, declaration("q", RETAIN));
+    consume(mesh, C, 0..2);
+    consume(mesh, A, 2..3);
+    consume(mesh, B, 3..4);
+
+    for queue in ["purged", "deleted"] {
+        mesh.execute(A, declaration(queue, ""));
+        mesh[C].fill(queue, 0..3);
+    }
+    mesh.execute(C, purge("purged"));
+    mesh.execute(A, delete("deleted"));
+}
+
+fn check_without_c(mesh: &mut Mesh) {
+    let report = mesh.cluster(C);
+    assert!(report.drained, "{:?}", report.drain_obstacle);
+    isolate(mesh, C);
+
+    restore_on(mesh, &[A, B]);
+    begin(mesh, A, replay("q"));
+    assert_eq!(numbers(mesh, A, "q"), [0, 1, 2, 3]);
+    assert_eq!(numbers(mesh, A, "purged"), [0, 1, 2]);
+    assert_eq!(numbers(mesh, A, "deleted"), [0, 1, 2]);
+    heal(mesh);
+}
+
+#[test]
+fn a_drain_waits_for_a_replay_and_takes_retained_messages_along() {
+    clusters(|mesh| {
+        retain_on_c(mesh);
+        mesh.execute(A, declaration("small", "max_messages=1"));
+        begin(mesh, A, replay_to("small"));
+
+        drain(mesh, C);
+        assert!(
+            mesh.cluster(C)
+                .drain_obstacle
+                .unwrap()
+                .starts_with("8 retained messages")
+        );
+        assert_eq!(numbers(mesh, A, "small"), [0, 1, 2, 3]);
+        mesh.pass(2_000);
+        check_without_c(mesh);
+    });
+}
+
+#[test]
+fn a_drain_moves_each_retained_message_once_despite_a_crash_at_any_step() {
+    for victim in [A, C] {
+        let is_complete = Cell::new(false);
+        for batches in (0..).take_while(|_| !is_complete.get()) {
+            eprintln!("node {victim} crashes after {batches} batches");
+            one_cluster(|mesh| {
+                retain_on_c(mesh);
+                mesh.ask(C, NetworkCommand::ClusterDrain(true)).unwrap();
+                mesh[victim].withhold_batches();
+                mesh.pass(60);
+                for _ in 0..batches {
+                    is_complete.set(!mesh[victim].flush_one(0));
+                    mesh.pass(60);
+                }
+
+                mesh.crash(victim);
+                mesh.pass(5_000);
+                drain(mesh, C);
+                check_without_c(mesh);
+            });
+        }
+    }
+}
