@@ -16,6 +16,7 @@
 mod command;
 pub mod contract;
 mod declarations;
+mod fence;
 mod kind;
 pub mod legacy;
 pub mod log;

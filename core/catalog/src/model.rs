@@ -5,7 +5,7 @@
 //! [`LogRequest::Peers`].
 
 use crate::log::{Entry, LogEvent, LogRequest, LogStatus};
-use crate::{LogId, State, stable_hash};
+use crate::{LogId, Proposal, State, stable_hash};
 use bytes::Bytes;
 use packhorse_lane::wire::Wire;
 use packhorse_model::{BrokerId, SortedMap, SortedSet, sort_by_key};
@@ -118,8 +118,16 @@ struct Process {
 #[derive(Debug)]
 struct Delayed {
     at_ms: u64,
+    machine: usize,
     log_id: LogId,
     bytes: Bytes,
+}
+
+impl Delayed {
+    fn is_stalled(&self, machines: &SortedSet<usize>) -> bool {
+        machines.contains(&self.machine)
+            && Proposal::decode(&self.bytes).is_ok_and(|proposal| !proposal.commands.is_empty())
+    }
 }
 
 /// The logs of any number of machines, which the caller numbers.
@@ -129,6 +137,9 @@ pub struct ModelLog {
     pub behavior: Behavior,
     /// The machines that reach neither another's log nor the database, whatever their peers are.
     pub cut_off: SortedSet<usize>,
+    /// The machines whose proposals wait on their way, as in a stalled socket, if they have
+    /// commands.
+    pub stalled: SortedSet<usize>,
     logs: SortedMap<LogId, Log>,
     disks: SortedMap<usize, Disk>,
     /// The node that last ran on each machine. Another one comes with a new disk.
@@ -276,6 +287,7 @@ impl ModelLog {
             let at_ms = now_ms + self.random_below(self.behavior.max_delay_ms + 1);
             self.proposals.push(Delayed {
                 at_ms,
+                machine,
                 log_id,
                 bytes: bytes.clone(),
             });
@@ -357,7 +369,11 @@ impl ModelLog {
             return Some(0);
         }
 
-        let proposals = self.proposals.iter().map(|proposal| proposal.at_ms);
+        let proposals = self
+            .proposals
+            .iter()
+            .filter(|proposal| !proposal.is_stalled(&self.stalled))
+            .map(|proposal| proposal.at_ms);
         let elections = self.logs.values().filter_map(|log| log.election_ends_ms);
         proposals.chain(elections).chain(process.news_ms).min()
     }
@@ -371,10 +387,9 @@ impl ModelLog {
             }
         }
 
-        for proposal in self
-            .proposals
-            .extract_if(.., |proposal| proposal.at_ms <= now_ms)
-        {
+        for proposal in self.proposals.extract_if(.., |proposal| {
+            proposal.at_ms <= now_ms && !proposal.is_stalled(&self.stalled)
+        }) {
             if let Some(log) = self.logs.get_mut(&proposal.log_id)
                 && (self.behavior.is_database || log.leader.is_some())
             {

@@ -1,88 +1,60 @@
 //! One node's part in the log: it applies what the log reports, proposes the node's commands, and
 //! decides when they are acknowledged.
 
+mod acknowledgement;
+mod entrance;
+mod fences;
+mod handle;
 mod lease;
 mod others;
 mod proposer;
+mod renewal;
 mod requests;
 
+pub use handle::LogPhase;
 pub use lease::Currency;
 pub use requests::{Decision, REQUEST_TIMEOUT_MS, RequestId, Unavailable};
 
 use crate::log::{Entry, LogEvent, LogRequest, LogStatus};
 use crate::{
-    Catalog, Command, Holder, Key, Kind, Lease, LogId, Mode, Operation, Outcome, State, hex,
+    Catalog, Command, Holder, Key, Kind, Lease, LogId, Mode, Operation, Outcome, State, fence,
 };
+use acknowledgement::Acknowledger;
+use entrance::Entrance;
+use fences::Fences;
+use handle::LogHandle;
 use lease::OwnLease;
 use others::OtherLeases;
 use packhorse_model::BrokerId;
 use packhorse_store::Batch;
 use proposer::{Draft, Origin, Proposer};
+use renewal::{RenewalPolicy, renewal_ms};
 use requests::{Purpose, Requests, Wait};
-use std::collections::VecDeque;
 
-const MIN_RENEWAL_MS: u64 = 500;
-const MAX_RENEWAL_MS: u64 = 2_000;
-const RENEWALS_PER_LEASE: u64 = 5;
 /// After this long without the log, requests that can do without it stop waiting.
 const OUTAGE_MS: u64 = 3_000;
-/// How long entries wait for the services to finish the previous ones. Without that wait, holds
-/// could overlap for ever under a stream of changes, and nothing would count as in force.
-const DEFERRAL_MS: u64 = 250;
-/// A node that needs no renewals still proposes when the state remembers this many deletions for it.
-const MAX_UNREPORTED_DELETIONS: usize = 64;
-/// Keeps a proposal within the encoding's limit on lists. Further ones follow in the next.
-const MAX_CONTRIBUTIONS: usize = 60_000;
 /// What is left of a lease on the way into another log. Clients keep their claims meanwhile.
 const BETWEEN_LOGS: Lease = Lease::Limited {
     current_ms: 0,
     claims_ms: Lease::CLAIMS_MS,
 };
 
-/// How far a node has got with its log.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum LogPhase {
-    /// The log has not been opened.
-    Unopened,
-    /// The log has yet to say whether it exists.
-    Opening,
-    /// There is no log to read.
-    Missing,
-    /// The node waits for a snapshot, or replays entries that its services must not see.
-    Following,
-    /// The catalog follows the log.
-    Running,
-    /// The node has stopped in the log, and waits for the others to take over.
-    HandingOver,
-    /// The log is closed.
-    Closed,
-}
-
 /// One run of a node in its cluster's log.
 #[derive(Debug)]
 pub struct Participant {
     own: Holder,
-    name: String,
     mode: Mode,
-    phase: LogPhase,
-    status: LogStatus,
-    /// The log's state, while it must not replace the catalog's. It may lack what the node has
-    /// stored or contributed, and the services would take that for deletions.
-    replay: Option<State>,
+    log: LogHandle,
     /// The log that `proposer` writes to.
     log_id: LogId,
     proposer: Proposer,
     lease: OwnLease,
     others: OtherLeases,
     requests: Requests,
-    /// Commands for the proposal by which the node enters the log.
-    contributions: Vec<Command>,
+    fences: Fences,
+    entrance: Entrance,
     /// No proposal leaves before this version of the catalog is durable.
-    fence: u64,
-    inbox: VecDeque<LogEvent>,
-    /// When the inbox stops waiting for the services.
-    deferral_ends_ms: Option<u64>,
-    outbox: Vec<LogRequest>,
+    required_version: u64,
     /// Since when the node has been unable to propose commands.
     unavailable_since_ms: Option<u64>,
     /// The node was restored, and no other has compared catalogs with it since. This matters only
@@ -98,21 +70,16 @@ impl Participant {
     pub fn new(own: Holder, name: &str) -> Participant {
         Participant {
             own,
-            name: name.to_owned(),
             mode: Mode::Single,
-            phase: LogPhase::Unopened,
-            status: LogStatus::default(),
-            replay: None,
+            log: LogHandle::default(),
             log_id: 0,
             proposer: Proposer::default(),
             lease: OwnLease::default(),
             others: OtherLeases::default(),
             requests: Requests::default(),
-            contributions: Vec::new(),
-            fence: 0,
-            inbox: VecDeque::new(),
-            deferral_ends_ms: None,
-            outbox: Vec::new(),
+            fences: Fences::default(),
+            entrance: Entrance::new(own.node, name),
+            required_version: 0,
             unavailable_since_ms: None,
             is_stale: false,
             is_stopping: false,
@@ -133,17 +100,17 @@ impl Participant {
 
     /// Returns how far the node has got with its log.
     pub fn phase(&self) -> LogPhase {
-        self.phase
+        self.log.phase()
     }
 
     /// Returns the log's latest status.
     pub fn status(&self) -> &LogStatus {
-        &self.status
+        self.log.status()
     }
 
     /// Returns whether the catalog follows the log, and shows a proposal of this run.
     pub fn has_entered(&self) -> bool {
-        self.phase == LogPhase::Running && self.proposer.has_applied()
+        self.phase() == LogPhase::Running && self.proposer.has_applied()
     }
 
     /// Returns whether another process has entered the log as this node.
@@ -195,6 +162,23 @@ impl Participant {
                     .min(catalog.position_in_force())
     }
 
+    /// Returns whether a record is safe from the commands whose clients have got an error, or have
+    /// lost their node. Without the log, this node can tell that only for its own commands.
+    pub fn is_settled(&self, catalog: &Catalog, kind: Kind, name: &str, now_ms: u64) -> bool {
+        !self.awaits_fences(catalog, now_ms) && !self.proposer.may_change(kind, name)
+    }
+
+    fn awaits_fences(&self, catalog: &Catalog, now_ms: u64) -> bool {
+        self.has_entered()
+            && self.status().has_majority
+            && !self.is_outage(now_ms)
+            && self
+                .fences
+                .suspects(catalog.state(), now_ms)
+                .next()
+                .is_some()
+    }
+
     /// Returns the number of undecided requests.
     pub fn pending_requests(&self) -> usize {
         self.requests.len()
@@ -211,9 +195,8 @@ impl Participant {
         if old == Mode::Log {
             self.requests.leave_log();
             self.lease.limit(BETWEEN_LOGS, now_ms);
-            if self.phase == LogPhase::Running {
-                self.replay = Some(catalog.state().clone());
-                self.set_phase(LogPhase::Following);
+            if self.phase() == LogPhase::Running {
+                self.log.begin_replay(catalog.state().clone());
             }
         } else if mode == Mode::Log && old != Mode::Single {
             self.lease.renew(BETWEEN_LOGS, now_ms, 0);
@@ -222,15 +205,15 @@ impl Participant {
 
     /// Opens the log, unless it is open. The node enters whichever log it finds.
     pub fn open(&mut self, catalog: &Catalog, is_restored: bool, now_ms: u64) {
-        if self.phase != LogPhase::Unopened {
+        if self.phase() != LogPhase::Unopened {
             return;
         }
 
         self.is_stale = is_restored;
-        self.set_phase(LogPhase::Opening);
-        self.outbox.push(LogRequest::Open {
+        self.log.set_phase(LogPhase::Opening);
+        self.log.send(LogRequest::Open {
             node: self.own.node,
-            name: self.name.clone(),
+            name: self.entrance.name().to_owned(),
             is_restored,
         });
 
@@ -246,14 +229,14 @@ impl Participant {
     /// Adds a command to this node's first proposal, so that the log has it before its state
     /// replaces the catalog. Must be called before the log's first snapshot.
     pub fn contribute(&mut self, command: Command) {
-        self.contributions.push(command);
+        self.entrance.contribute(command);
     }
 
     /// Founds a log from the catalog's state, changed by `command`.
     pub fn found(&mut self, catalog: &Catalog, log_id: LogId, command: Command, now_ms: u64) {
         // An upgrading node takes itself to be current until it hears of the log, or until it has
         // lost its database for too long.
-        let outage_ms = self.status.tolerated_outage_ms;
+        let outage_ms = self.status().tolerated_outage_ms;
         let lease = match self.mode {
             Mode::Upgrading if outage_ms == 0 => Lease::Unlimited,
             Mode::Upgrading => Lease::Limited {
@@ -262,7 +245,7 @@ impl Participant {
             },
             _ => Lease::DEFAULT,
         };
-        let command = command.add_node(self.own.node, &self.name);
+        let command = command.add_node(self.own.node, self.entrance.name());
         let state = catalog.state().refounded(log_id, &command, lease);
 
         self.switch(catalog, LogRequest::Found(state.encode().into()), now_ms);
@@ -271,7 +254,8 @@ impl Participant {
     /// Enters the log that another node has, unless this node is reading it already.
     pub fn follow(&mut self, catalog: &Catalog, log_id: LogId, now_ms: u64) {
         if self
-            .log_state(catalog)
+            .log
+            .state(catalog)
             .is_some_and(|state| state.log_id() == log_id)
         {
             self.set_mode(catalog, Mode::Log, now_ms);
@@ -289,9 +273,8 @@ impl Participant {
         self.open(catalog, is_restored, now_ms);
         self.set_mode(catalog, Mode::Log, now_ms);
         self.lease.limit(BETWEEN_LOGS, now_ms);
-        self.replay = None;
-        self.set_phase(LogPhase::Following);
-        self.outbox.push(request);
+        self.log.set_phase(LogPhase::Following);
+        self.log.send(request);
     }
 
     /// Sets what the node's stop will record. Until this is called, it assumes such branches.
@@ -309,25 +292,17 @@ impl Participant {
     pub fn close(&mut self) {
         self.is_stopping = true;
         self.send(LogRequest::Close);
-        self.replay = None;
-        self.set_phase(LogPhase::Closed);
-    }
-
-    fn set_phase(&mut self, phase: LogPhase) {
-        self.has_news |= self.phase != phase;
-        self.phase = phase;
+        self.log.set_phase(LogPhase::Closed);
     }
 
     /// Returns whether the log takes requests.
     pub fn is_open(&self) -> bool {
-        !matches!(self.phase, LogPhase::Unopened | LogPhase::Closed)
+        self.log.is_open()
     }
 
     /// Passes a request to the log, if that is open.
     pub fn send(&mut self, request: LogRequest) {
-        if self.is_open() {
-            self.outbox.push(request);
-        }
+        self.log.send(request);
     }
 
     /// Queues a client's command, which times out.
@@ -352,13 +327,20 @@ impl Participant {
         self.requests.next_id(None)
     }
 
-    /// Waits until the changes up to `position` are acknowledged.
-    pub fn await_position(&mut self, catalog: &Catalog, position: u64, now_ms: u64) -> RequestId {
-        let wait = Wait {
-            position,
-            ..Wait::new(catalog, Purpose::Read)
-        };
-        self.requests.add_wait(wait, now_ms)
+    /// Waits until a record [is settled](Participant::is_settled), and the changes up to `position`
+    /// are acknowledged. The request is rejected if a late command has changed the record.
+    pub fn await_record(
+        &mut self,
+        catalog: &Catalog,
+        key: Key,
+        position: u64,
+        now_ms: u64,
+    ) -> RequestId {
+        if !self.is_settled(catalog, key.kind, &key.name, now_ms) {
+            return self.requests.add_read(catalog, key, position, now_ms);
+        }
+        self.requests
+            .add_wait(Wait::read(catalog, position), now_ms)
     }
 
     /// Waits until the catalog, with the registrations and own records so far, is acknowledged. In
@@ -381,14 +363,13 @@ impl Participant {
     /// Takes in an event of the log. The caller delivers [`LogEvent::Send`] itself.
     pub fn on_event(&mut self, event: LogEvent) {
         match event {
-            LogEvent::Status(status) if status != self.status => {
-                self.status = status;
-                self.has_news = true;
+            LogEvent::Status(status) if status != *self.status() => {
+                self.log.set_status(status);
                 self.proposer.repeat_now();
             }
             LogEvent::Status(_) | LogEvent::Send { .. } => {}
             LogEvent::HandedOver => self.close(),
-            event => self.inbox.push_back(event),
+            event => self.log.push_event(event),
         }
     }
 
@@ -409,6 +390,7 @@ impl Participant {
             }
         }
 
+        self.fences.on_reports(reports);
         self.lease.on_in_force(catalog.version_in_force());
         if self.mode != Mode::Log || self.is_available(now_ms) {
             self.unavailable_since_ms = None;
@@ -416,7 +398,7 @@ impl Participant {
             self.unavailable_since_ms.get_or_insert(now_ms);
         }
 
-        self.requests.time_out(now_ms);
+        self.requests.time_out(now_ms, self.proposer.overdue_ms());
         if self.is_stopping {
             self.continue_stop(catalog);
         }
@@ -430,32 +412,15 @@ impl Participant {
         self.decide(catalog, now_ms);
     }
 
-    /// Returns the log's state as far as the node has read it.
-    fn log_state<'a>(&'a self, catalog: &'a Catalog) -> Option<&'a State> {
-        if self.phase == LogPhase::Running {
-            Some(catalog.state())
-        } else {
-            self.replay.as_ref()
-        }
-    }
-
     fn is_available(&self, now_ms: u64) -> bool {
-        self.has_entered() && self.status.has_majority && now_ms < self.currency().current_until_ms
+        self.has_entered()
+            && self.status().has_majority
+            && now_ms < self.currency().current_until_ms
     }
 
     fn read_inbox(&mut self, catalog: &mut Catalog, batch: &mut Batch, now_ms: u64) {
-        if self.has_entered() && !self.inbox.is_empty() && !catalog.is_in_force() {
-            let ends_ms = *self.deferral_ends_ms.get_or_insert(now_ms + DEFERRAL_MS);
-            if now_ms < ends_ms {
-                return;
-            }
-        }
-        self.deferral_ends_ms = None;
-
-        if matches!(self.phase, LogPhase::HandingOver | LogPhase::Closed) {
-            self.inbox.clear();
-        }
-        while let Some(event) = self.inbox.pop_front() {
+        let is_busy = self.has_entered() && !catalog.is_in_force();
+        for event in self.log.take_events(is_busy, now_ms) {
             match event {
                 LogEvent::Snapshot(bytes) => {
                     let state = State::decode(&bytes).expect("the log has checked its snapshot");
@@ -468,11 +433,10 @@ impl Participant {
                     }
                 }
                 // This answers `Open`, and the node has founded or followed a log since.
-                _ if self.phase == LogPhase::Following && self.replay.is_none() => {}
+                _ if self.phase() == LogPhase::Following && !self.log.is_replaying() => {}
                 _ => {
-                    self.replay = None;
                     self.lease.limit(BETWEEN_LOGS, now_ms);
-                    self.set_phase(LogPhase::Missing);
+                    self.log.set_phase(LogPhase::Missing);
                 }
             }
         }
@@ -486,12 +450,11 @@ impl Participant {
             self.lease.limit(BETWEEN_LOGS, now_ms);
         }
 
-        self.replay = Some(state);
-        self.set_phase(LogPhase::Following);
+        self.log.begin_replay(state);
     }
 
     fn on_entry(&mut self, catalog: &mut Catalog, batch: &mut Batch, entry: &Entry, now_ms: u64) {
-        let Some(position) = self.log_state(catalog).map(State::position) else {
+        let Some(position) = self.log.state(catalog).map(State::position) else {
             return;
         };
         if entry.position <= position {
@@ -499,7 +462,7 @@ impl Participant {
         }
         assert_eq!(entry.position, position + 1, "the log leaves no gaps");
 
-        if let Some(replay) = &mut self.replay {
+        if let Some(replay) = self.log.replay_mut() {
             replay
                 .apply(&entry.bytes)
                 .expect("the log reports only accepted proposals");
@@ -517,7 +480,7 @@ impl Participant {
     /// Reacts to a new position of the log's state.
     fn observe(&mut self, catalog: &mut Catalog, batch: &mut Batch, now_ms: u64) {
         let had_applied = self.proposer.has_applied();
-        let state = self.replay.as_ref().unwrap_or(catalog.state());
+        let state = self.log.state_or_stored(catalog);
         let outcomes = self.proposer.observe(state, self.own);
         self.has_news |= had_applied != self.proposer.has_applied();
 
@@ -527,20 +490,22 @@ impl Participant {
             && !catalog.has_local_changes();
         if self.mode == Mode::Log
             && (continues_catalog || outcomes.is_some())
-            && let Some(state) = self.replay.take()
+            && let Some(state) = self.log.end_replay()
         {
             self.others = OtherLeases::of_snapshot(&state, self.own.node, now_ms);
+            self.fences = Fences::default();
             catalog.install(batch, state);
-            self.set_phase(LogPhase::Running);
         }
-        if self.phase != LogPhase::Running {
+        if self.phase() != LogPhase::Running {
             return;
         }
 
+        self.fences.observe(catalog.state(), self.own.node);
         let lease = catalog.state().lease(self.own.node);
         if let Some(outcomes) = outcomes {
-            let proposed = self.contributions.len().min(MAX_CONTRIBUTIONS);
-            self.contributions.drain(..proposed);
+            self.entrance.on_own_proposal();
+            self.requests.on_own_proposal();
+            self.fences.on_own_proposal(self.proposer.sent_ms());
             self.on_outcomes(catalog, outcomes);
             self.lease
                 .renew(lease, self.proposer.sent_ms(), catalog.mark().version);
@@ -582,14 +547,14 @@ impl Participant {
             .is_some_and(|node| node.is_stopped)
             || !state.is_member(self.own.node);
 
-        if self.phase == LogPhase::HandingOver {
+        if self.phase() == LogPhase::HandingOver {
             self.requests.refuse_commands(Unavailable::NotSent);
-        } else if !self.has_entered() || !self.status.has_majority || self.is_superseded() {
+        } else if !self.has_entered() || !self.status().has_majority || self.is_superseded() {
             self.requests.refuse_commands(Unavailable::NotSent);
             self.close();
         } else if has_left {
             self.send(LogRequest::HandOver);
-            self.set_phase(LogPhase::HandingOver);
+            self.log.set_phase(LogPhase::HandingOver);
         }
     }
 
@@ -598,7 +563,7 @@ impl Participant {
             return;
         }
 
-        let has_log = self.log_state(catalog).is_some();
+        let has_log = self.log.state(catalog).is_some();
         if has_log && self.proposer.can_begin() {
             self.begin_proposal(catalog, now_ms);
         }
@@ -608,13 +573,14 @@ impl Participant {
             catalog.stored.flags.has_unlimited_lease = self.lease.is_unlimited();
             catalog.store_header(batch);
             if !self.lease.is_unlimited() {
-                self.fence = catalog.advance();
+                self.required_version = catalog.advance();
             }
         }
 
+        self.proposer.note_doubts(catalog.state(), now_ms);
         self.proposer.retain(|id| self.requests.is_queued(id));
         if has_log
-            && self.fence <= catalog.version_in_force()
+            && self.required_version <= catalog.version_in_force()
             && let Some(bytes) = self.proposer.take_due(now_ms)
         {
             self.send(LogRequest::Propose(bytes));
@@ -623,7 +589,16 @@ impl Participant {
 
     fn begin_proposal(&mut self, catalog: &mut Catalog, now_ms: u64) {
         let mut draft = self.draft(catalog, now_ms);
-        let mut lease = self.wanted_lease(catalog);
+        let policy = RenewalPolicy {
+            node: self.own.node,
+            catalog,
+            status: self.log.status(),
+            lease: &self.lease,
+            has_entered: self.has_entered(),
+            sent_ms: self.proposer.sent_ms(),
+        };
+
+        let mut lease = policy.wanted_lease();
         if self.is_stopping && draft.is_empty() {
             let stop = Operation::Stop {
                 has_prepared_branches: self.has_prepared_branches,
@@ -631,12 +606,12 @@ impl Participant {
             draft.add(Origin::Participant, &Command::new().with(stop));
             lease = Lease::None;
         }
-        if draft.is_empty() && !self.must_renew(catalog, lease, now_ms) {
+        if draft.is_empty() && !policy.must_renew(lease, now_ms) {
             return;
         }
 
-        let state = self.replay.as_ref().unwrap_or(catalog.state());
-        let applied = if self.replay.is_some() {
+        let state = self.log.state_or_stored(catalog);
+        let applied = if self.log.is_replaying() {
             0
         } else {
             catalog.position_in_force()
@@ -649,89 +624,33 @@ impl Participant {
     /// Collects the commands that can be proposed now.
     fn draft(&mut self, catalog: &mut Catalog, now_ms: u64) -> Draft {
         let mut draft = Draft::default();
-
-        // An abandoned node becomes a member again, but a removed one does not.
-        let state = self.replay.as_ref().unwrap_or(catalog.state());
-        let is_listed = state
-            .members()
-            .any(|member| member == (self.own.node, &*self.name));
-        if !is_listed {
-            let removed = format!("removed:{}", hex(self.own.node));
-            if state.get(Kind::Node, &removed).is_none() {
-                let enter = Command::new()
-                    .if_absent(Kind::Node, &removed)
-                    .add_node(self.own.node, &self.name);
-                draft.add(Origin::Participant, &enter);
-            }
+        self.entrance
+            .propose(self.log.state_or_stored(catalog), &mut draft);
+        if !self.is_available(now_ms) {
+            return draft;
         }
 
-        for contribution in self.contributions.iter().take(MAX_CONTRIBUTIONS) {
-            draft.push(Origin::Participant, contribution);
-        }
-
-        if self.is_available(now_ms) {
-            for expiry in self.others.expiries(now_ms) {
-                draft.add(Origin::Participant, &Command::new().with(expiry));
+        // A fence is a change, so while its node may be current it would delay other answers.
+        for node in self.fences.suspects(catalog.state(), now_ms) {
+            if self.requests.needs_fences() || !self.others.may_be_current(node, now_ms) {
+                draft.push(Origin::Participant, &fence::set(node));
             }
-            catalog
-                .own
-                .propose(|number, command| draft.add(Origin::OwnRecord(number), command));
-            self.requests.propose(&mut draft);
+        }
+        for expiry in self.others.expiries(now_ms) {
+            draft.add(Origin::Participant, &Command::new().with(expiry));
+        }
+        catalog
+            .own
+            .propose(|number, command| draft.add(Origin::OwnRecord(number), command));
+
+        // This proposal may be delayed too, so no request may pass the fence with it.
+        if fence::is_set(catalog.state(), self.own.node) {
+            draft.push(Origin::Participant, &fence::lift(self.own.node));
+        } else {
+            self.requests
+                .propose(catalog.state(), self.own.node, &mut draft);
         }
         draft
-    }
-
-    fn wanted_lease(&self, catalog: &Catalog) -> Lease {
-        // One of two voters is needed for every change anyway, so waiting for it costs nothing.
-        let members = catalog.state().members().count();
-        let is_voter = self.has_entered() && self.status.voters.contains(&self.own.node);
-        if members <= 2 && (is_voter || self.lease.is_unlimited()) {
-            return Lease::Unlimited;
-        }
-
-        // An outage may begin just before a renewal.
-        let is_sole_member = members == 1 && self.has_entered();
-        let interval_ms = if is_sole_member {
-            MAX_RENEWAL_MS
-        } else {
-            MIN_RENEWAL_MS
-        };
-        let tolerated_ms = self.status.tolerated_outage_ms + interval_ms;
-
-        let current_ms = if is_sole_member {
-            Lease::CURRENT_MS.max(tolerated_ms)
-        } else {
-            Lease::CURRENT_MS
-        };
-        Lease::Limited {
-            current_ms,
-            claims_ms: Lease::CLAIMS_MS.max(tolerated_ms),
-        }
-    }
-
-    fn must_renew(&self, catalog: &Catalog, wanted: Lease, now_ms: u64) -> bool {
-        if !self.has_entered() {
-            return true;
-        }
-        let state = catalog.state();
-        let Some(node) = state.node(self.own.node) else {
-            return true;
-        };
-
-        let has_other_lease =
-            node.lease != wanted || (wanted == Lease::Unlimited && !self.lease.is_unlimited());
-        let is_due = self.renewal_ms(wanted).is_some_and(|at_ms| at_ms <= now_ms);
-        let must_report = state.unapplied_deletions(self.own.node) >= MAX_UNREPORTED_DELETIONS
-            && node.applied < catalog.position_in_force();
-        (has_other_lease || is_due || must_report) && state.is_member(self.own.node)
-    }
-
-    fn renewal_ms(&self, lease: Lease) -> Option<u64> {
-        let Lease::Limited { current_ms, .. } = lease else {
-            return None;
-        };
-        let interval_ms = (current_ms / RENEWALS_PER_LEASE).clamp(MIN_RENEWAL_MS, MAX_RENEWAL_MS);
-        Some(self.proposer.sent_ms() + interval_ms)
     }
 
     fn update_acknowledged(&mut self, catalog: &mut Catalog, batch: &mut Batch, now_ms: u64) {
@@ -753,52 +672,40 @@ impl Participant {
 
     fn decide(&mut self, catalog: &Catalog, now_ms: u64) {
         let has_no_log = self.mode != Mode::Log;
-        let is_outage = has_no_log || self.is_outage(now_ms) || self.phase == LogPhase::Closed;
+        let is_outage = has_no_log || self.is_outage(now_ms) || self.phase() == LogPhase::Closed;
         self.requests.advance_barriers(catalog, is_outage);
 
+        if !self.awaits_fences(catalog, now_ms) {
+            self.requests
+                .advance_reads(catalog, |key| self.proposer.may_change(key.kind, &key.name));
+        }
+
         // A proposal that was long on its way may grant claims that the node has already given up.
-        let state = catalog.state();
         let may_grant = now_ms < self.currency().claims_until_ms
             || self.is_stopping
-            || !state.is_member(self.own.node);
-
-        self.requests.finish_waits(|wait| {
-            if catalog.version_in_force() < wait.version {
-                return None;
-            }
-
-            // A wait that began under another log may name a position beyond this one.
-            let position = wait.position.min(state.last_change());
-            let is_acknowledged = has_no_log || position <= catalog.stored.flags.acknowledged;
-            let is_done = match &wait.purpose {
-                Purpose::Rejected(condition) => return Some(Decision::Rejected(condition.clone())),
-                Purpose::Accepted => is_acknowledged && may_grant,
-                Purpose::Read => is_acknowledged,
-                Purpose::Barrier => is_acknowledged || is_outage,
-            };
-            if !is_done {
-                return None;
-            }
-
-            let behind = state
-                .members()
-                .filter(|(node, _)| {
-                    *node != self.own.node && self.others.reported(*node) < position
-                })
-                .map(|(_, name)| name.to_owned());
-            Some(Decision::Acknowledged {
-                behind: behind.collect(),
-            })
-        });
+            || !catalog.state().is_member(self.own.node);
+        let acknowledger = Acknowledger {
+            node: self.own.node,
+            catalog,
+            others: &self.others,
+            has_no_log,
+            is_outage,
+            may_grant,
+        };
+        self.requests.finish_waits(|wait| acknowledger.decide(wait));
     }
 
     /// Returns when [`Participant::update`] is next due, given that it has just run.
     pub fn next_deadline(&self, catalog: &Catalog, now_ms: u64) -> Option<u64> {
         let own = [
-            self.deferral_ends_ms,
+            self.log.next_deadline(),
             self.proposer.repeat_ms(),
-            self.renewal_ms(catalog.state().lease(self.own.node)),
-            self.requests.next_deadline(),
+            self.proposer.overdue_ms(),
+            renewal_ms(
+                catalog.state().lease(self.own.node),
+                self.proposer.sent_ms(),
+            ),
+            self.requests.next_deadline(now_ms),
             self.unavailable_since_ms
                 .map(|since_ms| since_ms + OUTAGE_MS),
             Some(self.currency().current_until_ms),
@@ -812,7 +719,7 @@ impl Participant {
 
     /// Takes the requests for the log.
     pub fn take_requests(&mut self) -> Vec<LogRequest> {
-        std::mem::take(&mut self.outbox)
+        self.log.take_requests()
     }
 
     /// Takes the decisions. Each request gets exactly one.
@@ -823,6 +730,7 @@ impl Participant {
     /// Returns whether the mode, the phase, the status or the table of nodes has changed since the
     /// last call.
     pub fn take_news(&mut self) -> bool {
+        self.has_news |= self.log.take_news();
         std::mem::take(&mut self.has_news)
     }
 }

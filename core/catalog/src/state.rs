@@ -17,8 +17,9 @@ use deletions::Deletions;
 use execution::Execution;
 use packhorse_lane::wire::Wire;
 use packhorse_lane::wire_struct;
-use packhorse_model::{BrokerId, SortedMap};
+use packhorse_model::{BrokerId, SortedMap, SortedSet};
 use records::Records;
+use std::borrow::Cow;
 
 /// How far a new log's position and revisions at least jump, to pass what the old log has reached
 /// without the founder's knowledge.
@@ -195,6 +196,25 @@ impl State {
     pub(crate) fn execute(&mut self, command: &Command) -> (Outcome, Applied) {
         self.skip_revisions_of_log();
         Execution::of_command(self, command)
+    }
+
+    /// Returns the keys whose values these commands would change. This copies the whole state.
+    pub(crate) fn keys_changed_by<'a>(
+        &self,
+        commands: impl Iterator<Item = &'a Command>,
+    ) -> SortedSet<Key> {
+        let mut trial = Cow::Borrowed(self);
+        let mut keys = SortedSet::new();
+        for command in commands {
+            let (_, applied) = Execution::of_command(trial.to_mut(), command);
+            for Change { key, old, .. } in applied.changes {
+                let new = trial.get(key.kind, &key.name);
+                if old.as_ref().map(|record| &record.value) != new.map(|record| &record.value) {
+                    keys.insert(key);
+                }
+            }
+        }
+        keys
     }
 
     /// Precedes a change outside the log, which goes on elsewhere and must never take the new

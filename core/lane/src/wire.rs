@@ -26,9 +26,10 @@ use alloc::vec::Vec;
 use packhorse_model::QueueId;
 
 /// The version in [`Hello`].
-pub const VERSION: u16 = 7;
+pub const VERSION: u16 = 8;
 /// The first version whose catalog follows an ordered log.
-pub const LOG_VERSION: u16 = 7;
+/// Version 7 was not released, and cannot apply all entries.
+pub const LOG_VERSION: u16 = 8;
 /// The first version with [`ClusterFrame`].
 pub const CATALOG_VERSION: u16 = 5;
 /// The first version in which the nodes of a cluster tell each other their [`Standing`].

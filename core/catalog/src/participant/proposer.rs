@@ -3,9 +3,11 @@
 //! One proposal is in flight, and is repeated until the log's state shows it.
 
 use super::RequestId;
-use crate::{Command, Holder, Lease, Outcome, Proposal, State};
+use super::fences::OVERDUE_MS;
+use crate::{Command, Holder, Key, Kind, Lease, Outcome, Proposal, State};
 use bytes::Bytes;
 use packhorse_lane::wire::Wire;
+use packhorse_model::SortedSet;
 
 const REPEAT_MS: u64 = 250;
 /// A large proposal takes longer to commit, and gets one more millisecond per this many bytes.
@@ -28,6 +30,7 @@ pub(super) struct Draft {
     commands: Vec<Command>,
     origins: Vec<Origin>,
     bytes: usize,
+    is_probe: bool,
 }
 
 impl Draft {
@@ -48,8 +51,13 @@ impl Draft {
         self.origins.push(origin);
     }
 
+    /// Makes the proposal due even without commands, to find out whether the log works.
+    pub(super) fn add_probe(&mut self) {
+        self.is_probe = true;
+    }
+
     pub(super) fn is_empty(&self) -> bool {
-        self.commands.is_empty()
+        self.commands.is_empty() && !self.is_probe
     }
 }
 
@@ -58,6 +66,8 @@ struct InFlight {
     proposal: Proposal,
     origins: Vec<Origin>,
     repeat_ms: u64,
+    /// Once the proposal is overdue: the records that its requests would change.
+    doubts: Option<SortedSet<Key>>,
 }
 
 /// The proposals of one run to one log.
@@ -114,6 +124,7 @@ impl Proposer {
             proposal,
             origins: draft.origins,
             repeat_ms: now_ms,
+            doubts: None,
         });
     }
 
@@ -156,6 +167,34 @@ impl Proposer {
         let bytes = in_flight.proposal.encode();
         in_flight.repeat_ms = now_ms + REPEAT_MS + bytes.len() as u64 / BYTES_PER_MS;
         Some(bytes.into())
+    }
+
+    /// Returns when the requests in flight may time out.
+    pub(super) fn overdue_ms(&self) -> Option<u64> {
+        self.in_flight.as_ref()?;
+        Some(self.sent_ms + OVERDUE_MS)
+    }
+
+    /// Finds out what an overdue proposal would do to `state`.
+    pub(super) fn note_doubts(&mut self, state: &State, now_ms: u64) {
+        if let Some(in_flight) = &mut self.in_flight
+            && in_flight.doubts.is_none()
+            && self.sent_ms + OVERDUE_MS <= now_ms
+        {
+            let commands = in_flight.proposal.commands.iter().zip(&in_flight.origins);
+            let requests = commands
+                .filter(|(_, origin)| matches!(origin, Origin::Request(_)))
+                .map(|(command, _)| command);
+            in_flight.doubts = Some(state.keys_changed_by(requests));
+        }
+    }
+
+    /// Returns whether an overdue proposal may yet change a record.
+    pub(super) fn may_change(&self, kind: Kind, name: &str) -> bool {
+        self.in_flight
+            .as_ref()
+            .and_then(|in_flight| in_flight.doubts.as_ref())
+            .is_some_and(|doubts| doubts.contains(&Key::new(kind, name)))
     }
 
     /// Empties the commands that nobody waits for any more, so that a repeat cannot apply them long

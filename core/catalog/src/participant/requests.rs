@@ -1,12 +1,15 @@
 //! What services wait for, from the request to its one decision.
 
 use super::proposer::{Draft, Origin};
-use crate::{Catalog, Command, Condition, Outcome};
-use packhorse_model::{SortedMap, SortedSet};
+use crate::{Catalog, Command, Condition, Key, Kind, Operation, Outcome, State, fence};
+use packhorse_model::{BrokerId, SortedMap, SortedSet};
 use std::fmt;
 
 /// How long a client's request waits for the log.
 pub const REQUEST_TIMEOUT_MS: u64 = 10_000;
+
+/// The index of the condition that [`fence::guard`] puts before a command's own.
+const FENCED: u32 = 0;
 
 /// Identifies a request within a run. Ids ascend.
 pub type RequestId = u64;
@@ -30,7 +33,7 @@ pub enum Decision {
 pub enum Unavailable {
     /// The command was withdrawn, and will never apply.
     NotSent,
-    /// The command may have applied, or may still apply.
+    /// The command may have applied, or may apply until its node is fenced.
     OutcomeUnknown,
     /// There is no log until all nodes have been upgraded. The command will never apply.
     Upgrading,
@@ -57,6 +60,15 @@ impl fmt::Display for Unavailable {
 struct Queued {
     command: Command,
     was_sent: bool,
+}
+
+/// An answer that relies on a record which a late command may still change.
+#[derive(Debug)]
+struct Read {
+    key: Key,
+    /// The condition that the record is as the caller has seen it.
+    seen: Condition,
+    position: u64,
 }
 
 /// A request that waits until `version` is in force here and `position` is acknowledged.
@@ -86,17 +98,28 @@ impl Wait {
             purpose,
         }
     }
+
+    /// Returns the wait of an answer that relies on the changes up to `position`.
+    pub(super) fn read(catalog: &Catalog, position: u64) -> Wait {
+        Wait {
+            position,
+            ..Wait::new(catalog, Purpose::Read)
+        }
+    }
 }
 
 #[derive(Debug, Default)]
 pub(super) struct Requests {
     last_id: RequestId,
+    /// The log has answered this node since the requests up to this one were made.
+    last_probed: RequestId,
     /// The commands that the log has yet to apply.
     queued: SortedMap<RequestId, Queued>,
     /// The queued commands that have no deadline.
     registrations: SortedSet<RequestId>,
     /// The barriers that wait for earlier registrations, and for own records up to this number.
     barriers: SortedMap<RequestId, u64>,
+    reads: SortedMap<RequestId, Read>,
     waits: SortedMap<RequestId, Wait>,
     /// The timeout is fixed, so the deadlines ascend with the ids.
     deadlines: SortedMap<RequestId, u64>,
@@ -105,7 +128,7 @@ pub(super) struct Requests {
 
 impl Requests {
     pub(super) fn len(&self) -> usize {
-        self.queued.len() + self.barriers.len() + self.waits.len()
+        self.queued.len() + self.barriers.len() + self.reads.len() + self.waits.len()
     }
 
     /// Returns a new id. The request times out if it has a start time.
@@ -139,6 +162,26 @@ impl Requests {
         id
     }
 
+    pub(super) fn add_read(
+        &mut self,
+        catalog: &Catalog,
+        key: Key,
+        position: u64,
+        now_ms: u64,
+    ) -> RequestId {
+        let id = self.next_id(Some(now_ms));
+        let seen = catalog.unchanged(key.kind, &key.name);
+        self.reads.insert(
+            id,
+            Read {
+                key,
+                seen,
+                position,
+            },
+        );
+        id
+    }
+
     pub(super) fn add_barrier(&mut self, catalog: &Catalog, now_ms: u64) -> RequestId {
         let id = self.next_id(Some(now_ms));
         self.barriers.insert(id, catalog.own.last_number());
@@ -151,23 +194,46 @@ impl Requests {
         Some((*id, &queued.command))
     }
 
-    pub(super) fn propose(&mut self, draft: &mut Draft) {
+    /// Returns whether a client waits for an answer that another node's late command could undo.
+    pub(super) fn needs_fences(&self) -> bool {
+        !self.reads.is_empty() || self.queued.len() > self.registrations.len()
+    }
+
+    pub(super) fn propose(&mut self, state: &State, node: BrokerId, draft: &mut Draft) {
         for (&id, queued) in self.queued.iter_mut() {
-            if !draft.add(Origin::Request(id), &queued.command) {
+            // A node takes seconds to notice that the majority is gone, and then nobody can set a
+            // fence. So a destructive command leaves only after the log has answered once more.
+            let is_from_client = !self.registrations.contains(&id);
+            if is_from_client && id > self.last_probed && is_destructive(&queued.command, state) {
+                return draft.add_probe();
+            }
+
+            let command = fence::guard(queued.command.clone(), node);
+            if !draft.add(Origin::Request(id), &command) {
                 return;
             }
             queued.was_sent = true;
         }
     }
 
+    /// Notes that the log has applied a proposal of this node.
+    pub(super) fn on_own_proposal(&mut self) {
+        self.last_probed = self.last_id;
+    }
+
     pub(super) fn on_outcome(&mut self, id: RequestId, outcome: Outcome, catalog: &Catalog) {
-        let Some(queued) = self.queued.get(&id) else {
+        let Some(queued) = self.queued.get_mut(&id) else {
             return;
         };
+
         let purpose = match outcome {
             Outcome::Accepted => Purpose::Accepted,
+            Outcome::Rejected(FENCED) => {
+                queued.was_sent = false;
+                return;
+            }
             Outcome::Rejected(index) => {
-                Purpose::Rejected(queued.command.conditions[index as usize].clone())
+                Purpose::Rejected(queued.command.conditions[index as usize - 1].clone())
             }
         };
         self.on_applied(id, Wait::new(catalog, purpose));
@@ -195,6 +261,18 @@ impl Requests {
         }
     }
 
+    /// Lets the reads go on whose records are not in doubt.
+    pub(super) fn advance_reads(&mut self, catalog: &Catalog, is_in_doubt: impl Fn(&Key) -> bool) {
+        for (id, read) in self.reads.extract_if(.., |_, read| !is_in_doubt(&read.key)) {
+            let wait = if read.seen == catalog.unchanged(read.key.kind, &read.key.name) {
+                Wait::read(catalog, read.position)
+            } else {
+                Wait::new(catalog, Purpose::Rejected(read.seen))
+            };
+            self.waits.insert(id, wait);
+        }
+    }
+
     /// Ends the waits for which `decide` has a decision.
     pub(super) fn finish_waits(&mut self, decide: impl Fn(&Wait) -> Option<Decision>) {
         let done = Vec::from_iter(
@@ -207,14 +285,21 @@ impl Requests {
         }
     }
 
-    pub(super) fn time_out(&mut self, now_ms: u64) {
-        while let Some((id, _)) = self.deadlines.pop_first_if(|_, at_ms| *at_ms <= now_ms) {
-            let why = if self.is_unsent(id) {
-                Unavailable::NotSent
-            } else {
-                Unavailable::OutcomeUnknown
-            };
-            self.finish(id, Decision::Unavailable(why));
+    /// Fails the requests whose time is up. Those in flight wait at least until `overdue_ms`, by
+    /// when the other nodes know that they need a fence.
+    pub(super) fn time_out(&mut self, now_ms: u64, overdue_ms: Option<u64>) {
+        let is_overdue = overdue_ms.is_none_or(|at_ms| at_ms <= now_ms);
+        let due = self
+            .deadlines
+            .iter()
+            .take_while(|(_, at_ms)| **at_ms <= now_ms);
+
+        for id in Vec::from_iter(due.map(|(id, _)| *id)) {
+            if self.is_unsent(id) {
+                self.finish(id, Decision::Unavailable(Unavailable::NotSent));
+            } else if is_overdue || !self.is_queued(id) {
+                self.finish(id, Decision::Unavailable(Unavailable::OutcomeUnknown));
+            }
         }
     }
 
@@ -253,16 +338,32 @@ impl Requests {
     fn finish(&mut self, id: RequestId, decision: Decision) {
         self.queued.remove(&id);
         self.barriers.remove(&id);
+        self.reads.remove(&id);
         self.waits.remove(&id);
         self.deadlines.remove(&id);
         self.decisions.push((id, decision));
     }
 
-    pub(super) fn next_deadline(&self) -> Option<u64> {
-        self.deadlines.values().next().copied()
+    pub(super) fn next_deadline(&self, now_ms: u64) -> Option<u64> {
+        self.deadlines
+            .values()
+            .copied()
+            .find(|at_ms| now_ms < *at_ms)
     }
 
     pub(super) fn take_decisions(&mut self) -> Vec<(RequestId, Decision)> {
         std::mem::take(&mut self.decisions)
     }
+}
+
+/// Returns whether a command deletes or overwrites something, or grants access.
+fn is_destructive(command: &Command, state: &State) -> bool {
+    command.operations.iter().any(|operation| match operation {
+        Operation::Delete { .. } => true,
+        Operation::Put { key, value } => {
+            let old = state.get(key.kind, &key.name);
+            key.kind == Kind::User || old.is_some_and(|old| old.value != *value)
+        }
+        _ => false,
+    })
 }

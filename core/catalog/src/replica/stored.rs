@@ -2,7 +2,7 @@
 //! written in the same batch as the first effects of a change.
 
 use crate::state::{Change, Header};
-use crate::{Disposal, Key, Kind, Record, State};
+use crate::{Disposal, Key, Record, State};
 use packhorse_lane::wire::{Malformed, Wire};
 use packhorse_lane::wire_struct;
 use packhorse_model::{SortedMap, SortedSet};
@@ -38,10 +38,10 @@ pub(crate) struct Stored {
     dropped_version: u64,
 }
 
-/// Returns whether a change is written to the store. A client id is not, because only the log can
+/// Returns whether a change is written to the store. A lock is not, because only the log can
 /// grant one, and a connection should cost no flush.
 pub(super) fn is_stored(change: &Change) -> bool {
-    change.key.kind != Kind::ClientId
+    !change.key.kind.is_lock()
 }
 
 impl Stored {

@@ -5,7 +5,7 @@ use super::records::End;
 use super::{Applied, Change, State};
 use crate::{
     Command, Condition, Disposal, Exchange, ExchangeBinding, Holder, Key, Kind, Lease, Operation,
-    Outcome, Proposal, Record, parse_hex,
+    Outcome, Proposal, Record, fence, parse_hex,
 };
 use bytes::Bytes;
 use packhorse_lane::wire::Wire;
@@ -175,7 +175,8 @@ impl Execution<'_> {
     fn put(&mut self, key: &Key, value: Bytes, holder: Option<Holder>) {
         let change = self.state.set(key, value, holder);
         self.applied.changes.push(change);
-        self.applied.has_changed_nodes |= key.kind == Kind::Node;
+        self.applied.has_changed_nodes |=
+            key.kind == Kind::Node && !fence::is_fence(key.kind, &key.name);
     }
 
     fn end_lease(&mut self, node: BrokerId) {

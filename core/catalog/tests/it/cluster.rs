@@ -176,10 +176,15 @@ impl Cluster {
     pub(crate) fn decide(&mut self, number: usize, command: Command) -> (Decision, u64) {
         let start_ms = self.now_ms;
         let id = self.nodes[number].log.propose(command, start_ms);
+        let decision = self.await_decision(number, id);
+        (decision, self.now_ms - start_ms)
+    }
+
+    pub(crate) fn await_decision(&mut self, number: usize, id: RequestId) -> Decision {
         loop {
             self.step();
             if let Some(decision) = self.nodes[number].decisions.remove(&id) {
-                return (decision, self.now_ms - start_ms);
+                return decision;
             }
         }
     }

@@ -3,6 +3,7 @@
 mod cluster;
 mod contract;
 mod faults;
+mod fences;
 mod format;
 mod nodes;
 mod state;

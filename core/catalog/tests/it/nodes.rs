@@ -362,16 +362,11 @@ fn a_former_node_stores_nothing_for_a_deleted_queue() {
 #[test]
 fn a_command_that_has_timed_out_is_not_sent_again() {
     let mut cluster = Cluster::healthy(3);
-    cluster.decide(C, create("q"));
-
     cluster.model.behavior.loss_percent = 100;
-    let (decision, _) = cluster.decide(
-        C,
-        Command::new().delete(Kind::Queue, "q", Disposal::Discard),
-    );
+    let (decision, _) = cluster.decide(C, create("q"));
     assert_eq!(decision, Decision::Unavailable(Unavailable::OutcomeUnknown));
 
     cluster.model.behavior.loss_percent = 0;
     cluster.pass(1_000);
-    assert!(cluster.is_current(C) && has(&cluster, A, "q"));
+    assert!(cluster.is_current(C) && !has(&cluster, A, "q"));
 }

@@ -130,14 +130,19 @@ impl Context {
         }
     }
 
-    /// Returns whether every current node has this revision of a record in force, or its absence.
+    /// Returns whether every current node has this revision of a record in force, or its absence,
+    /// and no command that has timed out can still change it.
     pub fn is_acknowledged(&self, kind: Kind, name: &str) -> bool {
         self.log
             .is_acknowledged(&self.catalog, self.position_of(kind, name))
+            && self
+                .log
+                .is_settled(&self.catalog, kind, name, self.now.mono_ms())
     }
 
     /// Calls `then` once [`Context::is_acknowledged`] holds for the record as it is now and the
-    /// record is durable, or the time is up.
+    /// record is durable, or the time is up. If a late command has changed the record, the decision
+    /// is a rejection, and the request must be checked again.
     pub fn when_acknowledged(
         &mut self,
         kind: Kind,
@@ -151,8 +156,12 @@ impl Context {
             id
         } else {
             let position = self.position_of(kind, name);
-            self.log
-                .await_position(&self.catalog, position, self.now.mono_ms())
+            self.log.await_record(
+                &self.catalog,
+                Key::new(kind, name),
+                position,
+                self.now.mono_ms(),
+            )
         };
         self.await_decision(id, Box::new(then));
     }
