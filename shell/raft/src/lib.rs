@@ -8,10 +8,12 @@
 //! and then `replica.rs`, which takes part in it.
 
 mod codec;
+mod fuzzing;
 mod leader;
 mod machine;
 mod message;
 mod replica;
+mod rollback;
 mod rpc;
 mod service;
 mod storage;
@@ -20,6 +22,9 @@ mod tests;
 mod transport;
 mod types;
 mod voters;
+
+#[doc(hidden)]
+pub use fuzzing::fuzz;
 
 use packhorse_catalog::log::{LogEvent, LogRequest};
 use std::io;

@@ -1,6 +1,7 @@
 //! The messages between replicas (`docs/formats/raft.md`).
 
 use crate::codec::{Codec, enum_codec, struct_codec};
+use crate::rollback::Sighting;
 use crate::types::{EntryId, Proposal, ReplicaId, Snapshot, Types, Vote};
 use bytes::Bytes;
 use openraft::raft::{AppendEntriesRequest, TransferLeaderRequest, VoteRequest, VoteResponse};
@@ -45,7 +46,7 @@ struct_codec!(Part {
 });
 
 pub(crate) enum Request {
-    Announce(Announcement),
+    Announce(Greeting),
     Propose(Proposal),
     Append(Append),
     PreVote(VoteRequest<Types>),
@@ -54,7 +55,7 @@ pub(crate) enum Request {
     Transfer(TransferLeaderRequest<Types>),
 }
 enum_codec!(Request {
-    1 => Announce(announcement),
+    1 => Announce(greeting),
     2 => Propose(proposal),
     3 => Append(append),
     4 => PreVote(request),
@@ -70,6 +71,20 @@ pub(crate) struct Announcement {
     pub(crate) is_stopping: bool,
 }
 struct_codec!(Announcement { name, is_stopping });
+
+/// An announcement for one peer.
+pub(crate) struct Greeting {
+    pub(crate) announcement: Announcement,
+    /// The sender's watermark. It is left out until the sender has checked what it would replace.
+    pub(crate) sender: Option<Sighting>,
+    /// What the sender has stored about the receiver.
+    pub(crate) receiver: Option<Sighting>,
+}
+struct_codec!(Greeting {
+    announcement,
+    sender,
+    receiver
+});
 
 pub(crate) struct Append {
     /// Whether the receiver has told this leader before that it has stored the preceding entry.

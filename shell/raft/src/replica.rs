@@ -3,11 +3,12 @@
 use crate::Host;
 use crate::leader::{self, Roster};
 use crate::machine::StateMachine;
-use crate::message::{Announcement, Request, Response};
+use crate::message::{Announcement, Append, Greeting, Request, Response};
+use crate::rollback::Sighting;
 use crate::rpc::{self, INSTALL_TIMEOUT, Network, WRITE_TIMEOUT};
 use crate::storage::{Identity, Storage};
-use crate::transport::{PART_BYTES, Transport};
-use crate::types::{Metrics, Proposal, Raft, ReplicaId};
+use crate::transport::{Caller, PART_BYTES, Transport};
+use crate::types::{Metrics, Proposal, Raft, ReplicaId, random};
 use bytes::Bytes;
 use openraft::async_runtime::watch::WatchReceiver;
 use openraft::{Config, Instant as _, SnapshotPolicy};
@@ -21,7 +22,7 @@ use tokio::sync::mpsc::UnboundedReceiver;
 use tokio::task::JoinHandle;
 use tokio::time::MissedTickBehavior;
 
-const TICK: Duration = Duration::from_millis(100);
+const TICK: Duration = Duration::from_millis(250);
 const ANNOUNCE_INTERVAL: Duration = Duration::from_millis(500);
 /// The majority counts as lost after this time without a leader, which is longer than an election.
 const LEADERLESS_TIMEOUT: Duration = Duration::from_secs(2);
@@ -31,7 +32,7 @@ const SNAPSHOT_ENTRIES: u64 = if cfg!(test) { 30 } else { 2000 };
 
 fn config() -> Config {
     let config = Config {
-        heartbeat_interval: 100,
+        heartbeat_interval: 250,
         // A follower waits for the maximum and then for a random timeout: 0.9 to 1.2 s in all.
         election_timeout_min: 300,
         election_timeout_max: 600,
@@ -61,6 +62,10 @@ pub(crate) struct Replica<'a> {
     /// Asks for an [`update`](Self::update) before the next tick.
     changed: Arc<Notify>,
     lost_entries: Arc<Notify>,
+    /// The files as this run has found them.
+    start: Sighting,
+    /// The reachable peers that have seen no later state of the files. Raft talks only to these.
+    checked_peers: Vec<BrokerId>,
     /// Sends a large proposal to the leader.
     forwarding: Option<JoinHandle<()>>,
 
@@ -78,8 +83,14 @@ pub(crate) struct Replica<'a> {
 impl<'a> Replica<'a> {
     /// Recovers the catalog from the storage, reports it, and starts Raft.
     pub(crate) async fn start(identity: Identity, local: &'a mut Local) -> io::Result<Replica<'a>> {
+        let start = Sighting {
+            replica: identity.replica,
+            run: random()?,
+            watermark: local.storage.watermark(),
+        };
+        local.storage.flush().await?;
+
         let transport = Arc::new(Transport::new(identity, Arc::clone(&local.host))?);
-        transport.set_peers(&local.peers);
 
         let changed = Arc::new(Notify::new());
         let machine = StateMachine::new(local.storage.clone(), Arc::clone(&changed))?;
@@ -104,6 +115,8 @@ impl<'a> Replica<'a> {
             transport,
             changed,
             lost_entries: Arc::default(),
+            start,
+            checked_peers: Vec::new(),
             forwarding: None,
             roster: Roster::default(),
             announced_at: Instant::now(),
@@ -128,7 +141,7 @@ impl<'a> Replica<'a> {
             tokio::select! {
                 request = requests.recv() => match request {
                     Some(LogRequest::Propose(bytes)) => self.propose(Proposal(bytes)),
-                    Some(LogRequest::Received { from, bytes }) => self.receive(from, bytes),
+                    Some(LogRequest::Received { from, bytes }) => self.receive(from, bytes)?,
                     Some(LogRequest::Peers(peers)) => self.set_peers(peers),
                     Some(LogRequest::HandOver) => self.hand_over(),
                     Some(LogRequest::Follow(log_id)) if log_id == self.identity.log_id => {}
@@ -143,7 +156,12 @@ impl<'a> Replica<'a> {
         tracing::warn!(
             "the catalog log has lost entries that it had stored, as after a rollback of the disk: this node votes again once it has fetched the log from its cluster"
         );
-        Ok(Some(LogRequest::Follow(self.identity.log_id)))
+        self.local.host.emit(LogEvent::Status(LogStatus::default()));
+        Ok(Some(LogRequest::Open {
+            node: self.identity.replica.broker,
+            name: self.local.name.clone(),
+            is_restored: true,
+        }))
     }
 
     /// Passes a proposal to the leader, if one is known. The broker repeats it if it is lost.
@@ -175,23 +193,76 @@ impl<'a> Replica<'a> {
         }
     }
 
-    fn receive(&mut self, from: BrokerId, bytes: Bytes) {
+    fn receive(&mut self, from: BrokerId, bytes: Bytes) -> io::Result<()> {
         let Some((caller, request)) = self.transport.receive(from, bytes) else {
-            return;
+            return Ok(());
         };
-        if let Request::Propose(proposal) = request {
-            self.append(proposal);
-            return self.transport.respond(caller, Response::Received);
-        }
-        if let Request::Announce(announcement) = request {
-            if self.roster.insert(caller.replica, announcement) {
-                // The sender may have started after this replica's last announcement.
-                self.announce();
-                self.changed.notify_one();
+
+        match request {
+            Request::Announce(greeting) => self.on_greeting(caller.replica, greeting),
+            _ if !self.checked_peers.contains(&from) => {}
+            Request::Propose(proposal) => {
+                self.append(proposal);
+                self.transport.respond(caller, Response::Received);
             }
-            return;
+            Request::Append(append) => {
+                self.check_history(&append)?;
+                self.serve(caller, Request::Append(append));
+            }
+            request => self.serve(caller, request),
+        }
+        Ok(())
+    }
+
+    fn on_greeting(&mut self, sender: ReplicaId, greeting: Greeting) {
+        if greeting
+            .receiver
+            .is_some_and(|seen| seen.proves_rollback(&self.start))
+        {
+            return self.lost_entries.notify_one();
+        }
+        if let Some(sighting) = greeting.sender
+            && sighting.replica == sender
+        {
+            self.local.storage.note_sighting(sighting);
         }
 
+        let is_first = !self.checked_peers.contains(&sender.broker);
+        if is_first {
+            self.checked_peers.push(sender.broker);
+            self.transport.set_peers(&self.checked_peers);
+        }
+
+        // The sender may have started after this replica's last announcement.
+        let is_news = self.roster.insert(sender, greeting.announcement);
+        if is_first || is_news || greeting.sender.is_none() {
+            self.greet(sender.broker);
+            self.changed.notify_one();
+        }
+    }
+
+    /// Drops the log and fails if the leader lacks entries that this replica has applied. That takes
+    /// a rollback which none of its voters could know of. Raft would skip the conflicting entries.
+    fn check_history(&self, Append { request, .. }: &Append) -> io::Result<()> {
+        let storage = &self.local.storage;
+        let mut entries = request
+            .entries
+            .iter()
+            .map(|entry| entry.log_id)
+            .chain(request.prev_log_id);
+        if !entries.any(|entry| storage.is_contradicted(request.vote.leader_id, entry)) {
+            return Ok(());
+        }
+
+        storage.reset(None);
+        storage.write();
+        Err(io::Error::other(
+            "the other nodes have gone on without changes that this node has applied, as after a rollback of a disk; \
+             start this node again to adopt their definitions, and then check queues, bindings and users",
+        ))
+    }
+
+    fn serve(&self, caller: Caller, request: Request) {
         let raft = self.raft.clone();
         let transport = Arc::clone(&self.transport);
         let lost_entries = Arc::clone(&self.lost_entries);
@@ -205,7 +276,8 @@ impl<'a> Replica<'a> {
     }
 
     fn set_peers(&mut self, peers: Vec<BrokerId>) {
-        self.transport.set_peers(&peers);
+        self.checked_peers.retain(|peer| peers.contains(peer));
+        self.transport.set_peers(&self.checked_peers);
         self.roster.retain(&peers);
         self.local.peers = peers;
         self.announce();
@@ -219,19 +291,33 @@ impl<'a> Replica<'a> {
         self.changed.notify_one();
     }
 
-    fn announce(&mut self) {
-        let announcement = Announcement {
+    fn announcement(&self) -> Announcement {
+        Announcement {
             name: self.local.name.clone(),
             is_stopping: self.is_stopping,
-        };
-        self.roster
-            .insert(self.identity.replica, announcement.clone());
+        }
+    }
 
-        let request = Request::Announce(announcement);
-        for peer in &self.local.peers {
-            self.transport.notify(*peer, &request);
+    fn announce(&mut self) {
+        self.roster
+            .insert(self.identity.replica, self.announcement());
+        for &peer in &self.local.peers {
+            self.greet(peer);
         }
         self.announced_at = Instant::now();
+    }
+
+    fn greet(&self, peer: BrokerId) {
+        let own = Sighting {
+            watermark: self.local.storage.watermark(),
+            ..self.start
+        };
+        let greeting = Greeting {
+            announcement: self.announcement(),
+            sender: self.checked_peers.contains(&peer).then_some(own),
+            receiver: self.local.storage.sighting(peer),
+        };
+        self.transport.notify(peer, &Request::Announce(greeting));
     }
 
     /// Acts on Raft's state and on the passing of time.

@@ -42,7 +42,6 @@ pub(crate) fn run(
             .enable_time()
             .build()?;
         unhandled = runtime.block_on(async {
-            local.storage.flush().await?;
             Replica::start(identity, &mut local)
                 .await?
                 .run(&mut requests)

@@ -9,6 +9,7 @@ mod writer;
 pub(crate) use content::Identity;
 
 use crate::codec::Codec;
+use crate::rollback::{Sighting, Watermark};
 use crate::types::{
     Entry, EntryId, LeaderId, Membership, Proposal, Snapshot, SnapshotMeta, StoredMembership,
     Types, Vote,
@@ -19,6 +20,7 @@ use content::{Content, Record};
 use files::{Files, Found};
 use openraft::storage::{IOFlushed, RaftLogStorage};
 use openraft::{EntryPayload, LogIdOptionExt, LogState, RaftLogReader};
+use packhorse_model::BrokerId;
 use std::collections::BTreeMap;
 use std::io;
 use std::ops::{Bound, RangeBounds};
@@ -29,8 +31,10 @@ use writer::{OnDurable, Write, Writer};
 
 /// The entries for one call to a follower end with the proposal that takes them to this size.
 const BATCH_BYTES: usize = 1 << 20;
-/// Proposals of this total size make a snapshot due, however few they are.
-const SNAPSHOT_BYTES: usize = 8 << 20;
+/// Proposals make a snapshot due when they are as large as the last one, within these bounds. So
+/// their memory follows the size of the catalog, and not the rate of changes.
+const MIN_SNAPSHOT_BYTES: usize = 512 << 10;
+const MAX_SNAPSHOT_BYTES: usize = 8 << 20;
 
 /// A shared handle on a replica's storage.
 #[derive(Clone, Default)]
@@ -104,7 +108,7 @@ impl Storage {
         };
 
         let inner = Inner {
-            must_compact: content.identity.is_none(),
+            must_compact: content.identity.is_none() || files.has_older_format(),
             content,
             unwritten: Vec::new(),
             appended_bytes: 0,
@@ -121,6 +125,37 @@ impl Storage {
         lock(&self.0).content.snapshot.clone()
     }
 
+    pub(crate) fn watermark(&self) -> Watermark {
+        let inner = lock(&self.0);
+        inner
+            .writer
+            .as_ref()
+            .map(Writer::watermark)
+            .unwrap_or_default()
+    }
+
+    pub(crate) fn sighting(&self, peer: BrokerId) -> Option<Sighting> {
+        lock(&self.0).content.sightings.get(&peer).copied()
+    }
+
+    /// Stores a peer's watermark with the next write. A write of its own would raise this replica's
+    /// watermark, and two peers would never come to rest.
+    pub(crate) fn note_sighting(&self, sighting: Sighting) {
+        let known = self.sighting(sighting.replica.broker);
+        if known.is_none_or(|known| sighting.supersedes(&known)) {
+            lock(&self.0).record(Record::Sighting(sighting));
+        }
+    }
+
+    /// Returns whether a leader that is not outdated has `entry` in place of a committed one.
+    pub(crate) fn is_contradicted(&self, leader: LeaderId, entry: EntryId) -> bool {
+        let content = &lock(&self.0).content;
+        content.vote.is_some_and(|vote| vote.leader_id <= leader)
+            && content
+                .committed
+                .is_some_and(|last| entry.index <= last.index && entry.leader_id > last.leader_id)
+    }
+
     /// Returns whether the log has this proposal among its uncommitted entries.
     pub(crate) fn is_pending(&self, proposal: &Proposal) -> bool {
         let content = &lock(&self.0).content;
@@ -132,7 +167,10 @@ impl Storage {
 
     /// Returns whether large proposals call for a snapshot before their number does.
     pub(crate) fn is_snapshot_due(&self) -> bool {
-        lock(&self.0).appended_bytes >= SNAPSHOT_BYTES
+        let inner = lock(&self.0);
+        let last = inner.content.snapshot.as_ref();
+        let bytes = last.map_or(0, |last| last.snapshot.len());
+        inner.appended_bytes >= bytes.clamp(MIN_SNAPSHOT_BYTES, MAX_SNAPSHOT_BYTES)
     }
 
     /// Forgets everything, from the next write on.
@@ -195,6 +233,16 @@ impl Storage {
         durable
             .await
             .map_err(|_| io::Error::other("a write has failed"))
+    }
+}
+
+/// Reads the input as a file, and as records, which must survive a compaction.
+pub(crate) fn fuzz(input: Bytes) {
+    files::fuzz(input.clone());
+    if let Some(content) = Content::replay(input) {
+        let compacted = Bytes::from(content.compact());
+        let replayed = Content::replay(compacted.clone()).expect("compacted records are valid");
+        assert_eq!(replayed.compact(), compacted);
     }
 }
 

@@ -3,7 +3,7 @@
 mod cluster;
 
 use crate::codec::Codec;
-use crate::message::{Body, Message, Request};
+use crate::message::Message;
 use crate::transport::PART_BYTES;
 use cluster::{Cluster, LOG_ID, RealLogs};
 use packhorse_catalog::contract::{self, Logs, node_id};
@@ -105,9 +105,51 @@ fn a_log_that_was_rolled_back_in_place_starts_over() {
     }
 
     cluster.start(2);
+    cluster.until("the loss of the log", |cluster| {
+        cluster.nodes[&2].is_missing
+    });
+    cluster.logs.request(2, LogRequest::Follow(LOG_ID));
     cluster.await_queue("second");
     assert!(cluster.nodes[&2].snapshots > 1);
     cluster.await_voters(&[0, 1, 2]);
+}
+
+#[test]
+fn a_log_that_was_rolled_back_in_place_helps_no_outdated_node_to_a_majority() {
+    for (rolled_back, absent) in [(2, 0), (0, 2)] {
+        let mut cluster = cluster(3);
+        let old = read_files(&cluster, rolled_back);
+
+        // The restart flushes the files, and makes the node announce them before it proposes.
+        cluster.create(rolled_back, "after the snapshot");
+        cluster.kill(rolled_back);
+        cluster.start(rolled_back);
+        cluster.await_voters(&[0, 1, 2]);
+        cluster.create(rolled_back, "announced");
+        cluster.create(1, "stored");
+
+        cluster.kill(1);
+        cluster.create(absent, "unknown to b");
+        cluster.kill(absent);
+        cluster.kill(rolled_back);
+        for (path, content) in old {
+            fs::write(path, content).unwrap();
+        }
+
+        cluster.start(1);
+        cluster.start(rolled_back);
+        cluster.until("the loss of the log", |cluster| {
+            cluster.nodes[&rolled_back].is_missing
+        });
+        assert!(!cluster.nodes[&1].status.has_majority);
+
+        cluster
+            .logs
+            .request(rolled_back, LogRequest::Follow(LOG_ID));
+        cluster.start(absent);
+        cluster.await_queue("unknown to b");
+        cluster.await_voters(&[0, 1, 2]);
+    }
 }
 
 #[test]
@@ -195,12 +237,25 @@ fn truncated_messages_are_refused_and_altered_ones_do_not_panic_the_decoder() {
 
             let mut altered = message.to_vec();
             altered[offset] ^= 0xff;
-            if let Some(Message {
-                body: Body::Part(part),
-                ..
-            }) = Message::from_bytes(altered.into())
-            {
-                Request::from_bytes(part.bytes);
+            crate::fuzz(&altered);
+        }
+    }
+}
+
+#[test]
+fn the_fuzz_corpus_passes_with_any_byte_altered() {
+    let corpus = concat!(
+        env!("CARGO_MANIFEST_DIR"),
+        "/../../testing/fuzz/corpus/raft"
+    );
+    for file in fs::read_dir(corpus).unwrap() {
+        let input = fs::read(file.unwrap().path()).unwrap();
+        crate::fuzz(&input);
+        for offset in 0..input.len() {
+            for byte in [0, 1, 2, 0xff] {
+                let mut altered = input.clone();
+                altered[offset] = byte;
+                crate::fuzz(&altered);
             }
         }
     }

@@ -1,9 +1,10 @@
 //! What a replica remembers, and the records that change it.
 
 use crate::codec::{Codec, enum_codec, struct_codec};
+use crate::rollback::Sighting;
 use crate::types::{Entry, EntryId, ReplicaId, Snapshot, Vote};
 use bytes::Bytes;
-use openraft::LogIdOptionExt;
+use packhorse_model::{BrokerId, SortedMap};
 use std::collections::BTreeMap;
 
 /// Says which log is stored, and by whom.
@@ -24,6 +25,7 @@ pub(super) enum Record {
     /// Removes the entries after this one.
     Truncate(Option<EntryId>),
     Committed(Option<EntryId>),
+    Sighting(Sighting),
 }
 enum_codec!(Record {
     1 => Identity(identity),
@@ -33,6 +35,7 @@ enum_codec!(Record {
     5 => Entry(entry),
     6 => Truncate(last),
     7 => Committed(last),
+    8 => Sighting(sighting),
 });
 
 #[derive(Default)]
@@ -44,6 +47,8 @@ pub(super) struct Content {
     /// By index.
     pub(super) entries: BTreeMap<u64, Entry>,
     pub(super) committed: Option<EntryId>,
+    /// The latest of each peer. A snapshot drops those that are not in its membership.
+    pub(super) sightings: SortedMap<BrokerId, Sighting>,
 }
 
 impl Content {
@@ -66,6 +71,9 @@ impl Content {
                     .as_ref()
                     .and_then(|stored| stored.meta.last_log_id);
                 if snapshot.meta.last_log_id >= stored {
+                    let membership = snapshot.meta.last_membership.membership();
+                    self.sightings
+                        .retain(|_, sighting| membership.get_node(&sighting.replica).is_some());
                     self.snapshot = Some(snapshot);
                 }
             }
@@ -76,8 +84,13 @@ impl Content {
             Record::Entry(entry) => {
                 self.entries.insert(entry.log_id.index, entry);
             }
-            Record::Truncate(last) => self.entries.retain(|index, _| *index < last.next_index()),
+            Record::Truncate(last) => self
+                .entries
+                .retain(|index, _| last.is_some_and(|last| *index <= last.index)),
             Record::Committed(last) => self.committed = last,
+            Record::Sighting(sighting) => {
+                self.sightings.insert(sighting.replica.broker, sighting);
+            }
         }
     }
 
@@ -91,9 +104,10 @@ impl Content {
             Some(Record::Committed(self.committed)),
         ];
         let entries = self.entries.values().cloned().map(Record::Entry);
+        let sightings = self.sightings.values().copied().map(Record::Sighting);
 
         let mut out = Vec::new();
-        for record in head.into_iter().flatten().chain(entries) {
+        for record in head.into_iter().flatten().chain(entries).chain(sightings) {
             record.encode(&mut out);
         }
         out

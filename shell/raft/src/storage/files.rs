@@ -4,6 +4,7 @@
 //! Both files keep their space, so the log continues on a full disk unless the catalog grows.
 
 use crate::codec::{Codec, struct_codec};
+use crate::rollback::Watermark;
 use crate::types::random;
 use bytes::Bytes;
 use std::fs::{self, DirBuilder, File};
@@ -14,7 +15,7 @@ use std::time::UNIX_EPOCH;
 
 pub(super) const NAMES: [&str; 2] = ["log.A", "log.B"];
 const MAGIC: [u8; 8] = *b"PKHSRAFT";
-const FORMAT: u32 = 1;
+const FORMAT: u32 = 2;
 pub(super) const HEADER_BYTES: usize = 36;
 /// Space that each file has beyond its first frame. It holds the entries between two compactions.
 const RESERVE_BYTES: u64 = 1 << 20;
@@ -162,6 +163,20 @@ impl Files {
         Ok((files, found))
     }
 
+    pub(super) fn watermark(&self) -> Watermark {
+        Watermark {
+            epoch: self.epoch(),
+            offset: self.current.as_ref().map_or(0, |current| current.end),
+        }
+    }
+
+    /// Returns whether the records must be replaced before any is appended.
+    pub(super) fn has_older_format(&self) -> bool {
+        self.current
+            .as_ref()
+            .is_some_and(|current| current.header.format < FORMAT)
+    }
+
     fn epoch(&self) -> u64 {
         self.current
             .as_ref()
@@ -236,14 +251,22 @@ impl Files {
 fn read_header(name: &str, input: &mut Bytes) -> io::Result<Option<Header>> {
     let header = Header::decode(input).filter(|header| header.magic == MAGIC);
     if let Some(Header { format, .. }) = header
-        && format != FORMAT
+        && !(1..=FORMAT).contains(&format)
     {
         let text = format!(
-            "{name} holds format {format}, but this version supports format {FORMAT}; use the version that wrote it"
+            "{name} holds format {format}, but this version supports formats 1 to {FORMAT}; use the version that wrote it"
         );
         return Err(io::Error::new(ErrorKind::InvalidData, text));
     }
     Ok(header)
+}
+
+/// Reads the input as the content of a file.
+pub(super) fn fuzz(mut input: Bytes) {
+    if let Ok(Some(header)) = read_header(NAMES[0], &mut input) {
+        while header.take_frame(&mut input).is_some() {}
+        header.finds_frame(&input);
+    }
 }
 
 fn open_file(path: &Path) -> io::Result<File> {

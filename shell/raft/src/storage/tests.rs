@@ -73,7 +73,7 @@ async fn large_proposals_make_short_batches_and_an_early_snapshot() {
         )
     };
     for index in 0..16 {
-        assert!(!storage.is_snapshot_due());
+        assert_eq!(storage.is_snapshot_due(), index > 0);
         let entry = Entry {
             log_id: id(index),
             payload: EntryPayload::Normal(proposal.clone()),
@@ -186,25 +186,25 @@ fn a_reused_file_needs_no_new_space_and_shows_no_old_frames() {
 #[test]
 fn a_later_format_is_refused() {
     let (dir, _) = three_frames();
-    overwrite(&dir, NAMES[0], 8, &[2]);
+    overwrite(&dir, NAMES[0], 8, &[3]);
 
     let error = Files::open(dir.path()).err().unwrap();
     assert_eq!(error.kind(), io::ErrorKind::InvalidData);
-    assert!(error.to_string().starts_with("log.A holds format 2"));
+    assert!(error.to_string().starts_with("log.A holds format 3"));
 }
 
-#[test]
-fn the_fixture_of_format_1_holds_every_kind_of_record() {
+/// Returns the compacted records of a file.
+fn replay_fixture(file: &[u8]) -> Vec<u8> {
     let dir = tempdir().unwrap();
-    fs::write(
-        dir.path().join(NAMES[0]),
-        include_bytes!("../../tests/fixtures/format-1"),
-    )
-    .unwrap();
+    fs::write(dir.path().join(NAMES[0]), file).unwrap();
     let Found::Copy(records) = read(&dir) else {
         panic!("the fixture is a valid copy");
     };
+    Content::replay(records).unwrap().compact()
+}
 
+#[test]
+fn the_fixtures_hold_every_kind_of_record() {
     let replica = ReplicaId {
         nonce: 9,
         ..ReplicaId::from(1)
@@ -235,7 +235,40 @@ fn the_fixture_of_format_1_holds_every_kind_of_record() {
     expected.apply(entry(3, EntryPayload::Membership(membership)));
     expected.apply(Record::Committed(Some(id(2))));
     assert_eq!(
-        Content::replay(records).unwrap().compact(),
+        replay_fixture(include_bytes!("../../tests/fixtures/format-1")),
         expected.compact()
     );
+
+    expected.apply(Record::Sighting(Sighting {
+        replica: 2.into(),
+        run: 3,
+        watermark: Watermark {
+            epoch: 4,
+            offset: 5,
+        },
+    }));
+    assert_eq!(
+        replay_fixture(include_bytes!("../../tests/fixtures/format-2")),
+        expected.compact()
+    );
+}
+
+#[tokio::test]
+async fn only_a_current_leader_can_contradict_a_committed_entry() {
+    let leader = |term| LeaderId {
+        term,
+        node_id: 1.into(),
+    };
+    let entry = |term, index| EntryId::new(leader(term), index);
+    let mut storage = Storage::default();
+    storage
+        .save_vote(&Vote::new_committed(3, 1.into()))
+        .await
+        .unwrap();
+    storage.save_committed(Some(entry(1, 10))).await.unwrap();
+
+    assert!(storage.is_contradicted(leader(3), entry(3, 10)));
+    assert!(!storage.is_contradicted(leader(3), entry(3, 11)));
+    assert!(!storage.is_contradicted(leader(3), entry(1, 10)));
+    assert!(!storage.is_contradicted(leader(2), entry(2, 10)));
 }

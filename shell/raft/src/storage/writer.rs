@@ -1,11 +1,12 @@
 //! The thread that writes the files, so that a slow flush delays no heartbeat.
 
 use super::files::{Files, is_disk_full};
-use crate::Host;
+use crate::rollback::Watermark;
+use crate::{Host, lock};
 use bytes::Bytes;
 use std::io;
-use std::sync::Arc;
 use std::sync::mpsc::{Receiver, Sender, channel};
+use std::sync::{Arc, Mutex};
 use std::thread::{self, JoinHandle};
 use std::time::Duration;
 
@@ -25,21 +26,29 @@ pub(super) struct Write {
 /// The handle of the thread. Dropping it waits for the submitted writes.
 pub(super) struct Writer {
     running: Option<(Sender<Write>, JoinHandle<()>)>,
+    watermark: Arc<Mutex<Watermark>>,
 }
 
 impl Writer {
     pub(super) fn start(files: Files, host: Arc<Host>) -> io::Result<Writer> {
         let (sender, writes) = channel();
+        let watermark = Arc::new(Mutex::new(files.watermark()));
+        let published = Arc::clone(&watermark);
         let thread = thread::Builder::new()
             .name("catalog-disk".into())
             .spawn(move || {
-                if let Err(error) = run(files, &writes, &host) {
+                if let Err(error) = run(files, &writes, &published, &host) {
                     host.fail(error);
                 }
             })?;
         Ok(Writer {
             running: Some((sender, thread)),
+            watermark,
         })
+    }
+
+    pub(super) fn watermark(&self) -> Watermark {
+        *lock(&self.watermark)
     }
 
     pub(super) fn submit(&self, write: Write) {
@@ -60,7 +69,12 @@ impl Drop for Writer {
 }
 
 /// Covers all waiting writes with one flush.
-fn run(mut files: Files, writes: &Receiver<Write>, host: &Host) -> io::Result<()> {
+fn run(
+    mut files: Files,
+    writes: &Receiver<Write>,
+    watermark: &Mutex<Watermark>,
+    host: &Host,
+) -> io::Result<()> {
     for first in writes {
         let mut records = Vec::new();
         let mut replaces = false;
@@ -81,6 +95,7 @@ fn run(mut files: Files, writes: &Receiver<Write>, host: &Host) -> io::Result<()
             retry_while_full(host, || files.append(&records))?;
         }
 
+        *lock(watermark) = files.watermark();
         for on_durable in callbacks {
             on_durable();
         }
