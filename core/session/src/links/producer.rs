@@ -179,6 +179,7 @@ pub struct Producer {
     awaits_retry: bool,
     uses_credit: bool,
     closed: bool,
+    is_closed_by_shutdown: bool,
 }
 
 impl Producer {
@@ -207,6 +208,7 @@ impl Producer {
             awaits_retry: false,
             uses_credit: true,
             closed: false,
+            is_closed_by_shutdown: false,
         }
     }
 
@@ -865,6 +867,7 @@ impl Broker<'_> {
         let link = producer.link;
         let queue = producer.route.queue;
         producer.closed = true;
+        producer.is_closed_by_shutdown = reason == CloseReason::Shutdown;
         self.links.producers.remove(&(queue, link));
         producer.release_credit(self);
         if let Some(relay) = &mut producer.relay {

@@ -5,7 +5,7 @@
 //! is refused. If its sender would not learn of a refusal, it follows the known bindings instead.
 //!
 //! The node may also lack a forwarding rule, which can be all that takes a topic's messages. Rules
-//! apply before a message reaches its topic, so it waits here. Afterwards the topic refuses it.
+//! apply before a message reaches its topic, so it must wait and be refused here.
 
 use super::routed::{envelope_of, headers_of};
 use super::upload::Upload;
@@ -17,6 +17,7 @@ use packhorse_content::table::Table;
 use packhorse_engine::error::{Error, ErrorKind};
 use packhorse_engine::mail::{Body, LinksMail, ProducerSignal, Receipt};
 use packhorse_engine::storage::Due;
+use packhorse_engine::topology::Expansion;
 use packhorse_engine::topology::Topology;
 use packhorse_model::{Address, Host, Planted, QueueKind, Temporary, planted};
 
@@ -82,10 +83,10 @@ impl Broker<'_> {
         let is_answered = message.confirm.is_some() || message.txn.is_some();
         let Addressee::Exchange(address) = to else {
             // A topic stores a message that it cannot refuse, which is safer than waiting in memory.
-            let is_refusable = message.txn.is_some() || !message.pacing.is_unrefusable();
-            let is_deferred =
-                may_reach_topic(self.topology, to) && !planted(Planted::RouteBeforeJoin);
-            return Ok(may_wait && is_answered && is_refusable && is_deferred);
+            if !is_answered || planted(Planted::RouteBeforeJoin) {
+                return Ok(false);
+            }
+            return self.must_await_rules(from, to);
         };
         let (prefix, envelope) = envelope_of(address);
         let headers = headers_of(&message.head, from.fields_of(message));
@@ -97,6 +98,31 @@ impl Broker<'_> {
             return Ok(true);
         }
         if is_answered { Err(error) } else { Ok(false) }
+    }
+
+    /// Like [`Broker::must_await_routes`], for a message to queues and topics that is answered.
+    fn must_await_rules(&self, from: &Producer, to: &Addressee) -> Result<bool, Error> {
+        if !may_reach_topic(self.topology, to) {
+            return Ok(false);
+        }
+        if !from.is_closed_by_shutdown && self.cx.may_await_currency() {
+            return Ok(true);
+        }
+
+        let sources = self.addresses_of(to);
+        let mut expansion = Expansion::default();
+        let targets = self
+            .topology
+            .forwarding()
+            .expand(&sources, |_| None, &mut expansion);
+        match sources
+            .iter()
+            .chain(targets)
+            .find(|address| is_shared_topic(address))
+        {
+            Some(topic) => Err(stale_subscriptions(topic)),
+            None => Ok(false),
+        }
     }
 
     /// Plans the first message of the backlog again if it is unrouted. If it must go on waiting,
@@ -159,8 +185,7 @@ impl Broker<'_> {
 /// which may lead to one.
 fn may_reach_topic(topology: &Topology, to: &Addressee) -> bool {
     let may_reach = |address: &Address| {
-        let is_topic = matches!(address, Address::Topic(name) if !name.is_temporary());
-        is_topic || topology.forwarding().of(address).next().is_some()
+        is_shared_topic(address) || topology.forwarding().of(address).next().is_some()
     };
     match to {
         Addressee::One(Recipient::Found(route)) => {
@@ -171,6 +196,20 @@ fn may_reach_topic(topology: &Topology, to: &Addressee) -> bool {
         Addressee::Several(addresses) => addresses.iter().any(may_reach),
         _ => false,
     }
+}
+
+fn is_shared_topic(address: &Address) -> bool {
+    matches!(address, Address::Topic(name) if !name.is_temporary())
+}
+
+#[cold]
+fn stale_subscriptions(topic: &Address) -> Error {
+    let text = format!(
+        "this node has not joined its cluster or is cut off from it, so it does not know the subscriptions and rules of \
+         topic \"{}\"; try again later, or use another node",
+        topic.name()
+    );
+    Error::new(ErrorKind::NotJoined, text)
 }
 
 #[cold]

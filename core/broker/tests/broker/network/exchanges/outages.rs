@@ -284,6 +284,25 @@ fn a_topic_behind_a_rule_follows_a_rule_that_its_node_has_missed() {
 }
 
 #[test]
+fn a_node_that_is_cut_off_confirms_nothing_that_a_rule_takes_from_or_to_a_topic() {
+    for (source, target) in [("topic://t", "q"), ("q", "topic://t")] {
+        cluster(|mesh| {
+            mesh.execute(A, rule(&format!("{source} > {target}")));
+            let client = mesh[C].client("producer");
+            let link = mesh[C][client].sender(source);
+            mesh.run();
+            mesh.without_log = vec![C];
+            mesh.pass(13_000);
+
+            mesh[C][client].send(link, Msg::new(0).bytes());
+            mesh.pass(500);
+            heal(mesh);
+            assert!(mesh[C][client].confirmed(link).is_empty(), "{source}");
+        });
+    }
+}
+
+#[test]
 fn an_election_drops_no_unconfirmed_message_even_if_its_sender_hangs_up() {
     cluster(|mesh| {
         run(mesh, A, "queue q; bind amq.fanout q -", "");
