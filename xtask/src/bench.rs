@@ -19,6 +19,7 @@ cargo xtask bench KIND
   large [ARGS…]          checks that eight messages of 100 MiB at once fit into 384 MiB, on each protocol
   backlog [ARGS…]        checks that 30 million messages survive SIGKILL in order, in under 512 MiB
   keys [ARGS…]           memory of 3 million last values, of 10,000 empty queues, and of 100,000 short backlogs
+  retention [ARGS…]      memory, restart and trace with 1 and 10 million retained messages; replay beside Artemis
   returns [ARGS…]        the longest stall while 10,000 of a million messages return in random order
   client [ARGS…]         the Rust client beside fe2o3-amqp: throughput and CPU time per message
   fanout [ARGS…]         B11, selectors and request/reply beside Artemis; CPU time at depth and with many wildcards
@@ -31,12 +32,19 @@ cargo xtask bench KIND
   bridge catalog         a cluster with 50,000 definitions: joining, a reconnect and idle CPU time
   bridge changes         declare, bind and delete on three nodes beside RabbitMQ; a leader's kill; memory with a node down
   bridge foreign         checks bridges to and from Artemis, Classic and RabbitMQ
+  cluster [ARGS…]        `bridge changes`, B12 and B2; `--baseline BINARY` compares the last two with another release
   tls [ARGS…]            B2 over TLS against TCP, and during wrong passwords and stalled handshakes
   instructions [ARGS…]   instruction counts of hot paths against their baseline; `--update` replaces the baseline
 
-B1 to B6, bridge, client, openwire, perftest and tls use the `dist` profile and the others `release`; `--profile NAME` overrides it.
+B1 to B6, bridge, client, cluster, openwire, perftest and tls use the `dist` profile and the others `release`; `--profile NAME` overrides it.
 `cargo xtask bench B1 --help` lists all arguments of the scenarios.
 ";
+
+/// The benchmarks that the kind `cluster` stands for.
+const CLUSTER: [&[&str]; 2] = [
+    &["bridge", "changes", "throughput", "--with=rabbitmq"],
+    &["B2-1k"],
+];
 
 /// What a person asked for.
 #[derive(Debug, PartialEq, Eq)]
@@ -67,8 +75,17 @@ impl Wanted {
             }
             Some(word)
                 if [
-                    "b7", "b8", "b9", "b10", "memory", "backlog", "returns", "slow", "large",
+                    "b7",
+                    "b8",
+                    "b9",
+                    "b10",
+                    "memory",
+                    "backlog",
+                    "returns",
+                    "slow",
+                    "large",
                     "keys",
+                    "retention",
                 ]
                 .contains(&&*word.to_lowercase()) =>
             {
@@ -90,6 +107,16 @@ impl Wanted {
 
 /// Builds and starts what the arguments ask for.
 pub(crate) fn run(arguments: &[String]) -> Result<(), String> {
+    if let [kind, options @ ..] = arguments
+        && kind == "cluster"
+    {
+        return CLUSTER.iter().try_for_each(|words| {
+            let mut line = Vec::from_iter(words.iter().map(ToString::to_string));
+            line.extend_from_slice(options);
+            run(&line)
+        });
+    }
+
     let wanted = Wanted::parse(arguments)?;
     let root = workspace::root();
     let programs = build(&root, &wanted)?;

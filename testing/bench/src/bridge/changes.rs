@@ -6,7 +6,7 @@ mod client;
 use super::{Options, await_cluster, print_target, report, words};
 use crate::pause;
 use crate::system::{Running, System};
-use crate::usage::rss_mib;
+use crate::usage::{Snapshot, rss_mib};
 use client::Client;
 use std::io;
 use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
@@ -130,6 +130,16 @@ impl Cluster {
             .collect()
     }
 
+    /// Returns each node's CPU time without clients, in percent of a core.
+    fn idle_cpu(&self, seconds: u64) -> Result<Vec<f64>, String> {
+        let before = Snapshot::take()?;
+        pause(Duration::from_secs(seconds));
+        let after = Snapshot::take()?;
+
+        let percent = |node: &Running| after.cpu_us(&before, node.pid) / 1e4 / seconds as f64;
+        Ok(self.nodes.iter().map(percent).collect())
+    }
+
     /// Returns the seconds from the kill to the end of the next cycle.
     fn kill_leader(&mut self) -> Result<f64, String> {
         let status = self.nodes[0].get("cluster")?;
@@ -157,11 +167,13 @@ pub(super) fn run(options: &Options) -> Result<(), String> {
     let mut ours = Vec::new();
     let mut theirs = Vec::new();
     let mut pauses = Vec::new();
+    let mut idle = Vec::new();
     for _ in 0..options.rounds {
         if has_rabbitmq {
             theirs.push(Cluster::rabbitmq(options)?.rates(options)?);
         }
         let mut cluster = Cluster::packhorse(options)?;
+        idle.extend(cluster.idle_cpu(options.seconds)?);
         ours.push(cluster.rates(options)?);
         pauses.push(cluster.kill_leader()?);
     }
@@ -191,6 +203,7 @@ pub(super) fn run(options: &Options) -> Result<(), String> {
         "within 3 s in every round",
         pauses.iter().all(|seconds| *seconds <= 3.0),
     );
+    report("idle CPU of a node, % of a core", idle);
     memory_with_a_node_down(options)
 }
 
