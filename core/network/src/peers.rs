@@ -41,7 +41,7 @@ use packhorse_engine::mail::{
 };
 use packhorse_engine::options::HostPort;
 use packhorse_lane::Lineage;
-use packhorse_lane::wire::Terms;
+use packhorse_lane::wire::{ClusterFrame, Control, Terms};
 use packhorse_model::{BrokerId, Seed, SortedMap, SortedSet};
 use records::KnownPeer;
 use std::sync::Arc;
@@ -100,7 +100,9 @@ pub struct Peers {
 impl Peers {
     /// Handles mail about peers.
     pub fn on_mail(&mut self, cx: &mut Context, mail: PeersMail) {
-        self.wake();
+        if !self.is_for_log(&mail) {
+            self.wake();
+        }
 
         match mail {
             PeersMail::Command(id, command) => self.on_command(cx, id, *command),
@@ -153,6 +155,18 @@ impl Peers {
             Service::Users => self.users.on_event(cx, &event),
             _ => self.on_lifecycle_event(cx, event),
         }
+    }
+
+    /// Returns whether mail only passes through to the log, as most does in an idle cluster.
+    fn is_for_log(&self, mail: &PeersMail) -> bool {
+        let PeersMail::Control(session, Control::Cluster(frame)) = mail else {
+            return false;
+        };
+        matches!(**frame, ClusterFrame::Log(_))
+            && self
+                .connections
+                .get(session)
+                .is_some_and(|connection| connection.is_node() && connection.stage == Stage::Up)
     }
 
     /// Makes the next [`Peers::tick`] update the peers.
