@@ -28,6 +28,7 @@ pub mod nodes;
 pub mod operations;
 pub mod problem;
 pub mod queues;
+pub mod retention;
 pub mod routing;
 pub mod settings;
 pub mod status;

@@ -10,6 +10,9 @@ keywords! {
         Delete = "delete",
         Import = "import",
         Purge = "purge",
+        Replay = "replay",
+        Restore = "restore",
+        Erase = "erase",
         /// An import of definitions. It has no queue, and counts definitions instead of messages.
         Definitions = "definitions",
     }
@@ -25,7 +28,7 @@ keywords! {
     }
 }
 
-/// A move, retry, deletion, purge or import.
+/// A move, retry, deletion, purge, import, replay, restore or erasure.
 #[derive(Clone, Deserialize, Serialize)]
 #[cfg_attr(feature = "schema", derive(utoipa::ToSchema))]
 pub struct Operation {
@@ -37,7 +40,7 @@ pub struct Operation {
     /// Who started it.
     pub user: String,
     pub state: OperationState,
-    /// Messages in the queue or in the import when it began.
+    /// Messages in the queue or in the import when it began. For a replay, a restore or a dry run, the selected ones.
     pub total: u64,
     /// Messages looked at so far.
     pub scanned: u64,
@@ -48,6 +51,15 @@ pub struct Operation {
     /// Why it failed, or why messages were skipped.
     pub detail: Option<String>,
     pub elapsed_ms: u64,
+    /// Present if it only counts.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub dry_run: bool,
+    /// Present if a restore has created its queue again.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub created_queue: bool,
+    /// Present once a replay has done all but the part of these nodes, which do not answer.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub missing_nodes: Vec<String>,
 }
 
 /// Running and recent operations.

@@ -29,6 +29,14 @@ pub struct Queue {
     pub full: bool,
     /// The limit that was reached; null if the queue is not full.
     pub full_limit: Option<QueueLimit>,
+    /// Messages that have left and are retained. Only a GET of one queue has this and the next two fields.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub retained: Option<u64>,
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub retained_bytes: Option<u64>,
+    /// How far back retention really reaches, in milliseconds since 1970.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub retained_since_ms: Option<i64>,
     pub settings: Settings,
 }
 

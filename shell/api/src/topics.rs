@@ -85,6 +85,12 @@ pub struct SubscriptionArguments {
     /// The spelling of `selector` and `no_local` that Core clients are shown.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub core_filter: Option<String>,
+    /// How long to retain the messages that leave it. This needs `manage`.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub retain_ms: Option<u64>,
+    /// Maximum size of the retained messages.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub retain_bytes: Option<u64>,
 }
 
 responses!(Topic, TopicPage, Subscription, SubscriptionPage);

@@ -48,6 +48,7 @@ struct ListQuery {
 }
 
 /// The links that a response refers to, in the order of their ids.
+#[derive(Default)]
 pub(crate) struct Links(Vec<ClientReport>);
 
 impl Links {

@@ -4,20 +4,27 @@
 //! answers as JSON, so fields of a newer node pass through.
 
 mod answers;
+pub(crate) mod behind;
 mod calls;
 mod changes;
 mod deletion;
+mod downloads;
 mod explanations;
 mod lists;
 mod reach;
+mod restoration;
 mod serving;
+mod streams;
 pub(crate) mod survey;
 
 pub(crate) use calls::{Nodes, SilentNodes};
+pub(crate) use explanations::NODE_UNKNOWN;
 pub(crate) use reach::Reach;
 pub(crate) use serving::{FromNode, serve};
+pub(crate) use streams::Streams;
 
 use crate::api::Shared;
+use crate::messages::QueueHandle;
 use crate::problem::Problem;
 use crate::request::{Parameters, invalid_parameter};
 use answers::NodeAnswer;
@@ -27,6 +34,7 @@ use axum::middleware::Next;
 use axum::response::{IntoResponse, Response};
 use calls::Call;
 use futures_util::future::BoxFuture;
+use packhorse_api::messages::Explanation;
 use packhorse_api::nodes::{CLUSTER, NODE, split_id};
 use packhorse_broker::MAX_MANAGEMENT_BYTES;
 use percent_encoding::percent_decode_str;
@@ -46,6 +54,9 @@ pub(crate) async fn extend(
     let caller = extensions.get::<crate::access::Caller>();
     let (reach, principal) = match (Reach::of(request.method(), &route), caller) {
         (Some(reach), Some(caller)) if !is_forwarded => (reach, caller.principal().clone()),
+        (Some(Reach::Download), _) if is_forwarded => {
+            return Ok(streams::mark(next.run(request).await));
+        }
         (None, _) if is_forwarded => {
             return Err(Problem::bad("not-forwardable", "ask that node directly"));
         }
@@ -55,6 +66,7 @@ pub(crate) async fn extend(
     let query = Parameters::of(request.uri());
     let on_all = match query.get(CLUSTER) {
         Some(_) => Some(query.flag(CLUSTER)?),
+        None if reach::defaults_to_all(&route) && query.get(NODE).is_none() => Some(true),
         None => None,
     };
 
@@ -142,6 +154,9 @@ struct ClusterRequest {
 
 impl ClusterRequest {
     async fn run(&self, request: Request, next: Next) -> Result<Response, Problem> {
+        if self.reach == Reach::Download {
+            return downloads::run(self, request, next).await;
+        }
         if deletion::is_shared(self, request.method()).await {
             let answer = deletion::run(self, self.run_here(request, next)).await?;
             return Ok(answer.into_response());
@@ -233,10 +248,17 @@ impl ClusterRequest {
                 lists::merge(answers, list, statistics, self.query.limit()?)
             }
             Reach::Chained(list) => lists::chain(nodes, local, call, list, &self.query).await?,
+            Reach::Joined(fields) => lists::join(nodes.ask_all(local, call).await, fields),
+            Reach::Change if self.route.ends_with("/restore") => {
+                restoration::run(self, local, call).await?
+            }
             Reach::Change => changes::combine(nodes.ask_all(local, call).await, call),
-            Reach::Anywhere | Reach::One => {
+            Reach::Anywhere | Reach::One | Reach::Download => {
                 let here = local.await;
-                if here.status != 404 {
+                // A message that has left this node may since have returned on another.
+                let may_be_outdated =
+                    here.left_ms().is_some() && !names_sequence(&self.route, &call.uri);
+                if here.status != 404 && !may_be_outdated {
                     here
                 } else if names_sequence(&self.route, &call.uri) {
                     here.with_note("for another node, write SEQUENCE@NODE")
@@ -328,6 +350,32 @@ fn take_owner(nodes: &Nodes, route: &str, uri: &str) -> (String, Option<String>)
         *segment = id;
     }
     (segments.join("/") + query, Some(node.into()))
+}
+
+/// Explains a queue as the API does, for all nodes.
+pub(crate) async fn explain(nodes: &Nodes, name: &str) -> Result<Explanation, Problem> {
+    let queue = QueueHandle {
+        permanence: Default::default(),
+        app: nodes.app.clone(),
+        user: nodes.principal.clone(),
+        name: name.into(),
+    };
+    let here = crate::messages::explain::explain(&queue, None);
+    if nodes.is_alone() {
+        return here.await;
+    }
+
+    let local = Box::pin(async {
+        let response = here.await.map(axum::Json).into_response();
+        NodeAnswer::read(&nodes.app.node.name, response).await
+    });
+    let call = Call::get(&format!(
+        "/api/v1/queues/{}/explain",
+        crate::service::encode(name)
+    ));
+    let mut body = explanations::combine(nodes.ask_all(local, &call).await).body;
+    packhorse_api::nodes::widen(&mut body);
+    packhorse_api::Response::from_json(&body).map_err(crate::service::unreadable)
 }
 
 /// Returns the status of each other node that answers, for metrics.

@@ -3,7 +3,9 @@
 
 use crate::access::Rule;
 use crate::nodes::Reach;
+use crate::nodes::behind::Notice;
 use axum::http::Method;
+use packhorse_api::nodes::{NODES_BEHIND, NODES_BEHIND_HEADER};
 use serde_json::json;
 use utoipa::OpenApi;
 use utoipa::openapi::path::Operation;
@@ -79,7 +81,51 @@ fn generate() -> serde_json::Value {
 
     let mut document = serde_json::to_value(api).expect("all keys of the document are strings");
     describe_cluster(&mut document);
+    describe_nodes_behind(&mut document);
     document
+}
+
+/// Returns the schema of a route's successful response.
+fn response_schema<'a>(
+    document: &'a mut serde_json::Value,
+    method: &str,
+    path: &str,
+) -> &'a mut serde_json::Value {
+    let responses = &document["paths"][path][method.to_lowercase()]["responses"];
+    let success = responses.get("200").unwrap_or(&responses["201"]);
+    let body = success
+        .pointer("/content/application~1json/schema/$ref")
+        .unwrap();
+    let place = body.as_str().unwrap()[1..].to_owned();
+
+    let mut schema = document.pointer_mut(&place).unwrap();
+    if schema.get("allOf").is_some() {
+        schema = schema["allOf"].as_array_mut().unwrap().last_mut().unwrap();
+    }
+    schema
+}
+
+/// Adds the header and the field of [`crate::nodes::behind`].
+fn describe_nodes_behind(document: &mut serde_json::Value) {
+    let text = "After a change in a cluster: the nodes that have not applied it; omitted if there are none";
+
+    for (method, path, _) in crate::routes::RULES {
+        let Some(notice) = Notice::of(&method.parse().unwrap(), path) else {
+            continue;
+        };
+
+        let responses = &mut document["paths"][path][method.to_lowercase()]["responses"];
+        for (status, response) in responses.as_object_mut().unwrap() {
+            if status.starts_with('2') {
+                response["headers"][NODES_BEHIND_HEADER] =
+                    json!({ "description": text, "schema": { "type": "string" } });
+            }
+        }
+        if notice == Notice::HeaderAndField {
+            response_schema(document, method, path)["properties"][NODES_BEHIND] =
+                json!({ "description": text, "type": "array", "items": { "type": "string" } });
+        }
+    }
 }
 
 /// Adds the parameters and fields that [`crate::nodes`] handles for many routes.
@@ -109,22 +155,20 @@ fn describe_cluster(document: &mut serde_json::Value) {
 
         let text = if reach == Reach::Change {
             "Act on every node"
+        } else if reach == Reach::Download {
+            "Include the messages of every node"
         } else {
             "With `false`, ask no other node"
         };
-        if reach != Reach::One {
+        if reach != Reach::One && !path.ends_with("/backup") {
             parameters.push(parameter("cluster", "boolean", text));
         }
 
         operation["parameters"] = parameters.into();
-        let body = operation
-            .pointer("/responses/200/content/application~1json/schema/$ref")
-            .unwrap();
-        let place = body.as_str().unwrap()[1..].to_owned();
-        let mut schema = document.pointer_mut(&place).unwrap();
-        if schema.get("allOf").is_some() {
-            schema = schema["allOf"].as_array_mut().unwrap().last_mut().unwrap();
+        if reach == Reach::Download {
+            continue;
         }
+        let schema = response_schema(document, method, path);
         if schema["properties"].get("node").is_none() {
             schema["properties"]["node"] =
                 json!({ "type": "string", "description": "The node that it describes" });
@@ -161,7 +205,9 @@ fn complete(operation: &mut Operation, method: &Method, path: &str) {
 
     // `Option` in the attribute would also allow the body `null`, which the API rejects.
     if let Some(RefOr::T(body)) = &mut operation.request_body
-        && (path.ends_with("/{name}") || path.ends_with("/forget") || path.ends_with("/retry"))
+        && ["/{name}", "/forget", "/retry", "/replay", "/restore"]
+            .iter()
+            .any(|end| path.ends_with(end))
     {
         body.required = None;
     }

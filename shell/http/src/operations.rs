@@ -1,7 +1,11 @@
 //! `/api/v1/operations`: long operations, their progress and their cancellation.
 //!
 //! An operation is a task that gives the broker one bounded command at a time. It outlives its
-//! request, but not the process.
+//! request, but not the process. Replays and restores are the exception; see [`Jobs`].
+
+mod jobs;
+
+pub(crate) use jobs::Jobs;
 
 use crate::access::Caller;
 use crate::api::{Answer, App, Shared, StatusAnswer};
@@ -93,6 +97,9 @@ impl Progress {
             skipped: 0,
             detail: None,
             elapsed_ms: 0,
+            dry_run: false,
+            created_queue: false,
+            missing_nodes: Vec::new(),
         };
 
         let record = Record {
@@ -272,19 +279,34 @@ fn spawn(progress: Progress, work: Work) -> JoinHandle<Result<(), Problem>> {
 /// The role `user` sees only its own.
 #[cfg_attr(test, utoipa::path(
     get, path = "/api/v1/operations",
-    responses((status = 200, body = OperationList, description = "The last 256 operations since the broker started"))
+    responses((status = 200, body = OperationList, description = "The last 256 operations since the broker started, and the latest replays and restores"))
 ))]
 pub(crate) async fn list_operations(
     State(app): Shared,
     request: ApiRequest,
 ) -> Json<OperationList> {
-    let all = app.node.operations.lock();
-    let visible = all
-        .values()
-        .rev()
-        .filter(|progress| progress.is_visible(&app, &request.caller));
+    let mut by_age = Vec::new();
+    for progress in app.node.operations.lock().values().rev() {
+        if progress.is_visible(&app, &request.caller) {
+            let age = progress.0.borrow().started.elapsed();
+            by_age.push((age, progress.report()));
+        }
+    }
+
+    // A standby, or a node that is closed to clients, runs no jobs and refuses to list them.
+    let now_ms = crate::node::wall_ms().cast_unsigned();
+    for job in Jobs::new(&app, &request.caller)
+        .list()
+        .await
+        .unwrap_or_default()
+    {
+        let age = Duration::from_millis(now_ms.saturating_sub(job.started_ms));
+        by_age.push((age, jobs::operation(job)));
+    }
+
+    packhorse_model::sort_by_key(&mut by_age, |(age, _)| *age);
     Json(OperationList {
-        operations: visible.map(Progress::report).collect(),
+        operations: by_age.into_iter().map(|(_, operation)| operation).collect(),
     })
 }
 
@@ -295,9 +317,12 @@ pub(crate) async fn list_operations(
     responses((status = 200, body = Operation, description = "The operation"))
 ))]
 pub(crate) async fn get_operation(State(app): Shared, request: ApiRequest) -> Answer<Operation> {
-    let progress = find(&app, &request)?;
-    let wait = Wait::parse(&request.query)?;
-    Ok(Json(progress.report_at_end(wait.duration_or(0)).await))
+    let id = request.name()?;
+    let wait = Wait::parse(&request.query)?.duration_or(0);
+    Ok(Json(match find(&app, &request.caller, &id) {
+        Some(progress) => progress.report_at_end(wait).await,
+        None => Jobs::new(&app, &request.caller).follow(&id, wait).await?,
+    }))
 }
 
 /// Cancel an operation
@@ -309,8 +334,12 @@ pub(crate) async fn get_operation(State(app): Shared, request: ApiRequest) -> An
     responses((status = 200, body = Operation, description = "The operation"))
 ))]
 pub(crate) async fn cancel_operation(State(app): Shared, request: ApiRequest) -> Answer<Operation> {
-    let progress = find(&app, &request)?;
+    let id = request.name()?;
     let wait = Wait::parse(&request.query)?;
+    let Some(progress) = find(&app, &request.caller, &id) else {
+        return Jobs::new(&app, &request.caller).cancel(&id).await.map(Json);
+    };
+
     progress
         .0
         .send_modify(|record| record.cancel_requested = true);
@@ -319,20 +348,8 @@ pub(crate) async fn cancel_operation(State(app): Shared, request: ApiRequest) ->
     ))
 }
 
-fn find(app: &App, request: &ApiRequest) -> Result<Progress, Problem> {
-    let id = request.name()?;
-    let progress = id
-        .parse()
-        .ok()
-        .and_then(|id| app.node.operations.lock().get(&id).cloned());
-    if let Some(progress) = progress
-        && progress.is_visible(app, &request.caller)
-    {
-        return Ok(progress);
-    }
-
-    let detail = format!(
-        "there is no operation {id}; a restart of the broker ends and forgets all operations"
-    );
-    Err(Problem::not_found("operation-not-found", detail))
+fn find(app: &App, caller: &Caller, id: &str) -> Option<Progress> {
+    let id: u64 = id.parse().ok()?;
+    let progress = app.node.operations.lock().get(&id).cloned()?;
+    progress.is_visible(app, caller).then_some(progress)
 }

@@ -4,6 +4,7 @@ use crate::api::{Shared, ready, refusal};
 use crate::gateway::Waiting;
 use crate::messages::QueueHandle;
 use crate::operations::{self, Progress, Wait};
+use crate::permanence::Permanence;
 use crate::problem::Problem;
 use crate::queues::{forced, resolve};
 use crate::request::ApiRequest;
@@ -32,6 +33,7 @@ const POLL_INTERVAL: Duration = Duration::from_millis(100);
         ("reason" = Option<String>, Query, description = "Required with `force` to roll back in-doubt work"),
         ("who" = Option<String>, Query, description = "Name of the operator, for the audit record"),
         ("wait" = Option<u64>, Query, description = "Answer 202 if the purge takes longer than this many milliseconds"),
+        Permanence,
     ),
     responses(
         (status = 200, body = Removed, description = "The purge is durable"),
@@ -44,6 +46,7 @@ pub(crate) async fn purge_queue(
 ) -> Result<Response, Problem> {
     let name = request.name()?;
     let wait = Wait::take(&mut request.query)?;
+    let permanence = Permanence::take(&mut request.query)?;
     let (force, by) = forced(&request)?;
     ready(&app)?;
 
@@ -58,7 +61,9 @@ pub(crate) async fn purge_queue(
 
     // Only a forced purge may roll back in-doubt work.
     let by = if force { by } else { None };
-    let command = request.caller.command(Command::QueuePurge { name, by });
+    let command = request
+        .caller
+        .command(permanence.apply(&app, Command::QueuePurge { name, by }));
     let mut purge = app.gateway.begin(ShardId(0), command);
 
     let progress = loop {

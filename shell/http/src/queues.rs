@@ -3,6 +3,7 @@
 
 use crate::api::{Answer, App, Shared, StatusAnswer, created_if, ready, refusal};
 use crate::arguments::{Body, audit_record};
+use crate::permanence::Permanence;
 use crate::problem::Problem;
 use crate::render;
 use crate::request::{ApiRequest, next_cursor};
@@ -101,7 +102,11 @@ pub(crate) async fn get_queue(State(app): Shared, request: ApiRequest) -> Answer
     request.query.allow(&[])?;
     let command = request.caller.command(Command::QueueGet { name });
     match app.ask(command).await? {
-        Reply::Queue(report) => Ok(Json(describe(&app, *report).await?)),
+        Reply::Queue(report) => {
+            let mut queue = describe(&app, *report).await?;
+            crate::messages::retention::add_statistics(&app, &mut queue).await;
+            Ok(Json(queue))
+        }
         other => Err(refusal(other)),
     }
 }
@@ -142,10 +147,13 @@ pub(crate) async fn put_queue(
         ("force" = Option<bool>, Query, description = "Delete the queue even if it has messages or consumers"),
         ("reason" = Option<String>, Query, description = "Required with `force` to roll back in-doubt work"),
         ("who" = Option<String>, Query, description = "Name of the operator, for the audit record"),
+        Permanence,
     ),
     responses((status = 200, body = Removed, description = "The deletion is durable"))
 ))]
-pub(crate) async fn delete_queue(State(app): Shared, request: ApiRequest) -> Answer<Removed> {
+pub(crate) async fn delete_queue(State(app): Shared, mut request: ApiRequest) -> Answer<Removed> {
+    let permanence = Permanence::take(&mut request.query)?;
+
     let name = request.name()?;
     let (force, by) = forced(&request)?;
     ready(&app)?;
@@ -153,7 +161,7 @@ pub(crate) async fn delete_queue(State(app): Shared, request: ApiRequest) -> Ans
     let resolved = resolve(&app, &name).await?;
     let command = request
         .caller
-        .command(Command::QueueDelete { name, force, by });
+        .command(permanence.apply(&app, Command::QueueDelete { name, force, by }));
     match app.ask(command).await? {
         Reply::Deleted { messages } => Ok(Json(Removed {
             name: resolved,

@@ -16,6 +16,9 @@ pub(crate) fn queue(paused: bool, report: QueueReport) -> Queue {
         counts: counts(&report.counters),
         oldest_age_ms: report.oldest_age_ms,
         full: report.full.is_some(),
+        retained: None,
+        retained_bytes: None,
+        retained_since_ms: None,
         full_limit: report.full.map(|limit| match limit {
             Limit::Messages => QueueLimit::Messages,
             Limit::Bytes => QueueLimit::Bytes,

@@ -7,6 +7,7 @@ pub(crate) use shapes::subscription_definition;
 use crate::access::Caller;
 use crate::api::{Answer, App, Shared, StatusAnswer, created_if, refusal};
 use crate::arguments::{Arguments, Body};
+use crate::permanence::Permanence;
 use crate::problem::Problem;
 use crate::queues::forced;
 use crate::request::{ApiRequest, next_cursor};
@@ -16,7 +17,8 @@ use packhorse_api::queues::Removed;
 use packhorse_api::topics::{
     Subscription, SubscriptionArguments, SubscriptionPage, Topic, TopicPage,
 };
-use packhorse_broker::{Command, Reply, TopicCommand, TopicReply};
+use packhorse_broker::{Command, Reply, SettingsCommand, TopicCommand, TopicReply};
+use packhorse_model::PolicyPatch;
 
 async fn ask(app: &App, caller: &Caller, command: TopicCommand) -> Result<TopicReply, Problem> {
     match app.ask(caller.command(Command::Topics(command))).await? {
@@ -39,11 +41,17 @@ fn subscription(reply: TopicReply) -> StatusAnswer<Subscription> {
     created_if(new, shapes::subscription(*report))
 }
 
-fn removed(reply: TopicReply) -> Answer<Removed> {
-    let TopicReply::Deleted(name, messages) = reply else {
-        return Err(Problem::unexpected_reply());
-    };
-    Ok(Json(Removed { name, messages }))
+async fn delete(
+    app: &App,
+    caller: &Caller,
+    command: TopicCommand,
+    permanence: Permanence,
+) -> Answer<Removed> {
+    let command = permanence.apply(app, Command::Topics(command));
+    match app.ask(caller.command(command)).await? {
+        Reply::Topics(TopicReply::Deleted(name, messages)) => Ok(Json(Removed { name, messages })),
+        other => Err(refusal(other)),
+    }
 }
 
 /// List topics in name order
@@ -105,16 +113,19 @@ pub(crate) async fn put_topic(State(app): Shared, request: ApiRequest) -> Status
     params(
         ("name" = String, Path, description = "Name or address of the topic, percent-encoded"),
         ("force" = Option<bool>, Query, description = "Delete the topic even if it has subscriptions or messages"),
+        Permanence,
     ),
     responses((status = 200, body = Removed, description = "The deletion is durable"))
 ))]
-pub(crate) async fn delete_topic(State(app): Shared, request: ApiRequest) -> Answer<Removed> {
+pub(crate) async fn delete_topic(State(app): Shared, mut request: ApiRequest) -> Answer<Removed> {
+    let permanence = Permanence::take(&mut request.query)?;
+
     let (force, _) = forced(&request)?;
     let command = TopicCommand::Delete {
         name: request.name()?,
         force,
     };
-    removed(ask(&app, &request.caller, command).await?)
+    delete(&app, &request.caller, command, permanence).await
 }
 
 /// List subscriptions in the order of their queues' names
@@ -167,9 +178,26 @@ pub(crate) async fn create_subscription(
     content: Body,
 ) -> StatusAnswer<Subscription> {
     request.query.allow(&[])?;
-    let definition = subscription_definition(SubscriptionArguments::parse(content)?)?;
-    let command = TopicCommand::SubscriptionPut(definition);
-    subscription(ask(&app, &request.caller, command).await?)
+    let arguments = SubscriptionArguments::parse(content)?;
+    let retention = shapes::retention(&arguments)?;
+    let command = TopicCommand::SubscriptionPut(subscription_definition(arguments)?);
+    let (status, created) = subscription(ask(&app, &request.caller, command).await?)?;
+
+    if retention != PolicyPatch::default() {
+        let update = Command::Settings(SettingsCommand::Update {
+            name: created.queue.clone(),
+            set: retention,
+            unset: Vec::new(),
+        });
+        if let Reply::Refused(mut refusal) = app.ask(request.caller.command(update)).await? {
+            refusal.detail.insert_str(
+                0,
+                "the subscription exists, but its retention was not set: ",
+            );
+            return Err(refusal.into());
+        }
+    }
+    Ok((status, created))
 }
 
 /// Get a subscription
@@ -193,17 +221,20 @@ pub(crate) async fn get_subscription(
     params(
         ("name" = String, Path, description = "Queue, `CLIENT/NAME` or unique name, percent-encoded"),
         ("force" = Option<bool>, Query, description = "Delete the subscription even if it has messages or consumers"),
+        Permanence,
     ),
     responses((status = 200, body = Removed, description = "The deletion is durable"))
 ))]
 pub(crate) async fn delete_subscription(
     State(app): Shared,
-    request: ApiRequest,
+    mut request: ApiRequest,
 ) -> Answer<Removed> {
+    let permanence = Permanence::take(&mut request.query)?;
+
     let (force, _) = forced(&request)?;
     let command = TopicCommand::SubscriptionDelete {
         name: request.name()?,
         force,
     };
-    removed(ask(&app, &request.caller, command).await?)
+    delete(&app, &request.caller, command, permanence).await
 }

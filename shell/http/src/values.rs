@@ -1,9 +1,11 @@
 //! The one syntax of values in flags, the configuration file, definitions, the API and the console.
 
 mod caution;
+mod time;
 mod units;
 
 pub use caution::{duration_caution, name_caution, setting_caution};
+pub use time::{Time, format_time, parse_time};
 pub use units::{parse_count, parse_duration, parse_flag, parse_millis, parse_size};
 
 use packhorse_model::{PolicyPatch, PolicySetting, SettingKind};
@@ -17,6 +19,8 @@ const SYNONYMS: &[(&str, &str)] = &[
     ("dead_letter_queue", "dead_letter"),
     ("expiry_address", "expiry"),
     ("expiry_queue", "expiry"),
+    ("retention", "retain_ms"),
+    ("retain_size", "retain_bytes"),
     ("redelivery_delay_multiplier", "redelivery_multiplier"),
 ];
 
@@ -76,6 +80,12 @@ pub fn parse_address_setting(setting: &PolicySetting, text: &str) -> Result<Stri
         }
         SettingKind::Count | SettingKind::SmallCount => parse_count(text).ok_or(&rule)?.to_string(),
         SettingKind::Bytes => parse_size(text)?.to_string(),
+        SettingKind::Millis
+            if matches!(setting.name, "retain_ms" | "undo_ms")
+                && matches!(word.as_str(), "none" | "off") =>
+        {
+            "0".into()
+        }
         SettingKind::Millis => parse_millis(text)?.to_string(),
         SettingKind::Flag => parse_flag(text).ok_or(&rule)?.to_string(),
         SettingKind::Factor | SettingKind::Overflow => word.replace('_', "-"),

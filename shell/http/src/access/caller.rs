@@ -55,7 +55,7 @@ fn audited_parameters(query: &str) -> String {
     let is_known = |pair: &&str| {
         matches!(
             pair.split('=').next(),
-            Some("force" | "reason" | "who" | "rights" | "cluster" | "node")
+            Some("force" | "permanent" | "reason" | "who" | "rights" | "cluster" | "node")
         )
     };
     query

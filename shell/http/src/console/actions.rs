@@ -7,6 +7,7 @@ mod edit;
 mod input;
 mod messages;
 mod queues;
+mod retention;
 mod rights;
 mod routing;
 mod scope;
@@ -17,9 +18,10 @@ use super::format::{Number, Text};
 use super::layout::Page;
 use super::sessions::check_csrf;
 use super::visit::Visit;
+use crate::permanence::Permanence;
 use crate::problem::Problem;
 use crate::routes;
-use crate::service::{Draft, Request, Untyped};
+use crate::service::{Draft, Field, Request, Untyped};
 use askama::Template;
 use axum::body::Body;
 use axum::extract::Path;
@@ -52,6 +54,10 @@ struct Action<B = Untyped> {
     /// Empty unless the action is about a user.
     rights: rights::Grid,
     preview: Option<definitions::Preview>,
+    /// The field that makes the request only count. The form then has a button for that.
+    dry_run: Option<Field<B>>,
+    /// The result of that count.
+    selected: Option<u64>,
     request: Request<Untyped, B>,
     /// The fixed part of the request's body, to which the inputs are added.
     body: Draft<B>,
@@ -81,6 +87,10 @@ async fn describe(visit: &Visit, name: &str, form: &Fields) -> Result<Action, Pr
         "resume-queue" => queues::resume(query),
         "purge-queue" => queues::purge(visit).await?,
         "delete-queue" => queues::delete(visit).await?,
+        "retain" => retention::retain(visit).await?.untyped(),
+        "replay" => retention::replay(query).untyped(),
+        "restore" => retention::restore(query, form).untyped(),
+        "erase" => retention::erase(query).untyped(),
         "create-topic" => queues::create_topic(form),
         "delete-topic" => queues::delete_topic(query),
         "create-subscription" => queues::create_subscription(query).untyped(),
@@ -137,6 +147,7 @@ async fn describe(visit: &Visit, name: &str, form: &Fields) -> Result<Action, Pr
             .insert_str(0, &messages::count(visit).await?);
     }
 
+    retention::offer_permanence(name, form, &mut action);
     scope::offer(visit, name, form, &mut action).await?;
     Ok(action)
 }
@@ -205,6 +216,8 @@ impl<B> Action<B> {
             inputs: Vec::new(),
             rights: rights::Grid::default(),
             preview: None,
+            dry_run: None,
+            selected: None,
             request: request.any_response(),
             body: Draft::empty(),
             done: "",
@@ -222,6 +235,8 @@ impl<B> Action<B> {
             inputs: self.inputs.into_iter().map(Input::untyped).collect(),
             rights: self.rights,
             preview: self.preview,
+            dry_run: self.dry_run.map(|field| Field::unchecked(field.name())),
+            selected: self.selected,
             request: self.request.untyped(),
             body: self.body.untyped(),
             done: self.done,
@@ -261,12 +276,12 @@ impl Action {
         Ok(Outcome::Done(notice))
     }
 
-    async fn run(&self, visit: &Visit, form: &Fields) -> Result<Outcome, Problem> {
+    async fn run(&mut self, visit: &Visit, form: &Fields) -> Result<Outcome, Problem> {
         let mut body = self.body.clone();
         for input in self
             .inputs
             .iter()
-            .filter(|input| input.name != scope::FIELD)
+            .filter(|input| ![scope::FIELD, Permanence::PARAMETER].contains(&input.name))
         {
             let invalid =
                 |rule| Problem::bad("invalid-argument", format!("{} must {rule}", input.label));
@@ -275,11 +290,19 @@ impl Action {
             }
         }
 
+        let is_dry_run = form.find("count").is_some();
+        if is_dry_run && let Some(field) = self.dry_run {
+            body.set(field, true);
+        }
+
         let reply = visit.call(self.request.clone().draft(&body)).await?;
         let continues = Operation::from_json(reply.json())
             .is_ok_and(|operation| operation.state != OperationState::Done);
         Ok(if continues {
             Outcome::Continues
+        } else if is_dry_run {
+            self.selected = Some(retention::selected(reply.json()));
+            Outcome::Previewed
         } else {
             Outcome::Done(self.notice(reply.json()))
         })

@@ -50,6 +50,18 @@ impl Number for u64 {
     }
 }
 
+pub(super) trait Timestamp {
+    /// Shows milliseconds since 1970 in a form that the fields for times accept.
+    fn as_time(&self) -> String;
+}
+
+impl Timestamp for i64 {
+    fn as_time(&self) -> String {
+        let time = chrono::DateTime::from_timestamp_millis(*self).unwrap_or_default();
+        time.format("%F %T UTC").to_string()
+    }
+}
+
 /// A part of an explanation.
 #[derive(Debug, PartialEq)]
 pub(super) enum Piece<'a> {

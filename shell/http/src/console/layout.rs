@@ -15,12 +15,13 @@ const SECTIONS: &[(&str, &str, &[&str])] = &[
     (
         "Queues",
         "/console/queues",
-        &["/console/queue", "/console/message"],
+        &["/console/queue", "/console/message", "/console/retained"],
     ),
     ("Topics", "/console/topics", &["/console/topic"]),
     ("Exchanges", "/console/exchanges", &["/console/exchange"]),
     ("Forwarding", "/console/forwards", &[]),
     ("Dead letters", "/console/dead-letters", &[]),
+    ("Trace", "/console/trace", &[]),
     ("Transactions", "/console/transactions", &[]),
     ("Network", "/console/network", &[]),
     (

@@ -10,7 +10,9 @@ mod network;
 mod operations;
 mod overview;
 mod queue;
+mod queue_routes;
 mod queues;
+mod retention;
 mod settings;
 mod table;
 mod topics;
@@ -38,6 +40,8 @@ pub(super) fn routes() -> Router<Arc<Console>> {
         .route("/console/queues", page!(queues::page))
         .route("/console/queue", page!(queue::page))
         .route("/console/message", page!(message::page))
+        .route("/console/retained", page!(retention::retained))
+        .route("/console/trace", page!(retention::trace))
         .route("/console/topics", page!(topics::list))
         .route("/console/topic", page!(topics::show))
         .route("/console/exchanges", page!(exchanges::list))

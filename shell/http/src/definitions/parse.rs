@@ -224,7 +224,10 @@ impl Table {
     fn subscription(mut self) -> Result<Definition, Mistake> {
         let fields = self
             .fields
-            .extract_if(.., |key, _| SubscriptionArguments::rule(key).is_some())
+            .extract_if(.., |key, _| {
+                SubscriptionArguments::rule(key).is_some()
+                    && packhorse_model::PolicySetting::find(key).is_none()
+            })
             .collect();
         let mut own = Table {
             start: self.start,

@@ -118,7 +118,7 @@ impl Conditions {
     }
 }
 
-fn keyword<T: Copy>(key: &str, text: &str, known: &[(&str, T)]) -> Result<T, Problem> {
+pub(super) fn keyword<T: Copy>(key: &str, text: &str, known: &[(&str, T)]) -> Result<T, Problem> {
     let word = text.trim().to_ascii_lowercase().replace(['_', ' '], "-");
     if let Some((_, value)) = known.iter().find(|(name, _)| *name == word) {
         return Ok(*value);

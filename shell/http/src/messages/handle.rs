@@ -2,6 +2,7 @@
 
 use crate::access::Caller;
 use crate::api::{App, refusal};
+use crate::permanence::Permanence;
 use crate::problem::Problem;
 use packhorse_access::{Error, Principal, Role};
 use packhorse_broker::{
@@ -18,6 +19,8 @@ pub(crate) struct QueueHandle {
     pub(crate) app: Arc<App>,
     pub(crate) user: Principal,
     pub(crate) name: String,
+    /// Applies to deletions.
+    pub(crate) permanence: Permanence,
 }
 
 /// The result of a command that changes messages.
@@ -50,17 +53,29 @@ impl QueueHandle {
             app,
             user: caller.principal().clone(),
             name,
+            permanence: Permanence::default(),
         }
     }
 
     pub(super) async fn ask(&self, command: MessageCommand) -> Result<MessageReply, Problem> {
-        let command = Box::new(Command::Messages {
+        let is_deletion = matches!(
+            command,
+            MessageCommand::Remove {
+                removal: Removal::Delete,
+                ..
+            }
+        );
+        let mut command = Command::Messages {
             queue: self.name.clone(),
             command,
-        });
+        };
+        if is_deletion {
+            command = self.permanence.apply(&self.app, command);
+        }
+
         let command = Command::As {
             user: self.user.clone(),
-            command,
+            command: Box::new(command),
         };
         match self.app.ask(command).await? {
             Reply::Messages(reply) => Ok(reply),

@@ -12,6 +12,7 @@ const TIMES: &[&str] = &[
     "x-opt-enqueued-time",
     "x-opt-scheduled-enqueue-time",
     "originalExpiration",
+    "left_ms",
 ];
 
 /// Returns the value of a message's field as a date in UTC, if that field is a time.

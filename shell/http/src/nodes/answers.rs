@@ -25,6 +25,9 @@ const STATUS: &[&str] = &[
     field!(Status.transactions),
     field!(Status.blocked),
     field!(Status.alarms),
+    field!(Status.warnings),
+    field!(Status.process),
+    field!(Status.disk),
 ];
 
 #[derive(Clone)]
@@ -86,6 +89,11 @@ impl NodeAnswer {
     /// Returns whether the node gave no answer of its own.
     pub(super) fn is_unavailable(&self) -> bool {
         self.body["code"] == "node-unavailable"
+    }
+
+    /// Returns when the explained message left its queue, if it is a retained one.
+    pub(super) fn left_ms(&self) -> Option<i64> {
+        self.body["message"]["retained"]["left_ms"].as_i64()
     }
 
     pub(super) fn detail(&self) -> &str {
@@ -182,7 +190,7 @@ fn qualify(json: &mut Value, node: &str) {
             for (field, value) in fields {
                 if let "id" | "sequence" | "connection" | "session" | "link" | "holder"
                 | "message" | "messages" | "connections" | "sessions" | "links"
-                | "operations" | "blocked" = field.as_str()
+                | "operations" | "consumers" | "blocked" | "copies" = field.as_str()
                 {
                     qualify(value, node);
                 }
@@ -223,11 +231,12 @@ pub(super) fn failure(answers: &[NodeAnswer]) -> Option<NodeAnswer> {
     Some(NodeAnswer::unavailable(&here.node, detail))
 }
 
-/// Returns the answer of the node that has the subject, even if that is a conflict.
+/// Returns the answer of the node that has the subject, even if that is a conflict. Among the
+/// copies of a message, a waiting one wins, and then the one that left last.
 pub(super) fn locate(mut answers: Vec<NodeAnswer>) -> NodeAnswer {
-    let owner = answers
-        .iter()
-        .position(NodeAnswer::is_ok)
+    let owner = (0..answers.len())
+        .filter(|&index| answers[index].is_ok())
+        .min_by_key(|&index| answers[index].left_ms().map(std::cmp::Reverse))
         .or_else(|| answers.iter().position(|answer| answer.status == 409));
     match owner {
         Some(owner) => answers.swap_remove(owner).labeled(),
@@ -269,7 +278,7 @@ pub(super) fn sum_copies(
     if is_absent {
         // The copy is another node's, so its statistics must not appear as this node's.
         for (field, sum) in &sums {
-            item[field] = if field.ends_with("age_ms") {
+            item[field] = if field.ends_with("age_ms") || field.ends_with("since_ms") {
                 Value::Null
             } else if sum.is_boolean() {
                 false.into()
@@ -296,9 +305,11 @@ fn add(sums: &mut Map<String, Value>, object: &Value) {
         let sum = match (field.as_str(), value.as_u64()) {
             ("paused" | "full" | "partial", _) => (*value == true || *before == true).into(),
             ("shard" | "shards" | "uptime_ms", _) | (_, None) => continue,
-            ("queues" | "subscriptions" | "oldest_age_ms" | "in_doubt_age_ms", Some(part)) => {
-                total.max(part).into()
-            }
+            (
+                "queues" | "subscriptions" | "oldest_age_ms" | "in_doubt_age_ms"
+                | "retained_since_ms",
+                Some(part),
+            ) => total.max(part).into(),
             (_, Some(part)) => total.saturating_add(part).into(),
         };
         sums.insert(field.clone(), sum);

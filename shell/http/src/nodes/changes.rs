@@ -125,5 +125,6 @@ fn lacks_subject(answer: &NodeAnswer, call: &Call) -> bool {
     };
     call.method == Method::DELETE
         || answer.body["code"] == "message-not-found"
+        || answer.body["code"] == super::restoration::NOTHING
         || answer.detail() == format!("there is no queue \"{name}\"")
 }

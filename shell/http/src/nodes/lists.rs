@@ -1,6 +1,6 @@
 //! Combines the pages of several nodes.
 
-use super::answers::{NodeAnswer, cluster, failure, label, sum_copies};
+use super::answers::{NodeAnswer, cluster, failure, label, sum, sum_copies};
 use super::calls::{Call, Nodes};
 use super::reach::List;
 use super::with_parameter;
@@ -54,6 +54,27 @@ pub(super) fn merge(
         .map(|copies| sum_copies(&answers, copies, statistics))
         .collect();
     NodeAnswer::combined(body)
+}
+
+/// Joins the lists of a report, and names the node in each item.
+pub(super) fn join(answers: Vec<NodeAnswer>, lists: &[&str]) -> NodeAnswer {
+    let mut combined = sum(answers.clone(), &[]);
+    if !combined.is_ok() {
+        return combined;
+    }
+
+    for &list in lists {
+        let mut joined = Vec::new();
+        for answer in &answers {
+            for mut item in items(&answer.body[list]).iter().cloned() {
+                label(&mut item, &answer.node);
+                joined.push(item);
+            }
+        }
+        combined.body[list] = items(&answers[0].body[list]).into();
+        combined.body[CLUSTER][list] = joined.into();
+    }
+    combined
 }
 
 /// Unites the names of the dead-letter queues.

@@ -2,13 +2,15 @@
 
 use super::Call;
 use super::rates::MIN_INTERVAL;
+use crate::api::refusal;
 use crate::exchanges::{DeclarationArguments, declarations, show_arguments};
 use crate::forwards::ask_as;
+use crate::permanence::Permanence;
 use crate::problem::Problem;
 use crate::routes;
 use axum::http::StatusCode;
 use packhorse_api::queues::{Counts, Queue};
-use packhorse_broker::{QueueDeclaration, RoutingCommand};
+use packhorse_broker::{Command, QueueDeclaration, Reply, RoutingCommand, TopicCommand};
 use packhorse_model::{FullName, Host, is_system_queue};
 use serde_json::{Map, Value, json};
 
@@ -161,12 +163,20 @@ pub(super) async fn delete(call: &Call, name: String) -> Result<StatusCode, Prob
         if_unused,
         if_empty,
     };
-    ask_as(call.app(), &call.caller, command).await?;
-    Ok(StatusCode::OK)
+    remove(call, command).await
 }
 
 pub(super) async fn purge(call: &Call, name: String) -> Result<StatusCode, Problem> {
     fetch_one(call, &name).await?;
-    ask_as(call.app(), &call.caller, RoutingCommand::QueuePurge(name)).await?;
-    Ok(StatusCode::OK)
+    remove(call, RoutingCommand::QueuePurge(name)).await
+}
+
+/// Runs a purge or a deletion so that it can be undone.
+async fn remove(call: &Call, command: RoutingCommand) -> Result<StatusCode, Problem> {
+    let command =
+        Permanence::default().apply(call.app(), Command::Topics(TopicCommand::Routing(command)));
+    match call.app().ask(call.caller.command(command)).await? {
+        Reply::Topics(_) => Ok(StatusCode::OK),
+        other => Err(refusal(other)),
+    }
 }

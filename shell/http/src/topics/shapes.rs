@@ -4,6 +4,7 @@ use crate::arguments::Arguments;
 use crate::problem::Problem;
 use packhorse_api::topics::{Subscription, SubscriptionArguments, Topic};
 use packhorse_broker::{SubscriptionDefinition, SubscriptionReport, TopicReport};
+use packhorse_model::PolicyPatch;
 
 pub(super) fn topic(report: TopicReport) -> Topic {
     let TopicReport {
@@ -74,6 +75,8 @@ impl Arguments for SubscriptionArguments {
         ("no_local", "true or false"),
         ("configured", "true or false"),
         ("core_filter", "a string"),
+        ("retain_ms", "a duration"),
+        ("retain_bytes", "a whole number"),
     ];
 }
 
@@ -97,4 +100,20 @@ pub(crate) fn subscription_definition(
     definition.is_client_defined = arguments.configured == Some(false);
     definition.core_filter = arguments.core_filter;
     Ok(definition)
+}
+
+/// Returns the settings that a new subscription's queue gets.
+pub(super) fn retention(arguments: &SubscriptionArguments) -> Result<PolicyPatch, Problem> {
+    let mut patch = PolicyPatch::default();
+    for (name, value) in [
+        ("retain_ms", arguments.retain_ms),
+        ("retain_bytes", arguments.retain_bytes),
+    ] {
+        if let Some(value) = value {
+            patch
+                .set(name, &value.to_string())
+                .map_err(|why| Problem::bad("invalid-argument", why))?;
+        }
+    }
+    Ok(patch)
 }

@@ -31,6 +31,9 @@ pub fn name_caution(text: &str) -> Option<String> {
 pub fn setting_caution(setting: &PolicySetting, key: &str, text: &str) -> Option<String> {
     let is_zero = parse_address_setting(setting, text).ok()? == "0";
     match setting.kind {
+        SettingKind::Bytes if is_zero && setting.name == "retain_bytes" => {
+            Some("a limit of 0 retains nothing; write none for no limit".into())
+        }
         SettingKind::Count | SettingKind::Bytes if is_zero => Some(
             "a limit of 0 makes the queue always full, so it has room for no message; write none \
              for no limit"

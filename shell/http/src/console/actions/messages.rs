@@ -263,8 +263,7 @@ pub(super) fn relocate(query: &Fields) -> Action<BulkArguments> {
 
 pub(super) fn delete(query: &Fields) -> Action<BulkArguments> {
     Action {
-        consequence: "This cannot be undone. Messages that a consumer or transaction holds stay."
-            .into(),
+        consequence: "Messages that a consumer or transaction holds stay.".into(),
         destructive: true,
         done: "Deleted",
         ..bulk(query, "Delete", routes::delete_messages)

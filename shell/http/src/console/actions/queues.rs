@@ -41,13 +41,14 @@ fn name<B>() -> Input<B> {
 /// Returns a field for each setting of a queue. Those that are neither common nor set are folded
 /// away.
 fn settings(own: &Settings) -> impl Iterator<Item = Input<Settings>> {
-    const COMMON: [Field<Settings>; 6] = [
+    const COMMON: [Field<Settings>; 7] = [
         MAX_MESSAGES,
         MAX_BYTES,
         FULL,
         Field::setting("max_deliveries"),
         Field::setting("dead_letter"),
         Field::setting("ttl_ms"),
+        Field::setting("retain_ms"),
     ];
 
     PolicySetting::ALL.iter().map(|setting| {
@@ -153,7 +154,7 @@ pub(super) async fn purge(visit: &Visit) -> Result<Action, Problem> {
     Ok(Action {
         title: format!("Purge {name}?"),
         consequence: format!(
-            "The queue has {}. All that no consumer holds are deleted permanently.",
+            "The queue has {}. All that no consumer holds are deleted.",
             depth.of("message")
         ),
         button: "Purge",
@@ -178,7 +179,7 @@ pub(super) async fn delete(visit: &Visit) -> Result<Action, Problem> {
     let consumers = consumers.of("consumer");
     Ok(Action {
         title: format!("Delete the queue {name}?"),
-        consequence: format!("This permanently deletes {messages} and detaches {consumers}."),
+        consequence: format!("This deletes {messages} and detaches {consumers}."),
         button: "Delete",
         destructive: true,
         done: "Queue deleted",
@@ -203,7 +204,7 @@ pub(super) fn create_topic(form: &Fields) -> Action {
 pub(super) fn delete_topic(query: &Fields) -> Action {
     Action {
         title: format!("Delete the topic {}?", query.get("name")),
-        consequence: "Its subscriptions and their messages are deleted permanently.".into(),
+        consequence: "Its subscriptions and their messages are deleted.".into(),
         button: "Delete",
         destructive: true,
         done: "Topic deleted",
@@ -235,6 +236,12 @@ pub(super) fn create_subscription(query: &Fields) -> Action<SubscriptionArgument
             )
             .hint("Empty to share it among the clients that set none."),
             Input::new(
+                body_field!(SubscriptionArguments.retain_ms),
+                "Retention",
+                Kind::Duration,
+            )
+            .hint("How long to keep consumed messages, such as 24h."),
+            Input::new(
                 body_field!(SubscriptionArguments.selector),
                 "Selector",
                 Kind::Text,
@@ -261,7 +268,7 @@ pub(super) fn create_subscription(query: &Fields) -> Action<SubscriptionArgument
 pub(super) fn delete_subscription(query: &Fields) -> Action {
     Action {
         title: format!("Delete the subscription {}?", query.get("name")),
-        consequence: "Its messages are deleted permanently, and its consumers are detached.".into(),
+        consequence: "Its messages are deleted, and its consumers are detached.".into(),
         request: routes::delete_subscription(query.get("name"))
             .flag("force")
             .untyped(),

@@ -1,6 +1,6 @@
 //! One message, with its body as text, JSON or hex.
 
-use crate::console::format::{Json, Number, Text, hex_dump, indent_json};
+use crate::console::format::{Json, Number, Text, Timestamp, hex_dump, indent_json};
 use crate::console::layout::Page;
 use crate::console::visit::Visit;
 use crate::database::unless_unavailable;
@@ -31,7 +31,12 @@ pub(crate) fn filter_names() -> [&'static str; FILTER_COUNT] {
 
 /// Gets the message that the query names.
 pub(in crate::console) async fn get(visit: &Visit) -> Result<Message, Problem> {
-    let request = routes::get_message(visit.query.get("name"), visit.query.get("sequence"));
+    let route = if visit.query.get("retained").is_empty() {
+        routes::get_message
+    } else {
+        routes::get_retained
+    };
+    let request = route(visit.query.get("name"), visit.query.get("sequence"));
     unless_unavailable(&visit.console.app.node, visit.get(request)).await
 }
 
@@ -74,7 +79,8 @@ impl<'a> Body<'a> {
 /// Returns the fields that have no place of their own on the page: the header and the standard
 /// properties.
 fn facts(message: &Message) -> Map<String, Value> {
-    const SHOWN_ELSEWHERE: [&str; 5] = [
+    const SHOWN_ELSEWHERE: [&str; 6] = [
+        field!(MessageFields.headers),
         field!(MessageFields.annotations),
         field!(MessageFields.body),
         field!(MessageFields.dead_letter),
@@ -108,10 +114,16 @@ struct Detail<'a> {
 
 pub(super) async fn page(visit: &Visit) -> Result<Page, Problem> {
     let message = get(visit).await?;
-    let fields = message.content();
+    let mut fields = message.content();
+    if let Some(annotations) = &mut fields.annotations {
+        annotations.retain(|name, _| !crate::is_opaque_annotation(name));
+    }
     let body = Body::new(&message, &fields);
     let request = routes::explain_message(visit.query.get("name"), visit.query.get("sequence"));
-    let why = visit.find(request).await?;
+    let why = match message.retained {
+        Some(_) => None,
+        None => visit.find(request).await?,
+    };
 
     let raw = body.raw();
     let text = body.text();

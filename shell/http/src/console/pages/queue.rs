@@ -1,11 +1,12 @@
 //! One queue: why it is stuck, its statistics, its links and its messages.
 
 use super::message::filter_names;
+use super::queue_routes::QueueRoutes;
 use super::table::Table;
 use crate::console::chart::Chart;
 use crate::console::client::List;
 use crate::console::form::url;
-use crate::console::format::{Json, Number, Text};
+use crate::console::format::{Json, Number, Text, Timestamp, amount};
 use crate::console::layout::Page;
 use crate::console::nodes::NodeColumn;
 use crate::console::snapshot::QueueRow;
@@ -19,7 +20,9 @@ use packhorse_api::field;
 use packhorse_api::messages::{Explanation, Finding, Message};
 use packhorse_api::nodes::{NodePart, parts};
 use packhorse_api::queues::{self, Counts};
+use packhorse_api::retention::Restorable;
 use packhorse_broker::{Alarm, QueueFilter};
+use packhorse_model::SortedMap;
 use serde_json::{Map, Value};
 
 const MESSAGES: usize = 25;
@@ -59,6 +62,7 @@ pub(super) fn unexplained(problem: &Problem) -> Explanation {
         queue: String::new(),
         main,
         also: Vec::new(),
+        consumers: Vec::new(),
         message: None,
     }
 }
@@ -70,10 +74,14 @@ struct Queue<'a> {
     queue: &'a QueueRow,
     settings: Map<String, Value>,
     outage: Option<Alarm>,
+    offers: Vec<Restorable>,
     nodes: Vec<NodePart<'a>>,
     why: Explanation,
     charts: [Chart; 2],
     links: List<Link>,
+    /// The messages per second of each consumer, by the id of its link.
+    link_rates: SortedMap<String, String>,
+    routing: QueueRoutes,
     table: Table<'a>,
     /// An invalid selector fails only this part. A refresh omits it, so that searches are not
     /// repeated.
@@ -112,6 +120,13 @@ pub(super) async fn page(visit: &Visit) -> Result<Page, Problem> {
     let explain = unless_unavailable(node, visit.get(routes::explain_queue(address)));
     let (why, messages) = tokio::join!(explain, browse(visit, address));
 
+    let why = why.unwrap_or_else(|problem| unexplained(&problem));
+    let link_rates = SortedMap::from_iter(
+        why.consumers
+            .iter()
+            .map(|consumer| (consumer.link.clone(), amount(Some(consumer.per_second)))),
+    );
+
     // The parameter `after` pages the messages.
     let mut table = Table::new(visit);
     table.skip = 0;
@@ -121,8 +136,11 @@ pub(super) async fn page(visit: &Visit) -> Result<Page, Problem> {
         queue,
         settings: settings.0,
         outage: outage(node),
+        offers: super::retention::offers(visit, Some(&name)).await,
         nodes: parts(reply.json()),
-        why: why.unwrap_or_else(|problem| unexplained(&problem)),
+        why,
+        link_rates,
+        routing: QueueRoutes::of(&console.app, &name).await?,
         charts: Chart::pair(visit, Some(queue.id)),
         links: super::connections::links(visit, &mut table, "queue", &name).await?,
         table,

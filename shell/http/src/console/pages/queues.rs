@@ -1,13 +1,14 @@
 //! The list of queues.
 
 use super::table::Table;
-use crate::console::format::Number;
+use crate::console::format::{Number, Timestamp};
 use crate::console::layout::Page;
 use crate::console::meters;
 use crate::console::snapshot::{QueueRow, Snapshot};
 use crate::console::visit::Visit;
 use crate::problem::Problem;
 use askama::Template;
+use packhorse_api::retention::Restorable;
 
 #[derive(Template)]
 #[template(path = "queues.html")]
@@ -16,6 +17,7 @@ struct Queues<'a> {
     table: Table<'a>,
     snapshot: &'a Snapshot,
     queues: Vec<&'a QueueRow>,
+    offers: Vec<Restorable>,
 }
 
 pub(super) async fn page(visit: &Visit) -> Result<Page, Problem> {
@@ -48,6 +50,7 @@ pub(super) async fn page(visit: &Visit) -> Result<Page, Problem> {
         visit,
         table,
         snapshot: &snapshot,
+        offers: super::retention::offers(visit, None).await,
         queues,
     };
     Ok(Page::new("Queues", &content))

@@ -1,0 +1,189 @@
+//! Retained messages: their outcomes, traces, replays and restores.
+
+use serde::{Deserialize, Serialize};
+
+/// How a retained message left its queue.
+#[derive(Deserialize, Serialize)]
+#[cfg_attr(feature = "schema", derive(utoipa::ToSchema))]
+pub struct Retained {
+    /// `acknowledged`, `dead-lettered`, `moved`, `forwarded`, or the reason for a discard, such as `purged`.
+    pub outcome: String,
+    /// Why it was dead-lettered.
+    pub reason: Option<String>,
+    /// Milliseconds since 1970.
+    pub left_ms: i64,
+    pub user: Option<String>,
+    pub consumer: Option<String>,
+    /// The queue that it went to.
+    pub target: Option<String>,
+    /// Deliveries, including the last.
+    pub deliveries: u32,
+    /// Whether a restore would bring it back.
+    pub restorable: bool,
+}
+
+/// The messages with one message id or correlation id, and where they were looked for.
+#[derive(Deserialize, Serialize)]
+#[cfg_attr(feature = "schema", derive(utoipa::ToSchema))]
+pub struct Trace {
+    /// At most 1000 for each node.
+    pub copies: Vec<TracedCopy>,
+    /// At most 1000 for each node. Unfinished searches come first, and then queues with retention.
+    pub searched: Vec<SearchedQueue>,
+    /// Further queues that `searched` omits.
+    pub unlisted: u64,
+    /// Whether the search ended early, at its time limit or at the limit on copies.
+    pub partial: bool,
+}
+
+impl Trace {
+    /// Orders the copies of all nodes by when they left. Those that still wait come last.
+    pub fn sort(&mut self) {
+        packhorse_model::sort_by_key(&mut self.copies, |copy| {
+            let left_ms = copy
+                .retained
+                .as_ref()
+                .map_or(i64::MAX, |retained| retained.left_ms);
+            (left_ms, copy.arrived_ms)
+        });
+    }
+}
+
+/// A message that is or was in one queue.
+#[derive(Deserialize, Serialize)]
+#[cfg_attr(feature = "schema", derive(utoipa::ToSchema))]
+pub struct TracedCopy {
+    pub queue: String,
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub node: Option<String>,
+    /// Whether the queue has been deleted.
+    pub deleted: bool,
+    pub sequence: String,
+    pub message_id: Option<String>,
+    pub correlation_id: Option<String>,
+    /// Its state in the queue, or its outcome if it has left.
+    pub state: String,
+    /// Milliseconds since 1970.
+    pub arrived_ms: i64,
+    pub retained: Option<Retained>,
+    pub timeline: Vec<TraceEvent>,
+}
+
+/// Something that happened to a message.
+#[derive(Deserialize, Serialize)]
+#[cfg_attr(feature = "schema", derive(utoipa::ToSchema))]
+pub struct TraceEvent {
+    /// Milliseconds since 1970; null for the present state.
+    pub at_ms: Option<i64>,
+    pub text: String,
+}
+
+/// What a trace could see of one queue.
+#[derive(Deserialize, Serialize)]
+#[cfg_attr(feature = "schema", derive(utoipa::ToSchema))]
+pub struct SearchedQueue {
+    pub queue: String,
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub node: Option<String>,
+    /// Whether the queue has been deleted.
+    pub deleted: bool,
+    /// Since when it has the persistent messages that left, in milliseconds since 1970; null without retention.
+    pub since_ms: Option<i64>,
+    /// Whether some of its messages were not searched.
+    pub partial: bool,
+    /// The same in words.
+    pub coverage: String,
+}
+
+/// Which retained messages to replay or restore, and where to.
+#[derive(Default, Deserialize, Serialize)]
+#[cfg_attr(feature = "schema", derive(utoipa::ToSchema))]
+#[serde(deny_unknown_fields)]
+pub struct ReplayArguments {
+    /// Only messages that left the queue at this time or later, such as `1h` or `2026-03-01 14:30`. UTC unless it names a zone.
+    pub since: Option<String>,
+    /// Only messages that left the queue at this time or earlier.
+    pub until: Option<String>,
+    /// A JMS selector.
+    pub selector: Option<String>,
+    /// Comma-separated outcomes, such as `acknowledged`.
+    pub outcome: Option<String>,
+    /// Only count the messages. The operation's `total` is the result.
+    pub dry_run: Option<bool>,
+    /// The target, if it is not the same queue.
+    pub to: Option<String>,
+    /// For a restore: which `removal` to undo. By default that of the existing queue's messages, or else the latest.
+    pub removal: Option<String>,
+}
+
+/// Which retained messages to erase.
+#[derive(Default, Deserialize, Serialize)]
+#[cfg_attr(feature = "schema", derive(utoipa::ToSchema))]
+#[serde(deny_unknown_fields)]
+pub struct EraseArguments {
+    /// Only messages that left the queue at this time or later, such as `1h` or `2026-03-01 14:30`. UTC unless it names a zone.
+    pub since: Option<String>,
+    /// Only messages that left the queue at this time or earlier.
+    pub until: Option<String>,
+    /// A JMS selector.
+    pub selector: Option<String>,
+    /// Comma-separated outcomes, such as `acknowledged`.
+    pub outcome: Option<String>,
+    /// Only count the messages. The operation's `total` is the result.
+    pub dry_run: Option<bool>,
+    /// Text that the body contains, in any case.
+    pub search: Option<String>,
+    /// Required to erase without a condition.
+    pub all: Option<bool>,
+}
+
+/// What operators have removed and can still restore.
+#[derive(Deserialize, Serialize)]
+#[cfg_attr(feature = "schema", derive(utoipa::ToSchema))]
+pub struct RestorableList {
+    /// The latest 1000 of each node, newest first.
+    pub removals: Vec<Restorable>,
+}
+
+impl RestorableList {
+    /// Adds up the parts that the nodes have of each removal. The newest comes first.
+    pub fn merged(mut self) -> Vec<Restorable> {
+        packhorse_model::sort_by(&mut self.removals, |a, b| {
+            (&a.queue, &a.removal).cmp(&(&b.queue, &b.removal))
+        });
+
+        let mut merged = Vec::<Restorable>::new();
+        for part in self.removals {
+            match merged.last_mut() {
+                Some(sum) if sum.queue == part.queue && sum.removal == part.removal => {
+                    sum.messages = sum.messages.saturating_add(part.messages);
+                    sum.until_ms = sum.until_ms.min(part.until_ms);
+                }
+                _ => merged.push(part),
+            }
+        }
+
+        packhorse_model::sort_by(&mut merged, |a, b| b.removed_ms.cmp(&a.removed_ms));
+        merged
+    }
+}
+
+/// A deleted queue, or the messages that were purged or deleted from an existing one.
+#[derive(Deserialize, Serialize)]
+#[cfg_attr(feature = "schema", derive(utoipa::ToSchema))]
+pub struct Restorable {
+    pub queue: String,
+    /// Identifies it among those of the same name, on all nodes.
+    pub removal: String,
+    /// Whether the queue itself was deleted.
+    pub deleted: bool,
+    pub messages: u64,
+    /// Milliseconds since 1970.
+    pub removed_ms: i64,
+    /// Until when all of it is kept, unless the disk fills.
+    pub until_ms: i64,
+    /// Who deleted the queue.
+    pub user: Option<String>,
+}
+
+responses!(Trace, RestorableList);

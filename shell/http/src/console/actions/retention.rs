@@ -1,0 +1,181 @@
+//! Setting retention, and replaying, restoring and erasing retained messages.
+
+use super::queues::on_queue;
+use super::{Action, FLAG, Input, Kind};
+use crate::console::form::Fields;
+use crate::console::visit::Visit;
+use crate::permanence::Permanence;
+use crate::problem::Problem;
+use crate::routes;
+use crate::service::{Field, body_field};
+use packhorse_api::field;
+use packhorse_api::nodes::parts;
+use packhorse_api::operations::Operation;
+use packhorse_api::retention::{EraseArguments, ReplayArguments};
+use packhorse_api::settings::Settings;
+use serde_json::Value;
+use std::time::Duration;
+
+/// How long an operation may run before its progress is shown instead of its result.
+const WAIT_MS: &str = "3000";
+const RETAIN: Field<Settings> = Field::setting("retain_ms");
+const RETAIN_BYTES: Field<Settings> = Field::setting("retain_bytes");
+
+pub(super) async fn retain(visit: &Visit) -> Result<Action<Settings>, Problem> {
+    let queue = visit
+        .get(routes::get_queue(visit.query.get("name")))
+        .await?;
+    let current = |field: Field<Settings>| queue.settings.0.get(field.name())?.as_u64();
+    let period =
+        current(RETAIN).map(|ms| humantime::format_duration(Duration::from_millis(ms)).to_string());
+    let size = current(RETAIN_BYTES).map(|bytes| bytes.to_string());
+
+    Ok(Action {
+        title: format!("Change the retention of {}", queue.name),
+        consequence:
+            "The queue keeps each persistent message that leaves it, for traces and replays.".into(),
+        button: "Save",
+        inputs: vec![
+            Input::new(RETAIN, "Keep for", Kind::Duration)
+                .value(period.unwrap_or_default())
+                .hint("Such as 24h. A shorter time drops older messages, and 0 turns it off."),
+            Input::new(RETAIN_BYTES, "Maximum size", Kind::Size)
+                .value(size.unwrap_or_default())
+                .hint("Such as 10 GiB. Empty for the default."),
+        ],
+        done: "Retention changed",
+        back: visit.query.forward("/console/retained", &["name"]),
+        ..Action::new(routes::update_queue(&queue.name))
+    })
+}
+
+/// Adds the inputs for `since`, `until`, `outcome` and `selector`, with the values of the query.
+fn add_filters<B>(action: &mut Action<B>, query: &Fields, fields: [Field<B>; 4]) {
+    let labels = [
+        (
+            "Since",
+            "When they left the queue, such as 1h or yesterday 14:30, in UTC.",
+        ),
+        ("Until", "Empty for now."),
+        ("Outcome", "Such as acknowledged. Empty for all."),
+        ("Selector", "Such as region = 'eu'."),
+    ];
+    for (field, (label, hint)) in fields.into_iter().zip(labels) {
+        // An unchanged input adds nothing to the body.
+        let value = query.get(field.name());
+        if !value.is_empty() {
+            action.body.set(field, value);
+        }
+        action
+            .inputs
+            .push(Input::new(field, label, Kind::Text).hint(hint).value(value));
+    }
+}
+
+pub(super) fn replay(query: &Fields) -> Action<ReplayArguments> {
+    let mut action = Action {
+        title: format!("Replay messages of {}?", query.get("name")),
+        consequence: "Copies go to the end of the queue, in their original order and marked as \
+                      replayed. Consumers will process them again."
+            .into(),
+        button: "Replay",
+        dry_run: Some(body_field!(ReplayArguments.dry_run)),
+        done: "Replayed",
+        back: query.forward("/console/retained", &["name"]),
+        ..Action::new(routes::replay(query.get("name")).query("wait", WAIT_MS))
+    };
+
+    let filters = [
+        body_field!(ReplayArguments.since),
+        body_field!(ReplayArguments.until),
+        body_field!(ReplayArguments.outcome),
+        body_field!(ReplayArguments.selector),
+    ];
+    add_filters(&mut action, query, filters);
+    action.inputs.push(
+        Input::new(body_field!(ReplayArguments.to), "Target queue", Kind::Text)
+            .hint("Empty for the same queue."),
+    );
+    action
+}
+
+pub(super) fn restore(query: &Fields, form: &Fields) -> Action<ReplayArguments> {
+    let replay = replay(query);
+    let mut action = Action {
+        title: format!("Restore {}?", query.get("name")),
+        consequence: "What was purged or deleted goes back to the end of the queue. A deleted \
+                      queue returns with its settings and bindings."
+            .into(),
+        button: "Restore",
+        inputs: replay.inputs.into_iter().map(Input::advanced).collect(),
+        body: replay.body,
+        done: "Restored",
+        ..on_queue(query, |queue| routes::restore(queue).query("wait", WAIT_MS))
+    };
+    if let Some(removal) = query.find("removal") {
+        action
+            .body
+            .set(body_field!(ReplayArguments.removal), removal);
+    }
+
+    // A deleted queue has no page until it is restored under its own name.
+    if form.find("to") != Some("") {
+        action.back = "/console/queues".into();
+    }
+    action
+}
+
+pub(super) fn erase(query: &Fields) -> Action<EraseArguments> {
+    let mut action = Action {
+        title: format!("Erase retained messages of {}?", query.get("name")),
+        consequence: "They can no longer be traced, replayed or restored. Without a condition, \
+                      all are erased. Waiting messages stay."
+            .into(),
+        button: "Erase",
+        destructive: true,
+        dry_run: Some(body_field!(EraseArguments.dry_run)),
+        done: "Erased",
+        back: query.forward("/console/retained", &["name"]),
+        ..Action::new(routes::erase_retained(query.get("name")).query("wait", WAIT_MS))
+    };
+
+    let filters = [
+        body_field!(EraseArguments.since),
+        body_field!(EraseArguments.until),
+        body_field!(EraseArguments.outcome),
+        body_field!(EraseArguments.selector),
+    ];
+    add_filters(&mut action, query, filters);
+    action.body.set(body_field!(EraseArguments.all), true);
+    action
+}
+
+/// Returns how many messages a dry run has selected on all nodes.
+pub(super) fn selected(answer: &Value) -> u64 {
+    let total = |operation: &Value| operation[field!(Operation.total)].as_u64().unwrap_or(0);
+    match &parts(answer)[..] {
+        [] => total(answer),
+        nodes => nodes.iter().map(|node| total(&node.json["result"])).sum(),
+    }
+}
+
+/// Adds the choice of a permanent removal to an action that can be undone, and applies it.
+pub(super) fn offer_permanence(name: &str, form: &Fields, action: &mut Action) {
+    if !matches!(
+        name.split_once('-'),
+        Some((
+            "purge" | "delete",
+            "queue" | "messages" | "topic" | "subscription"
+        ))
+    ) {
+        return;
+    }
+
+    let hint = "With no, the messages can be restored under Queues, by default for an hour.";
+    action
+        .inputs
+        .push(Input::named(Permanence::PARAMETER, "Permanent", FLAG).hint(hint));
+    if form.get(Permanence::PARAMETER) == "yes" {
+        action.request = action.request.clone().flag(Permanence::PARAMETER);
+    }
+}

@@ -1,0 +1,92 @@
+//! Undoes one and the same removal on all nodes. Left alone, each node might choose another.
+
+use super::answers::NodeAnswer;
+use super::calls::Call;
+use super::{ClusterRequest, changes, segment, with_parameter};
+use crate::arguments::Arguments;
+use crate::problem::Problem;
+use futures_util::future::BoxFuture;
+use packhorse_api::retention::{ReplayArguments, Restorable, RestorableList};
+use packhorse_api::{Response, to_json};
+
+/// The code with which a node says that it has no part in a removal.
+pub(super) const NOTHING: &str = "nothing-to-restore";
+/// The longest wait for all nodes together, which is within the time limit of a request.
+const MAX_WAIT_MS: u64 = 15_000;
+
+pub(super) async fn run(
+    request: &ClusterRequest,
+    local: BoxFuture<'_, NodeAnswer>,
+    call: &Call,
+) -> Result<NodeAnswer, Problem> {
+    let nodes = &request.nodes;
+    let mut arguments = ReplayArguments::parse(Ok(call.body.clone().into()))?;
+    let wait_ms = request
+        .query
+        .whole_number("wait")?
+        .unwrap_or(u64::MAX)
+        .min(MAX_WAIT_MS);
+
+    let (_, name) = segment(&request.route, &request.uri, "{name}").unwrap_or_default();
+    let survey = Call::get(&with_parameter("/api/v1/restorable", "queue", Some(&name)));
+    let mut answers = nodes
+        .ask_all(nodes.ask(&nodes.app.node.name, &survey), &survey)
+        .await;
+
+    let chosen = answers
+        .iter()
+        .flat_map(removals)
+        .filter(|found| {
+            arguments
+                .removal
+                .as_ref()
+                .is_none_or(|named| *named == found.removal)
+        })
+        .max_by_key(|found| (!found.deleted, found.removed_ms));
+    let Some(chosen) = chosen else {
+        // This node's handler says why: a right is missing, or there is nothing.
+        let here = local.await;
+        return Ok(
+            match answers.iter().find(|answer| answer.is_unavailable()) {
+                Some(missing) if here.status == 404 => here.with_note(&missing.error()),
+                _ => here,
+            },
+        );
+    };
+
+    arguments.removal = Some(chosen.removal.clone());
+    let wait_per_node = (wait_ms / answers.len() as u64).to_string();
+    let call = Call {
+        uri: with_parameter(&call.uri, "wait", Some(&wait_per_node)),
+        body: to_json(&arguments).to_string(),
+        ..call.clone()
+    };
+
+    // The nodes take turns, because the first one defines a deleted queue again.
+    let mut has_begun = false;
+    for answer in answers.iter_mut().filter(|answer| answer.is_ok()) {
+        if !removals(answer)
+            .iter()
+            .any(|found| found.removal == chosen.removal)
+        {
+            *answer = NodeAnswer::refusal(
+                &answer.node,
+                Problem::not_found(NOTHING, "there is nothing to restore"),
+            );
+            continue;
+        }
+
+        *answer = nodes.ask(&answer.node, &call).await;
+        if !has_begun && matches!(answer.status, 400 | 403) {
+            return Ok(answer.clone());
+        }
+        has_begun = true;
+    }
+    Ok(changes::combine(answers, &call))
+}
+
+fn removals(answer: &NodeAnswer) -> Vec<Restorable> {
+    RestorableList::from_json(&answer.body)
+        .map(|list| list.removals)
+        .unwrap_or_default()
+}
