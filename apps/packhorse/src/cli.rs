@@ -41,13 +41,13 @@ pub(crate) enum Verb {
     /// Show the broker's statistics and alarms
     #[command(arg = scope::node_flag())]
     Status(Online),
-    /// Manage queues, and browse, move, retry, export and import their messages
+    /// Manage queues, and browse, move, retry, replay, restore, export and import their messages
     #[command(subcommand)]
     Queue(Queue),
-    /// Explain, show, delete, edit and retry single messages
+    /// Trace, explain, show, delete, edit and retry single messages
     #[command(subcommand)]
     Message(messages::Verb),
-    /// Follow and cancel long moves, retries, deletions and imports
+    /// Follow and cancel long moves, retries, replays, deletions and imports
     #[command(subcommand)]
     Operation(operation::Verb),
     /// Export and import the definitions of queues, topics, subscriptions and bridges
@@ -67,7 +67,7 @@ pub(crate) enum Verb {
     /// List, create and delete topics
     #[command(subcommand)]
     Topic(topics::TopicVerb),
-    /// List, create and delete the subscriptions of topics
+    /// List, create, change and delete the subscriptions of topics
     #[command(subcommand)]
     Subscription(topics::SubscriptionVerb),
     /// Manage the exchanges of AMQP 0-9-1 and their bindings
@@ -130,6 +130,9 @@ pub(crate) enum Verb {
     ///
     /// The copy holds everything that was confirmed before the command began, and is verified. The exit code is 65 if it
     /// is damaged.
+    ///
+    /// With --cluster, each node gets a directory of its name inside DIR.
+    #[command(args = scope::flags())]
     Backup(backup::Backup),
     /// Verify, dump or salvage the data directory of a stopped broker
     ///

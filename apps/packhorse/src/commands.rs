@@ -26,6 +26,7 @@ pub(crate) mod status;
 pub(crate) mod store;
 pub(crate) mod topics;
 pub(crate) mod tx;
+pub(crate) mod undo;
 pub(crate) mod users;
 pub(crate) mod version;
 pub(crate) mod vhost;

@@ -6,11 +6,13 @@ use crate::client::offline::{offline_request, users_database, users_file, warn_i
 use crate::client::options::Online;
 use crate::client::scope::Scope;
 use crate::client::tls;
-use crate::output::{self, nodes};
+use crate::output::{self, escape, nodes};
 use crate::{CommandResult, End};
+use packhorse_api::nodes::NODES_BEHIND_HEADER;
 use packhorse_api::problem::Problem;
 use packhorse_api::{Response, to_json};
 use packhorse_runtime::UsersFile;
+use percent_encoding::percent_decode;
 use serde::Serialize;
 use serde_json::Value;
 use std::io::Read;
@@ -136,6 +138,17 @@ pub(crate) fn call(online: &Online, method: Method, path: &str, body: &str) -> R
     reply
 }
 
+/// Gets something for a hint, which a command can do without. Covers all nodes and prints nothing.
+pub(crate) fn try_get<T: Response>(online: &Online, path: &str) -> Option<T> {
+    let silent = Online {
+        json: false,
+        scope: Scope::default(),
+        ..online.clone()
+    };
+    let reply = call(&silent, Method::GET, path, "").ok()?;
+    Some(reply.widened().decode().ok()?.body)
+}
+
 /// Returns the body of a response that may have any size and take any time.
 pub(crate) fn download(
     online: &Online,
@@ -187,6 +200,7 @@ pub(crate) fn exchange(
     timeout: Duration,
 ) -> Result<(u16, Vec<u8>), End> {
     let read = |response: http::Response<Body>| {
+        warn_of_nodes_behind(&response);
         let status = response.status().as_u16();
         let bytes = response.into_body().into_with_config().read_to_vec()?;
         Ok((status, bytes))
@@ -203,6 +217,19 @@ pub(crate) fn exchange(
         nodes::print_affected_nodes(&json);
     }
     Ok((status, bytes))
+}
+
+fn warn_of_nodes_behind(response: &http::Response<Body>) {
+    let Some(names) = response.headers().get(NODES_BEHIND_HEADER) else {
+        return;
+    };
+
+    for name in names.as_bytes().split(|byte| *byte == b',') {
+        errln!(
+            "packhorse: node {} is down or cut off, and applies the change when it has caught up",
+            escape(&percent_decode(name).decode_utf8_lossy())
+        );
+    }
 }
 
 fn agent(online: &Online, endpoint: &Endpoint, timeout: Option<Duration>) -> Result<Agent, End> {

@@ -8,7 +8,7 @@ use crate::output::format::{count, entries, text};
 use crate::output::meter::Meter;
 use crate::output::nodes::print_affected_nodes;
 use crate::{CommandResult, End};
-use packhorse_api::nodes::{CLUSTER, NODE, NODES};
+use packhorse_api::nodes::{CLUSTER, NODE, NODES, parts};
 use packhorse_api::operations::{Operation, OperationKind, OperationState};
 use serde_json::Value;
 use signal_hook::consts::{SIGINT, SIGTERM};
@@ -53,6 +53,25 @@ pub(crate) fn begin(online: &Online, method: Method, path: &str, body: &str) -> 
     call_shielded(online, method, &format!("{path}{separator}wait=100"), body)
 }
 
+/// Starts an operation with a POST, follows it if `waits`, and prints its result.
+pub(crate) fn run(online: &Online, path: &str, body: &str, waits: bool) -> CommandResult {
+    let reply = begin(online, Method::POST, path, body)?;
+    if reply.json[CLUSTER].is_object() {
+        return conclude_cluster(online, reply.json, waits);
+    }
+
+    // Only the first response names the node, so it is carried over to the last one.
+    let node = reply.json.get(NODE).cloned();
+    let mut operation = reply.decode()?;
+    if waits {
+        operation = follow(online, operation, &mut Meter::new())?;
+    }
+    if let Some(node) = node {
+        operation.json[NODE] = node;
+    }
+    conclude(online, &operation)
+}
+
 /// Follows an operation, and fails unless it does all its work.
 pub(crate) fn complete(online: &Online, id: &str) -> Result<Operation, End> {
     let operation = call_shielded(online, Method::GET, &operation_path(id), "")?.decode()?;
@@ -80,14 +99,19 @@ pub(crate) fn follow(
     mut operation: Answer<Operation>,
     meter: &mut Meter,
 ) -> Result<Answer<Operation>, End> {
-    while operation.body.state == OperationState::Running {
+    while operation.body.state == OperationState::Running && operation.body.missing_nodes.is_empty()
+    {
         let id = escape(&operation.body.id);
         let Operation { scanned, total, .. } = &operation.body;
         meter.show(|| {
-            format!(
+            let mut line = format!(
                 "operation {id}: {scanned} of {total} scanned, {}",
                 summary(&operation.body)
-            )
+            );
+            if let Some(detail) = &operation.body.detail {
+                line += &format!("; {}", escape(detail));
+            }
+            line
         });
 
         let method = if is_interrupted() {
@@ -100,10 +124,26 @@ pub(crate) fn follow(
             method,
             &(operation_path(&operation.body.id) + "?wait=100"),
             "",
-        )?
+        )
+        .inspect_err(|_| warn_if_durable(&operation.body))?
         .decode()?;
     }
     Ok(operation)
+}
+
+/// Keeps a user who has lost the broker from starting a second replay.
+fn warn_if_durable(operation: &Operation) {
+    if matches!(
+        operation.kind,
+        OperationKind::Replay | OperationKind::Restore
+    ) && !operation.dry_run
+    {
+        errln!(
+            "packhorse: the {} continues, also after a restart; do not repeat it, and see `packhorse operation show {}`",
+            operation.kind,
+            escape(&operation.id)
+        );
+    }
 }
 
 /// Prints the result of an operation. One that has failed or was canceled fails the command.
@@ -113,13 +153,14 @@ pub(crate) fn conclude(online: &Online, answer: &Answer<Operation>) -> CommandRe
     let detail = escape(operation.detail.as_deref().unwrap_or_default());
     match operation.state {
         _ if online.json => outln!("{}", answer.json),
-        OperationState::Running => {
+        OperationState::Running if operation.missing_nodes.is_empty() => {
             outln!("operation {id} is running; see `packhorse operation show {id}`")
         }
         _ => outln!("{}", summary(operation)),
     }
 
-    if !online.json {
+    // A replay covers all nodes, although one of them runs it.
+    if !online.json && operation.kind != OperationKind::Replay {
         print_affected_nodes(&answer.json);
     }
 
@@ -134,10 +175,18 @@ pub(crate) fn conclude(online: &Online, answer: &Answer<Operation>) -> CommandRe
                 "operation {id} was canceled; the other messages stay where they are"
             )));
         }
+        _ if !operation.missing_nodes.is_empty() => {
+            warn_if_durable(operation);
+            return Err(End::Refused(format!(
+                "this lacks the messages of node {}, which did not answer",
+                operation.missing_nodes.join(", ")
+            )));
+        }
         _ if operation.skipped > 0 => errln!(
             "packhorse: warning: {} skipped: {detail}",
             operation.skipped
         ),
+        _ if !detail.is_empty() => errln!("packhorse: {detail}"),
         _ => {}
     }
     Ok(())
@@ -160,6 +209,10 @@ fn summary(operation: &Operation) -> String {
         OperationKind::Purge if *state == OperationState::Running => {
             return format!("purging {}", escape(queue));
         }
+        OperationKind::Replay => "replayed from",
+        OperationKind::Restore if target.is_none() => "restored to",
+        OperationKind::Restore => "restored from",
+        OperationKind::Erase => "erased from",
         OperationKind::Import => "imported into",
         _ => "deleted from",
     };
@@ -168,7 +221,24 @@ fn summary(operation: &Operation) -> String {
         .as_ref()
         .map(|target| format!(" to {}", escape(target)))
         .unwrap_or_default();
-    format!("{} {action} {}{to}", count(*messages), escape(queue))
+    if operation.dry_run {
+        return format!(
+            "{} would be {action} {}{to}",
+            count(operation.total),
+            escape(queue)
+        );
+    }
+
+    let created = if operation.created_queue {
+        "; the queue is back with its settings and bindings"
+    } else {
+        ""
+    };
+    format!(
+        "{} {action} {}{to}{created}",
+        count(*messages),
+        escape(queue)
+    )
 }
 
 /// Follows the operations that `--cluster` has started, and prints each node's result.
@@ -218,6 +288,14 @@ pub(crate) fn conclude_cluster(online: &Online, mut json: Value, waits: bool) ->
 
     if online.json {
         outln!("{json}");
+    } else if json["dry_run"] == true {
+        let selected = parts(&json)
+            .into_iter()
+            .filter_map(|node| node.json["result"]["total"].as_u64());
+        outln!(
+            "{} selected on all nodes; nothing was changed",
+            count(selected.sum())
+        );
     } else {
         print_affected_nodes(&json);
         outln!("{} in total", count(messages));

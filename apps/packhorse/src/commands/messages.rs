@@ -3,18 +3,21 @@
 mod arguments;
 mod browse;
 mod edit;
+mod period;
+mod retained;
+mod trace;
 mod transfer;
 
 use crate::CommandResult;
 use crate::client::http::{Answer, Method, body, change, fetch, get};
+use crate::client::options::Online;
 use crate::client::{operation, scope};
+use crate::commands::undo::{self, Undo};
 use crate::output::escape;
 use crate::output::format::count;
-use crate::output::meter::Meter;
 use arguments::{Filter, Message, Queue, not_empty};
 use clap::{Args, Subcommand};
 use packhorse_api::messages::{BulkArguments, SequenceNumber};
-use packhorse_api::nodes::{CLUSTER, NODE};
 use packhorse_api::queues::Removed;
 
 /// The part of `packhorse queue` that works on messages.
@@ -60,6 +63,25 @@ pub(crate) enum QueueVerb {
         #[arg(long, value_name = "QUEUE")]
         to: Option<String>,
     },
+    /// Send retained messages again, in their original order and marked as replayed
+    ///
+    /// The queue must have had retention when they left it; see `queue update --retain`. A replay covers all nodes,
+    /// waits while its target is full, and continues after a restart.
+    Replay(retained::Replay),
+    /// Undo a purge, or the deletion of messages or of a queue with its settings and bindings, on all nodes
+    #[command(alias = "undo", args = scope::flags())]
+    Restore {
+        #[command(flatten)]
+        replay: retained::Replay,
+        /// Undo this removal of `queue restorable` instead of the latest
+        #[arg(long, value_name = "ID")]
+        removal: Option<String>,
+    },
+    /// List what `queue restore` can bring back
+    Restorable(Online),
+    /// Erase retained and restorable messages for good, on all nodes; waiting messages stay
+    #[command(args = scope::flags())]
+    Erase(retained::Erase),
     /// Stop delivering from a queue, also after a restart; producers can still send
     #[command(args = scope::flags())]
     Pause(Queue),
@@ -73,13 +95,24 @@ pub(crate) enum QueueVerb {
 
 #[derive(Subcommand)]
 pub(crate) enum Verb {
+    /// Find a message in all queues and nodes, waiting or retained, and print a timeline for each copy
+    ///
+    /// If there is none, print which queues and periods were searched, and exit with 1.
+    #[command(arg = scope::node_flag())]
+    Trace(trace::Trace),
     /// Say where a message is, why it is not delivered, and what would move it
     #[command(arg = scope::node_flag())]
     Explain(Message),
     /// Show a message with its properties and body, without consuming it
     #[command(alias = "get")]
     #[command(arg = scope::node_flag())]
-    Show(Message),
+    Show {
+        #[command(flatten)]
+        message: Message,
+        /// Show the retained message with this sequence
+        #[arg(long)]
+        retained: bool,
+    },
     /// Delete messages by sequence number, by message id or by a filter
     #[command(alias = "remove")]
     #[command(args = scope::flags())]
@@ -93,6 +126,8 @@ pub(crate) enum Verb {
         /// Delete every message that nobody holds
         #[arg(long)]
         all: bool,
+        #[command(flatten)]
+        undo: Undo,
     },
     /// Return one dead letter to the queue that it came from, optionally edited
     #[command(alias = "edit")]
@@ -142,6 +177,10 @@ pub(crate) fn run_queue(verb: QueueVerb) -> CommandResult {
 
         QueueVerb::Move { bulk, to } => bulk.run("move", Some(to), None),
         QueueVerb::Retry { bulk, to } => bulk.run("retry", to, None),
+        QueueVerb::Replay(replay) => replay.run(),
+        QueueVerb::Restore { replay, removal } => replay.restore(removal),
+        QueueVerb::Restorable(online) => undo::list(&online),
+        QueueVerb::Erase(erase) => erase.run(),
         QueueVerb::Pause(queue) => queue.change("pause", "paused"),
         QueueVerb::Resume(queue) => queue.change("resume", "resumed"),
         QueueVerb::Transfer(verb) => transfer::run(&verb),
@@ -150,50 +189,54 @@ pub(crate) fn run_queue(verb: QueueVerb) -> CommandResult {
 
 pub(crate) fn run(verb: Verb) -> CommandResult {
     match verb {
-        Verb::Explain(message) => get(
-            &message.queue.online,
-            &(message.path() + "/explain"),
-            browse::print_explanation,
-        ),
-        Verb::Show(message) => get(
-            &message.queue.online,
-            &message.path(),
-            browse::print_message,
-        ),
-
-        Verb::Delete {
-            bulk, mut messages, ..
-        } if messages.len() == 1 => {
-            let message = Message {
-                queue: bulk.queue,
-                message: messages.remove(0),
+        Verb::Trace(trace) => trace.run(),
+        Verb::Explain(message) => trace::explain(&message),
+        Verb::Show { message, retained } => {
+            let path = if retained {
+                message.retained_path()
+            } else {
+                message.path()
             };
-            change(
-                &message.queue.online,
-                Method::DELETE,
-                &message.path(),
-                "",
-                |removed: Answer<Removed>| {
-                    outln!(
-                        "{} deleted from {}",
-                        count(removed.body.messages),
-                        escape(&removed.body.name)
-                    );
-                },
-            )
+            get(&message.queue.online, &path, browse::print_message)
         }
         Verb::Delete {
-            mut bulk,
+            bulk,
             messages,
             all,
+            undo,
         } => {
-            bulk.sequence.extend(messages);
-            bulk.run("delete", None, Some(all))
+            let Queue { name, online } = bulk.queue.clone();
+            undo.run(&online, Some(&name), || delete(bulk, messages, all, undo))
         }
 
         Verb::Retry(retry) => retry.run(),
         Verb::Transfer(verb) => transfer::run(&verb),
     }
+}
+
+fn delete(mut bulk: Bulk, mut messages: Vec<String>, all: bool, undo: Undo) -> CommandResult {
+    if messages.len() != 1 {
+        bulk.sequence.extend(messages);
+        return bulk.run(&undo.apply("delete".into()), None, Some(all));
+    }
+
+    let message = Message {
+        queue: bulk.queue,
+        message: messages.remove(0),
+    };
+    change(
+        &message.queue.online,
+        Method::DELETE,
+        &undo.apply(message.path()),
+        "",
+        |removed: Answer<Removed>| {
+            outln!(
+                "{} deleted from {}",
+                count(removed.body.messages),
+                escape(&removed.body.name)
+            );
+        },
+    )
 }
 
 impl Bulk {
@@ -225,20 +268,6 @@ impl Bulk {
 
         let online = &self.queue.online;
         let path = self.queue.path(&format!("messages/{action}"));
-        let reply = operation::begin(online, Method::POST, &path, &body(&arguments))?;
-        if reply.json[CLUSTER].is_object() {
-            return operation::conclude_cluster(online, reply.json, !self.no_wait);
-        }
-
-        // Only the first response names the node, so it is carried over to the last one.
-        let node = reply.json.get(NODE).cloned();
-        let mut operation = reply.decode()?;
-        if !self.no_wait {
-            operation = operation::follow(online, operation, &mut Meter::new())?;
-        }
-        if let Some(node) = node {
-            operation.json[NODE] = node;
-        }
-        operation::conclude(online, &operation)
+        operation::run(online, &path, &body(&arguments), !self.no_wait)
     }
 }

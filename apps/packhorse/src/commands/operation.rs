@@ -74,10 +74,15 @@ fn print(operations: &[Operation]) {
         messages,
         skipped,
         detail,
+        dry_run,
         ..
     } in operations
     {
-        let kind = kind.as_str();
+        let kind = if *dry_run {
+            format!("{kind} (dry run)")
+        } else {
+            kind.to_string()
+        };
         let state = state.as_str();
         table.row(cells![
             id, kind, queue, target, user, state, scanned, total, messages, skipped, detail

@@ -1,7 +1,7 @@
 //! `packhorse queue`. Its commands that work on messages are in `messages`.
 
 mod list;
-mod settings;
+pub(super) mod settings;
 
 use crate::CommandResult;
 use crate::client::credentials::operator;
@@ -11,7 +11,8 @@ use crate::client::url::{query, queue_path};
 use crate::client::{operation, scope};
 use crate::commands::messages;
 use crate::commands::parsers::unknown;
-use crate::output::format::{count, entries, text};
+use crate::commands::undo::Undo;
+use crate::output::format::{count, entries, text, utc};
 use crate::output::table::Table;
 use crate::output::{escape, nodes};
 use clap::Subcommand;
@@ -63,6 +64,8 @@ pub(crate) enum Queue {
         #[arg(long, value_name = "NAME", requires = "reason")]
         who: Option<String>,
         #[command(flatten)]
+        undo: Undo,
+        #[command(flatten)]
         online: Online,
     },
     /// Remove all messages that no consumer or transaction holds
@@ -79,6 +82,8 @@ pub(crate) enum Queue {
         /// Operator name for the audit record [default: the current user]
         #[arg(long, value_name = "NAME", requires = "reason")]
         who: Option<String>,
+        #[command(flatten)]
+        undo: Undo,
         #[command(flatten)]
         online: Online,
     },
@@ -106,15 +111,25 @@ pub(crate) fn run(verb: Queue) -> CommandResult {
             force,
             reason,
             who,
+            undo,
             online,
-        } => queue_delete(&name, &audit_query(force, reason.as_deref(), who), &online),
+        } => {
+            let query = undo.apply(audit_query(force, reason.as_deref(), who));
+            undo.run(&online, Some(&name), || {
+                queue_delete(&name, &query, &online)
+            })
+        }
         Queue::Purge {
             name,
             force,
             reason,
             who,
+            undo,
             online,
-        } => queue_purge(&name, &audit_query(force, reason.as_deref(), who), &online),
+        } => {
+            let query = undo.apply(audit_query(force, reason.as_deref(), who));
+            undo.run(&online, Some(&name), || queue_purge(&name, &query, &online))
+        }
 
         Queue::Messages(verb) => messages::run_queue(verb),
         Queue::Unknown(words) => unknown("queue", &words),
@@ -130,6 +145,10 @@ fn show(queue: Answer<api::Queue>) {
     for (name, value) in entries(&queue.json) {
         match value {
             _ if name == CLUSTER => {}
+            _ if name == field!(api::Queue.retained_since_ms) => {
+                let since_ms = queue.json[CLUSTER].get(name).unwrap_or(value).as_i64();
+                table.row(cells!["retained_since", since_ms.map(utc)]);
+            }
             Value::Object(settings) => {
                 for (key, value) in settings {
                     table.row([format!("{name}.{key}"), value.to_string()]);

@@ -238,6 +238,10 @@ fn message(args: &Send) -> Result<Message, End> {
         .correlation_id
         .as_deref()
         .map(packhorse_client_core::MessageId::String);
+    draft.properties.message_id = args
+        .message_id
+        .as_deref()
+        .map(packhorse_client_core::MessageId::String);
     draft.application = &properties;
     let message = amqp::encode(&draft)?;
 

@@ -1,11 +1,13 @@
 //! `packhorse topic` and `packhorse subscription`.
 
 use crate::CommandResult;
-use crate::client::http::{Answer, Method, body, change, get, request};
+use crate::client::http::{Answer, Method, body, call, change, get, request};
 use crate::client::options::Online;
 use crate::client::paging::Paging;
 use crate::client::scope;
 use crate::client::url::{encode, query};
+use crate::commands::queue::settings::{Changes, change_settings};
+use crate::commands::undo::Undo;
 use crate::output::escape;
 use crate::output::format::count;
 use crate::output::nodes::print_fields;
@@ -13,6 +15,7 @@ use clap::{Args, Subcommand};
 use packhorse_api::field;
 use packhorse_api::queues::Removed;
 use packhorse_api::topics::{self as api, SubscriptionArguments, SubscriptionPage, TopicPage};
+use packhorse_runtime::{parse_millis, parse_size};
 
 const TOPIC_HEADINGS: [&str; 6] = [
     "TOPIC",
@@ -51,6 +54,8 @@ pub(crate) enum TopicVerb {
         /// Delete it even if it has subscriptions or messages
         #[arg(long)]
         force: bool,
+        #[command(flatten)]
+        undo: Undo,
     },
 }
 
@@ -98,6 +103,19 @@ pub(crate) enum SubscriptionVerb {
         /// Leave out the messages that the same client publishes
         #[arg(long, requires = "client_id")]
         no_local: bool,
+        /// Keep the messages that leave it for this long, for traces and replays
+        #[arg(long, value_name = "DURATION", value_parser = parse_millis)]
+        retain: Option<u64>,
+        /// Maximum size of the retained messages
+        #[arg(long, alias = "retain-size", value_name = "SIZE", value_parser = parse_size)]
+        retain_bytes: Option<u64>,
+    },
+    /// Change the settings of a subscription's queue, such as --retain
+    Update {
+        #[command(flatten)]
+        subscription: Subscription,
+        #[command(flatten)]
+        changes: Changes,
     },
     /// Delete a subscription
     #[command(args = scope::flags())]
@@ -107,6 +125,8 @@ pub(crate) enum SubscriptionVerb {
         /// Delete it even if it has messages or consumers
         #[arg(long)]
         force: bool,
+        #[command(flatten)]
+        undo: Undo,
     },
 }
 
@@ -156,7 +176,9 @@ pub(crate) fn topic(verb: &TopicVerb) -> CommandResult {
                 );
             },
         ),
-        TopicVerb::Delete { topic, force } => delete(&topic.online, "topic", topic.path(), *force),
+        TopicVerb::Delete { topic, force, undo } => {
+            delete(&topic.online, "topic", topic.path(), *force, *undo)
+        }
     }
 }
 
@@ -190,6 +212,8 @@ pub(crate) fn subscription(verb: &SubscriptionVerb) -> CommandResult {
             selector,
             shared,
             no_local,
+            retain,
+            retain_bytes,
         } => {
             let body = body(&SubscriptionArguments {
                 name: subscription.name.clone(),
@@ -198,6 +222,8 @@ pub(crate) fn subscription(verb: &SubscriptionVerb) -> CommandResult {
                 selector: selector.clone(),
                 shared: Some(*shared),
                 no_local: Some(*no_local),
+                retain_ms: *retain,
+                retain_bytes: *retain_bytes,
                 ..SubscriptionArguments::default()
             });
 
@@ -217,14 +243,24 @@ pub(crate) fn subscription(verb: &SubscriptionVerb) -> CommandResult {
             )
         }
 
+        SubscriptionVerb::Update {
+            subscription,
+            changes,
+        } => {
+            let reply = call(&subscription.online, Method::GET, &subscription.path(), "")?;
+            let queue = reply.decode::<api::Subscription>()?.body.queue;
+            change_settings(&queue, changes, &subscription.online)
+        }
         SubscriptionVerb::Delete {
             subscription,
             force,
+            undo,
         } => delete(
             &subscription.online,
             "subscription",
             subscription.path(),
             *force,
+            *undo,
         ),
     }
 }
@@ -261,19 +297,16 @@ fn creation(status: u16) -> &'static str {
     }
 }
 
-fn delete(online: &Online, noun: &str, path: String, force: bool) -> CommandResult {
-    let path = path + &query(&[("force", force.then_some("true"))]);
-    change(
-        online,
-        Method::DELETE,
-        &path,
-        "",
-        |answer: Answer<Removed>| {
-            outln!(
-                "{noun} {} deleted with {}",
-                escape(&answer.body.name),
-                count(answer.body.messages)
-            );
-        },
-    )
+fn delete(online: &Online, noun: &str, path: String, force: bool, undo: Undo) -> CommandResult {
+    let path = undo.apply(path + &query(&[("force", force.then_some("true"))]));
+    let show = |answer: Answer<Removed>| {
+        outln!(
+            "{noun} {} deleted with {}",
+            escape(&answer.body.name),
+            count(answer.body.messages)
+        );
+    };
+    undo.run(online, None, || {
+        change(online, Method::DELETE, &path, "", show)
+    })
 }

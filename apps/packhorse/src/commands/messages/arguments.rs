@@ -9,7 +9,7 @@ use clap::Args;
 use packhorse_api::nodes::split_id;
 use packhorse_api::queues::Paused;
 
-#[derive(Args)]
+#[derive(Args, Clone)]
 pub(crate) struct Queue {
     /// Name or address of the queue
     #[arg(value_name = "QUEUE", value_parser = not_empty)]
@@ -45,6 +45,11 @@ pub(crate) struct Message {
 }
 
 impl Message {
+    pub(super) fn retained_path(&self) -> String {
+        self.queue
+            .path(&format!("retained/messages/{}", encode(&self.message)))
+    }
+
     pub(super) fn path(&self) -> String {
         // The prefix keeps an id such as `export` from naming another route.
         let is_plain = self.message.parse::<u64>().is_ok()

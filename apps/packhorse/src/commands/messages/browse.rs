@@ -1,10 +1,11 @@
 //! Prints messages, groups of dead letters and explanations.
 
 use super::arguments::{Filter, Queue};
+use super::period::Period;
 use crate::CommandResult;
 use crate::client::http::{Answer, Method, call, fetch};
 use crate::client::url::{encode, query};
-use crate::output::format::{age, entries, text};
+use crate::output::format::{age, entries, text, utc};
 use crate::output::meter::Meter;
 use crate::output::nodes::NodeColumn;
 use crate::output::table::{Cell, Table};
@@ -12,19 +13,27 @@ use crate::output::{escape, escape_lines};
 use clap::Args;
 use packhorse_api::field;
 use packhorse_api::messages::{
-    DeadLetterGroups, Explanation, Holder, Message, MessageFields, MessagePage,
+    ConsumerRate, DeadLetterGroups, Explanation, Holder, Message, MessageFields, MessagePage,
 };
-use packhorse_http::{MAX_EXPORT_BYTES, message_date};
+use packhorse_http::{MAX_EXPORT_BYTES, is_opaque_annotation, message_date};
 use serde_json::Value;
 use std::collections::BTreeMap;
 
 /// A heading, and the cell for a message. A column without any cell is left out.
 type Column = (&'static str, fn(&Message, &MessageFields) -> Option<String>);
 
-const COLUMNS: [Column; 13] = [
+const COLUMNS: [Column; 17] = [
     ("SEQUENCE", |message, _| Some(message.sequence.clone())),
     ("NODE", |message, _| message.fields.get("node").map(text)),
     ("STATE", |message, _| Some(message.state.clone())),
+    ("LEFT", |message, _| {
+        Some(utc(message.retained.as_ref()?.left_ms))
+    }),
+    ("USER", |message, _| message.retained.as_ref()?.user.clone()),
+    ("CONSUMER", |message, _| {
+        message.retained.as_ref()?.consumer.clone()
+    }),
+    ("TO", |message, _| message.retained.as_ref()?.target.clone()),
     ("AGE", |message, _| Some(age(message.age_ms))),
     ("BYTES", |message, _| Some(message.bytes.to_string())),
     ("DELIVERIES", |_, content| {
@@ -85,6 +94,11 @@ pub(crate) struct Browse {
     queue: Queue,
     #[command(flatten)]
     pub(super) filter: Filter,
+    /// List the retained messages, which have left the queue; implied by --since, --until and --outcome
+    #[arg(long, conflicts_with_all = ["state", "reason", "origin"])]
+    retained: bool,
+    #[command(flatten)]
+    period: Period,
     /// List at most N messages; with --json, from 1 to 1000
     #[arg(long, value_name = "N", default_value_t = 100)]
     limit: usize,
@@ -135,7 +149,15 @@ impl Browse {
     fn path(&self, limit: usize) -> String {
         let limit = limit.to_string();
         let paging = [("limit", Some(&*limit)), ("after", self.after.as_deref())];
-        self.queue.path("messages") + &query(&[&self.filter.parameters()[..], &paging].concat())
+        let period = self.period.parameters();
+        let is_retained = self.retained || period.iter().any(|(_, value)| value.is_some());
+        let resource = if is_retained {
+            "retained/messages"
+        } else {
+            "messages"
+        };
+        self.queue.path(resource)
+            + &query(&[&self.filter.parameters()[..], &period, &paging].concat())
     }
 }
 
@@ -237,15 +259,41 @@ fn print_groups(groups: BTreeMap<GroupKey, GroupTotal>) {
     table.print();
 }
 
+fn print_consumers(consumers: &[ConsumerRate]) {
+    let mut table = Table::new(&["LINK", "CONSUMER", "MESSAGES/S", "OLDEST UNACKED"]);
+    for consumer in consumers {
+        let rate = format!("{:.1}", consumer.per_second);
+        table.row(cells![
+            consumer.link,
+            consumer.client,
+            rate,
+            consumer.held_ms.map(age)
+        ]);
+    }
+    outln!("");
+    table.print();
+}
+
 pub(super) fn print_explanation(answer: Answer<Explanation>) {
     outln!("{}", escape(&answer.body.main.explanation));
     for other in &answer.body.also {
         outln!("Also: {}", escape(&other.explanation));
     }
 
+    if answer
+        .body
+        .consumers
+        .iter()
+        .any(|consumer| consumer.settled > 0)
+    {
+        print_consumers(&answer.body.consumers);
+    }
     let Some(message) = &answer.body.message else {
         return;
     };
+    if message.retained.is_some() {
+        return;
+    }
     let MessageFields {
         dead_letter,
         delivery_count,
@@ -294,7 +342,7 @@ pub(super) fn print_message(message: Answer<Message>) {
         match value {
             _ if value.is_null() || SHOWN_ELSEWHERE.contains(&name.as_str()) => {}
             Value::Object(fields) => {
-                for (key, value) in fields {
+                for (key, value) in fields.iter().filter(|(key, _)| !is_opaque_annotation(key)) {
                     table.row([format!("{name}.{key}"), shown(key, value)]);
                 }
             }

@@ -60,6 +60,9 @@ fn flag(setting: &'static PolicySetting) -> Arg {
             .value_name("DURATION")
             .long(long.trim_end_matches("-ms"))
             .alias(long),
+        SettingKind::Bytes if setting.name == "retain_bytes" => {
+            arg.value_name("SIZE").alias("retain-size")
+        }
         SettingKind::Bytes => arg.value_name("SIZE"),
         SettingKind::Overflow => arg.value_name("POLICY"),
         SettingKind::Queue => arg.value_name("ADDRESS"),
@@ -82,12 +85,19 @@ pub(crate) struct Update {
     /// Name or address of the queue
     name: String,
     #[command(flatten)]
+    changes: Changes,
+    #[command(flatten)]
+    online: Online,
+}
+
+/// The settings to set and to unset.
+#[derive(Args)]
+pub(crate) struct Changes {
+    #[command(flatten)]
     settings: QueueSettings,
     /// Return a setting to the value of the address patterns or the default; may be repeated
     #[arg(long, value_name = "SETTING", value_delimiter = ',', value_parser = find_address_setting)]
     unset: Vec<&'static PolicySetting>,
-    #[command(flatten)]
-    online: Online,
 }
 
 pub(crate) fn queue_create(name: &str, settings: &QueueSettings, online: &Online) -> CommandResult {
@@ -112,12 +122,11 @@ pub(crate) fn queue_create(name: &str, settings: &QueueSettings, online: &Online
 }
 
 pub(crate) fn queue_update(update: &Update) -> CommandResult {
-    let Update {
-        name,
-        settings,
-        unset,
-        online,
-    } = update;
+    change_settings(&update.name, &update.changes, &update.online)
+}
+
+pub(crate) fn change_settings(name: &str, changes: &Changes, online: &Online) -> CommandResult {
+    let Changes { settings, unset } = changes;
 
     // The API removes a setting whose value is null.
     let mut changes: Map<_, _> = unset

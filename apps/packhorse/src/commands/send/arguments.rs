@@ -36,6 +36,9 @@ pub(crate) struct Send {
     /// Message group, whose messages go to one consumer
     #[arg(long, visible_alias = "group-id", value_name = "ID")]
     pub(crate) group: Option<String>,
+    /// Message id, which `packhorse message trace` finds
+    #[arg(long, value_name = "ID")]
+    pub(crate) message_id: Option<String>,
     /// Correlation id, which ties a reply to its request
     #[arg(long, value_name = "ID")]
     pub(crate) correlation_id: Option<String>,

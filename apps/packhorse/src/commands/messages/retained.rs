@@ -1,0 +1,136 @@
+//! `queue replay`, `queue restore` and `queue erase`.
+
+use super::arguments::Queue;
+use super::period::Period;
+use crate::CommandResult;
+use crate::client::http::{body, try_get};
+use crate::client::operation;
+use crate::client::url::queue_path;
+use crate::output::format::utc;
+use clap::Args;
+use packhorse_api::queues;
+use packhorse_api::retention::{EraseArguments, ReplayArguments};
+
+/// The flags of an operation on retained messages.
+#[derive(Args)]
+struct Selection {
+    #[command(flatten)]
+    queue: Queue,
+    #[command(flatten)]
+    period: Period,
+    /// Only messages that match this JMS selector, such as "region = 'eu'"
+    #[arg(long, allow_hyphen_values = true)]
+    selector: Option<String>,
+    /// Count the messages, and change nothing
+    #[arg(long)]
+    dry_run: bool,
+    /// Return at once, and follow the work with `packhorse operation`; otherwise Ctrl-C cancels it
+    #[arg(long)]
+    no_wait: bool,
+}
+
+impl Selection {
+    fn run(&self, action: &str, body: &str) -> CommandResult {
+        let online = &self.queue.online;
+        let [since, until] = self.period.bounds().map(|bound| bound.map(utc));
+        if !online.json && (since.is_some() || until.is_some()) {
+            let since = since.as_deref().unwrap_or("the start of retention");
+            let until = until.as_deref().unwrap_or("now");
+            errln!("packhorse: selecting messages that left between {since} and {until}");
+        }
+
+        operation::run(online, &self.queue.path(action), body, !self.no_wait)
+    }
+}
+
+#[derive(Args)]
+pub(crate) struct Replay {
+    #[command(flatten)]
+    selection: Selection,
+    /// Send the messages to this queue instead
+    #[arg(long, value_name = "QUEUE")]
+    to: Option<String>,
+}
+
+impl Replay {
+    pub(super) fn run(&self) -> CommandResult {
+        self.warn_of_gap();
+        self.selection.run("replay", &body(&self.arguments()))
+    }
+
+    pub(super) fn restore(&self, removal: Option<String>) -> CommandResult {
+        self.selection.run(
+            "restore",
+            &body(&ReplayArguments {
+                removal,
+                ..self.arguments()
+            }),
+        )
+    }
+
+    fn arguments(&self) -> ReplayArguments {
+        let Selection {
+            period,
+            selector,
+            dry_run,
+            ..
+        } = &self.selection;
+        ReplayArguments {
+            since: period.since.clone(),
+            until: period.until.clone(),
+            outcome: period.outcome.clone(),
+            selector: selector.clone(),
+            dry_run: Some(*dry_run),
+            to: self.to.clone(),
+            removal: None,
+        }
+    }
+
+    /// Says so if the period begins earlier than the queue's retention.
+    fn warn_of_gap(&self) {
+        let Queue { name, online } = &self.selection.queue;
+        if let [Some(since_ms), _] = self.selection.period.bounds()
+            && let Some(queue) = try_get::<queues::Queue>(online, &queue_path(name))
+            && let Some(retained_ms) = queue.retained_since_ms
+            && since_ms < retained_ms
+        {
+            errln!(
+                "packhorse: warning: retention reaches back only to {}",
+                utc(retained_ms)
+            );
+        }
+    }
+}
+
+#[derive(Args)]
+pub(crate) struct Erase {
+    #[command(flatten)]
+    selection: Selection,
+    /// Only messages whose body contains this text, in any case
+    #[arg(long, value_name = "TEXT", allow_hyphen_values = true)]
+    search: Option<String>,
+    /// Erase every retained message
+    #[arg(long, required_unless_present_any = ["Period", "selector", "search"])]
+    all: bool,
+}
+
+impl Erase {
+    pub(super) fn run(self) -> CommandResult {
+        let Selection {
+            period,
+            selector,
+            dry_run,
+            ..
+        } = &self.selection;
+        let arguments = EraseArguments {
+            since: period.since.clone(),
+            until: period.until.clone(),
+            outcome: period.outcome.clone(),
+            selector: selector.clone(),
+            dry_run: Some(*dry_run),
+            search: self.search,
+            all: Some(self.all),
+        };
+        self.selection.run("retained/erase", &body(&arguments))
+    }
+}

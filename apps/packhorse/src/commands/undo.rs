@@ -1,0 +1,130 @@
+//! The flag `--permanent`, the line that says how to undo a removal, and `queue restorable`.
+
+use crate::CommandResult;
+use crate::client::endpoint::Endpoint;
+use crate::client::http::{Method, fetch, try_get};
+use crate::client::options::Online;
+use crate::client::url::query;
+use crate::output::escape;
+use crate::output::format::{count, count_is, quoted, utc};
+use crate::output::nodes::NodeColumn;
+use crate::output::table::Table;
+use clap::Args;
+use packhorse_api::retention::{Restorable, RestorableList};
+
+const PATH: &str = "/api/v1/restorable";
+
+#[derive(Args, Clone, Copy)]
+pub(crate) struct Undo {
+    /// Keep nothing for `packhorse queue restore`, a replay or a trace
+    #[arg(long)]
+    permanent: bool,
+}
+
+impl Undo {
+    /// Adds the flag to the query of a removal.
+    pub(crate) fn apply(self, path: String) -> String {
+        if !self.permanent {
+            return path;
+        }
+
+        let separator = if path.contains('?') { '&' } else { '?' };
+        format!("{path}{separator}permanent=true")
+    }
+
+    /// Runs a removal, and prints how to undo it. That goes to standard error, because scripts read
+    /// the result. `queue` is `None` if the removal names no queue, as that of a topic does.
+    pub(crate) fn run(
+        self,
+        online: &Online,
+        queue: Option<&str>,
+        remove: impl FnOnce() -> CommandResult,
+    ) -> CommandResult {
+        if self.permanent {
+            return remove();
+        }
+
+        let path = format!("{PATH}{}", query(&[("queue", queue)]));
+        let list = || try_get(online, &path).map(RestorableList::merged);
+        let Some(before) = list() else {
+            return remove();
+        };
+
+        // A removal that fails or is canceled may still have removed a part.
+        let result = remove();
+        for removal in list().unwrap_or_default() {
+            let is_old = before.iter().any(|old| {
+                old.queue == removal.queue
+                    && old.removal == removal.removal
+                    && old.messages == removal.messages
+            });
+            if !is_old && (queue.is_some() || removal.deleted) {
+                print_offer(online, &removal);
+            }
+        }
+        result
+    }
+}
+
+fn print_offer(online: &Online, removal: &Restorable) {
+    let kept = if removal.deleted {
+        format!("the queue and {} are", count(removal.messages))
+    } else {
+        count_is(removal.messages)
+    };
+    errln!(
+        "packhorse: {kept} kept until {}; to undo, run:",
+        utc(removal.until_ms)
+    );
+
+    let name = quoted(&removal.queue);
+    let url = url_flag(online).unwrap_or_default();
+    let arguments = if removal.queue.starts_with('-') {
+        format!("{url} -- {name}")
+    } else {
+        format!(" {name}{url}")
+    };
+    errln!("packhorse queue restore{}", escape(&arguments));
+}
+
+/// Repeats `--url` without its credentials, so that the pasted command reaches the same broker.
+fn url_flag(online: &Online) -> Option<String> {
+    std::env::args_os().find(|word| word.to_string_lossy().starts_with("--url"))?;
+    let endpoint = Endpoint::http(&online.url).ok()?;
+    let scheme = if endpoint.tls { "https" } else { "http" };
+    Some(format!(
+        " --url {}",
+        quoted(&format!("{scheme}://{endpoint}"))
+    ))
+}
+
+pub(crate) fn list(online: &Online) -> CommandResult {
+    let Some(reply) = fetch(online, &Method::GET, PATH, "")? else {
+        return Ok(());
+    };
+    NodeColumn::default().add_page(&reply.json);
+
+    let mut table = Table::new(&[
+        "QUEUE",
+        "REMOVED",
+        "MESSAGES",
+        "AT",
+        "BY",
+        "KEPT UNTIL",
+        "REMOVAL",
+    ]);
+    for found in reply.widened().decode::<RestorableList>()?.body.merged() {
+        let what = if found.deleted { "queue" } else { "messages" };
+        table.row(cells![
+            found.queue,
+            what,
+            found.messages,
+            utc(found.removed_ms),
+            found.user,
+            utc(found.until_ms),
+            found.removal
+        ]);
+    }
+    table.print();
+    Ok(())
+}
