@@ -41,6 +41,9 @@ pub(crate) struct Options {
     /// Run each round also with a rule that copies every message to a second queue, and compare
     #[arg(long, conflicts_with = "json")]
     copying_rule: bool,
+    /// Run each round also on a queue that retains its messages, and compare
+    #[arg(long, conflicts_with_all = ["json", "copying_rule"])]
+    retention: bool,
 }
 
 /// Where a round's messages go.
@@ -49,12 +52,17 @@ enum Route {
     Plain,
     /// Also to a second queue, which has no consumer, so that the clients do the same work.
     CopyingRule,
+    /// After the acknowledgement, to the retained messages of the queue.
+    Retention,
 }
 
 /// Runs the rounds and prints each, then the medians.
 pub(crate) fn run(options: &Options) -> Result<(), String> {
     if options.copying_rule {
-        return compare_with_rule(options);
+        return compare(options, Route::CopyingRule, "a copying rule");
+    }
+    if options.retention {
+        return compare(options, Route::Retention, "retention");
     }
 
     let mut rounds = Vec::new();
@@ -94,21 +102,21 @@ pub(crate) fn run(options: &Options) -> Result<(), String> {
     Ok(())
 }
 
-/// Alternates rounds without and with a copying rule, and prints the medians and their ranges.
-fn compare_with_rule(options: &Options) -> Result<(), String> {
+/// Alternates rounds without and with a feature, and prints the medians and their ranges.
+fn compare(options: &Options, route: Route, feature: &str) -> Result<(), String> {
     if options.rounds == 0 {
         return Err("--rounds must be at least 1".into());
     }
 
     let mut plain = Vec::new();
-    let mut copied = Vec::new();
+    let mut changed = Vec::new();
     for _ in 0..options.rounds {
         plain.push(round(options, Route::Plain)?);
-        copied.push(round(options, Route::CopyingRule)?);
+        changed.push(round(options, route)?);
     }
 
     let figure = |round: &Value, name: &str| round[name].as_f64().unwrap_or(0.0);
-    for (case, rounds) in [("B2", &plain), ("B2 with a copying rule", &copied)] {
+    for (case, rounds) in [("B2", &plain), (&format!("B2 with {feature}"), &changed)] {
         for (name, unit) in [
             ("per_second", "messages per second"),
             ("cpu_us", "broker CPU µs per message"),
@@ -119,18 +127,29 @@ fn compare_with_rule(options: &Options) -> Result<(), String> {
         }
     }
 
-    let ratios = copied
-        .iter()
-        .zip(&plain)
-        .map(|(copied, plain)| figure(copied, "per_second") / figure(plain, "per_second"));
-    report("ratio of rates, with the rule to without", ratios);
+    for (name, what) in [("per_second", "rates"), ("written_bytes", "bytes written")] {
+        let ratios = changed
+            .iter()
+            .zip(&plain)
+            .map(|(changed, plain)| figure(changed, name) / figure(plain, name));
+        report(
+            &format!("ratio of {what}, with {feature} to without"),
+            ratios,
+        );
+    }
     Ok(())
 }
 
-fn create_copying_rule(options: &Options, broker: &Running) -> Result<(), String> {
+fn prepare(options: &Options, broker: &Running, route: Route) -> Result<(), String> {
+    let line = match route {
+        Route::Plain => return Ok(()),
+        Route::CopyingRule => "forward create copy --from=bench --to=copies",
+        Route::Retention => "queue create bench --retain=24h",
+    };
+
     let http = broker.http().ok_or("the broker has no management API")?;
     let mut command = Command::new(&options.broker);
-    command.args(["forward", "create", "copy", "--from=bench", "--to=copies"]);
+    command.args(line.split(' '));
     command.arg(format!("--url={http}"));
     text(&mut command)?;
     Ok(())
@@ -170,9 +189,7 @@ fn round(options: &Options, route: Route) -> Result<Value, String> {
         arguments: Vec::new(),
     };
     let (broker, addresses) = system.start(dir.path(), &["bench".to_string()])?;
-    if route == Route::CopyingRule {
-        create_copying_rule(options, &broker)?;
-    }
+    prepare(options, &broker, route)?;
 
     let arguments = [
         format!("--count={}", options.count),
@@ -206,6 +223,9 @@ fn round(options: &Options, route: Route) -> Result<Value, String> {
         return Err("the rule did not copy every message: the run is void".into());
     }
 
+    if route == Route::Retention && broker.get("queues/bench")?["retained"] != options.count {
+        return Err("the queue did not retain every message: the run is void".into());
+    }
     let written = status_number(&broker, "store", "written_bytes")? - written_before;
     let count = options.count as f64;
     let latency = &produced.figures["producer"]["confirm_us"];

@@ -17,7 +17,7 @@ const SETTLE_TIME: Duration = Duration::from_secs(4);
 pub(super) struct Broker {
     pub(super) running: Running,
     system: System,
-    dir: tempfile::TempDir,
+    pub(super) dir: tempfile::TempDir,
 }
 
 impl Broker {

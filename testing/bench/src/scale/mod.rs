@@ -8,6 +8,7 @@ mod keys;
 mod large;
 mod memory;
 mod results;
+mod retention;
 mod returns;
 mod slow;
 
@@ -41,6 +42,8 @@ enum Part {
     Large,
     /// Packhorse alone: a last-value queue with many keys, and many empty queues, before and after a restart
     Keys,
+    /// Memory, restart and trace with many retained messages and with a tenth of them; replay, also of artemis-embedded
+    Retention,
 }
 
 #[derive(Args)]
@@ -63,11 +66,11 @@ pub(crate) struct Options {
     /// Seconds of load at a fixed rate [default: 60 for memory, 15 for its confirms, B9 and B10]
     #[arg(long, value_parser = value_parser!(u32).range(1..=3600))]
     seconds: Option<u32>,
-    /// Depth of the queue [default: 10 million for memory, 5 million for B7 and B8, 30 million for backlog, 1 million
+    /// Depth of the queue [default: 10 million for memory and retention, 5 million for B7 and B8, 30 million for backlog, 1 million
     /// for returns, 3 million for keys]
     #[arg(long, value_parser = value_parser!(u32).range(100..=1_000_000_000))]
     messages: Option<u32>,
-    /// Bytes per body at depth [default: 256 for memory, 1024 for B7 and B8, 64 for backlog and returns]
+    /// Bytes per body at depth [default: 256 for memory and retention, 1024 for B7 and B8, 64 for backlog and returns]
     #[arg(long, value_parser = value_parser!(u32).range(4..=1 << 20))]
     size: Option<u32>,
     /// MiB of consumed traffic in the disk cases of memory
@@ -149,6 +152,7 @@ async fn measure(
         Part::Slow | Part::Large if options.parts.contains(&Part::Memory) => Ok(()),
         Part::Slow => slow::run(options, results).await,
         Part::Large => large::run(options, results).await,
+        Part::Retention => retention::run(options, system, results).await,
         Part::Keys => keys::run(options, system, results).await,
         Part::Backlog => memory::check_backlog(options, system, results).await,
         Part::Returns => returns::run(options, results).await,
