@@ -15,9 +15,10 @@ fn allowed(method: &str, path: &str) -> &'static [&'static str] {
         ("GET", _) if ["/api/v1/openapi.json", "/api/v1/queues"].contains(&path) => {
             &["admin", "viewer", "permitted", "owner"]
         }
-        ("GET", "operations" | "dead-letters" | "vhosts" | "listeners") => {
-            &["admin", "viewer", "permitted", "owner"]
-        }
+        (
+            "GET",
+            "operations" | "dead-letters" | "vhosts" | "listeners" | "trace" | "restorable",
+        ) => &["admin", "viewer", "permitted", "owner"],
         (_, "operations") => &["admin", "permitted", "owner"],
         ("GET", "queues") => &["admin", "viewer", "permitted"],
         ("GET", "addresses") if path.contains("{name}") => &["admin", "viewer", "permitted"],

@@ -16,6 +16,7 @@ mod guards;
 mod guides;
 mod hostile;
 mod in_doubt;
+mod incidents;
 mod journal;
 mod logins;
 mod manual;

@@ -71,7 +71,7 @@ pub(crate) fn plain(text: &str) -> Vec<Vec<String>> {
                 out.push("AGE".to_string());
             } else if word.starts_with("packhorse-prepare-") {
                 out.push("CLIENT".to_string());
-            } else if word.len() == 20 && word.ends_with('Z') && word.contains("-") {
+            } else if [20, 24].contains(&word.len()) && word.ends_with('Z') && word.contains("-") {
                 out.push("INSTANT".to_string());
             } else {
                 out.push(word.to_string());
@@ -144,6 +144,12 @@ fn the_troubleshooting_guide_prints_what_it_shows() {
         include_str!("../../../../docs/operations/troubleshooting.md"),
         "2",
     );
+    assert!(run >= 10, "the page has {run} command lines only");
+}
+
+#[test]
+fn the_guide_to_retention_prints_what_it_shows() {
+    let (run, _) = walk(include_str!("../../../../docs/guides/retention.md"), "2");
     assert!(run >= 10, "the page has {run} command lines only");
 }
 

@@ -131,7 +131,7 @@ fn a_kill_during_a_large_commit_leaves_all_of_it_or_nothing_on_postgres() {
     }
 }
 
-struct Mount(PathBuf);
+pub(crate) struct Mount(pub(crate) PathBuf);
 
 impl Drop for Mount {
     fn drop(&mut self) {

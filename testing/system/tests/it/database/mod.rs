@@ -1,7 +1,7 @@
 //! The binary with PostgreSQL as its store: storage faults, the outbox and the `store` commands.
 
 mod catalog;
-mod faults;
+pub(crate) mod faults;
 mod fixture;
 mod migrate;
 mod nodes;
@@ -218,4 +218,12 @@ fn backup_points_to_pg_dump() {
         code == Some(1) && said.contains("pg_dump") && !target.exists(),
         "{said}"
     );
+}
+
+#[test]
+#[ignore = "needs PostgreSQL"]
+fn the_three_incidents_are_solved_on_postgres() {
+    let site = Site::new();
+    let broker = site.start();
+    crate::incidents::solve_all(&broker, &broker);
 }
