@@ -106,7 +106,13 @@ impl Peers {
 
         match mail {
             PeersMail::Command(id, command) => self.on_command(cx, id, *command),
-            PeersMail::Opened(opened) => self.on_opened(cx, *opened),
+            PeersMail::NodeCalling => self.founding.has_caller = true,
+            PeersMail::Opened(opened) => {
+                if opened.member.is_some() {
+                    self.founding.has_caller = false;
+                }
+                self.on_opened(cx, *opened);
+            }
             PeersMail::Control(session, control) => self.on_control(cx, session, control),
             PeersMail::Up(session) => self.on_up(cx, session),
 

@@ -325,6 +325,8 @@ pub struct PlainStatus {
 #[derive(Debug)]
 pub enum PeersMail {
     Command(u64, Box<NetworkCommand>),
+    /// A node has proved that it knows the cluster secret, and its login waits for the throttle.
+    NodeCalling,
     Opened(Box<Opened>),
     Control(SessionRef, Control),
     /// Both sides are ready.

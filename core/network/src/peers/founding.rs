@@ -25,6 +25,8 @@ use refounding::Refounding;
 /// How long new nodes without a first seed must agree on their founder. They learn of further
 /// nodes meanwhile.
 const AGREEMENT_MS: u64 = 1_000;
+/// For how long after the start a node's unfinished login postpones the founding of a cluster.
+const CALLER_WAIT_MS: u64 = 30_000;
 
 #[derive(Debug, Default)]
 pub(super) struct Founding {
@@ -42,6 +44,8 @@ pub(super) struct Founding {
     was_upgrading: bool,
     /// A node of an existing cluster has connected, so this node must not found another.
     pub(super) has_met_cluster: bool,
+    /// A node is logging in, and may belong to an existing cluster.
+    pub(super) has_caller: bool,
     /// A peer has seen a later run of this node, so its disk has gone back in time.
     pub(super) has_gone_back: bool,
     /// This run has given up its vote for that reason.
@@ -340,7 +344,11 @@ impl Peers {
         }
 
         let now_ms = cx.now.mono_ms();
-        let mut due_ms = self.founding.started_ms? + cluster.founding_delay_ms;
+        let started_ms = self.founding.started_ms?;
+        let mut due_ms = started_ms + cluster.founding_delay_ms;
+        if self.founding.has_caller {
+            due_ms = due_ms.max(started_ms + CALLER_WAIT_MS);
+        }
         if !own.is_first_seed {
             due_ms =
                 due_ms.max(*self.founding.chosen_since_ms.get_or_insert(now_ms) + AGREEMENT_MS);

@@ -8,7 +8,7 @@ use crate::links::Broker;
 use packhorse_access::{Access, Attempt, Channel, Proof, Provider, Verdict};
 use packhorse_engine::error::{Error, ErrorKind};
 use packhorse_engine::io::{Effect, LoginCheck};
-use packhorse_engine::mail::{Body, Due, LinksMail, Principal};
+use packhorse_engine::mail::{Body, Due, LinksMail, PeersMail, Principal, REGISTRY};
 use packhorse_model::ConnectionId;
 use packhorse_sasl::{Claim, Mechanism, scram};
 use std::sync::Arc;
@@ -240,6 +240,11 @@ impl Login {
         broker: &mut Broker<'_>,
         result: Result<LoginStep, Error>,
     ) -> LoginStep {
+        if result.is_ok() {
+            let mail = Body::Peers(PeersMail::NodeCalling);
+            broker.cx.outbox.send(REGISTRY, mail);
+        }
+
         // Throttle under a name that no user can have, since user names contain no colon.
         let attempt =
             broker

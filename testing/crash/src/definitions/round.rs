@@ -189,12 +189,6 @@ impl Round<'_> {
     fn start(&mut self) {
         self.cluster.start();
 
-        // Without seeds, a wiped first node founds a second cluster if the others are slow to call.
-        if self.cluster.database.is_none() {
-            let seed = self.cluster.peer_relays[1].address;
-            self.cluster.nodes[0].flags.push(format!("--join={seed}"));
-        }
-
         self.cluster.nodes[0].until("the first definitions", || {
             Registers::prepare(&self.scene.ports[0]).is_some()
         });

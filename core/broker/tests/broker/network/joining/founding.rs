@@ -77,6 +77,33 @@ fn the_first_node_waits_for_its_former_peers_when_it_returns_with_an_empty_disk(
 }
 
 #[test]
+fn the_first_node_founds_no_cluster_while_a_former_peer_logs_in() {
+    meshes(3, |mesh| {
+        form(mesh, &[A, B, C]);
+        DURABLE.take_at(mesh, B, "a");
+        mesh.isolated.push(A);
+        mesh.cut(A);
+        wipe(mesh, A);
+        mesh[A].held_logins = Some(Vec::new());
+        mesh.isolated.clear();
+
+        let c = mesh[A].client("publisher");
+        let s = mesh[A][c].sender(TOPIC);
+        mesh[A][c].send(s, number(0));
+        mesh.pass(3_000);
+        assert!(mesh[A][c].confirmed(s).is_empty());
+
+        for (shard, check) in mesh[A].held_logins.take().unwrap() {
+            mesh[A].check_login(shard, check);
+        }
+        mesh.pass(10_000);
+
+        assert_united(mesh, &[A, B, C], &[]);
+        assert_eq!(DURABLE.take_at(mesh, B, "a"), [0]);
+    });
+}
+
+#[test]
 fn a_first_node_that_has_founded_a_second_log_gives_it_up() {
     meshes(3, |mesh| {
         form(mesh, &[A, B, C]);
