@@ -58,7 +58,7 @@ impl Retention {
         writer: &mut HistoryWriter,
     ) -> Result<bool, String> {
         let target = format!("replayed-{}", self.replays.len());
-        self.limit(&target, STALL_DEPTH)?;
+        self.limit("PUT", &target, STALL_DEPTH)?;
 
         writer.record(&Event::Replay {
             queue,
@@ -109,14 +109,15 @@ impl Retention {
     }
 
     fn release_last_replay(&self) -> Result<(), String> {
-        self.replays
-            .last()
-            .map_or(Ok(()), |replay| self.limit(&replay.target, UNREACHED_DEPTH))
+        self.replays.last().map_or(Ok(()), |replay| {
+            self.limit("PATCH", &replay.target, UNREACHED_DEPTH)
+        })
     }
 
-    fn limit(&self, queue: &str, depth: u64) -> Result<(), String> {
+    /// Creates a queue with `PUT`, or changes it with `PATCH`.
+    fn limit(&self, method: &str, queue: &str, depth: u64) -> Result<(), String> {
         let settings = json!({ "max_messages": depth, "full": "block" });
-        self.call("PUT", &format!("queues/{queue}"), &settings.to_string())
+        self.call(method, &format!("queues/{queue}"), &settings.to_string())
             .map(drop)
     }
 
