@@ -5,7 +5,7 @@
 //! one has no effect.
 
 use super::{Host, Lanes};
-use packhorse_catalog::{Command, Disposal, Kind, Mode};
+use packhorse_catalog::{Command, Disposal, Key, Kind, Mode, Operation};
 use packhorse_engine::context::Context;
 use packhorse_engine::mail::{
     Body, HomeChange, HomeRecord, HomeRequest, HomeTenure, HomesMail, PeersMail, REGISTRY, Service,
@@ -33,7 +33,7 @@ pub(super) struct Homes {
     leaving: SortedSet<QueueId>,
 }
 
-/// A stored note that this node has proposed to yield a home. The log may accept that
+/// A stored note that this node has proposed to yield or lease a home. The log may accept that
 /// after a crash, so the next run must not rely on its stored record.
 #[derive(Debug)]
 struct Release {
@@ -134,10 +134,10 @@ impl Homes {
             .releases
             .get(name)
             .is_some_and(|release| release.is_of_earlier_run);
-        let tenure = if is_in_doubt {
-            HomeTenure::InDoubt
-        } else {
-            HomeTenure::Fixed
+        let tenure = match record.holder {
+            None if !is_in_doubt => HomeTenure::Fixed,
+            Some(holder) if holder == cx.log.holder() => HomeTenure::Leased,
+            _ => HomeTenure::InDoubt,
         };
 
         Some(HomeRecord {
@@ -220,7 +220,7 @@ impl Lanes {
             if queue_lanes
                 .ordering
                 .as_ref()
-                .is_some_and(|ordering| ordering.is_home())
+                .is_some_and(|ordering| ordering.is_home() || ordering.is_changing())
             {
                 homes.leaving.insert(*id);
             }
@@ -315,11 +315,18 @@ fn propose(cx: &mut Context, request: &HomeRequest) {
     let name = request.name.as_str();
     let own = cx.storage.broker_id().encode();
 
-    let command = Command::new().if_revision(Kind::Home, name, request.revision);
+    // The record is created anew, because a put would keep the holder of a claim.
+    let vacate = Command::new()
+        .if_revision(Kind::Home, name, request.revision)
+        .delete(Kind::Home, name, Disposal::Keep);
     let command = match request.change {
-        HomeChange::Fix => command.put(Kind::Home, name, own),
-        HomeChange::Yield(Some(successor)) => command.put(Kind::Home, name, successor.encode()),
-        HomeChange::Yield(None) => command.delete(Kind::Home, name, Disposal::Keep),
+        HomeChange::Fix => vacate.put(Kind::Home, name, own),
+        HomeChange::Lease => vacate.with(Operation::Claim {
+            key: Key::new(Kind::Home, name),
+            value: own.into(),
+        }),
+        HomeChange::Yield(Some(successor)) => vacate.put(Kind::Home, name, successor.encode()),
+        HomeChange::Yield(None) => vacate,
     };
     cx.register_then(command, |_, _| {});
 }

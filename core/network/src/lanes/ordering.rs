@@ -26,6 +26,7 @@ use confirms::HeldConfirms;
 use drain::GroupDrain;
 use home::Home;
 use loans::Loans;
+use packhorse_engine::context::Context;
 use packhorse_engine::mail::{
     Body, HomeChange, HomeRecord, HomeTenure, HomesMail, LanesMail, REGISTRY, SessionRef,
 };
@@ -57,6 +58,8 @@ pub(super) struct OrderState {
     may_repeat: bool,
     /// This node was the home, and has yet to send the queue's duplicate ids to the new home.
     owes_ids: bool,
+    /// This node has applied for the home or agreed to take it over, and may be about to get it.
+    expects_home: bool,
 }
 
 #[derive(Debug, Default)]
@@ -273,8 +276,19 @@ impl OrderState {
         self.loans.update(visit, ends_all_loans);
         self.borrowings.update(visit);
 
-        self.serve(visit, report);
+        if !self.awaits_log(visit.env.cx) {
+            self.serve(visit, report);
+        }
         self.apply_role(visit, is_homed);
+    }
+
+    /// Returns whether the catalog names this node as the home, but the log may name another.
+    fn awaits_log(&self, cx: &Context) -> bool {
+        match self.role {
+            Role::Yielded => true,
+            Role::Home(_) => self.tenure.is_leased() && !cx.holds_claims(),
+            Role::NoHome | Role::Follower { .. } => false,
+        }
     }
 
     /// On the home, directs the messages, and changes the home's record when that is due.
@@ -296,21 +310,34 @@ impl OrderState {
             };
             self.tenure.request(visit.env, HomeChange::Yield(successor));
             self.role = Role::Yielded;
+            return;
         }
+
+        let is_in_use = home.is_handing_over()
+            || self.loans.open().next().is_some()
+            || !self.confirms.is_empty();
+        self.tenure.update(visit, is_in_use);
     }
 
     /// Adds the restrictions of a node that is not the home, and asks for a home if one is missing.
     /// `is_homed` says that the queue has a home or needs one.
     #[inline]
     fn apply_role(&mut self, visit: &mut Visit<'_, '_>, is_homed: bool) {
+        let awaits_log = self.awaits_log(visit.env.cx);
         match &mut self.role {
-            Role::Home(_) => {}
+            Role::Home(_) if !awaits_log => {}
 
             &mut Role::Follower {
                 home,
                 ref mut is_exclusive,
             } => {
                 visit.follow(home, is_exclusive);
+
+                let heard = visit.latest_report(home);
+                if heard.is_home {
+                    self.expects_home = heard.hands_over;
+                }
+
                 self.borrowings.return_messages(visit, Some(home));
                 if self.owes_ids && duplicate_ids::try_export(visit, home) {
                     self.owes_ids = false;
@@ -327,7 +354,7 @@ impl OrderState {
                 self.borrowings.return_messages(visit, None);
             }
 
-            Role::NoHome | Role::Yielded => {
+            Role::NoHome | Role::Yielded | Role::Home(_) => {
                 // Nothing moves until the catalog names a home.
                 visit.gate = Gate::closed();
                 visit.close_all(Flow::Withheld);
@@ -354,14 +381,17 @@ impl OrderState {
     fn update_confirms(&mut self, visit: &mut Visit<'_, '_>) {
         let home = visit.gate.home;
         let is_here = home == Some(visit.env.broker());
-        let holds_confirms = visit.gate.is_homed && !is_here;
+        let holds_confirms = visit.gate.is_homed && (!is_here || self.tenure.is_leased());
 
         if !holds_confirms || visit.is_bridged() {
             self.confirms.reset(visit.env);
         } else {
-            self.confirms.release_forwarded(visit.env, home);
+            if !is_here {
+                self.confirms.release_forwarded(visit.env, home);
+            }
             if !visit.must_reach_home() {
-                let is_disconnected = home.is_some_and(|node| visit.node(node).is_none());
+                let is_disconnected =
+                    !is_here && home.is_some_and(|node| visit.node(node).is_none());
                 if is_disconnected {
                     self.confirms.release_all(visit.env);
                 } else {
@@ -417,13 +447,16 @@ impl OrderState {
             .outbox
             .send(REGISTRY, HomesMail::Wanted { name, generation }.into());
 
+        self.expects_home = true;
         self.next_request_ms = visit.env.now_ms() + RETRY_MS;
         visit.env.revisit_at(self.next_request_ms);
     }
 
-    /// Returns whether this node's home is about to change or move.
-    fn is_changing(&self) -> bool {
-        self.tenure.is_changing()
+    /// Returns whether this node is about to get the home, to change it or to pass it on. A
+    /// shutdown waits for that, so that it does not end with an empty home.
+    pub(super) fn is_changing(&self) -> bool {
+        self.expects_home
+            || self.tenure.is_changing()
             || matches!(&self.role, Role::Home(home) if home.is_handing_over())
     }
 
@@ -505,6 +538,7 @@ impl QueueLanes {
             (None, _) => Role::NoHome,
         };
         ordering.next_request_ms = 0;
+        ordering.expects_home = false;
         ordering.deferred_ms = None;
     }
 

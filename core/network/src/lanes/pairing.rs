@@ -83,6 +83,8 @@ struct AdvertExchange {
     question: u64,
     /// Since when the peer has owed an answer without giving any.
     asked_ms: Option<u64>,
+    /// The next advert must be a question.
+    must_ask: bool,
     peer_question: u64,
     owes_answer: bool,
     retry_at_ms: u64,
@@ -253,7 +255,15 @@ impl Pairing {
 
     /// Returns why the local queue takes nothing over this session.
     pub(super) fn refusal(&self, env: &Env<'_>) -> Option<LaneRefusal> {
-        if !self.session.terms.receives || env.shared.outlets.is_ending(self.session.id) {
+        // A node that shuts down borrows nothing more, and is no successor for a home.
+        let is_leaving = env.shared.homes.is_stopping()
+            && self.restrictions.is_homed
+            && !self.restrictions.report.is_home;
+
+        if !self.session.terms.receives
+            || env.shared.outlets.is_ending(self.session.id)
+            || is_leaving
+        {
             Some(LaneRefusal::Closing)
         } else if !self.may_receive {
             Some(LaneRefusal::Unauthorized)
@@ -272,6 +282,16 @@ impl Pairing {
             None => self.remote.supply > 0,
         };
         is_expected && self.refusal(env).is_none()
+    }
+
+    /// Asks the peer for an advert. It will reflect all that this visit sends, including credit.
+    pub(super) fn ask(&mut self) {
+        self.exchange.must_ask = true;
+    }
+
+    /// Returns whether the peer has answered all questions.
+    pub(super) fn has_answered(&self) -> bool {
+        !self.exchange.must_ask && self.exchange.asked_ms.is_none()
     }
 
     /// Makes the next visit advertise again to a peer that did not have the queue.
@@ -384,7 +404,10 @@ impl Pairing {
         };
 
         let asks_for_poll = polls && refusal.is_none() && self.session.terms.on_demand;
-        let asks = asks_for_poll || (!self.remote_exists && self.seeks_remote(env, name, &state));
+        let must_ask = std::mem::take(&mut self.exchange.must_ask);
+        let asks = must_ask
+            || asks_for_poll
+            || (!self.remote_exists && self.seeks_remote(env, name, &state));
         if asks {
             // A lookup of a temporary name carries its hop limit in place of the supply.
             state.supply = self.lookup_hops.map_or(state.supply, u64::from);

@@ -107,6 +107,13 @@ impl QueueLanes {
 
         let lane_credit = match self.lane_of(pairing).map(|lane| &self.outgoing[lane]) {
             Some(lane) if lane.shortage().is_some() => 0,
+            // An idle home has withdrawn its credit, and grants it again for the first message.
+            Some(lane)
+                if pairing.has_reported(|report| report.is_home)
+                    && lane.credit() + lane.moving() == 0 =>
+            {
+                pairing.session.terms.window.into()
+            }
             // The size limit is known only while the lane is active and the target has sent credit.
             Some(lane) if lane.max_message_bytes().is_some() => lane.credit().max(1),
             // The lane opens with the first message.

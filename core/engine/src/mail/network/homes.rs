@@ -18,6 +18,8 @@ pub struct HomeRecord {
 pub enum HomeTenure {
     /// Until it yields.
     Fixed,
+    /// While it holds its claims.
+    Leased,
     /// Not at all, because an earlier run may have lost the home.
     InDoubt,
 }
@@ -25,8 +27,10 @@ pub enum HomeTenure {
 /// What a home asks of the log.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum HomeChange {
-    /// Stays the home, so that an earlier run's `Yield` can no longer apply.
+    /// Stays the home through any failure. An earlier `Yield` or `Lease` can no longer apply.
     Fix,
+    /// Stays the home only while this node holds its claims.
+    Lease,
     /// Carries the successor, if any.
     Yield(Option<BrokerId>),
 }

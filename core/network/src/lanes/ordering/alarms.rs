@@ -38,7 +38,9 @@ impl Lanes {
             match ordering.role {
                 Role::Follower { home, .. } => add(HOME, Some(home)),
                 Role::NoHome if needs_home(cx, queue, queues.is_exclusive(*id)) => add(HOME, None),
-                Role::Yielded if !self.shared.homes.can_change(cx) => add(HOME, None),
+                _ if ordering.awaits_log(cx) && !self.shared.homes.can_change(cx) => {
+                    add(HOME, None)
+                }
                 _ if queue.ready() == 0 => {}
                 Role::NoHome => {
                     for node in ordering.loans.open().chain(ordering.borrowings.lenders()) {

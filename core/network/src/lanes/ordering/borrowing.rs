@@ -155,10 +155,11 @@ impl Borrowings {
             queue.is_some_and(|queue| Borrowed(queue).lenders().any(|node| node == *lender))
         });
 
+        let is_stopping = visit.env.shared.homes.is_stopping();
         for pairing in visit.nodes_mut() {
             pairing.restrictions.report.holds = self.0.contains_key(&pairing.session.peer());
             pairing.restrictions.report.takes_over =
-                pairing.has_reported(|report| report.hands_over);
+                !is_stopping && pairing.has_reported(|report| report.hands_over);
         }
     }
 

@@ -43,6 +43,10 @@ impl HeldConfirms {
         });
     }
 
+    pub(super) fn is_empty(&self) -> bool {
+        self.waiters.is_empty()
+    }
+
     /// Releases the replies whose messages have left.
     pub(super) fn release_forwarded(&mut self, env: &mut Env<'_>, home: Option<BrokerId>) {
         let Some(queue) = env.queue() else { return };

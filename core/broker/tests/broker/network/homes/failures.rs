@@ -58,26 +58,90 @@ fn duplicate_ids_leave_a_node_that_shuts_down() {
 }
 
 #[test]
-fn no_message_overtakes_one_in_transit_to_an_empty_home_that_is_silent() {
-    for producer in [B, C] {
+fn an_empty_home_moves_after_a_crash() {
+    for (home, producer) in [("", B), ("a", C)] {
+        clusters(|mesh| {
+            declare(mesh, &[("home", home)]);
+            let first = Consumer::new(mesh, A, EXCLUSIVE, 9);
+            let next = Consumer::new(mesh, B, EXCLUSIVE, 9);
+            fill(mesh, producer, [0]);
+            first.accept_all(mesh);
+            mesh.pass(1_000);
+
+            isolate(mesh, A);
+            mesh.crash(A);
+            fill(mesh, producer, [1, 2]);
+            mesh.pass(LEASE_MS);
+            assert_eq!(next.numbers(mesh), [1, 2]);
+
+            heal(mesh);
+            fill(mesh, A, [3]);
+            mesh.pass(1_100);
+            assert_eq!(next.numbers(mesh).last(), Some(&3));
+        });
+    }
+}
+
+#[test]
+fn no_message_overtakes_another_whenever_an_empty_home_falls_silent() {
+    // The home falls silent before its lease, under it, or while the next message ends it.
+    let moments = (0..24).step_by(3).map(|turns| (1_000, turns));
+    for (idle_ms, turns) in moments.chain([(0, 0)]) {
         clusters(|mesh| {
             declare(mesh, &[("home", "a")]);
-            let consumer = Consumer::new(mesh, A, EXCLUSIVE, 9);
-            mesh.pass(3_000);
+            let consumer = Consumer::new(mesh, C, EXCLUSIVE, 9);
+            fill(mesh, B, [0]);
+            consumer.accept_all(mesh);
+            mesh.pass(idle_ms);
 
+            let is_confirmed = send_one(mesh, B, &Msg::new(1));
+            for _ in 0..turns {
+                mesh.turn();
+            }
             mesh.muted.push(A);
             mesh[A].hold_store();
-            for number in 0..3 {
-                let is_confirmed = send_one(mesh, producer, &Msg::new(number));
-                mesh.pass(LEASE_MS / 2);
-                assert!(is_confirmed(mesh));
-            }
-            assert_eq!(mesh.consume(producer, "q", 500), []);
+            mesh.pass(LEASE_MS);
+            assert!(is_confirmed(mesh));
+            let _ = send_one(mesh, B, &Msg::new(2));
+            mesh.pass(2_000);
 
             mesh.muted.clear();
             mesh[A].free_store();
             heal(mesh);
-            assert_eq!(consumer.numbers(mesh), [0, 1, 2]);
+            assert_eq!(
+                consumer.numbers(mesh),
+                [0, 1, 2],
+                "{idle_ms} ms, {turns} turns"
+            );
+        });
+    }
+}
+
+#[test]
+fn two_nodes_that_shut_down_at_once_leave_the_home_to_a_third() {
+    for turns in (0..24).step_by(3) {
+        clusters(|mesh| {
+            declare(mesh, &[("home", "a")]);
+            let consumer = Consumer::new(mesh, B, EXCLUSIVE, 9);
+            send(mesh, A, "q", [identified(0, "x")]);
+            mesh.pass(300);
+            assert_eq!(consumer.numbers(mesh), [0]);
+            consumer.accept_all(mesh);
+
+            mesh[A].stop();
+            for _ in 0..turns {
+                mesh.turn();
+            }
+            stop(mesh, B);
+            isolate(mesh, A);
+
+            // The log needs a second node, and B stays down.
+            mesh.crash(A);
+            mesh.isolated = vec![B];
+            mesh.pass(5_000);
+            fill(mesh, C, [1]);
+            assert_eq!(mesh.consume(C, "q", 1_500), fresh([1]), "{turns} turns");
+            restart(mesh, B);
         });
     }
 }
