@@ -9,6 +9,7 @@ mod recovery;
 mod store_events;
 #[cfg(test)]
 mod tests;
+mod xa_clients;
 
 use crate::admin::reports;
 use crate::frontend::AnyFrontend;
@@ -28,6 +29,7 @@ use packhorse_session::frontend::Closing;
 use packhorse_store::Store;
 use std::sync::Arc;
 use store_events::StoreEvents;
+use xa_clients::XaClients;
 
 /// Maximum dispatch rounds per turn, so that busy queues do not starve input.
 const ROUNDS: usize = 64;
@@ -52,6 +54,8 @@ pub struct Recovery {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Phase {
     Running,
+    /// Shutting down: accepts no connections, and waits for XA branches to finish.
+    Finishing,
     /// Shutting down: waits for peers to close, until this monotonic time.
     Closing {
         until_us: u64,
@@ -74,6 +78,7 @@ pub struct Shard<S> {
     connections: Connections,
     recovery: Recovery,
     phase: Phase,
+    xa_clients: XaClients,
 }
 
 impl<S: Store> Shard<S> {
@@ -86,6 +91,7 @@ impl<S: Store> Shard<S> {
             connections: Connections::new(id, seed),
             recovery: Recovery::default(),
             phase: Phase::Running,
+            xa_clients: XaClients::default(),
         }
     }
 
@@ -206,7 +212,7 @@ impl<S: Store> Shard<S> {
                     owners.deliver_all(connections);
                 }
             }
-            Input::Stop => self.begin_shutdown(now),
+            Input::Stop => self.on_stop(now),
         }
 
         self.owners.deliver_events(&mut self.connections);
@@ -317,6 +323,9 @@ impl<S: Store> Shard<S> {
         connections.end_turn(&mut owners.broker());
         owners.deliver_events(connections);
 
+        if self.phase == Phase::Finishing {
+            self.finish_branches(now);
+        }
         self.continue_shutdown();
         self.owners.take_effects(out);
     }
@@ -327,6 +336,28 @@ impl<S: Store> Shard<S> {
         self.owners.cluster.take_log_requests(&mut self.owners.cx)
     }
 
+    fn on_stop(&mut self, now: Now) {
+        let has_xa_clients = ClusterXa::of(&mut self.owners.broker()).has_unfinished_shards();
+        if self.phase == Phase::Running && has_xa_clients {
+            self.phase = Phase::Finishing;
+            self.xa_clients = XaClients::collect(&self.connections, now.mono_ms());
+            self.owners.queues.excuse_rollbacks();
+        } else {
+            self.begin_shutdown(now);
+        }
+    }
+
+    /// Closes the XA clients that have finished, and shuts down when those of all shards have.
+    fn finish_branches(&mut self, now: Now) {
+        if self
+            .xa_clients
+            .close_finished(&mut self.owners.broker(), &mut self.connections)
+        {
+            self.begin_shutdown(now);
+        }
+        self.owners.deliver_events(&mut self.connections);
+    }
+
     /// Stops the services and asks every connection to close.
     fn begin_shutdown(&mut self, now: Now) {
         let Shard {
@@ -334,7 +365,7 @@ impl<S: Store> Shard<S> {
             connections,
             ..
         } = self;
-        if self.phase == Phase::Running {
+        if matches!(self.phase, Phase::Running | Phase::Finishing) {
             let timeout_us = if owners.cx.network.cluster.is_some() {
                 CLUSTER_CLOSE_TIMEOUT_US
             } else {
@@ -417,6 +448,7 @@ impl<S: Store> Shard<S> {
         }
 
         let shutdown = match self.phase {
+            Phase::Finishing => Some(self.xa_clients.next_check_us()),
             Phase::Closing { until_us } | Phase::Returning { until_us } => Some(until_us),
             _ => None,
         };

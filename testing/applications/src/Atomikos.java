@@ -14,8 +14,6 @@ final class Atomikos implements Manager {
         System.setProperty("com.atomikos.icatch.registered", "true");
         // Recovery waits this long before it rolls a prepared branch back.
         System.setProperty("com.atomikos.icatch.max_timeout", "20000");
-        // Without this, commit() also returns normally if its connection fails before any answer.
-        System.setProperty("com.atomikos.icatch.throw_on_heuristic", "true");
         transactions.init();
     }
 

@@ -50,6 +50,15 @@ impl AnyFrontend {
         self.session().peer.is_authenticated
     }
 
+    /// Returns whether the protocol has JMS clients that work with a transaction manager.
+    pub(crate) fn has_jms_xa(&self) -> bool {
+        matches!(self, AnyFrontend::OpenWire(_) | AnyFrontend::Core(_))
+    }
+
+    pub(crate) fn is_in_branch(&self, now_ms: u64) -> bool {
+        self.session().txns.is_in_branch(now_ms)
+    }
+
     pub(super) fn on_greeting(&mut self, broker: &mut Broker<'_>, greeting: Option<Greeting>) {
         dispatch!(self, connection => connection.on_greeting(broker, greeting));
     }

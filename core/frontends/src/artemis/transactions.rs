@@ -12,6 +12,7 @@ use packhorse_artemis::{self as wire, NewSession, Packet, UNCORRELATED};
 use packhorse_engine::error::{Error, ErrorKind};
 use packhorse_engine::mail::TxnHandle;
 use packhorse_model::Xid;
+use packhorse_session::cluster::ClusterXa;
 use packhorse_session::links::{Asker, Broker, RETURN_SEEN, TxnMark, TxnRequest, TxnResponse};
 use packhorse_txn::state::Verb;
 use packhorse_txn::{Cause, Code};
@@ -330,6 +331,7 @@ impl Transactor<'_, '_> {
                     self.ask_as(UNANSWERED, request)
                 }
 
+                ClusterXa::of(self.broker).note_use();
                 self.work.state = State::Starting(xid.clone());
                 let client = self.shared.session.peer.client_id.clone();
                 return Ok(self.ask(TxnRequest::Start {

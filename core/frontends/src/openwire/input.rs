@@ -348,7 +348,10 @@ impl Connection {
             Command::SessionInfo(info) => self
                 .links
                 .open_session(broker.env().config, info.session_id.value)?,
-            Command::ProducerInfo(info) => self.open_producer(broker, info)?,
+            Command::ProducerInfo(info) => {
+                self.expect_begin(broker);
+                self.open_producer(broker, info)?
+            }
             Command::ConsumerInfo(info) => self.open_consumer(broker, info)?,
             Command::ConsumerControl(control) => self.consumers.set_prefetch(control),
             Command::DestinationInfo(info) => self.on_destination_info(broker, info)?,

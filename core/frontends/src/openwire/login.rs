@@ -88,7 +88,7 @@ impl Connection {
             Ok(LoginStep::Pending | LoginStep::Challenge(_)) => {
                 self.enter(Phase::Authenticating, None)
             }
-            Err(error) if error.kind == ErrorKind::Limit => {
+            Err(error) if matches!(error.kind, ErrorKind::Limit | ErrorKind::NotJoined) => {
                 self.refuse_login(broker, &error, &error)
             }
             Err(error) => {
@@ -160,6 +160,8 @@ impl Connection {
     fn finish_login(&mut self, broker: &mut Broker<'_>) {
         let xa_mode = if self.client.has_reconnected {
             XaMode::Replaying
+        } else if self.client.resends {
+            XaMode::Failover
         } else {
             XaMode::Implicit
         };

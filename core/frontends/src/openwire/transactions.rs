@@ -10,6 +10,7 @@ use packhorse_openwire::{
     Array, DataArrayResponse, IntegerResponse, TransactionId, TransactionInfo,
     TransactionOperation as Operation, XaTransactionId,
 };
+use packhorse_session::cluster::ClusterXa;
 use packhorse_session::links::{Asker, Broker, TxnMark, TxnRequest, TxnResponse};
 use packhorse_txn::state::Verb;
 use packhorse_txn::{Cause, Code, NoWork, Reply};
@@ -17,6 +18,8 @@ use std::fmt::Arguments;
 
 /// The most xids that one response can carry.
 const RECOVER_MAX: u32 = i16::MAX as u32;
+/// How long after opening a producer a client is expected to begin a branch for it.
+const BEGIN_WAIT_MS: u64 = 500;
 
 /// What a client does in a transaction.
 #[derive(Clone, Copy, PartialEq, Eq)]
@@ -119,6 +122,8 @@ pub(super) struct Transactions {
     latest: Option<Name>,
     pending_requests: slab::Slab<PendingRequest>,
     is_beginning: bool,
+    /// The latest branch that cannot commit because this connection has dropped its work.
+    dropped: Option<Xid>,
     atomic_send: Option<AtomicSend>,
 }
 
@@ -251,6 +256,14 @@ impl Connection {
             .transact(broker, Asker { link, tag }, request);
     }
 
+    /// Keeps a shutdown from closing the connection just as the client begins a branch. The client
+    /// waits for neither the begin nor its sends, so the application would see no error.
+    pub(super) fn expect_begin(&mut self, broker: &Broker<'_>) {
+        self.session
+            .txns
+            .expect_xa_until(broker.env().mono_ms + BEGIN_WAIT_MS);
+    }
+
     fn begin(&mut self, broker: &mut Broker<'_>, name: Name) -> Result<(), Error> {
         if let Some(association) = self.transactions.open.get_mut(&name) {
             association.sessions = association.sessions.saturating_add(1);
@@ -274,6 +287,13 @@ impl Connection {
                 self.report_dropped_work(broker, &name);
             }
             return Err(error);
+        }
+
+        if let Name::Branch(xid) = &name {
+            self.transactions
+                .dropped
+                .take_if(|dropped| *dropped == *xid);
+            ClusterXa::of(broker).note_use();
         }
 
         let client = self.session.peer.client_id.clone();
@@ -400,6 +420,11 @@ impl Connection {
         has_acks: bool,
         failure: Box<TxnResponse>,
     ) {
+        // A duplicate may be prepared or committed.
+        if !matches!(*failure, TxnResponse::Xa(Reply::Code(Code::Duplicate))) {
+            self.transactions.dropped = Some(xid.clone());
+        }
+
         let expects = self.replies.take_over();
         if !leaves_branch_open(&failure) {
             return self.on_ended(broker, &xid, expects, has_acks, *failure);
@@ -515,6 +540,16 @@ impl Connection {
                 correlation_id,
                 result: vote.wire(),
             }),
+            // The outcome is certain although the branch was not found. Atomikos hides any failure
+            // of a one-phase commit from the application, except for a rollback.
+            (
+                PendingRequest::Decide(xid, Verb::CommitOnePhase, expects),
+                TxnResponse::Xa(Reply::Code(Code::NotThere | Code::ResourceFailure)),
+            ) if self.transactions.dropped.as_ref() == Some(&xid) => {
+                let text = format!("branch {xid} was rolled back, because its start had failed");
+                self.output
+                    .xa_error(expects.command(), Cause::Lost.code(), &text);
+            }
             (PendingRequest::Decide(xid, verb, expects), response) => self.answer(
                 broker,
                 expects,

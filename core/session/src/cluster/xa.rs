@@ -7,22 +7,26 @@
 //! branches, which runs on the registry.
 
 mod dropped_work;
+mod finishing;
 mod majority;
 mod search;
 mod serve;
 mod shutdown;
 mod sightings;
 mod wire;
+mod witness;
 
 pub(super) use majority::is_checked_vote;
 
 use crate::links::{Branches, Broker};
+use finishing::Finishing;
 use packhorse_access::Role;
+use packhorse_catalog::Decision;
 use packhorse_engine::context::Context;
 use packhorse_engine::io::decode_answer;
 use packhorse_engine::mail::{
-    Body, Caller, LinksMail, Members, REGISTRY, Service, ServiceEvent, TransactionsMail, XaMail,
-    XaMode, XaQuery, XaRequest,
+    Caller, Members, REGISTRY, Service, ServiceEvent, TransactionsMail, XaMail, XaMode, XaQuery,
+    XaRequest,
 };
 use packhorse_lane::wire::Wire;
 use packhorse_model::{BrokerId, ConnectionId, SortedMap, SortedSet, Xid};
@@ -54,7 +58,8 @@ struct Line {
     waiting: VecDeque<XaRequest>,
 }
 
-/// The state of all XA requests that involve other nodes. Only the registry uses it.
+/// The state of all XA requests that involve other nodes. Except for `finishing`, only the
+/// registry uses it.
 #[derive(Debug, Default)]
 pub(crate) struct Searches {
     last_token: u64,
@@ -72,6 +77,9 @@ pub(crate) struct Searches {
     /// address.
     callers: SortedMap<ReplyTo, Caller>,
     sightings: Sightings,
+    /// The responses to other nodes that wait until their sightings are durable.
+    unflushed_responses: usize,
+    finishing: Finishing,
     /// The nodes whose latest call has failed.
     unresponsive: SortedSet<BrokerId>,
     starts_since_announcement: usize,
@@ -81,7 +89,7 @@ pub(crate) struct Searches {
 
 impl Searches {
     pub(crate) fn len(&self) -> usize {
-        self.requests.len() + self.lines.len() + self.callers.len()
+        self.requests.len() + self.lines.len() + self.callers.len() + self.unflushed_responses
     }
 
     fn next_token(&mut self) -> u64 {
@@ -125,13 +133,18 @@ impl<'a> ClusterXa<'a> {
         }
     }
 
-    /// Handles mail on the registry, and forwards it there from any other shard.
+    /// Handles mail, or forwards it if it is for the registry.
     pub(crate) fn on_mail(&mut self, mail: XaMail) {
         let cx = &mut *self.branches.cx;
         match mail {
-            _ if cx.shard() != REGISTRY => cx
-                .outbox
-                .send(REGISTRY, Body::Links(LinksMail::Xa(Box::new(mail)))),
+            XaMail::InUse => self.state.finishing.is_needed = true,
+            XaMail::ShardFinished => self.state.finishing.finished_shards += 1,
+            _ if cx.shard() != REGISTRY => cx.outbox.send(REGISTRY, mail.into()),
+            XaMail::StartStored(token) => self.on_start_stored(token),
+            XaMail::Witnessed { caller, response } => {
+                self.state.unflushed_responses -= 1;
+                cx.respond(caller, response);
+            }
             XaMail::CancelStart(to) => {
                 if let Some(is_canceled) = self.state.requests.get_mut(&to) {
                     *is_canceled = true;
@@ -149,7 +162,6 @@ impl<'a> ClusterXa<'a> {
     fn submit(&mut self, request: XaRequest) {
         let ClusterXa { branches, state } = self;
         let mut page = Page::default();
-        let mut known_here = None;
         let phase = match &request.query {
             XaQuery::WorkDropped(xid) => return self.report_dropped_work(xid.clone(), request),
             XaQuery::Branch { xid, verb, .. }
@@ -163,7 +175,6 @@ impl<'a> ClusterXa<'a> {
                 if let Some(line) = state.lines.get_mut(xid) {
                     return line.waiting.push_back(request);
                 }
-                known_here = Some((branches.standing(xid), state.sightings.nodes(xid)));
                 Phase::Survey
             }
             XaQuery::Recover { .. } if state.scans.len() >= MAX_SCANS => return self.fail(request),
@@ -178,17 +189,13 @@ impl<'a> ClusterXa<'a> {
         let is_doomed =
             matches!(&request.query, XaQuery::Branch { xid, .. } if state.doomed.contains_key(xid));
         let mut search = Search::new(request, page, is_doomed);
-        if let Some((standing, begun_at)) = known_here {
-            let own = branches.cx.storage.broker_id();
-            search.note(own, standing, begun_at);
-            if !state.sightings.are_complete(branches.cx) {
-                search.note_unsure(own);
-            }
-        }
+        self.witness_own(&mut search);
 
-        state.starts_since_announcement += usize::from(search.begins());
-        if state.starts_since_announcement >= STARTS_PER_ANNOUNCEMENT {
-            state.starts_since_announcement = 0;
+        self.state.starts_since_announcement += usize::from(search.begins());
+        if self.state.starts_since_announcement >= STARTS_PER_ANNOUNCEMENT {
+            self.state.starts_since_announcement = 0;
+            let hashes = Vec::from_iter(self.branches.announced().iter().map(hash));
+            self.renew_own_sightings(&hashes);
             // Compared with no members, every reachable node is new and gets an announcement.
             self.on_members_changed(&Members::default());
         }
@@ -203,8 +210,20 @@ impl<'a> ClusterXa<'a> {
             self.state.lines.entry(xid.clone()).or_default().token = token;
         }
         search.enter(self.branches.cx, phase);
+        if search.is_storing {
+            let mail = XaMail::StartStored(token);
+            self.branches.cx.send_when_durable(REGISTRY, mail.into());
+        }
+
         self.state.searches.insert(token, search);
         self.ask(token);
+    }
+
+    fn on_start_stored(&mut self, token: u64) {
+        if let Some(search) = self.state.searches.get_mut(&token) {
+            search.is_storing = false;
+            self.advance(token);
+        }
     }
 
     /// Sends the calls that a search still needs, and schedules their retry.
@@ -234,7 +253,18 @@ impl<'a> ClusterXa<'a> {
         let Some(search) = searches.get_mut(&token) else {
             return;
         };
-        let step = search.next_step(cx, sightings, unresponsive);
+        search.consult_log(cx);
+        let step = search.next_step(cx, unresponsive);
+        if let Step::Log = step {
+            match search.xid().and_then(|xid| sightings.log_command(cx, xid)) {
+                Some(command) => {
+                    search.is_storing = true;
+                    cx.propose(Service::Transactions, token, command);
+                }
+                None => search.is_logged = Some(false),
+            }
+            return;
+        }
         if let Step::Wait = step {
             search.answer_report_early(cx, unresponsive);
             return;
@@ -299,6 +329,12 @@ impl<'a> ClusterXa<'a> {
             }
             ServiceEvent::Request(caller, payload) => self.serve(caller, &payload),
             ServiceEvent::Timer(token) => self.ask(token),
+            ServiceEvent::Decided { token, result } => {
+                if let Some(search) = self.state.searches.get_mut(&token) {
+                    search.is_logged = Some(matches!(result, Decision::Acknowledged { .. }));
+                }
+                self.on_start_stored(token);
+            }
             ServiceEvent::Response {
                 token,
                 from,
@@ -333,7 +369,7 @@ impl<'a> ClusterXa<'a> {
 
     fn on_members_changed(&mut self, before: &Members) {
         let members = self.branches.cx.members.clone();
-        self.state.sightings.on_members_changed(self.branches.cx);
+        self.state.sightings.forget_removed_nodes(self.branches.cx);
         self.state
             .unresponsive
             .retain(|node| members.others.contains_key(node));

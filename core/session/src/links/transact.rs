@@ -18,6 +18,8 @@ use std::sync::Arc;
 
 /// XA's codes from `XA_RBBASE` to `XA_RBEND`.
 const ROLLBACK_CODES: RangeInclusive<i32> = 100..=107;
+/// How long after the end or prepare of a branch its decision is expected on the same connection.
+const DECISION_WAIT_MS: u64 = 2_000;
 
 /// The control link that made a request, and the front end's tag for the request.
 #[derive(Clone, Copy, Debug)]
@@ -221,6 +223,13 @@ impl TxnWork {
                 }
             }
             TxnRequest::Branch { xid, verb } => {
+                self.xa_expected_until_ms = match verb {
+                    Verb::End | Verb::Suspend | Verb::Prepare => {
+                        broker.cx.now.mono_ms() + DECISION_WAIT_MS
+                    }
+                    _ => 0,
+                };
+
                 match ends {
                     // Deliveries wait for the branch's outcome. Another connection, an operator or
                     // a timeout may decide that, so ask the coordinator to report it.
@@ -266,9 +275,13 @@ impl TxnWork {
             }
         };
 
+        // A single broker must remember such a start too.
+        let is_implicit_start =
+            self.xa_mode != XaMode::Explicit && matches!(input, Input::Xa { start: Some(_), .. });
+
         // The end of a connection's own work needs neither other nodes nor a check of rights.
         if ends.is_none()
-            && spans_nodes(broker.cx)
+            && (is_implicit_start || spans_nodes(broker.cx))
             && let Input::Xa {
                 xid, verb, start, ..
             } = input
@@ -279,7 +292,7 @@ impl TxnWork {
         let needs_inference = matches!(
             input,
             Input::Xa {
-                verb: Verb::Start | Verb::Prepare,
+                verb: Verb::Prepare,
                 ..
             }
         );
@@ -361,16 +374,29 @@ impl TxnWork {
 
     /// Cancels the XA starts that may still wait for other nodes: those of `link`, or with `None`
     /// those of the whole connection.
-    fn cancel_starts(&self, broker: &mut Broker<'_>, link: Option<LinkRef>) {
+    fn cancel_starts(&mut self, broker: &mut Broker<'_>, link: Option<LinkRef>) {
+        let is_implicit = self.xa_mode != XaMode::Explicit;
+        if !is_implicit && !broker.cx.has_catalog() {
+            return;
+        }
+
+        let mut canceled = Vec::new();
         for (&question, Question { asker, kind, .. }) in self.questions.iter() {
-            if matches!(kind, QuestionKind::Begin(Some(_)) | QuestionKind::Rejoin(_))
+            if let QuestionKind::Begin(Some(xid)) | QuestionKind::Rejoin(xid) = kind
                 && link.is_none_or(|link| link == asker.link)
-                && broker.cx.has_catalog()
             {
                 ClusterXa::of(broker).on_mail(XaMail::CancelStart(ReplyTo {
                     control: asker.link.control(),
                     question,
                 }));
+                canceled.push((asker.link, xid.clone()));
+            }
+        }
+
+        // The client has not waited for these starts, and may have sent work after them.
+        if is_implicit {
+            for (link, xid) in canceled {
+                self.report_dropped_work(broker, link, xid);
             }
         }
     }

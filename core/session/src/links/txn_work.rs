@@ -70,6 +70,8 @@ pub struct TxnWork {
     /// The connection's share of its user's limit.
     pub(super) permit: Option<Permit>,
     pub(crate) xa_mode: XaMode,
+    /// Until when the client is expected to go on with an XA branch, in monotonic milliseconds.
+    pub(super) xa_expected_until_ms: u64,
     client_name: Option<Arc<str>>,
     associations: SortedMap<TxnHandle, Association>,
     last_handle: u64,
@@ -307,6 +309,19 @@ impl TxnWork {
     pub(super) fn key_buffer(&mut self) -> &mut Vec<DeliveryKey> {
         self.keys.clear();
         &mut self.keys
+    }
+
+    /// Notes that the client may send an XA request until this monotonic time.
+    pub fn expect_xa_until(&mut self, at_ms: u64) {
+        self.xa_expected_until_ms = self.xa_expected_until_ms.max(at_ms);
+    }
+
+    /// Returns whether closing the connection now could interrupt an XA branch.
+    pub fn is_in_branch(&self, now_ms: u64) -> bool {
+        let is_branch = |handle| self.xid(handle).is_some();
+        now_ms < self.xa_expected_until_ms
+            || !self.questions.is_empty()
+            || self.active().any(is_branch)
     }
 
     /// Returns the number of associations and unanswered requests.

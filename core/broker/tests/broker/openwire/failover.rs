@@ -1,6 +1,7 @@
 //! What a `failover:` client replays on a new socket.
 
 mod partitions;
+mod restarts;
 pub(super) mod roaming;
 
 use super::client::*;

@@ -29,11 +29,7 @@ impl ClusterXa<'_> {
 
         let is_doomed = true;
         let mut search = Search::new(request, Page::default(), is_doomed);
-        search.note(
-            self.branches.cx.storage.broker_id(),
-            standing,
-            self.state.sightings.nodes(&xid),
-        );
+        self.witness_own(&mut search);
         *self.state.doomed.entry(xid).or_default() += 1;
         self.enter(search, Phase::Survey);
     }

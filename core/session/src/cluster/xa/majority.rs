@@ -10,8 +10,8 @@
 //! 3. Before a *vote*, which is a prepare or a one-phase commit, a majority lists the nodes that
 //!    have tried to start the branch. Each of those must confirm that it has dropped no work.
 //!
-//! A node that has restarted counts only when it can know what it had seen before; see
-//! [`super::sightings::Sightings::are_complete`].
+//! Nodes store the starts that they have seen, so a restart changes none of this. One of two nodes
+//! may work alone, and then has the log as its witness.
 //!
 //! The other protocols need none of this, because their clients name a join and wait for its
 //! answer.
@@ -25,14 +25,14 @@ pub(super) fn is_required(cx: &Context, mode: XaMode) -> bool {
     mode != XaMode::Explicit && !cx.members.others.is_empty()
 }
 
-/// Returns whether `witnesses` nodes, which may include this one, are a majority. Of two nodes, one
-/// suffices if the other has stopped or its lease has run out.
+/// Returns whether `witnesses` nodes, which may include this one, are enough.
 pub(super) fn is_reached(cx: &Context, witnesses: usize) -> bool {
-    let others = &cx.members.others;
-    if 2 * witnesses > others.len() + 1 {
-        return true;
-    }
+    2 * witnesses > cx.members.others.len() + 1 || works_alone(cx)
+}
 
+/// Returns whether this node is one of two, and the other has stopped or its lease has run out.
+pub(super) fn works_alone(cx: &Context) -> bool {
+    let others = &cx.members.others;
     let may_be_current = |node: &_| cx.log.may_be_current(*node, cx.now.mono_ms());
     others.len() == 1 && cx.is_current() && !others.keys().any(may_be_current)
 }

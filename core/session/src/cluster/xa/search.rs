@@ -3,10 +3,11 @@
 
 use super::majority;
 use super::shutdown::{has_no_prepared_branch, may_count_as_stopped};
-use super::sightings::Sightings;
+use super::sightings::{logged_nodes, needs_flush};
 use super::wire::{Client, Request, Response, Standing, VERBS, WireXid, rollback_code};
 use crate::links::txn_access::not_owner;
 use packhorse_access::Role;
+use packhorse_catalog::Mode;
 use packhorse_engine::context::Context;
 use packhorse_engine::io::{decode_answer, merge_page};
 use packhorse_engine::mail::{Service, TxnAnswer, XaMode, XaQuery, XaRequest};
@@ -36,6 +37,8 @@ pub(super) enum Phase {
 pub(super) enum Step {
     Wait,
     Enter(Phase),
+    /// Puts the start into the log, because no other node has seen it.
+    Log,
     RunHere,
     /// Makes the owner fail the branch, and then run the request.
     FailBranch {
@@ -65,10 +68,12 @@ pub(super) struct Search {
     is_doomed: bool,
     /// The report of dropped work has been answered, and continues only to reach the owner.
     is_answered_early: bool,
-    /// Another node knows that the branch began on a node that has restarted since.
-    is_lost: bool,
-    /// The nodes that have answered, but may have forgotten the branch in a restart.
-    unsure: SortedSet<BrokerId>,
+    /// An earlier start of the branch is known, and the work that followed it may be gone.
+    pub(super) is_lost: bool,
+    /// The start is on its way into this node's store or into the log.
+    pub(super) is_storing: bool,
+    /// Whether the log has taken the start, once it has decided.
+    pub(super) is_logged: Option<bool>,
 }
 
 impl Search {
@@ -88,7 +93,8 @@ impl Search {
             is_doomed,
             is_answered_early: false,
             is_lost: false,
-            unsure: SortedSet::new(),
+            is_storing: false,
+            is_logged: None,
         }
     }
 
@@ -103,11 +109,18 @@ impl Search {
         )
     }
 
+    pub(super) fn xid(&self) -> Option<&Xid> {
+        match &self.request.query {
+            XaQuery::Branch { xid, .. } | XaQuery::WorkDropped(xid) => Some(xid),
+            XaQuery::Recover { .. } | XaQuery::Status(_) => None,
+        }
+    }
+
     fn is_scan(&self) -> bool {
         matches!(self.request.query, XaQuery::Recover { .. })
     }
 
-    fn reports_dropped_work(&self) -> bool {
+    pub(super) fn reports_dropped_work(&self) -> bool {
         matches!(self.request.query, XaQuery::WorkDropped(_))
     }
 
@@ -121,21 +134,28 @@ impl Search {
             && !majority::is_reached(cx, 1 + self.answered.len())
     }
 
-    /// As [`Search::lacks_majority`], and counts only nodes that would remember the branch.
-    fn lacks_witnesses(&self, cx: &Context) -> bool {
-        let witnesses = (1 + self.answered.len()).saturating_sub(self.unsure.len());
+    /// Returns whether the log must stand in for the other one of two nodes.
+    fn needs_log(&self, cx: &Context) -> bool {
         majority::is_required(cx, self.request.mode)
-            && self.missing(cx).next().is_some()
-            && !majority::is_reached(cx, witnesses)
+            && self.phase == Phase::Survey
+            && self.answered.is_empty()
+            && cx.mode() == Mode::Log
+            && majority::works_alone(cx)
     }
 
-    pub(super) fn note_unsure(&mut self, node: BrokerId) {
-        self.unsure.insert(node);
+    /// Notes whether the absent one of two nodes has begun the branch while it was alone.
+    pub(super) fn consult_log(&mut self, cx: &Context) {
+        if self.needs_log(cx)
+            && let Some(xid) = self.xid()
+        {
+            let nodes = logged_nodes(cx, xid);
+            self.begun_at.extend(nodes);
+        }
     }
 
     /// Returns whether a node that has not answered may own the branch, or have dropped its work.
     fn is_inconclusive(&self, cx: &Context) -> bool {
-        self.lacks_witnesses(cx) || self.missing(cx).any(|node| self.begun_at.contains(&node))
+        self.lacks_majority(cx) || self.missing(cx).any(|node| self.begun_at.contains(&node))
     }
 
     /// Prepares for a second survey, which makes the owner fail the branch.
@@ -239,15 +259,32 @@ impl Search {
             replays: *mode == XaMode::Replaying,
         };
 
+        // Older nodes store no starts.
+        let begin = |client, xid: WireXid| {
+            if *mode == XaMode::Explicit || cx.mode() == Mode::Upgrading {
+                Request::Locate {
+                    client,
+                    xid,
+                    begins: true,
+                }
+            } else {
+                let flushes = needs_flush(*mode, &xid.0);
+                Request::Witness {
+                    client,
+                    xid,
+                    flushes,
+                }
+            }
+        };
+
         // Nodes have no separate request for failing a branch. But the owner fails an open branch
         // when it hears that a client is replaying it on another node, so `fail` reports a replay.
-        let fail = |client, xid: &Xid| Request::Locate {
-            client: Client {
+        let fail = |client, xid: &Xid| {
+            let client = Client {
                 replays: true,
                 ..client
-            },
-            xid: WireXid(xid.clone()),
-            begins: true,
+            };
+            begin(client, WireXid(xid.clone()))
         };
 
         match query {
@@ -277,10 +314,11 @@ impl Search {
                 // A verb's wire code is its index in `VERBS`.
                 let verb = VERBS.iter().take_while(|known| *known != verb).count() as u8;
                 match self.phase {
+                    Phase::Survey if self.begins() => begin(client, xid),
                     Phase::Survey => Request::Locate {
                         client,
                         xid,
-                        begins: self.begins(),
+                        begins: false,
                     },
                     Phase::Run(_) => Request::Run { client, xid, verb },
                     Phase::Erase => Request::Erase(xid),
@@ -311,10 +349,6 @@ impl Search {
                 Phase::Survey,
                 XaQuery::Branch { .. } | XaQuery::WorkDropped(_),
             ) => self.note(from, standing, begun_at),
-            (Response::Unsure { begun_at }, Phase::Survey, _) => {
-                self.note_unsure(from);
-                self.note(from, Standing::Unknown, begun_at);
-            }
             (Response::Lost { begun_at }, Phase::Survey, _) => {
                 self.is_lost = true;
                 self.note(from, Standing::Unknown, begun_at);
@@ -376,12 +410,11 @@ impl Search {
     /// Decides what follows from the responses so far.
     ///
     /// A start does not wait for the `unresponsive` nodes, unless one of them has begun the branch.
-    pub(super) fn next_step(
-        &self,
-        cx: &Context,
-        sightings: &Sightings,
-        unresponsive: &SortedSet<BrokerId>,
-    ) -> Step {
+    pub(super) fn next_step(&self, cx: &Context, unresponsive: &SortedSet<BrokerId>) -> Step {
+        if self.is_storing {
+            return Step::Wait;
+        }
+
         let to = self.request.to;
         let has_all = self.missing(cx).next().is_none();
         let is_complete = has_all && (cx.members.is_complete || self.phase != Phase::Survey);
@@ -419,9 +452,7 @@ impl Search {
             (
                 Phase::Survey,
                 XaQuery::Branch {
-                    xid,
-                    verb: Verb::Start,
-                    ..
+                    verb: Verb::Start, ..
                 },
                 _,
             ) => {
@@ -434,10 +465,7 @@ impl Search {
                 } else if awaits_responsive {
                     Step::Wait
                 } else {
-                    self.start(
-                        best.map(|(standing, _)| standing),
-                        self.is_lost || sightings.predates_restart(cx, xid),
-                    )
+                    self.start(cx, best.map(|(standing, _)| standing))
                 }
             }
             (Phase::Survey, ..)
@@ -490,7 +518,7 @@ impl Search {
     /// the transaction manager a definite outcome.
     fn next_vote_step(&self, cx: &Context, owner: BrokerId) -> Step {
         let is_known_elsewhere = self.found.len() > 1;
-        if self.is_doomed || is_known_elsewhere {
+        if self.is_doomed || self.is_lost || is_known_elsewhere {
             return Step::FailBranch { owner };
         }
 
@@ -537,17 +565,27 @@ impl Search {
 
     /// Decides whether a branch that no node has may start. `outcome` is how an earlier branch with
     /// the same xid ended, if a node remembers that.
-    fn start(&self, outcome: Option<Standing>, predates_restart: bool) -> Step {
+    fn start(&self, cx: &Context, outcome: Option<Standing>) -> Step {
+        let is_begun_elsewhere = self
+            .begun_at
+            .iter()
+            .any(|node| *node != cx.storage.broker_id());
+        let is_lost = match self.request.mode {
+            XaMode::Explicit => false,
+            XaMode::Implicit | XaMode::Failover => self.is_lost,
+            XaMode::Replaying => self.is_lost || is_begun_elsewhere,
+        };
+
         match (self.request.mode, outcome) {
             (XaMode::Replaying, Some(_)) => self.code(Code::Duplicate),
             // An implicit start may be meant to join the branch that was rolled back or lost. A new
             // branch with that xid would commit only the rest of the work.
-            (XaMode::Implicit, Some(Standing::RolledBack(Some(code)))) => {
+            (XaMode::Implicit | XaMode::Failover, Some(Standing::RolledBack(Some(code)))) => {
                 self.code(rollback_code(code))
             }
-            (XaMode::Implicit | XaMode::Replaying, None) if predates_restart => {
-                self.code(Cause::Lost.code())
-            }
+            (_, None) if is_lost => self.code(Cause::Lost.code()),
+            _ if self.is_logged == Some(false) => self.code(Code::ResourceFailure),
+            _ if self.is_logged.is_none() && self.needs_log(cx) => Step::Log,
             (_, Some(_)) => Step::Enter(Phase::Erase),
             (_, None) => Step::RunHere,
         }

@@ -2,6 +2,7 @@
 
 use super::sightings::{MAX_ANNOUNCED, hash};
 use super::wire::{Client, Request, Response, Standing, VERBS, WireXid};
+use super::witness::Intent;
 use super::{CALLING_NODES, ClusterXa, MAX_REQUESTS};
 use crate::links::Branches;
 use packhorse_access::Role;
@@ -34,32 +35,14 @@ impl ClusterXa<'_> {
                 xid: WireXid(xid),
                 begins,
             } => {
-                // The caller may be the restarted owner, which remembers nothing of the branch.
-                let is_lost = begins
-                    && self
-                        .state
-                        .sightings
-                        .predates_restart(self.branches.cx, &xid);
-                let standing = self.locate(caller, &client, &xid, begins);
-
-                // An answer would let the caller commit the branch, although its owner has yet to
-                // learn of the work that was dropped here.
-                if !begins && standing == Standing::Unknown && self.state.doomed.contains_key(&xid)
-                {
-                    return None;
-                }
-
-                let begun_at = self.state.sightings.nodes(&xid);
-                if is_lost && standing == Standing::Unknown {
-                    Response::Lost { begun_at }
-                } else if standing == Standing::Unknown
-                    && !self.state.sightings.are_complete(self.branches.cx)
-                {
-                    Response::Unsure { begun_at }
-                } else {
-                    Response::Located { standing, begun_at }
-                }
+                let intent = if begins { Intent::Begin } else { Intent::Find };
+                self.locate(caller, &client, &xid, intent)
             }
+            Request::Witness {
+                client,
+                xid: WireXid(xid),
+                flushes,
+            } => return self.witness(caller, &client, &xid, flushes),
             Request::Recover { client, after, max } => {
                 let user = self.branches.principal_of(&client)?;
                 let page =
@@ -71,9 +54,9 @@ impl ClusterXa<'_> {
                 }
             }
             Request::Announce(hashes) => {
-                for hash in &hashes {
-                    self.state.sightings.insert(self.branches.cx, caller, *hash);
-                }
+                self.state
+                    .sightings
+                    .store(self.branches.cx, caller.into(), &hashes);
                 Response::Duplicates(self.branches.fail_duplicates(hashes))
             }
             Request::Run {
@@ -113,8 +96,14 @@ impl ClusterXa<'_> {
         Some(())
     }
 
-    /// Returns what this node knows of a branch. `begins` means that the caller wants to start it.
-    fn locate(&mut self, caller: Caller, client: &Client, xid: &Xid, begins: bool) -> Standing {
+    /// Returns the standing of a branch here. `begins` means that the caller wants to start it.
+    pub(super) fn standing_for(
+        &mut self,
+        caller: Caller,
+        client: &Client,
+        xid: &Xid,
+        begins: bool,
+    ) -> Standing {
         let ClusterXa { branches, state } = self;
         let standing = branches.standing(xid);
         if standing >= Standing::Open {
@@ -143,13 +132,6 @@ impl ClusterXa<'_> {
                 }
                 Some(search) => search.note(caller.node, Standing::Beginning, Vec::new()),
                 None => {}
-            }
-
-            // The sighting of a lost branch stays, so that each further join is refused too.
-            let keeps_sighting = state.sightings.predates_restart(branches.cx, xid)
-                && state.sightings.nodes(xid).contains(&caller.node);
-            if !keeps_sighting {
-                state.sightings.insert(branches.cx, caller, hash(xid));
             }
         }
         standing
@@ -203,6 +185,9 @@ impl ClusterXa<'_> {
             return None;
         }
         let to = self.register_caller(caller)?;
+
+        // Without its outcome, a branch of an earlier run would look lost.
+        self.renew_own_sightings(&[hash(xid)]);
 
         // Only the prepare uses the registered address, so only its answer reaches the caller.
         for (verb, question) in [

@@ -3,7 +3,7 @@
 //! The log records that at the shutdown, and forgets it with the first proposal of the node's next
 //! run. In between, the node must prepare nothing.
 
-use super::{ClusterXa, Searches};
+use super::{ClusterXa, Searches, spans_nodes};
 use packhorse_engine::context::Context;
 use packhorse_engine::mail::{REGISTRY, XaQuery};
 use packhorse_model::BrokerId;
@@ -67,5 +67,5 @@ pub(super) fn has_no_prepared_branch(cx: &Context, node: BrokerId) -> bool {
 /// Returns whether the scans of other nodes may skip this one, so that it must begin no branch. A
 /// shared database lists the prepared branches of all nodes anyway.
 pub(super) fn may_count_as_stopped(cx: &Context) -> bool {
-    !cx.network.shares_database && !cx.is_current() && !cx.log.has_entered()
+    spans_nodes(cx) && !cx.network.shares_database && !cx.is_current() && !cx.log.has_entered()
 }

@@ -61,6 +61,9 @@ wire_enum! {
         5 => Status { session: [u8; 16], counter: u64 },
         /// The hashes of the caller's branches.
         6 => Announce(hashes: Vec<u64>),
+        /// As `Locate` with `begins`, and the node stores that it has seen the start. With
+        /// `flushes`, it responds when that is durable.
+        7 => Witness { client: Client, xid: WireXid, flushes: bool },
     }
 }
 
@@ -87,17 +90,15 @@ wire_enum! {
 wire_enum! {
     pub(super) enum Response {
         1 => Failed,
-        /// `begun_at` lists the other nodes that are known to have begun the branch.
+        /// `begun_at` lists the nodes that are known to have begun the branch.
         2 => Located { standing: Standing, begun_at: Vec<BrokerId> },
         /// The result of a request that the node has run, as `encode_answer` writes it.
         3 => Answer(text: String),
         4 => Page { xids: Vec<WireXid>, more: bool },
         /// The announced branches that this node has too.
         5 => Duplicates(hashes: Vec<u64>),
-/// As `Located` for an unknown branch, if a node has begun it and restarted since.
-6 => Lost { begun_at: Vec<BrokerId> },
-        /// As `Located` for an unknown branch, from a node that may have forgotten its start.
-        7 => Unsure { begun_at: Vec<BrokerId> },
+        /// As `Located` for an unknown branch, if a node has begun it and restarted since.
+        6 => Lost { begun_at: Vec<BrokerId> },
     }
 }
 
