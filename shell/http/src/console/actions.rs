@@ -31,6 +31,7 @@ use input::{FLAG, Input, Kind};
 use packhorse_api::Response as _;
 use packhorse_api::config::Reloaded;
 use packhorse_api::messages::Enqueued;
+use packhorse_api::nodes::{NODES_BEHIND, items};
 use packhorse_api::operations::{Operation, OperationState};
 use packhorse_api::queues::Removed;
 use packhorse_api::users::NewToken;
@@ -340,6 +341,13 @@ impl Action {
         }
 
         details.extend(scope::describe(answer));
+        for node in items(&answer[NODES_BEHIND])
+            .iter()
+            .filter_map(Value::as_str)
+        {
+            details.push(format!("node {node} has not applied it yet"));
+        }
+
         let details = details.join("; ");
         if details.is_empty() {
             format!("{}.", self.done)
