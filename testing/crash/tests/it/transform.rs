@@ -13,6 +13,7 @@ fn messages_forwarded_in_transactions_arrive_exactly_once_under_kills() {
     let bin = packhorse_test_support::binary();
     let (dir_of, environment) = (dir.path().to_owned(), Vec::new());
     let plan = Plan {
+        kills_broker: true,
         bin,
         program,
         dir: dir_of,
