@@ -68,6 +68,8 @@ const DRAIN_TIMEOUT: Duration = Duration::from_secs(60);
 const CONFIRM_TIMEOUT: Duration = Duration::from_secs(30);
 /// Longest wait for the broker before checking the reader, and the reverse.
 const POLL_INTERVAL: Duration = Duration::from_millis(100);
+/// Pause before `--follow` connects again.
+const RECONNECT_INTERVAL: Duration = Duration::from_millis(500);
 
 pub(crate) fn run(args: &Receive) -> Result<(), End> {
     let client_id = if args.subscription.is_some() {
@@ -75,9 +77,30 @@ pub(crate) fn run(args: &Receive) -> Result<(), End> {
     } else {
         Some(amqp::container_id("receive"))
     };
-    amqp::run(&args.amqp, client_id, async |connection| {
-        receive(connection, args).await
-    })
+    let is_endless = args.follow && args.count.is_none() && args.timeout.is_none();
+    let mut is_reconnecting = false;
+
+    loop {
+        let mut has_connected = false;
+        let result = amqp::run(&args.amqp, client_id.clone(), async |connection| {
+            has_connected = true;
+            receive(connection, args).await
+        });
+
+        match result {
+            Err(End::Unreachable(why)) if is_endless && has_connected => {
+                errln!("packhorse: {}; reconnecting", output::escape(&why));
+                is_reconnecting = true;
+            }
+            Err(End::Unreachable(_)) if is_reconnecting => {}
+            result => return result,
+        }
+
+        std::thread::sleep(RECONNECT_INTERVAL);
+        if is_interrupted() || Sink::new().is_closed() {
+            return Ok(());
+        }
+    }
 }
 
 async fn receive(connection: &Connection, args: &Receive) -> Result<(), End> {
@@ -90,10 +113,14 @@ async fn receive(connection: &Connection, args: &Receive) -> Result<(), End> {
     let mut receiver = attached?;
     let result = receiver.print_all().await;
     // An orderly close returns the remaining messages without counting a delivery attempt.
-    if !matches!(result, Err(Stop::Broker(_))) {
+    if !matches!(result, Err(Stop::Broker(_) | Stop::Dismissed(_))) {
         receiver.close().await?;
     }
-    result.or_else(Stop::report)
+
+    match result {
+        Err(Stop::Dismissed(why)) if args.follow => Err(End::Unreachable(why)),
+        result => result.or_else(Stop::report),
+    }
 }
 
 /// Why receiving ended early.
@@ -102,6 +129,8 @@ enum Stop {
     TooFew(String),
     /// A signal has ended `--follow`.
     Interrupted,
+    /// The broker has closed the connection, as it does when it stops.
+    Dismissed(String),
     Broker(End),
 }
 
@@ -112,16 +141,26 @@ impl Stop {
                 output::record(Err(error));
                 Ok(())
             }
-            Stop::TooFew(why) => Err(End::Refused(why)),
+            Stop::TooFew(why) | Stop::Dismissed(why) => Err(End::Refused(why)),
             Stop::Broker(end) => Err(end),
             Stop::Interrupted => Ok(()),
         }
     }
 }
 
-impl<E: Into<End>> From<E> for Stop {
-    fn from(error: E) -> Stop {
-        Stop::Broker(error.into())
+impl From<End> for Stop {
+    fn from(end: End) -> Stop {
+        Stop::Broker(end)
+    }
+}
+
+impl From<packhorse_client::Error> for Stop {
+    fn from(error: packhorse_client::Error) -> Stop {
+        if error.condition() == Some("amqp:connection:forced") {
+            Stop::Dismissed(error.to_string())
+        } else {
+            Stop::Broker(error.into())
+        }
     }
 }
 

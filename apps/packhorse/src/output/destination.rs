@@ -2,10 +2,11 @@
 
 use crate::End;
 use clap::Args;
-use std::fs::File;
+use std::fs::{self, File};
 use std::io::{self, BufWriter, IsTerminal, Write};
 use std::os::fd::AsFd;
-use std::path::PathBuf;
+use std::os::unix::fs::{OpenOptionsExt, PermissionsExt};
+use std::path::{Path, PathBuf};
 
 #[derive(Args)]
 pub(crate) struct Destination {
@@ -20,13 +21,68 @@ pub(crate) struct Sink {
     name: String,
     writer: BufWriter<File>,
     is_terminal: bool,
+    replacement: Option<Replacement>,
+}
+
+/// A temporary file that takes the place of an earlier export only when it is complete.
+struct Replacement {
+    temporary: PathBuf,
+    target: PathBuf,
+}
+
+impl Replacement {
+    /// Returns `None` unless `target` is a writable regular file with content, in a writable directory.
+    fn begin(target: &Path) -> Option<(Replacement, File)> {
+        let old = target.symlink_metadata().ok()?;
+        if !old.is_file() || old.len() == 0 || File::options().write(true).open(target).is_err() {
+            return None;
+        }
+
+        let temporary = target.with_added_extension(format!("partial-{}", std::process::id()));
+        let file = File::options()
+            .write(true)
+            .create_new(true)
+            .mode(old.permissions().mode())
+            .open(&temporary)
+            .ok()?;
+        let target = target.to_owned();
+        Some((Replacement { temporary, target }, file))
+    }
+
+    fn complete(self) -> io::Result<()> {
+        if fs::rename(&self.temporary, &self.target).is_ok() {
+            return File::open(self.target.with_file_name("."))?.sync_all();
+        }
+
+        // A file that is mounted into a container can only be overwritten.
+        let mut target = File::create(&self.target)?;
+        io::copy(&mut File::open(&self.temporary)?, &mut target)?;
+        target.sync_all()
+    }
+}
+
+impl Drop for Replacement {
+    fn drop(&mut self) {
+        // After a rename, there is nothing to remove.
+        let _ = fs::remove_file(&self.temporary);
+    }
 }
 
 impl Destination {
     pub(crate) fn open(&self) -> Result<Sink, End> {
-        let (name, file) = match self.file.as_deref().or(self.output.as_deref()) {
-            Some(path) if path != "-" => (path.display().to_string(), File::create(path)),
-            _ => (
+        let path = self
+            .file
+            .as_deref()
+            .or(self.output.as_deref())
+            .filter(|path| *path != "-");
+        let (replacement, temporary) = path.and_then(Replacement::begin).unzip();
+
+        let (name, file) = match path {
+            Some(path) => (
+                path.display().to_string(),
+                temporary.map_or_else(|| File::create(path), Ok),
+            ),
+            None => (
                 "standard output".into(),
                 io::stdout().as_fd().try_clone_to_owned().map(File::from),
             ),
@@ -36,6 +92,7 @@ impl Destination {
             is_terminal: file.is_terminal(),
             writer: BufWriter::new(file),
             name,
+            replacement,
         })
     }
 }
@@ -60,6 +117,7 @@ impl Sink {
         self.writer
             .flush()
             .and_then(|()| sync(self.writer.get_ref()))
+            .and_then(|()| self.replacement.map_or(Ok(()), Replacement::complete))
             .map_err(|error| failed(&self.name, &error))
     }
 }

@@ -56,7 +56,14 @@ pub(crate) fn print(findings: &Findings, label: &str, json: bool) {
         "{branches} in-doubt branch{}",
         if branches == 1 { "" } else { "es" }
     );
-    outln!("{label}: {} in {queues}, {branches}", count(messages));
+    let retained = match findings.retained {
+        0 => String::new(),
+        retained => format!(", and {} retained", count(retained)),
+    };
+    outln!(
+        "{label}: {} in {queues}, {branches}{retained}",
+        count(messages)
+    );
 }
 
 pub(super) fn lines(findings: &Findings) -> Vec<String> {
@@ -163,6 +170,7 @@ pub(crate) fn document(findings: &Findings) -> Value {
         "damaged": findings.is_damaged(),
         "queues": findings.queues,
         "messages": findings.messages,
+        "retained": findings.retained,
         "bytes": findings.bytes,
         "branches": findings.branches,
         "problems": findings.problems,

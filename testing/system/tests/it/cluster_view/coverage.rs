@@ -25,7 +25,7 @@ async fn worker(node: &Broker, id: &str) -> (Connection, Consumer) {
 
 #[test]
 fn an_export_covers_all_nodes_or_says_what_it_lacks() {
-    let (_dir, [a, b]) = cluster();
+    let (dir, [a, b]) = cluster();
     run(&b, "send orders saddle --count 1300");
     await_queue(&a, "orders");
 
@@ -44,8 +44,14 @@ fn an_export_covers_all_nodes_or_says_what_it_lacks() {
     let [lines, _] = outputs(&a, &["queue", "export", "orders", "--node", "b"]);
     assert_eq!(lines.lines().count(), 1300);
 
+    let file = dir.path().join("orders.jsonl");
+    let export = format!("queue export orders {} --cluster", file.display());
+    std::fs::write(&file, "outdated").unwrap();
+    run(&a, &export);
+
     b.kill();
-    has(&fail(&a, "queue export orders --cluster"), "node b");
+    has(&fail(&a, &export), "node b");
+    assert_eq!(std::fs::read_to_string(file).unwrap().lines().count(), 1302);
 }
 
 #[test]

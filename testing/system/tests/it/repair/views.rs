@@ -191,3 +191,16 @@ fn receive_follows_a_queue_until_it_is_interrupted() {
     rustix::process::kill_process(pid, rustix::process::Signal::INT).unwrap();
     assert!(follower.wait().unwrap().success());
 }
+
+#[test]
+fn a_backup_counts_retained_messages_apart() {
+    let rig = Rig::start();
+    rig.run("queue create q --retain 1h");
+    rig.run("send q text --count 3");
+    rig.run("receive q --count 2 --timeout 60s");
+
+    has(
+        &rig.run("backup copy"),
+        "1 message in 1 queue, 0 in-doubt branches, and 2 messages retained",
+    );
+}
