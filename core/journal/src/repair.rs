@@ -95,7 +95,7 @@ impl<'a> Inspection<'a> {
         }
 
         replay::end_run(&mut fold, &mut source, &layout)?;
-        findings.queues = fold.queue_ids().count() as u64;
+        findings.queues = fold.queue_ids().filter(|id| !fold.is_hidden(*id)).count() as u64;
         findings.branches = fold.branches_in_doubt();
         source.progress.total_messages = fold.message_count();
 

@@ -18,6 +18,13 @@ impl Fold {
             .filter(|id| !id.is_transient())
     }
 
+    /// Returns whether a stored queue only serves retention.
+    pub(crate) fn is_hidden(&self, id: QueueId) -> bool {
+        self.index
+            .get(id)
+            .is_some_and(|queue| packhorse_store::Retain::is_hidden(id, &queue.facts.settings))
+    }
+
     pub(crate) fn has_queue(&self, id: QueueId) -> bool {
         self.index.get(id).is_some()
     }

@@ -26,6 +26,8 @@ pub struct Findings {
     pub messages: u64,
     /// Their size. A shared body counts for each message.
     pub bytes: u64,
+    /// Intact messages that have left their queues and are retained. `messages` omits them.
+    pub retained: u64,
     /// Damage to files, and what follows from it for queues and transactions.
     pub problems: Vec<String>,
     /// Irregularities that need not be damage, because a crash can cause them too.

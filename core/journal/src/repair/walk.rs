@@ -9,7 +9,7 @@ use crate::index::{Place, Stored};
 use crate::io::FileName;
 use crate::page::Paged;
 use bytes::Bytes;
-use packhorse_model::{EntryKey, LargeId, Map, QueueId, Sequence, TxnId};
+use packhorse_model::{Companion, EntryKey, LargeId, Map, QueueId, Sequence, TxnId};
 use packhorse_store::{LargeOp, RecoveredEntry, RecoveredOp, RecoveredWork};
 use std::cmp::Reverse;
 use std::collections::{BinaryHeap, VecDeque};
@@ -239,8 +239,13 @@ impl Walk<'_, '_> {
         } = &mut *self.inspection;
         source.progress.messages += 1;
         if is_intact {
-            findings.messages += 1;
-            findings.bytes += entry.content.length();
+            if !fold.is_hidden(queue) {
+                findings.messages += 1;
+                findings.bytes += entry.content.length();
+            } else if queue != queue.source().companion(Companion::Index) {
+                findings.retained += 1;
+            }
+
             self.open_losses.remove(&(queue, txn));
             return;
         }

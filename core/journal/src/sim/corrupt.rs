@@ -333,9 +333,10 @@ fn check_salvaged(
     saved: &Contents,
     findings: &Findings,
 ) -> Result<(), String> {
-    ensure(saved.messages.len() as u64 == findings.messages, || {
-        format!("{} messages were saved", saved.messages.len())
-    })?;
+    ensure(
+        saved.messages.len() as u64 == findings.messages + findings.retained,
+        || format!("{} messages were saved", saved.messages.len()),
+    )?;
     if !findings.has_losses() {
         return ensure(saved == expected, || {
             format!("no loss is reported, but {}", difference(expected, saved))

@@ -1280,7 +1280,7 @@ fn every_version_verifies_and_is_salvaged_unchanged() {
     ]) {
         let (findings, saved) = crate::repair::salvage(planted(&files));
         assert!(
-            !findings.is_damaged() && findings.messages > 0,
+            !findings.is_damaged() && findings.messages + findings.retained > 0,
             "{findings:?}"
         );
         assert_eq!(

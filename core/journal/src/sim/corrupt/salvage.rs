@@ -40,7 +40,7 @@ pub fn crash_salvages(seed: u64) -> Tally {
             // A second salvage must not turn an unfinished directory into a store either.
             let inspected = Inspection::open(&mut left, &mut |_| {}).and_then(Inspection::verify);
             let is_honest = inspected.map_or(true, |findings| {
-                findings.messages == expected.messages.len() as u64
+                findings.messages + findings.retained == expected.messages.len() as u64
             });
 
             tally.recoveries += 1;
