@@ -784,7 +784,7 @@ impl QueueSet {
                 self.driver.reserve_position(cx, from, to, entry)
             }
             QueuesMail::Reserved { from, to, level } => {
-                self.driver.name_target(topology, from, to.queue);
+                self.retention(cx).name_target(topology, from, to.queue);
                 self.driver.write_relocation(cx, from, to, level)
             }
             QueuesMail::NotReserved(from) => self.driver.postpone_relocation(cx, from),

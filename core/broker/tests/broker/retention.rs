@@ -2,6 +2,7 @@
 //! settings and the disk allow.
 
 use crate::address_settings::{declare, update};
+use crate::amqp091::client::Rabbit;
 use crate::coordinator::{commit, controlled, end, prepare, rollback, start};
 use crate::matching::{described, send, tagged};
 use crate::replay::undo::{delete, plain_delete, purge};
@@ -356,4 +357,33 @@ fn a_forwarded_message_that_comes_back_ends_with_one_outcome() {
             ["0 forwarded 0", "1 acknowledged 1"]
         );
     });
+}
+
+#[test]
+fn a_routed_dead_letter_names_its_exchange_or_has_no_target() {
+    for (arguments, target) in [
+        ("", None),
+        (
+            " x-dead-letter-exchange=amq.fanout",
+            Some("exchange://amq.fanout"),
+        ),
+        (
+            " x-dead-letter-exchange= x-dead-letter-routing-key=dead",
+            Some("dead"),
+        ),
+    ] {
+        each(|world| {
+            Rabbit::connect(world).expect(
+                world,
+                &format!("queue q x-message-ttl=500{arguments}"),
+                "",
+            );
+            update(world, "q", RETAIN);
+            send(world, [Msg::new(0).durable(true)]);
+            world.pass(1_000);
+
+            let queue = world.queue("q").id;
+            assert_eq!(retained(world, queue)[0].target.as_deref(), target);
+        });
+    }
 }

@@ -14,8 +14,7 @@ use crate::io::Level;
 use crate::mail::CommandStep;
 use crate::per_slot::PerSlot;
 use crate::publish::Rounds;
-use crate::topology::Topology;
-use packhorse_model::{EntryKey, QueueId, Seed};
+use packhorse_model::{QueueId, Seed};
 use packhorse_queue::{Answer, Contents, Effect, Input, Queue, Turn};
 
 /// A closure that works on a queue, and may write to the turn's batch and produce effects.
@@ -141,16 +140,6 @@ impl Driver {
         self.prefixes.submit_reads(cx);
         self.request_page(cx, slot);
         result
-    }
-
-    /// Tells a queue with retention where one of its entries is about to go.
-    pub(super) fn name_target(&mut self, topology: &Topology, from: EntryKey, to: QueueId) {
-        if let Some(slot) = self.slots.find(from.queue)
-            && self.slots[slot].has_retention()
-            && let Some(target) = topology.directory().by_id(to)
-        {
-            self.slots[slot].set_relocation_target(from.sequence, &target.name);
-        }
     }
 
     #[inline]

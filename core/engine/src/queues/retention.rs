@@ -27,8 +27,9 @@ use super::driver::Driver;
 use crate::context::Context;
 use crate::mail::Payload;
 use crate::retained::{Asker, Found, ListReport, Query, RetainedMessage};
+use crate::topology::{DeadLetterRoute, Topology};
 use packhorse_lane::wire::Wire;
-use packhorse_model::{QueueId, Sequence};
+use packhorse_model::{EntryKey, Host, QueueId, QueueName, REROUTING_QUEUE, Sequence};
 use packhorse_queue::{DiscardReason, Input, Keep, OutcomeKind, RetainedOutcome, Section};
 use packhorse_store::{
     LoadEntries, Loaded, Meta, MetaKind, Recovered, Retain, Shortfall, Stored, Ticket,
@@ -89,6 +90,47 @@ impl Retention<'_> {
                 .outbox
                 .post(worker::answer(asker, Found::nothing(id)));
         }
+    }
+
+    /// Keeps a list's messages from being trimmed for their age during the next `for_ms`.
+    pub fn postpone_expiry(&mut self, id: QueueId, for_ms: u64) {
+        if self.lists.get(id).is_some() {
+            let list = &mut self.lists.wake(self.cx, id).list;
+            list.expiry_resumes_ms = list.expiry_resumes_ms.max(self.cx.broker_ms() + for_ms);
+        }
+    }
+
+    /// Tells a queue with retention where one of its entries is about to go. In place of the
+    /// broker's queue for rerouting, that is the dead-letter exchange, if there is one.
+    pub(super) fn name_target(&mut self, topology: &Topology, from: EntryKey, to: QueueId) {
+        let Some(slot) = self.driver.slots.find(from.queue) else {
+            return;
+        };
+        let queue = &mut self.driver.slots[slot];
+        if !queue.has_retention() {
+            return;
+        }
+        let Some(target) = topology.directory().by_id(to) else {
+            return;
+        };
+
+        let mut name = target.name.clone();
+        if name.as_str() == REROUTING_QUEUE {
+            let source = queue.name().as_str();
+            let routed = match topology.dead_letter_route(&self.cx.access, source) {
+                DeadLetterRoute::Discard => return,
+                DeadLetterRoute::Exchange { exchange, .. } if !exchange.is_empty() => {
+                    format!("exchange://{exchange}")
+                }
+                DeadLetterRoute::Exchange { key: Some(key), .. } => Host::of(source).qualify(&key),
+                DeadLetterRoute::Exchange { .. } | DeadLetterRoute::ByRoutingKey(_) => {
+                    "exchange://amq.default".into()
+                }
+                DeadLetterRoute::Unknown | DeadLetterRoute::Denied => REROUTING_QUEUE.into(),
+            };
+            name = QueueName::new(&routed).unwrap_or(name);
+        }
+        queue.set_relocation_target(from.sequence, &name);
     }
 
     /// Erases the list of a deleted queue.

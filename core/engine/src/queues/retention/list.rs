@@ -34,6 +34,8 @@ pub(super) struct List {
     pub(super) written: Ticket,
     /// By section, the disk space to free for the store's last shortfall.
     pub(super) owed_bytes: [u64; 2],
+    /// Until this time no message is trimmed for its age, because a replay or restore reads the list.
+    pub(super) expiry_resumes_ms: u64,
     directories: [Directory; 2],
     unstored: VecDeque<Unstored>,
     unstored_bytes: usize,
@@ -57,6 +59,7 @@ impl List {
             is_changed: false,
             written: Ticket::default(),
             owed_bytes: [0; 2],
+            expiry_resumes_ms: 0,
             directories: Default::default(),
             unstored: VecDeque::new(),
             unstored_bytes: 0,

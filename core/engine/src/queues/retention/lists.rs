@@ -18,6 +18,8 @@ const MAX_BUSY: usize = 8;
 /// The most lists of deleted queues, not counting those that can be restored. Clients can create
 /// and delete queues without end.
 const MAX_DELETED: usize = 10_000;
+/// The least time between two warnings that a lack of space trims messages.
+const WARNING_INTERVAL_MS: u64 = 600_000;
 
 /// A list's worker, and its place in the schedule.
 struct Scheduled {
@@ -39,6 +41,7 @@ pub(crate) struct Lists {
     deleted: SortedSet<(u64, QueueId)>,
     /// The latest batch that has freed space for a shortfall.
     freed: Ticket,
+    next_warning_ms: u64,
     memory_bytes: u64,
     is_stopped: bool,
 }
@@ -210,7 +213,15 @@ impl Lists {
         trimming::assign_shortfall(&mut lists, shortfall, cx.broker_ms());
 
         let owing = lists.iter().filter(|list| list.owed_bytes != [0; 2]);
-        for id in Vec::from_iter(owing.map(|list| list.queue)) {
+        let owing = Vec::from_iter(owing.map(|list| list.queue));
+        if !owing.is_empty() && self.next_warning_ms <= cx.now.mono_ms() {
+            self.next_warning_ms = cx.now.mono_ms() + WARNING_INTERVAL_MS;
+            let text = "disk space is running low, so the oldest retained and restorable messages \
+                        are being removed early; add space, or lower retain_ms or retain_bytes";
+            cx.outbox.warn(text.into());
+        }
+
+        for id in owing {
             self.wake(cx, id);
         }
     }

@@ -36,7 +36,8 @@ pub(super) fn due_ms(list: &List, section: Section) -> Option<u64> {
     }
 
     let period_ms = period_ms(list, section);
-    Some(oldest_ms + period_ms + (period_ms / SLACK_DIVISOR).min(MAX_SLACK_MS))
+    let slack_ms = (period_ms / SLACK_DIVISOR).min(MAX_SLACK_MS);
+    Some((oldest_ms + period_ms + slack_ms).max(list.expiry_resumes_ms))
 }
 
 /// Trims the oldest bucket of a section.
@@ -97,7 +98,7 @@ impl Trim {
         for (count, entry) in entries.iter().enumerate() {
             let left_ms = entry.head.arrived_ms;
             let is_displaced = (excess > 0 || *owed > 0) && left_ms <= turn_ends_ms;
-            if !is_displaced && now_ms < left_ms + period_ms {
+            if !is_displaced && now_ms < (left_ms + period_ms).max(list.expiry_resumes_ms) {
                 return count;
             }
 
