@@ -143,6 +143,8 @@ pub struct EraseArguments {
 pub struct RestorableList {
     /// The latest 1000 of each node, newest first.
     pub removals: Vec<Restorable>,
+    /// A restore with this `since` undoes only the removals that follow this response.
+    pub next_since_ms: i64,
 }
 
 impl RestorableList {

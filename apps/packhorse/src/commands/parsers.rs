@@ -46,6 +46,17 @@ pub(crate) fn assignment(text: &str) -> Result<(String, String), &'static str> {
 pub(crate) fn unknown(group: &str, words: &[String]) -> CommandResult {
     let verb = words.first().map_or("", String::as_str);
     let full = format!("{group} {verb}").trim().to_string();
+    let owner = match verb {
+        "trace" => Some("message"),
+        "replay" | "restore" | "erase" => Some("queue"),
+        _ => None,
+    };
+    if let Some(owner) = owner {
+        return Err(End::Usage(format!(
+            "there is no verb `{full}`; did you mean `packhorse {owner} {verb}`?"
+        )));
+    }
+
     let help = format!("packhorse {group} --help").replace("  ", " ");
     Err(End::Usage(format!(
         "there is no verb `{full}`; see `{help}`"

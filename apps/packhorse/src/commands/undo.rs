@@ -11,6 +11,7 @@ use crate::output::nodes::NodeColumn;
 use crate::output::table::Table;
 use clap::Args;
 use packhorse_api::retention::{Restorable, RestorableList};
+use packhorse_http::values::format_time;
 
 const PATH: &str = "/api/v1/restorable";
 
@@ -45,28 +46,37 @@ impl Undo {
         }
 
         let path = format!("{PATH}{}", query(&[("queue", queue)]));
-        let list = || try_get(online, &path).map(RestorableList::merged);
+        let list = || try_get::<RestorableList>(online, &path);
         let Some(before) = list() else {
             return remove();
         };
+        let since = format!(" --since {}", format_time(before.next_since_ms));
+        let before = before.merged();
 
         // A removal that fails or is canceled may still have removed a part.
         let result = remove();
-        for removal in list().unwrap_or_default() {
-            let is_old = before.iter().any(|old| {
-                old.queue == removal.queue
-                    && old.removal == removal.removal
-                    && old.messages == removal.messages
+        for mut removal in list().map(RestorableList::merged).unwrap_or_default() {
+            let earlier = Vec::from_iter(before.iter().filter(|old| old.queue == removal.queue));
+            let is_old = earlier.iter().any(|old| {
+                old.removal == removal.removal && (old.deleted || old.messages == removal.messages)
             });
-            if !is_old && (queue.is_some() || removal.deleted) {
-                print_offer(online, &removal);
+            if is_old || (queue.is_none() && !removal.deleted) {
+                continue;
+            }
+
+            // What was removed earlier, perhaps on purpose, must not come back with this.
+            if let Some(old) = earlier.iter().find(|old| !old.deleted) {
+                removal.messages = removal.messages.saturating_sub(old.messages);
+                print_offer(online, &removal, &since);
+            } else {
+                print_offer(online, &removal, "");
             }
         }
         result
     }
 }
 
-fn print_offer(online: &Online, removal: &Restorable) {
+fn print_offer(online: &Online, removal: &Restorable, filter: &str) {
     let kept = if removal.deleted {
         format!("the queue and {} are", count(removal.messages))
     } else {
@@ -78,11 +88,11 @@ fn print_offer(online: &Online, removal: &Restorable) {
     );
 
     let name = quoted(&removal.queue);
-    let url = url_flag(online).unwrap_or_default();
+    let flags = format!("{filter}{}", url_flag(online).unwrap_or_default());
     let arguments = if removal.queue.starts_with('-') {
-        format!("{url} -- {name}")
+        format!("{flags} -- {name}")
     } else {
-        format!(" {name}{url}")
+        format!(" {name}{flags}")
     };
     errln!("packhorse queue restore{}", escape(&arguments));
 }

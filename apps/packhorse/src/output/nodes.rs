@@ -191,12 +191,16 @@ pub(crate) fn print_affected_nodes(json: &Value) {
         let result = &node.json["result"];
         let mut line = match node.outcome {
             "ok" => "done".into(),
+            "failed" if result["state"] == "canceled" => "canceled".into(),
             "absent" => "nothing to do".into(),
             "running" => format!("operation {} is running", text(&result["id"])),
             other => escape(other).into_owned(),
         };
         if let Some(messages) = result["messages"].as_u64() {
             line += &format!(", {}", count(messages));
+        }
+        if result["created_queue"] == true {
+            line += "; the queue is back with its settings and bindings";
         }
         if let Some(skipped @ 1..) = result["skipped"].as_u64() {
             line += &format!(", {skipped} skipped");

@@ -148,7 +148,7 @@ async fn describe(visit: &Visit, name: &str, form: &Fields) -> Result<Action, Pr
             .insert_str(0, &messages::count(visit).await?);
     }
 
-    retention::offer_permanence(name, form, &mut action);
+    retention::offer_undo(visit, name, form, &mut action).await;
     scope::offer(visit, name, form, &mut action).await?;
     Ok(action)
 }

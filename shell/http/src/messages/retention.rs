@@ -18,6 +18,9 @@ use packhorse_broker::{
 };
 use packhorse_model::sort_by_key;
 
+/// Covers the rounding between the wall clock and broker time.
+const CLOCK_MARGIN_MS: i64 = 2;
+
 /// Returns the existing and deleted queues of one name, or of all names. Deleted ones come first.
 async fn reports(
     app: &App,

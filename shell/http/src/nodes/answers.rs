@@ -310,6 +310,7 @@ fn add(sums: &mut Map<String, Value>, object: &Value) {
                 | "retained_since_ms",
                 Some(part),
             ) => total.max(part).into(),
+            ("next_since_ms", Some(part)) => before.as_u64().unwrap_or(part).min(part).into(),
             (_, Some(part)) => total.saturating_add(part).into(),
         };
         sums.insert(field.clone(), sum);

@@ -277,6 +277,27 @@ fn a_replay_waits_for_capacity_outlasts_a_crash_and_can_be_canceled() {
 }
 
 #[test]
+fn the_printed_line_undoes_only_its_own_removal_and_the_trace_shows_both_steps() {
+    let (_dir, broker) = start();
+    run(&broker, "queue create q --retain 1h");
+    run(&broker, "send q poison");
+    run(&broker, "message delete q 1");
+    run(&broker, "send q good --message-id good");
+
+    for (removal, outcome) in [
+        ("queue purge q", "purged"),
+        ("queue delete q --force", "queue-deleted"),
+    ] {
+        undo(&broker, &run(&broker, removal));
+        assert_eq!(bodies(&broker, "q"), "good", "{removal}");
+
+        let timeline = run(&broker, "message trace good");
+        has(&timeline, outcome);
+        has(&timeline, "restored");
+    }
+}
+
+#[test]
 fn times_are_local_and_a_doubtful_selection_is_refused() {
     let (_dir, broker) = start();
     run(&broker, "queue create q --retain 1h");

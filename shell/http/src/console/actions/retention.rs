@@ -2,12 +2,13 @@
 
 use super::queues::on_queue;
 use super::{Action, FLAG, Input, Kind};
-use crate::console::form::Fields;
+use crate::console::form::{Fields, url};
 use crate::console::visit::Visit;
 use crate::permanence::Permanence;
 use crate::problem::Problem;
 use crate::routes;
 use crate::service::{Field, body_field};
+use crate::values::format_time;
 use packhorse_api::field;
 use packhorse_api::nodes::parts;
 use packhorse_api::operations::Operation;
@@ -107,11 +108,14 @@ pub(super) fn restore(query: &Fields, form: &Fields) -> Action<ReplayArguments> 
                       queue returns with its settings and bindings."
             .into(),
         button: "Restore",
-        inputs: replay.inputs.into_iter().map(Input::advanced).collect(),
+        inputs: replay.inputs,
         body: replay.body,
         done: "Restored",
         ..on_queue(query, |queue| routes::restore(queue).query("wait", WAIT_MS))
     };
+    for input in &mut action.inputs {
+        input.advanced = input.value.is_empty() && input.name != field!(ReplayArguments.since);
+    }
     if let Some(removal) = query.find("removal") {
         action
             .body
@@ -160,7 +164,7 @@ pub(super) fn selected(answer: &Value) -> u64 {
 }
 
 /// Adds the choice of a permanent removal to an action that can be undone, and applies it.
-pub(super) fn offer_permanence(name: &str, form: &Fields, action: &mut Action) {
+pub(super) async fn offer_undo(visit: &Visit, name: &str, form: &Fields, action: &mut Action) {
     if !matches!(
         name.split_once('-'),
         Some((
@@ -177,5 +181,19 @@ pub(super) fn offer_permanence(name: &str, form: &Fields, action: &mut Action) {
         .push(Input::named(Permanence::PARAMETER, "Permanent", FLAG).hint(hint));
     if form.get(Permanence::PARAMETER) == "yes" {
         action.request = action.request.clone().flag(Permanence::PARAMETER);
+        return;
+    }
+
+    // After earlier removals, the next page also offers to undo only this one.
+    let is_submitted = form.find(Permanence::PARAMETER).is_some();
+    let request = routes::list_restorable().query("queue", visit.query.get("name"));
+    if is_submitted
+        && let Ok(before) = visit.get(request).await
+        && before.removals.iter().any(|removal| !removal.deleted)
+    {
+        action.back = url(
+            &action.back,
+            &[("undo_since", &format_time(before.next_since_ms))],
+        );
     }
 }

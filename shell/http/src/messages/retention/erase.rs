@@ -1,7 +1,7 @@
 //! Erasing retained messages, one durable slice at a time.
 
 use super::selection::{RetainedConditions, Selection, invalid};
-use super::{ask, require_reports};
+use super::{CLOCK_MARGIN_MS, ask, require_reports};
 use crate::api::Shared;
 use crate::arguments::{Arguments, Body};
 #[cfg(test)]
@@ -21,8 +21,6 @@ use packhorse_broker::{RetainedCommand, RetentionReport};
 use packhorse_model::QueueId;
 
 const UNREADABLE: &str = "some messages cannot be read, so no selector or search matches them";
-/// Covers the rounding between the wall clock and broker time.
-const CLOCK_MARGIN_MS: i64 = 10;
 
 impl Arguments for EraseArguments {
     const RULES: &[(&str, &str)] = &[

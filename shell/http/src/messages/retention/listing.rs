@@ -14,7 +14,7 @@ use axum::extract::State;
 use packhorse_api::messages::{Message, MessagePage};
 use packhorse_api::retention::Retained;
 use packhorse_broker::{RetainedCommand, RetainedRange, RetainedReport, RetentionReport};
-use packhorse_model::Sequence;
+use packhorse_model::{REROUTING_QUEUE, Sequence};
 use std::fmt;
 use std::time::Instant;
 
@@ -206,7 +206,11 @@ fn with_outcome(message: Message, source: &RetentionReport, retained: &RetainedR
             left_ms: retained.left_ms,
             user: retained.user.clone(),
             consumer: retained.consumer.clone(),
-            target: retained.target.clone(),
+            // A dead-letter exchange is reached through an internal queue.
+            target: retained
+                .target
+                .clone()
+                .filter(|queue| queue != REROUTING_QUEUE),
             deliveries: retained.message.deliveries,
             restorable: retained.is_restorable,
         }),

@@ -1,10 +1,12 @@
 //! Beginning replays and restores, and listing what can be restored.
 
+use super::CLOCK_MARGIN_MS;
 use super::selection::{RetainedConditions, invalid};
 use crate::api::{Answer, Shared};
 use crate::arguments::{Arguments, Body};
 #[cfg(test)]
 use crate::messages::QueuePath;
+use crate::node::wall_ms;
 use crate::operations::{Jobs, Started, Wait};
 use crate::problem::Problem;
 use crate::request::{ApiRequest, PAGE_MAX};
@@ -140,5 +142,6 @@ pub(crate) async fn list_restorable(
     });
     Ok(Json(RestorableList {
         removals: removals.collect(),
+        next_since_ms: wall_ms() - CLOCK_MARGIN_MS,
     }))
 }

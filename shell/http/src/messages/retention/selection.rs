@@ -101,7 +101,8 @@ impl RetainedConditions {
             {
                 let [since, end] = [since_ms, end_ms].map(format_time);
                 return Err(invalid(format!(
-                    "since ({since}) must not be later than {name} ({end})"
+                    "since ({since}) must not be later than {name} ({end}); a time alone means today, so add a \
+                     date or \"yesterday\" for an earlier day"
                 )));
             }
         }
@@ -135,7 +136,10 @@ pub(super) struct Selection {
 
 impl Selection {
     pub(super) fn matches(&self, retained: &RetainedReport) -> bool {
-        let has_outcome = self.outcomes.is_empty() || self.outcomes.contains(&retained.outcome);
+        // `expired` also selects the messages that were dead-lettered for that reason.
+        let is_wanted =
+            |wanted: &&str| *wanted == retained.outcome || Some(*wanted) == retained.reason;
+        let has_outcome = self.outcomes.is_empty() || self.outcomes.iter().any(is_wanted);
         has_outcome && self.filter.matches(&retained.message)
     }
 }

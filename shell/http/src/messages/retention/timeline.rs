@@ -5,12 +5,17 @@ use crate::node::wall_ms;
 use crate::values::{format_time, text_of};
 use packhorse_api::messages::{Explanation, Message, MessageFields};
 use packhorse_api::retention::{Retained, SearchedQueue, TraceEvent, TracedCopy};
-use packhorse_broker::RetentionReport;
+use packhorse_broker::{MessageReport, RetentionReport};
 use serde_json::Value;
 
 const REPLAY_MARK: &str = "x-opt-packhorse-replayed";
 
-pub(super) fn copy(queue: &RetentionReport, message: Message, arrived_ms: i64) -> TracedCopy {
+pub(super) fn copy(
+    queue: &RetentionReport,
+    report: &MessageReport,
+    message: Message,
+    arrived_ms: i64,
+) -> TracedCopy {
     let content = message.content();
     let mut timeline = Vec::new();
     let mut add = |at_ms, text| timeline.push(TraceEvent { at_ms, text });
@@ -18,7 +23,23 @@ pub(super) fn copy(queue: &RetentionReport, message: Message, arrived_ms: i64) -
     if let Some(created_ms @ 1..) = content.creation_time {
         add(Some(created_ms), "created, by the producer's clock".into());
     }
-    add(Some(arrived_ms), arrival(&content));
+    if let Some(restoration) = report.restoration() {
+        let mut removal = outcome_text(&restoration.outcome);
+        if !restoration.user.is_empty() {
+            removal += &format!(" by user {}", quoted(&restoration.user));
+        }
+        add(
+            Some(restoration.arrived_ms.cast_signed()),
+            arrival(&content),
+        );
+        add(Some(restoration.removed_ms.cast_signed()), removal);
+        add(
+            Some(restoration.restored_ms.cast_signed()),
+            "restored".into(),
+        );
+    } else {
+        add(Some(arrived_ms), arrival(&content));
+    }
 
     if let Some(holder) = &message.holder {
         let consumer = match (&holder.container, &holder.user) {
@@ -92,18 +113,22 @@ fn present_state(message: &Message, content: &MessageFields) -> String {
     )
 }
 
-fn departure(retained: &Retained) -> String {
-    let mut text = match retained.outcome.as_str() {
-        "acknowledged" | "dead-lettered" | "moved" | "forwarded" | "purged" => {
-            retained.outcome.clone()
-        }
+fn outcome_text(outcome: &str) -> String {
+    match outcome {
+        "acknowledged" | "dead-lettered" | "moved" | "forwarded" | "purged" => outcome.into(),
         reason => format!("discarded ({reason})"),
-    };
+    }
+}
+
+fn departure(retained: &Retained) -> String {
+    let mut text = outcome_text(&retained.outcome);
     if let Some(reason) = &retained.reason {
         text += &format!(" ({reason})");
     }
     if let Some(target) = &retained.target {
         text += &format!(" to {}", quoted(target));
+    } else if retained.reason.is_some() {
+        text += " through its dead-letter exchange";
     }
 
     let mut separator = " by";
@@ -113,7 +138,11 @@ fn departure(retained: &Retained) -> String {
             separator = ",";
         }
     }
-    format!("{text}, delivery count {}", retained.deliveries)
+    text += &format!(", delivery count {}", retained.deliveries);
+    if retained.reason.is_some() && retained.target.is_none() {
+        text += "; the queue had no dead-letter exchange to keep it";
+    }
+    text
 }
 
 /// Returns `None` unless the message is a retained one.

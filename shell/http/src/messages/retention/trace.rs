@@ -108,9 +108,18 @@ impl Search<'_> {
 
         for queue in &queues {
             if queue.messages > 0 || queue.since_ms.is_some() {
-                self.search_retained(queue, started + time).await?;
+                match self.search_retained(queue, started + time).await {
+                    // The user may manage the predecessor of a named queue, but not browse it.
+                    Err(problem)
+                        if problem.status == StatusCode::FORBIDDEN && queue.is_replaced =>
+                    {
+                        hidden.insert(queue.id);
+                    }
+                    result => result?,
+                }
             }
         }
+        queues.retain(|queue| !hidden.contains(&queue.id));
         Ok(self.finish(queues))
     }
 
@@ -155,7 +164,7 @@ impl Search<'_> {
                 self.add(
                     queue.id,
                     report.sequence,
-                    timeline::copy(queue, message, arrived_ms),
+                    timeline::copy(queue, &report, message, arrived_ms),
                 );
             }
         }
@@ -192,6 +201,7 @@ impl Search<'_> {
         for retained in found.messages {
             let copy = timeline::copy(
                 queue,
+                &retained.message,
                 listing::listed(queue, &retained),
                 retained.arrived_ms,
             );
