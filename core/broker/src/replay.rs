@@ -36,6 +36,7 @@ use source::Readers;
 use wire::{Request, Response};
 
 /// The tokens of timers and calls. Any other is the id of a job.
+const UNAWAITED: u64 = 0;
 const DRAIN: u64 = 1;
 const CLEANUP: u64 = 2;
 const CATALOG_CLEANUP: u64 = 3;
@@ -80,7 +81,14 @@ impl Replayer<'_> {
             ReplayMail::RunWhenDurable(id, command) => {
                 cx.send_when_durable(REGISTRY, CommandStep::Run(command).of(id))
             }
-            ReplayMail::Remover(id, remover) => queues.set_remover(id, remover),
+            ReplayMail::Remover(id, remover) => {
+                queues.set_remover(id, remover);
+                if queues.get(id).is_some_and(|queue| queue.is_paused()) {
+                    cx.outbox.send(REGISTRY, ReplayMail::WasPaused(id).into());
+                }
+            }
+            ReplayMail::WasPaused(id) => deleted.set_paused(cx, queues, id),
+            ReplayMail::Pause(id) => queues.operator(cx).set_paused(id, true),
             ReplayMail::Deleted(id, queue) => deleted.apply(cx, queues, id, queue),
             ReplayMail::HostDeleted(prefix) => deleted.on_host_deleted(cx, queues, &prefix),
 
@@ -93,7 +101,8 @@ impl Replayer<'_> {
                 record,
                 items,
                 home,
-            } => target::store(cx, queues, record, items, home),
+                is_probe,
+            } => target::store(cx, queues, record, items, home, is_probe),
             ReplayMail::Forget(id) => cx.storage.set_meta(MetaKind::ReplayJob, id.encode(), None),
             ReplayMail::Stored(result) => state
                 .jobs

@@ -409,8 +409,9 @@ pub fn merge_annotations(earlier: &[u8], later: &[u8]) -> Bytes {
 
 /// Returns the annotations that an overlay adds, as an encoded map, or no bytes if it adds none.
 fn overlay_annotations(overlay: &Overlay) -> Bytes {
+    let shown = crate::replay::shown_annotations(overlay);
     let Some(letter) = &overlay.dead_letter else {
-        return overlay.annotations.clone();
+        return shown;
     };
 
     let mut out = Vec::new();
@@ -433,9 +434,9 @@ fn overlay_annotations(overlay: &Overlay) -> Bytes {
         codec::put_uint(map.next(), letter.deliveries);
     });
 
-    if overlay.annotations.is_empty() {
+    if shown.is_empty() {
         Bytes::from(out)
     } else {
-        merge_annotations(&overlay.annotations, &out)
+        merge_annotations(&shown, &out)
     }
 }

@@ -33,15 +33,32 @@ pub fn replay_of(overlay: Option<&Overlay>) -> Option<&str> {
     }
 }
 
-/// Removes the marks of replays and drains from the annotations that a consumer adds. With them, it
-/// could hide a message from a replay, or falsify when it left.
+/// Removes the marks of replays, restores and drains from the annotations that a consumer adds. With
+/// them, it could hide a message from a replay, or falsify when it left.
 #[cold]
 pub fn without_marks(annotations: Bytes) -> Bytes {
     let marks = [
         REPLAYED,
         Mark::ReplayOriginal.name(),
         Mark::HandedOver.name(),
+        Mark::Restored.name(),
     ];
+    without(annotations, &marks)
+}
+
+/// Returns the annotations of an overlay for a consumer, who must not learn an operator's name.
+#[inline]
+pub(crate) fn shown_annotations(overlay: &Overlay) -> Bytes {
+    let hidden = Mark::Restored.name();
+    let mut windows = overlay.annotations.windows(hidden.len());
+    if windows.any(|bytes| bytes == hidden.as_bytes()) {
+        return without(overlay.annotations.clone(), &[hidden]);
+    }
+    overlay.annotations.clone()
+}
+
+#[cold]
+fn without(annotations: Bytes, marks: &[&str]) -> Bytes {
     let map = Map::from_encoded(&annotations, &lenient_limits()).ok();
     if !map.is_some_and(|map| marks.iter().any(|name| map.get(name).is_some())) {
         return annotations;

@@ -31,7 +31,7 @@ pub use network::{
 };
 pub use packhorse_content::{NewMessage, TraceParent};
 pub use replay::{
-    ReplayCommand, ReplayReply, ReplayReport, ReplayRequest, ReplayState, Restorable,
+    ReplayCommand, ReplayReply, ReplayReport, ReplayRequest, ReplayState, Restorable, Restoration,
 };
 pub use retained::{
     RetainedCommand, RetainedRange, RetainedReply, RetainedReport, RetainedSlice, RetentionReport,

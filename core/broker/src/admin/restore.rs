@@ -116,10 +116,7 @@ impl Executor<'_> {
                 Right::Manage,
                 queue.map_or(name.as_str(), |queue| queue.address()),
             )?;
-            let detail = format!(
-                "there is nothing to restore for queue \"{name}\"; what an operator purges or deletes is kept for undo_ms, unless that was permanent"
-            );
-            return Err(missing("nothing-to-restore", detail));
+            return Err(self.nothing_to_restore(&order));
         };
 
         let undo = self
@@ -133,6 +130,26 @@ impl Executor<'_> {
             Some(undo) => self.restore_deleted(order, &undo),
             None => self.restore_purged(order),
         }
+    }
+
+    fn nothing_to_restore(&self, order: &Order<'_>) -> Refusal {
+        let name = &order.name;
+        let prefix = format!("{name}::");
+        let others = self.list_restorable(order.user, None, order.lists);
+        let advice = match others.iter().find(|other| other.queue.starts_with(&prefix)) {
+            Some(subscription) => format!(
+                "a topic returns with its subscriptions, such as \"{}\"; `packhorse queue restorable` lists them",
+                subscription.queue
+            ),
+            None => {
+                "what an operator purges or deletes is kept for undo_ms, unless that was permanent; a client's purge cannot be undone, but with retention `packhorse queue replay --outcome purged` sends it again"
+                    .into()
+            }
+        };
+        missing(
+            "nothing-to-restore",
+            format!("there is nothing to restore for queue \"{name}\"; {advice}"),
+        )
     }
 
     fn restore_purged(&mut self, order: Order<'_>) -> Step {
@@ -306,6 +323,14 @@ impl Executor<'_> {
             return self.propose_restore(order, change.put(*kind, name, record.encode()));
         }
 
+        if undo.is_paused {
+            self.cx.outbox.send(
+                self.cx.outbox.owner(successor),
+                ReplayMail::Pause(successor).into(),
+            );
+            job.notes
+                .push("the queue is paused, as it was at its deletion".into());
+        }
         if orphans > 0 {
             job.notes.push(format!(
                 "{orphans} bindings were not restored, because their exchange was deleted"

@@ -119,9 +119,10 @@ impl DeletedQueues {
         cx: &mut Context,
         queues: &mut QueueSet,
         id: QueueId,
-        undo: UndoRecord,
+        mut undo: UndoRecord,
     ) {
         if cx.owns(id) {
+            undo.is_paused = queues.get(id).is_some_and(|queue| queue.is_paused());
             queues.set_remover(id, undo.remover());
         } else {
             cx.outbox.send(
@@ -130,6 +131,13 @@ impl DeletedQueues {
             );
         }
         self.set(cx, queues, id, Some(DeletedQueue { undo, heir: None }));
+    }
+
+    pub(super) fn set_paused(&mut self, cx: &mut Context, queues: &mut QueueSet, id: QueueId) {
+        if let Some(mut queue) = self.get(id).cloned() {
+            queue.undo.is_paused = true;
+            self.set(cx, queues, id, Some(queue));
+        }
     }
 
     /// Registry only: gives the lists of a deletion, and those that they had inherited, to `heir`.

@@ -6,8 +6,8 @@
 //! 4. Unless it is a replay, it erases that batch from the lists before it goes on or ends.
 
 use super::feeds::Feeds;
-use super::has_left;
-use super::wire::{CHUNK_BYTES, Count, ListRequest, Request, Response, Selection};
+use super::wire::{CHUNK_BYTES, Count, HOLD_MS, ListRequest, Request, Response, Selection};
+use super::{UNAWAITED, has_left};
 use bytes::Bytes;
 use packhorse_access::Right;
 use packhorse_catalog::Kind;
@@ -29,6 +29,8 @@ const CALL_TIMEOUT_MS: u64 = 10_000;
 /// A job that must wait doubles its pause between these bounds.
 const MIN_PAUSE_MS: u64 = 2;
 const MAX_PAUSE_MS: u64 = 250;
+/// How long a waiting job relies on the messages that it has read.
+const READ_AHEAD_MS: u64 = 50;
 /// Maximum bytes of a file's copy that wait for the disk.
 const UNWRITTEN_BYTES: u64 = 4 << 20;
 
@@ -45,6 +47,7 @@ enum Awaiting {
     FileSync,
     Capacity,
     Store,
+    Probe,
     Erasure(usize),
     /// The job is finished.
     Removal,
@@ -75,6 +78,10 @@ pub(super) struct Job {
     backlog: Option<LocalBacklog>,
     obstacle: Option<String>,
     pause_ms: u64,
+    /// When the lists must be held again, in monotonic milliseconds.
+    next_hold_ms: u64,
+    /// When the job last dropped all that it had read, in monotonic milliseconds.
+    read_ms: u64,
 }
 
 impl Job {
@@ -97,6 +104,8 @@ impl Job {
             backlog: None,
             obstacle: None,
             pause_ms: 0,
+            next_hold_ms: 0,
+            read_ms: 0,
         }
     }
 
@@ -151,6 +160,7 @@ impl Job {
             return self.end(JobEnd::Failed(error.text));
         }
 
+        self.hold_lists(cx);
         let mut unopened = self.record.unopened.iter();
         if let Some((node, subject)) = unopened.find(|(node, _)| !self.silent.contains(node)) {
             self.asked_after_ms = cx.wall_ms().saturating_sub(self.record.started_ms);
@@ -166,6 +176,33 @@ impl Job {
             self.transfer(cx);
         } else {
             self.end(JobEnd::Done);
+        }
+    }
+
+    /// Keeps the lists that the job still needs from expiring. They expire oldest first, which is
+    /// just where the job reads.
+    fn hold_lists(&mut self, cx: &mut Context) {
+        if self.record.target.is_none() || cx.now.mono_ms() < self.next_hold_ms {
+            return;
+        }
+        self.next_hold_ms = cx.now.mono_ms() + HOLD_MS / 3;
+
+        for list in &self.record.lists {
+            let is_unread =
+                |cursor: &JobCursor| cursor.list == list.id && cursor.next < cursor.below;
+            if list.count_from.is_some() || self.record.cursors.iter().any(is_unread) {
+                let request = Request::List {
+                    queue: list.id.queue,
+                    request: ListRequest::Hold,
+                };
+                cx.call(
+                    list.id.node,
+                    Service::Replay,
+                    UNAWAITED,
+                    HOLD_MS,
+                    request.encode(),
+                );
+            }
         }
     }
 
@@ -275,7 +312,7 @@ impl Job {
         match (awaited, response.unwrap_or(Response::Busy)) {
             (Awaiting::Lists, Response::Lists(lists)) => {
                 self.record.unopened.retain(|(node, _)| *node != from);
-                for mut list in lists { list.horizon_ms = list.horizon_ms.saturating_sub(self.asked_after_ms); self.record.lists.push(list); }
+                for mut list in lists { list.horizon_ms = list.horizon_ms.saturating_sub(self.asked_after_ms); self.record.lists.push(list); } self.next_hold_ms = 0;
             }
             (Awaiting::Lists, Response::HandingOver) => self.end(JobEnd::Failed(format!(
                 "node {} is moving its retained messages to other nodes; try again when it has drained",
@@ -416,6 +453,7 @@ impl Job {
             record: self.record.clone(),
             items: Vec::new(),
             home: None,
+            is_probe: false,
         };
         cx.send_when_durable(cx.outbox.owner(target), mail.into());
         self.awaiting = Awaiting::Store;
@@ -423,13 +461,26 @@ impl Job {
 
     fn store_batch(&mut self, cx: &mut Context, home: Option<FreeCapacity>) {
         let target = self.record.target.expect("a dry run reads no message");
+        let items = self.feeds.take_batch();
+
+        // During a wait, an operator may erase messages that have been read. So the job reads
+        // them again once the target has capacity.
+        let is_probe = self.obstacle.is_some()
+            && cx.now.mono_ms() >= self.read_ms + READ_AHEAD_MS
+            && !matches!(self.record.kind, JobKind::Handover(_));
+
         let mail = ReplayMail::Store {
             record: self.record.clone(),
-            items: self.feeds.take_batch(),
+            items,
             home,
+            is_probe,
         };
         cx.outbox.send(cx.outbox.owner(target), mail.into());
-        self.awaiting = Awaiting::Store;
+        self.awaiting = if is_probe {
+            Awaiting::Probe
+        } else {
+            Awaiting::Store
+        };
     }
 
     pub(super) fn on_stored(&mut self, cx: &mut Context, result: StoreResult) {
@@ -437,6 +488,9 @@ impl Job {
         self.record = result.record;
         self.backlog = result.backlog;
         self.feeds.put_back(result.rest);
+        if self.awaiting == Awaiting::Probe && result.obstacle.is_none() {
+            self.drop_read_ahead(cx);
+        }
         self.must_store = false;
         self.awaiting = Awaiting::Nothing;
 
@@ -476,12 +530,16 @@ impl Job {
         self.must_store = true;
     }
 
-    fn finish(&mut self, cx: &mut Context) {
+    fn drop_read_ahead(&mut self, cx: &mut Context) {
+        self.read_ms = cx.now.mono_ms();
         let unfinished = self.copy.take().map(|copy| copy.id);
         for file in self.feeds.clear().into_iter().chain(unfinished) {
             cx.storage.large().abort(file);
         }
+    }
 
+    fn finish(&mut self, cx: &mut Context) {
+        self.drop_read_ahead(cx);
         self.obstacle = None;
         self.awaiting = Awaiting::Removal;
     }

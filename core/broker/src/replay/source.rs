@@ -1,6 +1,8 @@
 //! Answers a job's requests on the shard that owns the queue. It keeps nothing between two requests.
 
-use super::wire::{CHUNK_BYTES, Count, ListRequest, Original, Request, Response, Selection};
+use super::wire::{
+    CHUNK_BYTES, Count, HOLD_MS, ListRequest, Original, Request, Response, Selection,
+};
 use super::{target, to_broker_ms, to_wall_ms};
 use bytes::Bytes;
 use packhorse_content::amqp091::Mark;
@@ -10,11 +12,11 @@ use packhorse_engine::context::Context;
 use packhorse_engine::mail::{Caller, HandedOver, JobContent, JobMessage, ListId, SourceList};
 use packhorse_engine::queues::QueueSet;
 use packhorse_engine::retained::{
-    Asker, Found, ListReport, Query, RetainedMessage, RetainedScan, Section,
+    Asker, Found, ListReport, OutcomeKind, Query, RetainedMessage, RetainedScan, Section,
 };
 use packhorse_engine::storage::Client;
 use packhorse_lane::wire::Wire;
-use packhorse_model::{BrokerId, Head, LargeId, Overlay, QueueId, SortedMap};
+use packhorse_model::{BrokerId, Head, LargeId, Overlay, QueueId, Reason, SortedMap};
 use packhorse_selector::Selector;
 
 /// Maximum requests that wait for the store, on each shard.
@@ -41,6 +43,16 @@ impl Readers {
         payload: &[u8],
     ) {
         let request = match (Request::decode(payload), queues.get(id)) {
+            (
+                Ok(Request::List {
+                    request: ListRequest::Hold,
+                    ..
+                }),
+                _,
+            ) => {
+                queues.retention(cx).postpone_expiry(id, HOLD_MS);
+                return cx.respond(caller, Response::Busy.encode());
+            }
             (Ok(Request::List { request, .. }), _) if self.waiting.len() < MAX_REQUESTS => request,
             (Ok(Request::Capacity(_)), Some(queue)) => {
                 let free = target::free_capacity(queue);
@@ -60,6 +72,7 @@ impl Readers {
                 scan.content_bytes = scan.content_bytes.max(1);
                 Query::Scan(scan)
             }
+            ListRequest::Hold => unreachable!("a hold is answered at once"),
             ListRequest::Erase(sequences) => Query::Erase(sequences),
             ListRequest::Chunk {
                 file,
@@ -98,7 +111,7 @@ impl Readers {
                 Matcher::new(cx, selection).map(|matcher| matcher.page(found, *left_on))
             }
             ListRequest::Erase(_) => Some(Response::Erased),
-            ListRequest::Chunk { .. } => unreachable!("a chunk is read from its file"),
+            ListRequest::Chunk { .. } | ListRequest::Hold => unreachable!("these are no queries"),
         };
         cx.respond(caller, response.unwrap_or(Response::Busy).encode());
     }
@@ -209,9 +222,14 @@ impl<'a> Matcher<'a> {
         });
 
         let outcomes = &self.selection.filter.outcomes;
-        let outcome = message.outcome.kind.as_str();
+        let kind = message.outcome.kind;
+        let has_outcome = |wanted: &String| {
+            wanted == kind.as_str()
+                || (wanted == Reason::Expired.as_str()
+                    && kind == OutcomeKind::DeadLettered(Reason::Expired))
+        };
         let is_selected = self.is_in_period(departure.left_ms)
-            && (outcomes.is_empty() || outcomes.iter().any(|wanted| wanted == outcome))
+            && (outcomes.is_empty() || outcomes.iter().any(has_outcome))
             && self.matches(message, Some(&message.overlay))
             && !self.is_redundant_copy(message);
         is_selected.then_some(departure)

@@ -4,6 +4,7 @@ use super::to_broker_ms;
 use super::wire::Original;
 use packhorse_content::amqp091::Mark;
 use packhorse_content::replay;
+use packhorse_engine::command::Restoration;
 use packhorse_engine::context::Context;
 use packhorse_engine::mail::{
     DeletedList, FreeCapacity, HandedOver, JobContent, JobEnd, JobItem, JobKind, JobMessage,
@@ -32,6 +33,7 @@ pub(super) fn store(
     record: JobRecord,
     mut items: Vec<JobItem>,
     home: Option<FreeCapacity>,
+    is_probe: bool,
 ) {
     let id = record.target.expect("a dry run stores nothing");
     let mark = record.id.to_string();
@@ -45,11 +47,15 @@ pub(super) fn store(
     };
 
     let mut stored = 0;
-    let result = items.iter().try_for_each(|item| {
-        target.take(item)?;
-        stored += 1;
-        Ok(())
-    });
+    let result = if is_probe {
+        target.probe(&items[0])
+    } else {
+        items.iter().try_for_each(|item| {
+            target.take(item)?;
+            stored += 1;
+            Ok(())
+        })
+    };
 
     let Target { mut record, .. } = target;
     let mut obstacle = None;
@@ -94,6 +100,15 @@ fn backlog(queue: &Queue) -> Option<LocalBacklog> {
     is_selective.then_some(LocalBacklog { messages, bytes })
 }
 
+/// Returns `None` for an unreadable message.
+fn payload_of(item: &JobItem) -> Option<Payload<'static>> {
+    match (&item.message.content, item.copy) {
+        (JobContent::Body(bytes), _) => Some(Payload::Shared(bytes.clone())),
+        (&JobContent::File { length, .. }, Some(id)) => Some(Payload::Large { id, length }),
+        _ => None,
+    }
+}
+
 struct Target<'a> {
     cx: &'a mut Context,
     queues: &'a mut QueueSet,
@@ -106,11 +121,7 @@ struct Target<'a> {
 impl Target<'_> {
     /// Stores one message, unless it is unreadable, and moves its cursor past it.
     fn take(&mut self, item: &JobItem) -> Result<(), Obstacle> {
-        let payload = match (&item.message.content, item.copy) {
-            (JobContent::Body(bytes), _) => Some(Payload::Shared(bytes.clone())),
-            (&JobContent::File { length, .. }, Some(id)) => Some(Payload::Large { id, length }),
-            _ => None,
-        };
+        let payload = payload_of(item);
         let must_erase = match self.record.kind {
             JobKind::Replay => false,
             JobKind::Restore => payload.is_some(),
@@ -119,13 +130,7 @@ impl Target<'_> {
         };
 
         if let Some(payload) = payload {
-            let storage = &self.cx.storage;
-            if storage.pressure().low_space || !storage.has_space_for(&item.message.head, &payload)
-            {
-                return Err(Obstacle::Temporary(
-                    "the disk is full; free some space".into(),
-                ));
-            }
+            self.check_space(&item.message.head, &payload)?;
 
             if let JobKind::Handover(deleted) = self.record.kind.clone() {
                 self.retain(item, payload, deleted)?;
@@ -143,6 +148,25 @@ impl Target<'_> {
         Ok(())
     }
 
+    fn probe(&self, item: &JobItem) -> Result<(), Obstacle> {
+        let queue = self.queues.get(self.id).ok_or_else(|| self.deleted())?;
+        if let Some(payload) = payload_of(item) {
+            self.check_space(&item.message.head, &payload)?;
+            self.check_capacity(queue, payload.length())?;
+        }
+        Ok(())
+    }
+
+    fn check_space(&self, head: &Head, payload: &Payload<'_>) -> Result<(), Obstacle> {
+        let storage = &self.cx.storage;
+        if storage.pressure().low_space || !storage.has_space_for(head, payload) {
+            return Err(Obstacle::Temporary(
+                "the disk is full; free some space".into(),
+            ));
+        }
+        Ok(())
+    }
+
     fn deleted(&self) -> Obstacle {
         Obstacle::Permanent(format!("queue \"{}\" was deleted", self.record.to))
     }
@@ -156,7 +180,7 @@ impl Target<'_> {
         }
 
         let head = self.new_head(queue, &item.message);
-        let overlay = self.new_overlay(item);
+        let overlay = self.new_overlay(queue, item);
         let deliveries = match self.record.kind {
             JobKind::Restore => item.message.deliveries,
             _ => 0,
@@ -234,13 +258,38 @@ impl Target<'_> {
         head
     }
 
-    fn new_overlay(&self, item: &JobItem) -> Overlay {
+    /// Describes the outcome that a restore is about to erase, so that a trace can still show it.
+    fn restoration(&self, message: &JobMessage) -> Option<Restoration> {
+        let (outcome, _) = RetainedOutcome::decode(&message.outcome)?;
+        let arrived_ms = match Restoration::of(&message.overlay) {
+            Some(earlier) => earlier.arrived_ms,
+            None => message.head.arrived_ms.min(message.left_ms),
+        };
+        Some(Restoration {
+            arrived_ms,
+            removed_ms: message.left_ms,
+            restored_ms: self.cx.wall_ms(),
+            outcome: outcome.kind.as_str().into(),
+            user: outcome.user,
+        })
+    }
+
+    fn new_overlay(&self, queue: &Queue, item: &JobItem) -> Overlay {
         let mut overlay = item.message.overlay.clone();
         if HandedOver::of(&overlay).is_some() {
             overlay.annotations = Mark::HandedOver.add_to_overlay(&overlay, &[]);
         }
-        if self.record.kind != JobKind::Replay {
+        if self.record.kind == JobKind::Restore {
+            if queue.policy().retain_ms > 0
+                && let Some(restoration) = self.restoration(&item.message)
+            {
+                overlay.annotations =
+                    Mark::Restored.add_to_overlay(&overlay, &restoration.encode());
+            }
             return overlay;
+        }
+        if Restoration::of(&overlay).is_some() {
+            overlay.annotations = Mark::Restored.add_to_overlay(&overlay, &[]);
         }
 
         let original = Original {

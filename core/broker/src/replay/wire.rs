@@ -11,6 +11,8 @@ use packhorse_model::{BrokerId, QueueId, QueueName, Sequence};
 
 /// The size of one read from a large message's file.
 pub(super) const CHUNK_BYTES: u32 = 512 << 10;
+/// How long one [`ListRequest::Hold`] lasts.
+pub(super) const HOLD_MS: u64 = 3_000;
 
 wire_enum! {
     pub(super) enum Request {
@@ -33,6 +35,8 @@ wire_enum! {
         2 => Read { selection: Selection, left_on: BrokerId },
         3 => Chunk { file: u64, offset: u64, length: u32 },
         4 => Erase(sequences: Vec<Sequence>),
+        /// Keeps the messages from expiring for [`HOLD_MS`]. Answered by `Busy`.
+        5 => Hold,
     }
 }
 

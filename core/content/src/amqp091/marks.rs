@@ -25,6 +25,8 @@ pub enum Mark {
     ReplayOriginal,
     /// Where and when a retained message left, in its overlay, once a drain has moved it.
     HandedOver,
+    /// The removal that a restore has undone, in the overlay. Consumers do not get it.
+    Restored,
 }
 
 impl Mark {
@@ -35,6 +37,7 @@ impl Mark {
             Mark::DelayedRoute => "x-opt-packhorse-delayed-route",
             Mark::ReplayOriginal => "x-opt-packhorse-replay-of",
             Mark::HandedOver => "x-opt-packhorse-handed-over",
+            Mark::Restored => "x-opt-packhorse-restored",
         }
     }
 

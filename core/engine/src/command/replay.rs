@@ -1,7 +1,11 @@
 //! Commands that bring retained messages back. A *replay* copies them into a queue. A *restore*
 //! moves back what an operator has purged or deleted.
 
-use super::{Command, MessageCommand};
+use super::{Command, MessageCommand, MessageReport};
+use packhorse_content::amqp091::Mark;
+use packhorse_lane::wire::Wire;
+use packhorse_lane::wire_struct;
+use packhorse_model::Overlay;
 
 /// A command about replays and restores. Any shard accepts it.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -148,4 +152,34 @@ pub struct Restorable {
     pub until_ms: u64,
     /// Who deleted the queue.
     pub user: Option<String>,
+}
+
+wire_struct! {
+    /// The latest removal of a message that a restore has undone. Times are milliseconds since 1970.
+    pub struct Restoration {
+        /// When the message first arrived.
+        pub arrived_ms: u64,
+        /// When it was removed.
+        pub removed_ms: u64,
+        /// When it was restored.
+        pub restored_ms: u64,
+        /// The reason for the removal, such as `purged`.
+        pub outcome: String,
+        /// Who removed it. Empty without a login.
+        pub user: String,
+    }
+}
+
+impl Restoration {
+    #[doc(hidden)]
+    pub fn of(overlay: &Overlay) -> Option<Restoration> {
+        Restoration::decode(Mark::Restored.read_overlay(overlay)?).ok()
+    }
+}
+
+impl MessageReport {
+    /// Returns what a restore into a queue with retention has undone.
+    pub fn restoration(&self) -> Option<Restoration> {
+        Restoration::of(&self.overlay)
+    }
 }

@@ -19,7 +19,7 @@ use std::sync::Arc;
 pub enum ReplayMail {
     /// To the shard that will run the command with this id. `None` once the command has failed.
     Intent(u64, Option<RemovalIntent>),
-    /// Runs the agent's command with this id, for an operator whose rights it has checked.
+    /// Runs the agent's command with this id, for a user whose rights it has checked.
     Remove(u64, RemovalIntent, Command),
     /// To any shard: runs the command with this id again once that shard's writes are durable.
     RunWhenDurable(u64, Command),
@@ -27,6 +27,10 @@ pub enum ReplayMail {
     Undo(QueueId, UndoRecord),
     /// To the shard of a subscription, just before the subscription ends.
     Remover(QueueId, Remover),
+    /// The answer to `Remover` if the subscription is paused.
+    WasPaused(QueueId),
+    /// To the shard of a restored queue.
+    Pause(QueueId),
     /// To every shard: a deleted queue's record has changed.
     Deleted(QueueId, Option<Arc<DeletedQueue>>),
     /// To every shard: the virtual host with this prefix was deleted.
@@ -45,6 +49,8 @@ pub enum ReplayMail {
         items: Vec<JobItem>,
         /// What the target's home can take, if that is another node.
         home: Option<FreeCapacity>,
+        /// Only asks whether the first message would fit.
+        is_probe: bool,
     },
     /// The answer to `Store`, once that is durable.
     Stored(StoreResult),

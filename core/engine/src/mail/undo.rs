@@ -43,26 +43,32 @@ pub struct RemovalIntent {
 }
 
 impl RemovalIntent {
-    /// Appends an operator's intent to a call. A client's removal adds nothing.
+    /// Appends the intent to a call, unless it says nothing.
     pub fn put_trailing(&self, out: &mut Vec<u8>) {
-        if self.keep != Keep::ByPolicy {
+        let is_permanent = (self.keep != Keep::ByPolicy).then_some(self.keep == Keep::Never);
+        let login = self.user.for_other_node();
+        if is_permanent.is_some() || login.is_some() {
             self.id.put(out);
-            (self.keep == Keep::Never).put(out);
-            self.user.for_other_node().put(out);
+            is_permanent.put(out);
+            login.put(out);
         }
     }
 
     pub fn get_trailing(access: &Access, mut input: &[u8]) -> Option<RemovalIntent> {
         let id = u64::get(&mut input).ok()?;
-        let is_permanent = bool::get(&mut input).ok()?;
+        let is_permanent = Option::<bool>::get(&mut input).ok()?;
         let login = Option::<&str>::get(&mut input).ok()?;
 
-        let user = login.and_then(|login| access.principal_from_node(login));
-        Some(RemovalIntent::of_operator(
-            user.unwrap_or_default(),
-            id,
-            is_permanent,
-        ))
+        let user = login
+            .and_then(|login| access.principal_from_node(login))
+            .unwrap_or_default();
+        Some(match is_permanent {
+            Some(is_permanent) => RemovalIntent::of_operator(user, id, is_permanent),
+            None => RemovalIntent {
+                user,
+                ..RemovalIntent::default()
+            },
+        })
     }
 
     pub fn of_operator(user: Principal, id: u64, is_permanent: bool) -> RemovalIntent {
@@ -103,6 +109,8 @@ wire_struct! {
         pub host_generation: u64,
         pub is_exclusive: bool,
         pub is_permanent: bool,
+        /// Each node sets this for its own part of the queue.
+        pub is_paused: bool,
         /// In milliseconds since 1970.
         pub deleted_ms: u64,
         pub undo_ms: u64,

@@ -40,6 +40,7 @@ impl Topology {
             host_generation: self.hosts.generation(name),
             is_exclusive: self.exchanges.is_exclusive(name) || self.was_exclusive(id),
             is_permanent: intent.keep == Keep::Never,
+            is_paused: false,
             deleted_ms: cx.wall_ms(),
             undo_ms: 0,
             creator: self.creator_account(cx, id),

@@ -262,6 +262,58 @@ fn a_canceled_restore_leaves_the_rest_for_the_next() {
     });
 }
 
+#[test]
+fn a_waiting_restore_outlasts_the_undo_period_but_not_an_erasure() {
+    each(|world| {
+        declare(world, "q", "undo_ms=2000");
+        world.fill("q", 1..=5);
+        world.ask(purge("q"));
+        update(world, "q", "max_messages=2");
+        begin(world, restore("q"));
+        world.pass(10_000);
+
+        let queue = world.queue("q").id;
+        world.ask(RetainedCommand::Erase(queue, vec![4]).into());
+        assert_eq!(take(world, "q"), [1, 2]);
+        world.pass(1_000);
+        assert_eq!(take(world, "q"), [3, 5]);
+    });
+}
+
+#[test]
+fn operators_but_no_consumers_see_what_a_restore_has_undone() {
+    each(|world| {
+        declare(world, "q", RETAIN);
+        world.fill("q", [1]);
+        world.pass(1_000);
+        world.ask(purge("q"));
+        world.pass(2_000);
+        complete(world, restore("q"));
+
+        let scan = Command::Messages {
+            queue: "q".into(),
+            command: MessageCommand::Scan(Default::default()),
+        };
+        let Reply::Messages(MessageReply::Slice(slice)) = world.ask(scan) else {
+            panic!("the queue can be browsed");
+        };
+        let undone = slice.messages[0].restoration().unwrap();
+        assert_eq!(undone.outcome, "purged");
+        assert_eq!(undone.removed_ms - undone.arrived_ms, 1_000);
+        assert_eq!(undone.restored_ms - undone.removed_ms, 2_000);
+
+        let c = world.client("c");
+        let r = world[c].receiver("q", 1);
+        world.run();
+        assert!(
+            world[c].links[r].got[0]
+                .view()
+                .message_annotation("x-opt-packhorse-restored")
+                .is_none()
+        );
+    });
+}
+
 /// Creates the only subscription, with a setting and three messages. Returns its queue.
 fn subscribe(world: &mut World, on_next_shard: bool) -> String {
     if on_next_shard {
@@ -273,6 +325,23 @@ fn subscribe(world: &mut World, on_next_shard: bool) -> String {
     let queue = subscription_queues(world).remove(0);
     update(world, &queue, "max_deliveries=3");
     queue
+}
+
+#[test]
+fn a_paused_queue_returns_paused() {
+    for on_next_shard in [false, true] {
+        each(|world| {
+            let queue = subscribe(world, on_next_shard);
+            world.ask(Command::Messages {
+                queue: queue.clone(),
+                command: MessageCommand::Pause(true),
+            });
+            world.ask(unsubscribe(&queue));
+
+            assert_eq!(complete(world, restore(&queue)).messages, 3);
+            assert_eq!(DURABLE.take(world, "app"), NOTHING);
+        });
+    }
 }
 
 /// Does what an operator would do after a crash.
