@@ -679,6 +679,9 @@ impl Declarations {
                     }
                 }
             }
+            ServiceEvent::Defined(Kind::SoleConsumer, name) => {
+                self.admissions.on_claim_changed(broker.cx, &name)
+            }
             ServiceEvent::ClaimsLost => {
                 self.owners.close_claimants(broker);
                 self.admissions.close_claimants(broker.cx);

@@ -42,6 +42,10 @@ fn is_claimed_elsewhere(cx: &Context, name: &QueueName) -> bool {
         && holder_of(cx, name).is_some_and(|holder| holder.node != cx.storage.broker_id())
 }
 
+fn release(cx: &mut Context, name: &str) {
+    cx.register_then(Command::new().release(Kind::SoleConsumer, name), |_, _| {});
+}
+
 impl Admissions {
     pub(super) fn len(&self) -> usize {
         self.applications.len() + self.claimants.len()
@@ -74,10 +78,17 @@ impl Admissions {
         // A node's commands keep their order, so this follows a claim that is still undecided.
         if self.claimants.get(&name) == Some(&key) {
             self.claimants.remove(&name);
-            cx.register_then(
-                Command::new().release(Kind::SoleConsumer, name.as_str()),
-                |_, _| {},
-            );
+            release(cx, name.as_str());
+        }
+    }
+
+    /// Releases a claim that has taken effect after its consumer has gone.
+    pub(super) fn on_claim_changed(&self, cx: &mut Context, name: &str) {
+        if let Ok(name) = QueueName::new(name)
+            && holder_of(cx, &name) == Some(cx.log.holder())
+            && !self.claimants.contains_key(&name)
+        {
+            release(cx, name.as_str());
         }
     }
 

@@ -37,7 +37,13 @@ impl Request {
         name: QueueName,
         action: QueueAction,
     ) -> Request {
+        let mut intent = RemovalIntent::default();
+        if matches!(action, QueueAction::Purge | QueueAction::Delete { .. }) {
+            intent.user = user.clone();
+        }
+
         Request {
+            intent,
             client: Some(client),
             user,
             ..Request::of_broker(name, action)
