@@ -307,18 +307,24 @@ fn an_operator_needs_force_to_delete_a_subscription_with_messages_on_another_nod
 }
 
 #[test]
-fn a_subscription_is_not_deleted_as_empty_while_a_node_is_down() {
+fn a_subscription_is_not_deleted_as_empty_while_a_stopped_node_has_its_messages() {
     meshes(3, |mesh| {
         join(mesh);
         GLOBAL.take_at(mesh, A, "x");
         mesh[C].fill(TOPIC, 0..300);
+        mesh[C].stop();
+        mesh.run();
         isolate(mesh, C);
         let deletion = TopicCommand::SubscriptionDelete {
             name: "s".into(),
             force: false,
         };
-        assert_unavailable(&mesh.execute(B, Command::Topics(deletion)));
+        assert_eq!(
+            refusal(mesh, B, Command::Topics(deletion)),
+            "subscription-in-use"
+        );
 
+        mesh.crash(C);
         heal(mesh);
         assert_eq!(mesh.depths("t::s"), [0, 0, 300]);
     });

@@ -10,8 +10,9 @@ fn position(mesh: &Mesh) -> u64 {
     mesh.log().state(A).unwrap().position()
 }
 
+/// A client's deletion follows an empty entry, which shows that the log still works.
 #[test]
-fn a_change_costs_one_entry_of_the_log_and_repeating_it_none() {
+fn a_creation_costs_one_entry_of_the_log_a_deletion_two_and_a_repetition_none() {
     clusters(|mesh| {
         let mut client = Client::connect(mesh, B);
         for (command, entries) in [
@@ -20,13 +21,13 @@ fn a_change_costs_one_entry_of_the_log_and_repeating_it_none() {
             ("queue x +exclusive", [1, 0]),
             ("bind e q k", [1, 0]),
             ("bind e x k", [1, 0]),
-            ("unbind e q k", [1, 0]),
-            ("delete q +if-empty", [1, 0]),
-            ("delete x", [1, 0]),
+            ("unbind e q k", [2, 0]),
+            ("delete q +if-empty", [2, 0]),
+            ("delete x", [2, 0]),
             ("queue - +exclusive", [1, 1]),
             ("bind e - k", [1, 0]),
             ("delete -", [1, 0]),
-            ("delete-exchange e", [1, 0]),
+            ("delete-exchange e", [2, 0]),
         ] {
             for expected in entries {
                 let before = position(mesh);
