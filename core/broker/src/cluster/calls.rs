@@ -1,7 +1,12 @@
 //! Requests and responses between the services of two nodes. At most one node relays them.
+//!
+//! The session with a paused node outlasts its lease by seconds. A node is *silent* if it has let its
+//! lease run out without reporting that, and leaves a call unanswered. Requests about queues then
+//! go on without it.
 
 use super::send;
 use bytes::Bytes;
+use packhorse_catalog::Mode;
 use packhorse_engine::context::Context;
 use packhorse_engine::mail::{Call, CallError, Caller, Path, Service, ServiceEvent, SessionRef};
 use packhorse_lane::wire::{ClusterFrame, Envelope};
@@ -9,6 +14,8 @@ use packhorse_model::{BrokerId, SortedMap, SortedSet};
 
 /// Beyond this many unanswered calls, further ones fail.
 const MAX_CALLS: usize = 1 << 16;
+/// How often an unanswered call checks whether its node is silent.
+const SILENCE_CHECK_MS: u64 = 500;
 
 /// The calls that this node has made and that have no result yet. Each has a unique number.
 #[derive(Debug, Default)]
@@ -17,8 +24,9 @@ pub(super) struct Calls {
     pending: SortedMap<u64, Pending>,
     /// The calls that wait for a node that may be about to connect.
     unsent: SortedSet<u64>,
-    /// The deadline of each call in monotonic milliseconds, with the call's number.
+    /// When each call is next examined, in monotonic milliseconds, with the call's number.
     deadlines: SortedSet<(u64, u64)>,
+    silent: SortedSet<BrokerId>,
 }
 
 #[derive(Debug)]
@@ -27,6 +35,32 @@ struct Pending {
     /// The path over which the request was sent, if it has left this node.
     path: Option<Path>,
     deadline_ms: u64,
+    /// The call's time in [`Calls::deadlines`].
+    due_ms: u64,
+}
+
+fn skips_silent_nodes(call: &Call) -> bool {
+    matches!(
+        call.service,
+        Service::Declarations | Service::Definitions | Service::Browsing
+    )
+}
+
+fn has_unreported_lapse(cx: &Context, node: BrokerId) -> bool {
+    let claims_currency = cx
+        .members
+        .others
+        .get(&node)
+        .is_some_and(|member| !member.has_lapsed);
+    claims_currency && cx.mode() == Mode::Log && !cx.log.may_be_current(node, cx.now.mono_ms())
+}
+
+/// Returns when to examine a call next.
+fn next_check_ms(cx: &Context, call: &Call, deadline_ms: u64) -> u64 {
+    if cx.mode() == Mode::Log && skips_silent_nodes(call) {
+        return deadline_ms.min(cx.now.mono_ms() + SILENCE_CHECK_MS);
+    }
+    deadline_ms
 }
 
 impl Calls {
@@ -40,17 +74,23 @@ impl Calls {
         self.last_number += 1;
         let number = self.last_number;
         let deadline_ms = cx.now.mono_ms().saturating_add(call.timeout_ms);
+        let due_ms = next_check_ms(cx, &call, deadline_ms);
+
+        self.silent.retain(|node| has_unreported_lapse(cx, *node));
+        let is_skipped = skips_silent_nodes(&call) && self.silent.contains(&call.to);
+
         self.pending.insert(
             number,
             Pending {
                 call,
                 path: None,
                 deadline_ms,
+                due_ms,
             },
         );
-        self.deadlines.insert((deadline_ms, number));
+        self.deadlines.insert((due_ms, number));
 
-        if self.pending.len() > MAX_CALLS {
+        if is_skipped || self.pending.len() > MAX_CALLS {
             self.finish(cx, number, Err(CallError::Unreachable));
         } else if self.unsent.is_empty() {
             self.try_send(cx, number, is_connecting);
@@ -124,12 +164,16 @@ impl Calls {
         if response.to != cx.storage.broker_id() {
             relay(cx, response.to, ClusterFrame::Response(response));
         } else if response.incarnation == cx.incarnation {
+            self.silent.remove(&response.from);
             self.finish(cx, response.number, Ok(response.payload));
         }
     }
 
     /// Fails the calls whose path has changed, because the request or the response may be lost.
     pub(super) fn fail_broken(&mut self, cx: &mut Context) {
+        // The response that would end a silence may be lost too.
+        self.silent.clear();
+
         let current = |node| cx.members.others.get(node).and_then(|member| member.path);
         let broken = self.pending.iter().filter(|(_, pending)| {
             pending.path.is_some() && pending.path != current(&pending.call.to)
@@ -150,24 +194,41 @@ impl Calls {
             if at_ms > cx.now.mono_ms() {
                 return Some(at_ms);
             }
+            self.examine(cx, number);
+        }
+    }
+
+    /// Fails a call that is late or whose node is silent, or else schedules its next check.
+    fn examine(&mut self, cx: &mut Context, number: u64) {
+        let pending = self
+            .pending
+            .get_mut(&number)
+            .expect("a call with a deadline is pending");
+        let node = pending.call.to;
+
+        if pending.deadline_ms <= cx.now.mono_ms() {
             let error = if self.unsent.remove(&number) {
                 CallError::Unreachable
             } else {
                 CallError::Unanswered
             };
             self.finish(cx, number, Err(error));
+        } else if pending.path.is_some() && has_unreported_lapse(cx, node) {
+            self.silent.insert(node);
+            self.finish(cx, number, Err(CallError::Unanswered));
+        } else {
+            self.deadlines.remove(&(pending.due_ms, number));
+            pending.due_ms = next_check_ms(cx, &pending.call, pending.deadline_ms);
+            self.deadlines.insert((pending.due_ms, number));
         }
     }
 
     /// Forgets a call, and gives its result to the service that made it.
     fn finish(&mut self, cx: &mut Context, number: u64, result: Result<Bytes, CallError>) {
-        let Some(Pending {
-            call, deadline_ms, ..
-        }) = self.pending.remove(&number)
-        else {
+        let Some(Pending { call, due_ms, .. }) = self.pending.remove(&number) else {
             return;
         };
-        self.deadlines.remove(&(deadline_ms, number));
+        self.deadlines.remove(&(due_ms, number));
 
         let response = ServiceEvent::Response {
             token: call.token,

@@ -134,6 +134,13 @@ impl Browse {
         };
         source.is_asked = false;
 
+        // A silent node still has a path, so only its calls show that it is down.
+        if result == Err(CallError::Unreachable) && index != OWN_SOURCE && !source.has_cursor {
+            source.has_answered = true;
+            source.is_at_end = true;
+            return;
+        }
+
         let Ok(payload) = result else {
             source.retry_at_ms = cx.now.mono_ms() + RETRY_MS;
             return;

@@ -319,3 +319,29 @@ fn an_election_drops_no_unconfirmed_message_even_if_its_sender_hangs_up() {
         assert_eq!(mesh.depths("q"), [0, 2, 3]);
     });
 }
+
+#[test]
+fn requests_wait_for_a_paused_node_only_until_its_lease_has_run_out() {
+    cluster(|mesh| {
+        let mut client = Client::connect(mesh, A);
+        client.expect(mesh, "queue q; send - q x y", "");
+        run(mesh, C, "send - q z", "");
+
+        mesh.muted.push(C);
+        client.write(mesh, "count q");
+        mesh.pass(3_100);
+        assert_eq!(client.read(mesh), "2/0");
+        client.expect(mesh, "get q +no-ack", "x");
+
+        let c = mesh[A].client("browser");
+        let browser = mesh[A][c].browser("q", 10);
+        mesh.pass(100);
+        assert_eq!(mesh[A][c].links[browser].got.len(), 1);
+        mesh[A][c].close();
+        client.expect(mesh, "purge q; count q", "0/0");
+
+        mesh.muted.clear();
+        mesh.pass(2_000);
+        client.expect(mesh, "get q +no-ack", "z");
+    });
+}
