@@ -310,7 +310,9 @@ impl Peers {
     /// Tells the lanes which bridges and nodes exist, if that has changed. Returns when topic
     /// messages stop waiting for a bridge.
     fn report_defined(&mut self, cx: &mut Context) -> Option<u64> {
-        let (awaited, deadline) = self.bridges.awaited(cx, &self.known, &self.dials);
+        let remote = self.bridges.remote(cx);
+        let remote_bridges = SortedSet::from_iter(remote.keys().cloned());
+        let (awaited, deadline) = self.bridges.awaited(cx, remote, &self.known, &self.dials);
         let met = self
             .known
             .iter()
@@ -324,6 +326,7 @@ impl Peers {
         };
         let defined = Arc::new(Defined {
             bridges: SortedSet::from_iter(self.bridges.all(cx).keys().cloned()),
+            remote_bridges,
             nodes,
             awaited,
         });

@@ -298,6 +298,8 @@ pub struct BridgeRemoval {
 #[derive(Debug, PartialEq, Eq)]
 pub struct Defined {
     pub bridges: SortedSet<String>,
+    /// The dynamic bridges that run on other nodes.
+    pub remote_bridges: SortedSet<String>,
     pub nodes: SortedSet<BrokerId>,
     /// The sending bridges that have never connected, and for which topic messages are kept.
     pub awaited: Vec<Terms>,

@@ -355,3 +355,16 @@ fn the_frames_of_the_log_keep_the_encoding_of_version_7() {
     }
     assert_eq!(written, fixture);
 }
+
+#[test]
+fn the_peer_of_a_bridge_keeps_the_encoding_of_version_8() {
+    const ENCODED: &[u8] = b"\x07\x0b\0\0\0\x01b\0\0\0\x03h:10123456789abcdef";
+    let frame = Frame::Topic(TopicFrame::BridgePeer {
+        bridge: QueueName::new("b").unwrap(),
+        address: "h:1".into(),
+        peer: BrokerId(*b"0123456789abcdef"),
+    });
+
+    assert_eq!(frame.encode(), ENCODED);
+    assert_eq!(Frame::decode(ENCODED).unwrap(), frame);
+}

@@ -256,6 +256,8 @@ impl Lanes {
             let takes_peers = session.is_cluster() && session.lane_version >= BRIDGE_PEER_VERSION;
             if takes_peers && sent.bridge_peers != bridge_peers {
                 sent.bridge_peers.clone_from(&bridge_peers);
+                // The receiver acts on these frames with the next list, even an unchanged one.
+                sent.interests = None;
                 for frame in &bridge_peers {
                     outlets.send_topic(session.id, frame.clone());
                 }
@@ -328,11 +330,13 @@ impl Lanes {
                 bridge,
                 address,
                 peer,
-            } if from.is_cluster() => self
-                .topics
-                .interests
-                .awaited
-                .on_peer_found(host.cx, bridge, &address, peer),
+            } if from.is_cluster() => self.topics.interests.awaited.on_peer_found(
+                host.cx,
+                from.peer(),
+                bridge,
+                &address,
+                peer,
+            ),
 
             TopicFrame::Sync { relay } if from.is_cluster() => {
                 self.topics.propagation.on_sync(host.cx, from.id, relay)
@@ -407,6 +411,9 @@ impl Lanes {
             && self.shared.forwarders.find(topic, audience).is_none()
         {
             self.shared.forwarders.require(host, topic, audience);
+            if from.is_cluster() {
+                self.relay_to_bridge_peer(host.cx, topic, audience);
+            }
             self.route_topics(host, &pattern);
         }
 

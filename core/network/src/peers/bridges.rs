@@ -2,12 +2,14 @@
 //! are stopped.
 
 use super::dials::{DialKey, Dials};
+use super::placement;
 use super::records::{KnownPeer, encode_bridge};
+use packhorse_catalog::Mode;
 use packhorse_engine::context::Context;
 use packhorse_engine::mail::{Body, LanesMail};
 use packhorse_engine::options::{Bridge, BridgeDirection, BridgeMode, BridgeProtocol};
 use packhorse_lane::wire::{Terms, Wire};
-use packhorse_model::{BrokerId, Pattern, QueueName, SortedMap};
+use packhorse_model::{BrokerId, Pattern, QueueName, SortedMap, SortedSet};
 use packhorse_store::MetaKind;
 
 /// How long topic messages wait for the first connection of a bridge.
@@ -21,6 +23,8 @@ pub(super) struct Bridges {
     /// Until when topic messages wait for each bridge's first connection, in monotonic
     /// milliseconds.
     awaited_until_ms: SortedMap<String, u64>,
+    /// The bridges that ran on other nodes when the waits were last updated.
+    remote: SortedSet<String>,
 }
 
 impl Bridges {
@@ -48,16 +52,40 @@ impl Bridges {
         configured(cx, name).or_else(|| self.stored.get(name))
     }
 
+    /// Returns the dynamic bridges that run on other nodes. They carry this node's topic messages
+    /// too. During an upgrade there are none, because an older node does not say when they connect.
+    pub(super) fn remote(&self, cx: &Context) -> SortedMap<String, Bridge> {
+        if cx.mode() != Mode::Log {
+            return SortedMap::new();
+        }
+
+        placement::list(cx, None)
+            .into_iter()
+            .map(|placement| placement.bridge)
+            .filter(|bridge| {
+                bridge.mode == BridgeMode::Dynamic && self.get(cx, &bridge.name).is_none()
+            })
+            .map(|bridge| (bridge.name.clone(), bridge))
+            .collect()
+    }
+
     /// Returns the terms of the bridges for whose first connection topic messages wait, and when
     /// the first of these waits ends.
     pub(super) fn awaited(
         &mut self,
         cx: &Context,
+        remote: SortedMap<String, Bridge>,
         known: &SortedMap<BrokerId, KnownPeer>,
         dials: &Dials,
     ) -> (Vec<Terms>, Option<u64>) {
         let now_ms = cx.now.mono_ms();
-        let mut bridges = self.all(cx);
+
+        // The wait begins again for a bridge that has moved to or from this node.
+        self.awaited_until_ms
+            .retain(|name, _| self.remote.contains(name) == remote.contains_key(name));
+        self.remote = remote.keys().cloned().collect();
+
+        let mut bridges = SortedMap::from_iter(self.all(cx).into_iter().chain(remote));
         bridges.retain(|name, bridge| {
             let found = dials
                 .get(&DialKey::Bridge(name.clone()))

@@ -473,6 +473,40 @@ fn messages_that_wait_for_a_new_bridge_arrive_if_another_node_connects_first() {
 }
 
 #[test]
+fn messages_of_every_node_wait_for_a_new_dynamic_bridge() {
+    for is_peer_clustered in [false, true] {
+        meshes(3, |mesh| {
+            for node in [A, B] {
+                mesh.join(node, "main", "a secret of the cluster");
+            }
+            mesh.isolated.push(C);
+            if is_peer_clustered {
+                mesh.options[C].network.cluster = mesh.options[A].network.cluster.clone();
+                let cluster = mesh.options[C].network.cluster.as_mut().unwrap();
+                cluster.name = "far".into();
+                cluster.seeds.clear();
+                cluster.advertise = None;
+                mesh.configure(C);
+            }
+            mesh.pass(15_000);
+            DURABLE.take(&mut mesh[C], "far");
+
+            connect(mesh, A, C, 1);
+            send(mesh, B, 0..3);
+            mesh.crash(B);
+            mesh.pass(70_000);
+            send(mesh, B, 3..5);
+
+            mesh.isolated.clear();
+            mesh.pass(10_000);
+            send(mesh, B, 5..7);
+            let received = DURABLE.take(&mut mesh[C], "far");
+            assert_eq!(received, Vec::from_iter(0..7), "{is_peer_clustered}");
+        });
+    }
+}
+
+#[test]
 fn a_new_bridge_does_not_repeat_what_another_route_has_delivered() {
     meshes(3, |mesh| {
         DURABLE.take(&mut mesh[C], "a");

@@ -2,7 +2,7 @@
 //!
 //! Neither the peer nor its subscriptions are known yet, so the messages collect in forwarders with
 //! a placeholder as their audience. The peer's first list of interests readdresses those. In a
-//! cluster, that list can come through another node whose own connection was faster.
+//! cluster, that list can come through another node, which runs the bridge or has connected first.
 
 use crate::lanes::interests::Neighbor;
 use crate::lanes::{Host, Lanes};
@@ -11,13 +11,15 @@ use packhorse_engine::context::Context;
 use packhorse_engine::mail::{Defined, Session};
 use packhorse_lane::Tag;
 use packhorse_lane::wire::{Audience, Interest, Terms, TopicFrame};
-use packhorse_model::{BrokerId, Pattern, QueueId, QueueName, SortedMap, SortedSet};
+use packhorse_model::{BrokerId, Pattern, QueueId, QueueName, SortedMap};
 use packhorse_queue::DiscardReason;
 use packhorse_routing::subscribes_to;
 use std::sync::Arc;
 
 /// Stands for the peer of a bridge that has never connected.
 const UNKNOWN_PEER: BrokerId = BrokerId([0; 16]);
+/// The limit on the bridges of other nodes whose connections are remembered.
+const MAX_REMOTE: usize = 4096;
 
 #[derive(Debug, Default)]
 pub(in crate::lanes) struct AwaitedBridges {
@@ -25,9 +27,36 @@ pub(in crate::lanes) struct AwaitedBridges {
     defined: Option<Arc<Defined>>,
     waiting: SortedMap<QueueName, Terms>,
     /// The bridges whose peers have sent their interests in this run.
-    answered: SortedSet<QueueName>,
+    answered: SortedMap<QueueName, BrokerId>,
+    /// The bridges that run on other nodes and have connected there.
+    remote: SortedMap<QueueName, RemoteConnection>,
     /// The peers that other nodes have found behind the waiting bridges.
     found: SortedMap<QueueName, BrokerId>,
+}
+
+#[derive(Clone, Copy, Debug)]
+struct RemoteConnection {
+    /// The node that runs the bridge.
+    node: BrokerId,
+    peer: BrokerId,
+    /// The node has passed on the peer's interests.
+    has_interests: bool,
+}
+
+/// The peer of a bridge, and the broker through which this one reaches it.
+#[derive(Clone, Copy)]
+struct Recipient {
+    peer: BrokerId,
+    next_hop: BrokerId,
+}
+
+impl Recipient {
+    fn direct(peer: BrokerId) -> Recipient {
+        Recipient {
+            peer,
+            next_hop: peer,
+        }
+    }
 }
 
 /// Tells apart the bridges of one name that the files of two nodes define.
@@ -65,7 +94,9 @@ impl AwaitedBridges {
         self.defined = Some(defined.clone());
 
         let is_defined = |bridge: &QueueName| defined.bridges.contains(bridge.as_str());
-        self.answered.retain(is_defined);
+        self.answered.retain(|bridge, _| is_defined(bridge));
+        self.remote
+            .retain(|bridge, _| defined.remote_bridges.contains(bridge.as_str()));
 
         // Messages for a renamed bridge are still collected under its former name.
         let may_be_renamed = neighbors
@@ -74,7 +105,11 @@ impl AwaitedBridges {
         let before = std::mem::take(&mut self.waiting);
         for terms in &defined.awaited {
             if let Some(bridge) = &terms.bridge
-                && !self.answered.contains(bridge)
+                && !self.answered.contains_key(bridge)
+                && !self
+                    .remote
+                    .get(bridge)
+                    .is_some_and(|remote| remote.has_interests)
                 && !may_be_renamed
             {
                 self.waiting.insert(bridge.clone(), terms.clone());
@@ -85,6 +120,12 @@ impl AwaitedBridges {
         self.waiting != before
     }
 
+    fn runs_here(&self, bridge: &QueueName) -> bool {
+        self.defined
+            .as_ref()
+            .is_some_and(|defined| defined.bridges.contains(bridge.as_str()))
+    }
+
     /// Returns the frames that tell other nodes where this one's bridges lead.
     pub(super) fn peer_frames<'a>(
         &self,
@@ -92,6 +133,9 @@ impl AwaitedBridges {
         neighbors: impl Iterator<Item = &'a Neighbor>,
     ) -> Vec<TopicFrame> {
         let mut peers = self.found.clone();
+        for (bridge, peer) in self.answered.iter() {
+            peers.insert(bridge.clone(), *peer);
+        }
         for neighbor in neighbors.filter(|neighbor| neighbor.is_local) {
             if let Some(bridge) = &neighbor.bridge {
                 peers.insert(bridge.clone(), neighbor.peer);
@@ -110,12 +154,26 @@ impl AwaitedBridges {
     pub(super) fn on_peer_found(
         &mut self,
         cx: &Context,
+        node: BrokerId,
         bridge: QueueName,
         address: &str,
         peer: BrokerId,
     ) {
-        if self.waiting.contains_key(&bridge) && configured_address(cx, &bridge) == address {
-            self.found.insert(bridge, peer);
+        if configured_address(cx, &bridge) != address {
+            return;
+        }
+
+        if self.runs_here(&bridge) {
+            if self.waiting.contains_key(&bridge) {
+                self.found.insert(bridge, peer);
+            }
+        } else if self.remote.len() < MAX_REMOTE {
+            let connection = RemoteConnection {
+                node,
+                peer,
+                has_interests: false,
+            };
+            self.remote.insert(bridge, connection);
         }
     }
 
@@ -129,7 +187,7 @@ impl AwaitedBridges {
             let neighbor = Neighbor {
                 peer: UNKNOWN_PEER,
                 bridge: Some(bridge.clone()),
-                is_local: true,
+                is_local: self.runs_here(bridge),
             };
             (neighbor, placeholder(bridge))
         })
@@ -146,19 +204,86 @@ impl Lanes {
         interests: &[Interest],
     ) -> bool {
         let Some(bridge) = &from.label.bridge else {
-            return false;
+            return self.end_waits_behind_node(host, from.peer(), interests);
         };
         let awaited = &mut self.topics.interests.awaited;
-        if !from.label.is_local || !awaited.answered.insert(bridge.clone()) {
+        if !from.label.is_local
+            || awaited
+                .answered
+                .insert(bridge.clone(), from.peer())
+                .is_some()
+        {
             return false;
         }
+
+        self.release_waiting(host, bridge, Recipient::direct(from.peer()), interests);
+        true
+    }
+
+    /// Ends the waits for the bridges that `node` has just reported as connected. Returns whether
+    /// there are any.
+    fn end_waits_behind_node(
+        &mut self,
+        host: &mut Host<'_>,
+        node: BrokerId,
+        interests: &[Interest],
+    ) -> bool {
+        let mut connected = Vec::new();
+        for (bridge, remote) in self.topics.interests.awaited.remote.iter_mut() {
+            if remote.node == node && !remote.has_interests {
+                remote.has_interests = true;
+                connected.push((bridge.clone(), remote.peer));
+            }
+        }
+
+        for (bridge, peer) in &connected {
+            let mut of_peer = interests.to_vec();
+            of_peer.retain(|interest| interest.path.contains(&Tag::from(*peer).value));
+            let to = Recipient {
+                peer: *peer,
+                next_hop: node,
+            };
+            self.release_waiting(host, bridge, to, &of_peer);
+        }
+        !connected.is_empty()
+    }
+
+    /// Directs a new forwarder that takes another node's messages for the peer of a local bridge.
+    /// If that peer is in a cluster, no interest names it as an audience.
+    pub(super) fn relay_to_bridge_peer(
+        &mut self,
+        cx: &mut Context,
+        topic: &QueueName,
+        audience: Audience,
+    ) {
+        let leads_there = |neighbor: &&Neighbor| {
+            neighbor.is_local && audience == Audience::Broker(Tag::from(neighbor.peer).value)
+        };
+        if let Some(neighbor) = self.topics.interests.neighbors().find(leads_there)
+            && let Some(id) = self.shared.forwarders.find(topic, audience)
+        {
+            self.shared
+                .forwarders
+                .readdress(cx, topic, id, audience, neighbor.peer);
+        }
+    }
+
+    /// Sends on the messages that have waited for a bridge, and drops those that nobody wants.
+    fn release_waiting(
+        &mut self,
+        host: &mut Host<'_>,
+        bridge: &QueueName,
+        to: Recipient,
+        interests: &[Interest],
+    ) {
+        let awaited = &mut self.topics.interests.awaited;
         awaited.waiting.remove(bridge);
         awaited.found.remove(bridge);
 
         let topics = Vec::from_iter(self.shared.forwarders.topics(&Pattern::any()).cloned());
         for topic in &topics {
             if let Some(id) = self.shared.forwarders.find(topic, placeholder(bridge))
-                && !self.try_readdress(host, topic, id, from.peer(), interests)
+                && !self.try_readdress(host, topic, id, to, interests)
             {
                 self.shared
                     .forwarders
@@ -167,7 +292,6 @@ impl Lanes {
         }
 
         self.review();
-        true
     }
 
     /// Releases a topic's waiting messages if their bridge's peer has become reachable through
@@ -176,22 +300,22 @@ impl Lanes {
         for (bridge, peer) in self.topics.interests.awaited.found.clone() {
             if let Some(id) = self.shared.forwarders.find(topic, placeholder(&bridge)) {
                 let interests = self.topics.interests.by_way_of(peer, topic);
-                self.try_readdress(host, topic, id, peer, &interests);
+                self.try_readdress(host, topic, id, Recipient::direct(peer), &interests);
             }
         }
     }
 
-    /// Addresses the forwarder `id` to `peer`, if that wants its messages and lacks them. Returns
+    /// Addresses the forwarder `id` to a peer, if that wants its messages and lacks them. Returns
     /// whether it does.
     fn try_readdress(
         &mut self,
         host: &mut Host<'_>,
         topic: &QueueName,
         id: QueueId,
-        peer: BrokerId,
+        to: Recipient,
         interests: &[Interest],
     ) -> bool {
-        let whole_peer = Audience::Broker(Tag::from(peer).value);
+        let whole_peer = Audience::Broker(Tag::from(to.peer).value);
         let forwarders = &mut self.shared.forwarders;
 
         let is_wanted = interests
@@ -211,7 +335,7 @@ impl Lanes {
             return false;
         }
 
-        forwarders.readdress(host.cx, topic, id, whole_peer, peer);
+        forwarders.readdress(host.cx, topic, id, whole_peer, to.next_hop);
         // The forwarder has had no lane yet, but its pairings name the placeholder.
         self.by_queue.insert(id, Box::default());
         self.shared.agenda.push(id);
