@@ -89,6 +89,12 @@ fn displaces_for_drain(via: &Pairing, queue: &Queue, length: u64) -> bool {
     messages > 0 && is_full
 }
 
+/// Returns whether this node may have missed a revocation that its peer has applied. The peer's
+/// messages could then reach a consumer that has lost its rights.
+fn may_serve_revoked_users(env: &Env<'_>, via: &Pairing) -> bool {
+    !env.cx.is_current() && via.is_node() && !env.cx.access.is_open()
+}
+
 impl Incoming {
     pub(super) fn new(id: LaneId) -> Incoming {
         Incoming {
@@ -388,7 +394,9 @@ impl Incoming {
                     && !via.is_some_and(|via| displaces_for_drain(via, queue, length)))
         });
         let is_allowed = via.is_some_and(|via| {
-            via.restrictions.intake != Intake::Closed && via.is_same_generation()
+            via.restrictions.intake != Intake::Closed
+                && via.is_same_generation()
+                && !may_serve_revoked_users(env, via)
         }) && transfer.number < self.granted;
         if is_allowed && fits && !env.queues.is_sealed(env.id) && env.cx.storage.can_store(length) {
             None

@@ -3,7 +3,7 @@
 use super::users::{Nodes, add, remove};
 use super::{A, C};
 use crate::permissions::users;
-use crate::world::{Mesh, mesh};
+use crate::world::{Mesh, mesh, number};
 use packhorse_broker::{NetworkCommand, UserCommand};
 
 /// Longer than a node stays current without the log.
@@ -61,6 +61,28 @@ fn a_long_outage_refuses_logins_and_leaves_established_clients_alone() {
         assert!(!world[late].opened);
         assert!(world.logged("whether a login was revoked"));
         assert!(world[established].opened && world[established].closed.is_none());
+    });
+}
+
+#[test]
+fn a_revoked_consumer_gets_no_later_message_of_another_node() {
+    with_nodes(|nodes| {
+        let ann = nodes.mesh[A].unopened_client("ann");
+        let bob = nodes.mesh[C].unopened_client("bob");
+        let sender = nodes.mesh[A][ann].sender("q");
+        let receiver = nodes.mesh[C][bob].receiver("q", 9);
+        nodes.pass(1_000);
+        nodes.mesh[A][ann].send(sender, number(0));
+        nodes.pass(1_000);
+
+        nodes.mesh.without_log = vec![C];
+        nodes.change(A, remove("bob")).unwrap();
+        nodes.mesh[A][ann].send(sender, number(1));
+        nodes.pass(1_000);
+
+        nodes.mesh.without_log.clear();
+        nodes.heal();
+        assert_eq!(nodes.mesh[C][bob].numbers(receiver), [0]);
     });
 }
 
