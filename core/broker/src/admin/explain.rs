@@ -211,6 +211,13 @@ impl Executor<'_> {
             ));
         }
         if queue.consumer_ids().next().is_none() {
+            // A borrowed message can reach the consumers of other nodes only through its home.
+            let home = Gate::of(queue).and_then(|gate| self.cx.members.others.get(&gate.home?));
+            if let Some(home) = home
+                && home.path.is_none()
+            {
+                return Some(Cause::Home(Some(home.name.clone())));
+            }
             return Some(Cause::NoConsumer);
         }
 

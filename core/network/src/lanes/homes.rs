@@ -212,7 +212,7 @@ impl Lanes {
         }
     }
 
-    /// Begins to give up the homes that hold no messages, at a graceful shutdown.
+    /// Begins to give up homes and borrowed messages, at a graceful shutdown.
     pub(super) fn release_homes(&mut self, cx: &mut Context) {
         let homes = &mut self.shared.homes;
         homes.is_stopping = true;
@@ -220,7 +220,7 @@ impl Lanes {
             if queue_lanes
                 .ordering
                 .as_ref()
-                .is_some_and(|ordering| ordering.is_home() || ordering.is_changing())
+                .is_some_and(|ordering| ordering.is_home() || ordering.delays_shutdown())
             {
                 homes.leaving.insert(*id);
             }

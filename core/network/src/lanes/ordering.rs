@@ -60,6 +60,8 @@ pub(super) struct OrderState {
     owes_ids: bool,
     /// This node has applied for the home or agreed to take it over, and may be about to get it.
     expects_home: bool,
+    /// The queue has borrowed messages that a connected lender would take back.
+    can_return: bool,
 }
 
 #[derive(Debug, Default)]
@@ -280,6 +282,11 @@ impl OrderState {
             self.serve(visit, report);
         }
         self.apply_role(visit, is_homed);
+        self.can_return = !self.is_home()
+            && self
+                .borrowings
+                .lenders()
+                .any(|lender| visit.node(lender).is_some());
     }
 
     /// Returns whether the catalog names this node as the home, but the log may name another.
@@ -452,10 +459,11 @@ impl OrderState {
         visit.env.revisit_at(self.next_request_ms);
     }
 
-    /// Returns whether this node is about to get the home, to change it or to pass it on. A
-    /// shutdown waits for that, so that it does not end with an empty home.
-    pub(super) fn is_changing(&self) -> bool {
-        self.expects_home
+    /// Returns whether a shutdown should wait, so that other nodes can go on with the queue: this
+    /// node has messages to return, or is about to get the home, to change it or to pass it on.
+    pub(super) fn delays_shutdown(&self) -> bool {
+        self.can_return
+            || self.expects_home
             || self.tenure.is_changing()
             || matches!(&self.role, Role::Home(home) if home.is_handing_over())
     }
@@ -603,7 +611,7 @@ impl QueueLanes {
             env.queues
                 .change(env.cx, env.id, |queue, _, _| gate.install(queue));
         }
-        if !ordering.is_changing() {
+        if !ordering.delays_shutdown() {
             env.shared.homes.on_settled(env.cx, env.id);
         }
         self.ordering = Some(ordering);

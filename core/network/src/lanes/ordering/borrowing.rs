@@ -65,7 +65,7 @@ impl Borrowing {
     }
 
     /// Starts or ends the return of messages to `lender`. They return if no consumer is here, the
-    /// lender recalls them, this node drains, or they have waited too long while the lender has
+    /// lender recalls them, this node leaves, or they have waited too long while the lender has
     /// other consumers.
     fn update_return(
         &mut self,
@@ -99,7 +99,8 @@ impl Borrowing {
 
             self.is_unclaimed = report.hands_over;
             if !report.hands_over {
-                if is_unattended || report.recalls || visit.env.shared.draining {
+                let is_leaving = visit.env.shared.draining || visit.env.shared.homes.is_stopping();
+                if is_unattended || report.recalls || is_leaving {
                     self.is_returning = true;
                 } else if report.has_takers && visit.env.ready() > 0 {
                     // A message of a group never goes stale, because only the group's consumer may

@@ -24,6 +24,9 @@ const PAUSE_MS: u64 = 1_000;
 const ATTEMPT_MS: u64 = 1_000;
 /// The time from one attempt at a handover to the next.
 const ATTEMPT_PERIOD_MS: u64 = 30_000;
+/// The most messages and bytes that a home passes on at a shutdown, which has a second for that.
+const SHUTDOWN_MESSAGES: u64 = 1_000;
+const SHUTDOWN_BYTES: u64 = 4 << 20;
 
 /// The state of a queue on its home node. Times are monotonic milliseconds.
 #[derive(Debug, Default)]
@@ -287,7 +290,7 @@ impl Home {
     }
 
     /// Starts, continues or cancels a handover. The home moves if this node drains, if it shuts
-    /// down while the queue is empty, or if the queue's settings name another node.
+    /// down while the queue is short, or if the queue's settings name another node.
     fn choose_successor(&mut self, visit: &mut Visit<'_, '_>, loans: &Loans, own: CustodyReport) {
         if !visit.env.shared.homes.can_change(visit.env.cx) || self.ends_with_node(visit, loans) {
             self.handover = None;
@@ -295,7 +298,7 @@ impl Home {
         }
 
         let is_stopping = visit.env.shared.homes.is_stopping()
-            && (self.handover.is_some() || visit.env.queue().is_some_and(is_empty));
+            && (self.handover.is_some() || can_move_quickly(visit));
         let must_move = visit.env.shared.draining || is_stopping;
 
         // A setting does not take the queue from an exclusive consumer.
@@ -442,6 +445,17 @@ impl Home {
             && loans.open().next().is_none()
             && !visit.env.queue().is_some_and(Queue::has_backlog)
     }
+}
+
+/// Returns whether the queue is empty, or is short and has consumers on another node.
+fn can_move_quickly(visit: &Visit<'_, '_>) -> bool {
+    let Some(queue) = visit.env.queue() else {
+        return false;
+    };
+
+    let (messages, bytes) = queue.occupancy();
+    let is_short = messages <= SHUTDOWN_MESSAGES && bytes <= SHUTDOWN_BYTES && !queue.in_doubt();
+    is_empty(queue) || (is_short && visit.nodes().any(Pairing::has_demand))
 }
 
 /// Returns whether a node or a local consumer that may get messages has credit for one.

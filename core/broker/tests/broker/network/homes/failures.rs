@@ -44,6 +44,25 @@ fn an_empty_home_moves_at_a_graceful_shutdown() {
 }
 
 #[test]
+fn the_next_consumer_gets_what_was_unsettled_on_a_node_that_shuts_down() {
+    // A is the home, and C only borrows.
+    for node in [A, C] {
+        clusters(|mesh| {
+            declare(mesh, &[("home", "a")]);
+            fill(mesh, A, 0..6);
+            let first = Consumer::new(mesh, node, EXCLUSIVE, 3);
+            let next = Consumer::new(mesh, B, EXCLUSIVE, 9);
+            assert_eq!(first.numbers(mesh), [0, 1, 2]);
+
+            stop(mesh, node);
+            mesh.pass(1_100);
+            assert_eq!(next.numbers(mesh), Vec::from_iter(0..6), "node {node}");
+            restart(mesh, node);
+        });
+    }
+}
+
+#[test]
 fn duplicate_ids_leave_a_node_that_shuts_down() {
     clusters(|mesh| {
         declare(mesh, &[("home", "a")]);
