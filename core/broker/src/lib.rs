@@ -54,7 +54,7 @@ pub use packhorse_engine::command::{
     QueueFigures, QueueFilter, QueueOrder, Survey, SurveyQuery, SurveyedQueue,
 };
 pub use packhorse_engine::command::{
-    ReplayCommand, ReplayReply, ReplayReport, ReplayRequest, ReplayState, Restorable,
+    ReplayCommand, ReplayReply, ReplayReport, ReplayRequest, ReplayState, Restorable, Restoration,
 };
 pub use packhorse_engine::command::{
     RetainedCommand, RetainedRange, RetainedReply, RetainedReport, RetainedSlice, RetentionReport,
@@ -85,6 +85,8 @@ pub use packhorse_queue::{
     DiscardReason, Discards, Histogram, IdBounds, Latency, Limit, MatchingStats, Pace,
 };
 pub use packhorse_selector::Selector;
+#[doc(hidden)]
+pub use packhorse_session::cluster::fuzz_xa_starts;
 pub use packhorse_txn::state::State as TxState;
 pub use packhorse_txn::{Act, Audit, Part, Stats, View};
 #[doc(hidden)]

@@ -10,4 +10,4 @@ pub(crate) mod xa;
 pub(crate) use browsing::Holder;
 pub use browsing::{Browsing, CURSORS};
 pub use forward::OTHER_NODES;
-pub use xa::{CALLING_NODES, ClusterXa};
+pub use xa::{CALLING_NODES, ClusterXa, fuzz_xa_starts};

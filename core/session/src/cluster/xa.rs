@@ -17,6 +17,7 @@ mod wire;
 mod witness;
 
 pub(super) use majority::is_checked_vote;
+pub use sightings::fuzz as fuzz_xa_starts;
 
 use crate::links::{Branches, Broker};
 use finishing::Finishing;

@@ -6,7 +6,7 @@
 //! The sightings of a node are a ring of pages, which the store keeps too
 //! (`docs/formats/xa-and-client-ids.md`).
 
-use super::wire::WireXid;
+use super::wire::{Request, Response, WireXid};
 use crate::links::Links;
 use packhorse_catalog::{Command, Disposal, Kind, stable_hash};
 use packhorse_engine::context::Context;
@@ -107,7 +107,7 @@ impl Ring {
         if !self.pages.get(&self.newest).is_some_and(fits) {
             self.add_page(Page {
                 starter,
-                number: self.newest + 1,
+                number: self.newest.saturating_add(1),
                 at_ms: now_ms,
                 hashes: Vec::new(),
             });
@@ -188,7 +188,7 @@ impl Sightings {
     pub(super) fn forget_removed_nodes(&mut self, cx: &mut Context) {
         self.by_node.retain(|node, ring| {
             let latest_ms = ring.pages.get(&ring.newest).map_or(0, |page| page.at_ms);
-            if !is_removed(cx, *node) || cx.broker_ms() < latest_ms + REMOVED_MS {
+            if !is_removed(cx, *node) || cx.broker_ms() < latest_ms.saturating_add(REMOVED_MS) {
                 return true;
             }
 
@@ -262,10 +262,27 @@ fn page_key(node: BrokerId, number: u64) -> Vec<u8> {
     (node, number % PAGES_PER_NODE).encode()
 }
 
+/// Decodes `data` as a stored page and as the payload of a call, for the fuzzer.
+pub fn fuzz(data: &[u8]) {
+    let _ = Request::decode(data);
+    let _ = Response::decode(data);
+
+    if let Ok(page) = Page::decode(data) {
+        assert_eq!(page.encode(), data);
+
+        let starter = page.starter;
+        let mut ring = Ring::default();
+        ring.add_page(page);
+        ring.insert(starter, 0, 0);
+        assert!(ring.page_of(0).is_some());
+    }
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;
 
+    const STORED: &[u8] = include_bytes!("../../../../../testing/fuzz/corpus/xa_starts/page-1");
     const STARTER: Starter = Starter {
         node: BrokerId([7; 16]),
         incarnation: 2,
@@ -293,7 +310,16 @@ mod tests {
             at_ms: 4,
             hashes: vec![5],
         };
-        let fields = (([7u8; 16], 2u64), ((3u64, 4u64), vec![5u64]));
-        assert_eq!(page.encode(), fields.encode());
+        assert_eq!(page.encode(), STORED);
+    }
+
+    #[test]
+    fn a_damaged_page_causes_no_panic() {
+        for offset in 0..STORED.len() {
+            let mut damaged = STORED.to_vec();
+            damaged[offset] = 0xff;
+            fuzz(&damaged);
+            fuzz(&STORED[..offset]);
+        }
     }
 }
