@@ -223,6 +223,8 @@ fn a_draining_node_hands_over_its_durable_subscriptions() {
         mesh.isolated.push(B);
         mesh.cut(B);
         send(mesh, A, 5..10);
+        // Joining a subscription waits until the log has fenced the lost node.
+        mesh.pass(3_000);
         let (c, link) = DURABLE.listen_at(mesh, C, "a");
         mesh.pass(1_000);
         assert_eq!(mesh[C][c].numbers(link), Vec::from_iter(0..10));
