@@ -50,6 +50,8 @@ fn a_large_commit_and_its_purge_use_small_statements_behind_a_pooler() {
     commit_at_once(&broker, COUNT);
     assert_eq!(["ref", "work"].map(|table| site.count(table)), [COUNT, 0]);
     broker.done(&["queue", "purge", "q"]);
+    assert_eq!(site.count("ref"), COUNT, "the purge can be undone");
+    broker.done(&["queue", "erase", "q", "--all"]);
     until("the purge", || site.count("ref") + site.count("body") == 0);
     let largest = "SELECT max(sum) <= 8192 FROM (SELECT sum(count) FROM public.changed GROUP BY started) statements";
     assert_eq!(site.server.query(largest), ["t"]);
