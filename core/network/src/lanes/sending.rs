@@ -390,7 +390,8 @@ impl QueueLanes {
 
     /// Returns how many ready messages the local consumers leave to a peer.
     fn surplus(&self, env: &mut Env<'_>, pairing: &Pairing) -> u64 {
-        if self.activity.demand.stopped || pairing.restrictions.flow == Flow::Withheld {
+        let is_stopped = self.activity.demand.stopped && !leaves_at_shutdown(env, pairing);
+        if is_stopped || pairing.restrictions.flow == Flow::Withheld {
             return 0;
         }
         if pairing.pushes() {
@@ -463,6 +464,15 @@ impl QueueLanes {
             && pairing.has_demand();
         has_reason.then(|| env.now_ms() - since_ms.unwrap_or(0))
     }
+}
+
+/// Returns whether messages go to their lender or their next home, although a shutdown has stopped
+/// the queue.
+fn leaves_at_shutdown(env: &Env<'_>, pairing: &Pairing) -> bool {
+    let report = pairing.restrictions.report;
+    env.shared.homes.is_stopping()
+        && (report.returns || report.hands_over)
+        && env.queue().is_some_and(|queue| !queue.is_paused())
 }
 
 /// Returns at most how many messages a node is waiting for, by its advert.

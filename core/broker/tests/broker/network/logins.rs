@@ -67,8 +67,8 @@ fn a_long_outage_refuses_logins_and_leaves_established_clients_alone() {
 #[test]
 fn a_revoked_consumer_gets_no_later_message_of_another_node() {
     with_nodes(|nodes| {
-        let ann = nodes.mesh[A].unopened_client("ann");
-        let bob = nodes.mesh[C].unopened_client("bob");
+        let ann = nodes.mesh[A].client_as(0, "ann", Some("ann"));
+        let bob = nodes.mesh[C].client_as(0, "bob", Some("bob"));
         let sender = nodes.mesh[A][ann].sender("q");
         let receiver = nodes.mesh[C][bob].receiver("q", 9);
         nodes.pass(1_000);
