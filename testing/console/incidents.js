@@ -66,4 +66,12 @@ test("a purge and a deletion are undone, unless they are permanent", async (t) =
   await ui.follow("Queues", "payments");
   await ui.act("Purge", "Purge", { Permanent: ["yes"] });
   assert.deepEqual((await broker.api("GET", "/restorable")).removals, []);
+
+  for (const id of [3, 4]) {
+    await broker.send("payments", order(id, "eu"));
+    await ui.act("Purge", "Purge");
+  }
+  await ui.act("Undo only the last removal", "Restore");
+  await until("the restore", async () => (await broker.queue("payments")).ready > 0);
+  assert.deepEqual(await bodies(broker, "payments"), ["saddle 4"]);
 });
