@@ -71,6 +71,10 @@ const POLL_INTERVAL: Duration = Duration::from_millis(100);
 /// Pause before `--follow` connects again.
 const RECONNECT_INTERVAL: Duration = Duration::from_millis(500);
 
+#[expect(
+    clippy::disallowed_methods,
+    reason = "nothing announces that a broker is back"
+)]
 pub(crate) fn run(args: &Receive) -> Result<(), End> {
     let client_id = if args.subscription.is_some() {
         args.client_id.clone()
