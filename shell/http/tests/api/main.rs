@@ -758,7 +758,8 @@ fn the_document_describes_what_is_served() {
                 let given: BTreeSet<String> = body.as_object().unwrap().keys().cloned().collect();
                 // A cluster adds these fields.
                 described.retain(|field| {
-                    given.contains(field) || !["node", "cluster"].contains(&&**field)
+                    given.contains(field)
+                        || !["node", "cluster", "nodes_behind"].contains(&&**field)
                 });
                 assert_eq!(given, described, "{method} {path}");
             }
