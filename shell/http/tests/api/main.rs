@@ -658,6 +658,9 @@ fn needs_messages(method: &str, path: &str) -> bool {
         "/queues/{name}/",
         "/dead-letters",
         "/operations",
+        "/trace",
+        "/restorable",
+        "/stuck-queues",
         "/connections",
         "/sessions",
         "/links",
@@ -756,6 +759,8 @@ fn the_document_describes_what_is_served() {
 
             if !described.is_empty() {
                 let given: BTreeSet<String> = body.as_object().unwrap().keys().cloned().collect();
+                // Only a queue that retains messages has these fields.
+                described.retain(|field| !field.starts_with("retained"));
                 // A cluster adds these fields.
                 described.retain(|field| {
                     given.contains(field)

@@ -38,6 +38,7 @@ async fn responses_have_the_described_fields() {
             .replace("{name}", "q")
             .replace("{sequence}", id)
             .replace("{id}", id);
+        let route = route.split('?').next().unwrap();
         let (status, answer) = rig.call(&method.to_uppercase(), &path, body);
         let response =
             &document["paths"][format!("/api/v1{route}")][method]["responses"][status.to_string()];
@@ -81,7 +82,24 @@ async fn responses_have_the_described_fields() {
     ] {
         check(method, &format!("/queues/{{name}}/{route}"), id, body);
     }
-    check("get", "/dead-letters", "", "");
+    for (method, route, body) in [
+        ("get", "", ""),
+        ("get", "/retained/messages", ""),
+        ("get", "/retained/messages/{sequence}", ""),
+        ("post", "/replay", r#"{"dry_run": true}"#),
+        ("post", "/restore", ""),
+        ("post", "/retained/erase", r#"{"all": true}"#),
+    ] {
+        check(method, &format!("/queues/{{name}}{route}"), "2", body);
+    }
+    for route in [
+        "/dead-letters",
+        "/trace?id=x",
+        "/restorable",
+        "/stuck-queues",
+    ] {
+        check("get", route, "", "");
+    }
     check("post", "/definitions", "", "");
     check("put", "/topics/{name}", "", "");
     check(
