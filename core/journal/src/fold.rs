@@ -11,6 +11,7 @@ mod finish;
 mod pages;
 mod reconcile;
 mod restart;
+mod retained;
 mod survey;
 pub(crate) mod tolerant;
 
@@ -24,12 +25,14 @@ use checkpoint::Listed;
 use packhorse_model::{Map, QueueId};
 use packhorse_store::Remember;
 use pages::{PagedBodies, ReadPage};
+use retained::ErasedCopies;
 
 /// The state of a store after the checkpoint and the blocks that were replayed so far.
 pub(crate) struct Fold {
     index: Index,
     listed: Listed,
     paged_bodies: PagedBodies,
+    erased_copies: ErasedCopies,
     /// The entries of all pages, after [`Fold::list_pages`].
     paged: Map<QueueId, Vec<Paged>>,
     /// [`Fold::finish`] reports long queues as pages, even where their entries are in memory.
@@ -49,6 +52,7 @@ impl Fold {
             index: Index::for_replay(remember),
             listed: Listed::default(),
             paged_bodies: PagedBodies::default(),
+            erased_copies: ErasedCopies::default(),
             paged: Map::default(),
             summarize: false,
         }
@@ -140,8 +144,13 @@ impl Fold {
                         .remove_entries(from.queue, from.sequence, from.sequence);
                 }
             }
+            Record::Acknowledge { queue, ref ranges } if queue.is_companion() => self
+                .erased_copies
+                .remember(&self.index, queue, ranges.clone()),
             Record::Retain(ref retain) => {
                 for key in retained_keys(retain) {
+                    self.erased_copies
+                        .restore(&mut self.index, retain.to, key.sequence);
                     if let Some(entry) = self.paged_bodies.find(&self.index, key, read)? {
                         self.index.supply_paged(key, entry);
                     }

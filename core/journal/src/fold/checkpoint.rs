@@ -63,6 +63,7 @@ impl Fold {
             ranges.sort_unstable();
         }
         self.index.hold_prepared();
+        self.erased_copies.on_checkpoint(&self.index);
         Ok(held)
     }
 
