@@ -166,7 +166,7 @@ impl Shared {
     fn now(&self) -> Now {
         // The monotonic clock is read first. A pause between the two readings can then only make
         // the broker's clock late after the next start, and never early.
-        let mono_us = self.origin.elapsed().as_micros() as u64;
+        let mono_us = (packhorse_os::continuous_now() - self.origin).as_micros() as u64;
         Now {
             mono_us,
             wall_ms: wall_ms(),
@@ -366,7 +366,7 @@ impl DiskStore {
         let wall_ms = wall_ms();
         let started = Instant::now();
         let now = Now {
-            mono_us: started.duration_since(origin).as_micros() as u64,
+            mono_us: (packhorse_os::continuous_now() - origin).as_micros() as u64,
             wall_ms,
         };
         let journal = Options {

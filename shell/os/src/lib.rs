@@ -4,6 +4,7 @@
 //! Start with `linux.rs`. `ring.rs` has [`WriteRing`], for direct writes through io_uring, and
 //! `portable.rs` has the fallbacks for both.
 
+mod clock;
 #[cfg(target_os = "linux")]
 mod linux;
 #[cfg(not(target_os = "linux"))]
@@ -11,6 +12,7 @@ mod portable;
 #[cfg(target_os = "linux")]
 mod ring;
 
+pub use clock::continuous_now;
 #[cfg(target_os = "linux")]
 pub use linux::*;
 #[cfg(not(target_os = "linux"))]
