@@ -2,23 +2,24 @@
 //! decides when they are acknowledged.
 
 mod acknowledgement;
+mod doubt;
 mod entrance;
 mod fences;
 mod handle;
 mod lease;
 mod others;
 mod proposer;
+mod reader;
 mod renewal;
 mod requests;
+mod writer;
 
 pub use handle::LogPhase;
 pub use lease::Currency;
 pub use requests::{Decision, REQUEST_TIMEOUT_MS, RequestId, Unavailable};
 
-use crate::log::{Entry, LogEvent, LogRequest, LogStatus};
-use crate::{
-    Catalog, Command, Holder, Key, Kind, Lease, LogId, Mode, Operation, Outcome, State, fence,
-};
+use crate::log::{LogEvent, LogRequest, LogStatus};
+use crate::{Catalog, Command, Holder, Key, Kind, Lease, LogId, Mode, Outcome};
 use acknowledgement::Acknowledger;
 use entrance::Entrance;
 use fences::Fences;
@@ -27,9 +28,11 @@ use lease::OwnLease;
 use others::OtherLeases;
 use packhorse_model::BrokerId;
 use packhorse_store::Batch;
-use proposer::{Draft, Origin, Proposer};
-use renewal::{RenewalPolicy, renewal_ms};
+use proposer::Proposer;
+use reader::Reader;
+use renewal::renewal_ms;
 use requests::{Purpose, Requests, Wait};
+use writer::Writer;
 
 /// After this long without the log, requests that can do without it stop waiting.
 const OUTAGE_MS: u64 = 3_000;
@@ -383,7 +386,10 @@ impl Participant {
         now_ms: u64,
     ) {
         let reported_log = catalog.state().log_id();
-        self.read_inbox(catalog, batch, now_ms);
+        self.lease
+            .doubt
+            .on_status(self.log.status().has_majority, now_ms);
+        self.reader().read_inbox(catalog, batch, now_ms);
         if reported_log == catalog.state().log_id() {
             for &(node, in_force) in reports {
                 self.others.on_report(node, in_force);
@@ -405,7 +411,7 @@ impl Participant {
         match self.mode {
             Mode::Single | Mode::Alone => self.apply_locally(catalog, batch),
             Mode::Upgrading => self.requests.refuse_commands(Unavailable::Upgrading),
-            Mode::Log => self.send_proposal(catalog, batch, now_ms),
+            Mode::Log => self.writer(now_ms).send_proposal(catalog, batch, now_ms),
         }
 
         self.update_acknowledged(catalog, batch, now_ms);
@@ -418,110 +424,38 @@ impl Participant {
             && now_ms < self.currency().current_until_ms
     }
 
-    fn read_inbox(&mut self, catalog: &mut Catalog, batch: &mut Batch, now_ms: u64) {
-        let is_busy = self.has_entered() && !catalog.is_in_force();
-        for event in self.log.take_events(is_busy, now_ms) {
-            match event {
-                LogEvent::Snapshot(bytes) => {
-                    let state = State::decode(&bytes).expect("the log has checked its snapshot");
-                    self.on_snapshot(state, now_ms);
-                    self.observe(catalog, batch, now_ms);
-                }
-                LogEvent::Entries(entries) => {
-                    for entry in &entries {
-                        self.on_entry(catalog, batch, entry, now_ms);
-                    }
-                }
-                // This answers `Open`, and the node has founded or followed a log since.
-                _ if self.phase() == LogPhase::Following && !self.log.is_replaying() => {}
-                _ => {
-                    self.lease.limit(BETWEEN_LOGS, now_ms);
-                    self.log.set_phase(LogPhase::Missing);
-                }
-            }
+    fn reader(&mut self) -> Reader<'_> {
+        Reader {
+            own: self.own,
+            mode: self.mode,
+            had_entered: self.has_entered(),
+            log: &mut self.log,
+            log_id: &mut self.log_id,
+            proposer: &mut self.proposer,
+            lease: &mut self.lease,
+            others: &mut self.others,
+            requests: &mut self.requests,
+            fences: &mut self.fences,
+            entrance: &mut self.entrance,
+            has_news: &mut self.has_news,
         }
     }
 
-    fn on_snapshot(&mut self, state: State, now_ms: u64) {
-        if state.log_id() != self.log_id {
-            self.log_id = state.log_id();
-            self.proposer = Proposer::default();
-            self.requests.leave_log();
-            self.lease.limit(BETWEEN_LOGS, now_ms);
-        }
-
-        self.log.begin_replay(state);
-    }
-
-    fn on_entry(&mut self, catalog: &mut Catalog, batch: &mut Batch, entry: &Entry, now_ms: u64) {
-        let Some(position) = self.log.state(catalog).map(State::position) else {
-            return;
-        };
-        if entry.position <= position {
-            return;
-        }
-        assert_eq!(entry.position, position + 1, "the log leaves no gaps");
-
-        if let Some(replay) = self.log.replay_mut() {
-            replay
-                .apply(&entry.bytes)
-                .expect("the log reports only accepted proposals");
-        } else {
-            assert!(
-                !catalog.has_local_changes(),
-                "only the log changes a catalog that follows it"
-            );
-            self.has_news |= catalog.apply(batch, &entry.bytes);
-            self.others.observe(catalog.state(), self.own.node, now_ms);
-        }
-        self.observe(catalog, batch, now_ms);
-    }
-
-    /// Reacts to a new position of the log's state.
-    fn observe(&mut self, catalog: &mut Catalog, batch: &mut Batch, now_ms: u64) {
-        let had_applied = self.proposer.has_applied();
-        let state = self.log.state_or_stored(catalog);
-        let outcomes = self.proposer.observe(state, self.own);
-        self.has_news |= had_applied != self.proposer.has_applied();
-
-        // A state that shows this run's latest proposal has all that was committed before it.
-        let continues_catalog = state.log_id() == catalog.state().log_id()
-            && state.position() >= catalog.position()
-            && !catalog.has_local_changes();
-        if self.mode == Mode::Log
-            && (continues_catalog || outcomes.is_some())
-            && let Some(state) = self.log.end_replay()
-        {
-            self.others = OtherLeases::of_snapshot(&state, self.own.node, now_ms);
-            self.fences = Fences::default();
-            catalog.install(batch, state);
-        }
-        if self.phase() != LogPhase::Running {
-            return;
-        }
-
-        self.fences.observe(catalog.state(), self.own.node);
-        let lease = catalog.state().lease(self.own.node);
-        if let Some(outcomes) = outcomes {
-            self.entrance.on_own_proposal();
-            self.requests.on_own_proposal();
-            self.fences.on_own_proposal(self.proposer.sent_ms());
-            self.on_outcomes(catalog, outcomes);
-            self.lease
-                .renew(lease, self.proposer.sent_ms(), catalog.mark().version);
-        }
-        if lease == Lease::None || self.proposer.is_superseded() {
-            self.lease.limit(Lease::None, now_ms);
-        }
-    }
-
-    fn on_outcomes(&mut self, catalog: &mut Catalog, outcomes: Vec<(Origin, Outcome)>) {
-        for (origin, outcome) in outcomes {
-            match origin {
-                Origin::Request(id) => self.requests.on_outcome(id, outcome, catalog),
-                Origin::OwnRecord(number) => catalog.on_own_outcome(number, outcome),
-                Origin::Participant => {}
-            }
+    fn writer(&mut self, now_ms: u64) -> Writer<'_> {
+        Writer {
+            own: self.own,
+            has_entered: self.has_entered(),
+            is_available: self.is_available(now_ms),
+            is_stopping: self.is_stopping,
+            has_prepared_branches: self.has_prepared_branches,
+            others: &self.others,
+            fences: &self.fences,
+            entrance: &self.entrance,
+            log: &mut self.log,
+            proposer: &mut self.proposer,
+            lease: &mut self.lease,
+            requests: &mut self.requests,
+            required_version: &mut self.required_version,
         }
     }
 
@@ -556,101 +490,6 @@ impl Participant {
             self.send(LogRequest::HandOver);
             self.log.set_phase(LogPhase::HandingOver);
         }
-    }
-
-    fn send_proposal(&mut self, catalog: &mut Catalog, batch: &mut Batch, now_ms: u64) {
-        if !self.is_open() {
-            return;
-        }
-
-        let has_log = self.log.state(catalog).is_some();
-        if has_log && self.proposer.can_begin() {
-            self.begin_proposal(catalog, now_ms);
-        }
-
-        // After a crash, the node must not resume an unlimited lease that it has replaced.
-        if catalog.stored.flags.has_unlimited_lease != self.lease.is_unlimited() {
-            catalog.stored.flags.has_unlimited_lease = self.lease.is_unlimited();
-            catalog.store_header(batch);
-            if !self.lease.is_unlimited() {
-                self.required_version = catalog.advance();
-            }
-        }
-
-        self.proposer.note_doubts(catalog.state(), now_ms);
-        self.proposer.retain(|id| self.requests.is_queued(id));
-        if has_log
-            && self.required_version <= catalog.version_in_force()
-            && let Some(bytes) = self.proposer.take_due(now_ms)
-        {
-            self.send(LogRequest::Propose(bytes));
-        }
-    }
-
-    fn begin_proposal(&mut self, catalog: &mut Catalog, now_ms: u64) {
-        let mut draft = self.draft(catalog, now_ms);
-        let policy = RenewalPolicy {
-            node: self.own.node,
-            catalog,
-            status: self.log.status(),
-            lease: &self.lease,
-            has_entered: self.has_entered(),
-            sent_ms: self.proposer.sent_ms(),
-        };
-
-        let mut lease = policy.wanted_lease();
-        if self.is_stopping && draft.is_empty() {
-            let stop = Operation::Stop {
-                has_prepared_branches: self.has_prepared_branches,
-            };
-            draft.add(Origin::Participant, &Command::new().with(stop));
-            lease = Lease::None;
-        }
-        if draft.is_empty() && !policy.must_renew(lease, now_ms) {
-            return;
-        }
-
-        let state = self.log.state_or_stored(catalog);
-        let applied = if self.log.is_replaying() {
-            0
-        } else {
-            catalog.position_in_force()
-        };
-        self.lease.limit(lease, now_ms);
-        self.proposer
-            .begin(state, self.own, applied, lease, draft, now_ms);
-    }
-
-    /// Collects the commands that can be proposed now.
-    fn draft(&mut self, catalog: &mut Catalog, now_ms: u64) -> Draft {
-        let mut draft = Draft::default();
-        self.entrance
-            .propose(self.log.state_or_stored(catalog), &mut draft);
-        if !self.is_available(now_ms) {
-            return draft;
-        }
-
-        // A fence is a change, so while its node may be current it would delay other answers.
-        for node in self.fences.suspects(catalog.state(), now_ms) {
-            if self.requests.needs_fences() || !self.others.may_be_current(node, now_ms) {
-                draft.push(Origin::Participant, &fence::set(node));
-            }
-        }
-        for expiry in self.others.expiries(now_ms) {
-            draft.add(Origin::Participant, &Command::new().with(expiry));
-        }
-        catalog
-            .own
-            .propose(|number, command| draft.add(Origin::OwnRecord(number), command));
-
-        // This proposal may be delayed too, so no request may pass the fence with it.
-        if fence::is_set(catalog.state(), self.own.node) {
-            draft.push(Origin::Participant, &fence::lift(self.own.node));
-        } else {
-            self.requests
-                .propose(catalog.state(), self.own.node, &mut draft);
-        }
-        draft
     }
 
     fn update_acknowledged(&mut self, catalog: &mut Catalog, batch: &mut Batch, now_ms: u64) {

@@ -1,6 +1,7 @@
 //! This node's lease. It counts from when a proposal was first sent, which is before any other node
 //! can have seen it.
 
+use super::doubt::Doubt;
 use crate::Lease;
 use std::collections::VecDeque;
 
@@ -11,6 +12,9 @@ pub struct Currency {
     pub current_until_ms: u64,
     /// Before this time, no other node gets the node's claims.
     pub claims_until_ms: u64,
+    /// The node has lost the majority, and has not read the log to its end since. Even while it is
+    /// current, it may then lack a change that was committed but never acknowledged.
+    pub is_in_doubt: bool,
 }
 
 impl Currency {
@@ -18,6 +22,7 @@ impl Currency {
     pub const UNLIMITED: Currency = Currency {
         current_until_ms: u64::MAX,
         claims_until_ms: u64::MAX,
+        is_in_doubt: false,
     };
 
     fn of(lease: Lease, start_ms: u64) -> Currency {
@@ -25,6 +30,7 @@ impl Currency {
             Lease::None => Currency {
                 current_until_ms: start_ms,
                 claims_until_ms: start_ms,
+                is_in_doubt: false,
             },
             Lease::Limited {
                 current_ms,
@@ -32,6 +38,7 @@ impl Currency {
             } => Currency {
                 current_until_ms: start_ms.saturating_add(current_ms),
                 claims_until_ms: start_ms.saturating_add(claims_ms),
+                is_in_doubt: false,
             },
             Lease::Unlimited => Currency::UNLIMITED,
         }
@@ -49,11 +56,15 @@ struct Renewal {
 pub(super) struct OwnLease {
     currency: Currency,
     renewals: VecDeque<Renewal>,
+    pub(super) doubt: Doubt,
 }
 
 impl OwnLease {
     pub(super) fn currency(&self) -> Currency {
-        self.currency
+        Currency {
+            is_in_doubt: self.doubt != Doubt::Resolved,
+            ..self.currency
+        }
     }
 
     pub(super) fn is_unlimited(&self) -> bool {
@@ -74,6 +85,7 @@ impl OwnLease {
     }
 
     pub(super) fn on_in_force(&mut self, version: u64) {
+        self.doubt.on_in_force(version);
         while let Some(renewal) = self
             .renewals
             .pop_front_if(|renewal| renewal.version <= version)
@@ -121,6 +133,6 @@ mod tests {
         lease.limit(Lease::DEFAULT, 100);
         lease.on_in_force(1);
 
-        assert_eq!(lease.currency(), Currency::of(Lease::DEFAULT, 100));
+        assert_eq!(lease.currency, Currency::of(Lease::DEFAULT, 100));
     }
 }

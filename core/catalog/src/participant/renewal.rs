@@ -61,7 +61,8 @@ impl RenewalPolicy<'_> {
 
         let has_other_lease =
             node.lease != wanted || (wanted == Lease::Unlimited && !self.lease.is_unlimited());
-        let is_due = renewal_ms(wanted, self.sent_ms).is_some_and(|at_ms| at_ms <= now_ms);
+        let is_due = renewal_ms(wanted, self.sent_ms).is_some_and(|at_ms| at_ms <= now_ms)
+            || self.lease.doubt.needs_proposal();
         let must_report = state.unapplied_deletions(self.node) >= MAX_UNREPORTED_DELETIONS
             && node.applied < self.catalog.position_in_force();
         (has_other_lease || is_due || must_report) && state.is_member(self.node)

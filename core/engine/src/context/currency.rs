@@ -62,6 +62,12 @@ impl Context {
         self.now.mono_ms() < self.currency.deadlines.current_until_ms
     }
 
+    /// See [`Currency::is_in_doubt`].
+    #[inline]
+    pub fn is_in_doubt(&self) -> bool {
+        self.currency.deadlines.is_in_doubt
+    }
+
     /// Returns whether no other node can have been given this node's claims.
     #[inline]
     pub fn holds_claims(&self) -> bool {
@@ -152,6 +158,7 @@ impl Context {
         let Currency {
             current_until_ms,
             claims_until_ms,
+            ..
         } = self.currency.deadlines;
         let deadlines = [current_until_ms, claims_until_ms]
             .into_iter()

@@ -18,11 +18,11 @@ pub(super) struct LapseMarks {
     stored: SortedSet<QueueId>,
 }
 
-/// Returns whether this node knows of every acknowledged deletion. A node that was started without
-/// its cluster does not.
+/// Returns whether this node knows of every deletion whose client has stopped waiting. A node that
+/// was started without its cluster does not, and neither does one that has lost the majority.
 #[inline]
 fn knows_deletions(cx: &Context) -> bool {
-    cx.network.cluster.is_some() && cx.is_current()
+    cx.network.cluster.is_some() && cx.is_current() && !cx.is_in_doubt()
 }
 
 /// Returns the first sequence number that a deletion which arrives now does not cover.
