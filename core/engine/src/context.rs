@@ -6,6 +6,7 @@ mod cluster;
 mod currency;
 mod homes;
 mod notices;
+mod rights;
 mod tallies;
 mod tracer;
 

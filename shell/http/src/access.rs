@@ -108,11 +108,10 @@ async fn serve(
         _ => None,
     };
 
-    let mut login = identify_user(app, channel, &mut head).await;
+    let (principal, scheme) = identify_user(app, channel, &mut head).await?;
     if let Some(doubt) = doubt {
-        login = currency::restrict(app, login, doubt).await;
+        currency::restrict(app, &principal, doubt).await?;
     }
-    let (principal, scheme) = login?;
 
     let caller = Caller::new(principal, app.node.accounts(), channel, &head);
     let response = match authorize(app, caller.principal(), scheme, route, &mut head).await {
@@ -151,7 +150,7 @@ async fn identify_user(
 
     let login = match head.extensions.remove::<Authenticated>() {
         Some(user) => (user.into_principal(), Scheme::Delegated),
-        None => login::authenticate(&app.node, channel, &head.headers).await?,
+        None => currency::authenticate(app, channel, &head.headers).await?,
     };
 
     if let Some(slot) = slot {
@@ -160,8 +159,24 @@ async fn identify_user(
     Ok(login)
 }
 
-/// Checks the user's role against the access rule of the route.
+/// Like [`check_rule`], but refuses a role only by the cluster's latest users.
 async fn authorize(
+    app: &App,
+    principal: &Principal,
+    scheme: Scheme,
+    route: Option<&str>,
+    head: &mut Parts,
+) -> Result<(), Problem> {
+    let access = app.node.access();
+    let outcome = check_rule(app, principal, scheme, route, head).await;
+    if currency::is_outdated(app, &access, &outcome).await? {
+        return check_rule(app, principal, scheme, route, head).await;
+    }
+    outcome
+}
+
+/// Checks the user's role against the access rule of the route.
+async fn check_rule(
     app: &App,
     principal: &Principal,
     scheme: Scheme,

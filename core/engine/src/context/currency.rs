@@ -43,6 +43,11 @@ impl ShardCurrency {
         self.deadlines.current_until_ms
     }
 
+    /// Returns the number of requests that wait for the node to be current.
+    pub fn waiting_requests(&self) -> usize {
+        self.waiters.len()
+    }
+
     /// Returns when [`Context::check_currency`] is due, in monotonic microseconds.
     pub fn next_deadline(&self) -> Option<u64> {
         (self.due_us != u64::MAX).then_some(self.due_us)

@@ -179,15 +179,15 @@ impl ExchangeEditor<'_> {
 
         // A user without the right to delete may still delete an exchange that this user has
         // created, or one that does not exist. That requires the right to create.
-        if let Err(error) = self.cx.access.authorize(user, Right::Delete, name) {
+        if let Err(error) = self.cx.authorize(user, Right::Delete, name) {
             let user_name = user.user().map(|name| &**name);
             if let Some(value) = self.cx.catalog.value(Kind::Exchange, name)
                 && let Ok(exchange) = Exchange::decode(value)
                 && exchange.creator.as_deref() != user_name
             {
-                return Err(error.into());
+                return Err(error);
             }
-            self.cx.access.authorize(user, Right::Create, name)?;
+            self.cx.authorize(user, Right::Create, name)?;
         }
 
         if if_unused && self.has_bindings(name) {
@@ -215,7 +215,7 @@ impl ExchangeEditor<'_> {
     pub fn authorize_any(&self, user: &Principal, name: &str) -> Result<(), Error> {
         if self.cx.access.rights(user, name).is_empty() {
             // This check fails, and provides the error.
-            self.cx.access.authorize(user, Right::Create, name)?;
+            self.cx.authorize(user, Right::Create, name)?;
         }
         Ok(())
     }
@@ -237,16 +237,14 @@ impl ExchangeEditor<'_> {
 
         check_not_reserved(name)?;
         self.cx
-            .access
             .authorize(user, Right::Create, QueueName::new(name)?.as_str())?;
         self.topology.hosts.limits_for(self.cx, name)?;
 
         if let Some(alternate) = &new.alternate {
             check_not_default(alternate)?;
             check_same_host(name, alternate)?;
-            self.cx.access.authorize(user, Right::Receive, name)?;
+            self.cx.authorize(user, Right::Receive, name)?;
             self.cx
-                .access
                 .authorize_route(user, QueueName::new(alternate)?.as_str())?;
         }
 
@@ -280,10 +278,8 @@ impl ExchangeEditor<'_> {
         check_not_default(&binding.source)?;
         check_not_default(&binding.destination)?;
         check_same_host(&binding.source, &binding.destination)?;
-        self.cx
-            .access
-            .authorize(user, Right::Receive, &binding.source)?;
-        Ok(self.cx.access.authorize_route(user, &binding.destination)?)
+        self.cx.authorize(user, Right::Receive, &binding.source)?;
+        self.cx.authorize_route(user, &binding.destination)
     }
 
     fn bind(&mut self, binding: &ExchangeBinding) -> Result<RouteChange, Error> {

@@ -60,6 +60,16 @@ impl Addresses<'_> {
         right: Right,
         queue: &QueueName,
     ) -> Result<(), Error> {
+        self.check_known_right(user, right, queue)
+            .map_err(|denial| self.cx.denied(denial))
+    }
+
+    fn check_known_right(
+        &self,
+        user: &Principal,
+        right: Right,
+        queue: &QueueName,
+    ) -> Result<(), packhorse_access::Error> {
         if self.cx.may_use_temporary(user, queue) {
             return Ok(());
         }
@@ -71,12 +81,12 @@ impl Addresses<'_> {
                     .by_address(&Address::Topic(queue.clone()))
                     .is_some()
             };
-            return Ok(self
+            return self
                 .cx
                 .access
-                .authorize_send(user, queue.as_str(), is_topic)?);
+                .authorize_send(user, queue.as_str(), is_topic);
         }
-        Ok(self.cx.access.authorize(user, right, queue.as_str())?)
+        self.cx.access.authorize(user, right, queue.as_str())
     }
 }
 
@@ -136,9 +146,11 @@ impl Broker<'_> {
         let mut revoked = Vec::new();
         for (link, grant) in self.links.grants.iter() {
             if let Some(queue) = &grant.queue
-                && let Err(error) = self.addresses().authorize(&grant.user, grant.right, queue)
+                && let Err(error) =
+                    self.addresses()
+                        .check_known_right(&grant.user, grant.right, queue)
             {
-                revoked.push((*link, error));
+                revoked.push((*link, error.into()));
             }
         }
 

@@ -21,7 +21,11 @@ impl HostConnections {
         user: &Principal,
         prefix: String,
     ) -> Result<(), Error> {
-        broker.cx.access.authorize_host(user, &prefix)?;
+        broker
+            .cx
+            .access
+            .authorize_host(user, &prefix)
+            .map_err(|denial| broker.cx.denied(denial))?;
 
         let limits = broker.topology.hosts().limits_for(broker.cx, &prefix)?;
         if let Some(limit) = limits.connections

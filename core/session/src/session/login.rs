@@ -13,6 +13,10 @@ use packhorse_model::ConnectionId;
 use packhorse_sasl::{Claim, Mechanism, scram};
 use std::sync::Arc;
 
+/// A login does not wait behind this many requests of its shard, because a peer that hangs up
+/// leaves its place taken.
+const MAX_WAITING_REQUESTS: usize = 10_000;
+
 /// One connection's login. Dropping it cancels a pending check.
 pub(super) struct Login {
     connection: ConnectionId,
@@ -72,6 +76,9 @@ impl Login {
     ) -> Result<LoginStep, Error> {
         let access = broker.access();
         if !access.offers(mechanism, &self.channel) {
+            if self.may_lack_certified_user(broker) {
+                return Err(not_current());
+            }
             return Err(not_offered(access, mechanism, &self.channel));
         }
 
@@ -124,6 +131,12 @@ impl Login {
         Ok(LoginStep::Accepted(principal, None))
     }
 
+    /// Returns whether the client's certificate may name a user that this node has yet to learn of.
+    fn may_lack_certified_user(&self, broker: &Broker<'_>) -> bool {
+        let is_unknown = |name| broker.access().user(name).is_none();
+        !broker.cx.is_current() && self.channel.identity.as_deref().is_some_and(is_unknown)
+    }
+
     /// Where guests are admitted, a name that no account or identity provider covers logs in as a
     /// guest.
     fn is_guest(&self, access: &Access, user: &str, password: &str) -> bool {
@@ -154,10 +167,9 @@ impl Login {
         if let Some(closure) = broker.cx.closure {
             return Err(Error::new(ErrorKind::NotJoined, closure.refusal().detail));
         }
-        if !broker.cx.may_await_currency() {
-            let text = "this node is cut off from its cluster or has not joined it, so it cannot \
-                        tell whether a login was revoked; retry later or at another node";
-            return Err(Error::new(ErrorKind::NotJoined, text));
+        let has_capacity = broker.cx.currency.waiting_requests() < MAX_WAITING_REQUESTS;
+        if !broker.cx.may_await_currency() || !has_capacity {
+            return Err(not_current());
         }
 
         self.state = state;
@@ -184,6 +196,9 @@ impl Login {
         match (user.unwrap_or_default(), password.unwrap_or_default()) {
             (user, "") if access.offers(Mechanism::External, channel) => {
                 self.authenticate(broker, Mechanism::External, Some(user.as_bytes()))
+            }
+            (_, "") if self.may_lack_certified_user(broker) && !access.admits_guest(channel) => {
+                Err(not_current())
             }
             ("", password) if access.provider_for("", password) != Some(Provider::Oidc) => {
                 self.authenticate(broker, Mechanism::Anonymous, None)
@@ -298,6 +313,8 @@ impl Login {
                 final_data,
             } => match broker.access().conclude(&attempt, verdict) {
                 Some(principal) => Ok(LoginStep::Accepted(principal, final_data)),
+                // A name that a provider does not know may be that of a new stored user.
+                None if !broker.cx.is_current() => Err(not_current()),
                 None => Err(refusal(broker.access().describe_failure(&attempt))),
             },
             _ => unreachable!("each check is answered at most once"),
@@ -309,6 +326,12 @@ impl Login {
 /// user exists.
 pub(super) fn refusal(text: impl Into<String>) -> Error {
     Error::new(ErrorKind::Unauthorized, text)
+}
+
+fn not_current() -> Error {
+    let text = "this node is cut off from its cluster or has not joined it, so it cannot tell \
+                whether a login was revoked or added; retry later or at another node";
+    Error::new(ErrorKind::NotJoined, text)
 }
 
 fn not_offered(access: &Access, mechanism: Mechanism, channel: &Channel) -> Error {

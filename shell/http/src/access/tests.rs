@@ -6,7 +6,8 @@ use axum::routing::any;
 use hyper::service::Service;
 use hyper_util::service::TowerToHyperService;
 use packhorse_access::{Error, Policy, Token, Users};
-use packhorse_auth::{Accounts, Checker, UserStore};
+use packhorse_auth::{Accounts, Checker, Replica, UserStore};
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 const LOCAL: &str = "127.0.0.1:1";
@@ -56,7 +57,10 @@ async fn answer(policy: Option<&Policy>, request: axum::http::request::Builder) 
             Checker::start(Duration::ZERO).unwrap(),
         );
     }
+    answer_of(node, request).await
+}
 
+async fn answer_of(node: Arc<Node>, request: axum::http::request::Builder) -> String {
     let app = Arc::new(App {
         gateway: Gateway::new(1, Duration::ZERO, |_, _, _| {}).into(),
         node,
@@ -153,4 +157,68 @@ async fn foreign_pages_are_refused_with_and_without_users() {
             );
         }
     }
+}
+
+/// Gets the administrator of [`OneAdmin`] after it was first read.
+#[derive(Default)]
+struct LateAdmin {
+    was_read: AtomicBool,
+}
+
+impl UserStore for LateAdmin {
+    fn lock(&self) -> Result<Box<dyn std::any::Any>, Error> {
+        OneAdmin.lock()
+    }
+
+    fn load(&self) -> Result<Option<Users>, Error> {
+        if self.was_read.swap(true, Ordering::Relaxed) {
+            return OneAdmin.load();
+        }
+        Ok(Some(Users::new([0; 32])))
+    }
+
+    fn save(&self, users: &Users) -> Result<(), Error> {
+        OneAdmin.save(users)
+    }
+}
+
+/// A cluster that the node has not reached yet.
+struct Unreached;
+
+impl Replica for Unreached {
+    fn is_shared(&self) -> bool {
+        true
+    }
+
+    fn merge(&self, _: &mut dyn FnMut(Option<Users>)) -> Result<(), Error> {
+        unreachable!("the shards do not run")
+    }
+
+    fn await_others(&self) -> Result<(), Error> {
+        unreachable!("the shards do not run")
+    }
+}
+
+fn starting_node() -> Arc<Node> {
+    let node = Node::new("test".into(), serde_json::Value::Null);
+    let accounts = Accounts::open(LateAdmin::default(), Policy::default(), drop).unwrap();
+    node.set_users(accounts.into(), Checker::start(Duration::ZERO).unwrap());
+    node.into()
+}
+
+#[tokio::test]
+async fn a_starting_journal_node_calls_no_token_wrong() {
+    for path in ["/api/v1/status", "/new"] {
+        let node = starting_node();
+        node.accounts().unwrap().set_replica(Arc::new(Unreached));
+        assert_eq!(
+            answer_of(node, request(LOCAL).uri(path)).await,
+            "recovering"
+        );
+    }
+}
+
+#[tokio::test]
+async fn a_starting_node_of_a_database_reads_the_users_again_before_it_refuses_a_token() {
+    assert_eq!(answer_of(starting_node(), request(LOCAL)).await, "served");
 }

@@ -7,6 +7,7 @@ use super::sessions::check_csrf;
 use super::visit::{Visit, console_role};
 use super::{Console, sso};
 use crate::access::channel;
+use crate::access::currency::is_outdated;
 use crate::access::login::{check_password, require_privacy};
 use crate::problem::Problem;
 use crate::server::Encrypted;
@@ -104,17 +105,21 @@ async fn check_form(console: &Console, head: &Parts, form: &Fields) -> Result<St
         slot.begin_login();
     }
 
-    // The users are read before the check, so that a password change during it also ends the new
-    // session.
-    let access = node.access();
-    let principal = check_password(
-        node,
-        &channel,
-        form.get("user").trim(),
-        form.get("password"),
-    )
-    .await?;
-    open_session(console, head, &access, principal)
+    let attempt = || async {
+        // The users are read before the check, so that a password change during it also ends the
+        // new session.
+        let access = node.access();
+        let user = form.get("user").trim();
+        let principal = check_password(node, &channel, user, form.get("password")).await?;
+        open_session(console, head, &access, principal)
+    };
+
+    let judged_by = node.access();
+    let outcome = attempt().await;
+    if is_outdated(&console.app, &judged_by, &outcome).await? {
+        return attempt().await;
+    }
+    outcome
 }
 
 /// Returns the cookie of a new session, which replaces the browser's previous one.

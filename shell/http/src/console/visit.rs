@@ -4,7 +4,8 @@ use super::form::{Fields, url};
 use super::format::Text;
 use super::{Console, layout, login};
 use crate::access::channel;
-use crate::access::login::{authenticate, require_privacy};
+use crate::access::currency::{authenticate, await_users};
+use crate::access::login::require_privacy;
 use crate::problem::Problem;
 use crate::service::Client;
 use crate::slots::Slot;
@@ -58,16 +59,19 @@ impl Visit {
 
         // The session is checked after any wait, so that a revocation applies which arrives
         // meanwhile. If the wait fails, the API refuses all but the status.
-        let _ = crate::access::currency::await_users(&console.app, &Method::GET, "/console").await;
+        let doubt = await_users(&console.app, &Method::GET, "/console")
+            .await
+            .err();
 
         let session_user = console
             .sessions
             .user(&node.access(), cookie, Instant::now());
         let principal = match session_user {
             Some(principal) => principal,
-            None => authenticate(node, &channel, &head.headers).await?.0,
+            None => authenticate(&console.app, &channel, &head.headers).await?.0,
         };
-        let role = console_role(&node.access(), &principal)?;
+        let role =
+            console_role(&node.access(), &principal).map_err(|denial| doubt.unwrap_or(denial))?;
         crate::access::stale_users::check_console(&console.app).await?;
         if let Some(slot) = head.extensions.get::<Arc<Slot>>() {
             slot.keep();

@@ -2,9 +2,9 @@
 
 use super::users::{Nodes, add, remove};
 use super::{A, C};
-use crate::permissions::users;
+use crate::permissions::{DENIED, state, users};
 use crate::world::{Mesh, mesh, number};
-use packhorse_broker::{NetworkCommand, UserCommand};
+use packhorse_broker::{NetworkCommand, Security, UserCommand};
 
 /// Longer than a node stays current without the log.
 const LAPSE_MS: u64 = 3_000;
@@ -123,5 +123,38 @@ fn only_a_user_who_is_added_offline_during_the_outage_is_trusted() {
         nodes.mesh.crash(C);
         nodes.edit_offline(C, add("stopped"));
         assert!(!is_local_user(nodes, "stopped"));
+    });
+}
+
+#[test]
+fn a_right_that_the_node_may_have_missed_is_denied_only_for_now() {
+    let run = |mesh: &mut Mesh| {
+        let mut nodes = Nodes::start(mesh, users(&[("bob", "other=send")]));
+        let bob = nodes.mesh[C].client_as(0, "bob", Some("bob"));
+        let attach = |nodes: &mut Nodes<'_>| {
+            let link = nodes.mesh[C][bob].sender("q");
+            nodes.pass(500);
+            state(&mut nodes.mesh[C], bob, link)
+        };
+        assert_eq!(attach(&mut nodes), DENIED);
+
+        nodes.isolate(C);
+        nodes.pass(LAPSE_MS);
+        assert_eq!(attach(&mut nodes), "amqp:precondition-failed");
+    };
+    mesh(0, 3, |_, _| {}, run);
+}
+
+#[test]
+fn the_certificate_of_a_user_that_the_node_may_have_missed_is_refused_only_for_now() {
+    with_nodes(|nodes| {
+        nodes.isolate(C);
+        nodes.pass(LAPSE_MS);
+
+        let world = &mut nodes.mesh[C];
+        let peer = world.remote_peer(Security::tls(Some("new".into())));
+        world[peer].login("EXTERNAL", Some(b""));
+        world.run();
+        assert!(world.logged("revoked or added; retry later"));
     });
 }

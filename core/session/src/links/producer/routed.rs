@@ -106,7 +106,7 @@ impl Addresses<'_> {
             return Ok(());
         }
 
-        self.cx.access.authorize_route(user, name)?;
+        self.cx.authorize_route(user, name)?;
         let exchanges = self.topology.exchanges().all();
         let exchange = exchanges
             .get(name)
@@ -225,7 +225,7 @@ impl Relay {
         if to.exchange.is_empty() {
             for key in keys {
                 let queue = qualify(prefix, key, full_name);
-                addresses.cx.access.authorize(user, Right::Send, queue)?;
+                addresses.cx.authorize(user, Right::Send, queue)?;
                 add(queue);
             }
             return Ok(take_routes(routes));

@@ -101,13 +101,13 @@ pub(super) fn authorize_route(
 
     let source = FullName::parse(name);
 
-    broker.cx.access.authorize(user, Right::Receive, name)?;
+    broker.cx.authorize(user, Right::Receive, name)?;
     if exchange.is_empty() {
         let target = source.host().qualify(key.unwrap_or(source.local()));
-        broker.cx.access.authorize(user, Right::Send, &target)?;
+        broker.cx.authorize(user, Right::Send, &target)?;
     } else {
         let exchange = source.host().qualify(exchange);
-        broker.cx.access.authorize_route(user, &exchange)?;
+        broker.cx.authorize_route(user, &exchange)?;
     }
     Ok(())
 }

@@ -94,12 +94,7 @@ impl Request {
 
     /// Checks the user's rights on an existing queue.
     pub(super) fn authorize(&self, broker: &Broker<'_>, queue: QueueId) -> Result<(), Error> {
-        let authorize = |right| {
-            broker
-                .cx
-                .access
-                .authorize(&self.user, right, self.name.as_str())
-        };
+        let authorize = |right| broker.cx.authorize(&self.user, right, self.name.as_str());
         match self.action {
             QueueAction::Consume(_) | QueueAction::Get => authorize(Right::Receive)?,
             // The right to receive is enough to purge, since a consumer could take all messages
