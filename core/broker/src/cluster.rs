@@ -137,6 +137,7 @@ impl Cluster {
             ClusterMail::Decided(id, decision) => cx.on_decided(id, decision),
             ClusterMail::InForce { mark, next } => driver::pass_mark(cx, mark, next),
             ClusterMail::Currency(mode, deadlines) => cx.set_currency(mode, deadlines),
+            ClusterMail::RoutingHold(hold) => cx.set_routing_hold(hold),
             ClusterMail::Alarm(code, Some(text)) => {
                 self.alarms.insert(code, text);
             }

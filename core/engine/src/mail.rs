@@ -32,7 +32,7 @@ pub use client_id::{ClientIdClaim, ClientIdEvent, ClientIdMail, Exclusivity};
 pub use closure::Closure;
 pub use cluster::{
     Call, CallError, Caller, ClusterMail, KnownNodes, MAX_CALL_BYTES, Member, Members, NodeSession,
-    Path, Service, ServiceEvent, hex, parse_hex,
+    Path, RoutingHold, Service, ServiceEvent, hex, parse_hex,
 };
 pub use declarations::{
     Applicant, ApplicantKey, ConsumerRole, Declaration, ExchangeChange, HostLimits, QueueAction,

@@ -2,7 +2,7 @@
 //! the time of its turn, so the answer is right even after the process was paused.
 
 use super::Context;
-use crate::mail::{ClusterMail, Due, Service, ServiceEvent};
+use crate::mail::{ClusterMail, Due, RoutingHold, Service, ServiceEvent};
 use packhorse_catalog::{Currency, Mode, REQUEST_TIMEOUT_MS};
 
 /// A shard's copy of the node's currency, and what its services have been told of it.
@@ -15,6 +15,9 @@ pub struct ShardCurrency {
     /// While the node is not current: when requests stop waiting for it to be.
     timeout_ms: Option<u64>,
     waiters: Vec<Due>,
+    /// Applies even while the node is current.
+    routing_hold: Option<RoutingHold>,
+    route_waiters: Vec<Due>,
     /// When [`Context::check_currency`] has work, in monotonic microseconds.
     due_us: u64,
 }
@@ -34,6 +37,8 @@ impl ShardCurrency {
             held_claims: is_current,
             timeout_ms: None,
             waiters: Vec::new(),
+            routing_hold: None,
+            route_waiters: Vec::new(),
             due_us: if is_current { u64::MAX } else { 0 },
         }
     }
@@ -95,6 +100,42 @@ impl Context {
             self.currency.waiters.push(due);
         } else {
             due.send(&mut self.outbox);
+        }
+    }
+
+    /// Returns whether this node knows all subscriptions and bindings that a message must reach.
+    #[inline]
+    pub fn knows_routes(&self) -> bool {
+        self.is_current() && self.currency.routing_hold.is_none()
+    }
+
+    /// Returns whether a message should wait for [`Context::knows_routes`] instead of failing.
+    pub fn may_await_routes(&self) -> bool {
+        self.currency.routing_hold == Some(RoutingHold::Waiting) || self.may_await_currency()
+    }
+
+    /// Sends `due` when [`Context::may_await_routes`] may have turned false.
+    pub fn when_routes_are_known(&mut self, due: Due) {
+        if self.currency.routing_hold == Some(RoutingHold::Waiting) {
+            self.currency.route_waiters.push(due);
+        } else {
+            self.when_current(due);
+        }
+    }
+
+    /// Registry only: holds or releases the messages for topics and exchanges on all shards.
+    pub fn share_routing_hold(&mut self, hold: Option<RoutingHold>) {
+        self.outbox
+            .send_to_others(|| ClusterMail::RoutingHold(hold).into());
+        self.set_routing_hold(hold);
+    }
+
+    /// Carries out [`Context::share_routing_hold`] on this shard.
+    pub fn set_routing_hold(&mut self, hold: Option<RoutingHold>) {
+        self.currency.routing_hold = hold;
+        self.tell_services(|| ServiceEvent::CurrencyChanged);
+        for due in std::mem::take(&mut self.currency.route_waiters) {
+            self.when_routes_are_known(due);
         }
     }
 

@@ -63,6 +63,15 @@ pub struct Member {
     pub advertised: Option<HostPort>,
 }
 
+/// What becomes of messages for topics and exchanges on a node that has founded a log, but may
+/// belong to an older cluster.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum RoutingHold {
+    Waiting,
+    /// That cluster has called, and has not admitted the node in time.
+    Refusing,
+}
+
 /// The way to a node.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Path {
@@ -251,6 +260,8 @@ pub enum ClusterMail {
     },
     /// To every shard: the node's mode and deadlines.
     Currency(Mode, Currency),
+    /// To every shard: whether messages for topics and exchanges wait for a former cluster.
+    RoutingHold(Option<RoutingHold>),
     /// Sends the message once the present catalog is acknowledged.
     WhenReplicated(Due),
     /// Answers the command with this id with a report on the catalog.

@@ -115,8 +115,10 @@ fn contribution(cx: &Context, node: BrokerId, name: &str, is_restored: bool) -> 
 
     if was_member && is_restored {
         Contribution::Nothing
-    } else if was_member || replaces_member || replaces_abandoned {
+    } else if was_member {
         Contribution::AllButUsers
+    } else if replaces_member || replaces_abandoned {
+        Contribution::Replacement
     } else {
         Contribution::All
     }

@@ -12,7 +12,7 @@ const FIRST_RETRY_MS: u64 = 100;
 const MAX_RETRY_MS: u64 = 3_000;
 /// The longest delay for a known node. If that returns with an empty disk, it must be dialed
 /// before it founds a cluster of its own.
-const MAX_NODE_RETRY_MS: u64 = 800;
+const MAX_NODE_RETRY_MS: u64 = 400;
 /// The longest delay after a refusal. It exceeds [`MAX_RETRY_MS`] because a refusal usually lasts
 /// until an operator acts, and the peer logs each attempt.
 const MAX_REFUSED_RETRY_MS: u64 = 10_000;

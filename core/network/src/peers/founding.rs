@@ -3,6 +3,7 @@
 //! Nodes exchange a [`LogSummary`] during the handshake, and welcome each other only when they are
 //! in the same log, or neither has one.
 
+mod former_cluster;
 mod meeting;
 mod refounding;
 
@@ -13,6 +14,7 @@ use super::admission::own_definitions;
 use super::connection::{Connection, Stage};
 use super::frames::{JoinFrame, LogSummary};
 use super::{Peers, facts};
+use former_cluster::FormerCluster;
 use meeting::Step;
 use packhorse_catalog::{Command, LogId, LogPhase, Mode};
 use packhorse_engine::command::Stall;
@@ -27,6 +29,9 @@ use refounding::Refounding;
 const AGREEMENT_MS: u64 = 1_000;
 /// For how long after the start a node's unfinished login postpones the founding of a cluster.
 const CALLER_WAIT_MS: u64 = 30_000;
+/// For how many times `Cluster::founding_delay_ms` a sole founder routes no message. By default
+/// that outlasts a peer's hanging attempt to connect, and ends before waiting messages are refused.
+const ROUTING_HOLD_FACTOR: u64 = 7;
 
 #[derive(Debug, Default)]
 pub(super) struct Founding {
@@ -40,6 +45,7 @@ pub(super) struct Founding {
     founded: Option<LogId>,
     /// Since when this node has been the one that its new peers expect to found the log.
     chosen_since_ms: Option<u64>,
+    former_cluster: FormerCluster,
     /// The catalog came from a release without a log.
     was_upgrading: bool,
     /// A node of an existing cluster has connected, so this node must not found another.
@@ -114,6 +120,12 @@ pub(super) fn has_other_members(cx: &Context) -> bool {
 impl Peers {
     /// Takes the next steps towards one log for all nodes. Returns when a wait ends.
     pub(super) fn update_log(&mut self, cx: &mut Context) -> Option<u64> {
+        let choice_deadline = self.choose_log(cx);
+        let hold_deadline = self.founding.former_cluster.update(cx);
+        choice_deadline.into_iter().chain(hold_deadline).min()
+    }
+
+    fn choose_log(&mut self, cx: &mut Context) -> Option<u64> {
         let network = cx.network.clone();
         let cluster = network.cluster.as_ref()?;
         if self.stopping || self.facts.has(facts::FORGOTTEN) || !cx.catalog.was_in_force() {
@@ -324,7 +336,12 @@ impl Peers {
                 self.founding.follow(cx, peer.log, node);
                 self.wake();
             }
-            Step::Apply if is_comparing => self.apply(cx, session, node, peer.log),
+            Step::Apply if is_comparing => {
+                if own.is_first_seed && !own.shares_database && !peer.is_sole_member {
+                    self.founding.former_cluster.on_call(cx);
+                }
+                self.apply(cx, session, node, peer.log);
+            }
             Step::Apply => return Err(Stall::new("closing", "the node applies to another log")),
             Step::Wait => self.judge_application(cx, session),
             Step::Refuse(why) => return Err(why),
@@ -366,6 +383,10 @@ impl Peers {
             self.facts.remove(cx, facts::ALONE);
         }
         if own.log == 0 {
+            let until_ms = started_ms + ROUTING_HOLD_FACTOR * cluster.founding_delay_ms;
+            if own.is_first_seed && now_ms < until_ms {
+                self.founding.former_cluster.await_call(cx, until_ms);
+            }
             self.founding.found_from_catalog(cx);
         }
         None

@@ -418,7 +418,7 @@ impl Broker<'_> {
         // Most messages go straight to one existing queue.
         if let Addressee::One(Recipient::Found(route)) = to
             && !self.is_forwarded(route.queue)
-            && (self.cx.is_current() || route.queue.kind() != QueueKind::Topic)
+            && (self.cx.knows_routes() || route.queue.kind() != QueueKind::Topic)
             && message.head.due_ms().is_none()
             && self.may_publish_now(from, &message)
             && !self.follows_round(from)
@@ -504,7 +504,7 @@ impl Broker<'_> {
         to: Addressee,
         message: &mut Publish<'_>,
     ) -> Result<Plan, Error> {
-        if !self.cx.is_current() && self.must_await_routes(from, &to, message)? {
+        if !self.cx.knows_routes() && self.must_await_routes(from, &to, message)? {
             let upload = from.upload.take();
             return Ok(Plan::Unrouted(Box::new(Unrouted { to, upload })));
         }

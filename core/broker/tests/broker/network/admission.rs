@@ -439,3 +439,36 @@ fn a_wiped_node_with_an_old_users_file_brings_back_no_user() {
         });
     }
 }
+
+#[test]
+fn what_a_guest_has_defined_on_a_wiped_node_needs_the_consent_of_a_member() {
+    let present = users(&[("ann", "admin")]);
+    for (resolver, from) in [(A, "b"), (B, "a")] {
+        meshes(2, |mesh| {
+            for node in [A, B] {
+                start_with_users(mesh, node, present.clone());
+            }
+            settle_users(mesh, [A, B]);
+            mesh[A].set_users(present.clone());
+
+            mesh.isolated.push(B);
+            mesh.options[B].network.cluster = None;
+            let empty = Memory::new(mesh[B].kind.shards, true);
+            empty.set_broker(BrokerId([9; 16]));
+            mesh.start_on(B, empty);
+            run(mesh, B, "queue spy; bind amq.direct spy secret");
+
+            mesh.isolated.clear();
+            start_with_users(mesh, B, present.clone());
+            mesh.pass(5_000);
+            assert_eq!(readiness(mesh, B), "definition-conflict");
+            assert!(!mesh[A].exists("spy"));
+
+            resolve(mesh, resolver, from).unwrap();
+            mesh.pass(15_000);
+            assert_eq!(settle_users(mesh, [A, B])[B], present);
+            assert_eq!(readiness(mesh, B), "ready");
+            assert_eq!(mesh[A].exists("spy"), resolver == A);
+        });
+    }
+}

@@ -58,7 +58,7 @@ impl Deferred {
     /// Begins a lapse if the node's lease has run out. The first message to wait does this, so
     /// that no later one overtakes it when the lease is renewed.
     pub(super) fn note_lapse(&mut self, cx: &Context) {
-        if self.lapse.is_none() && !cx.is_current() {
+        if self.lapse.is_none() && !cx.knows_routes() {
             let until_ms = cx.now.mono_ms() + LAPSE_WAIT_MS;
             self.lapse = Some(Lapse::Waiting { until_ms });
         }
@@ -80,7 +80,7 @@ impl Topics {
         }
 
         let deferred = &self.deferred;
-        let knows_subscriptions = deferred.routing() == Routing::Open && cx.is_current();
+        let knows_subscriptions = deferred.routing() == Routing::Open && cx.knows_routes();
         let must_wait =
             !knows_subscriptions && !id.is_transient() && !planted(Planted::RouteBeforeJoin);
         must_wait || deferred.without_forwarder.contains(&id)
@@ -158,7 +158,7 @@ impl Publisher<'_> {
         deferred.note_lapse(cx);
 
         deferred.lapse = match deferred.lapse? {
-            _ if cx.is_current() => None,
+            _ if cx.knows_routes() => None,
             Lapse::Waiting { until_ms } if cx.now.mono_ms() < until_ms => return Some(until_ms),
             Lapse::Waiting { .. } => Some(Lapse::Refusing),
             Lapse::Refusing => return None,

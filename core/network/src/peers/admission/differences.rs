@@ -1,5 +1,6 @@
 //! Compares the definitions of a joining broker with those of its cluster.
 
+use super::own_definitions::is_plain;
 use crate::peers::frames::{Conflict, Offer};
 use crate::peers::users;
 use bytes::Bytes;
@@ -13,9 +14,12 @@ use packhorse_model::{PolicyPatch, SortedSet};
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Contribution {
     All,
-    /// The applicant was a node before, or replaces one. Its users may have been removed since, or
-    /// added without a login.
+    /// The applicant was a node before. Its users may have been removed since.
     AllButUsers,
+    /// The applicant replaces a lost node, and has served the cluster's clients without its users
+    /// and settings. It adds no users. What clients have created by use takes the cluster's
+    /// settings. If the cluster has users, other additions need an administrator's consent.
+    Replacement,
     /// The applicant is a former node that was restored from a backup.
     Nothing,
 }
@@ -47,8 +51,19 @@ pub(super) fn compare(
         let present = cx.catalog.value(*kind, name);
         let is_shared = present.is_some()
             || (*kind == Kind::DeclaredQueue && cx.catalog.get(Kind::Queue, name).is_some());
+        let is_replacement = contribution == Contribution::Replacement;
+        let is_implicit = offer
+            .value
+            .as_ref()
+            .is_none_or(|value| is_plain(&offer.key, value));
+
         let found = if is_shared {
             difference(offer, present)
+        } else if is_replacement && !is_implicit && !cx.access.is_open() {
+            Some(Difference {
+                text: "was defined while the node lacked the cluster's users",
+                is_resolvable: true,
+            })
         } else {
             None
         };
@@ -57,6 +72,7 @@ pub(super) fn compare(
             None => present.is_none() && contribution != Contribution::Nothing,
             Some(found) if found.is_resolvable && offer.gives_way => false,
             Some(found) if found.is_resolvable && preferred.contains(&offer.key) => true,
+            Some(found) if found.is_resolvable && is_replacement && is_implicit => false,
             Some(found) => {
                 conflicts.push(Conflict {
                     key: offer.key.clone(),

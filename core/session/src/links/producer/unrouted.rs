@@ -39,7 +39,7 @@ impl Broker<'_> {
         to: Envelope<'_>,
         headers: Table<'_>,
     ) -> Result<(), Error> {
-        if self.cx.is_current() || self.names_known_queues(prefix, to, headers) {
+        if self.cx.knows_routes() || self.names_known_queues(prefix, to, headers) {
             return Ok(());
         }
         Err(stale_routes(to.exchange))
@@ -63,9 +63,9 @@ impl Broker<'_> {
     /// Settles `receipt` when [`Broker::check_routes`] is worth repeating. Returns false, and no
     /// answer follows, if this node has not been current for too long.
     pub fn await_routes(&mut self, receipt: Receipt) -> bool {
-        let may_wait = self.cx.may_await_currency();
+        let may_wait = self.cx.may_await_routes();
         if may_wait {
-            self.cx.when_current(Due::Settled(receipt));
+            self.cx.when_routes_are_known(Due::Settled(receipt));
         }
         may_wait
     }
@@ -79,7 +79,7 @@ impl Broker<'_> {
         to: &Addressee,
         message: &Publish<'_>,
     ) -> Result<bool, Error> {
-        let may_wait = !from.closed && self.cx.may_await_currency();
+        let may_wait = !from.closed && self.cx.may_await_routes();
         let is_answered = message.confirm.is_some() || message.txn.is_some();
         let Addressee::Exchange(address) = to else {
             // A topic stores a message that it cannot refuse, which is safer than waiting in memory.
@@ -105,7 +105,7 @@ impl Broker<'_> {
         if !may_reach_topic(self.topology, to) {
             return Ok(false);
         }
-        if !from.is_closed_by_shutdown && self.cx.may_await_currency() {
+        if !from.is_closed_by_shutdown && self.cx.may_await_routes() {
             return Ok(true);
         }
 
@@ -177,7 +177,7 @@ impl Broker<'_> {
             signal: ProducerSignal::Backlogged,
         };
         self.cx
-            .when_current(Due::mail(from.link.shard, Body::Links(retry)));
+            .when_routes_are_known(Due::mail(from.link.shard, Body::Links(retry)));
     }
 }
 

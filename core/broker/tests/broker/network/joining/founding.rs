@@ -2,10 +2,11 @@
 
 use super::join;
 use crate::address_settings::declaration;
+use crate::amqp091::client::Rabbit;
 use crate::network::life_cycle::readiness;
-use crate::network::{A, B, C};
+use crate::network::{A, B, C, send};
 use crate::topics::{DURABLE, TOPIC};
-use crate::world::{Mesh, meshes, number};
+use crate::world::{Mesh, Msg, meshes, number};
 use packhorse_broker::{Cluster, Reply, Secret};
 use packhorse_model::BrokerId;
 use packhorse_store::Memory;
@@ -104,6 +105,63 @@ fn the_first_node_founds_no_cluster_while_a_former_peer_logs_in() {
 }
 
 #[test]
+fn a_founder_routes_nothing_until_slow_former_peers_have_dialed_it() {
+    meshes(3, |mesh| {
+        form(mesh, &[A, B, C]);
+        DURABLE.take_at(mesh, B, "a");
+        Rabbit::connect(&mut mesh[B]).write(&mut mesh[B], "queue q; bind amq.direct q k");
+        mesh.pass(500);
+        mesh.isolated.push(A);
+        wipe(mesh, A);
+        mesh.pass(2_000);
+        assert_eq!(readiness(mesh, A), "ready");
+
+        let c = mesh[A].client("publisher");
+        let s = mesh[A][c].sender(TOPIC);
+        mesh[A][c].send(s, number(0));
+        let mut rabbit = Rabbit::connect(&mut mesh[A]);
+        rabbit.write(&mut mesh[A], "confirms; send amq.direct k x");
+        mesh.pass(4_000);
+        assert!(mesh[A][c].confirmed(s).is_empty());
+
+        mesh.isolated.clear();
+        mesh.pass(10_000);
+        assert_eq!(rabbit.exchange(&mut mesh[A], ""), "ack:1");
+        assert_eq!(mesh.depths("q").iter().sum::<u64>(), 1);
+        assert_eq!(DURABLE.take_at(mesh, B, "a"), [0]);
+    });
+}
+
+#[test]
+fn a_founder_that_nobody_dials_routes_the_waiting_messages() {
+    meshes(1, |mesh| {
+        join(mesh, A, &[]);
+        wipe(mesh, A);
+        mesh.pass(2_000);
+        DURABLE.take_at(mesh, A, "a");
+
+        let c = mesh[A].client("publisher");
+        let s = mesh[A][c].sender(TOPIC);
+        mesh[A][c].send(s, number(0));
+        mesh.pass(7_000);
+        assert_eq!(mesh[A][c].confirmed(s).len(), 1);
+        assert_eq!(DURABLE.take_at(mesh, A, "a"), [0]);
+    });
+}
+
+#[test]
+fn a_wiped_node_whose_first_seed_is_another_never_founds_a_cluster() {
+    meshes(3, |mesh| {
+        form(mesh, &[A, B, C]);
+        join(mesh, A, &[B, C]);
+        mesh.isolated.push(A);
+        wipe(mesh, A);
+        mesh.pass(40_000);
+        assert_eq!(readiness(mesh, A), "not-joined");
+    });
+}
+
+#[test]
 fn a_first_node_that_has_founded_a_second_log_gives_it_up() {
     meshes(3, |mesh| {
         form(mesh, &[A, B, C]);
@@ -121,6 +179,53 @@ fn a_first_node_that_has_founded_a_second_log_gives_it_up() {
         assert_eq!(mesh.cluster(A).log.id, log);
         assert_eq!(mesh.consume(C, "new", 1_000).len(), 3);
     });
+}
+
+/// Forms a cluster with the queue "old", and makes its first node found another on an empty disk.
+fn found_again(mesh: &mut Mesh) {
+    form(mesh, &[A, B, C]);
+    create(mesh, B, "old");
+    mesh.isolated.push(A);
+    wipe(mesh, A);
+    mesh.pass(2_000);
+}
+
+#[test]
+fn a_send_to_a_wiped_first_node_causes_no_conflict() {
+    meshes(3, |mesh| {
+        found_again(mesh);
+        send(mesh, A, "old", (0..3).map(Msg::new));
+        mesh.pass(500);
+
+        mesh.isolated.clear();
+        mesh.pass(5_000);
+        assert_united(mesh, &[A, B, C], &["old"]);
+        assert_eq!(mesh.consume(C, "old", 1_000).len(), 3);
+    });
+}
+
+#[test]
+fn a_wiped_first_node_that_stays_out_confirms_no_routed_message() {
+    for call_after_ms in [0, 10_000] {
+        meshes(3, |mesh| {
+            found_again(mesh);
+            mesh.execute(A, declaration("old", "max_deliveries=4"));
+            mesh.pass(call_after_ms);
+            mesh.isolated.clear();
+            mesh.pass(3_000);
+            assert_eq!(readiness(mesh, A), "definition-conflict");
+
+            let c = mesh[A].client("publisher");
+            let s = mesh[A][c].sender(TOPIC);
+            mesh.pass(100);
+            mesh[A][c].send(s, number(0));
+            let mut rabbit = Rabbit::connect(&mut mesh[A]);
+            rabbit.write(&mut mesh[A], "confirms; send amq.direct k x");
+            mesh.pass(12_000);
+            assert!(mesh[A][c].confirmed(s).is_empty());
+            assert_eq!(rabbit.exchange(&mut mesh[A], ""), "nack:1");
+        });
+    }
 }
 
 #[test]
