@@ -5,6 +5,7 @@
 //! to match the tables.
 
 mod admission;
+mod announcements;
 mod bridges;
 mod calls;
 mod cluster;
@@ -311,8 +312,10 @@ impl Peers {
     /// messages stop waiting for a bridge.
     fn report_defined(&mut self, cx: &mut Context) -> Option<u64> {
         let remote = self.bridges.remote(cx);
-        let remote_bridges = SortedSet::from_iter(remote.keys().cloned());
-        let (awaited, deadline) = self.bridges.awaited(cx, remote, &self.known, &self.dials);
+        let remote_bridges = remote.names;
+        let (awaited, deadline) =
+            self.bridges
+                .awaited(cx, remote.by_name, &self.known, &self.dials);
         let met = self
             .known
             .iter()

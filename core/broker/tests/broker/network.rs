@@ -4,6 +4,7 @@ mod admission;
 mod bridges;
 mod catalog;
 mod cluster;
+mod configured_bridges;
 mod deletion;
 mod exchanges;
 mod fairness;

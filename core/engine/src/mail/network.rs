@@ -293,13 +293,21 @@ pub struct BridgeRemoval {
     pub peers: Vec<BrokerId>,
 }
 
+/// Identifies a bridge in a cluster. The files of two nodes can define different ones of one name.
+#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub struct BridgeKey {
+    pub name: QueueName,
+    /// The peer's address if a configuration file defines the bridge, and otherwise empty.
+    pub address: String,
+}
+
 /// The bridges that this broker defines, and the nodes of its cluster that it has met or shares a
 /// database with.
 #[derive(Debug, PartialEq, Eq)]
 pub struct Defined {
     pub bridges: SortedSet<String>,
-    /// The dynamic bridges that run on other nodes.
-    pub remote_bridges: SortedSet<String>,
+    /// The dynamic bridges that run on other nodes, each with the name that it has in `awaited`.
+    pub remote_bridges: SortedMap<BridgeKey, QueueName>,
     pub nodes: SortedSet<BrokerId>,
     /// The sending bridges that have never connected, and for which topic messages are kept.
     pub awaited: Vec<Terms>,

@@ -235,6 +235,16 @@ impl Interests {
             .collect()
     }
 
+    /// Returns a neighbor that has passed on an interest of `broker`.
+    pub(super) fn next_hop_to(&self, broker: BrokerId) -> Option<BrokerId> {
+        let tag = Tag::from(broker).value;
+        let (neighbor, _) = self.tables.iter().find(|(_, table)| {
+            let mut interests = table.received.interests.iter();
+            interests.any(|interest| interest.path.contains(&tag))
+        })?;
+        Some(neighbor.peer)
+    }
+
     pub(super) fn recover(&mut self, meta: &Meta) {
         let received = Received::decode(meta.value.as_deref().unwrap_or_default());
         if let (Ok(neighbor), Ok(received)) = (Neighbor::decode(&meta.key), received) {

@@ -2,11 +2,11 @@
 //! are stopped.
 
 use super::dials::{DialKey, Dials};
-use super::placement;
 use super::records::{KnownPeer, encode_bridge};
-use packhorse_catalog::Mode;
+use super::{announcements, placement};
+use packhorse_catalog::{Mode, stable_hash};
 use packhorse_engine::context::Context;
-use packhorse_engine::mail::{Body, LanesMail};
+use packhorse_engine::mail::{Body, BridgeKey, LanesMail};
 use packhorse_engine::options::{Bridge, BridgeDirection, BridgeMode, BridgeProtocol};
 use packhorse_lane::wire::{Terms, Wire};
 use packhorse_model::{BrokerId, Pattern, QueueName, SortedMap, SortedSet};
@@ -25,6 +25,41 @@ pub(super) struct Bridges {
     awaited_until_ms: SortedMap<String, u64>,
     /// The bridges that ran on other nodes when the waits were last updated.
     remote: SortedSet<String>,
+}
+
+/// The dynamic bridges that run on other nodes.
+#[derive(Default)]
+pub(super) struct Elsewhere {
+    /// The name under which this node waits for each. It is the bridge's own unless that is taken.
+    pub(super) names: SortedMap<BridgeKey, QueueName>,
+    pub(super) by_name: SortedMap<String, Bridge>,
+}
+
+impl Elsewhere {
+    fn add(&mut self, mut bridge: Bridge, address: String, has_local_namesake: bool) {
+        let Ok(mut name) = QueueName::new(&bridge.name) else {
+            return;
+        };
+        let key = BridgeKey {
+            name: name.clone(),
+            address,
+        };
+
+        if let Some(known) = self.names.get(&key) {
+            // Several nodes have the bridge, and one that runs it is enough.
+            if !bridge.enabled {
+                return;
+            }
+            name = known.clone();
+        } else if has_local_namesake || self.by_name.contains_key(&bridge.name) {
+            let hash = stable_hash(format!("{name}@{}", key.address).as_bytes());
+            name = QueueName::new(&format!("{hash:016x}")).expect("digits are a valid name");
+        }
+
+        bridge.name = name.to_string();
+        self.by_name.insert(name.to_string(), bridge);
+        self.names.insert(key, name);
+    }
 }
 
 impl Bridges {
@@ -54,19 +89,29 @@ impl Bridges {
 
     /// Returns the dynamic bridges that run on other nodes. They carry this node's topic messages
     /// too. During an upgrade there are none, because an older node does not say when they connect.
-    pub(super) fn remote(&self, cx: &Context) -> SortedMap<String, Bridge> {
+    pub(super) fn remote(&self, cx: &Context) -> Elsewhere {
+        let mut elsewhere = Elsewhere::default();
         if cx.mode() != Mode::Log {
-            return SortedMap::new();
+            return elsewhere;
         }
 
-        placement::list(cx, None)
-            .into_iter()
-            .map(|placement| placement.bridge)
-            .filter(|bridge| {
-                bridge.mode == BridgeMode::Dynamic && self.get(cx, &bridge.name).is_none()
-            })
-            .map(|bridge| (bridge.name.clone(), bridge))
-            .collect()
+        for placement in placement::list(cx, None) {
+            let bridge = placement.bridge;
+            if bridge.mode == BridgeMode::Dynamic && self.get(cx, &bridge.name).is_none() {
+                let has_local_namesake = false;
+                elsewhere.add(bridge, String::new(), has_local_namesake);
+            }
+        }
+
+        for bridge in announcements::of_other_nodes(cx) {
+            let runs_here = configured(cx, &bridge.name).is_some_and(|own| own.peer == bridge.peer);
+            if !runs_here {
+                let address = bridge.peer.to_string();
+                let has_local_namesake = self.get(cx, &bridge.name).is_some();
+                elsewhere.add(bridge, address, has_local_namesake);
+            }
+        }
+        elsewhere
     }
 
     /// Returns the terms of the bridges for whose first connection topic messages wait, and when

@@ -3,7 +3,7 @@
 
 use super::facts::{self, active_nodes};
 use super::records::{decode_bridge, encode_bridge};
-use super::{Peers, bridges};
+use super::{Peers, announcements, bridges};
 use packhorse_catalog::{Command, Disposal, Kind};
 use packhorse_engine::context::Context;
 use packhorse_engine::mail::{Body, LanesMail, hex};
@@ -154,9 +154,11 @@ impl Peers {
             .collect()
     }
 
-    /// Adds to `command` what imports this broker's bridges, and what moves bridges away from
-    /// draining and lost nodes.
+    /// Adds to `command` what announces or imports this broker's bridges, and what moves bridges
+    /// away from draining and lost nodes.
     pub(super) fn update_placements(&self, cx: &Context, mut command: Command) -> Command {
+        command = announcements::update(cx, &self.bridges, command);
+
         if !self.shares_bridges() {
             if cx.network.cluster.is_some() {
                 for placement in self.unimported_bridges(cx) {

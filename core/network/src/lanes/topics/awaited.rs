@@ -8,7 +8,7 @@ use crate::lanes::interests::Neighbor;
 use crate::lanes::{Host, Lanes};
 use packhorse_catalog::stable_hash;
 use packhorse_engine::context::Context;
-use packhorse_engine::mail::{Defined, Session};
+use packhorse_engine::mail::{BridgeKey, Defined, Session};
 use packhorse_lane::Tag;
 use packhorse_lane::wire::{Audience, Interest, Terms, TopicFrame};
 use packhorse_model::{BrokerId, Pattern, QueueId, QueueName, SortedMap};
@@ -20,6 +20,9 @@ use std::sync::Arc;
 const UNKNOWN_PEER: BrokerId = BrokerId([0; 16]);
 /// The limit on the bridges of other nodes whose connections are remembered.
 const MAX_REMOTE: usize = 4096;
+/// Precedes the address in a frame whose sender has only heard of the connection. That node's own
+/// list lacks the peer's interests, and must not end a wait.
+const RELAYED: char = '~';
 
 #[derive(Debug, Default)]
 pub(in crate::lanes) struct AwaitedBridges {
@@ -29,7 +32,7 @@ pub(in crate::lanes) struct AwaitedBridges {
     /// The bridges whose peers have sent their interests in this run.
     answered: SortedMap<QueueName, BrokerId>,
     /// The bridges that run on other nodes and have connected there.
-    remote: SortedMap<QueueName, RemoteConnection>,
+    remote: SortedMap<BridgeKey, RemoteConnection>,
     /// The peers that other nodes have found behind the waiting bridges.
     found: SortedMap<QueueName, BrokerId>,
 }
@@ -91,12 +94,24 @@ impl AwaitedBridges {
         {
             return false;
         }
-        self.defined = Some(defined.clone());
+        let previous = self.defined.replace(defined.clone());
 
         let is_defined = |bridge: &QueueName| defined.bridges.contains(bridge.as_str());
         self.answered.retain(|bridge, _| is_defined(bridge));
-        self.remote
-            .retain(|bridge, _| defined.remote_bridges.contains(bridge.as_str()));
+
+        // A bridge of a configuration file can connect before the log has its announcement.
+        self.remote.retain(|key, _| {
+            let was_defined = previous
+                .as_ref()
+                .is_some_and(|previous| previous.remote_bridges.contains_key(key));
+            defined.remote_bridges.contains_key(key) || (!was_defined && !key.address.is_empty())
+        });
+        let connected = self
+            .remote
+            .iter()
+            .filter(|(_, remote)| remote.has_interests);
+        let connected =
+            Vec::from_iter(connected.filter_map(|(key, _)| defined.remote_bridges.get(key)));
 
         // Messages for a renamed bridge are still collected under its former name.
         let may_be_renamed = neighbors
@@ -106,10 +121,7 @@ impl AwaitedBridges {
         for terms in &defined.awaited {
             if let Some(bridge) = &terms.bridge
                 && !self.answered.contains_key(bridge)
-                && !self
-                    .remote
-                    .get(bridge)
-                    .is_some_and(|remote| remote.has_interests)
+                && !connected.contains(&bridge)
                 && !may_be_renamed
             {
                 self.waiting.insert(bridge.clone(), terms.clone());
@@ -126,28 +138,49 @@ impl AwaitedBridges {
             .is_some_and(|defined| defined.bridges.contains(bridge.as_str()))
     }
 
-    /// Returns the frames that tell other nodes where this one's bridges lead.
+    /// Returns the name under which this node waits for another node's bridge.
+    fn name_of(&self, key: &BridgeKey) -> Option<QueueName> {
+        self.defined.as_ref()?.remote_bridges.get(key).cloned()
+    }
+
+    /// Returns the frames that tell other nodes where bridges lead.
     pub(super) fn peer_frames<'a>(
         &self,
         cx: &Context,
         neighbors: impl Iterator<Item = &'a Neighbor>,
     ) -> Vec<TopicFrame> {
-        let mut peers = self.found.clone();
-        for (bridge, peer) in self.answered.iter() {
-            peers.insert(bridge.clone(), *peer);
-        }
+        let mut peers = self.answered.clone();
         for neighbor in neighbors.filter(|neighbor| neighbor.is_local) {
             if let Some(bridge) = &neighbor.bridge {
                 peers.insert(bridge.clone(), neighbor.peer);
             }
         }
 
-        let frame = |(bridge, peer)| TopicFrame::BridgePeer {
-            address: configured_address(cx, &bridge),
-            bridge,
-            peer,
+        let mut frames = Vec::new();
+        let mut add = |bridge: &QueueName, address, peer| {
+            let bridge = bridge.clone();
+            frames.push(TopicFrame::BridgePeer {
+                bridge,
+                address,
+                peer,
+            });
         };
-        peers.into_iter().map(frame).collect()
+        for (bridge, peer) in peers.iter() {
+            add(bridge, configured_address(cx, bridge), *peer);
+        }
+        for (bridge, peer) in self.found.iter() {
+            if self.runs_here(bridge) {
+                add(
+                    bridge,
+                    format!("{RELAYED}{}", configured_address(cx, bridge)),
+                    *peer,
+                );
+            }
+        }
+        for (key, remote) in self.remote.iter() {
+            add(&key.name, format!("{RELAYED}{}", key.address), remote.peer);
+        }
+        frames
     }
 
     /// Takes in one of another node's [`AwaitedBridges::peer_frames`].
@@ -159,13 +192,19 @@ impl AwaitedBridges {
         address: &str,
         peer: BrokerId,
     ) {
-        if configured_address(cx, &bridge) != address {
-            return;
+        let is_relayed = address.starts_with(RELAYED);
+        let key = BridgeKey {
+            name: bridge,
+            address: address.trim_start_matches(RELAYED).into(),
+        };
+
+        if self.runs_here(&key.name) && configured_address(cx, &key.name) == key.address {
+            self.note_found(key.name.clone(), peer);
         }
 
-        if self.runs_here(&bridge) {
-            if self.waiting.contains_key(&bridge) {
-                self.found.insert(bridge, peer);
+        if is_relayed {
+            if let Some(name) = self.name_of(&key) {
+                self.note_found(name, peer);
             }
         } else if self.remote.len() < MAX_REMOTE {
             let connection = RemoteConnection {
@@ -173,7 +212,13 @@ impl AwaitedBridges {
                 peer,
                 has_interests: false,
             };
-            self.remote.insert(bridge, connection);
+            self.remote.insert(key, connection);
+        }
+    }
+
+    fn note_found(&mut self, bridge: QueueName, peer: BrokerId) {
+        if self.waiting.contains_key(&bridge) {
+            self.found.insert(bridge, peer);
         }
     }
 
@@ -229,21 +274,25 @@ impl Lanes {
         interests: &[Interest],
     ) -> bool {
         let mut connected = Vec::new();
-        for (bridge, remote) in self.topics.interests.awaited.remote.iter_mut() {
+        for (key, remote) in self.topics.interests.awaited.remote.iter_mut() {
             if remote.node == node && !remote.has_interests {
                 remote.has_interests = true;
-                connected.push((bridge.clone(), remote.peer));
+                connected.push((key.clone(), remote.peer));
             }
         }
 
-        for (bridge, peer) in &connected {
+        for (key, peer) in &connected {
+            let Some(bridge) = self.topics.interests.awaited.name_of(key) else {
+                continue;
+            };
+
             let mut of_peer = interests.to_vec();
             of_peer.retain(|interest| interest.path.contains(&Tag::from(*peer).value));
             let to = Recipient {
                 peer: *peer,
                 next_hop: node,
             };
-            self.release_waiting(host, bridge, to, &of_peer);
+            self.release_waiting(host, &bridge, to, &of_peer);
         }
         !connected.is_empty()
     }
@@ -300,7 +349,11 @@ impl Lanes {
         for (bridge, peer) in self.topics.interests.awaited.found.clone() {
             if let Some(id) = self.shared.forwarders.find(topic, placeholder(&bridge)) {
                 let interests = self.topics.interests.by_way_of(peer, topic);
-                self.try_readdress(host, topic, id, Recipient::direct(peer), &interests);
+                let mut to = Recipient::direct(peer);
+                if !self.topics.interests.awaited.runs_here(&bridge) {
+                    to.next_hop = self.topics.interests.next_hop_to(peer).unwrap_or(peer);
+                }
+                self.try_readdress(host, topic, id, to, &interests);
             }
         }
     }
