@@ -298,14 +298,20 @@ impl Peers {
         self.update_removal(cx);
         self.place_bridges(cx);
         let upkeep_deadline = self.propose_upkeep(cx);
+        let removal_deadline = self.proposals.time_out_removals(cx);
 
         // Readiness depends on the dials to nodes, and the dials of bridges depend on readiness.
         self.plan_dials(cx);
         let verification_deadline = self.update_readiness(cx);
-        [hand_over_deadline, upkeep_deadline, verification_deadline]
-            .into_iter()
-            .flatten()
-            .min()
+        [
+            hand_over_deadline,
+            upkeep_deadline,
+            removal_deadline,
+            verification_deadline,
+        ]
+        .into_iter()
+        .flatten()
+        .min()
     }
 
     /// Tells the lanes which bridges and nodes exist, if that has changed. Returns when topic

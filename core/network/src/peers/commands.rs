@@ -316,9 +316,7 @@ impl Peers {
         };
         let id = removal.id;
         if self.shares_bridges() {
-            let command = placement::remove(cx, &removal.name);
-            self.proposals
-                .register(cx, command, Purpose::BridgeRemoval { id, reply });
+            self.proposals.remove_bridge(cx, &removal.name, id, reply);
         } else {
             self.bridges.remove(cx, &removal.name);
             reply_when_durable(cx, id, reply);

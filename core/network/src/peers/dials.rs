@@ -191,6 +191,11 @@ impl Dials {
         }
     }
 
+    /// Gives up the connection of a bridge, which then ends and is dialed again.
+    pub(super) fn restart(&mut self, key: &DialKey) {
+        self.dials.remove(key);
+    }
+
     /// Makes all attempts due, after an operator has removed the cause of a refusal.
     pub(super) fn retry_now(&mut self) {
         for dial in self.dials.values_mut() {

@@ -114,10 +114,13 @@ pub(super) fn switch(cx: &Context, name: &str, enabled: bool) -> Command {
     command
 }
 
+/// Returns the command that removes a bridge, unless another node changes it first.
 pub(super) fn remove(cx: &Context, name: &str) -> Command {
     let mut command = Command::new();
     for placement in list(cx, Some(name)) {
-        command = command.delete(Kind::Bridge, &placement.key, Disposal::Discard);
+        command = command
+            .require(cx.catalog.unchanged(Kind::Bridge, &placement.key))
+            .delete(Kind::Bridge, &placement.key, Disposal::Discard);
     }
     command
 }

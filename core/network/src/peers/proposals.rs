@@ -1,8 +1,8 @@
 //! The commands that the peers put to the catalog, and what continues when each is decided.
 
-use super::Peers;
 use super::founding::Abandoning;
-use packhorse_catalog::{Command, Decision, Mode};
+use super::{DialKey, Peers, placement};
+use packhorse_catalog::{Command, Decision, Mode, REQUEST_TIMEOUT_MS, Unavailable};
 use packhorse_engine::command::{NetworkCommand, NetworkReply, Refusal, Reply};
 use packhorse_engine::context::Context;
 use packhorse_engine::error::Error;
@@ -26,9 +26,18 @@ pub(super) enum Purpose {
         is_new: bool,
     },
     BridgeRemoval {
-        id: u64,
-        reply: NetworkReply,
+        name: String,
+        /// `None` once the command has timed out.
+        requester: Option<Requester>,
     },
+}
+
+/// An operator's command that waits for the removal of a bridge.
+#[derive(Debug)]
+pub(super) struct Requester {
+    id: u64,
+    reply: NetworkReply,
+    deadline_ms: u64,
 }
 
 #[derive(Debug, Default)]
@@ -44,9 +53,52 @@ impl Proposals {
         cx.propose(Service::Lifecycle, self.add(purpose), command);
     }
 
-    /// Proposes a command that waits through any outage.
-    pub(super) fn register(&mut self, cx: &mut Context, command: Command, purpose: Purpose) {
-        cx.register(Service::Lifecycle, self.add(purpose), command);
+    /// Removes a bridge that the lanes have released. They cannot take that back, so the removal
+    /// waits through any outage, and only the command `id` times out.
+    pub(super) fn remove_bridge(
+        &mut self,
+        cx: &mut Context,
+        name: &str,
+        id: u64,
+        reply: NetworkReply,
+    ) {
+        let deadline_ms = cx.now.mono_ms() + REQUEST_TIMEOUT_MS;
+        self.register_removal(
+            cx,
+            name.into(),
+            Requester {
+                id,
+                reply,
+                deadline_ms,
+            },
+        );
+    }
+
+    fn register_removal(&mut self, cx: &mut Context, name: String, requester: Requester) {
+        let command = placement::remove(cx, &name);
+        let requester = Some(requester);
+        let token = self.add(Purpose::BridgeRemoval { name, requester });
+        cx.register(Service::Lifecycle, token, command);
+    }
+
+    /// Answers the commands whose removal takes too long. Returns the next such time.
+    pub(super) fn time_out_removals(&mut self, cx: &mut Context) -> Option<u64> {
+        let now_ms = cx.now.mono_ms();
+        let mut deadlines = Vec::new();
+        for purpose in self.pending.values_mut() {
+            let Purpose::BridgeRemoval { requester, .. } = purpose else {
+                continue;
+            };
+
+            if let Some(late) = requester.take_if(|waiting| waiting.deadline_ms <= now_ms) {
+                let error = Error::from(Unavailable::OutcomeUnknown);
+                cx.outbox.reply(late.id, Reply::Refused(error.into()));
+            }
+            if let Some(waiting) = requester {
+                deadlines.push(waiting.deadline_ms);
+            }
+        }
+        deadlines.into_iter().min()
     }
 
     fn add(&mut self, purpose: Purpose) -> u64 {
@@ -126,9 +178,19 @@ impl Peers {
                 },
                 _,
             ) => self.on_bridge_changed(cx, id, command, is_new),
-            (Purpose::BridgeRemoval { id, reply }, _) => {
+
+            (Purpose::BridgeRemoval { name, requester }, Decision::Rejected(_)) => {
+                match requester {
+                    Some(requester) => self.proposals.register_removal(cx, name, requester),
+                    // The later change stands. A new connection brings back the peer's subscriptions.
+                    None => self.dials.restart(&DialKey::Bridge(name)),
+                }
+            }
+            (Purpose::BridgeRemoval { requester, .. }, _) => {
                 self.update(cx);
-                super::commands::reply_when_durable(cx, id, reply)
+                if let Some(Requester { id, reply, .. }) = requester {
+                    super::commands::reply_when_durable(cx, id, reply);
+                }
             }
         }
     }

@@ -242,6 +242,32 @@ fn a_bridge_cannot_be_changed_without_a_majority() {
     });
 }
 
+#[test]
+fn a_stalled_removal_of_a_bridge_times_out_and_undoes_no_later_change() {
+    for is_added_again in [false, true] {
+        meshes(4, |mesh| {
+            const REMOTE: usize = 3;
+            join(mesh, &[A, B, C]);
+            mesh.bridge(A, REMOTE, |_| {});
+            let name = crate::world::address(REMOTE).host;
+
+            mesh.log().stalled.insert(A);
+            assert!(mesh.ask(A, NetworkCommand::BridgeRemove(name)).is_err());
+            if is_added_again {
+                mesh.bridge(B, REMOTE, |_| {});
+            }
+
+            mesh.log().stalled.clear();
+            mesh.pass(5_000);
+            let states = Vec::from_iter(mesh.bridges(A).into_iter().map(|bridge| bridge.state));
+            assert_eq!(
+                states,
+                Vec::from_iter(is_added_again.then_some(LinkState::Up))
+            );
+        });
+    }
+}
+
 fn stop(mesh: &mut Mesh, node: usize, within_ms: u64) {
     mesh[node].stop();
     mesh.pass(within_ms);
