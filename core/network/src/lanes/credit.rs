@@ -5,7 +5,7 @@ use super::Env;
 use super::incoming::Incoming;
 use super::pairing::Pairing;
 use super::queue_lanes::QueueLanes;
-use super::restrictions::Intake;
+use super::restrictions::{Flow, Intake};
 use packhorse_engine::queues::{POLL_WAIT_MS, capacity_for_peers};
 use packhorse_lane::Tag;
 use packhorse_lane::wire::{CATALOG_VERSION, LaneRefusal, Shortage};
@@ -256,7 +256,7 @@ impl QueueLanes {
             && !env.has_reached(demand.polled_ms + POLL_WAIT_MS);
         let relayed = self
             .downstream(upstream)
-            .map_or(0, |downstream| self.credit_to(downstream));
+            .map_or(0, |downstream| self.relayed_credit(downstream));
         demand.credit.max(prefetches_one.into()) + relayed
     }
 
@@ -270,6 +270,28 @@ impl QueueLanes {
     pub(super) fn credit_to(&self, pairing: &Pairing) -> u64 {
         self.lane_of(pairing)
             .map_or(0, |lane| self.outgoing[lane].credit())
+    }
+
+    /// Returns how many messages to fetch for the consumers at or behind `downstream`.
+    ///
+    /// If another node is the queue's home, all messages for the cluster go there, so only the
+    /// home's credit counts.
+    pub(super) fn relayed_credit(&self, downstream: &Pairing) -> u64 {
+        let home = self.pairings.iter().find(|pairing| {
+            pairing.restrictions.flow == Flow::Pushed
+                && pairing.has_reported(|report| report.is_home)
+        });
+        let Some(home) = home.filter(|_| downstream.is_node()) else {
+            return self.credit_to(downstream);
+        };
+
+        let is_supplied = home.remote.supply > 0 && downstream.remote.selectors.is_empty();
+        if is_supplied {
+            return 0;
+        }
+
+        // An idle home grants credit only when a message waits for it.
+        self.credit_to(home).max(1)
     }
 
     /// Returns the pairings whose demand may be passed on to `upstream`.
@@ -295,7 +317,7 @@ impl QueueLanes {
     fn downstream(&self, upstream: &Pairing) -> Option<&Pairing> {
         self.downstreams(upstream).min_by_key(|pairing| {
             (
-                self.credit_to(pairing) == 0,
+                self.relayed_credit(pairing) == 0,
                 pairing.remote.demand.len(),
                 pairing.session.id,
             )

@@ -102,7 +102,7 @@ impl QueueLanes {
             };
 
             if selectors.is_empty() {
-                raise_credit(NO_SELECTOR, self.credit_to(downstream));
+                raise_credit(NO_SELECTOR, self.relayed_credit(downstream));
             }
             for (text, credit) in selectors {
                 raise_credit(text.as_str(), *credit);
