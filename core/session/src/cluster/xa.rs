@@ -6,6 +6,7 @@
 //! The node that has a branch is its *owner*. Within a node, the *home* is the coordinator of XA
 //! branches, which runs on the registry.
 
+mod catch_up;
 mod dropped_work;
 mod finishing;
 mod majority;
@@ -20,6 +21,7 @@ pub(super) use majority::is_checked_vote;
 pub use sightings::fuzz as fuzz_xa_starts;
 
 use crate::links::{Branches, Broker};
+use catch_up::CatchUp;
 use finishing::Finishing;
 use packhorse_access::Role;
 use packhorse_catalog::Decision;
@@ -78,6 +80,7 @@ pub(crate) struct Searches {
     /// address.
     callers: SortedMap<ReplyTo, Caller>,
     sightings: Sightings,
+    catch_up: CatchUp,
     /// The responses to other nodes that wait until their sightings are durable.
     unflushed_responses: usize,
     finishing: Finishing,
@@ -248,12 +251,14 @@ impl<'a> ClusterXa<'a> {
         let Searches {
             searches,
             sightings,
+            catch_up,
             unresponsive,
             ..
         } = &mut *self.state;
         let Some(search) = searches.get_mut(&token) else {
             return;
         };
+        search.is_witness = catch_up.check_witness(cx);
         search.consult_log(cx);
         let step = search.next_step(cx, unresponsive);
         if let Step::Log = step {
@@ -326,8 +331,34 @@ impl<'a> ClusterXa<'a> {
     pub fn on_event(&mut self, event: ServiceEvent) {
         match event {
             ServiceEvent::MembersChanged(before) if self.branches.cx.shard() == REGISTRY => {
+                self.state.catch_up.update(self.branches.cx);
                 self.on_members_changed(&before)
             }
+            ServiceEvent::LogChanged
+            | ServiceEvent::CurrencyChanged
+            | ServiceEvent::Timer(catch_up::TOKEN)
+                if self.branches.cx.shard() == REGISTRY =>
+            {
+                self.state.catch_up.update(self.branches.cx)
+            }
+            ServiceEvent::Response {
+                token: catch_up::TOKEN,
+                from,
+                result,
+            } => {
+                let Searches {
+                    catch_up,
+                    sightings,
+                    ..
+                } = &mut *self.state;
+                catch_up.on_response(
+                    self.branches.cx,
+                    sightings,
+                    from,
+                    &result.unwrap_or_default(),
+                );
+            }
+
             ServiceEvent::Request(caller, payload) => self.serve(caller, &payload),
             ServiceEvent::Timer(token) => self.ask(token),
             ServiceEvent::Decided { token, result } => {

@@ -11,13 +11,16 @@
 //!    have tried to start the branch. Each of those must confirm that it has dropped no work.
 //!
 //! Nodes store the starts that they have seen, so a restart changes none of this. One of two nodes
-//! may work alone, and then has the log as its witness.
+//! may work alone, and then has the log as its witness. A node that has lost its store is no
+//! witness until it has [caught up](super::catch_up).
 //!
 //! The other protocols need none of this, because their clients name a join and wait for its
 //! answer.
 
+use packhorse_catalog::{Kind, hex};
 use packhorse_engine::context::Context;
 use packhorse_engine::mail::XaMode;
+use packhorse_model::BrokerId;
 use packhorse_txn::state::Verb;
 
 /// Returns whether the rules apply.
@@ -25,16 +28,40 @@ pub(super) fn is_required(cx: &Context, mode: XaMode) -> bool {
     mode != XaMode::Explicit && !cx.members.others.is_empty()
 }
 
+/// Returns the other nodes that count towards the size of the cluster. A replaced node stays a
+/// member until it is abandoned, but counts only while it can still act as a witness.
+pub(super) fn counted_others(cx: &Context) -> impl Iterator<Item = BrokerId> {
+    cx.members
+        .others
+        .iter()
+        .filter(|(node, member)| member.path.is_some() || !is_replaced(cx, **node, &member.name))
+        .map(|(node, _)| *node)
+}
+
+/// Returns whether another node has entered the cluster under the same name, after `node`.
+fn is_replaced(cx: &Context, node: BrokerId, name: &str) -> bool {
+    let entered = |node| {
+        let record = cx.catalog.get(Kind::Node, &hex(node));
+        record.map(|record| record.generation)
+    };
+
+    cx.catalog
+        .state()
+        .members()
+        .filter(|(other, other_name)| *other != node && *other_name == name)
+        .any(|(namesake, _)| entered(namesake) > entered(node))
+}
+
 /// Returns whether `witnesses` nodes, which may include this one, are enough.
 pub(super) fn is_reached(cx: &Context, witnesses: usize) -> bool {
-    2 * witnesses > cx.members.others.len() + 1 || works_alone(cx)
+    2 * witnesses > counted_others(cx).count() + 1 || works_alone(cx)
 }
 
 /// Returns whether this node is one of two, and the other has stopped or its lease has run out.
 pub(super) fn works_alone(cx: &Context) -> bool {
     let others = &cx.members.others;
     let may_be_current = |node: &_| cx.log.may_be_current(*node, cx.now.mono_ms());
-    others.len() == 1 && cx.is_current() && !others.keys().any(may_be_current)
+    counted_others(cx).count() == 1 && cx.is_current() && !others.keys().any(may_be_current)
 }
 
 /// Returns whether a verb is a vote that a majority must allow.

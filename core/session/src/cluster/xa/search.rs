@@ -70,6 +70,8 @@ pub(super) struct Search {
     is_answered_early: bool,
     /// An earlier start of the branch is known, and the work that followed it may be gone.
     pub(super) is_lost: bool,
+    /// This node counts towards the majority.
+    pub(super) is_witness: bool,
     /// The start is on its way into this node's store or into the log.
     pub(super) is_storing: bool,
     /// Whether the log has taken the start, once it has decided.
@@ -93,6 +95,7 @@ impl Search {
             is_doomed,
             is_answered_early: false,
             is_lost: false,
+            is_witness: false,
             is_storing: false,
             is_logged: None,
         }
@@ -129,9 +132,12 @@ impl Search {
             if majority::is_checked_vote(cx, self.request.mode, verb))
     }
 
+    fn witnesses(&self) -> usize {
+        usize::from(self.is_witness) + self.answered.len()
+    }
+
     fn lacks_majority(&self, cx: &Context) -> bool {
-        majority::is_required(cx, self.request.mode)
-            && !majority::is_reached(cx, 1 + self.answered.len())
+        majority::is_required(cx, self.request.mode) && !majority::is_reached(cx, self.witnesses())
     }
 
     /// Returns whether the log must stand in for the other one of two nodes.
@@ -174,7 +180,7 @@ impl Search {
         if self.reports_dropped_work()
             && !self.is_answered_early
             && majority::is_required(cx, self.request.mode)
-            && majority::is_reached(cx, 1 + self.answered.len())
+            && majority::is_reached(cx, self.witnesses())
             && self.missing(cx).all(|node| unresponsive.contains(&node))
         {
             // The connection ignores the second answer, which follows when the report ends.

@@ -53,6 +53,9 @@ impl ClusterXa<'_> {
                     more: page.more,
                 }
             }
+            Request::Starts { after } => {
+                Response::Starts(self.state.sightings.recent_pages(self.branches.cx, after))
+            }
             Request::Announce(hashes) => {
                 self.state
                     .sightings

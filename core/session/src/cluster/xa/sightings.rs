@@ -6,7 +6,8 @@
 //! The sightings of a node are a ring of pages, which the store keeps too
 //! (`docs/formats/xa-and-client-ids.md`).
 
-use super::wire::{Request, Response, WireXid};
+use super::catch_up;
+use super::wire::{PageId, Request, Response, WireXid};
 use crate::links::Links;
 use packhorse_catalog::{Command, Disposal, Kind, stable_hash};
 use packhorse_engine::context::Context;
@@ -24,6 +25,9 @@ const HASHES_PER_PAGE: usize = 32;
 const PAGES_PER_NODE: u64 = ((STARTS_PER_ANNOUNCEMENT + MAX_ANNOUNCED) / HASHES_PER_PAGE) as u64;
 /// The limit on a node's pages in the catalog.
 const LOGGED_PAGES: u64 = 256;
+/// The limit on the pages of one node that are copied. The receiver's ring keeps its other half.
+const COPIED_PAGES: u64 = PAGES_PER_NODE / 2;
+const PAGES_PER_RESPONSE: usize = 256;
 /// The least time for which the xid of a lost branch cannot be used again.
 const LOST_MS: u64 = 600_000;
 /// How long after its last start the sightings of a removed node stay.
@@ -32,6 +36,11 @@ const ATOMIKOS_FORMAT_ID: i32 = i32::from_be_bytes(*b"ATOM");
 
 pub(super) fn hash(xid: &Xid) -> u64 {
     stable_hash(&WireXid(xid.clone()).encode())
+}
+
+/// Returns how long the xid of a lost branch cannot be used again.
+pub(super) fn lost_period_ms(cx: &Context) -> u64 {
+    LOST_MS.max(cx.config.transactions.branch_timeout_ms)
 }
 
 /// Returns whether a start must wait until its sighting is durable, because the client may continue
@@ -77,13 +86,26 @@ impl Starter {
 }
 
 wire_struct! {
-    struct Page {
+    pub(super) struct Page {
         starter: Starter,
         /// Counts the pages of the node.
         number: u64,
         /// The broker time of the latest sighting.
         at_ms: u64,
         hashes: Vec<u64>,
+    }
+}
+
+impl Page {
+    pub(super) fn id(&self) -> PageId {
+        PageId {
+            node: self.starter.node,
+            number: self.number,
+        }
+    }
+
+    fn is_recent(&self, cx: &Context) -> bool {
+        cx.broker_ms().saturating_sub(self.at_ms) < lost_period_ms(cx)
     }
 }
 
@@ -147,11 +169,16 @@ pub(super) struct Sightings {
 }
 
 impl Links {
-    /// Takes in a stored page of XA starts.
+    /// Takes in a stored page of XA starts, or the note that lost ones were copied.
     pub fn recover_branch_starts(&mut self, cx: &Context, meta: &Meta) {
-        if cx.shard() == REGISTRY
-            && let Some(Ok(page)) = meta.value.as_deref().map(Page::decode)
-        {
+        if cx.shard() != REGISTRY {
+            return;
+        }
+
+        let value = meta.value.as_deref().unwrap_or_default();
+        if meta.key[..] == *catch_up::KEY {
+            self.searches.catch_up.recover(value);
+        } else if let Ok(page) = Page::decode(value) {
             let rings = &mut self.searches.sightings.by_node;
             rings.entry(page.starter.node).or_default().add_page(page);
         }
@@ -177,6 +204,30 @@ impl Sightings {
                 cx.storage
                     .set_meta(MetaKind::BranchStarts, key, Some(page.encode()));
             }
+        }
+    }
+
+    /// Returns the next pages for a node that has lost its own.
+    pub(super) fn recent_pages(&self, cx: &Context, after: Option<PageId>) -> Vec<Page> {
+        let latest = self.by_node.values().flat_map(|ring| {
+            ring.pages
+                .values()
+                .filter(|page| ring.newest - page.number < COPIED_PAGES)
+        });
+        latest
+            .filter(|page| Some(page.id()) > after && page.is_recent(cx))
+            .take(PAGES_PER_RESPONSE)
+            .cloned()
+            .collect()
+    }
+
+    /// Stores those of another node's sightings that this one lacks.
+    pub(super) fn merge(&mut self, cx: &mut Context, pages: Vec<Page>) {
+        for mut page in pages {
+            if let Some(ring) = self.by_node.get(&page.starter.node) {
+                page.hashes.retain(|hash| ring.page_of(*hash).is_none());
+            }
+            self.store(cx, page.starter, &page.hashes);
         }
     }
 
@@ -214,10 +265,9 @@ impl Sightings {
 
     /// Returns the nodes that have recently begun the branch in a run that has ended.
     pub(super) fn lost_at(&self, cx: &Context, xid: &Xid) -> Vec<BrokerId> {
-        let period_ms = LOST_MS.max(cx.config.transactions.branch_timeout_ms);
         self.find(xid)
             .filter(|page| page.starter.has_ended(cx))
-            .filter(|page| cx.broker_ms().saturating_sub(page.at_ms) < period_ms)
+            .filter(|page| page.is_recent(cx))
             .map(|page| page.starter.node)
             .collect()
     }

@@ -1,5 +1,6 @@
 //! What nodes ask each other about transactions (`docs/formats/xa-and-client-ids.md`).
 
+use super::sightings::Page;
 use packhorse_lane::wire::{Malformed, Wire};
 use packhorse_lane::{wire_enum, wire_struct};
 use packhorse_model::{BrokerId, Xid};
@@ -48,6 +49,15 @@ wire_struct! {
     }
 }
 
+wire_struct! {
+    /// Identifies a page of sightings on the node that has it.
+    #[derive(Copy, PartialOrd, Ord)]
+    pub(super) struct PageId {
+        pub(super) node: BrokerId,
+        pub(super) number: u64,
+    }
+}
+
 wire_enum! {
     pub(super) enum Request {
         /// Asks what the node knows of a branch. If `begins` is set, the caller will begin the
@@ -64,6 +74,8 @@ wire_enum! {
         /// As `Locate` with `begins`, and the node stores that it has seen the start. With
         /// `flushes`, it responds when that is durable.
         7 => Witness { client: Client, xid: WireXid, flushes: bool },
+        /// Asks for the recent starts that the node has seen.
+        8 => Starts { after: Option<PageId> },
     }
 }
 
@@ -99,6 +111,8 @@ wire_enum! {
         5 => Duplicates(hashes: Vec<u64>),
         /// As `Located` for an unknown branch, if a node has begun it and restarted since.
         6 => Lost { begun_at: Vec<BrokerId> },
+        /// The next pages of sightings, or none after the last.
+        7 => Starts(pages: Vec<Page>),
     }
 }
 

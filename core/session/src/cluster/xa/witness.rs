@@ -119,6 +119,8 @@ impl ClusterXa<'_> {
         let begun_at = sightings.nodes(xid);
         if is_lost && standing == Standing::Unknown {
             Response::Lost { begun_at }
+        } else if standing == Standing::Unknown && !self.state.catch_up.check_witness(cx) {
+            Response::Failed
         } else {
             Response::Located { standing, begun_at }
         }

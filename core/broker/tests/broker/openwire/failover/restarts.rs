@@ -4,9 +4,12 @@ use super::reconnect;
 use super::roaming::{STEPS, call, connect_at, log_in, run, send_in_branch, work};
 use crate::any_node::xa::{clusters, heal, isolate, stop};
 use crate::openwire::client::*;
-use crate::world::{Mesh, World, each, meshes};
+use crate::world::{Mesh, World, each, mesh, meshes};
+use packhorse_broker::NetworkCommand;
+use packhorse_model::BrokerId;
 use packhorse_openwire::TransactionOperation::*;
 use packhorse_openwire::{ConnectionInfo, Message, TransactionId, XaTransactionId};
+use packhorse_store::Memory;
 
 const IDS: [&str; 2] = ["ID:app-1-1-0:1", "ID:app-1-1-0:2"];
 const ROLLED_BACK: &str = "xa 101";
@@ -207,5 +210,110 @@ fn a_branch_that_never_ends_does_not_prevent_a_shutdown() {
         world.pass(3_200);
         assert!(jms.is_closed(world));
         world.restart();
+    });
+}
+
+/// Lets nodes 0 and 1 witness the branch `x`, which node 0 then loses in a crash. Passes an earlier
+/// backup of node 1 to the test. Node 2 is isolated meanwhile.
+fn with_lost_branch(test: impl Fn(&mut Mesh, Memory)) {
+    mesh(
+        1,
+        3,
+        |_, _| {},
+        |mesh| {
+            for node in 0..3 {
+                mesh.options[node].network.restore.site = Some("here".into());
+                mesh.join(node, "main", "secret");
+            }
+            mesh.pass(5_000);
+            let backup = mesh.snapshot(1, 1);
+
+            isolate(mesh, 2);
+            mesh.pass(4_000);
+            let mut first = connect_at(mesh, 0, IDS[0]);
+            assert_eq!(work(mesh, 0, &mut first, "x", 1), OK);
+            mesh.pass(1_000);
+            mesh.crash(0);
+            heal(mesh);
+
+            test(mesh, backup);
+            heal(mesh);
+        },
+    );
+}
+
+fn restore_witness(mesh: &mut Mesh, backup: Memory) {
+    mesh.options[1].network.restore.backup = Some("backup".into());
+    mesh.start_on(1, backup);
+    mesh.pass(10_000);
+}
+
+/// Checks that, without node 0, a join of `x` fails and a new branch commits.
+#[track_caller]
+fn assert_witness_has_caught_up(mesh: &mut Mesh) {
+    isolate(mesh, 0);
+    mesh.crash(1);
+    mesh.pass(10_000);
+
+    let mut second = connect_at(mesh, 2, IDS[1]);
+    assert_ne!(work(mesh, 2, &mut second, "x", 2), OK);
+    assert_eq!(commit(mesh, 2, &mut second), ROLLED_BACK);
+    assert_eq!(run(mesh, 2, &mut second, "y", &STEPS), "ok, vote 0, ok");
+}
+
+#[test]
+fn a_restored_witness_copies_the_starts_that_it_has_lost() {
+    with_lost_branch(|mesh, backup| {
+        restore_witness(mesh, backup);
+        assert_witness_has_caught_up(mesh);
+    });
+}
+
+#[test]
+fn a_wiped_witness_copies_the_starts_of_its_predecessor() {
+    with_lost_branch(|mesh, _| {
+        let empty = Memory::new(mesh[1].kind.shards, true);
+        empty.set_broker(BrokerId([9; 16]));
+        mesh.start_on(1, empty);
+        mesh.pass(10_000);
+        for node in [0, 2] {
+            mesh.ask(node, NetworkCommand::AbandonPeer("02".repeat(16)))
+                .unwrap();
+        }
+        assert_witness_has_caught_up(mesh);
+    });
+}
+
+#[test]
+fn a_replaced_node_does_not_count_even_before_it_is_abandoned() {
+    with_lost_branch(|mesh, _| {
+        let empty = Memory::new(mesh[1].kind.shards, true);
+        empty.set_broker(BrokerId([9; 16]));
+        mesh.start_on(1, empty);
+        mesh.pass(10_000);
+        assert_witness_has_caught_up(mesh);
+    });
+}
+
+#[test]
+fn a_restored_node_is_no_witness_until_it_can_copy() {
+    with_lost_branch(|mesh, backup| {
+        isolate(mesh, 0);
+        restore_witness(mesh, backup);
+
+        let mut second = connect_at(mesh, 2, IDS[1]);
+        assert_ne!(work(mesh, 2, &mut second, "x", 2), OK);
+        heal(mesh);
+        assert_eq!(commit(mesh, 2, &mut second), ROLLED_BACK);
+        assert_eq!(mesh.depths("out"), [0; 3]);
+    });
+}
+
+#[test]
+fn a_witness_whose_disk_was_rolled_back_copies_the_starts_too() {
+    with_lost_branch(|mesh, snapshot| {
+        mesh.start_on(1, snapshot);
+        mesh.pass(10_000);
+        assert_witness_has_caught_up(mesh);
     });
 }
