@@ -78,11 +78,12 @@ impl Replayer<'_> {
         } = self;
         match mail {
             ReplayMail::Undo(id, undo) => deleted.record(cx, queues, id, undo),
+            ReplayMail::Kept(id) => deleted.set(cx, queues, id, None),
             ReplayMail::RunWhenDurable(id, command) => {
                 cx.send_when_durable(REGISTRY, CommandStep::Run(command).of(id))
             }
             ReplayMail::Remover(id, remover) => {
-                queues.set_remover(id, remover);
+                queues.announce_deletion(id, remover);
                 if queues.get(id).is_some_and(|queue| queue.is_paused()) {
                     cx.outbox.send(REGISTRY, ReplayMail::WasPaused(id).into());
                 }

@@ -422,7 +422,7 @@ impl<S: Store> Shard<S> {
             && (cx.now.mono_us >= until_us || !(queues.has_consumers() || has_dead_letters()))
         {
             self.phase = Phase::Flushing;
-            queues.clear_marks(cx);
+            queues.finish_shutdown(cx);
         }
 
         // A queue with pending work may still write to the store, for example for entries that a

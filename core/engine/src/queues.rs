@@ -51,7 +51,7 @@ use crate::error::{Error, ErrorKind};
 use crate::io::Level;
 use crate::mail::{
     AdminMail, Body, DefinitionsMail, LinkRef, Message, NewTemporary, QueueDefinition, QueuesMail,
-    REGISTRY, Request, TopologyMail,
+    REGISTRY, ReplayMail, Request, TopologyMail,
 };
 use crate::options::Options;
 use crate::publish::{Reservations, Rounds};
@@ -560,7 +560,19 @@ impl QueueSet {
     /// The queue leaves memory at once, because it must write nothing after its deletion record.
     /// Its name becomes free when that record is durable.
     pub fn delete(&mut self, cx: &mut Context, id: QueueId, reason: DiscardReason) {
-        self.delete_explained(cx, id, reason, reason.description());
+        let deleter = self.deleter_of(id);
+        self.delete_as(cx, id, reason, &deleter);
+    }
+
+    /// As [`QueueSet::delete`], for a deletion that was not announced.
+    pub fn delete_as(
+        &mut self,
+        cx: &mut Context,
+        id: QueueId,
+        reason: DiscardReason,
+        deleter: &Remover,
+    ) {
+        self.delete_explained(cx, id, reason, reason.description(), deleter);
     }
 
     /// As [`QueueSet::delete`], with a more specific explanation for the log.
@@ -570,6 +582,7 @@ impl QueueSet {
         id: QueueId,
         reason: DiscardReason,
         why: &str,
+        deleter: &Remover,
     ) {
         self.operator(cx).set_paused(id, false);
         let Some(slot) = self.driver.slots.begin_deletion(id) else {
@@ -581,7 +594,7 @@ impl QueueSet {
             self.disconnect(cx, slot);
         }
 
-        self.retention(cx).delete_queue(slot, reason);
+        self.retention(cx).delete_queue(slot, reason, deleter);
         if let Some(paging) = &mut self.driver.paging {
             paging.remove_queue(cx, slot, id);
         }
@@ -699,18 +712,30 @@ impl QueueSet {
         &mut self.unchecked_ids
     }
 
-    /// Sets who performs the next purge, move or deletion in a queue, and what becomes of the
-    /// messages.
-    pub fn set_remover(&mut self, id: QueueId, remover: Remover) {
-        if let Some(slot) = self.driver.slots.find(id) {
-            self.driver.slots[slot].set_remover(remover);
+    /// Names the operator whose deletion of a queue is decided, and will follow as an eviction or as
+    /// the end of a subscription. Purges and moves in the meantime have their own removers.
+    pub fn announce_deletion(&mut self, id: QueueId, deleter: Remover) {
+        if self.driver.slots.find(id).is_some() {
+            self.deletions.announce(id, deleter);
         }
     }
 
+    /// Takes back an announced deletion and its undo record, because the queue stays.
+    fn withdraw_deletion(&mut self, cx: &mut Context, id: QueueId) {
+        if self.deletions.withdraw(id) {
+            cx.outbox.post(ReplayMail::Kept(id).into());
+        }
+    }
+
+    fn deleter_of(&self, id: QueueId) -> Remover {
+        self.deletions.deleter_of(id)
+    }
+
     /// Begins a purge, which ends with `CommandStep::Purged`.
-    pub fn purge(&mut self, cx: &mut Context, id: QueueId, command: u64) {
-        self.driver
-            .apply_to(cx, id, Input::Purge { token: command });
+    pub fn purge(&mut self, cx: &mut Context, id: QueueId, command: u64, remover: &Remover) {
+        self.driver.change(cx, id, |queue, _, _| {
+            queue.remove_as(remover).purge(command)
+        });
     }
 
     /// Handles mail for the queues.
@@ -1002,7 +1027,7 @@ impl QueueSet {
         if queue.has_discards() {
             cx.report_discards(queue);
         }
-        if queue.has_retention_changes() {
+        if queue.retention().has_changes() {
             self.lists.collect(cx, queue);
         }
         self.meters.update(slot, queue, cx.now.mono_us);
@@ -1194,7 +1219,7 @@ impl QueueSet {
 
     /// Ends the dispatch marks of all queues and the work on retained messages, as the last step of
     /// a graceful shutdown.
-    pub fn clear_marks(&mut self, cx: &mut Context) {
+    pub fn finish_shutdown(&mut self, cx: &mut Context) {
         self.lists.stop(cx, &self.driver.slots);
         for slot in self.driver.slots.occupied() {
             self.driver
@@ -1255,7 +1280,13 @@ impl QueueSet {
         if self.must_postpone_deletion(id) {
             self.deletions.add_temporary(id, why);
         } else {
-            self.delete_explained(cx, id, DiscardReason::TemporaryEnded, why);
+            self.delete_explained(
+                cx,
+                id,
+                DiscardReason::TemporaryEnded,
+                why,
+                &Remover::default(),
+            );
         }
     }
 
@@ -1263,7 +1294,13 @@ impl QueueSet {
     /// letters have left or because its name is needed again.
     fn complete_temporary_deletion(&mut self, cx: &mut Context, id: QueueId) {
         if let Some(why) = self.deletions.take_temporary(id) {
-            self.delete_explained(cx, id, DiscardReason::TemporaryEnded, &why);
+            self.delete_explained(
+                cx,
+                id,
+                DiscardReason::TemporaryEnded,
+                &why,
+                &Remover::default(),
+            );
         }
     }
 

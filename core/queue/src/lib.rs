@@ -102,12 +102,13 @@ pub use lanes::{
 pub use latency::{Histogram, Latency};
 pub use limits::{Capacity, Limit, OpenWork};
 pub use matching::{Borrowed, Claimant, Contents, Gate, Inspected, MatchingStats, Serving};
-pub use operator::MoveKind;
+pub use operator::{MoveKind, Removals};
 pub use options::{ConsumerOptions, Passive};
 pub use paging::Window;
 pub use queue::Queue;
 pub use retention::{
-    Actor, Keep, OutcomeKind, Remover, Retained, RetainedOutcome, RetentionChange, Section,
+    Actor, Keep, OutcomeKind, Remover, Retained, RetainedOutcome, RetentionChange, RetentionMut,
+    RetentionRef, Section,
 };
 pub use settle::Past;
 pub use timers::{BACKOFF_KIND, Backoff};

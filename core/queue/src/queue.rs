@@ -7,7 +7,7 @@ use crate::browse::Browsers;
 use crate::consumers::{ConsumerId, Leaving};
 use crate::context::Context;
 use crate::counts::Stats;
-use crate::discard::{DiscardReason, Discards};
+use crate::discard::Discards;
 use crate::duplicates::{Duplicates, IdBounds, Known};
 use crate::entries::{Entries, Setting};
 use crate::entry::{Event, State};
@@ -25,11 +25,11 @@ use crate::latency::Latency;
 use crate::limits::{Limit, OpenWork};
 use crate::marks::Marks;
 use crate::matching::{Contents, MatchingStats, NoContents};
-use crate::operator::{self, Commands, MoveKind};
+use crate::operator::{Commands, MoveKind, Removals};
 use crate::options::{ConsumerOptions, Passive};
 use crate::paging::Window;
 use crate::relocate::{Cause, Relocations};
-use crate::retention::{Actor, Keep, Remover, RetentionChange, Section};
+use crate::retention::{Actor, Remover, RetentionMut, RetentionRef};
 use crate::round::Round;
 use crate::settle::{Past, Settlement};
 use crate::slot::Slot;
@@ -49,7 +49,7 @@ use packhorse_model::{
 };
 use packhorse_store::{
     Batch, HandoverRun, LoadEntries, LoadedEntries, Meta, Op, OriginRun, RecoveredLane,
-    RecoveredPage, Retain, Ticket,
+    RecoveredPage, Ticket,
 };
 
 /// A queue: a state machine without I/O, owned by one shard.
@@ -436,20 +436,14 @@ impl Queue {
             }
 
             // Operators' commands.
-            Input::Purge { token } => {
-                self.commands.begin_purge(&mut self.entries.base, token);
-                self.has_pending_work = true;
-            }
+            Input::Purge { token } => self.remove_as(&Remover::BROKER).purge(token),
             Input::Move {
                 token,
                 limit,
                 strip_ttl,
-            } => {
-                let kind = MoveKind::Plain { strip_ttl };
-                self.commands
-                    .move_oldest(&mut self.entries.base, token, limit, kind);
-                self.has_pending_work = true;
-            }
+            } => self
+                .remove_as(&Remover::BROKER)
+                .move_oldest(token, limit, strip_ttl),
 
             // Transactions.
             Input::StageEnqueue {
@@ -1086,7 +1080,8 @@ impl Queue {
     /// Deletes an entry, unless a consumer, a transaction, a lane or a move has it. Returns whether
     /// it did.
     pub fn delete_entry(&mut self, sequence: Sequence, turn: &mut Turn<'_>) -> bool {
-        operator::delete_entry(&mut self.entries, &mut self.relocations, sequence, turn)
+        self.remove_as(&Remover::BROKER)
+            .delete_entry(sequence, turn)
     }
 
     /// As [`crate::Input::Move`], for those of the given entries that are ready. Call
@@ -1099,17 +1094,19 @@ impl Queue {
         turn: &mut Turn<'_>,
         out: &mut Vec<Effect>,
     ) {
-        let cx = &mut Context::new(&mut self.entries, turn, out);
-        self.commands
-            .move_entries(cx, &mut self.relocations, token, sequences, kind);
-        self.has_pending_work = true;
+        self.remove_as(&Remover::BROKER)
+            .move_entries(token, sequences, kind, turn, out);
     }
 
-    /// Empties a queue that has no consumers, and keeps it empty. Entries below `from` are
-    /// discarded, and the others become dead letters.
-    pub fn salvage(&mut self, from: Sequence) {
-        self.commands.begin_salvage(from);
-        self.has_pending_work = true;
+    /// Borrows the queue for a purge, a move or a deletion whose outcomes name `remover`.
+    pub fn remove_as<'a>(&'a mut self, remover: &'a Remover) -> Removals<'a> {
+        Removals {
+            remover,
+            entries: &mut self.entries,
+            relocations: &mut self.relocations,
+            commands: &mut self.commands,
+            has_pending_work: &mut self.has_pending_work,
+        }
     }
 
     /// Returns how many entries a running purge has removed, or `None` if it has ended. With
@@ -1141,87 +1138,22 @@ impl Queue {
 
     // Retention.
 
-    /// Returns whether the queue keeps all persistent messages that leave it.
+    /// Borrows the queue for questions about its retention.
     #[inline]
-    pub fn has_retention(&self) -> bool {
-        self.entries.base.has_retention()
-    }
-
-    /// Returns where a removal keeps its messages, if anywhere.
-    pub fn section_for(&self, keep: Keep) -> Option<Section> {
-        self.entries.base.section_for(keep)
-    }
-
-    /// Sets who performs the next purge or move. [`Queue::delete_entry`] and [`Queue::salvage`] use
-    /// the remover too, until [`Queue::take_remover`].
-    pub fn set_remover(&mut self, remover: Remover) {
-        self.entries.base.retention_mut().remover = remover;
-    }
-
-    /// Returns the remover, and resets it.
-    pub fn take_remover(&mut self) -> Remover {
-        self.entries.base.take_remover()
-    }
-
-    /// As [`Input::Delete`], but only marks the stored queue as deleted. The caller retains its
-    /// stored entries, and then deletes it.
-    pub fn delete_retaining(
-        &mut self,
-        reason: DiscardReason,
-        remover: &Remover,
-        turn: &mut Turn<'_>,
-        out: &mut Vec<Effect>,
-    ) {
-        self.reclaim_all(turn, out);
-        self.entries.base.retain_unstored(reason, remover, turn);
-        self.transactions.discard_files(out);
-        self.entries.delete_stored_times(turn);
-
-        let id = self.id();
-        turn.batch.push(Op::QueueChange {
-            id,
-            settings: Retain::deletion_mark(id),
-        });
-    }
-
-    /// Returns how outcomes name a consumer.
-    pub fn actor_of(&self, consumer: ConsumerId) -> Option<&Actor> {
-        let consumers = self.entries.consumers();
-        Some(&consumers.get(consumers.index(consumer)?).actor)
-    }
-
-    /// Names the target of a relocating entry, for its outcome.
-    pub fn set_relocation_target(&mut self, sequence: Sequence, target: &QueueName) {
-        if let Some((level, ..)) = self.entries.find_live(sequence) {
-            self.relocations.set_target(level, sequence, target);
+    pub fn retention(&self) -> RetentionRef<'_> {
+        RetentionRef {
+            entries: &self.entries.base,
+            transactions: &self.transactions,
         }
     }
 
-    /// Returns whether [`Queue::take_retention_changes`] has anything to report.
-    #[inline]
-    pub fn has_retention_changes(&self) -> bool {
-        !self.entries.base.retention().changes.is_empty()
-    }
-
-    /// Takes what was retained since the last call.
-    pub fn take_retention_changes(&mut self) -> impl Iterator<Item = RetentionChange> {
-        self.entries.base.retention_mut().changes.drain(..)
-    }
-
-    /// Returns the earliest time of leaving that a commit in progress may still report.
-    pub fn retaining_since_ms(&self) -> Option<u64> {
-        self.transactions.retaining_since_ms()
-    }
-
-    /// Restores the consumers of a branch in doubt. Returns false if the branch has no part here.
-    pub fn recover_actors(&mut self, meta: &Meta) -> bool {
-        self.transactions.recover_actors(meta)
-    }
-
-    /// Assigns a sequence number that no entry will have, for a retained message of another node.
-    pub fn draw_sequence(&mut self, turn: &mut Turn<'_>) -> Sequence {
-        let (sequence, _) = self.entries.base.draw(1, turn);
-        sequence
+    /// Borrows the queue for the owner of its retained messages.
+    pub fn retention_mut(&mut self) -> RetentionMut<'_> {
+        RetentionMut {
+            entries: &mut self.entries,
+            transactions: &mut self.transactions,
+            relocations: &mut self.relocations,
+        }
     }
 
     // Limits.
@@ -1647,6 +1579,12 @@ impl Queue {
     #[inline]
     pub fn longest_held(&self) -> Option<EntryView<'_>> {
         self.entries.longest_held()
+    }
+
+    /// Returns the names of a consumer and its user.
+    pub fn actor_of(&self, consumer: ConsumerId) -> Option<&Actor> {
+        let consumers = self.entries.consumers();
+        Some(&consumers.get(consumers.index(consumer)?).actor)
     }
 
     /// Returns how fast a consumer works, at this broker time.

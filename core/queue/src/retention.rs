@@ -4,12 +4,15 @@
 //! reports it. Its owner counts, searches and trims the retained messages.
 
 mod outcome;
+mod view;
 
 pub use outcome::{Actor, OutcomeKind, RetainedOutcome};
+pub use view::{RetentionMut, RetentionRef};
 
 use crate::discard::DiscardReason;
 use crate::entries::Entries;
 use crate::entry::State;
+use crate::history::NOBODY;
 use crate::indexed::IndexedEntries;
 use crate::input::Turn;
 use crate::list::Place;
@@ -18,9 +21,10 @@ use alloc::boxed::Box;
 use alloc::vec::Vec;
 use bytes::Bytes;
 use packhorse_model::{
-    BrokerId, Companion, Content, Head, QueueId, QueueKind, Sequence, SortedSet, is_system_queue,
+    BrokerId, Companion, Content, EntryKey, Head, Overlay, QueueId, QueueKind, Sequence,
+    is_system_queue,
 };
-use packhorse_store::Retain;
+use packhorse_store::{Op, Retain};
 
 /// One of the two parts of a queue's retained messages, each with its own period.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -108,10 +112,13 @@ pub enum RetentionChange {
     /// A non-persistent message is to be kept for undo, and only the cache has its body. The owner
     /// must store the copy that the operation describes.
     Unstored(Retained, Box<Retain>),
-    /// A forwarded message has come back to its position, and has left [`Section::History`].
+    /// A message has come back to its position. If a bridge had forwarded it, it has now left
+    /// [`Section::History`].
     Returned {
         /// The length of its content.
         bytes: u64,
+        /// The broker that has sent it back.
+        peer: BrokerId,
     },
 }
 
@@ -120,21 +127,15 @@ pub enum RetentionChange {
 pub(crate) struct Retention {
     /// What the queue's owner has not taken yet.
     pub(crate) changes: Vec<RetentionChange>,
-    /// Who performs the next purge, move or deletion.
-    pub(crate) remover: Remover,
-    /// The brokers to which retained messages were forwarded in this run.
-    bridged: SortedSet<BrokerId>,
 }
 
 impl Retention {
     pub(crate) const EMPTY: Retention = Retention {
         changes: Vec::new(),
-        remover: Remover::BROKER,
-        bridged: SortedSet::new(),
     };
 
     pub(crate) fn is_unused(&self) -> bool {
-        self.changes.is_empty() && self.remover == Remover::BROKER && self.bridged.is_empty()
+        self.changes.is_empty()
     }
 }
 
@@ -230,6 +231,32 @@ impl Entries {
         self.retention_mut().changes.push(change);
     }
 
+    /// Counts the unsettled deliveries of a queue that is about to be deleted, so that a restore
+    /// flags their messages as redelivered.
+    pub(crate) fn count_interrupted_deliveries(&mut self, turn: &mut Turn<'_>) {
+        let is_delivered = |slot: &Slot| {
+            self.history_of(slot).is_some_and(|history| {
+                history.consumer != NOBODY || slot.packed.state() == State::Removing
+            })
+        };
+        let slots = self.lists().flat_map(|list| list.live()).copied();
+        let delivered = Vec::from_iter(slots.filter(is_delivered));
+
+        let queue = self.id();
+        for Slot { sequence, packed } in delivered {
+            let history = self.histories_mut().get_mut(packed.history);
+            history.deliveries = history.deliveries.saturating_add(1);
+            if packed.has(Flag::Stored) {
+                turn.batch.push(Op::Redeliver {
+                    entry: EntryKey { queue, sequence },
+                    deliveries: history.deliveries,
+                    attempts: history.attempts,
+                    overlay: None,
+                });
+            }
+        }
+    }
+
     /// Retains the entries that the store does not have, because the queue is about to be deleted.
     pub(crate) fn retain_unstored(
         &mut self,
@@ -275,13 +302,12 @@ impl Entries {
         }
     }
 
-    /// Retains an entry that the broker `peer` has confirmed to `bridge`.
+    /// Retains an entry that another broker has confirmed to `bridge`.
     pub(crate) fn retain_forwarded(
         &mut self,
         level: u8,
         place: Place,
         bridge: &Actor,
-        peer: BrokerId,
         turn: &mut Turn<'_>,
     ) {
         let removal = Removal {
@@ -289,7 +315,6 @@ impl Entries {
             ..Removal::acknowledged_by(bridge)
         };
         self.retain(level, place, removal, turn);
-        self.retention_mut().bridged.insert(peer);
     }
 
     /// Erases the outcome of a message that comes back from `peer` to its former position, where it
@@ -303,18 +328,9 @@ impl Entries {
     ) {
         turn.batch
             .acknowledge(Section::History.of(self.id()), sequence);
-        if self.retention().bridged.contains(&peer) {
-            self.retention_mut()
-                .changes
-                .push(RetentionChange::Returned { bytes });
-        }
-    }
-
-    pub(crate) fn take_remover(&mut self) -> Remover {
-        if self.retention().remover == Remover::BROKER {
-            return Remover::BROKER;
-        }
-        core::mem::take(&mut self.retention_mut().remover)
+        self.retention_mut()
+            .changes
+            .push(RetentionChange::Returned { bytes, peer });
     }
 }
 

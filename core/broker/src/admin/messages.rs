@@ -225,11 +225,11 @@ impl Executor<'_> {
     ) -> Step {
         let (to, kind, edited) = match removal {
             Removal::Delete => {
-                self.apply_intent(id, source);
+                let remover = self.take_intent(id, source);
                 let deleted = self
                     .queues
                     .operator(self.cx)
-                    .delete_entries(source, sequences);
+                    .delete_entries(source, sequences, &remover);
                 return self.finish(id, deleted, None);
             }
             Removal::Move(to) if self.find(&to)? == source => return Err(same_queue(&to)),
@@ -263,11 +263,11 @@ impl Executor<'_> {
         }
 
         progress.is_selective = true;
-        self.apply_intent(id, source);
+        let remover = self.take_intent(id, source);
         self.admin.emptying.insert(id, source);
         self.queues
             .operator(self.cx)
-            .move_entries(id, source, sequences, kind, progress);
+            .move_entries(id, source, sequences, kind, progress, &remover);
         Ok(None)
     }
 

@@ -103,8 +103,9 @@ impl Executor<'_> {
             return Ok(None);
         }
 
-        self.apply_intent(id, queue);
-        self.queues.delete(self.cx, queue, deletion_reason(queue));
+        let remover = self.take_intent(id, queue);
+        self.queues
+            .delete_as(self.cx, queue, deletion_reason(queue), &remover);
         if messages > 0 {
             self.cx.outbox.info(format!(
                 "{}: deleting it discards {messages} messages",
@@ -196,8 +197,8 @@ impl Executor<'_> {
 
         let queue = queue.id();
         self.admin.emptying.insert(id, queue);
-        self.apply_intent(id, queue);
-        self.queues.purge(self.cx, queue, id);
+        let remover = self.take_intent(id, queue);
+        self.queues.purge(self.cx, queue, id, &remover);
         Ok(None)
     }
 
@@ -228,10 +229,10 @@ impl Executor<'_> {
             Ok(target) => {
                 let strip_ttl = self.topology.is_dead_letter_queue(&self.cx.config, &name);
                 self.admin.emptying.insert(id, source);
-                self.apply_intent(id, source);
+                let remover = self.take_intent(id, source);
                 self.queues
                     .operator(self.cx)
-                    .begin_move(id, source, target, limit, strip_ttl);
+                    .begin_move(id, source, target, limit, strip_ttl, &remover);
             }
             Err(_) => {
                 return self.create_target(id, user, name, Command::QueueMove { from, to, limit });

@@ -10,6 +10,7 @@ use packhorse_engine::command::{
 use packhorse_engine::mail::{
     CommandStep, Principal, REGISTRY, RemovalIntent, ReplayMail, UndoRecord,
 };
+use packhorse_engine::retained::Remover;
 use packhorse_lane::wire::Wire;
 use packhorse_model::QueueId;
 
@@ -93,17 +94,19 @@ impl Executor<'_> {
         }
     }
 
-    /// Must directly precede the purge, move or deletion that command `id` makes in a local queue.
-    pub(super) fn apply_intent(&mut self, id: u64, queue: QueueId) {
+    /// Returns who makes the purge, move or deletion of command `id` in a local queue. Stores the
+    /// undo record of a deletion, which must therefore follow directly.
+    pub(super) fn take_intent(&mut self, id: u64, queue: QueueId) -> Remover {
         let intent = self.admin.intents.remove(&id).unwrap_or_default();
-        match intent.undo {
-            Some((deleted, undo)) if deleted == queue => {
-                self.admin
-                    .deleted
-                    .record(self.cx, self.queues, queue, *undo)
-            }
-            _ => self.queues.set_remover(queue, intent.remover()),
+        let remover = intent.remover();
+        if let Some((deleted, undo)) = intent.undo
+            && deleted == queue
+        {
+            self.admin
+                .deleted
+                .record(self.cx, self.queues, queue, *undo);
         }
+        remover
     }
 
     /// On the registry of a single broker: must directly precede the end of a subscription.

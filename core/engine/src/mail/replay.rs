@@ -25,6 +25,8 @@ pub enum ReplayMail {
     RunWhenDurable(u64, Command),
     /// To the queue's shard, just before the queue is evicted.
     Undo(QueueId, UndoRecord),
+    /// To the queue's shard: the eviction has kept the queue, so there is nothing to undo.
+    Kept(QueueId),
     /// To the shard of a subscription, just before the subscription ends.
     Remover(QueueId, Remover),
     /// The answer to `Remover` if the subscription is paused.

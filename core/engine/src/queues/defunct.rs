@@ -77,6 +77,7 @@ impl Evictor<'_> {
         let queue = &slots[slot];
         let first_letter = match self.disposal_of(queue, eviction.disposal) {
             Disposal::Keep if !queue.is_unused() || self.queues.is_referenced(queue) => {
+                self.queues.withdraw_deletion(self.cx, id);
                 self.queues.publisher().remove_seal(self.cx, id);
                 return self
                     .cx
@@ -162,14 +163,16 @@ impl Evictor<'_> {
             cx,
             topology,
         } = self;
-        let EvictionsMut { evictions, driver } = queues.evictions_mut();
-        for (id, first_letter) in evictions
-            .named
-            .extract_if(.., |id, _| topology.is_defunct(*id))
-        {
-            driver.change(cx, id, |queue, _, _| queue.salvage(first_letter));
+        let named = &mut queues.evictions_mut().evictions.named;
+        let nameless = Vec::from_iter(named.extract_if(.., |id, _| topology.is_defunct(*id)));
+        for (id, first_letter) in nameless {
+            let deleter = queues.deleter_of(id);
+            queues.evictions_mut().driver.change(cx, id, |queue, _, _| {
+                queue.remove_as(&deleter).salvage(first_letter)
+            });
         }
 
+        let EvictionsMut { evictions, driver } = queues.evictions_mut();
         let is_empty =
             |queue: &Queue| !has_messages(queue) && queue.transactions().next().is_none();
         let finished = evictions.defunct.iter().copied().filter(|id| {

@@ -3,9 +3,12 @@
 //! A dead letter stays in its queue until its target has reserved a position. That takes mail to
 //! another shard, or a flush if the target must be created. A deletion does not wait for a target
 //! that is full.
+//!
+//! A deletion can also wait for mail, a transaction or a restart, so its deleter is kept here.
 
 use super::slots::Slots;
 use packhorse_model::{QueueId, Sequence, SortedMap};
+use packhorse_queue::Remover;
 
 #[derive(Debug, Default)]
 pub(super) struct PostponedDeletions {
@@ -14,12 +17,29 @@ pub(super) struct PostponedDeletions {
     limits: SortedMap<QueueId, Sequence>,
     /// The temporary destinations among these queues, with the explanation for the log.
     temporaries: SortedMap<QueueId, String>,
+    /// The operators whose deletions are decided, but not yet carried out.
+    deleters: SortedMap<QueueId, Remover>,
 }
 
 impl PostponedDeletions {
     pub(super) fn remove_queue(&mut self, id: QueueId) {
         self.limits.remove(&id);
         self.temporaries.remove(&id);
+        self.deleters.remove(&id);
+    }
+
+    pub(super) fn announce(&mut self, id: QueueId, deleter: Remover) {
+        self.deleters.insert(id, deleter);
+    }
+
+    /// Forgets the deleter of a queue that stays after all. Returns whether it had one.
+    pub(super) fn withdraw(&mut self, id: QueueId) -> bool {
+        self.deleters.remove(&id).is_some()
+    }
+
+    /// Returns who has announced the deletion of a queue, or else the broker itself.
+    pub(super) fn deleter_of(&self, id: QueueId) -> Remover {
+        self.deleters.get(&id).cloned().unwrap_or_default()
     }
 
     /// Returns whether the deletion of a queue must wait, and begins the wait if so.

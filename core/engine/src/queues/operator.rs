@@ -10,7 +10,7 @@ use crate::error::{Error, ErrorKind};
 use crate::mail::Payload;
 use packhorse_lane::wire::Wire;
 use packhorse_model::{EntryKey, Head, Overlay, QueueId, Sequence};
-use packhorse_queue::{Enqueue, Input, Limit};
+use packhorse_queue::{Enqueue, Input, Limit, Remover};
 use packhorse_store::{Meta, MetaKind};
 
 pub struct Operator<'a> {
@@ -45,7 +45,12 @@ impl Operator<'_> {
     }
 
     /// Deletes the given entries of a queue. Returns how many of them could be deleted.
-    pub fn delete_entries(&mut self, id: QueueId, sequences: &[Sequence]) -> u64 {
+    pub fn delete_entries(
+        &mut self,
+        id: QueueId,
+        sequences: &[Sequence],
+        remover: &Remover,
+    ) -> u64 {
         let Some(slot) = self.driver.slots.find(id) else {
             return 0;
         };
@@ -54,11 +59,10 @@ impl Operator<'_> {
         let deleted = driver.change(cx, id, |queue, turn, _| {
             let mut deleted = 0;
             for &sequence in sequences {
-                if queue.delete_entry(sequence, turn) {
+                if queue.remove_as(remover).delete_entry(sequence, turn) {
                     deleted += 1;
                 }
             }
-            queue.take_remover();
             deleted
         });
         driver.relocations.settle_removed(cx, &driver.slots[slot]);

@@ -21,7 +21,7 @@ use packhorse_model::{
     Content, EntryKey, Head, Overlay, QueueId, QueueName, REROUTING_QUEUE, Reason, Resident,
     Sequence, SortedMap,
 };
-use packhorse_queue::{DeliveryKey, Input, MoveKind, Queue, Relocation};
+use packhorse_queue::{DeliveryKey, Input, MoveKind, Queue, Relocation, Remover};
 use packhorse_store::{Loaded, Op, Stored};
 use std::collections::VecDeque;
 use std::ops::RangeInclusive;
@@ -228,14 +228,14 @@ impl Operator<'_> {
         to: QueueId,
         limit: u64,
         strip_ttl: bool,
+        remover: &Remover,
     ) {
         self.driver.relocations.moves.insert(command, Move::new(to));
-        let input = Input::Move {
-            token: command,
-            limit,
-            strip_ttl,
-        };
-        self.driver.apply_to(self.cx, from, input);
+        self.driver.change(self.cx, from, |queue, _, _| {
+            queue
+                .remove_as(remover)
+                .move_oldest(command, limit, strip_ttl)
+        });
     }
 
     /// As [`Operator::begin_move`], for the given entries.
@@ -246,10 +246,13 @@ impl Operator<'_> {
         sequences: &[Sequence],
         kind: MoveKind,
         progress: Move,
+        remover: &Remover,
     ) {
         self.driver.relocations.moves.insert(command, progress);
         self.driver.change(self.cx, from, |queue, turn, out| {
-            queue.move_entries(command, sequences, kind, turn, out)
+            queue
+                .remove_as(remover)
+                .move_entries(command, sequences, kind, turn, out)
         });
     }
 

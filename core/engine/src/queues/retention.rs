@@ -30,7 +30,7 @@ use crate::retained::{Asker, Found, ListReport, Query, RetainedMessage};
 use crate::topology::{DeadLetterRoute, Topology};
 use packhorse_lane::wire::Wire;
 use packhorse_model::{EntryKey, Host, QueueId, QueueName, REROUTING_QUEUE, Sequence};
-use packhorse_queue::{DiscardReason, Input, Keep, OutcomeKind, RetainedOutcome, Section};
+use packhorse_queue::{DiscardReason, Input, Keep, OutcomeKind, Remover, RetainedOutcome, Section};
 use packhorse_store::{
     LoadEntries, Loaded, Meta, MetaKind, Recovered, Retain, Shortfall, Stored, Ticket,
 };
@@ -76,7 +76,7 @@ impl Retention<'_> {
     /// Queries a list of this shard. [`crate::mail::AdminMail::Retained`] always follows.
     pub fn ask(&mut self, id: QueueId, asker: Asker, query: Query) {
         if let Some(slot) = self.driver.slots.find(id)
-            && self.driver.slots[slot].has_retention_changes()
+            && self.driver.slots[slot].retention().has_changes()
         {
             self.lists.collect(self.cx, &mut self.driver.slots[slot]);
         }
@@ -107,7 +107,7 @@ impl Retention<'_> {
             return;
         };
         let queue = &mut self.driver.slots[slot];
-        if !queue.has_retention() {
+        if !queue.retention().is_enabled() {
             return;
         }
         let Some(target) = topology.directory().by_id(to) else {
@@ -130,7 +130,7 @@ impl Retention<'_> {
             };
             name = QueueName::new(&routed).unwrap_or(name);
         }
-        queue.set_relocation_target(from.sequence, &name);
+        queue.retention_mut().name_target(from.sequence, &name);
     }
 
     /// Erases the list of a deleted queue.
@@ -150,9 +150,9 @@ impl Retention<'_> {
             return false;
         }
 
-        let sequence = self
-            .driver
-            .lend(self.cx, slot, |queue, turn, _| queue.draw_sequence(turn));
+        let sequence = self.driver.lend(self.cx, slot, |queue, turn, _| {
+            queue.retention_mut().draw_sequence(turn)
+        });
         self.insert(id, sequence, message, payload);
         true
     }
@@ -222,28 +222,30 @@ impl Retention<'_> {
 
     /// Writes the deletion of the queue in `slot`, and keeps its messages as its settings and its
     /// remover say.
-    pub(super) fn delete_queue(&mut self, slot: usize, reason: DiscardReason) {
+    pub(super) fn delete_queue(&mut self, slot: usize, reason: DiscardReason, remover: &Remover) {
         let Retention { lists, driver, cx } = self;
         let queue = &mut driver.slots[slot];
         let id = queue.id();
-        let remover = queue.take_remover();
         let stats = queue.stats();
         let section = if stats.depth + stats.staged > 0 {
-            queue.section_for(remover.keep)
+            queue.retention().section_for(remover.keep)
         } else {
             None
         };
 
         if section.is_some() {
             driver.lend(cx, slot, |queue, turn, out| {
-                queue.delete_retaining(reason, &remover, turn, out)
+                queue.reclaim_all(turn, out);
+                queue
+                    .retention_mut()
+                    .mark_deleted(reason, remover, turn, out)
             });
         } else {
             driver.apply(cx, slot, Input::Delete);
         }
 
         let queue = &mut driver.slots[slot];
-        if section.is_none() && lists.get(id).is_none() && !queue.has_retention_changes() {
+        if section.is_none() && lists.get(id).is_none() && !queue.retention().has_changes() {
             return;
         }
         lists.collect(cx, queue);
@@ -350,7 +352,7 @@ impl Retention<'_> {
             let slots = &mut self.driver.slots;
             if !slots
                 .find(id)
-                .is_some_and(|slot| slots[slot].recover_actors(meta))
+                .is_some_and(|slot| slots[slot].retention_mut().recover_actors(meta))
             {
                 self.cx
                     .storage

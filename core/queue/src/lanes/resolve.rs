@@ -86,9 +86,7 @@ impl Lanes {
                 if let Some(bridge) = bridge
                     && entries.base.has_retention()
                 {
-                    entries
-                        .base
-                        .retain_forwarded(level, place, bridge, lane.peer, turn);
+                    entries.base.retain_forwarded(level, place, bridge, turn);
                 }
                 entries.transition_or_panic(level, place, Event::Left, turn);
             }

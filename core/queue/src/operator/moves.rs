@@ -57,14 +57,14 @@ impl Commands {
     #[cold]
     pub(crate) fn move_oldest(
         &mut self,
-        entries: &mut Entries,
+        entries: &Entries,
         token: u64,
         limit: u64,
         kind: MoveKind,
+        actor: &Actor,
     ) {
         let count = limit.min(entries.counts().of(State::Available));
-        let actor = entries.take_remover().actor;
-        self.begin_move(token, entries.next_sequence(), count, kind, actor);
+        self.begin_move(token, entries.next_sequence(), count, kind, actor.clone());
     }
 
     /// Begins to move those of the given entries that are ready.
@@ -75,11 +75,11 @@ impl Commands {
         token: u64,
         sequences: &[Sequence],
         kind: MoveKind,
+        actor: &Actor,
     ) {
         // All offers are made here, so the move selects no entries and only counts the answers.
         let below = 0;
         let remaining = 0;
-        let actor = cx.entries.base.take_remover().actor;
         self.begin_move(token, below, remaining, kind, actor.clone());
 
         for &sequence in sequences {

@@ -58,13 +58,13 @@ impl Purge {
 
 impl Commands {
     #[cold]
-    pub(crate) fn begin_purge(&mut self, entries: &mut Entries, token: u64) {
+    pub(crate) fn begin_purge(&mut self, entries: &Entries, token: u64, remover: Remover) {
         self.purges.push_back(Purge {
             token,
             below: entries.next_sequence(),
             count: 0,
             delayed: Timer::default(),
-            remover: entries.take_remover(),
+            remover,
         });
     }
 

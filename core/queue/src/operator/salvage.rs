@@ -12,6 +12,7 @@ use crate::entry::State;
 use crate::footprint::Lazy;
 use crate::indexed::IndexedEntries;
 use crate::relocate::{Cause, Relocations};
+use crate::retention::Remover;
 use crate::timers::Timer;
 use packhorse_model::{Reason, Sequence};
 
@@ -20,13 +21,21 @@ const WINDOW: usize = 256;
 
 const DETAIL: &str = "queue-deleted: the cluster deleted the queue without knowing of this message";
 
+#[derive(Debug)]
+pub(super) struct Salvage {
+    /// The first sequence number that becomes a dead letter.
+    from: Sequence,
+    /// Who has deleted the queue.
+    remover: Remover,
+}
+
 impl Commands {
-    pub(crate) fn begin_salvage(&mut self, from: Sequence) {
-        self.salvage_from = Some(from);
+    pub(crate) fn begin_salvage(&mut self, from: Sequence, remover: Remover) {
+        self.salvage = Some(Salvage { from, remover });
     }
 
     pub(crate) fn is_salvaging(&self) -> bool {
-        self.salvage_from.is_some()
+        self.salvage.is_some()
     }
 
     /// Continues the salvage within the budget `work`.
@@ -36,7 +45,7 @@ impl Commands {
         relocations: &mut Lazy<Relocations>,
         work: &mut u32,
     ) -> Progress {
-        let Some(from) = self.salvage_from else {
+        let Some(Salvage { from, remover }) = &self.salvage else {
             return Progress::Done;
         };
 
@@ -51,10 +60,9 @@ impl Commands {
 
             cx.entries.end_delay(sequence, cx.turn);
             let (level, place, state) = cx.entries.find_live(sequence).expect("it was just found");
-            if sequence < from || state == State::Damaged {
+            if sequence < *from || state == State::Damaged {
                 let reason = DiscardReason::QueueDeleted;
-                let remover = cx.entries.base.retention().remover.clone();
-                relocations.discard(cx.entries, level, place, reason, &remover, cx.turn);
+                relocations.discard(cx.entries, level, place, reason, remover, cx.turn);
             } else {
                 let cause = Cause::DeadLetter {
                     reason: Reason::Refused,

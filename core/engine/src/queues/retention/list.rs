@@ -114,7 +114,7 @@ impl List {
     /// Takes in what the queue has retained.
     pub(super) fn collect(&mut self, cx: &mut Context, queue: &mut Queue) {
         self.written = cx.storage.last_written();
-        for change in queue.take_retention_changes() {
+        for change in queue.retention_mut().take_changes() {
             match change {
                 RetentionChange::Added(message) => self.add(cx, &message),
                 RetentionChange::Unstored(message, copy) => {
@@ -130,7 +130,10 @@ impl List {
                         });
                     }
                 }
-                RetentionChange::Returned { bytes } => {
+                // A transfer inside the cluster is no outcome, so it was not counted.
+                RetentionChange::Returned { peer, .. } if cx.members.others.contains_key(&peer) => {
+                }
+                RetentionChange::Returned { bytes, .. } => {
                     self.directory_mut(Section::History).subtract(bytes)
                 }
             }

@@ -77,7 +77,7 @@ impl Lists {
     /// Schedules the list of a queue that is new or has new settings. The list reads them only when
     /// it runs, because recovery passes through settings that were never in force.
     pub(crate) fn on_configured(&mut self, cx: &mut Context, queue: &Queue) {
-        if queue.has_retention() || self.all.contains_key(&queue.id()) {
+        if queue.retention().is_enabled() || self.all.contains_key(&queue.id()) {
             self.wake(cx, queue.id());
         }
     }
@@ -290,6 +290,6 @@ impl Lists {
 /// Returns the time before which a queue has reported all the messages that have left it.
 fn reported_ms(cx: &Context, queue: Option<&Queue>) -> u64 {
     queue
-        .and_then(Queue::retaining_since_ms)
+        .and_then(|queue| queue.retention().unreported_since_ms())
         .unwrap_or(cx.broker_ms())
 }
