@@ -11,6 +11,7 @@
 //! | of a generation that has ended | any | evict the queue |
 
 mod deletions;
+mod final_counts;
 mod holdings;
 mod hosts;
 mod refusals;
@@ -169,6 +170,7 @@ impl Reconciler<'_> {
             DefinitionsMail::Evict(eviction) => {
                 self.queues.evictor(self.cx, self.topology).evict(eviction)
             }
+            DefinitionsMail::Evicted(id, count) => self.state.inquiries.on_evicted(id, count),
             DefinitionsMail::Kept(id) => self.on_kept(id),
             DefinitionsMail::FindProducer { queue, then } => self.find_producer(queue, then),
 
@@ -277,6 +279,7 @@ impl Reconciler<'_> {
     }
 
     fn on_settled(&mut self, id: QueueId) {
+        self.state.inquiries.on_settled(id);
         if let Some(waiting) = self.state.steps.remove(&id) {
             for record in waiting {
                 self.reconcile(&record.key);
@@ -501,6 +504,12 @@ impl Reconciler<'_> {
                 self.cx.outbox.owner(queue),
                 ReplayMail::Undo(queue, undo).into(),
             );
+        }
+
+        if disposal != Disposal::Keep
+            && let Some(stored) = stored
+        {
+            self.state.inquiries.on_evicting(queue, key, stored.number);
         }
 
         let step = DefinitionsMail::Evict(Eviction {

@@ -39,8 +39,8 @@ pub use declarations::{
     QueueCounts, Requester,
 };
 pub use definitions::{
-    Attempt, DefinitionsMail, Deleter, Deletion, DeletionTerms, Eviction, Holding, Inquiry,
-    ROLLBACK_COMMANDS, StoredGeneration, UsageRules,
+    Attempt, DefinitionsMail, Deleter, Deletion, DeletionTerms, Eviction, FinalCount, Holding,
+    Inquiry, ROLLBACK_COMMANDS, StoredGeneration, UsageRules,
 };
 pub use link::{
     Answer, DecidedBy, Deliver, LetterIds, LinkName, LinkRef, LinkRole, OpenStep, Overdraft, Pause,

@@ -13,6 +13,8 @@ pub const NODE: &str = "node";
 pub const NODES_BEHIND: &str = "nodes_behind";
 /// The header with the same list. Its names are percent-encoded, with commas between them.
 pub const NODES_BEHIND_HEADER: &str = "packhorse-nodes-behind";
+/// In [`CLUSTER`], after a deletion: a sentence for each node that could not be checked.
+pub const WARNINGS: &str = "warnings";
 
 /// One node's part of a response.
 #[derive(Clone, Copy)]

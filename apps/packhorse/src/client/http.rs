@@ -8,7 +8,7 @@ use crate::client::scope::Scope;
 use crate::client::tls;
 use crate::output::{self, escape, nodes};
 use crate::{CommandResult, End};
-use packhorse_api::nodes::NODES_BEHIND_HEADER;
+use packhorse_api::nodes::{CLUSTER, NODES_BEHIND_HEADER, WARNINGS, items};
 use packhorse_api::problem::Problem;
 use packhorse_api::{Response, to_json};
 use packhorse_runtime::UsersFile;
@@ -208,6 +208,10 @@ pub(crate) fn exchange(
     let path = online.scope.apply(path);
     let (status, bytes) = send(online, method, &path, body, Some(timeout), read)?;
 
+    if method == Method::DELETE {
+        warn_of_unchecked_nodes(&bytes);
+    }
+
     // A change that has missed a node has still been made on the others.
     if status >= 400
         && !online.json
@@ -217,6 +221,16 @@ pub(crate) fn exchange(
         nodes::print_affected_nodes(&json);
     }
     Ok((status, bytes))
+}
+
+fn warn_of_unchecked_nodes(body: &[u8]) {
+    let answer: Value = serde_json::from_slice(body).unwrap_or_default();
+    for warning in items(&answer[CLUSTER][WARNINGS])
+        .iter()
+        .filter_map(Value::as_str)
+    {
+        errln!("packhorse: {}", escape(warning));
+    }
 }
 
 fn warn_of_nodes_behind(response: &http::Response<Body>) {

@@ -5,12 +5,14 @@
 //! 1. Every node counts its part, and may object.
 //! 2. If the queue must be empty, every node counts again and seals its part against new messages.
 //! 3. One command deletes the generation that was counted. Each node then evicts its part.
+//! 4. Unless the queue had to be empty, every node reports what it has evicted.
 //!
 //! A conditional deletion passes over a silent node when that node's lease has ended, unless the
 //! queue must be empty and the node has recorded messages of it at its shutdown. The other nodes
 //! seal their parts to record that they agree, and what the silent node has becomes dead letters.
 
 use super::can_propose;
+use super::final_counts::{MAX_COUNTS, digest};
 use super::holdings::{self, Recorded};
 use super::refusals::Failure;
 use super::usage::{Obstacle, Request, Usage};
@@ -39,6 +41,7 @@ enum Round {
     Count,
     RollBack,
     Seal,
+    Recount,
 }
 
 #[derive(Debug)]
@@ -53,6 +56,8 @@ struct Task {
     unanswered: usize,
     parts: SortedMap<BrokerId, Usage>,
     silent: Vec<BrokerId>,
+    /// The [`digest`] of each subscription that the command deletes with its topic.
+    subscriptions: Vec<u64>,
 }
 
 impl Task {
@@ -62,6 +67,15 @@ impl Task {
 
     fn is_automatic(&self) -> bool {
         matches!(self.deletion.deleter, Deleter::AutoDelete)
+    }
+
+    /// Returns whether the deleter gets a count that can have changed since the first round.
+    fn needs_recount(&self) -> bool {
+        let gets_count = matches!(
+            self.deletion.deleter,
+            Deleter::Command(_) | Deleter::TopicCommand(_)
+        );
+        gets_count && !self.deletion.if_empty
     }
 
     fn disposal(&self) -> Disposal {
@@ -170,6 +184,7 @@ impl Coordinator<'_> {
             unanswered: 0,
             parts: SortedMap::new(),
             silent: Vec::new(),
+            subscriptions: Vec::new(),
         };
         self.deletions.last_token += 1;
         self.count(self.deletions.last_token, task);
@@ -226,6 +241,8 @@ impl Coordinator<'_> {
 
         if task.unanswered > 0 {
             self.deletions.tasks.insert(token, task);
+        } else if task.round == Round::Recount {
+            self.succeed(&task);
         } else if task.round == Round::RollBack {
             self.count(token, task);
         } else if let Some((node, usage)) = task.objection(self.cx) {
@@ -291,13 +308,14 @@ impl Coordinator<'_> {
                 arrivals: usage.arrivals,
             });
         } else {
-            let command = self.command(&task);
+            let command = self.command(&mut task);
             self.cx.propose(Service::Definitions, token, command);
         }
         self.deletions.tasks.insert(token, task);
     }
 
-    fn command(&self, task: &Task) -> Command {
+    fn command(&self, task: &mut Task) -> Command {
+        let mut subscriptions = Vec::new();
         let delete = |mut command: Command, id, key: &Key, generation| {
             if let Some(undo) = self
                 .topology
@@ -332,9 +350,14 @@ impl Coordinator<'_> {
                     && let Some(generation) = self.topology.generation(id)
                 {
                     command = delete(command, id, &key, generation);
+                    subscriptions.push(digest(&key, generation));
                 }
             }
         }
+
+        // No node remembers more, and a call has a limited size.
+        subscriptions.truncate(MAX_COUNTS);
+        task.subscriptions = subscriptions;
         command
     }
 
@@ -344,11 +367,10 @@ impl Coordinator<'_> {
         };
 
         match decision {
-            Decision::Acknowledged { .. } => {
-                let counts = task.parts.values().map(|usage| usage.messages);
-                let messages = counts.fold(0, u64::saturating_add);
-                self.answer(&task.deletion, task.name.as_str(), Ok(messages));
+            Decision::Acknowledged { behind } if task.needs_recount() => {
+                self.recount(token, task, &behind)
             }
+            Decision::Acknowledged { .. } => self.succeed(&task),
             Decision::Rejected(condition) if task.deletion.conditions.contains(&condition) => {
                 self.fail(token, task, Failure::Changed)
             }
@@ -358,6 +380,37 @@ impl Coordinator<'_> {
             Decision::Rejected(_) => self.retry(token, task, "the cluster keeps changing"),
             Decision::Unavailable(why) => self.fail(token, task, Failure::Unavailable(why.into())),
         }
+    }
+
+    /// Asks the nodes that have applied the deletion what it has removed. A node that gives no
+    /// answer keeps its first count.
+    fn recount(&mut self, token: u64, mut task: Task, behind: &[String]) {
+        let mut nodes = vec![self.cx.storage.broker_id()];
+        for (node, member) in self.cx.members.others.iter() {
+            // A replacement has the name of its lost predecessor, which is always behind.
+            let is_behind = behind.contains(&member.name)
+                && !self.cx.log.may_be_current(*node, self.cx.now.mono_ms());
+            if member.path.is_some() && !is_behind {
+                nodes.push(*node);
+            }
+        }
+
+        let inquiry = Inquiry::Recount {
+            rules: task.deletion.terms().rules,
+            subscriptions: std::mem::take(&mut task.subscriptions),
+        };
+        task.round = Round::Recount;
+        task.unanswered = nodes.len();
+        for node in nodes {
+            task.call(self.cx, token, node, inquiry.clone());
+        }
+        self.deletions.tasks.insert(token, task);
+    }
+
+    fn succeed(&mut self, task: &Task) {
+        let counts = task.parts.values().map(|usage| usage.messages);
+        let messages = counts.fold(0, u64::saturating_add);
+        self.answer(&task.deletion, task.name.as_str(), Ok(messages));
     }
 
     fn retry(&mut self, token: u64, mut task: Task, why: &str) {

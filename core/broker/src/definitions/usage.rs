@@ -1,12 +1,13 @@
 //! Tells a deleting node what this node has in a queue, and whether that prevents the deletion.
 
+use super::final_counts::{FinalCounts, MAX_COUNTS, digest};
 use super::{find_local, send_unless_produced};
 use packhorse_catalog::Key;
 use packhorse_engine::command::{By, Command};
 use packhorse_engine::context::Context;
 use packhorse_engine::mail::{
-    Attempt, Caller, CommandStep, DefinitionsMail, DeletionTerms, Inquiry, ROLLBACK_COMMANDS,
-    UsageRules,
+    Attempt, Caller, CommandStep, DefinitionsMail, DeletionTerms, FinalCount, Inquiry,
+    ROLLBACK_COMMANDS, UsageRules,
 };
 use packhorse_engine::queues::{self, QueueSet};
 use packhorse_engine::topology::Topology;
@@ -47,12 +48,15 @@ wire_struct! {
     }
 }
 
-/// The calls that the registry has yet to answer.
+/// The calls that the registry has yet to answer, and what it keeps for later ones.
 #[derive(Debug, Default)]
 pub(super) struct Inquiries {
     /// The callers that wait for a rollback, by its command id.
     rollbacks: SortedMap<u64, Caller>,
     last_rollback: u64,
+    /// The [`digest`] of each queue that is being evicted.
+    evicting: SortedMap<QueueId, u64>,
+    final_counts: FinalCounts,
 }
 
 impl Inquiries {
@@ -67,6 +71,19 @@ impl Inquiries {
         let Ok(request) = Request::decode(payload) else {
             return cx.respond(caller, Vec::new());
         };
+
+        if let Inquiry::Recount {
+            rules,
+            subscriptions,
+        } = &request.inquiry
+        {
+            let queue = digest(&request.key, request.generation);
+            let usage = self.recount(queue, subscriptions, *rules);
+            return cx.respond(
+                caller,
+                usage.map(|usage| usage.encode()).unwrap_or_default(),
+            );
+        }
 
         // A provisional queue is about to adopt the generation.
         let is_meant = |id: &QueueId| {
@@ -100,6 +117,36 @@ impl Inquiries {
                 .outbox
                 .send(cx.outbox.owner(queue.id), inquire(inquiry).into()),
         }
+    }
+
+    /// Returns what a deletion has removed here, unless this node does not know all of it.
+    fn recount(&mut self, queue: u64, subscriptions: &[u64], rules: UsageRules) -> Option<Usage> {
+        if subscriptions.len() >= MAX_COUNTS {
+            return None;
+        }
+
+        let mut messages = self.final_counts.take(queue, rules)?;
+        for subscription in subscriptions {
+            messages += self.final_counts.take(*subscription, rules)?;
+        }
+        Some(Usage {
+            messages,
+            ..Usage::default()
+        })
+    }
+
+    pub(super) fn on_evicting(&mut self, id: QueueId, key: &Key, generation: u64) {
+        self.evicting.insert(id, digest(key, generation));
+    }
+
+    pub(super) fn on_evicted(&mut self, id: QueueId, count: FinalCount) {
+        if let Some(digest) = self.evicting.remove(&id) {
+            self.final_counts.insert(digest, count);
+        }
+    }
+
+    pub(super) fn on_settled(&mut self, id: QueueId) {
+        self.evicting.remove(&id);
     }
 
     pub(super) fn on_rolled_back(&mut self, cx: &mut Context, command: u64) {
@@ -156,7 +203,9 @@ pub(super) fn answer(
             queues.publisher().unseal(cx, id, of_caller(attempt));
             Usage::default()
         }
-        Inquiry::RollBack { .. } => unreachable!("the registry starts a rollback"),
+        Inquiry::RollBack { .. } | Inquiry::Recount { .. } => {
+            unreachable!("the registry answers these")
+        }
     };
     cx.respond(caller, usage.encode());
 }

@@ -29,6 +29,8 @@ pub enum DefinitionsMail {
     MakeExclusive(QueueId),
     /// To the queue's shard. Answered by `Settled` or `Kept`.
     Evict(Eviction),
+    /// An eviction has ended the queue. `Settled` follows.
+    Evicted(QueueId, FinalCount),
     /// The queue is in use, and outlives its generation.
     Kept(QueueId),
     /// To each shard in turn: looks for a producer of the queue. If there is none, `then` goes to
@@ -86,6 +88,15 @@ pub struct Eviction {
     pub reason: DiscardReason,
     /// The queue belonged to this node, which therefore knew of its end even if it was cut off.
     pub is_own: bool,
+}
+
+/// The messages that a node had in a queue when it evicted the queue.
+#[derive(Clone, Copy, Debug)]
+pub struct FinalCount {
+    /// For a topic, this includes those of its non-durable subscriptions.
+    pub all: u64,
+    /// Those that [`UsageRules::RabbitMq`] counts.
+    pub ready: u64,
 }
 
 /// A request to delete a queue, topic or durable subscription on all nodes.
@@ -191,5 +202,8 @@ wire_enum! {
         2 => Unseal { attempt: u64 },
         /// Rolls back the work of in-doubt branches in the queue.
         3 => RollBack { who: String, reason: String },
+        /// After the deletion: reports the messages that it has removed, including those of the
+        /// subscriptions with these digests.
+        4 => Recount { rules: UsageRules, subscriptions: Vec<u64> },
     }
 }

@@ -10,7 +10,7 @@ use super::staged::fail_for_deletion;
 use super::{QueueSet, lapse_marks};
 use crate::context::Context;
 use crate::error::Error;
-use crate::mail::{Body, DefinitionsMail, Eviction, REGISTRY, TopologyMail};
+use crate::mail::{Body, DefinitionsMail, Eviction, FinalCount, REGISTRY, TopologyMail};
 use crate::topology::Topology;
 use packhorse_catalog::Disposal;
 use packhorse_lane::wire::Wire;
@@ -45,9 +45,13 @@ pub(super) struct EvictionsMut<'a> {
     pub(super) driver: &'a mut Driver,
 }
 
-fn has_messages(queue: &Queue) -> bool {
+fn count_messages(queue: &Queue) -> u64 {
     let stats = queue.stats();
-    stats.depth + stats.staged > queue.rolling_back()
+    (stats.depth + stats.staged).saturating_sub(queue.rolling_back())
+}
+
+fn has_messages(queue: &Queue) -> bool {
+    count_messages(queue) > 0
 }
 
 /// Carries out evictions. It borrows the whole [`QueueSet`], because it deletes queues.
@@ -94,12 +98,35 @@ impl Evictor<'_> {
         let has_work = queue.in_doubt()
             || self.queues.has_record_in_flight(id)
             || (id.kind() == QueueKind::Subscription && queue.has_work_in_progress());
+
+        self.report_final_count(slot);
         if has_letters || has_work {
             self.make_defunct(slot, first_letter);
         } else {
             self.queues.delete(self.cx, id, eviction.reason);
         }
         self.queues.publisher().remove_seal(self.cx, id);
+    }
+
+    fn report_final_count(&mut self, slot: usize) {
+        let queue = &self.queues.driver().slots[slot];
+        let id = queue.id();
+        let mut all = count_messages(queue);
+        if id.kind() == QueueKind::Topic {
+            let topics = self.queues.topics();
+            for subscription in topics.exact_subscriptions(queue.name()) {
+                if subscription.is_transient()
+                    && let Some((_, (backlog, _))) = topics.describe(subscription)
+                {
+                    all += backlog;
+                }
+            }
+        }
+
+        let counts = self.queues.consumers(self.cx).queue_counts(id);
+        let ready = counts.map_or(0, |counts| counts.messages);
+        let mail = DefinitionsMail::Evicted(id, FinalCount { all, ready });
+        self.cx.outbox.send(REGISTRY, mail.into());
     }
 
     /// Adjusts the cluster's disposal to what this node knows of the queue.

@@ -9,7 +9,7 @@ use super::{ClusterRequest, segment, with_parameter};
 use crate::problem::Problem;
 use axum::http::Method;
 use futures_util::future::{BoxFuture, join_all};
-use packhorse_api::nodes::{CLUSTER, NODES};
+use packhorse_api::nodes::{CLUSTER, NODES, WARNINGS};
 use packhorse_broker::{Command, Reply, TopicCommand, TopicReply};
 use packhorse_model::QueueName;
 use percent_encoding::{NON_ALPHANUMERIC, utf8_percent_encode};
@@ -77,7 +77,8 @@ pub(super) async fn run(
         return Err(Problem::unavailable("cluster-incomplete", detail));
     }
 
-    if scope.is_for_one && request.query.flag("force")? {
+    let is_forced = request.query.flag("force")?;
+    if scope.is_for_one && is_forced {
         let node = scope
             .remote
             .as_ref()
@@ -109,7 +110,23 @@ pub(super) async fn run(
         "messages": answer.body["messages"],
         NODES: entries,
     });
+
+    let unchecked = parts.iter().filter(|part| part.answer.is_unavailable());
+    let warnings = Vec::from_iter(unchecked.map(|part| warning(&part.answer.node, is_forced)));
+    if !warnings.is_empty() {
+        answer.body[CLUSTER][WARNINGS] = warnings.into();
+    }
     Ok(answer)
+}
+
+/// Says what a deletion does to the messages of a node that has not answered.
+fn warning(node: &str, is_forced: bool) -> String {
+    let outcome = if is_forced {
+        "are not counted, and are discarded when it returns; those that it accepts while cut off become dead letters"
+    } else {
+        "become dead letters when it returns"
+    };
+    format!("node {node} was not checked: any messages that it holds {outcome}")
 }
 
 /// Removes one node's messages, and leaves the definition for the nodes that still need it.

@@ -512,13 +512,7 @@ impl World {
         };
         self.note(|_| format!("operator hears of {id}: {reply:?}"));
         if let Some(recorded) = &asked.recorded {
-            let is_clustered = self.hosts[asked.host].setup.node.network.cluster.is_some();
             match reply {
-                // A cluster counts before it deletes, and takes sends in between. So only the time
-                // of its reply limits what the deletion has removed.
-                Reply::Deleted { .. } if is_clustered => {
-                    recorded.record(self.history(), asked.host, Some(u32::MAX.into()));
-                }
                 Reply::Purged { messages }
                 | Reply::Moved { messages }
                 | Reply::Deleted { messages } => {

@@ -340,6 +340,20 @@ fn a_node_that_is_paused_or_down_is_unknown() {
         let answer: Value = serde_json::from_slice(&output.stdout).unwrap();
         assert_eq!(answer["nodes_behind"].to_string(), r#"["a"]"#, "{line}");
     }
+
+    for (line, outcome) in [
+        ("topic delete news --force", "are not counted"),
+        ("queue delete orders", "become dead letters"),
+    ] {
+        let output = b
+            .command(&Vec::from_iter(line.split(' ')))
+            .output()
+            .unwrap();
+        has(
+            &String::from_utf8_lossy(&output.stderr),
+            &format!("node a was not checked: any messages that it holds {outcome}"),
+        );
+    }
 }
 
 #[test]

@@ -8,13 +8,14 @@ use crate::amqp091::client::Rabbit;
 use crate::amqp091::virtual_hosts::put_host;
 use crate::coordinator::controlled;
 use crate::permissions::users;
+use crate::topics::{DURABLE, TOPIC};
 use crate::world::{Mesh, Msg, mesh, number};
 use packhorse_amqp10::transaction::{
     Request, XaCommit, XaEnd, XaForget, XaPrepare, XaRollback, XaStart, flags,
 };
 use packhorse_broker::{
     By, Command, ManagementCommand, ManagementReply, MessageCommand, NetworkCommand, NetworkReply,
-    NewMessage, Reply, RoutingCommand, TopicCommand, Window,
+    NewMessage, Reply, RoutingCommand, TopicCommand, TopicReply, Window,
 };
 use packhorse_model::PRIVATE_DEAD_LETTER_QUEUE;
 
@@ -582,8 +583,8 @@ fn no_message_becomes_a_dead_letter_while_the_log_decides_on_an_empty_queue() {
     });
 }
 
-#[test]
-fn sends_that_can_neither_wait_nor_be_refused_outlive_a_conditional_deletion() {
+/// Runs `check` after sends on B have kept `q` from being evicted there by `deletion`.
+fn outlive_deletion(deletion: &Command, check: impl Fn(&mut Mesh)) {
     let small_memory = |_, config: &mut packhorse_broker::Config| config.memory_bytes = 1 << 20;
     mesh(1, 2, small_memory, |mesh| {
         for node in [A, B] {
@@ -595,7 +596,7 @@ fn sends_that_can_neither_wait_nor_be_refused_outlive_a_conditional_deletion() {
         mesh.pass(100);
 
         mesh.log().behavior.loss_percent = 100;
-        let id = mesh[A].command(0, delete_if_empty());
+        let id = mesh[A].command(0, deletion.clone());
         mesh.run();
         let is_settled = true;
         for number in 0..3 {
@@ -612,6 +613,85 @@ fn sends_that_can_neither_wait_nor_be_refused_outlive_a_conditional_deletion() {
         mesh.pass(3_000);
         assert_eq!(mesh[A].reply(id), Some(Reply::Deleted { messages: 0 }));
         assert_eq!(mesh.depths("DLQ"), [0; 2]);
+        check(mesh);
+    });
+}
+
+#[test]
+fn sends_that_can_neither_wait_nor_be_refused_outlive_a_conditional_deletion() {
+    outlive_deletion(&delete_if_empty(), |mesh| {
         assert_eq!(mesh.consume(A, "q", 3_000), fresh(0..3));
+    });
+}
+
+#[test]
+fn a_permanent_deletion_that_a_queue_has_outlived_does_not_affect_the_next() {
+    for restarts in [false, true] {
+        outlive_deletion(&delete_if_empty().by_operator(true), |mesh| {
+            if restarts {
+                mesh.crash(B);
+                mesh.pass(15_000);
+            }
+            let queue = mesh[B].queue("q").id;
+            mesh.execute(B, crate::address_settings::change("q", "retain_ms=3600000"));
+            assert_eq!(delete(mesh, A, "q"), Reply::Deleted { messages: 3 });
+            mesh.pass(1_000);
+            assert_eq!(crate::retention::numbers(&mut mesh[B], queue), [0, 1, 2]);
+        });
+    }
+}
+
+/// Runs a deletion at node A, and calls `meanwhile` between its count and its entry in the log.
+fn delete_slowly(mesh: &mut Mesh, deletion: Command, meanwhile: impl Fn(&mut Mesh)) -> Reply {
+    mesh.pass(100);
+    mesh.log().behavior.loss_percent = 100;
+    let id = mesh[A].command(0, deletion);
+    mesh.run();
+    meanwhile(mesh);
+
+    mesh.log().behavior.loss_percent = 0;
+    mesh.pass(3_000);
+    mesh[A].reply(id).expect("the deletion is answered")
+}
+
+#[test]
+fn a_forced_deletion_counts_what_it_has_removed() {
+    clusters(|mesh| {
+        mesh.execute(A, declaration("q", ""));
+        mesh[C].fill("q", 0..2);
+        let deletion = Command::QueueDelete {
+            name: "q".into(),
+            force: true,
+            by: None,
+        };
+
+        let reply = delete_slowly(mesh, deletion, |mesh| {
+            assert_eq!(mesh.consume(C, "q", 10), fresh(0..2));
+            mesh[A].fill("q", 2..5);
+            mesh[B].fill("q", 5..9);
+        });
+        assert_eq!(reply, Reply::Deleted { messages: 7 });
+        assert_eq!(mesh.depths("DLQ"), [0; 3]);
+    });
+}
+
+#[test]
+fn a_forced_deletion_of_a_topic_counts_what_its_subscriptions_had() {
+    clusters(|mesh| {
+        DURABLE.take_at(mesh, A, "a");
+        DURABLE.take_at(mesh, B, "b");
+        mesh[C].fill(TOPIC, [0]);
+        let deletion = Command::Topics(TopicCommand::Delete {
+            name: TOPIC.into(),
+            force: true,
+        });
+
+        let reply = delete_slowly(mesh, deletion, |mesh| {
+            mesh[B].fill(TOPIC, 1..4);
+        });
+        assert!(
+            matches!(reply, Reply::Topics(TopicReply::Deleted(_, 8))),
+            "{reply:?}"
+        );
     });
 }
