@@ -39,8 +39,8 @@ pub use packhorse_engine::command::{
     LinkReport,
 };
 pub use packhorse_engine::command::{
-    BridgeReport, ClusterReport, LaneFilter, LaneReport, LinkState, NetworkCommand, NetworkReply,
-    PeerReport, Stall, Traffic,
+    BridgeReport, ClusterReport, HoldRequest, HoldStep, LaneFilter, LaneReport, LinkState,
+    NetworkCommand, NetworkReply, PeerReport, Stall, Traffic,
 };
 pub use packhorse_engine::command::{CatalogConflict, CatalogReport, LogMember, LogReport};
 pub use packhorse_engine::command::{

@@ -26,8 +26,8 @@ pub use messages::{
     Removal, RoutedLetter, Scan, Slice,
 };
 pub use network::{
-    BridgeReport, ClusterReport, LaneFilter, LaneReport, LinkState, NetworkCommand, NetworkReply,
-    PeerReport, Stall, Traffic,
+    BridgeReport, ClusterReport, HoldRequest, HoldStep, LaneFilter, LaneReport, LinkState,
+    NetworkCommand, NetworkReply, PeerReport, Stall, Traffic,
 };
 pub use packhorse_content::{NewMessage, TraceParent};
 pub use replay::{

@@ -47,10 +47,10 @@ pub use link::{
     ProducerSignal, TxnAnswer, TxnHandle,
 };
 pub use network::{
-    AbandonCause, Abandonment, Acknowledgement, BridgeRemoval, Defined, DialPlan, HEARTBEAT_MS,
-    HomeChange, HomeRecord, HomeRequest, HomeTenure, HomesMail, Label, LanesMail, LargeEvent,
-    Opened, PeerEvent, PeersMail, PlainStatus, Routing, Session, SessionRef, Subject, Survey,
-    cluster_terms,
+    AbandonCause, Abandonment, Acknowledgement, BridgeKey, BridgeRemoval, Defined, DialPlan,
+    HEARTBEAT_MS, HoldRound, HomeChange, HomeRecord, HomeRequest, HomeTenure, HomesMail, Label,
+    LanesMail, LargeEvent, Opened, PeerEvent, PeersMail, PlainStatus, Routing, Session, SessionRef,
+    Subject, Survey, cluster_terms,
 };
 pub use packhorse_access::Principal;
 pub(crate) use queue::RelocatedEntry;

@@ -21,6 +21,7 @@ mod credit;
 mod fairness;
 mod forwarders;
 mod gossip;
+mod holds;
 mod homes;
 mod incoming;
 mod inlet;
@@ -92,6 +93,7 @@ struct Shared {
     outlets: Outlets,
     agenda: Agenda,
     forwarders: Forwarders,
+    holds: holds::Holds,
     homes: homes::Homes,
     /// Rises when sessions or permissions change, which makes each queue renew its pairings.
     generation: u64,
@@ -242,7 +244,10 @@ impl Lanes {
             }
 
             LanesMail::Homes(mail) => self.on_homes_mail(host, *mail),
-            LanesMail::Stopping => self.release_homes(cx),
+            LanesMail::Stopping => {
+                self.drop_holds();
+                self.release_homes(cx);
+            }
             LanesMail::MarksStored(since_ms) => {
                 queues.unchecked_ids().on_marks_stored(cx, since_ms)
             }
@@ -330,6 +335,7 @@ impl Lanes {
                 }
             }
             LanesMail::Abandon(abandonment) => self.abandon(host, abandonment),
+            LanesMail::Hold(round) => self.on_hold(host, round),
         }
     }
 
@@ -352,6 +358,10 @@ impl Lanes {
     /// Makes every queue reconsider its sessions and their permissions.
     pub fn review(&mut self) {
         self.shared.generation += 1;
+        self.revisit_all();
+    }
+
+    fn revisit_all(&mut self) {
         for id in self.by_queue.keys() {
             self.shared.agenda.push(*id);
         }

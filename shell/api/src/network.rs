@@ -293,7 +293,18 @@ pub struct NodeRemoval {
     pub obstacle: Option<String>,
 }
 
+/// Keeps each message on its node while all nodes are backed up.
+#[derive(Deserialize, Serialize)]
+#[cfg_attr(feature = "schema", derive(utoipa::ToSchema))]
+pub struct Hold {
+    /// Names the hold in the request that ends it.
+    pub id: String,
+    /// Why messages may have changed nodes nevertheless. Each entry names a node.
+    pub errors: Vec<String>,
+}
+
 responses!(
+    Hold,
     NodeRemoval,
     Bridge,
     BridgePage,

@@ -1,17 +1,20 @@
 //! `POST /api/v1/backup`: streams a consistent copy of the data directory to the client, which
-//! stores it.
+//! stores it. A hold makes the copies of several nodes fit together.
 
-use crate::api::{Shared, ready};
+use crate::api::{Answer, Shared, ready};
 use crate::arguments::BODY_BYTES;
 use crate::directory::BackupError;
 use crate::erased::{blocking, panicked};
+use crate::nodes::{ClusterHold, Nodes};
 use crate::problem::Problem;
-use crate::request::ApiRequest;
+use crate::request::{ApiRequest, invalid_parameter};
+use axum::Json;
 use axum::body::{Body, to_bytes};
 use axum::extract::State;
 use axum::http::header;
 use axum::response::{IntoResponse, Response};
 use futures_util::stream;
+use packhorse_api::network::Hold;
 use std::convert::Infallible;
 
 /// Download a backup
@@ -66,4 +69,42 @@ pub(crate) async fn backup(
         Body::from_stream(pieces),
     )
         .into_response())
+}
+
+/// Keep messages on their nodes for a backup of the cluster
+///
+/// Lasts 10 seconds at most. Begin each node's backup, and end the hold once all responses have begun.
+#[cfg_attr(test, utoipa::path(
+    post, path = "/api/v1/backup/holds",
+    responses((status = 200, body = Hold, description = "No message is between two nodes, unless there are `errors`"))
+))]
+pub(crate) async fn begin_hold(State(app): Shared, request: ApiRequest) -> Answer<Hold> {
+    request.query.allow(&[])?;
+    ready(&app)?;
+
+    let nodes = Nodes::list(&app, request.caller.principal()).await?;
+    let hold = ClusterHold::begin(nodes, None).await;
+    Ok(Json(Hold {
+        id: hold.id.to_string(),
+        errors: hold.errors,
+    }))
+}
+
+/// Let messages change nodes again
+#[cfg_attr(test, utoipa::path(
+    delete, path = "/api/v1/backup/holds/{id}",
+    params(("id" = String, Path, description = "The id of the hold")),
+    responses((status = 200, body = Hold, description = "No message has changed nodes, unless there are `errors`"))
+))]
+pub(crate) async fn end_hold(State(app): Shared, request: ApiRequest) -> Answer<Hold> {
+    request.query.allow(&[])?;
+    ready(&app)?;
+    let id = request.name()?;
+    let number = id
+        .parse()
+        .map_err(|_| invalid_parameter("id", &id, "the id of a hold"))?;
+
+    let nodes = Nodes::list(&app, request.caller.principal()).await?;
+    let errors = ClusterHold::with_id(nodes, number, None).end().await;
+    Ok(Json(Hold { id, errors }))
 }

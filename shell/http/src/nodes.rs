@@ -10,6 +10,7 @@ mod changes;
 mod deletion;
 mod downloads;
 mod explanations;
+mod holds;
 mod lists;
 mod reach;
 mod restoration;
@@ -19,6 +20,7 @@ pub(crate) mod survey;
 
 pub(crate) use calls::{Nodes, SilentNodes};
 pub(crate) use explanations::NODE_UNKNOWN;
+pub(crate) use holds::ClusterHold;
 pub(crate) use reach::Reach;
 pub(crate) use serving::{FromNode, serve};
 pub(crate) use streams::Streams;

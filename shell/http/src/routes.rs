@@ -104,6 +104,8 @@ routes! {
         GET "/config" Viewer => status::config() -> Value;
         POST "/config/reload" Admin => reload::reload() -> Reloaded;
         POST "/backup" Admin => backup::backup;
+        POST "/backup/holds" Admin => backup::begin_hold;
+        DELETE "/backup/holds/{id}" Admin => backup::end_hold;
         GET "/addresses" Viewer => settings::list_rules;
         GET "/addresses/{name}" Login => settings::get_address(name) -> AddressSettings;
         POST "/addresses/{name}/messages" Permission

@@ -6,7 +6,7 @@ use crate::client::options::Online;
 use crate::client::scope::Scope;
 use crate::output::escape;
 use crate::output::format::count;
-use packhorse_api::nodes::{CLUSTER, parts};
+use packhorse_api::nodes::parts;
 use serde_json::Value;
 
 /// The statistics of a queue or of the whole broker, with each node's part.
@@ -43,7 +43,7 @@ impl Coverage {
             let messages = if node.is_unknown() {
                 "an unknown number of messages".into()
             } else {
-                count(statistic(node.json, "depth"))
+                count(depth(node.json))
             };
             format!("{messages} on node {}", escape(node.name))
         });
@@ -54,25 +54,9 @@ impl Coverage {
             Vec::from_iter(omitted).join(", ")
         );
     }
-
-    /// Warns if messages may have changed nodes since `earlier`, because the nodes are not copied
-    /// at the same instant.
-    pub(crate) fn warn_of_transfers(&self, earlier: &Coverage, copy: &str) {
-        let [before, now] = [earlier, self].map(|coverage| &coverage.0[CLUSTER]);
-        let moved = statistic(now, "moved_total").saturating_sub(statistic(before, "moved_total"))
-            + statistic(now, "moving");
-        if moved > 0 {
-            errln!(
-                "packhorse: warning: up to {} changed nodes meanwhile, and may be missing from this \
-                 {copy} or be in it twice; for an exact one, first run `packhorse queue pause NAME \
-                 --cluster`",
-                count(moved)
-            );
-        }
-    }
 }
 
-fn statistic(queue_or_status: &Value, field: &str) -> u64 {
+fn depth(queue_or_status: &Value) -> u64 {
     let counts = queue_or_status.get("totals").unwrap_or(queue_or_status);
-    counts[field].as_u64().unwrap_or(0)
+    counts["depth"].as_u64().unwrap_or(0)
 }

@@ -2,8 +2,9 @@
 //! of a whole cluster, and verifies it.
 
 use crate::client::coverage::Coverage;
-use crate::client::http::{Method, download};
+use crate::client::http::{Method, call, download};
 use crate::client::options::Online;
+use crate::client::scope::Scope;
 use crate::client::url::encode;
 use crate::commands::journal::expand;
 use crate::commands::journal::report::{self, DAMAGED, progress};
@@ -11,13 +12,15 @@ use crate::output::meter::Meter;
 use crate::output::{escape, fail};
 use crate::{CommandResult, End};
 use clap::Args;
+use packhorse_api::network::Hold;
 use packhorse_disk::{CopyError, Destination, Findings, StoppedStore};
 use serde_json::json;
 use std::io::Read;
 use std::path::{Path, PathBuf};
-use std::sync::Barrier;
+use std::sync::mpsc;
 
 const BACKUP: &str = "/api/v1/backup";
+const HOLDS: &str = "/api/v1/backup/holds";
 const STATUS: &str = "/api/v1/status";
 
 #[derive(Args)]
@@ -93,7 +96,7 @@ fn check_intact(findings: &Findings) -> CommandResult {
     Ok(())
 }
 
-/// Backs up all nodes at once, so that as few messages as possible change nodes in between.
+/// Backs up all nodes at once. No message changes nodes until each has fixed its backup's content.
 fn back_up_cluster(online: &Online, dir: &Path) -> CommandResult {
     if dir
         .read_dir()
@@ -105,29 +108,57 @@ fn back_up_cluster(online: &Online, dir: &Path) -> CommandResult {
         )));
     }
 
-    let before = Coverage::fetch(online, STATUS)?;
-    let nodes = before.nodes();
-    let all_begun = Barrier::new(nodes.len() + 1);
-    let back_up = |node: &str| {
-        let path = format!("{BACKUP}?node={}", encode(node));
-        let transfer = begin(online, &path, &dir.join(directory_name(node)));
-        all_begun.wait();
-        transfer?.finish()
-    };
+    let coverage = Coverage::fetch(online, STATUS)?;
+    let nodes = coverage.nodes();
+    let hold = request_hold(online, Method::POST, HOLDS)?;
 
-    let results = std::thread::scope(|scope| {
-        let threads = Vec::from_iter(nodes.iter().map(|node| scope.spawn(|| back_up(node))));
-        all_begun.wait();
-        if let Ok(after) = Coverage::fetch(online, STATUS) {
-            after.warn_of_transfers(&before, "backup");
+    std::thread::scope(|scope| {
+        // The channel closes when all backups have begun or failed.
+        let (beginning, all_begun) = mpsc::channel::<()>();
+        let mut threads = Vec::new();
+        for node in &nodes {
+            let beginning = beginning.clone();
+            threads.push(scope.spawn(move || {
+                let path = format!("{BACKUP}?node={}", encode(node));
+                let transfer = begin(online, &path, &dir.join(directory_name(node)));
+                drop(beginning);
+                transfer?.finish()
+            }));
         }
-        Vec::from_iter(
-            threads
-                .into_iter()
-                .map(|thread| thread.join().expect("a backup does not panic")),
-        )
-    });
-    conclude(online, &nodes, results)
+        drop(beginning);
+        all_begun.recv().expect_err("no thread sends");
+
+        let hold_errors = end_hold(online, hold, &nodes);
+        let results = threads
+            .into_iter()
+            .map(|thread| thread.join().expect("a backup does not panic"));
+        conclude(online, &nodes, results.collect(), &hold_errors)
+    })
+}
+
+fn request_hold(online: &Online, method: Method, path: &str) -> Result<Hold, End> {
+    let plain = Online {
+        scope: Scope::default(),
+        json: false,
+        ..online.clone()
+    };
+    Ok(call(&plain, method, path, "")?.decode()?.body)
+}
+
+/// Returns the reasons why the backups of `nodes` may not have each message exactly once.
+fn end_hold(online: &Online, hold: Hold, nodes: &[&str]) -> Vec<String> {
+    let mut errors = hold.errors;
+    match request_hold(online, Method::DELETE, &format!("{HOLDS}/{}", hold.id)) {
+        Ok(ended) => errors.extend(ended.errors),
+        Err(_) => errors.push("the end of the hold on messages was not confirmed".into()),
+    }
+    if Coverage::fetch(online, STATUS).is_ok_and(|now| now.nodes() != nodes) {
+        errors.push("a node has joined or left the cluster".into());
+    }
+
+    errors.sort();
+    errors.dedup();
+    errors
 }
 
 /// Returns a node's name as one component of a path.
@@ -140,7 +171,12 @@ fn directory_name(node: &str) -> String {
 }
 
 /// Prints each node's result, and fails unless all are complete and intact.
-fn conclude(online: &Online, nodes: &[&str], results: Vec<Result<Findings, End>>) -> CommandResult {
+fn conclude(
+    online: &Online,
+    nodes: &[&str],
+    results: Vec<Result<Findings, End>>,
+    hold_errors: &[String],
+) -> CommandResult {
     let mut stored = Vec::new();
     let mut documents = Vec::new();
     let mut missing = Vec::new();
@@ -166,15 +202,27 @@ fn conclude(online: &Online, nodes: &[&str], results: Vec<Result<Findings, End>>
     }
 
     if online.json {
+        let is_complete = missing.is_empty() && hold_errors.is_empty();
         outln!(
             "{}",
-            json!({ "complete": missing.is_empty(), "nodes": documents })
+            json!({ "complete": is_complete, "nodes": documents, "errors": hold_errors })
         );
     }
+
+    let mut defects = Vec::new();
     if !missing.is_empty() {
+        defects.push(format!("lacks {}", missing.join(", ")));
+    }
+    if !hold_errors.is_empty() {
+        defects.push(format!(
+            "may lack or double messages that changed nodes ({})",
+            hold_errors.join("; ")
+        ));
+    }
+    if !defects.is_empty() {
         return Err(End::Refused(format!(
-            "the backup lacks {}",
-            missing.join(", ")
+            "the backup {}; take another",
+            defects.join(", and ")
         )));
     }
     stored.iter().try_for_each(check_intact)

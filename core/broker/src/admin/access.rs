@@ -3,7 +3,7 @@
 
 use super::Executor;
 use packhorse_access::{Right, Role};
-use packhorse_engine::command::{Command, MessageCommand, Refusal};
+use packhorse_engine::command::{Command, MessageCommand, NetworkCommand, Refusal};
 use packhorse_engine::error::{Error, ErrorKind};
 use packhorse_engine::mail::{Closure, Principal};
 use packhorse_model::{QueueName, Temporary};
@@ -47,6 +47,13 @@ impl Executor<'_> {
                 need(Right::Manage, name)
             }
             Command::QueueMove { from, to, .. } => need(Right::Manage, from).and(need_target(to)),
+            Command::Network(NetworkCommand::Hold(hold)) if let Some(name) = &hold.queue => {
+                // A lease keeps messages from consumers, as a pause does.
+                if hold.lease_ms > 0 {
+                    need(Right::Manage, name)?;
+                }
+                need(Right::Browse, name)
+            }
             _ => Err(Error::new(
                 ErrorKind::Unauthorized,
                 "this command needs the role admin",

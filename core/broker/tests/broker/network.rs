@@ -8,6 +8,7 @@ mod configured_bridges;
 mod deletion;
 mod exchanges;
 mod fairness;
+mod holds;
 mod homes;
 mod identity;
 mod joining;

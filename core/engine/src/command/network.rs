@@ -79,6 +79,37 @@ pub enum NetworkCommand {
     /// As `AbandonPeer`. If the cluster has no majority, the reachable nodes continue under a new
     /// log. The other nodes must not be running.
     ForceAbandonPeer(String),
+    /// Answered by [`NetworkReply::Held`].
+    Hold(Box<HoldRequest>),
+}
+
+/// A step of a *hold*, which keeps messages from leaving for other nodes while all are copied.
+///
+/// After its lease, a hold stops nothing, and *lapses* when the first message leaves. It also
+/// lapses when the node stops. All later steps are then refused.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct HoldRequest {
+    /// Identifies the hold, together with `queue`.
+    pub id: u64,
+    /// The queue, which need not exist. `None` stands for all stored queues.
+    pub queue: Option<String>,
+    /// What to do.
+    pub step: HoldStep,
+    /// For how many milliseconds from now no message leaves. Any but 0 needs the right `manage`.
+    pub lease_ms: u32,
+}
+
+/// What a [`HoldRequest`] does.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub enum HoldStep {
+    /// Creates the hold.
+    #[default]
+    Begin,
+    /// Replaces its lease.
+    Renew,
+    /// Removes it. Success proves that no message has left since it began.
+    End,
 }
 
 /// Selects lanes. A field that is `None` matches all.
@@ -145,6 +176,12 @@ pub enum NetworkReply {
         lanes: u64,
         /// Messages that became available again.
         messages: u64,
+    },
+    /// A hold has not lapsed.
+    Held {
+        /// Messages that had left before the hold, and that their destination has yet to confirm.
+        /// If a hold of all queues reports none, the store has none either.
+        moving: u64,
     },
     /// A change is in force on every current node.
     Acknowledged {

@@ -7,7 +7,8 @@ pub use homes::{HomeChange, HomeRecord, HomeRequest, HomeTenure, HomesMail};
 
 use super::{Body, ClusterMail, Due, LinkRef, LinkRole, LinksMail, Principal, REGISTRY};
 use crate::command::{
-    LaneFilter, LaneReport, LinkState, NetworkCommand, NetworkReply, Stall, Traffic,
+    HoldRequest, LaneFilter, LaneReport, LinkState, NetworkCommand, NetworkReply, Refusal, Stall,
+    Traffic,
 };
 use crate::options::{Bridge, Cluster, HostPort, NetworkOptions};
 use bytes::Bytes;
@@ -272,6 +273,17 @@ pub enum LanesMail {
     /// Drops the lanes to a peer on each shard in turn, and returns to the registry once that is
     /// durable.
     Abandon(Box<Abandonment>),
+    /// Runs a step of a hold on each shard in turn. The last one replies.
+    Hold(Box<HoldRound>),
+}
+
+/// A command about a hold, on its way through the shards.
+#[derive(Debug)]
+pub struct HoldRound {
+    pub command: u64,
+    pub request: HoldRequest,
+    pub moving: u64,
+    pub refusal: Option<Refusal>,
 }
 
 /// The reply to a request for a durable subscription or for the queue of a virtual topic.

@@ -121,6 +121,14 @@ impl Outgoing {
         self.source.moving().end - self.source.moving().start
     }
 
+    /// Returns whether the target is another node of the cluster.
+    pub(super) fn leads_to_node(&self, cx: &Context) -> bool {
+        match self.session {
+            Some(_) => self.bridge.is_none(),
+            None => cx.members.others.contains_key(&self.id.peer),
+        }
+    }
+
     /// Returns whether [leftovers](super::leftovers) are on their way to the target.
     pub(super) fn has_leftovers(&self) -> bool {
         self.source.moving().start < self.leftovers_end
@@ -188,11 +196,25 @@ impl Outgoing {
         self.waiting_since_ms = env.now_ms();
     }
 
-    /// Begins a new epoch, unless the lane is attached or backs off.
+    /// Begins a new epoch, unless the lane is attached, backs off or is [held](super::holds).
     pub(super) fn attach(&mut self, env: &mut Env<'_>, name: &QueueName) {
-        if matches!(self.source.phase(), Phase::Closed | Phase::Detached)
-            && env.has_reached(self.retry_at_ms)
-        {
+        let is_detached = matches!(self.source.phase(), Phase::Closed | Phase::Detached);
+        if !is_detached || !env.has_reached(self.retry_at_ms) {
+            return;
+        }
+
+        if self.moving() == 0 && self.leads_to_node(env.cx) {
+            if env.is_held() {
+                return;
+            }
+            env.lapse_holds();
+        }
+        self.run(env, Some(name), Source::attach);
+    }
+
+    /// Begins a new epoch, unless the lane waits for the answer to one.
+    pub(super) fn propose(&mut self, env: &mut Env<'_>, name: &QueueName) {
+        if self.source.phase() != Phase::Proposed {
             self.run(env, Some(name), Source::attach);
         }
     }

@@ -258,7 +258,8 @@ impl QueueLanes {
             env.queues.watch(env.id, is_watched, holds_drains);
         }
 
-        if env.id.kind() == QueueKind::Forwarder {
+        // A deletion makes the peer forget its end of the lanes, which a backup may yet need.
+        if env.id.kind() == QueueKind::Forwarder && !env.is_held() {
             env.delete_unused_forwarder(!self.incoming.is_empty());
         }
         if env.queue().is_none() {

@@ -14,8 +14,8 @@ use packhorse_engine::command::{
 use packhorse_engine::context::Context;
 use packhorse_engine::error::Error;
 use packhorse_engine::mail::{
-    AbandonCause, Abandonment, Body, BridgeRemoval, ClusterMail, CommandStep, Due, LanesMail,
-    LinksMail, REGISTRY, Subject, parse_hex,
+    AbandonCause, Abandonment, Body, BridgeRemoval, ClusterMail, CommandStep, Due, HoldRound,
+    LanesMail, LinksMail, REGISTRY, Subject, parse_hex,
 };
 use packhorse_engine::options::{Bridge, NetworkOptions};
 use packhorse_lane::wire::Wire;
@@ -49,6 +49,16 @@ impl Peers {
             }
             NetworkCommand::DiscardStranded => {
                 cx.outbox.post(Body::Lanes(LanesMail::DiscardStranded(id)));
+                return Ok(());
+            }
+            NetworkCommand::Hold(request) => {
+                let round = Box::new(HoldRound {
+                    command: id,
+                    request: *request,
+                    moving: 0,
+                    refusal: None,
+                });
+                cx.outbox.post(Body::Lanes(LanesMail::Hold(round)));
                 return Ok(());
             }
             NetworkCommand::AbandonPeer(name) => {

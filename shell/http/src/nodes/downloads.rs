@@ -3,7 +3,7 @@
 use super::answers::NodeAnswer;
 use super::calls::{Call, Nodes};
 use super::streams::Reader;
-use super::{ClusterRequest, with_parameter};
+use super::{ClusterHold, ClusterRequest, segment, with_parameter};
 use crate::arguments::BODY_BYTES;
 use crate::messages::transfer::error_line;
 use crate::problem::Problem;
@@ -69,14 +69,21 @@ pub(super) async fn run(
             .cloned()
             .collect(),
     };
-    let export = Export {
+    let mut export = Export {
         nodes: nodes.clone(),
         call,
         pending,
         reader: None,
         remaining: query.whole_number("limit")?.unwrap_or(u64::MAX),
         errors: Vec::new(),
+        hold: None,
     };
+
+    if scope.needs_all
+        && let Some((_, queue)) = segment(&download.route, &download.uri, "{name}")
+    {
+        export.hold = Some(ClusterHold::begin(nodes.clone(), Some(queue)).await);
+    }
     Ok(export.respond().await)
 }
 
@@ -103,6 +110,19 @@ struct Export {
     /// How many more messages the request's limit allows.
     remaining: u64,
     errors: Vec<String>,
+    /// Renewed only while the client reads.
+    hold: Option<ClusterHold>,
+}
+
+/// Releases the queue at once if the export is refused or the client leaves.
+impl Drop for Export {
+    fn drop(&mut self) {
+        if let Some(hold) = self.hold.take()
+            && let Ok(runtime) = tokio::runtime::Handle::try_current()
+        {
+            runtime.spawn(hold.end());
+        }
+    }
 }
 
 impl Export {
@@ -149,6 +169,10 @@ impl Export {
 
     async fn next_lines(&mut self) -> Option<String> {
         while let Some(reader) = &self.reader {
+            if let Some(hold) = &mut self.hold {
+                hold.renew().await;
+            }
+
             match read_lines(reader).await {
                 Ok(Some(mut lines)) => {
                     let last = lines.trim_end().rfind('\n').map_or(0, |end| end + 1);
@@ -168,6 +192,12 @@ impl Export {
                 self.pending.clear();
             }
             self.open_next().await;
+        }
+
+        if let Some(hold) = self.hold.take() {
+            let mut errors = hold.end().await;
+            errors.retain(|error| !self.errors.contains(error));
+            self.errors.append(&mut errors);
         }
 
         if self.errors.is_empty() {

@@ -1,7 +1,7 @@
 //! Runs the requests of other nodes, under this node's access rules.
 
 use super::calls::{account_digest, command};
-use super::{parameter, streams, survey, with_parameter};
+use super::{holds, parameter, streams, survey, with_parameter};
 use crate::api::App;
 use crate::problem::Problem;
 use crate::service::Service;
@@ -90,6 +90,9 @@ async fn run(
     let principal = identify(&app.node.access(), request)?;
     if uri.starts_with(survey::PATH) {
         return survey::answer(app, &principal, uri).await;
+    }
+    if uri == holds::PATH {
+        return holds::answer(app, &principal, text("method"), text("body")).await;
     }
 
     let owner = format!("{} {}", request["node"], request["user"]);

@@ -76,13 +76,11 @@ impl Export {
         let path = self.queue.path("messages/export")
             + &query(&[&self.filter.parameters()[..], &paging].concat());
         let online = &self.queue.online;
-        let coverage = || Coverage::fetch(online, &queue_path(&self.queue.name));
         // If this fails, the export itself gives the better error.
-        let before = coverage();
         if !online.scope.is_given()
-            && let Ok(before) = &before
+            && let Ok(coverage) = Coverage::fetch(online, &queue_path(&self.queue.name))
         {
-            before.warn_of_other_nodes("export");
+            coverage.warn_of_other_nodes("export");
         }
 
         let lines =
@@ -106,9 +104,6 @@ impl Export {
 
         sink.finish()?;
         errln!("packhorse: {} exported", count(exported));
-        if online.scope.covers_cluster() {
-            coverage()?.warn_of_transfers(&before?, "export");
-        }
         Ok(())
     }
 }

@@ -60,6 +60,11 @@ impl Outgoing {
         if !is_free || !env.has_reached(self.retry_at_ms) {
             return 0;
         }
+        let is_to_node = self.leads_to_node(env.cx);
+        if is_to_node && env.is_held() {
+            return 0;
+        }
+
         let Some(outlet) = env.shared.outlets.get_mut(session) else {
             return 0;
         };
@@ -93,6 +98,9 @@ impl Outgoing {
         let count = batch.len() as u64;
         if count == 0 {
             return 0;
+        }
+        if is_to_node {
+            env.lapse_holds();
         }
 
         let Some(outlet) = env.shared.outlets.get_mut(session) else {

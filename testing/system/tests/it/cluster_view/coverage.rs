@@ -77,6 +77,66 @@ fn a_backup_covers_all_nodes_or_says_what_it_lacks() {
     );
 }
 
+/// Returns the bodies of the queue `jobs` on the nodes that `scope` selects.
+fn exported_jobs(node: &Broker, scope: &[&str]) -> Vec<String> {
+    let [lines, _] = outputs(node, &[&["queue", "export", "jobs"], scope].concat());
+    let body = |line| serde_json::from_str::<Value>(line).unwrap()["body"].to_string();
+    lines.lines().map(body).collect()
+}
+
+#[tokio::test]
+async fn a_backup_and_an_export_have_each_moving_message_once() {
+    const JOBS: usize = 1000;
+    let assert_complete = |mut bodies: Vec<String>, copy: &str| {
+        let lines = bodies.len();
+        bodies.sort();
+        bodies.dedup();
+        assert_eq!(
+            [lines, bodies.len()],
+            [JOBS; 2],
+            "all and distinct in the {copy}"
+        );
+    };
+
+    let (dir, [a, b]) = cluster();
+    let file = dir.path().join("jobs.jsonl");
+    let line = |job: usize| json!({ "body": job.to_string() }).to_string() + "\n";
+    std::fs::write(&file, String::from_iter((0..JOBS).map(line))).unwrap();
+    run(&a, &format!("queue import jobs {}", file.display()));
+
+    // The worker draws the jobs to b one by one, and acknowledges none.
+    let (_connection, consumer) = worker(&b, "hoarder").await;
+    let mut deliveries = vec![consumer.receive().await.unwrap()];
+    let drawing = tokio::spawn(async move {
+        while deliveries.len() < JOBS {
+            deliveries.push(consumer.receive().await.unwrap());
+        }
+        (consumer, deliveries)
+    });
+
+    let backup = dir.path().join("backup");
+    let back_up = format!("backup {} --cluster", backup.display());
+    let copying = tokio::task::spawn_blocking(move || {
+        run(&a, &back_up);
+        for node in [&b, &a] {
+            assert_complete(exported_jobs(node, &["--cluster"]), "export");
+        }
+        [a, b]
+    });
+    let [a, b] = copying.await.unwrap();
+    drawing.abort();
+    a.kill();
+    b.kill();
+
+    let mut bodies = Vec::new();
+    for node in ["a", "b"] {
+        let restored = tempfile::tempdir_in(dir.path()).unwrap();
+        std::fs::rename(backup.join(node), restored.path().join("data")).unwrap();
+        bodies.extend(exported_jobs(&Broker::start(restored.path(), &[]), &[]));
+    }
+    assert_complete(bodies, "backup");
+}
+
 #[test]
 fn a_message_that_changes_nodes_is_enqueued_once() {
     let (_dir, [a, b]) = cluster();
