@@ -220,6 +220,9 @@ impl Executor<'_> {
             AdminMail::Retained(Asker::Replay(token), found) => {
                 return self.admin.replays.readers.on_found(self.cx, token, *found);
             }
+            AdminMail::Retained(Asker::Lane(lane), _) => {
+                return self.cx.in_transit.remove(&mut self.cx.storage, lane);
+            }
             AdminMail::Retained(Asker::Command(id), found) => (id, self.on_retained(*found)),
             AdminMail::Audit(audit) => return self.log_audit(&audit),
         };

@@ -5,6 +5,7 @@ mod catalog;
 mod cluster;
 mod currency;
 mod homes;
+mod in_transit;
 mod notices;
 mod rights;
 mod tallies;
@@ -12,6 +13,7 @@ mod tracer;
 
 pub use catalog::Continuations;
 pub use currency::ShardCurrency;
+pub use in_transit::{InTransit, TransitRecord};
 pub(crate) use notices::Notice;
 pub use notices::Notices;
 pub use tallies::{CREDIT_TAG, Tallies};

@@ -5,7 +5,7 @@
 pub use packhorse_queue::{Actor, Keep, OutcomeKind, Remover, RetainedOutcome, Section};
 
 use bytes::Bytes;
-use packhorse_model::{Content, Head, LargeId, Overlay, QueueId, QueueName, Sequence};
+use packhorse_model::{Content, Head, LaneId, LargeId, Overlay, QueueId, QueueName, Sequence};
 use packhorse_store::{RecoveredEntry, Retain};
 
 /// What one node has retained of a queue.
@@ -51,6 +51,8 @@ pub enum Asker {
     Command(u64),
     /// The replay with this id.
     Replay(u64),
+    /// The lane of a deleted queue, which erases the copies that its target has too.
+    Lane(LaneId),
 }
 
 /// A request to one list.

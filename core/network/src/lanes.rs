@@ -18,6 +18,7 @@
 
 mod agenda;
 mod credit;
+mod deleted;
 mod fairness;
 mod forwarders;
 mod gossip;
@@ -53,7 +54,7 @@ use forwarders::Forwarders;
 use inlet::Inlet;
 use outlet::Outlets;
 use packhorse_engine::command::Traffic;
-use packhorse_engine::context::Context;
+use packhorse_engine::context::{Context, InTransit};
 use packhorse_engine::mail::{
     AbandonCause, Abandonment, Body, Label, LanesMail, PeersMail, REGISTRY, Session, SessionRef,
 };
@@ -63,7 +64,7 @@ use packhorse_engine::topology::Topology;
 use packhorse_lane::wire::{Conflict, Credit, Terms};
 use packhorse_model::{BrokerId, LaneId, Overlay, QueueId, ShardId, SortedMap, SortedSet};
 use packhorse_queue::Queue;
-use packhorse_store::{LaneOp, Op, RecoveredLane};
+use packhorse_store::{LaneOp, Meta, Op, RecoveredLane};
 use queue_lanes::QueueLanes;
 use std::sync::Arc;
 use topics::TopicExchange;
@@ -222,6 +223,16 @@ impl Lanes {
         self.at(host, lane.id.queue, |queue_lanes, env| {
             queue_lanes.recover(env, lane)
         });
+    }
+
+    /// Takes in the unconfirmed messages of a deleted queue's lane.
+    pub fn recover_in_transit(&mut self, cx: &mut Context, meta: &Meta) {
+        if let Some(lane) = InTransit::lane_of(meta)
+            && cx.owns(lane.queue)
+        {
+            cx.in_transit.recover(lane, meta);
+            self.shared.agenda.push(lane.queue);
+        }
     }
 
     /// Handles mail for the lanes.

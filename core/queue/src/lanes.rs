@@ -97,6 +97,13 @@ impl Lanes {
             .map(|((lane, _), _)| *lane)
     }
 
+    pub(crate) fn moving_runs(&self) -> impl Iterator<Item = (LaneId, u64, &HandoverRun)> {
+        self.handovers.iter().flat_map(|(&(lane, epoch), runs)| {
+            let moving = runs.iter_from(0).filter(|run| run.tag == Handover::Moving);
+            moving.map(move |run| (lane, epoch, run))
+        })
+    }
+
     pub(crate) fn moving_on(&self, lane: LaneId) -> u64 {
         self.handovers(lane)
             .filter(|(_, run)| run.tag == Handover::Moving)

@@ -912,6 +912,11 @@ impl Queue {
         }
     }
 
+    /// Returns the handovers of all moving entries, with their lanes and epochs.
+    pub fn moving_runs(&self) -> impl Iterator<Item = (LaneId, u64, &HandoverRun)> {
+        self.lanes.moving_runs()
+    }
+
     /// The unanswered handovers of a lane with their epochs, ascending.
     pub fn handovers(&self, lane: LaneId) -> impl Iterator<Item = (u64, &HandoverRun)> {
         self.lanes.handovers(lane)

@@ -110,6 +110,8 @@ meta_kinds! {
     DeletedQueue = 73,
     /// Another node is taking a retained list from this one.
     Handover = 74,
+    /// The messages that were on their way to another node when their queue was deleted.
+    InTransit = 75,
     /// The settings and the index of a queue's retained messages.
     RetainedList = 68,
     /// The consumers whose deliveries a prepared branch settles, in a queue with retention.

@@ -98,10 +98,19 @@ impl Readers {
         }
     }
 
-    pub(crate) fn on_found(&mut self, cx: &mut Context, token: u64, found: Found) {
+    pub(crate) fn on_found(&mut self, cx: &mut Context, token: u64, mut found: Found) {
         let Some((caller, request)) = self.waiting.remove(&token) else {
             return;
         };
+
+        if cx.in_transit.is_asking(found.queue) {
+            return cx.respond(caller, Response::Busy.encode());
+        }
+        for withheld in cx.in_transit.withheld(found.queue) {
+            found
+                .messages
+                .retain(|message| !withheld.contains(&message.sequence));
+        }
 
         let response = match &request {
             ListRequest::Count(selection) => {

@@ -15,8 +15,8 @@ use packhorse_lane::wire::{
 };
 use packhorse_lane::{Action, Route, Target, TargetAction, TargetRecord};
 use packhorse_model::{
-    DuplicateId, EntryKey, HeadFlags, LaneId, LargeId, OnFull, Origin, Overlay, Planted, QueueName,
-    Sequence, planted,
+    DuplicateId, EntryKey, HeadFlags, LaneId, LargeId, OnFull, Origin, Overlay, Planted, QueueKind,
+    QueueName, Sequence, planted,
 };
 use packhorse_queue::entry::State;
 use packhorse_queue::{Arrival, Arrived, Enqueue, Queue};
@@ -93,6 +93,19 @@ fn displaces_for_drain(via: &Pairing, queue: &Queue, length: u64) -> bool {
 /// messages could then reach a consumer that has lost its rights.
 fn may_serve_revoked_users(env: &Env<'_>, via: &Pairing) -> bool {
     !env.cx.is_current() && via.is_node() && !env.cx.access.is_open()
+}
+
+/// Returns whether this node may have missed a deletion of the queue that its peer will not miss.
+/// The peer keeps its messages for an undo, but here they would become dead letters.
+fn may_miss_deletion(env: &Env<'_>, via: &Pairing) -> bool {
+    let is_peer_current = || {
+        let member = env.cx.members.others.get(&via.session.peer());
+        member.is_some_and(|member| member.log_id != 0 && !member.has_lapsed)
+    };
+    !env.cx.is_current()
+        && !env.id.is_transient()
+        && matches!(env.id.kind(), QueueKind::Queue | QueueKind::Subscription)
+        && is_peer_current()
 }
 
 impl Incoming {
@@ -397,6 +410,7 @@ impl Incoming {
             via.restrictions.intake != Intake::Closed
                 && via.is_same_generation()
                 && !may_serve_revoked_users(env, via)
+                && !may_miss_deletion(env, via)
         }) && transfer.number < self.granted;
         if is_allowed && fits && !env.queues.is_sealed(env.id) && env.cx.storage.can_store(length) {
             None

@@ -4,7 +4,8 @@
 mod transfer;
 
 use super::reports::describe_refused;
-use super::{Env, Meter};
+use super::{Env, Meter, deleted};
+use packhorse_engine::context::Context;
 use packhorse_engine::mail::SessionRef;
 use packhorse_lane::wire::{
     Credit, Frame, LaneRefusal, MessageRefusal, Response, Shortage, ToSource, ToTarget, Wire,
@@ -287,6 +288,10 @@ impl Outgoing {
         let is_attached = matches!(self.source.phase(), Phase::Proposed | Phase::Active);
         if is_attached && self.session != Some(from) {
             return;
+        }
+
+        if env.cx.in_transit.is_unanswered(self.id) {
+            return deleted::on_frame(env, self, frame);
         }
 
         self.waiting_since_ms = env.now_ms();

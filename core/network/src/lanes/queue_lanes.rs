@@ -1,13 +1,13 @@
 //! The pairings and lanes of one queue, and the visit that updates them. They outlive the queue for
 //! as long as a lane is open.
 
-use super::Env;
 use super::incoming::Incoming;
 use super::ordering::OrderState;
 use super::outgoing::Outgoing;
 use super::pairing::Pairing;
 use super::replies::{ReplyPath, reply_session};
 use super::selection::Local;
+use super::{Env, deleted};
 use packhorse_engine::mail::{Abandonment, LargeEvent, Session, SessionRef};
 use packhorse_engine::queues::Demand;
 use packhorse_lane::wire::{Advert, Frame, LaneRefusal, Request, ToSource, ToTarget, Wire};
@@ -264,6 +264,7 @@ impl QueueLanes {
         }
         if env.queue().is_none() {
             self.reply_path = None;
+            deleted::erase_duplicates(env, &self.outgoing);
         }
         env.shared
             .outlets

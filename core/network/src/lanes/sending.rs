@@ -1,13 +1,13 @@
 //! The sending half of a visit: chooses a session per peer, opens and closes lanes, and shares the
 //! backlog among them.
 
-use super::Env;
 use super::matching::covers;
 use super::outgoing::Outgoing;
 use super::pairing::Pairing;
 use super::queue_lanes::{Activity, QueueLanes, push_exact};
 use super::restrictions::Flow;
 use super::selection::{Local, Rules};
+use super::{Env, deleted};
 use packhorse_lane::wire::{LaneRefusal, Shortage};
 use packhorse_model::{BrokerId, LaneId, LaneRole, QueueKind, QueueName};
 use packhorse_queue::Backlog;
@@ -204,6 +204,11 @@ impl QueueLanes {
     /// Reconciles a lane after a reconnect, or closes it if it is not wanted. Returns whether it
     /// must be remembered.
     fn maintain(&mut self, env: &mut Env<'_>, name: &QueueName, at: usize) -> bool {
+        if env.cx.in_transit.is_unanswered(self.outgoing[at].id) {
+            deleted::ask_target(env, &mut self.outgoing[at], name);
+            return true;
+        }
+
         let LaneId {
             peer, peer_queue, ..
         } = self.outgoing[at].id;

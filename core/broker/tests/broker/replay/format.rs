@@ -1,6 +1,7 @@
 //! The stored records of jobs and deleted queues stay readable.
 
 use packhorse_broker::fuzz_replay;
+use packhorse_engine::context::TransitRecord;
 use packhorse_engine::mail::{DeletedQueue, JobRecord};
 use packhorse_lane::wire::Wire;
 use packhorse_model::QueueId;
@@ -9,6 +10,8 @@ use packhorse_model::QueueId;
 const JOB: &[u8] = include_bytes!("../../../../../testing/fuzz/corpus/replay/job");
 /// The deleted queue `q` with one route and one reader, in the same format.
 const DELETED: &[u8] = include_bytes!("../../../../../testing/fuzz/corpus/replay/deleted-queue");
+/// One answered run of five messages.
+const IN_TRANSIT: &[u8] = include_bytes!("../../../../../testing/fuzz/corpus/replay/in-transit");
 
 #[test]
 fn stored_records_keep_their_format() {
@@ -22,6 +25,10 @@ fn stored_records_keep_their_format() {
         (3_600_000, Some(QueueId(2)))
     );
     assert_eq!(deleted.encode(), DELETED);
+    assert_eq!(
+        TransitRecord::decode(IN_TRANSIT).unwrap().encode(),
+        IN_TRANSIT
+    );
 
     for record in [JOB, DELETED] {
         for cut in 0..record.len() {
