@@ -42,8 +42,20 @@ pub fn without_marks(annotations: Bytes) -> Bytes {
         Mark::ReplayOriginal.name(),
         Mark::HandedOver.name(),
         Mark::Restored.name(),
+        Mark::Origin.name(),
     ];
     without(annotations, &marks)
+}
+
+/// Removes [`Mark::Origin`], which only retained messages have.
+pub fn remove_origin(overlay: &mut Overlay) {
+    if Mark::Origin.read_overlay(overlay).is_none() {
+        return;
+    }
+
+    let kept = without(overlay.annotations.clone(), &[Mark::Origin.name()]);
+    let is_empty = Map::from_encoded(&kept, &lenient_limits()).is_ok_and(|map| map.is_empty());
+    overlay.annotations = if is_empty { Bytes::new() } else { kept };
 }
 
 /// Returns the annotations of an overlay for a consumer, who must not learn an operator's name.

@@ -28,7 +28,9 @@ use crate::outbox::Outbox;
 use crate::storage::{Due, Storage};
 use packhorse_access::{Access, Principal, Role};
 use packhorse_catalog::{Catalog, Participant};
-use packhorse_model::{Host, Now, QueueId, QueueKind, QueueName, Seed, ShardId, SortedSet};
+use packhorse_model::{
+    Host, Now, QueueId, QueueKind, QueueName, Seed, ShardId, SortedMap, SortedSet,
+};
 use std::hash::BuildHasher;
 use std::sync::Arc;
 
@@ -62,6 +64,10 @@ pub struct Context {
     pub has_peers: bool,
     /// Registry only: the running replays, restores and handovers, which a drain must wait for.
     pub running_jobs: u64,
+    /// The queue of this shard that each running replay or restore fills, by the job's id.
+    pub job_targets: SortedMap<u64, QueueId>,
+    /// The messages of deleted queues that another node may have too.
+    pub in_transit: InTransit,
     /// The queues whose home is another node.
     pub remote_homes: homes::RemoteHomes,
     /// The confirms of this shard's producers that wait for several queues.

@@ -3,6 +3,7 @@
 //! The queue only writes an [`Op::Retain`](packhorse_store::Op::Retain) before each removal, and
 //! reports it. Its owner counts, searches and trims the retained messages.
 
+mod origin;
 mod outcome;
 mod view;
 
@@ -187,6 +188,11 @@ impl Entries {
         let history = self.history_of(slot);
         let deliveries = history.map_or(0, |history| history.deliveries);
         let own_overlay = history.and_then(|history| history.overlay.as_deref());
+        let marked = if self.origins().is_empty() {
+            None
+        } else {
+            self.mark_origin(slot.sequence, own_overlay)
+        };
 
         Retain {
             to: removal.section.of(self.id()),
@@ -194,8 +200,19 @@ impl Entries {
             count: 1,
             left_ms,
             deliveries: deliveries.saturating_add(removal.ends_delivery.into()),
-            overlay: RetainedOutcome::attach(removal.outcome, own_overlay),
+            overlay: RetainedOutcome::attach(removal.outcome, marked.as_ref().or(own_overlay)),
         }
+    }
+
+    /// Returns an entry's overlay with its position in its first queue, if it came over a lane.
+    #[inline(never)]
+    fn mark_origin(&self, sequence: Sequence, own: Option<&Overlay>) -> Option<Overlay> {
+        let (first_sequence, route) = self.origins().get(sequence)?;
+        let offset = first_sequence.wrapping_sub(sequence);
+
+        let mut overlay = own.cloned().unwrap_or_default();
+        overlay.annotations = origin::mark(&overlay.annotations, route, offset)?;
+        Some(overlay)
     }
 
     pub(crate) fn report_retained(&mut self, slot: &Slot, section: Section, left_ms: u64) {

@@ -2,6 +2,7 @@
 
 use super::{Executor, Step};
 use packhorse_access::Right;
+use packhorse_content::replay::remove_origin;
 use packhorse_engine::command::{
     Command, MessageReply, MessageReport, Reply, RetainedCommand, RetainedRange, RetainedReply,
     RetainedReport, RetainedSlice, RetentionReport,
@@ -154,7 +155,8 @@ impl Executor<'_> {
         }
     }
 
-    fn retained_report(&self, retained: RetainedMessage) -> RetainedReport {
+    fn retained_report(&self, mut retained: RetainedMessage) -> RetainedReport {
+        remove_origin(&mut retained.overlay);
         let handed_over = HandedOver::of(&retained.overlay);
         let mut message = MessageReport::new(
             retained.sequence,

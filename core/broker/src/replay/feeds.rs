@@ -1,6 +1,7 @@
 //! Merges the messages that a job has read from its cursors into their original order.
 
-use packhorse_engine::mail::{JobContent, JobCursor, JobItem, JobMessage};
+use super::wire::Position;
+use packhorse_engine::mail::{JobContent, JobCursor, JobItem, JobMessage, ListId};
 use packhorse_model::{LargeId, Sequence};
 use std::collections::VecDeque;
 
@@ -10,11 +11,55 @@ const BATCH_MESSAGES: usize = 1024;
 const ARRIVAL_ERROR_MS: u64 = 1_000;
 
 /// What has been read ahead of one cursor.
-#[derive(Debug, Default)]
+#[derive(Debug)]
 struct Feed {
+    list: ListId,
     items: VecDeque<JobItem>,
+    /// The first positions of `items`, by the queue that they were published to.
+    origins: Vec<(ListId, VecDeque<Sequence>)>,
     /// Where reading continues, unless it is complete.
     next: Option<Sequence>,
+}
+
+impl Feed {
+    fn origin(&mut self, list: ListId) -> &mut VecDeque<Sequence> {
+        let index = self.origins.iter().position(|(origin, _)| *origin == list);
+        let index = index.unwrap_or(self.origins.len());
+        if index == self.origins.len() {
+            self.origins.push((list, VecDeque::new()));
+        }
+        &mut self.origins[index].1
+    }
+
+    fn push_back(&mut self, item: JobItem) {
+        let position = Position::of(&item.message, self.list);
+        self.origin(position.list).push_back(position.sequence);
+        self.items.push_back(item);
+    }
+
+    fn push_front(&mut self, item: JobItem) {
+        let position = Position::of(&item.message, self.list);
+        self.origin(position.list).push_front(position.sequence);
+        self.items.push_front(item);
+    }
+
+    fn pop_front(&mut self) -> Option<JobItem> {
+        let item = self.items.pop_front()?;
+        let position = Position::of(&item.message, self.list);
+        self.origin(position.list).pop_front();
+        self.origins.retain(|(_, sequences)| !sequences.is_empty());
+        Some(item)
+    }
+
+    /// Returns whether the feed's next message from the same first queue lies before `position`.
+    fn has_earlier(&self, position: Position) -> bool {
+        self.origins.iter().any(|(list, sequences)| {
+            *list == position.list
+                && sequences
+                    .front()
+                    .is_some_and(|next| *next < position.sequence)
+        })
+    }
 }
 
 /// One feed for each cursor of a job, with the same index.
@@ -26,7 +71,9 @@ impl Feeds {
     pub(super) fn extend(&mut self, cursors: &[JobCursor]) {
         for cursor in cursors.iter().skip(self.0.len()) {
             self.0.push(Feed {
+                list: cursor.list,
                 items: VecDeque::new(),
+                origins: Vec::new(),
                 next: (cursor.next < cursor.below).then_some(cursor.next),
             });
         }
@@ -49,25 +96,28 @@ impl Feeds {
         next: Option<Sequence>,
     ) {
         let feed = &mut self.0[cursor];
-        let items = messages.into_iter().map(|message| JobItem {
-            cursor,
-            message,
-            copy: None,
-        });
-        feed.items.extend(items);
+        for message in messages {
+            feed.push_back(JobItem {
+                cursor,
+                message,
+                copy: None,
+            });
+        }
         feed.next = next;
     }
 
-    /// Returns the earliest message that has been read.
+    /// Returns the earliest message that has been read. Positions order the messages that were
+    /// published on one node, and only between nodes do times decide.
     pub(super) fn first(&mut self) -> Option<&mut JobItem> {
-        let heads = self.0.iter_mut().filter_map(|feed| feed.items.front_mut());
-        heads.reduce(|first, other| {
-            if precedes(&other.message, &first.message) {
-                other
-            } else {
-                first
-            }
-        })
+        let heads = || self.0.iter().filter_map(|feed| feed.items.front());
+        let is_next_of_origin = |item: &&JobItem| {
+            let position = Position::of(&item.message, self.0[item.cursor].list);
+            !self.0.iter().any(|feed| feed.has_earlier(position))
+        };
+
+        let first = earliest(heads().filter(is_next_of_origin)).or_else(|| earliest(heads()))?;
+        let cursor = first.cursor;
+        self.0[cursor].items.front_mut()
     }
 
     /// Takes the next messages, up to one that must be read or whose file must be copied.
@@ -79,7 +129,7 @@ impl Feeds {
             && (first.copy.is_some() || !matches!(first.message.content, JobContent::File { .. }))
         {
             let cursor = first.cursor;
-            batch.extend(self.0[cursor].items.pop_front());
+            batch.extend(self.0[cursor].pop_front());
         }
         batch
     }
@@ -87,7 +137,7 @@ impl Feeds {
     /// Returns the end of a batch that the target has not taken.
     pub(super) fn put_back(&mut self, items: Vec<JobItem>) {
         for item in items.into_iter().rev() {
-            self.0[item.cursor].items.push_front(item);
+            self.0[item.cursor].push_front(item);
         }
     }
 
@@ -100,7 +150,17 @@ impl Feeds {
     }
 }
 
-/// Compares messages of different cursors, whose sequence numbers say nothing. If they arrived at
+fn earliest<'i>(items: impl Iterator<Item = &'i JobItem>) -> Option<&'i JobItem> {
+    items.reduce(|first, other| {
+        if precedes(&other.message, &first.message) {
+            other
+        } else {
+            first
+        }
+    })
+}
+
+/// Compares messages that were published on different nodes. If they arrived at
 /// about the same time, the order in which they left is the one that consumers have seen.
 fn precedes(one: &JobMessage, other: &JobMessage) -> bool {
     if one.head.arrived_ms.abs_diff(other.head.arrived_ms) > ARRIVAL_ERROR_MS {

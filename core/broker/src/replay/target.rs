@@ -1,14 +1,14 @@
 //! Stores a job's messages together with its progress, on the shard that owns the target.
 
 use super::to_broker_ms;
-use super::wire::Original;
+use super::wire::{OriginMark, Original, Position};
 use packhorse_content::amqp091::Mark;
 use packhorse_content::replay;
 use packhorse_engine::command::Restoration;
 use packhorse_engine::context::Context;
 use packhorse_engine::mail::{
-    DeletedList, FreeCapacity, HandedOver, JobContent, JobEnd, JobItem, JobKind, JobMessage,
-    JobRecord, LocalBacklog, Payload, REGISTRY, ReplayMail, StoreResult,
+    Body, DeletedList, FreeCapacity, HandedOver, JobContent, JobEnd, JobItem, JobKind, JobMessage,
+    JobRecord, LanesMail, LocalBacklog, Payload, REGISTRY, ReplayMail, StoreResult,
 };
 use packhorse_engine::queues::QueueSet;
 use packhorse_engine::retained::{
@@ -75,6 +75,8 @@ pub(super) fn store(
         );
     }
 
+    track_target(cx, &record, id);
+
     let result = StoreResult {
         record,
         rest: items.split_off(stored),
@@ -82,6 +84,16 @@ pub(super) fn store(
         backlog: queues.get(id).and_then(backlog),
     };
     cx.send_when_durable(REGISTRY, ReplayMail::Stored(result).into());
+}
+
+/// Keeps a drain from moving the target's messages away until the job ends.
+fn track_target(cx: &mut Context, record: &JobRecord, target: QueueId) {
+    if record.end.is_none() && !matches!(record.kind, JobKind::Handover(_)) {
+        cx.job_targets.insert(record.id, target);
+    } else if cx.job_targets.remove(&record.id).is_some() && cx.network.cluster.is_some() {
+        cx.outbox
+            .post(Body::Lanes(LanesMail::PairingsChanged(vec![target])));
+    }
 }
 
 pub(super) fn free_capacity(queue: &Queue) -> FreeCapacity {
@@ -276,6 +288,7 @@ impl Target<'_> {
 
     fn new_overlay(&self, queue: &Queue, item: &JobItem) -> Overlay {
         let mut overlay = item.message.overlay.clone();
+        replay::remove_origin(&mut overlay);
         if HandedOver::of(&overlay).is_some() {
             overlay.annotations = Mark::HandedOver.add_to_overlay(&overlay, &[]);
         }
@@ -357,6 +370,9 @@ impl Target<'_> {
         };
         let mut overlay = message.overlay.clone();
         overlay.annotations = Mark::HandedOver.add_to_overlay(&overlay, &departure.encode());
+        let position = Position::of(message, self.record.cursors[item.cursor].list);
+        overlay.annotations =
+            Mark::Origin.add_to_overlay(&overlay, &OriginMark::Absolute(position).encode());
 
         Ok(RetainedMessage {
             sequence: message.sequence,

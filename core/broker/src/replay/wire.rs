@@ -1,6 +1,8 @@
 //! The calls between a job and the nodes that have its messages (`docs/formats/replay.md`).
 
 use bytes::Bytes;
+use packhorse_content::amqp091::Mark;
+use packhorse_engine::context::TransitRecord;
 use packhorse_engine::mail::{
     DeletedList, DeletedQueue, FreeCapacity, JobFilter, JobMessage, JobRecord, JobSubject, ListId,
     SourceList, UndoRecord,
@@ -105,6 +107,43 @@ wire_struct! {
     }
 }
 
+wire_struct! {
+    /// A message's position in the queue that it was published to.
+    #[derive(Copy)]
+    pub(super) struct Position {
+        pub(super) list: ListId,
+        pub(super) sequence: Sequence,
+    }
+}
+
+wire_enum! {
+    /// The value of [`Mark::Origin`].
+    pub(super) enum OriginMark {
+        /// The queue writes this. `offset` is added to the retained message's sequence number.
+        1 => Relative { list: ListId, offset: u64 },
+        /// A handover writes this, because it changes that sequence number.
+        2 => Absolute(position: Position),
+    }
+}
+
+impl Position {
+    /// Returns the first position of a message that was read from `list`.
+    pub(super) fn of(message: &JobMessage, list: ListId) -> Position {
+        let sequence = message.sequence;
+        match Mark::Origin
+            .read_overlay(&message.overlay)
+            .map(OriginMark::decode)
+        {
+            Some(Ok(OriginMark::Relative { list, offset })) => Position {
+                list,
+                sequence: sequence.wrapping_add(offset),
+            },
+            Some(Ok(OriginMark::Absolute(position))) => position,
+            _ => Position { list, sequence },
+        }
+    }
+}
+
 /// Checks that whatever decodes as a call or a stored record of a replay survives a round trip.
 pub fn fuzz(data: &[u8]) {
     fn check<T: for<'a> Wire<'a> + PartialEq + std::fmt::Debug>(data: &[u8]) {
@@ -116,5 +155,28 @@ pub fn fuzz(data: &[u8]) {
     check::<Request>(data);
     check::<Response>(data);
     check::<JobRecord>(data);
+    check::<OriginMark>(data);
     check::<DeletedQueue>(data);
+    check::<TransitRecord>(data);
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_marks_of_an_origin_keep_their_format() {
+        let list = ListId {
+            node: BrokerId(*b"the first broker"),
+            queue: QueueId(7),
+        };
+        let fields: &[u8] = b"the first broker\0\0\0\0\0\0\0\x07\0\0\0\0\0\0\0\x05";
+        let decode = |kind: u8| OriginMark::decode(&[&[kind], fields].concat());
+
+        assert_eq!(decode(1), Ok(OriginMark::Relative { list, offset: 5 }));
+        assert_eq!(
+            decode(2),
+            Ok(OriginMark::Absolute(Position { list, sequence: 5 }))
+        );
+    }
 }

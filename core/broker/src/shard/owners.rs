@@ -61,6 +61,8 @@ impl Owners {
             closure: None,
             has_peers: false,
             running_jobs: 0,
+            job_targets: Default::default(),
+            in_transit: Default::default(),
             remote_homes: Default::default(),
             tallies: Default::default(),
             incarnation: holder.run,

@@ -27,6 +27,8 @@ pub enum Mark {
     HandedOver,
     /// The removal that a restore has undone, in the overlay. Consumers do not get it.
     Restored,
+    /// A retained message's position in the queue that it was published to, in its overlay.
+    Origin,
 }
 
 impl Mark {
@@ -38,6 +40,7 @@ impl Mark {
             Mark::ReplayOriginal => "x-opt-packhorse-replay-of",
             Mark::HandedOver => "x-opt-packhorse-handed-over",
             Mark::Restored => "x-opt-packhorse-restored",
+            Mark::Origin => "x-opt-packhorse-origin",
         }
     }
 

@@ -150,7 +150,10 @@ impl QueueLanes {
             env.id.kind() == QueueKind::Queue
                 && env.shared.retaining.iter().any(|terms| terms.covers(name))
         };
-        let evacuates = env.shared.draining && !is_retained();
+        // A replay would fill one node after the other up to the queue's limit, and consumers would
+        // get those parts interleaved. The drain waits for the replay anyway.
+        let is_job_target = || env.cx.job_targets.values().any(|id| *id == env.id);
+        let evacuates = env.shared.draining && !is_retained() && !is_job_target();
         let nodes = self.pairings.iter().filter(|pairing| {
             evacuates
                 && pairing.session.is_cluster()

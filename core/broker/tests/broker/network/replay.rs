@@ -14,7 +14,9 @@ use crate::replay::{
 };
 use crate::topics::{DURABLE, TOPIC};
 use crate::world::{Mesh, Msg, mesh};
-use packhorse_broker::{Command, NetworkCommand, ReplayReport, ReplayState, RoutingCommand};
+use packhorse_broker::{
+    Command, NetworkCommand, ReplayCommand, ReplayReport, ReplayState, RoutingCommand,
+};
 use std::cell::Cell;
 use std::ops::Range;
 
@@ -71,6 +73,36 @@ fn a_replay_merges_the_messages_of_all_nodes() {
         );
         assert_eq!(begin(mesh, A, replay("q")).state, ReplayState::Done);
         assert_eq!(mesh.consume(B, "q", 1_000), fresh(0..7));
+    });
+}
+
+#[test]
+fn a_burst_that_consumers_on_all_nodes_have_shared_is_replayed_in_the_order_sent() {
+    clusters(|mesh| {
+        mesh.execute(A, declaration("q", RETAIN));
+        mesh[A].fill("q", 0..18);
+        let workers = [A, B, C].map(|node| {
+            let c = mesh[node].client(&format!("worker-{node}"));
+            (node, c, mesh[node][c].receiver("q", 0))
+        });
+        for _ in 0..3 {
+            for (node, c, r) in workers {
+                mesh[node][c].credit(r, 2);
+                mesh.pass(500);
+            }
+        }
+        for (node, c, r) in workers.into_iter().rev() {
+            assert_eq!(mesh[node][c].accept_all(r), 6);
+            mesh.pass(100);
+            mesh[node][c].close();
+        }
+
+        begin(mesh, B, replay_to("first"));
+        assert_eq!(mesh.consume(B, "first", 100), fresh(0..18));
+
+        drain(mesh, A);
+        begin(mesh, B, replay_to("second"));
+        assert_eq!(mesh.consume(B, "second", 100), fresh(0..18));
     });
 }
 
@@ -147,6 +179,109 @@ fn a_deletion_is_undone_also_on_a_node_that_was_down() {
             assert_eq!(mesh[B].queue("q").settings, settings);
         });
     }
+}
+
+/// Leaves the messages 1 to 3 unconfirmed on their way from a to b, which has stored them. The
+/// output of b is held up.
+fn transfer_without_confirm(mesh: &mut Mesh) {
+    mesh.execute(A, declaration("q", ""));
+    let c = mesh[B].client("worker");
+    let r = mesh[B][c].receiver("q", 100);
+    mesh[A].fill("q", 0..1);
+    mesh.pass(1_000);
+
+    mesh[B].hold_store();
+    mesh[A].fill("q", 1..4);
+    mesh.pass(200);
+    mesh.muted.push(B);
+    mesh[B].free_store();
+    mesh.pass(10);
+    assert_eq!(mesh.depths("q"), [3, 4, 0]);
+    assert_eq!(mesh[B][c].numbers(r), [0, 1, 2, 3]);
+}
+
+fn sorted_numbers(mesh: &mut Mesh) -> Vec<u64> {
+    let mut all = numbers(mesh, C, "q");
+    all.sort_unstable();
+    all
+}
+
+#[test]
+fn a_message_whose_confirm_is_late_at_a_deletion_is_restored_once() {
+    clusters(|mesh| {
+        transfer_without_confirm(mesh);
+        mesh.execute(A, delete("q"));
+        mesh.muted.clear();
+        heal(mesh);
+
+        restore_on(mesh, &[A, B, C]);
+        assert_eq!(sorted_numbers(mesh), [0, 1, 2, 3]);
+    });
+}
+
+#[test]
+fn messages_in_transit_to_a_lost_node_are_restored_once_whether_or_not_they_arrived() {
+    for restores_early in [false, true] {
+        one_cluster(|mesh| {
+            transfer_without_confirm(mesh);
+            mesh.muted.push(A);
+            mesh[A].fill("q", 4..6);
+            mesh.pass(200);
+            mesh.isolated.push(B);
+            mesh.cut(B);
+            mesh.muted.clear();
+            mesh.pass(4_000);
+
+            mesh[A].fill("q", 6..7);
+            mesh.execute(A, delete("q"));
+            mesh.crash(A);
+            mesh.pass(12_000);
+            if restores_early {
+                assert_eq!(begin(mesh, A, restore("q")).messages, 1);
+            }
+
+            heal(mesh);
+            restore_on(mesh, &[A, B, C]);
+            assert_eq!(sorted_numbers(mesh), [0, 1, 2, 3, 4, 5, 6]);
+            assert_eq!(restorable(&mut mesh[A]), []);
+        });
+    }
+}
+
+#[test]
+fn a_node_that_is_behind_takes_no_messages_that_it_would_dead_letter_at_a_deletion() {
+    one_cluster(|mesh| {
+        mesh.execute(A, declaration("q", ""));
+        let c = mesh[B].client("worker");
+        mesh[B][c].receiver("q", 100);
+        mesh.pass(1_000);
+        mesh.without_log = vec![B];
+        mesh.pass(12_000);
+
+        mesh[A].fill("q", 0..3);
+        mesh.pass(1_000);
+        mesh.execute(A, delete("q"));
+        mesh.without_log.clear();
+        heal(mesh);
+
+        restore_on(mesh, &[A, B, C]);
+        assert_eq!(numbers(mesh, C, "q"), [0, 1, 2]);
+        assert_eq!(mesh.depths("DLQ"), [0; 3]);
+    });
+}
+
+#[test]
+fn messages_in_transit_to_an_abandoned_node_are_restored() {
+    one_cluster(|mesh| {
+        transfer_without_confirm(mesh);
+        isolate(mesh, B);
+        mesh.muted.clear();
+        mesh.execute(A, delete("q"));
+        mesh.execute(A, Command::Network(NetworkCommand::AbandonPeer("b".into())));
+
+        restore_on(mesh, &[A]);
+        assert_eq!(numbers(mesh, A, "q"), [1, 2, 3]);
+    });
 }
 
 #[test]
@@ -242,6 +377,30 @@ fn a_drain_waits_for_a_replay_and_takes_retained_messages_along() {
         mesh.pass(2_000);
         check_without_c(mesh);
     });
+}
+
+#[test]
+fn a_replay_on_a_draining_node_keeps_its_order_in_a_small_target() {
+    for is_canceled in [false, true] {
+        one_cluster(|mesh| {
+            mesh.execute(A, declaration("q", RETAIN));
+            mesh.execute(A, declaration("small", "max_messages=4"));
+            consume(mesh, C, 0..22);
+            let id = begin(mesh, C, replay_to("small")).id;
+
+            drain(mesh, C);
+            assert_eq!(mesh.depths("small"), [0, 0, 4]);
+            if is_canceled {
+                mesh.execute(C, ReplayCommand::Cancel(id).on(""));
+            } else {
+                assert_eq!(mesh.consume(A, "small", 1_000), fresh(0..22));
+            }
+
+            mesh.pass(5_000);
+            let report = mesh.cluster(C);
+            assert!(report.drained, "{:?}", report.drain_obstacle);
+        });
+    }
 }
 
 #[test]
