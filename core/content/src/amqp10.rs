@@ -19,6 +19,7 @@ pub(crate) use times::{DELIVERY_TIME, delivery_time, expire_at, has_stale_expiry
 
 use super::derived::FAILURE_CAUSE;
 use super::view::Target;
+use crate::replay::{put_jms_property, replay_of};
 use crate::{Error, ErrorKind};
 use bytes::Bytes;
 use packhorse_amqp10::Limits;
@@ -225,6 +226,8 @@ pub struct Front {
     /// The consumer ignores the annotations of the JMS mapping, so a reply-to must say itself that
     /// it is a topic.
     pub qualifies_reply_to: bool,
+    /// The consumer's application sees no annotations, so the mark of a replay must be a property.
+    pub adds_replay_property: bool,
 }
 
 /// Returns the header of a delivery. It states only the fields that differ from the defaults or
@@ -263,6 +266,7 @@ pub fn put_front(
         overlay,
         stamp,
         qualifies_reply_to,
+        adds_replay_property,
     }: &Front,
     content: &[u8],
     whole: u64,
@@ -324,14 +328,16 @@ pub fn put_front(
         None => out.extend_from_slice(current.map_or(&[], |view| view.message_annotations_bytes())),
     }
 
+    let Some(view) = current else {
+        return Some(0);
+    };
+    let mut replaced = view.layout().message_annotations().end;
+
     // Write the properties anew if their expiry time or reply-to changes.
-    let drops_expiry =
-        |view: &MessageView<'_>| has_stale_expiry(head) && view.layout().has_expiry_time();
-    if let Some(view) = current
-        && (drops_expiry(&view) || reply_to.is_some())
-    {
+    let drops_expiry = has_stale_expiry(head) && view.layout().has_expiry_time();
+    if drops_expiry || reply_to.is_some() {
         let stored = view.properties();
-        let absolute_expiry_time = if drops_expiry(&view) {
+        let absolute_expiry_time = if drops_expiry {
             None
         } else {
             stored.absolute_expiry_time
@@ -345,14 +351,17 @@ pub fn put_front(
 
         // The stored content resumes with the section after the properties.
         let next = view.layout().application_properties();
-        return Some(if next.is_empty() {
+        replaced = if next.is_empty() {
             view.layout().body_start()
         } else {
             next.start
-        });
+        };
     }
 
-    Some(current.map_or(0, |view| view.layout().message_annotations().end))
+    if *adds_replay_property && let Some(replay) = replay_of(overlay.as_deref()) {
+        replaced = put_jms_property(out, content, &view, replaced, replay);
+    }
+    Some(replaced)
 }
 
 /// Returns the address of a topic that the reply-to names only with the help of an annotation.

@@ -2,6 +2,7 @@
 
 use super::artemis::{ORIGINAL_ADDRESS, ORIGINAL_QUEUE};
 use super::derived::{self, FAILURE_CAUSE, ORIGINAL_EXPIRATION};
+use super::replay::{REPLAYED, REPLAYED_FOR_JMS};
 use super::view::Target;
 use super::{amqp10, openwire};
 use packhorse_amqp10::Limits;
@@ -118,6 +119,11 @@ impl<'a> MessageFields<'a> {
             }
         }
 
+        let name = if name == REPLAYED_FOR_JMS {
+            REPLAYED
+        } else {
+            name
+        };
         let annotation = amqp10::added_annotation(Some(overlay), name)?;
         if name.starts_with("x-") {
             Some(annotation)

@@ -6,12 +6,16 @@ use crate::classic::copy_entries;
 use crate::{lenient_limits, merge_annotations};
 use bytes::Bytes;
 use packhorse_amqp10::codec::{self, Map, ValueWriter};
+use packhorse_amqp10::message::{MessageView, Section};
 use packhorse_model::Overlay;
 use packhorse_selector::Value;
 use std::borrow::Cow;
 
 /// The annotation with the id of the replay. Protocols without annotations show it as a property.
 pub const REPLAYED: &str = "x-opt-packhorse-replayed";
+/// The same as a property for Qpid JMS, which shows no annotations, and no property whose name is
+/// not a Java identifier.
+pub const REPLAYED_FOR_JMS: &str = "packhorse_replayed";
 
 /// Returns the annotations of an overlay with the mark of a replay.
 pub fn mark(overlay: &Overlay, replay: &str) -> Bytes {
@@ -31,6 +35,36 @@ pub fn replay_of(overlay: Option<&Overlay>) -> Option<&str> {
         Value::Text(Cow::Borrowed(replay)) => Some(replay),
         _ => None,
     }
+}
+
+/// Appends AMQP 1.0 `content` from the offset `from` through its application properties, to which it
+/// adds [`REPLAYED_FOR_JMS`]. Returns the offset at which the content resumes.
+#[cold]
+pub(crate) fn put_jms_property(
+    out: &mut Vec<u8>,
+    content: &[u8],
+    view: &MessageView<'_>,
+    from: usize,
+    replay: &str,
+) -> usize {
+    let body_start = view.layout().body_start();
+    let section = view.layout().application_properties();
+    let section_start = if section.is_empty() {
+        body_start
+    } else {
+        section.start
+    };
+    out.extend_from_slice(&content[from..section_start]);
+
+    codec::put_descriptor(out, Section::ApplicationProperties.code().into());
+    ValueWriter::map(out, |map| {
+        copy_entries(map, view.application_properties(), |name| {
+            name != REPLAYED_FOR_JMS
+        });
+        codec::put_string(map.next(), REPLAYED_FOR_JMS);
+        codec::put_string(map.next(), replay);
+    });
+    body_start
 }
 
 /// Removes the marks of replays, restores and drains from the annotations that a consumer adds. With

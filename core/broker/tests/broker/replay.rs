@@ -1,6 +1,7 @@
 //! A replay copies retained messages once, in their original order and with a mark.
 
 mod format;
+mod jms;
 mod rights;
 pub(crate) mod undo;
 

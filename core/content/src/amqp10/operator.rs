@@ -28,6 +28,7 @@ impl StoredMessage<'_> {
             overlay,
             stamp: None,
             qualifies_reply_to: false,
+            adds_replay_property: false,
         };
         if self.head.persistent() {
             front.head.flags = front.head.flags.with(HeadFlags::DURABLE_SAID);

@@ -49,6 +49,7 @@ impl Stamp {
         let mut front = Front {
             stamp: None,
             qualifies_reply_to: false,
+            adds_replay_property: false,
             ..front.clone()
         };
         // The peer does not know that the queue made the message persistent.

@@ -207,6 +207,7 @@ impl Sender<'_> {
             overlay: std::mem::take(&mut message.overlay),
             stamp,
             qualifies_reply_to: !self.wire.is_jms,
+            adds_replay_property: self.wire.is_jms,
         };
         send(self, &params, front, delivery)
             .map_err(|misuse| self.refuse(delivery, misuse, delivery.message.content.length()))
