@@ -167,7 +167,7 @@ impl Entry {
     }
 }
 
-/// The state that only some entries have.
+/// The state that only some entries have. Retained copies that left together share one note.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Note {
     pub(crate) deliveries: u32,
@@ -207,12 +207,12 @@ impl Paged {
         sequence: Sequence,
         head: Head,
         stored: Stored,
-        mut note: Option<Box<Note>>,
+        mut note: Option<Arc<Note>>,
     ) -> Paged {
         let (place, length, crc) = match stored {
             Stored::Body { place, length, crc } => (place, length, crc),
             Stored::Large { id, length } => {
-                note.get_or_insert_default().large = Some((id, length));
+                Arc::make_mut(note.get_or_insert_default()).large = Some((id, length));
                 (LARGE_PLACE, 0, 0)
             }
         };
@@ -226,6 +226,11 @@ impl Paged {
             },
             note,
         }
+    }
+
+    /// Returns a note that belongs to this entry alone.
+    pub(crate) fn note_mut(&mut self) -> &mut Note {
+        Arc::make_mut(self.note.get_or_insert_default())
     }
 
     /// Describes the entry for its shard.
@@ -242,7 +247,7 @@ impl Paged {
             overlay,
             suspect,
             ..
-        } = self.note.map(|note| *note).unwrap_or_default();
+        } = self.note.map(Arc::unwrap_or_clone).unwrap_or_default();
 
         RecoveredEntry {
             key,
@@ -610,7 +615,7 @@ impl Index {
         if let Stored::Large { id, length } = stored {
             queue.notes.insert(
                 sequence,
-                Box::new(Note {
+                Arc::new(Note {
                     large: Some((id, length)),
                     ..Note::default()
                 }),
@@ -645,7 +650,7 @@ impl Index {
             if *sequence > last {
                 break;
             }
-            if let Some(suspect) = &mut note.suspect {
+            if let Some(suspect) = &mut Arc::make_mut(note).suspect {
                 suspect.marked_ms = Some(at_ms);
             }
         }
@@ -760,11 +765,7 @@ impl Index {
             return;
         };
         if queue.is_resident(sequence) {
-            queue
-                .notes
-                .entry(sequence)
-                .or_default()
-                .redeliver(redelivery);
+            Arc::make_mut(queue.notes.entry(sequence).or_default()).redeliver(redelivery);
         } else if let Some(key) = queue.pages.redeliver(sequence, redelivery) {
             self.pager.on_stale(id, key);
         }
@@ -855,7 +856,7 @@ impl Index {
                 ..entry
             },
         );
-        queue.notes.insert(to.sequence, Box::new(note));
+        queue.notes.insert(to.sequence, Arc::new(note));
     }
 
     /// Removes a queue with its entries. Its lanes and transactions stay.
@@ -903,7 +904,7 @@ impl Index {
 
         self.pager.insert(id, queue, entry);
         if let Some(note) = note {
-            queue.notes.insert(entry.sequence, note);
+            queue.notes.insert_ascending(entry.sequence, note);
         }
     }
 

@@ -113,6 +113,14 @@ impl Line {
     fn position(&self, sequence: Sequence) -> usize {
         match self.items.front() {
             Some(front) if front.sequence < sequence => {
+                // Without gaps, the difference of the sequence numbers is the position.
+                let guess = (sequence - front.sequence).min(self.items.len() as u64 - 1) as usize;
+                // Placeholders repeat a sequence number, so the previous item must be checked too.
+                if self.items[guess].sequence == sequence
+                    && self.items[guess - 1].sequence < sequence
+                {
+                    return guess;
+                }
                 self.items.partition_point(|item| item.sequence < sequence)
             }
             _ => 0,

@@ -93,7 +93,7 @@ impl Extent {
 #[derive(Clone, Debug)]
 pub(crate) struct Paged {
     pub(crate) entry: Entry,
-    pub(crate) note: Option<Box<Note>>,
+    pub(crate) note: Option<Arc<Note>>,
 }
 
 /// What a page keeps alive in one segment.
@@ -366,14 +366,11 @@ impl Changes {
             .iter()
             .any(|mark| (mark.first..=mark.last).contains(&sequence))
         {
-            let note = paged.note.get_or_insert_default();
+            let note = paged.note_mut();
             note.deliveries = packhorse_store::after_interruption(note.deliveries, note.attempts);
         }
         if let Some(redelivery) = self.returns.get(&sequence) {
-            paged
-                .note
-                .get_or_insert_default()
-                .redeliver(redelivery.clone());
+            paged.note_mut().redeliver(redelivery.clone());
         }
     }
 }

@@ -10,6 +10,7 @@ use crate::record::{BatchContent, Record, Records};
 use crate::transactions::Open;
 use packhorse_model::{EntryKey, Head, Map, QueueId, Sequence, SortedMap};
 use packhorse_store::Runs;
+use std::sync::Arc;
 
 /// Entries that a checkpoint of format 6 or older lists by sequence only. [`Fold::fill`] finds them
 /// in the log.
@@ -36,7 +37,7 @@ fn with_note(sequence: Sequence, head: Head, stored: Stored, note: Note) -> Page
     let note = if note.is_empty() {
         None
     } else {
-        Some(Box::new(note))
+        Some(Arc::new(note))
     };
     Paged::new(sequence, head, stored, note)
 }

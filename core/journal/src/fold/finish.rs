@@ -109,7 +109,7 @@ impl Fold {
         out: &mut Vec<Recovered>,
     ) {
         let mut queue = self.index.take_queue(id).expect("it was just listed");
-        let (mut notes, origins) = queue
+        let (notes, origins) = queue
             .contents()
             .map(|contents| (take(&mut contents.notes), take(&mut contents.origins)))
             .unwrap_or_default();
@@ -128,11 +128,15 @@ impl Fold {
             .map(|paged| Box::new(paged.recovered(id)))
             .collect();
         let mut summaries: Vec<RecoveredPage> = Vec::new();
+        let mut notes = notes.into_iter().peekable();
         for &entry in queue.entries_from(0, None) {
+            while notes.next_if(|(at, _)| *at < entry.sequence).is_some() {}
+            let note = notes.next_if(|(at, _)| *at == entry.sequence);
             let paged = Paged {
                 entry,
-                note: notes.remove(&entry.sequence),
+                note: note.map(|(_, note)| note),
             };
+
             let is_pageable = paged
                 .note
                 .as_ref()

@@ -109,7 +109,7 @@ impl Fold {
                     .queue(*id)
                     .and_then(|queue| queue.take(sequence));
                 let mut paged = found.unwrap_or_else(|| unlocated(sequence));
-                let note = paged.note.get_or_insert_default();
+                let note = paged.note_mut();
                 note.deliveries = note.deliveries.max(1);
                 note.suspect = None;
                 self.index.restore(*id, paged);

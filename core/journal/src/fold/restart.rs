@@ -8,6 +8,7 @@ use crate::page::{PageKey, Paged};
 use crate::record::RunEnd;
 use crate::transactions::ApplyError;
 use packhorse_model::{Sequence, SortedSet};
+use std::sync::Arc;
 
 /// Sorted, disjoint, inclusive ranges of sequences that may have been dispatched.
 type MarkedRanges = [(Sequence, Sequence)];
@@ -123,6 +124,12 @@ fn restart_entries(
     }
 
     notes.retain(|&sequence, note| {
+        let is_marked = !overlapping(marks, sequence, sequence).is_empty();
+        if !is_marked && note.suspect.is_none() {
+            return !note.is_empty();
+        }
+
+        let note = Arc::make_mut(note);
         let is_leaving = note
             .overlay
             .as_ref()
@@ -133,7 +140,6 @@ fn restart_entries(
         if moving.contains(&sequence) || held.contains(&sequence) {
             note.suspect = None;
         } else if !is_leaving {
-            let is_marked = !overlapping(marks, sequence, sequence).is_empty();
             restart_entry(note, is_marked, end);
         }
         !note.is_empty()

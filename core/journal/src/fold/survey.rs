@@ -8,6 +8,7 @@ use crate::page::Paged;
 use crate::transactions::{ApplyError, StoredWork};
 use packhorse_model::{LargeId, QueueId, QueueName, Sequence, SortedMap, TxnId, Xid};
 use packhorse_store::{Recovered, RecoveredOp};
+use std::sync::Arc;
 
 impl Fold {
     /// The queues that outlive a run.
@@ -50,7 +51,7 @@ impl Fold {
     fn notes(&self) -> impl Iterator<Item = &Note> {
         self.index
             .queues()
-            .flat_map(|(_, queue)| queue.notes.values().map(Box::as_ref))
+            .flat_map(|(_, queue)| queue.notes.values().map(Arc::as_ref))
     }
 
     /// Counts the entries that may have been with a consumer when the process died.
@@ -133,7 +134,7 @@ impl Fold {
             .map(|&entry| Paged {
                 entry,
                 note: queue.note(entry.sequence).map(|note| {
-                    Box::new(Note {
+                    Arc::new(Note {
                         suspect: None,
                         ..note.clone()
                     })

@@ -8,6 +8,7 @@ use crate::record::{Record, Records};
 use crate::transactions::ApplyError;
 use packhorse_model::{Map, QueueId, QueueName, QueueSettings, Sequence, SortedSet, TxnId};
 use packhorse_store::{Numbers, Retain};
+use std::sync::Arc;
 
 /// What a replay with gaps keeps beside its fold.
 #[derive(Default)]
@@ -210,7 +211,7 @@ impl Fold {
             {
                 Some(Paged { entry, mut note }) => {
                     if let Some(note) = &mut note {
-                        note.large = None;
+                        Arc::make_mut(note).large = None;
                     }
                     self.index.restore(
                         queue,

@@ -120,8 +120,9 @@ impl Pager {
     }
 
     /// Returns how many entries a queue must have in memory to be paged now. The more entries all
-    /// queues hold together, the lower the threshold.
-    fn threshold(&self, queue: &QueueIndex) -> usize {
+    /// queues hold together, the lower the threshold. Retained entries are rarely needed again, so
+    /// they leave as soon as they fill a page.
+    fn threshold(&self, id: QueueId, queue: &QueueIndex) -> usize {
         let target = self.rules.resident_entries;
         if self.resident / 2 > target {
             // There are many short queues. Make each page of a queue a step larger than its last,
@@ -132,7 +133,7 @@ impl Pager {
             (step * (2 + pages)).min(most)
         } else if self.resident > target {
             self.rules.min_entries()
-        } else if self.resident > target / 8 {
+        } else if self.resident > target / 8 || id.is_companion() {
             self.rules.page_entries
         } else {
             usize::MAX
@@ -192,11 +193,8 @@ impl QueueIndex {
     /// entries, so this collects both kinds and returns the longer list.
     fn pageable(&self, max_entries: usize, max_bytes: usize) -> Vec<Entry> {
         let mut by_volatility = [Vec::new(), Vec::new()];
-        for entry in self.entries_from(0, None) {
-            if self
-                .note(entry.sequence)
-                .is_none_or(|note| note.is_pageable(max_bytes))
-            {
+        for (entry, note) in self.with_notes(self.entries_from(0, None)) {
+            if note.is_none_or(|note| note.is_pageable(max_bytes)) {
                 let entries = &mut by_volatility[usize::from(entry.is_volatile())];
                 entries.push(*entry);
                 if entries.len() == max_entries {
@@ -216,8 +214,8 @@ impl QueueIndex {
         let mut encoder = Encoder::default();
         let mut count = 0;
         let mut length = 0;
-        for entry in entries.iter() {
-            encoder.push(entry, self.note(entry.sequence));
+        for (entry, note) in self.with_notes(entries.iter()) {
+            encoder.push(entry, note);
             if encoder.bytes.len() > max_bytes {
                 break;
             }
@@ -225,8 +223,9 @@ impl QueueIndex {
             length = encoder.bytes.len();
         }
 
+        let bytes = Bytes::copy_from_slice(&encoder.bytes[..length]);
         entries.truncate(count);
-        Bytes::copy_from_slice(&encoder.bytes[..length])
+        bytes
     }
 
     /// Drops from memory the entries that a new page holds.
@@ -234,8 +233,9 @@ impl QueueIndex {
         let Contents { levels, notes, .. } = &mut **self;
         for (first, last) in page.members.ranges() {
             for (_, line) in levels.iter_mut() {
-                line.remove(first, last, |entry| drop(notes.remove(&entry.sequence)));
+                line.remove(first, last, |_| {});
             }
+            notes.remove_range(&first, &last);
         }
         for (_, line) in levels.iter_mut() {
             line.shrink();
@@ -280,7 +280,7 @@ impl Index {
 
             // A queue that is too short becomes a candidate again after some more entries.
             let resident = queue.resident();
-            let threshold = self.pager.threshold(queue);
+            let threshold = self.pager.threshold(id, queue);
             if resident < threshold {
                 queue.until_candidate = rules.first_page_entries().min(threshold - resident);
                 continue;
@@ -361,19 +361,21 @@ impl Index {
     /// Returns the pages that must be cached first, each with its entries.
     pub(crate) fn resolve_sources(&mut self, keys: &[EntryKey]) -> Vec<(Extent, Vec<EntryKey>)> {
         let mut by_page: SortedMap<Place, (&Page, Vec<EntryKey>)> = SortedMap::new();
-        for key in keys
-            .iter()
-            .filter(|key| !self.pager.sources.contains_key(*key))
-        {
-            if let Some(page) = self
-                .queues
-                .get(&key.queue)
-                .and_then(|queue| queue.pages.find(key.sequence))
-            {
-                let (_, page_keys) = by_page
-                    .entry(page.extent.place)
-                    .or_insert((page, Vec::new()));
-                page_keys.push(*key);
+        for keys in keys.chunk_by(|a, b| a.queue == b.queue) {
+            let queue = self.queues.get(&keys[0].queue);
+            let Some(queue) = queue.filter(|queue| !queue.pages.is_empty()) else {
+                continue;
+            };
+
+            for key in keys {
+                if let Some(page) = queue.pages.find(key.sequence)
+                    && !self.pager.sources.contains_key(key)
+                {
+                    let (_, page_keys) = by_page
+                        .entry(page.extent.place)
+                        .or_insert((page, Vec::new()));
+                    page_keys.push(*key);
+                }
             }
         }
 

@@ -8,6 +8,7 @@ use bytes::Bytes;
 use packhorse_model::{Sequence, SortedMap, SortedSet};
 use packhorse_store::Runs;
 use std::ops::{Deref, DerefMut};
+use std::sync::Arc;
 
 /// Limits the memory that drained queues leave behind.
 const MAX_SPARES: usize = 256;
@@ -28,7 +29,7 @@ pub(crate) struct QueueIndex {
 pub(crate) struct Contents {
     /// The entries in memory, by priority level.
     pub(crate) levels: Vec<(u8, Line)>,
-    pub(crate) notes: SortedMap<Sequence, Box<Note>>,
+    pub(crate) notes: SortedMap<Sequence, Arc<Note>>,
     pub(crate) pages: Pages,
     /// Origins of the entries that arrived over a lane.
     pub(crate) origins: Runs<Bytes>,
@@ -167,7 +168,20 @@ impl QueueIndex {
     }
 
     pub(crate) fn note(&self, sequence: Sequence) -> Option<&Note> {
-        self.notes.get(&sequence).map(Box::as_ref)
+        self.notes.get(&sequence).map(Arc::as_ref)
+    }
+
+    /// Pairs ascending entries with their notes, without a search for each.
+    pub(super) fn with_notes<'a>(
+        &'a self,
+        entries: impl Iterator<Item = &'a Entry>,
+    ) -> impl Iterator<Item = (&'a Entry, Option<&'a Note>)> {
+        let mut notes = self.notes.iter().peekable();
+        entries.map(move |entry| {
+            while notes.next_if(|(at, _)| **at < entry.sequence).is_some() {}
+            let note = notes.next_if(|(at, _)| **at == entry.sequence);
+            (entry, note.map(|(_, note)| &**note))
+        })
     }
 
     pub(super) fn is_resident(&self, sequence: Sequence) -> bool {

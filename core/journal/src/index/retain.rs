@@ -11,6 +11,7 @@ use crate::transactions::ApplyError;
 use packhorse_model::{EntryKey, LargeId, QueueSettings};
 use packhorse_store::Retain;
 use std::iter::once;
+use std::sync::Arc;
 
 impl Index {
     #[inline(never)]
@@ -32,10 +33,15 @@ impl Index {
             self.catch_up_for_entries(to.source(), once((retain.first, last)), unlinks)?;
         }
 
+        let note = Arc::new(Note {
+            deliveries: retain.deliveries,
+            overlay: Some(Box::new(retain.overlay.clone())),
+            ..Note::default()
+        });
+        let highest = self.queues[&to].highest;
         for key in retained_keys(retain) {
-            let companion = &self.queues[&to];
-            let is_copied = key.sequence <= companion.highest && companion.contains(key.sequence);
-            if !is_copied && let Some(copy) = self.copy_of(key, retain) {
+            let is_copied = key.sequence <= highest && self.contains(to, key.sequence);
+            if !is_copied && let Some(copy) = self.copy_of(key, retain.left_ms, &note) {
                 self.restore(to, copy);
             }
         }
@@ -46,8 +52,8 @@ impl Index {
         Ok(())
     }
 
-    /// Returns the copy that `retain` makes of an entry, unless that is missing.
-    fn copy_of(&mut self, key: EntryKey, retain: &Retain) -> Option<Paged> {
+    /// Returns the retained copy of an entry, unless that is missing.
+    fn copy_of(&mut self, key: EntryKey, left_ms: u64, note: &Arc<Note>) -> Option<Paged> {
         let contents = self.queues.get_mut(&key.queue)?.contents()?;
         let resident = contents
             .levels
@@ -65,16 +71,12 @@ impl Index {
             }
         };
 
-        let mut note = Box::new(Note {
-            deliveries: retain.deliveries,
-            overlay: Some(Box::new(retain.overlay.clone())),
-            ..Note::default()
-        });
+        let mut note = Arc::clone(note);
         if entry.is_large() {
-            note.large = contents.notes.get(&key.sequence)?.large;
+            Arc::make_mut(&mut note).large = contents.notes.get(&key.sequence)?.large;
         }
 
-        entry.head = Retain::stored_head(entry.head, retain.left_ms);
+        entry.head = Retain::stored_head(entry.head, left_ms);
         Some(Paged {
             entry,
             note: Some(note),

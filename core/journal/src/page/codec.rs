@@ -6,6 +6,7 @@ use crate::bytes_io::{Malformed, Reader, put_u32, put_varint};
 use crate::index::{Entry, Note, Place};
 use crate::record::{self, put_overlay, unzigzag, zigzag};
 use packhorse_model::{ContentFormat, Head, HeadFlags, Overlay, Sequence};
+use std::sync::Arc;
 
 /// Bits of an entry's first byte, which say what follows its fixed fields.
 const SEGMENT: u8 = 1;
@@ -121,7 +122,7 @@ fn is_similar<'a>(a: &'a Overlay, b: &'a Overlay) -> bool {
             letter.leaving,
         ))
     };
-    a.annotations == b.annotations && rest(a) == rest(b)
+    std::ptr::eq(a, b) || (a.annotations == b.annotations && rest(a) == rest(b))
 }
 
 /// Decodes the entries that are `wanted`.
@@ -130,7 +131,7 @@ pub(crate) fn decode(
     wanted: impl Fn(&Entry) -> bool,
 ) -> Result<Vec<Paged>, Malformed> {
     let mut reader = Reader::new(bytes);
-    let mut entries = Vec::new();
+    let mut entries: Vec<Paged> = Vec::new();
     // Each entry is stored as a difference, so these two carry over from one to the next, even
     // across entries that are not wanted.
     let mut entry = ORIGIN;
@@ -154,23 +155,43 @@ pub(crate) fn decode(
         }
 
         if wanted(&entry) {
+            let has_overlay = flags & (OVERLAY | SIMILAR_OVERLAY) != 0;
+            let previous = entries.last().and_then(|paged| paged.note.as_ref());
             let note = counts.map(|(deliveries, attempts)| {
-                let overlay = if flags & (OVERLAY | SIMILAR_OVERLAY) != 0 {
-                    Some(Box::new(overlay.clone()))
-                } else {
-                    None
-                };
-                Box::new(Note {
+                share_note(
+                    previous,
                     deliveries,
                     attempts,
-                    overlay,
-                    ..Note::default()
-                })
+                    has_overlay.then_some(&overlay),
+                )
             });
             entries.push(Paged { entry, note });
         }
     }
     Ok(entries)
+}
+
+/// Returns the previous entry's note if it says the same, and otherwise a new one.
+fn share_note(
+    previous: Option<&Arc<Note>>,
+    deliveries: u32,
+    attempts: u32,
+    overlay: Option<&Overlay>,
+) -> Arc<Note> {
+    if let Some(note) = previous
+        && note.deliveries == deliveries
+        && note.attempts == attempts
+        && note.overlay.as_deref() == overlay
+    {
+        return Arc::clone(note);
+    }
+
+    Arc::new(Note {
+        deliveries,
+        attempts,
+        overlay: overlay.cloned().map(Box::new),
+        ..Note::default()
+    })
 }
 
 /// Turns the previous entry into the next one.

@@ -271,6 +271,34 @@ impl<K: Ord, V> SortedMap<K, V> {
         None
     }
 
+    /// As [`SortedMap::insert`], without a search if `key` is greater than all others.
+    pub fn insert_ascending(&mut self, key: K, value: V) -> Option<V> {
+        let last = self.chunks.last().and_then(|chunk| chunk.last());
+        if last.is_some_and(|(last, _)| *last >= key) {
+            return self.insert(key, value);
+        }
+
+        self.insert_at(self.end(), key, value);
+        None
+    }
+
+    /// Removes the entries from `first` to `last`, with one search per chunk.
+    pub fn remove_range(&mut self, first: &K, last: &K) {
+        while !self.is_empty() {
+            let ((chunk, index), _) = self.search(first);
+            let entries = &mut self.chunks[chunk];
+            let count = entries[index..].partition_point(|(key, _)| key <= last);
+            if count == 0 {
+                return;
+            }
+
+            // One entry is left for `remove_at`, which merges the chunks that have become small.
+            entries.drain(index + 1..index + count);
+            self.len -= count - 1;
+            self.remove_at(&mut (chunk, index));
+        }
+    }
+
     /// Returns a handle that inserts `key` if it is missing.
     pub fn entry(&mut self, key: K) -> Entry<'_, K, V> {
         Entry { map: self, key }
@@ -518,6 +546,29 @@ impl<'a, K, V> IntoIterator for &'a SortedMap<K, V> {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn a_removed_range_leaves_the_other_keys_in_dense_chunks() {
+        let limit = SortedMap::<u64, u64>::CHUNK;
+        let bounds = [0, 1, 10, 223, 224, 440, 448, 990, 999, 2_000];
+        for first in bounds {
+            for last in bounds {
+                let mut map = SortedMap::<u64, u64>::new();
+                for key in (1..1_000).chain([999, 0]) {
+                    map.insert_ascending(key, key);
+                }
+                map.remove_range(&first, &last);
+
+                let kept = (0..1_000).filter(|key| !(first..=last).contains(key));
+                assert_eq!(map.len(), kept.clone().count(), "{first}..={last}");
+                assert!(map.keys().copied().eq(kept), "{first}..={last}");
+                for pair in map.chunks.windows(2) {
+                    assert!(pair.iter().all(|chunk| !chunk.is_empty()));
+                    assert!(pair[0].len() + pair[1].len() > limit / 2);
+                }
+            }
+        }
+    }
 
     #[test]
     fn chunks_stay_dense_and_bounded() {

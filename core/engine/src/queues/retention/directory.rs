@@ -39,6 +39,15 @@ impl Directory {
     pub(super) fn add(&mut self, sequence: Sequence, bytes: u64, left_ms: u64, written: Ticket) {
         self.messages += 1;
         self.bytes += bytes;
+
+        // Most messages leave together with their predecessor, and change nothing more.
+        if let Some((&first, last)) = self.buckets.last_key_value()
+            && first == bucket_of(sequence)
+            && last.newest_ms == left_ms
+            && last.written == written
+        {
+            return;
+        }
         self.widen(
             bucket_of(sequence),
             Bucket {

@@ -72,13 +72,22 @@ impl Scan {
                     section.of(list.queue),
                     first,
                     end - 1,
-                    SLICE_MESSAGES,
+                    self.entries_per_load(),
                     list.written,
                 ));
             }
             self.sections.pop();
         }
         None
+    }
+
+    /// Without a period every entry matches, so one more than the limit shows where to continue.
+    fn entries_per_load(&self) -> usize {
+        if self.request.since_ms == 0 && self.request.until_ms == u64::MAX {
+            self.request.limit.saturating_add(1).min(SLICE_MESSAGES)
+        } else {
+            SLICE_MESSAGES
+        }
     }
 
     /// Leaves the messages from `sequence` on to the next slice.
@@ -90,7 +99,7 @@ impl Scan {
 
     fn on_entries(&mut self, entries: Vec<RecoveredEntry>) {
         let section = self.sections.pop().expect("a section was being read");
-        if let Some(last) = entries.get(SLICE_MESSAGES - 1) {
+        if let Some(last) = entries.get(self.entries_per_load() - 1) {
             self.end_before(last.key.sequence + 1);
         }
 
