@@ -189,6 +189,12 @@ impl Storage {
         bytes as u64 > self.full_batch_bytes()
     }
 
+    /// Returns the size up to which batches fill the journal's segments without much waste. A batch
+    /// cannot span two, and those of a small volume are short.
+    pub fn dense_batch_bytes(&self) -> u64 {
+        self.capacity.unflushed_bytes / 16
+    }
+
     /// Returns the size at which a batch counts as full, so that work that is not urgent waits for
     /// a later batch.
     pub(crate) fn full_batch_bytes(&self) -> u64 {

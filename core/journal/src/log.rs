@@ -967,8 +967,22 @@ impl Log {
 
         self.space
             .on_measured(available, now_us, &mut self.supply, &mut self.shards);
-        self.space
-            .report_shortfall(&self.index, &self.segments, &mut self.shards);
+
+        let trimmed_bytes = self.refresher.trimmed_bytes(&self.index);
+        // Segments on their way to the pool count neither as empty nor as available.
+        if !self.supply.is_reclaiming() {
+            self.space.report_shortfall(
+                &self.index,
+                &self.segments,
+                trimmed_bytes,
+                &mut self.shards,
+            );
+        }
+        if trimmed_bytes > 0 && self.space.is_tight() {
+            self.refresher.hasten(now_us);
+            self.side_due = true;
+        }
+
         self.with_reclaimer(|_, cx| cx.reclaim_if_scarce(available, now_us));
     }
 

@@ -193,6 +193,13 @@ impl Page {
         self.usage().chain([own])
     }
 
+    /// Estimates the bytes of the bodies that the next refresh releases.
+    pub(crate) fn removed_bytes(&self) -> u64 {
+        let bodies: u64 = self.usage().map(|used| u64::from(used.bodies)).sum();
+        let bytes: u64 = self.usage().map(|used| used.bytes).sum();
+        bytes / bodies.max(1) * bodies.saturating_sub(self.members.len() as u64)
+    }
+
     /// Verifies the page's bytes and returns its live entries.
     pub(crate) fn read(&self, bytes: &[u8]) -> Result<Vec<Paged>, Malformed> {
         if !self.extent.matches(bytes) {

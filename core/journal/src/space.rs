@@ -148,15 +148,20 @@ impl SpaceMonitor {
             .saturating_sub(self.available)
     }
 
-    /// Returns how much of the retained messages must go, given the full `segments`.
-    pub(crate) fn shortfall(&self, segments: impl Iterator<Item = Occupancy>) -> Option<Shortfall> {
+    /// Returns how much of the retained messages must go, given the full `segments`. These still
+    /// count `trimmed_bytes` as live, which must not be asked for again.
+    pub(crate) fn shortfall(
+        &self,
+        segments: impl Iterator<Item = Occupancy>,
+        trimmed_bytes: u64,
+    ) -> Option<Shortfall> {
         let missing = self.missing_margin();
         if missing == 0 {
             return None;
         }
 
         let mut stored_bytes = 0;
-        let mut empty = 0;
+        let mut empty = trimmed_bytes;
         let mut compactable = 0;
         for segment in segments {
             stored_bytes += segment.weight();

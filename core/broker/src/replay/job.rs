@@ -461,7 +461,10 @@ impl Job {
 
     fn store_batch(&mut self, cx: &mut Context, home: Option<FreeCapacity>) {
         let target = self.record.target.expect("a dry run reads no message");
-        let items = self.feeds.take_batch();
+        let mut items = self.feeds.take_batch();
+        // On a nearly full disk, the copies must not take more space than their sources free.
+        let count = count_within(&items, cx.storage.dense_batch_bytes());
+        self.feeds.put_back(items.split_off(count));
 
         // During a wait, an operator may erase messages that have been read. So the job reads
         // them again once the target has capacity.
@@ -592,6 +595,20 @@ impl Job {
         }
         report
     }
+}
+
+/// Returns how many of the first items have at most `max_bytes` of bodies. The first always counts.
+fn count_within(items: &[JobItem], max_bytes: u64) -> usize {
+    let mut bytes = 0;
+    for (count, item) in items.iter().enumerate() {
+        if let JobContent::Body(body) = &item.message.content {
+            bytes += body.len() as u64;
+        }
+        if bytes > max_bytes {
+            return count.max(1);
+        }
+    }
+    items.len()
 }
 
 fn unerased_cursor(record: &JobRecord) -> Option<usize> {

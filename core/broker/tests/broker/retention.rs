@@ -5,8 +5,8 @@ use crate::address_settings::{declare, update};
 use crate::amqp091::client::Rabbit;
 use crate::coordinator::{commit, controlled, end, prepare, rollback, start};
 use crate::matching::{described, send, tagged};
-use crate::replay::undo::{delete, plain_delete, purge};
-use crate::replay::{LARGE_BYTES, RETAIN};
+use crate::replay::undo::{delete, plain_delete, purge, restore_to};
+use crate::replay::{LARGE_BYTES, RETAIN, replay_to};
 use crate::timers::{delayed, take};
 use crate::topics::NOTHING;
 use crate::world::{Msg, ReceiverTerms, World, each, meshes, paged};
@@ -43,11 +43,24 @@ fn retained(world: &mut World, queue: QueueId) -> Vec<RetainedReport> {
     }
 }
 
+/// Returns how many retained messages the statistics of all queues show.
+fn reported_count(world: &mut World) -> u64 {
+    let mut count = 0;
+    for shard in 0..world.config.shards {
+        let reply = world.ask_at(shard.into(), RetainedCommand::Queues(None).into());
+        let Reply::Messages(MessageReply::Retained(RetainedReply::Queues(queues))) = reply else {
+            panic!("shard {shard} lists no queues");
+        };
+        count += queues.iter().map(|queue| queue.messages).sum::<u64>();
+    }
+    count
+}
+
 fn number(report: &RetainedReport) -> u64 {
     crate::world::number_of(report.message.content.as_ref().expect("it is readable"))
 }
 
-fn numbers(world: &mut World, queue: QueueId) -> Vec<u64> {
+pub(crate) fn numbers(world: &mut World, queue: QueueId) -> Vec<u64> {
     retained(world, queue).iter().map(number).collect()
 }
 
@@ -222,6 +235,61 @@ fn a_shortfall_takes_the_oldest_history_first_and_undo_only_in_need() {
 }
 
 #[test]
+fn a_shortfall_spares_what_a_job_has_yet_to_copy_unless_a_replay_has_stalled() {
+    let fill_disk = |world: &mut World| {
+        world.memory.report_shortfall(Shortfall {
+            bytes: 1 << 20,
+            stored_bytes: 0,
+            is_urgent: true,
+        });
+        world.pass(10);
+    };
+
+    for is_restore in [false, true] {
+        each(|world| {
+            let queue = create(world, RETAIN);
+            declare(world, "full", "max_messages=1");
+            world.fill("full", [9]);
+            world.fill("q", 0..3);
+            if is_restore {
+                world.ask(purge("q"));
+                world.ask(restore_to("full"));
+            } else {
+                take(world, "q");
+                world.ask(replay_to("full"));
+            }
+
+            world.pass(100);
+            fill_disk(world);
+            assert_eq!(numbers(world, queue), [0, 1, 2], "restore: {is_restore}");
+
+            world.pass(11_000);
+            fill_disk(world);
+            assert_eq!(numbers(world, queue).len(), if is_restore { 3 } else { 0 });
+        });
+    }
+}
+
+#[test]
+fn a_deletion_counts_the_deliveries_that_it_interrupts() {
+    each(|world| {
+        let queue = create(world, RETAIN);
+        send(
+            world,
+            [Msg::new(0), Msg::new(1).durable(false), Msg::new(2)],
+        );
+        let c = world.client("holder");
+        world[c].receiver("q", 2);
+        world.pass(10);
+
+        world.ask(delete("q"));
+        let reports = retained(world, queue);
+        let counts = reports.iter().map(|report| report.message.deliveries);
+        assert_eq!(Vec::from_iter(counts), [1, 1, 0]);
+    });
+}
+
+#[test]
 fn a_list_outlives_its_queue_and_leaves_nothing_behind() {
     each(|world| {
         world.declare("q");
@@ -351,7 +419,10 @@ fn a_forwarded_message_that_comes_back_ends_with_one_outcome() {
         mesh[1][c].accept(r, 0);
         mesh.pass(100);
         mesh[1][c].close();
+        mesh.crash(0);
+        mesh.pass(3_000);
         assert_eq!(mesh.consume(0, "q", 3_000), [(1, 0)]);
+        assert_eq!(reported_count(&mut mesh[0]), 2);
         assert_eq!(
             outcomes(&mut mesh[0], queue),
             ["0 forwarded 0", "1 acknowledged 1"]

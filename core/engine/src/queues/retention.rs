@@ -38,6 +38,8 @@ use record::Remains;
 
 /// How long an adopted list waits for more messages, even if all earlier ones have been trimmed.
 const ADOPTION_MS: u64 = 600_000;
+/// How long after a start a lack of space leaves time for an interrupted restore to resume.
+const RESUMPTION_MS: u64 = 3_000;
 
 /// Returns whether a list waits for this load, and not a queue.
 pub(super) fn is_for_list(load: &LoadEntries) -> bool {
@@ -364,7 +366,9 @@ impl Retention<'_> {
     /// Finds the messages that the previous run did not get to index.
     pub fn finish_recovery(&mut self) {
         for id in Vec::from_iter(self.lists.ids()) {
-            self.lists.wake(self.cx, id).list.find_gaps();
+            let list = &mut self.lists.wake(self.cx, id).list;
+            list.find_gaps();
+            list.unread.until_ms = self.cx.broker_ms() + RESUMPTION_MS;
         }
     }
 }

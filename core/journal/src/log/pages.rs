@@ -4,7 +4,7 @@ use super::blocks::BlockPlan;
 use super::reads::{Reads, Waiter};
 use crate::index::{Draft, Index, Place};
 use crate::io::{IoError, IoErrorKind};
-use crate::page::{Extent, PageKey};
+use crate::page::{Extent, Page, PageKey};
 use crate::record::{BATCH_BYTES, copies_meta};
 use packhorse_model::QueueId;
 
@@ -58,7 +58,7 @@ impl PageBatch {
 #[derive(Debug, Default)]
 pub(super) struct Refresher {
     round: Vec<(QueueId, PageKey)>,
-    is_reading: bool,
+    reading: Option<(QueueId, PageKey)>,
     next_round_us: Option<u64>,
 }
 
@@ -74,6 +74,28 @@ impl Refresher {
             self.next_round_us = Some(now_us + index.pager.rules.refresh_us());
         }
         is_new
+    }
+
+    /// Makes a scheduled round due now.
+    pub(super) fn hasten(&mut self, now_us: u64) {
+        if let Some(at_us) = &mut self.next_round_us {
+            *at_us = now_us;
+        }
+    }
+
+    /// Estimates the bytes of removed retained messages that only stale pages keep alive.
+    pub(super) fn trimmed_bytes(&self, index: &Index) -> u64 {
+        let stale = index
+            .pager
+            .stale
+            .iter()
+            .chain(&self.round)
+            .chain(&self.reading);
+        stale
+            .filter(|(queue, _)| queue.is_companion())
+            .filter_map(|&(queue, key)| index.get(queue)?.pages.get(key))
+            .map(Page::removed_bytes)
+            .sum()
     }
 
     pub(super) fn begin_round_if_due(&mut self, index: &mut Index, now_us: u64) {
@@ -92,13 +114,13 @@ impl Refresher {
         reads: &mut Reads,
     ) -> bool {
         let mut has_deferred = false;
-        while !self.is_reading
+        while self.reading.is_none()
             && index.can_page()
             && let Some((queue, key)) = self.round.pop()
         {
             match index.stale_extent(queue, key) {
                 Some(extent) if durable_end.covers(extent.place) => {
-                    self.is_reading = true;
+                    self.reading = Some((queue, key));
                     reads.await_page(queue, extent, Waiter::Refresh(key));
                 }
                 Some(_) => {
@@ -121,7 +143,7 @@ impl Refresher {
         extent: Extent,
         index: &Index,
     ) -> bool {
-        self.is_reading = false;
+        self.reading = None;
         let can_refresh = index.can_page() && index.stale_extent(queue, key) == Some(extent);
         if !can_refresh {
             self.round.push((queue, key));

@@ -145,6 +145,7 @@ impl DiskSpace {
         &mut self,
         index: &Index,
         segments: &Segments,
+        trimmed_bytes: u64,
         shards: &mut Shards,
     ) {
         let Some(monitor) = &mut self.monitor else {
@@ -164,7 +165,7 @@ impl DiskSpace {
                     bytes,
                 }
             });
-        if let Some(shortfall) = monitor.shortfall(full) {
+        if let Some(shortfall) = monitor.shortfall(full, trimmed_bytes) {
             shards.broadcast(|| Event::Shortfall(shortfall));
         }
     }

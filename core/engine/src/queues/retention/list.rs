@@ -24,6 +24,15 @@ struct Unstored {
     body: Bytes,
 }
 
+/// How far a replay or restore has read a list.
+#[derive(Clone, Copy, Default)]
+pub(super) struct Unread {
+    /// The job still needs the messages from this one on.
+    pub(super) from: Sequence,
+    /// When the job counts as stalled, unless it reads again.
+    pub(super) until_ms: u64,
+}
+
 pub(super) struct List {
     pub(super) queue: QueueId,
     pub(super) record: Record,
@@ -36,6 +45,7 @@ pub(super) struct List {
     pub(super) owed_bytes: [u64; 2],
     /// Until this time no message is trimmed for its age, because a replay or restore reads the list.
     pub(super) expiry_resumes_ms: u64,
+    pub(super) unread: Unread,
     directories: [Directory; 2],
     unstored: VecDeque<Unstored>,
     unstored_bytes: usize,
@@ -60,6 +70,7 @@ impl List {
             written: Ticket::default(),
             owed_bytes: [0; 2],
             expiry_resumes_ms: 0,
+            unread: Unread::default(),
             directories: Default::default(),
             unstored: VecDeque::new(),
             unstored_bytes: 0,

@@ -27,6 +27,18 @@ fn max_bytes(list: &List, section: Section) -> u64 {
     }
 }
 
+/// Returns the first message that a lack of space must leave to a running replay or restore, whose
+/// own copies may have caused that lack.
+fn spared_from(list: &List, section: Section, now_ms: u64) -> Option<Sequence> {
+    let is_held = now_ms < list.expiry_resumes_ms;
+    let is_read = now_ms < list.unread.until_ms;
+    match section {
+        Section::History => (is_held && is_read).then_some(list.unread.from),
+        // A restore frees as much as it writes.
+        Section::Undo => (is_held || is_read).then_some(0),
+    }
+}
+
 /// Returns when a section must be trimmed next.
 pub(super) fn due_ms(list: &List, section: Section) -> Option<u64> {
     let contents = list.directory(section).report();
@@ -93,9 +105,14 @@ impl Trim {
             .map_or(u64::MAX, |(oldest_ms, _)| {
                 oldest_ms + now_ms.saturating_sub(oldest_ms) / SLACK_DIVISOR
             });
+        let spared_from = spared_from(list, self.section, now_ms);
         let owed = &mut list.owed_bytes[self.section as usize];
 
         for (count, entry) in entries.iter().enumerate() {
+            if spared_from.is_some_and(|from| entry.key.sequence >= from) {
+                *owed = 0;
+            }
+
             let left_ms = entry.head.arrived_ms;
             let is_displaced = (excess > 0 || *owed > 0) && left_ms <= turn_ends_ms;
             if !is_displaced && now_ms < (left_ms + period_ms).max(list.expiry_resumes_ms) {
@@ -202,8 +219,18 @@ pub(super) fn assign_shortfall(lists: &mut [&mut List], shortfall: Shortfall, no
     }
 
     for section in Section::ALL {
-        let until_ms = time_that_frees(lists, section, wanted, now_ms);
-        for list in lists.iter_mut() {
+        let (mut in_use, mut idle): (Vec<_>, Vec<_>) = lists
+            .iter_mut()
+            .map(|list| &mut **list)
+            .partition(|list| spared_from(list, section, now_ms).is_some());
+        in_use.retain(|list| list.directory(section).oldest_ms().is_some());
+        // These lists give only what their jobs have read, which may be nothing.
+        for list in &mut in_use {
+            list.owed_bytes[section as usize] = wanted;
+        }
+
+        let until_ms = time_that_frees(&idle, section, wanted, now_ms);
+        for list in &mut idle {
             let owed = list
                 .directory(section)
                 .disk_bytes_until(until_ms)
@@ -211,7 +238,7 @@ pub(super) fn assign_shortfall(lists: &mut [&mut List], shortfall: Shortfall, no
             list.owed_bytes[section as usize] = owed;
             wanted -= owed;
         }
-        if !shortfall.is_urgent {
+        if !shortfall.is_urgent || !in_use.is_empty() {
             wanted = 0;
         }
     }

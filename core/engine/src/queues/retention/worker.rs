@@ -5,7 +5,7 @@
 
 use super::chunk::{Position, Posting};
 use super::io::{Reply, Wait};
-use super::list::List;
+use super::list::{List, Unread};
 use super::lookup::{ChunkReader, Lookup};
 use super::remains;
 use super::scan::Scan;
@@ -15,6 +15,9 @@ use crate::mail::{AdminMail, Body};
 use crate::retained::{Asker, Found, Query};
 use packhorse_queue::Section;
 use std::collections::VecDeque;
+
+/// A replay that reads nothing for this long no longer keeps its messages on a full disk.
+const STALLED_MS: u64 = 10_000;
 
 enum Job {
     Scan(Asker, Scan),
@@ -121,6 +124,13 @@ impl Worker {
     }
 
     pub(super) fn ask(&mut self, asker: Asker, query: Query, asked_ms: u64) {
+        if let (Asker::Replay(_), Query::Scan(scan)) = (&asker, &query) {
+            self.list.unread = Unread {
+                from: scan.from,
+                until_ms: asked_ms + STALLED_MS,
+            };
+        }
+
         self.questions.push_back(Question {
             asker,
             query,
