@@ -1,6 +1,6 @@
 //! Load requests, the events that a store reports, and the state that it recovers.
 
-use crate::retain::Shortfall;
+use crate::retain::{Displaced, Shortfall};
 use crate::{
     Blame, LoadedEntries, Meta, OriginRun, OutboxEvent, RecoveredBranch, RecoveredLane,
     RecoveredOp, RecoveredPage, RecoveredSession, Ticket,
@@ -121,6 +121,8 @@ pub enum Event {
     /// Free space is nearing the watermark. Sent to every shard after each such measurement, if the
     /// store has retained messages.
     Shortfall(Shortfall),
+    /// A store that cannot foresee a full disk has made room. Sent to every shard.
+    Displaced(Box<Displaced>),
 }
 
 /// How much more a store can take and still record the operations that free space.

@@ -59,7 +59,7 @@ pub use migration::{Migration, Phase, Predecessor};
 pub use op::{Body, LargeOp, Op, Stored};
 pub use outbox::{OtherNode, OutboxEvent, OutboxRequest, OutboxRow};
 pub use page::{LoadEntries, LoadedEntries, RecoveredPage, Summary};
-pub use retain::{Retain, Shortfall};
+pub use retain::{Displaced, Retain, Shortfall};
 pub use runs::{Run, Runs};
 pub use transaction::{
     Ahead, Commit, Decide, Figures, Heuristic, HeuristicOutcome, LostPart, Numbers, Prepare,

@@ -153,3 +153,18 @@ pub struct Shortfall {
     /// Producers will be stopped soon.
     pub is_urgent: bool,
 }
+
+/// Retained entries that a store has deleted by itself, because it could write nothing else.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Displaced {
+    /// The companion that had them.
+    pub companion: QueueId,
+    /// Covers their sequence numbers. Batches that were not durable may add others in this range.
+    pub sequences: Range<Sequence>,
+    /// Their number.
+    pub messages: u64,
+    /// The length of their contents.
+    pub bytes: u64,
+    /// When the last of them left its queue, in milliseconds of broker time.
+    pub newest_ms: u64,
+}

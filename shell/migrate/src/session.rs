@@ -79,7 +79,7 @@ impl Session {
             for event in events.drain(..) {
                 match event {
                     Event::Failed(failure) => return Err(failed(failure)),
-                    Event::Space { full: true } => {
+                    Event::Space { full: true } | Event::Displaced(_) => {
                         return Err(ErrorKind::Full
                             .error("the disk is full; free some space and migrate again"));
                     }

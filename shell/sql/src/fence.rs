@@ -5,6 +5,9 @@
 //! confirms a block, along with all earlier ones.
 
 pub(crate) mod replica;
+mod space;
+
+pub(crate) use space::Reclaimer;
 
 use crate::lease::{RETRY_INTERVAL, Task};
 use crate::{Connection, Error, ErrorKind, Lease, Param, Replication};
@@ -26,6 +29,7 @@ pub struct Fence {
     /// The connection has an open transaction, which the next statement completes.
     has_adopted: bool,
     failures: u64,
+    reclaimer: Option<Reclaimer>,
 }
 
 impl Fence {
@@ -38,6 +42,7 @@ impl Fence {
             replicas: None,
             has_adopted: false,
             failures: 0,
+            reclaimer: None,
         }
     }
 
@@ -76,6 +81,18 @@ impl Fence {
     /// take the block's connection.
     pub(crate) fn allows_overlap(&self) -> bool {
         self.connection.process_tag().is_some()
+    }
+
+    /// Lets later blocks displace retained messages from a full disk.
+    pub(crate) fn set_reclaimer(&mut self, reclaimer: Reclaimer) {
+        self.reclaimer = Some(reclaimer);
+    }
+
+    /// Holds back the space that the reclaimer will need. Call it between two blocks.
+    pub(crate) async fn keep_reserve(&mut self) {
+        if let Some(reclaimer) = &mut self.reclaimer {
+            reclaimer.keep_reserve(&mut self.connection).await;
+        }
     }
 
     /// Returns how many attempts have failed so far.
@@ -127,6 +144,7 @@ impl Fence {
     ) -> Result<(), Error> {
         let mut tip = self.lease.confirmed();
         let mut is_full = false;
+        let mut reclaimed = space::Progress::default();
         self.lease.begin_block();
 
         loop {
@@ -136,10 +154,17 @@ impl Fence {
             let Err(error) = result else { break };
 
             self.failures += 1;
-            if error.kind == ErrorKind::Full && !is_full {
-                is_full = true;
-                on_full(true);
+            if error.kind == ErrorKind::Full {
+                let has_made_room = match &self.reclaimer {
+                    Some(reclaimer) => reclaimer.make_room(&mut reclaimed).await,
+                    None => false,
+                };
+                if !has_made_room && !is_full {
+                    is_full = true;
+                    on_full(true);
+                }
             }
+
             tip = self
                 .recover(tip, error)
                 .await

@@ -35,6 +35,7 @@ mod rewind;
 pub mod schema;
 mod store;
 mod users;
+mod vacuum;
 
 pub use catalog::CatalogLog;
 pub use connection::{Connection, Param, block_on};

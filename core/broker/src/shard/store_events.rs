@@ -98,6 +98,7 @@ impl StoreEvents {
                 cx.storage.large().on_read(token, bytes, &mut cx.outbox)
             }
             Event::Shortfall(shortfall) => queues.retention(cx).on_shortfall(shortfall),
+            Event::Displaced(displaced) => queues.retention(cx).on_displaced(&displaced),
             Event::LowSpace { low } => {
                 cx.storage.set_low_space(low);
                 links.on_pressure_changed(cx);

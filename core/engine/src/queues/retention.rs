@@ -32,7 +32,7 @@ use packhorse_lane::wire::Wire;
 use packhorse_model::{EntryKey, Host, QueueId, QueueName, REROUTING_QUEUE, Sequence};
 use packhorse_queue::{DiscardReason, Input, Keep, OutcomeKind, Remover, RetainedOutcome, Section};
 use packhorse_store::{
-    LoadEntries, Loaded, Meta, MetaKind, Recovered, Retain, Shortfall, Stored, Ticket,
+    Displaced, LoadEntries, Loaded, Meta, MetaKind, Recovered, Retain, Shortfall, Stored, Ticket,
 };
 use record::Remains;
 
@@ -282,6 +282,20 @@ impl Retention<'_> {
     /// Trims retained messages, so that the store need not stop producers.
     pub fn on_shortfall(&mut self, shortfall: Shortfall) {
         self.lists.on_shortfall(self.cx, shortfall);
+    }
+
+    /// Deducts retained messages that the store has deleted, if their list is on this shard.
+    pub fn on_displaced(&mut self, displaced: &Displaced) {
+        let id = displaced.companion.source();
+        let mut sections = Section::ALL.into_iter();
+        if self.lists.get(id).is_some()
+            && let Some(section) = sections.find(|section| section.of(id) == displaced.companion)
+        {
+            self.lists
+                .wake(self.cx, id)
+                .list
+                .on_displaced(section, displaced);
+        }
     }
 
     /// Takes a recovered item if it belongs to retention, and returns whether it does.

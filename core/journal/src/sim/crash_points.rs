@@ -554,6 +554,7 @@ impl Player {
                     | Event::Space { .. }
                     | Event::LowSpace { .. }
                     | Event::Shortfall(_)
+                    | Event::Displaced(_)
                     | Event::Outbox(_) => {}
                     Event::Failed(failure) => panic!("no fault was injected: {}", failure.what),
                 }

@@ -72,6 +72,7 @@ impl Observed {
                     | Event::LargeLoaded { .. }
                     | Event::LowSpace { .. }
                     | Event::Shortfall(_)
+                    | Event::Displaced(_)
                     | Event::EntriesLoaded(_)
                     | Event::Outbox(_) => {}
                 }

@@ -5,6 +5,7 @@ use super::reader::Reader;
 use super::writer::Write;
 use super::{Tasks, outbox, pages};
 use crate::Error;
+use crate::vacuum::OLDEST_SNAPSHOT;
 use packhorse_model::SortedMap;
 use packhorse_store::OutboxRequest;
 use std::sync::{Arc, Mutex, MutexGuard};
@@ -15,19 +16,6 @@ use tokio::time::{Instant, sleep};
 
 const GARBAGE_INTERVAL: Duration = Duration::from_secs(1);
 const SWEEP_INTERVAL: Duration = Duration::from_millis(20);
-
-/// Names what has the oldest transaction id or snapshot, and that id. Only its own role can see
-/// when a session's transaction began, so the caller measures how long the answer stays the same.
-const OLDEST_SNAPSHOT: &str = "
-    SELECT holder, id::text FROM (
-        SELECT format('session %s of role %I (application %L)', pid, usename, application_name) AS holder,
-            unnest(ARRAY[backend_xid, backend_xmin]) AS id, backend_xid IS NULL AS only_reads
-        FROM pg_stat_activity
-        WHERE coalesce(datname = current_database(), true) AND usename IS NOT NULL
-            AND application_name NOT LIKE 'packhorse %'
-        UNION ALL SELECT format('prepared transaction %L', gid), transaction, false FROM pg_prepared_xacts
-        UNION ALL SELECT format('replication slot %I', slot_name), xmin, true FROM pg_replication_slots
-    ) holders WHERE id IS NOT NULL ORDER BY age(id) DESC, only_reads, holder LIMIT 1";
 
 /// The conditions in the database that need an operator.
 #[derive(Clone, Default)]

@@ -161,7 +161,7 @@ impl Pages {
 
     /// Drops the summaries that cover `range`, and counts its messages as lost or gained by their
     /// pages. A page that was never read is forgotten once it appears to be empty.
-    fn note_touched(&mut self, queue: u64, range: Range<Sequence>, is_deleted: bool) {
+    pub(super) fn note_touched(&mut self, queue: u64, range: Range<Sequence>, is_deleted: bool) {
         let span = self.span;
         let start = range.start / span * span;
         self.invalidate((queue, start)..=(queue, range.end - 1));

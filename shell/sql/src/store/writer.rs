@@ -9,9 +9,12 @@ use super::recovered::Recovery;
 use super::shared::Completion;
 use super::summary::{PageKey, PageSummary};
 use super::uploads::Uploads;
+use crate::fence::Reclaimer;
 use crate::{Error, Fence};
 use packhorse_model::{BrokerClock, QueueId, ShardId};
-use packhorse_store::{BLAME_MS, Batch, Event, LargeOp, Op, StoreStatus, Ticket, UncleanExit};
+use packhorse_store::{
+    BLAME_MS, Batch, Displaced, Event, LargeOp, Op, StoreStatus, Ticket, UncleanExit,
+};
 use std::time::Duration;
 use tokio::sync::mpsc::UnboundedReceiver;
 use tokio::sync::oneshot;
@@ -48,6 +51,8 @@ pub(super) enum Write {
     /// Removes a slice of garbage.
     Sweep,
     Outbox(Update),
+    /// Drops the summaries of retained messages that were deleted outside a block.
+    Displaced(Displaced),
     /// Stores summaries, and asks which pages to read next.
     Summaries(Vec<PageSummary>, oneshot::Sender<Vec<PageKey>>),
 }
@@ -87,6 +92,8 @@ pub(super) struct Writer<'a> {
     heartbeat_until: Instant,
     /// Whether the last block was a slow one.
     was_slow: bool,
+    /// A batch of this run has used retention.
+    has_retained: bool,
     pub(super) clock: BrokerClock,
     /// Monotonic time 0.
     origin: Instant,
@@ -124,6 +131,7 @@ impl<'a> Writer<'a> {
 
         let now = Instant::now();
         let origin = options.origin.map_or(now, Instant::from_std);
+        let started_us = mono_us(origin);
         let mut writer = Writer {
             tasks,
             fence: Some(Fence::new(lease)),
@@ -136,12 +144,16 @@ impl<'a> Writer<'a> {
             due: None,
             heartbeat_until: now,
             was_slow: false,
-            clock: BrokerClock::new(start.now_ms, now.duration_since(origin).as_micros() as u64),
+            has_retained: false,
+            clock: BrokerClock::new(start.now_ms, started_us),
             origin,
             status: StoreStatus::default(),
         };
 
         writer.commit(None).await?;
+        if let Some(fence) = &mut writer.fence {
+            fence.set_reclaimer(reclaimer(tasks));
+        }
         Ok(writer)
     }
 
@@ -173,8 +185,7 @@ impl<'a> Writer<'a> {
     }
 
     fn broker_ms(&self) -> u64 {
-        self.clock
-            .broker_ms(self.origin.elapsed().as_micros() as u64)
+        self.clock.broker_ms(mono_us(self.origin))
     }
 
     /// Makes the next block due after `delay` at the latest.
@@ -198,6 +209,12 @@ impl<'a> Writer<'a> {
                 let _ = reply.send(pages.begin_round(Instant::now()));
                 if !has_changes {
                     return;
+                }
+            }
+            Write::Displaced(displaced) => {
+                if let Some(pages) = &mut self.ledger.pages {
+                    let is_deleted = true;
+                    pages.note_touched(displaced.companion.0, displaced.sequences, is_deleted);
                 }
             }
             Write::Outbox(update) => {
@@ -229,6 +246,7 @@ impl<'a> Writer<'a> {
         for row in ops.iter().filter_map(Op::taken_outbox_row) {
             self.outbox.take(row, &mut self.ledger.block.more.outbox);
         }
+        self.has_retained |= ops.iter().any(|op| matches!(op, Op::Retain(_)));
         self.ledger.add_batch(ops, pieces);
     }
 
@@ -265,6 +283,10 @@ impl<'a> Writer<'a> {
     async fn commit(&mut self, writes: Option<&mut UnboundedReceiver<Write>>) -> Result<(), Error> {
         let Tasks { lease, shared, .. } = self.tasks;
         let mut fence = self.fence.take().expect("one block is in flight");
+
+        if self.has_retained {
+            fence.keep_reserve().await;
+        }
 
         let chunk_bytes = self
             .uploads
@@ -359,4 +381,19 @@ impl<'a> Writer<'a> {
             self.send_within(Duration::from_secs(1));
         }
     }
+}
+
+/// Returns the monotonic time as the shards read it.
+fn mono_us(origin: Instant) -> u64 {
+    (packhorse_os::continuous_now() - origin.into_std()).as_micros() as u64
+}
+
+/// Returns a reclaimer that reports to the shards and to the writer.
+fn reclaimer(tasks: &Tasks) -> Reclaimer {
+    let shared = tasks.shared.clone();
+    let writes = tasks.writes.clone();
+    Reclaimer::new(&tasks.lease, move |displaced| {
+        shared.broadcast(&Event::Displaced(Box::new(displaced.clone())));
+        let _ = writes.send(Write::Displaced(displaced));
+    })
 }

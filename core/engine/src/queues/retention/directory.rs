@@ -4,7 +4,7 @@
 use super::io::Wait;
 use crate::retained::{RetainedScan, SectionReport};
 use packhorse_model::{QueueId, Sequence, SortedMap, SortedSet};
-use packhorse_store::{RecoveredEntry, RecoveredPage, Ticket};
+use packhorse_store::{Displaced, RecoveredEntry, RecoveredPage, Ticket};
 
 /// The sequence numbers in a bucket, which one load reads.
 pub(super) const BUCKET_SPAN: u64 = 2048;
@@ -30,6 +30,8 @@ pub(super) struct Directory {
     by_age: SortedSet<(u64, Sequence)>,
     /// The `oldest_ms` of the bucket that is checked out.
     checked_out_ms: Option<u64>,
+    /// The buckets from which the store has deleted messages, and which must be read again.
+    outdated: SortedSet<Sequence>,
     messages: u64,
     bytes: u64,
     newest_ms: u64,
@@ -102,9 +104,27 @@ impl Directory {
         self.bytes = self.bytes.saturating_sub(bytes);
     }
 
+    pub(super) fn on_displaced(&mut self, displaced: &Displaced) {
+        self.messages = self.messages.saturating_sub(displaced.messages);
+        self.bytes = self.bytes.saturating_sub(displaced.bytes);
+
+        let sequences = &displaced.sequences;
+        for (&first, _) in self
+            .buckets
+            .range(bucket_of(sequences.start)..sequences.end)
+        {
+            self.outdated.insert(first);
+        }
+    }
+
+    pub(super) fn outdated_bucket(&self) -> Option<Sequence> {
+        self.outdated.first().copied()
+    }
+
     /// Takes a bucket out, and returns the load of its entries. Messages that are added before
     /// [`Directory::check_in`] form the bucket anew, because the load may miss them.
     pub(super) fn check_out(&mut self, companion: QueueId, first: Sequence) -> Option<Wait> {
+        self.outdated.remove(&first);
         let bucket = self.buckets.remove(&first)?;
         self.by_age.remove(&(bucket.oldest_ms, first));
         self.checked_out_ms = Some(bucket.oldest_ms);

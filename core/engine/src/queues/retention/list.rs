@@ -10,7 +10,7 @@ use bytes::Bytes;
 use packhorse_lane::wire::Wire;
 use packhorse_model::{Companion, Content, EntryKey, Head, QueueId, Sequence};
 use packhorse_queue::{Queue, Retained, RetentionChange, Section};
-use packhorse_store::{MetaKind, Op, Retain, Stored, Ticket};
+use packhorse_store::{Displaced, MetaKind, Op, Retain, Stored, Ticket};
 use std::collections::VecDeque;
 
 /// The estimated memory of a list, and of one bucket of its directories.
@@ -259,6 +259,14 @@ impl List {
     /// Returns the number and the size of the messages that [`List::write_unstored`] has to write.
     pub(super) fn unstored(&self) -> (u64, u64) {
         (self.unstored.len() as u64, self.unstored_bytes as u64)
+    }
+
+    pub(super) fn on_displaced(&mut self, section: Section, displaced: &Displaced) {
+        self.directory_mut(section).on_displaced(displaced);
+        if let Some(since_ms) = &mut self.record.complete_since_ms {
+            *since_ms = (displaced.newest_ms + 1).max(*since_ms);
+            self.is_changed = true;
+        }
     }
 
     pub(super) fn find_gaps(&mut self) {

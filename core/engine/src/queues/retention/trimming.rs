@@ -52,7 +52,7 @@ pub(super) fn due_ms(list: &List, section: Section) -> Option<u64> {
     Some((oldest_ms + period_ms + slack_ms).max(list.expiry_resumes_ms))
 }
 
-/// Trims the oldest bucket of a section.
+/// Trims the oldest bucket of a section, or one that is outdated.
 pub(super) struct Trim {
     section: Section,
     bucket: Sequence,
@@ -60,6 +60,12 @@ pub(super) struct Trim {
 
 impl Trim {
     pub(super) fn due(list: &List, now_ms: u64) -> Option<Trim> {
+        for section in Section::ALL {
+            if let Some(bucket) = list.directory(section).outdated_bucket() {
+                return Some(Trim { section, bucket });
+            }
+        }
+
         let is_due =
             |section: &Section| due_ms(list, *section).is_some_and(|at_ms| at_ms <= now_ms);
         let section = Section::ALL.into_iter().find(is_due)?;

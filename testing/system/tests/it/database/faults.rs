@@ -3,6 +3,7 @@
 use super::{Site, kill, until_alarm};
 use packhorse_client::AckMode;
 use rustix::mount::{MountFlags, UnmountFlags, mount, mount_remount, unmount};
+use std::ffi::CStr;
 use std::os::unix::fs::MetadataExt;
 use std::path::PathBuf;
 use std::process::Stdio;
@@ -139,31 +140,32 @@ impl Drop for Mount {
     }
 }
 
-#[test]
-#[ignore = "needs PostgreSQL and root"]
-fn confirms_wait_while_a_snapshot_has_filled_the_disk_and_then_resume_on_postgres() {
-    let site = Site::new();
+/// Creates the tablespace `small` on a file system of its own.
+fn small_tablespace(site: &Site, size: &CStr) -> Mount {
     let disk = Mount(site.server.dir().join("small"));
     std::fs::create_dir(&disk.0).unwrap();
-    mount(
-        "tmpfs",
-        &disk.0,
-        "tmpfs",
-        MountFlags::empty(),
-        Some(c"size=2m"),
-    )
-    .expect("mounting a file system needs root");
+    mount("tmpfs", &disk.0, "tmpfs", MountFlags::empty(), Some(size))
+        .expect("mounting a file system needs root");
     std::os::unix::fs::chown(
         &disk.0,
         Some(site.server.dir().metadata().unwrap().uid()),
         None,
     )
     .unwrap();
-    let broker = site.start();
+
     site.server.query(&format!(
         "CREATE TABLESPACE small LOCATION '{}'",
         disk.0.display()
     ));
+    disk
+}
+
+#[test]
+#[ignore = "needs PostgreSQL and root"]
+fn confirms_wait_while_a_snapshot_has_filled_the_disk_and_then_resume_on_postgres() {
+    let site = Site::new();
+    let disk = small_tablespace(&site, c"size=2m");
+    let broker = site.start();
     site.server
         .query("ALTER TABLE packhorse.ref SET TABLESPACE small");
 
@@ -198,4 +200,49 @@ fn confirms_wait_while_a_snapshot_has_filled_the_disk_and_then_resume_on_postgre
         "the checker must accept the history"
     );
     until_alarm(&broker, "disk-full", false);
+}
+
+#[test]
+#[ignore = "needs PostgreSQL and root"]
+fn retained_messages_give_way_to_producers_on_a_full_disk_on_postgres() {
+    let site = Site::new();
+    let _disk = small_tablespace(&site, c"size=16m");
+    site.server
+        .query("GRANT CREATE ON TABLESPACE small TO PUBLIC");
+    site.server
+        .query("ALTER DATABASE packhorse SET default_tablespace = small");
+
+    let broker = site.start();
+    broker.done(&["send", "purged", "restorable"]);
+    broker.done(&["queue", "purge", "purged"]);
+    broker.done(&["send", "waiting", "untouched"]);
+    broker.done(&["queue", "create", "bench", "--retain=24h"]);
+
+    // Each round passes 2 MB, and checks that every message arrives.
+    for _ in 0..size(6, 25) {
+        broker.done(&[
+            "bench",
+            "--count=250",
+            "--size=7900",
+            "--window=20",
+            "--quiet",
+        ]);
+    }
+
+    let history = "ref WHERE queue >> 57 & 3 = 1";
+    super::until("the count of retained messages", || {
+        let queue: serde_json::Value =
+            serde_json::from_str(&broker.done(&["queue", "show", "bench", "--json"])).unwrap();
+        queue["retained"] == site.count(history)
+    });
+    let retained = site.count(history);
+    assert!(
+        (250..size(1500, 2000)).contains(&retained),
+        "{retained} are retained"
+    );
+
+    broker.done(&["queue", "restore", "purged"]);
+    for (queue, body) in [("purged", "restorable"), ("waiting", "untouched")] {
+        assert!(broker.done(&["receive", queue, "--count=1"]).contains(body));
+    }
 }
