@@ -182,6 +182,8 @@ impl PolicyPatch {
         PolicySetting::ALL
             .iter()
             .filter_map(|setting| Some((setting, self.get(setting.name)?)))
+            // Most patches are short, and need not be searched for the rest of the table.
+            .take(self.0.len())
     }
 
     /// Returns the dead-letter and expiry queues that the patch names.

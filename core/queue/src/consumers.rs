@@ -393,7 +393,7 @@ impl Consumers {
     }
 
     /// Appends a delivery to a consumer's chain.
-    #[inline]
+    #[inline(always)]
     pub(crate) fn attach(&mut self, histories: &mut Histories, index: u32, history: u32) {
         histories.get_mut(history).consumer = index;
         histories.link(&mut self.get_mut(index).chain, history);

@@ -209,6 +209,7 @@ impl Counts {
     }
 
     /// Counts a transition. `deliveries` is the entry's delivery count before it.
+    #[inline(always)]
     pub(crate) fn on_transition(&mut self, transition: &Transition, length: u64, deliveries: u32) {
         let from = transition.from as usize;
         self.states[from] = self.states[from]

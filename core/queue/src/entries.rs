@@ -441,6 +441,7 @@ impl Entries {
     }
 
     /// Returns a level, which is created if necessary.
+    #[inline(always)]
     fn level_mut(&mut self, level: u8) -> &mut Level {
         let at = &mut self.levels[usize::from(level)];
         if at.is_none() {
@@ -600,7 +601,7 @@ impl Entries {
     }
 
     /// Gives a history to a slot that is not in its list yet, unless there is nothing to record.
-    #[inline]
+    #[inline(always)]
     pub(crate) fn init_history(
         &mut self,
         slot: &mut Slot,

@@ -419,6 +419,7 @@ impl List {
     }
 
     /// Counts and indexes an entry that has become ready.
+    #[inline(always)]
     pub(crate) fn add_ready(&mut self, sequence: Sequence, restricted: bool) {
         self.ready += 1;
         self.returns.on_ready(sequence, self.ready);
@@ -620,7 +621,17 @@ impl List {
     }
 
     /// The last chunk that begins at or below `sequence`.
+    #[inline(always)]
     fn chunk_of(&self, sequence: Sequence) -> Option<usize> {
+        // While consumers keep up, every entry is in the last chunk.
+        if sequence >= self.chunks.back()?.first() {
+            return Some(self.chunks.len() - 1);
+        }
+        self.earlier_chunk_of(sequence)
+    }
+
+    /// As [`List::chunk_of`], for a sequence number below the last chunk.
+    fn earlier_chunk_of(&self, sequence: Sequence) -> Option<usize> {
         let first = self.chunks.front()?.first();
         if sequence < first {
             return None;
@@ -629,9 +640,6 @@ impl List {
         let mut low = 0;
         let mut high = self.chunks.len() - 1;
         let last = self.chunks[high].first();
-        if sequence >= last {
-            return Some(high);
-        }
 
         // Sequence numbers are almost evenly spread, so try an interpolation before the binary
         // search.

@@ -127,7 +127,7 @@ impl Batch {
     }
 
     /// Appends an operation. The settings, producers and lanes of transient queues are left out.
-    #[inline]
+    #[inline(always)]
     pub fn push(&mut self, op: Op) {
         if op.is_for_unrecovered_queue() {
             return;

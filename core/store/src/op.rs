@@ -233,6 +233,7 @@ impl Op {
 
     /// Returns whether a caller may be waiting for this operation to become durable. A batch
     /// without urgent operations may wait up to 5 ms to share a flush.
+    #[inline]
     pub fn urgent(&self) -> bool {
         match self {
             Op::Acknowledge { .. }
