@@ -180,6 +180,33 @@ impl FanOut {
             .collect()
     }
 
+    /// Checks I16 for a drained subscription whose consumers have acknowledged every delivery.
+    /// `outcomes` has the number and the outcome of each message that the brokers retain for it.
+    pub fn outcome_violation(&self, index: usize, outcomes: &[(u64, &str)]) -> Option<String> {
+        let received = &self.subscriptions[index].received;
+        let mut recorded = SortedMap::<u64, Vec<&str>>::default();
+        for &number in received.iter() {
+            recorded.insert(number, Vec::new());
+        }
+        for &(number, outcome) in outcomes {
+            recorded.entry(number).or_default().push(outcome);
+        }
+
+        for (number, outcomes) in recorded.iter() {
+            let expected: &[&str] = if received.contains(number) {
+                &["acknowledged"]
+            } else {
+                &[]
+            };
+            if outcomes != expected && !self.damaged.contains(number) {
+                return Some(format!(
+                    "subscription {index}: message {number} has the outcomes {outcomes:?} instead of {expected:?}"
+                ));
+            }
+        }
+        None
+    }
+
     /// Describes the violation, if any, of one group. A confirmed group must reach all its
     /// subscriptions, a refused one none, and an unanswered one either all or none.
     fn judge(&self, numbers: Range<u64>, stored: Option<bool>) -> Option<String> {
@@ -264,6 +291,28 @@ mod tests {
             answers.map(|stored| violations(stored, [&[0, 1, 2], &[]])),
             [1, 1, 1]
         );
+    }
+
+    #[test]
+    fn exactly_the_received_messages_must_be_recorded_as_acknowledged() {
+        let mut oracle = FanOut::default();
+        let index = oracle.subscribe(false);
+        oracle.send(0, 2);
+        oracle.receive(index, &FanOut::body(0), false);
+
+        let right = (0, "acknowledged");
+        assert_eq!(oracle.outcome_violation(index, &[right]), None);
+        for wrong in [
+            &[][..],
+            &[right, right],
+            &[(0, "purged")],
+            &[right, (1, "acknowledged")],
+        ] {
+            assert!(
+                oracle.outcome_violation(index, wrong).is_some(),
+                "{wrong:?}"
+            );
+        }
     }
 
     #[test]

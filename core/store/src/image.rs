@@ -83,6 +83,9 @@ struct File {
 pub(crate) struct Image {
     queues: BTreeMap<QueueId, Queue>,
     next_queue: u64,
+    /// Only the ids of plain queues are stored in order. A subscription's own shard creates it, and
+    /// may overtake the registry.
+    next_plain_queue: u64,
     files: BTreeMap<LargeId, File>,
     branches: Branches,
     remembered: Remembered,
@@ -186,6 +189,7 @@ impl Image {
         Image {
             queues: BTreeMap::new(),
             next_queue: 0,
+            next_plain_queue: 0,
             files: BTreeMap::new(),
             branches: Branches::default(),
             remembered: Remembered::new(remember),
@@ -317,7 +321,14 @@ impl Image {
                 reserved,
             } => {
                 if id.uses_stored_serial() {
-                    assert!(id.0 >= self.next_queue, "a queue's id is never used again");
+                    assert!(
+                        id.0 >= self.next_plain_queue,
+                        "a queue's id is never used again"
+                    );
+                    let is_plain = id.0 == id.serial();
+                    if is_plain {
+                        self.next_plain_queue = id.0 + 1;
+                    }
                     self.next_queue = self.next_queue.max(id.serial() + 1);
                 }
 

@@ -207,6 +207,11 @@ impl World {
         let sizes_differ = hosts
             .iter()
             .any(|setup| setup.node.max_message_bytes != hosts[0].node.max_message_bytes);
+        // Some moves delete their source.
+        books.contents.cluster_deletes = topology == Some(Topology::Cluster)
+            && actions
+                .iter()
+                .any(|action| matches!(action.kind, ActionKind::Delete | ActionKind::Move));
         books.contents.peers_refuse = sizes_differ
             || (topology.is_some()
                 && actions
@@ -299,7 +304,7 @@ impl World {
             .any(|action| action.kind == ActionKind::Limit);
         let reasons = [
             ("overflow", has_limits),
-            ("refused", contents.peers_refuse),
+            ("refused", contents.peers_refuse || contents.cluster_deletes),
             ("broker-crash", contents.kills_are_crashes),
         ];
         let reasons: Vec<_> = reasons

@@ -45,6 +45,8 @@ pub struct Contents {
     pub kills_are_crashes: bool,
     /// Without this, no message may be dead-lettered as `refused`.
     pub peers_refuse: bool,
+    /// The exception to that: a node may refuse messages because the cluster has deleted their queue.
+    pub cluster_deletes: bool,
     /// The violations found so far.
     pub wrong: Vec<String>,
 }
@@ -174,12 +176,17 @@ impl Contents {
             let reason = annotation("x-opt-packhorse-reason")
                 .and_then(|value| value.as_str())
                 .unwrap_or("none");
+            let has_missed_deletion = annotation("x-opt-packhorse-detail")
+                .and_then(|value| value.as_str())
+                .is_some_and(|detail| detail.starts_with("queue-deleted"));
+
             // A rejected delivery adds one to the count. Confirmed failed attempts are already in `failed`.
             let (least, is_allowed) = match reason {
                 "rejected" => (failed + 1, expected.rejected),
                 "delivery-limit" => (failed.max(1), self.limit > 0),
                 "expired" => (0, expected.has_ttl),
                 "overflow" => (0, true),
+                "refused" if has_missed_deletion && self.cluster_deletes => (0, true),
                 "refused" => (0, self.peers_refuse),
                 "broker-crash" => (0, self.kills_are_crashes),
                 _ => (0, false),

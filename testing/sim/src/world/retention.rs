@@ -14,7 +14,8 @@ use crate::operator::has_operators;
 use crate::plan::{Settings, Topology};
 use crate::verdict::Breach;
 use packhorse_broker::{
-    Command, MessageReply, ReplayCommand, ReplayReply, ReplayRequest, ReplayState, Reply,
+    Command, MessageReply, ReplayCommand, ReplayReply, ReplayReport, ReplayRequest, ReplayState,
+    Reply,
 };
 use packhorse_history::Event;
 use packhorse_model::{AddressRule, Pattern, PolicyPatch};
@@ -90,10 +91,17 @@ impl Replay {
                 ReplayState::Running if world.now_us < deadline_us => pass_time(world),
                 // An operator may have deleted its queue.
                 ReplayState::Failed if has_operators(world.seed) => return Ok(()),
+                ReplayState::Failed if is_refused_by_drain(&job) => return Ok(()),
                 _ => return Err(format!("a replay does not complete: {job:?}")),
             }
         }
     }
+}
+
+/// A node that is handing its retained messages over tells the operator to replay later.
+fn is_refused_by_drain(job: &ReplayReport) -> bool {
+    let detail = job.detail.as_deref().unwrap_or_default();
+    detail.contains("try again when it has drained")
 }
 
 /// Turns retention on if the seed asks for it. Call it before the brokers start.

@@ -3,6 +3,7 @@
 use super::{Replay, call, with_retention};
 use crate::books::queue_name;
 use crate::message::find_bodies;
+use crate::topics::{identify_published, subscription_name};
 use crate::world::World;
 use packhorse_broker::{
     Command, MessageReply, Reply, RetainedCommand, RetainedRange, RetainedReply, RetainedReport,
@@ -64,6 +65,7 @@ pub(in crate::world) fn finish(world: &mut World) {
         let lists = read_lists(world)?;
         if !retention.may_trim {
             record_outcomes(world, &lists);
+            check_subscriptions(world, &lists);
         }
 
         for list in lists {
@@ -111,6 +113,39 @@ fn record_outcomes(world: &mut World, lists: &[List]) {
     }
 
     world.history().put(&Event::Audit { start: false });
+}
+
+/// Compares the outcomes of each durable subscription with what its consumers have received.
+fn check_subscriptions(world: &mut World, lists: &[List]) {
+    let topics = &world.books.topics;
+    for (index, listener) in topics.listeners.iter().enumerate() {
+        if !listener.is_durable {
+            continue;
+        }
+
+        // Each protocol builds the queue's name around that of the subscription.
+        let name = subscription_name(index);
+        let is_own = |list: &&List| {
+            let mut words = list.queue.name.split(|c: char| !c.is_alphanumeric());
+            words.any(|word| word == name)
+        };
+
+        let mut outcomes = Vec::new();
+        for retained in lists.iter().filter(is_own).flat_map(|list| &list.messages) {
+            if let Some(message) = retained
+                .message
+                .content
+                .as_deref()
+                .and_then(identify_published)
+            {
+                outcomes.push((message.sequence, retained.outcome));
+            }
+        }
+
+        if let Some(what) = topics.oracle.outcome_violation(index, &outcomes) {
+            world.breaches.push(crate::Breach::new("I16", what));
+        }
+    }
 }
 
 fn record_copies(world: &mut World, replay: &Replay, lists: &[List]) {
