@@ -87,6 +87,8 @@ pub use packhorse_queue::{
 pub use packhorse_selector::Selector;
 #[doc(hidden)]
 pub use packhorse_session::cluster::fuzz_xa_starts;
+#[doc(hidden)]
+pub use packhorse_session::services::scheduled_message;
 pub use packhorse_txn::state::State as TxState;
 pub use packhorse_txn::{Act, Audit, Part, Stats, View};
 #[doc(hidden)]

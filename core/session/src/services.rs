@@ -21,6 +21,7 @@ mod scheduler;
 mod statistics;
 
 pub(crate) use job::Job;
+pub use job::scheduled_message;
 pub(crate) use requests::parse_request;
 
 pub use dead_letters::routed_letter;

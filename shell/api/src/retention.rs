@@ -186,6 +186,8 @@ pub struct Restorable {
     pub until_ms: i64,
     /// Who deleted the queue.
     pub user: Option<String>,
+    /// A suggested target, if the queue was exclusive to a connection and so cannot return.
+    pub to: Option<String>,
 }
 
 responses!(Trace, RestorableList);

@@ -33,18 +33,6 @@ function patch(current, fresh) {
 }
 
 /**
- * Shows the times of charts in the reader's time zone.
- * @param {Document} page
- * @returns {void}
- */
-function localizeTimes(page) {
-  for (const time of page.querySelectorAll(".x-axis time")) {
-    const zone = time.nextElementSibling ? undefined : "short";
-    time.textContent = new Date(time.getAttribute("datetime") ?? "").toLocaleTimeString([], { hourCycle: "h23", timeZoneName: zone });
-  }
-}
-
-/**
  * Updates the live regions.
  * @returns {Promise<string>} Why that failed, or an empty string.
  */
@@ -52,7 +40,6 @@ async function refresh() {
   const response = await fetch(location.href, { headers: { "x-refresh": "1" }, signal: AbortSignal.timeout(TIMEOUT_MS) });
   const page = new DOMParser().parseFromString(await response.text(), "text/html");
   if (!response.ok) return page.getElementById("problem")?.textContent ?? `The server answered ${response.status}.`;
-  localizeTimes(page);
   for (const region of document.querySelectorAll("[data-live]")) {
     const fresh = page.getElementById(region.id);
     // Otherwise the session has ended, or an error is over.
@@ -112,6 +99,15 @@ function enableFileChooser() {
   chooser.hidden = false;
 }
 
+// A double click would run an action, such as a replay, twice. Each answer is a new page.
+let submitted = false;
+document.addEventListener("submit", (event) => {
+  if (!(event.target instanceof HTMLFormElement && event.target.matches(".dialog[method=post]"))) return;
+  if (submitted) event.preventDefault();
+  submitted = true;
+});
+window.addEventListener("pageshow", () => (submitted = false));
+
 document.addEventListener("keydown", (event) => {
   const search = document.querySelector("input[type=search]");
   if (event.key === "/" && search instanceof HTMLElement && !document.activeElement?.matches("input, textarea, select")) {
@@ -122,7 +118,6 @@ document.addEventListener("keydown", (event) => {
 
 document.addEventListener("DOMContentLoaded", () => {
   enable("theme", switchTheme);
-  localizeTimes(document);
   enableFileChooser();
   const banner = document.getElementById("stale");
   if (!banner || !document.querySelector("[data-live]")) return;

@@ -182,6 +182,7 @@ pub(crate) fn conclude(online: &Online, answer: &Answer<Operation>) -> CommandRe
                 operation.missing_nodes.join(", ")
             )));
         }
+        _ if has_missed_messages(operation) => return Err(End::Refused(detail.to_string())),
         _ if operation.skipped > 0 => errln!(
             "packhorse: warning: {} skipped: {detail}",
             operation.skipped
@@ -190,6 +191,16 @@ pub(crate) fn conclude(online: &Online, answer: &Answer<Operation>) -> CommandRe
         _ => {}
     }
     Ok(())
+}
+
+/// Returns whether a replay or a restore has ended without some messages that it had selected.
+fn has_missed_messages(operation: &Operation) -> bool {
+    matches!(
+        operation.kind,
+        OperationKind::Replay | OperationKind::Restore
+    ) && operation.state == OperationState::Done
+        && !operation.dry_run
+        && operation.messages < operation.total
 }
 
 fn summary(operation: &Operation) -> String {
@@ -278,6 +289,13 @@ pub(crate) fn conclude_cluster(online: &Online, mut json: Value, waits: bool) ->
             }
             entry["outcome"] = outcome.into();
             entry["result"] = result;
+        }
+
+        if let Ok(operation) = serde_json::from_value::<Operation>(entry["result"].clone())
+            && has_missed_messages(&operation)
+        {
+            let detail = escape(operation.detail.as_deref().unwrap_or_default());
+            failed.push(format!("{} ({detail})", text(&entry[NODE])));
         }
         messages += entry["result"]["messages"].as_u64().unwrap_or(0);
     }

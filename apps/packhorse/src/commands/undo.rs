@@ -77,7 +77,7 @@ impl Undo {
 }
 
 fn print_offer(online: &Online, removal: &Restorable, filter: &str) {
-    let kept = if removal.deleted {
+    let kept = if removal.deleted && removal.to.is_none() {
         format!("the queue and {} are", count(removal.messages))
     } else {
         count_is(removal.messages)
@@ -88,7 +88,12 @@ fn print_offer(online: &Online, removal: &Restorable, filter: &str) {
     );
 
     let name = quoted(&removal.queue);
-    let flags = format!("{filter}{}", url_flag(online).unwrap_or_default());
+    let target = match &removal.to {
+        Some(to) if to.starts_with('-') => format!(" --to={}", quoted(to)),
+        Some(to) => format!(" --to {}", quoted(to)),
+        None => String::new(),
+    };
+    let flags = format!("{target}{filter}{}", url_flag(online).unwrap_or_default());
     let arguments = if removal.queue.starts_with('-') {
         format!("{flags} -- {name}")
     } else {
@@ -119,7 +124,7 @@ pub(crate) fn list(online: &Online) -> CommandResult {
         "REMOVED",
         "MESSAGES",
         "AT",
-        "BY",
+        "DELETED BY",
         "KEPT UNTIL",
         "REMOVAL",
     ]);

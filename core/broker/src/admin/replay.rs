@@ -326,6 +326,14 @@ impl Executor<'_> {
         });
 
         record.filter = filter_of(order.request)?;
+        if record.filter.selector.is_some() {
+            // The number of matches would reveal the properties.
+            self.cx
+                .access
+                .authorize(order.user, Right::Browse, address)
+                .map_err(Error::from)?;
+        }
+
         check_not_service(record.to.as_str())?;
         self.check_lists_are_free(&record)?;
         self.admin.replays.jobs.check_limit()?;

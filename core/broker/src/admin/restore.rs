@@ -95,6 +95,7 @@ impl Executor<'_> {
             deletion.messages += list.map_or(0, |list| list.undo.messages);
             deletion.removed_ms = undo.deleted_ms;
             deletion.until_ms = undo.until_ms();
+            deletion.was_exclusive = undo.is_exclusive;
             deletion.user = undo.deleter.as_ref().map(|user| user.name.clone());
         }
         deletions.into_values().collect()

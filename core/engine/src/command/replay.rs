@@ -152,6 +152,8 @@ pub struct Restorable {
     pub until_ms: u64,
     /// Who deleted the queue.
     pub user: Option<String>,
+    /// The deleted queue was exclusive to a connection, so a restore must name another target.
+    pub was_exclusive: bool,
 }
 
 wire_struct! {

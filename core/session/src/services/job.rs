@@ -73,6 +73,11 @@ fn host_generations(broker: &Broker<'_>, destinations: &[Address]) -> Vec<u64> {
         .collect()
 }
 
+/// Returns the head and the content of the message that a stored schedule repeats.
+pub fn scheduled_message(job: &[u8]) -> Option<(Head, Bytes)> {
+    Job::read(job).map(|job| (job.head, job.content))
+}
+
 impl Job {
     pub(crate) fn queue() -> Address {
         Address::Queue(QueueName::new(SCHEDULER_QUEUE).expect("the name is valid"))

@@ -31,7 +31,7 @@ use input::{FLAG, Input, Kind};
 use packhorse_api::Response as _;
 use packhorse_api::config::Reloaded;
 use packhorse_api::messages::Enqueued;
-use packhorse_api::nodes::{NODES_BEHIND, items};
+use packhorse_api::nodes::{CLUSTER, NODES_BEHIND, WARNINGS, items};
 use packhorse_api::operations::{Operation, OperationState};
 use packhorse_api::queues::Removed;
 use packhorse_api::users::NewToken;
@@ -58,7 +58,7 @@ struct Action<B = Untyped> {
     /// The field that makes the request only count. The form then has a button for that.
     dry_run: Option<Field<B>>,
     /// The result of that count.
-    selected: Option<u64>,
+    selected: Option<String>,
     request: Request<Untyped, B>,
     /// The fixed part of the request's body, to which the inputs are added.
     body: Draft<B>,
@@ -198,6 +198,18 @@ async fn try_perform(visit: &Visit, name: &str, body: Body) -> Result<Response, 
     Ok(visit.respond(Ok(action.dialog(visit, problem.as_ref()))))
 }
 
+/// Words the result of a dry run, including what it could not count.
+fn describe_selection(answer: &Value) -> String {
+    let messages = retention::selected(answer).of("message");
+    match Operation::from_json(answer) {
+        Ok(Operation { missing_nodes, .. }) if !missing_nodes.is_empty() => format!(
+            "{messages}, and an unknown number on the nodes that do not answer: {}",
+            missing_nodes.join(", ")
+        ),
+        _ => messages,
+    }
+}
+
 enum Outcome {
     /// The action has succeeded. The next page shows this notice.
     Done(String),
@@ -302,7 +314,7 @@ impl Action {
         Ok(if continues {
             Outcome::Continues
         } else if is_dry_run {
-            self.selected = Some(retention::selected(reply.json()));
+            self.selected = Some(describe_selection(reply.json()));
             Outcome::Previewed
         } else {
             Outcome::Done(self.notice(reply.json()))
@@ -347,6 +359,8 @@ impl Action {
         {
             details.push(format!("node {node} has not applied it yet"));
         }
+        let warnings = items(&answer[CLUSTER][WARNINGS]).iter();
+        details.extend(warnings.filter_map(Value::as_str).map(String::from));
 
         let details = details.join("; ");
         if details.is_empty() {

@@ -1,5 +1,7 @@
 //! What an engineer on call does with trace, replay and undo.
 
+mod interruptions;
+
 use crate::cluster_view::{cluster, has};
 use crate::common::{Broker, refused, serve};
 use crate::database::faults::Mount;
@@ -295,6 +297,16 @@ fn the_printed_line_undoes_only_its_own_removal_and_the_trace_shows_both_steps()
         has(&timeline, outcome);
         has(&timeline, "restored");
     }
+}
+
+#[test]
+fn a_trace_finds_the_message_of_a_repeating_schedule() {
+    let (_dir, broker) = start();
+    run(
+        &broker,
+        "send q x --message-id m --property AMQ_SCHEDULED_PERIOD=3600000 --property AMQ_SCHEDULED_REPEAT=3",
+    );
+    has(&run(&broker, "message trace m"), "scheduled, due in");
 }
 
 #[test]

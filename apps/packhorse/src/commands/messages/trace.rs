@@ -58,7 +58,8 @@ impl Trace {
 
         if answer.body.copies.is_empty() {
             return Err(End::Refused(format!(
-                "found no message with the message id or correlation id {:?}",
+                "found no message with the message id or correlation id {:?}; one that was sent in \
+                 a transaction appears only after the commit (see `packhorse tx list`)",
                 self.id
             )));
         }

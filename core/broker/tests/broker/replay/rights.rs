@@ -1,7 +1,7 @@
 //! Who may replay and restore, and who sees the messages of a deleted queue.
 
 use super::undo::{delete, purge, restorable, restore, restore_to};
-use super::{RETAIN, complete, consume, jobs, replay, replay_to};
+use super::{RETAIN, complete, consume, jobs, replay, replay_to, request};
 use crate::address_settings::{declaration, declare};
 use crate::amqp091::client::Rabbit;
 use crate::amqp091::virtual_hosts::put_host;
@@ -35,6 +35,30 @@ fn a_replay_needs_manage_and_send_for_as_long_as_it_runs() {
         world.set_users(users(&[("ops", "small=send")]));
         world.pass(1_000);
         assert_eq!(jobs(world)[0].state, ReplayState::Failed);
+    });
+}
+
+#[test]
+fn a_selector_needs_browse() {
+    each(|world| {
+        world.fill("q", 0..3);
+        world.ask(purge("q"));
+        world.set_users(users(&[
+            ("blind", "q=manage,send"),
+            ("reader", "q=manage,send,browse"),
+        ]));
+
+        let guess = request(|request| {
+            request.selector = Some("x LIKE 's%'".into());
+            request.is_dry_run = true;
+        });
+        for command in [
+            ReplayCommand::Replay(guess.clone()),
+            ReplayCommand::Restore(guess),
+        ] {
+            assert_eq!(run_as(world, "blind", command.clone().on("q")), "forbidden");
+            assert_eq!(run_as(world, "reader", command.on("q")), "done");
+        }
     });
 }
 

@@ -93,9 +93,15 @@ pub(super) fn replay(query: &Fields) -> Action<ReplayArguments> {
         body_field!(ReplayArguments.selector),
     ];
     add_filters(&mut action, query, filters);
+
+    let to = query.get("to");
+    if !to.is_empty() {
+        action.body.set(body_field!(ReplayArguments.to), to);
+    }
     action.inputs.push(
         Input::new(body_field!(ReplayArguments.to), "Target queue", Kind::Text)
-            .hint("Empty for the same queue."),
+            .hint("Empty for the same queue.")
+            .value(to),
     );
     action
 }

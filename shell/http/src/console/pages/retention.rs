@@ -53,6 +53,10 @@ struct Retained<'a> {
 }
 
 impl Retained<'_> {
+    fn has_predecessor(&self) -> bool {
+        self.queue.is_some() && self.offers.iter().any(|offer| offer.deleted)
+    }
+
     /// Returns the URL of an action whose form begins with this page's filters.
     fn action_url(&self, action: &str) -> String {
         let query = &self.visit.query;

@@ -17,7 +17,7 @@ use packhorse_api::operations::Operation;
 use packhorse_api::retention::{ReplayArguments, Restorable, RestorableList};
 use packhorse_api::to_json;
 use packhorse_broker::{ReplayCommand, ReplayReply, ReplayRequest};
-use packhorse_model::sort_by;
+use packhorse_model::{NAME_LIMIT_BYTES, sort_by};
 
 impl Arguments for ReplayArguments {
     const RULES: &[(&str, &str)] = &[
@@ -132,6 +132,7 @@ pub(crate) async fn list_restorable(
 
     sort_by(&mut reports, |a, b| b.removed_ms.cmp(&a.removed_ms));
     let removals = reports.into_iter().take(PAGE_MAX).map(|report| Restorable {
+        to: report.was_exclusive.then(|| suggest_target(&report.queue)),
         queue: report.queue,
         removal: report.removal.to_string(),
         deleted: report.removal != 0,
@@ -144,4 +145,12 @@ pub(crate) async fn list_restorable(
         removals: removals.collect(),
         next_since_ms: wall_ms() - CLOCK_MARGIN_MS,
     }))
+}
+
+/// Names a queue for the messages of an exclusive one. The same prefix gives it the same virtual
+/// host, and usually the same permissions.
+fn suggest_target(queue: &str) -> String {
+    const SUFFIX: &str = "-restored";
+    let length = queue.floor_char_boundary(NAME_LIMIT_BYTES - SUFFIX.len());
+    format!("{}{SUFFIX}", &queue[..length])
 }

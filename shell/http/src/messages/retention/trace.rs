@@ -14,9 +14,13 @@ use axum::extract::State;
 use axum::http::StatusCode;
 use packhorse_api::messages::Explanation;
 use packhorse_api::retention::{Trace, TracedCopy};
-use packhorse_broker::{MessageReport, MessageState, RetainedCommand, RetentionReport, Scan};
+use packhorse_broker::{
+    MessageReport, MessageState, RetainedCommand, RetentionReport, Scan, scheduled_message,
+};
 use packhorse_content::{for_each_id, id_spellings};
-use packhorse_model::{QueueId, Sequence, SortedMap, SortedSet, sort_by, sort_by_key};
+use packhorse_model::{
+    Head, QueueId, SCHEDULER_QUEUE, Sequence, SortedMap, SortedSet, sort_by, sort_by_key,
+};
 use std::time::{Duration, Instant};
 
 const MAX_ID_BYTES: usize = 4096;
@@ -151,7 +155,7 @@ impl Search<'_> {
             if messages.iter().any(|message| message.content.is_none()) {
                 self.unfinished.insert(queue.id);
             }
-            messages.retain(|message| self.matches(message));
+            messages.retain(|message| self.matches(&queue.name, message));
 
             let holders = messages
                 .iter()
@@ -171,13 +175,23 @@ impl Search<'_> {
         Ok(())
     }
 
-    fn matches(&self, message: &MessageReport) -> bool {
-        let mut is_match = false;
-        if let Some(content) = &message.content {
-            for_each_id(&message.head, content, message.bytes, &mut |id| {
-                is_match |= self.spellings.iter().any(|spelling| spelling == id);
-            });
+    fn matches(&self, queue: &str, message: &MessageReport) -> bool {
+        let Some(content) = &message.content else {
+            return false;
+        };
+        if queue == SCHEDULER_QUEUE
+            && let Some((head, sent)) = scheduled_message(content)
+        {
+            return self.has_id(&head, &sent, sent.len() as u64);
         }
+        self.has_id(&message.head, content, message.bytes)
+    }
+
+    fn has_id(&self, head: &Head, start: &[u8], length: u64) -> bool {
+        let mut is_match = false;
+        for_each_id(head, start, length, &mut |id| {
+            is_match |= self.spellings.iter().any(|spelling| spelling == id);
+        });
         is_match
     }
 

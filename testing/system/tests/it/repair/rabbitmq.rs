@@ -233,6 +233,22 @@ fn declare_exclusive(broker: &Broker, user: &str) -> std::net::TcpStream {
 }
 
 #[test]
+fn the_printed_line_restores_the_messages_of_an_exclusive_queue() {
+    let dir = tempfile::tempdir().unwrap();
+    let broker = Broker::start(dir.path(), &[]);
+    let _connection = declare_exclusive(&broker, "guest");
+    broker.done(&["send", "private", "reply"]);
+
+    let deletion = broker.run(&["queue", "delete", "private", "--force"]);
+    let printed = String::from_utf8(deletion.stderr).unwrap();
+    let line = printed
+        .lines()
+        .find_map(|line| line.strip_prefix("packhorse "));
+    broker.done(&Vec::from_iter(line.expect(&printed).split(' ')));
+    assert_eq!(broker.queue("private-restored")["depth"], 1);
+}
+
+#[test]
 fn no_route_reaches_the_exclusive_queue_of_another_user() {
     let dir = tempfile::tempdir().unwrap();
     let broker = crate::users::start_with_admin(dir.path());
