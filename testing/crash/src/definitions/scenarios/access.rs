@@ -1,6 +1,7 @@
 //! A revocation that has returned is honored by every node, also by one that has not heard of it.
 
-use super::{A, B, C, Channel, Cluster, SILENCE_C, Stomp};
+use super::{A, B, C, Channel, Cluster, SILENCE_C, Site, Stomp};
+use crate::definitions::relay::Cut;
 use serde_json::{Value, json};
 use std::thread;
 
@@ -12,6 +13,35 @@ fn no_node_accepts_what_was_revoked(cluster: &mut Cluster) {
     a_change_is_in_force_everywhere_when_it_returns(cluster);
     concurrent_changes_all_apply(cluster);
     a_node_that_is_cut_off_is_named_and_admits_nobody(cluster);
+}
+
+#[test]
+#[ignore = "needs faketime"]
+fn a_wiped_first_node_closes_the_logins_that_its_cluster_would_refuse() {
+    let cluster = &mut Site::on_journals().cluster;
+    cluster.require_login();
+    cluster.start();
+    let token = create_token(cluster, B, "admin");
+    let password = json!({ "password": "another password" });
+    cluster.wipe(A);
+    cluster.nodes[B].until("the new password", || {
+        cluster.ports[B].request("PUT", "users/admin/password", &password);
+        cluster.ports[B].request("GET", "users", &Value::Null).0 == 401
+    });
+
+    cluster.partition(Cut {
+        node: A,
+        is_silent: false,
+    });
+    cluster.nodes[A].start();
+    cluster.nodes[A].await_ready();
+    let mut outdated = cluster.channel(A);
+
+    cluster.heal();
+    cluster.nodes[A].until("the cluster's users", || {
+        cluster.ports[A].try_token(&token) == Some(200)
+    });
+    assert!(outdated.declare_exclusive("spy").is_none());
 }
 
 pub(super) fn create_token(cluster: &Cluster, node: usize, user: &str) -> String {
