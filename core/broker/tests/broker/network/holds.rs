@@ -1,7 +1,8 @@
 //! Holds keep messages on their nodes, so that copies of the nodes fit together.
 
 use super::{A, B, C, cluster, fresh};
-use crate::world::Mesh;
+use crate::address_settings::declaration;
+use crate::world::{Mesh, number};
 use packhorse_broker::HoldStep::{self, Begin, End, Renew};
 use packhorse_broker::{Command, HoldRequest, NetworkCommand, NetworkReply, Reply};
 
@@ -117,5 +118,25 @@ fn holds_are_limited_and_expired_ones_give_way() {
 
         mesh.pass(LEASE_MS.into());
         assert_eq!(begin(mesh, 64), Ok(0));
+    });
+}
+
+#[test]
+fn a_hold_delays_the_confirms_that_wait_for_a_home() {
+    cluster(|mesh| {
+        mesh.execute(A, declaration("q", "home=a"));
+        let c = mesh[B].client("producer");
+        let link = mesh[B][c].sender("q");
+        mesh.pass(1_000);
+        assert_eq!(hold(mesh, B, Begin), Ok(0));
+
+        mesh[B][c].send(link, number(0));
+        mesh.pass(5_000);
+        assert!(mesh[B][c].confirmed(link).is_empty());
+
+        assert_eq!(hold(mesh, B, End), Ok(0));
+        mesh.pass(500);
+        assert_eq!(mesh[B][c].confirmed(link).len(), 1);
+        assert_eq!(mesh.depths("q"), [1, 0, 0]);
     });
 }

@@ -20,6 +20,8 @@ pub(in crate::lanes) struct HeldConfirms {
     /// After a timeout, replies are not held until `floor` reaches this sequence number. A slow
     /// home thus delays producers only once.
     overdue_below: Sequence,
+    /// A backup or an export kept the messages on this node when the timeout was last checked.
+    was_on_hold: bool,
 }
 
 #[derive(Debug)]
@@ -64,9 +66,19 @@ impl HeldConfirms {
         self.release_all(env);
     }
 
-    /// Releases all replies if one has waited too long.
+    /// Releases all replies if one has waited too long. The time of a [hold](crate::lanes::holds)
+    /// does not count, or a copy of the queue would change its order.
     pub(super) fn release_overdue(&mut self, env: &mut Env<'_>) {
-        if let Some(oldest) = self.waiters.front()
+        let is_on_hold = env.is_held();
+        if self.was_on_hold && !is_on_hold {
+            for waiter in &mut self.waiters {
+                waiter.deadline_ms = env.now_ms() + TIMEOUT_MS;
+            }
+        }
+        self.was_on_hold = is_on_hold;
+
+        if !is_on_hold
+            && let Some(oldest) = self.waiters.front()
             && let Some(newest) = self.waiters.back()
             && env.has_reached(oldest.deadline_ms)
         {
