@@ -444,12 +444,11 @@ fn a_wiped_node_with_an_old_users_file_brings_back_no_user() {
 fn what_a_guest_has_defined_on_a_wiped_node_needs_the_consent_of_a_member() {
     let present = users(&[("ann", "admin")]);
     for (resolver, from) in [(A, "b"), (B, "a")] {
-        meshes(2, |mesh| {
-            for node in [A, B] {
+        meshes(3, |mesh| {
+            for node in [A, B, C] {
                 start_with_users(mesh, node, present.clone());
             }
-            settle_users(mesh, [A, B]);
-            mesh[A].set_users(present.clone());
+            settle_users(mesh, [A, B, C]);
 
             mesh.isolated.push(B);
             mesh.options[B].network.cluster = None;
@@ -460,13 +459,12 @@ fn what_a_guest_has_defined_on_a_wiped_node_needs_the_consent_of_a_member() {
 
             mesh.isolated.clear();
             start_with_users(mesh, B, present.clone());
-            mesh.pass(5_000);
+            settle_users(mesh, [A, B, C]);
             assert_eq!(readiness(mesh, B), "definition-conflict");
             assert!(!mesh[A].exists("spy"));
 
             resolve(mesh, resolver, from).unwrap();
-            mesh.pass(15_000);
-            assert_eq!(settle_users(mesh, [A, B])[B], present);
+            assert_eq!(settle_users(mesh, [A, B, C])[B], present);
             assert_eq!(readiness(mesh, B), "ready");
             assert_eq!(mesh[A].exists("spy"), resolver == A);
         });
