@@ -6,7 +6,9 @@
 //! 4. Unless it is a replay, it erases that batch from the lists before it goes on or ends.
 
 use super::feeds::Feeds;
-use super::wire::{CHUNK_BYTES, Count, HOLD_MS, ListRequest, Request, Response, Selection};
+use super::wire::{
+    CHUNK_BYTES, Count, HOLD_MS, ListRequest, ReplayScope, Request, Response, Selection,
+};
 use super::{UNAWAITED, has_left};
 use bytes::Bytes;
 use packhorse_access::Right;
@@ -262,8 +264,17 @@ impl Job {
             below,
             filter: self.record.filter.clone(),
             is_undo_only: self.record.kind == JobKind::Restore,
-            replay: (self.record.kind == JobKind::Replay).then_some(self.record.id),
-            lists: self.record.lists.clone(),
+            replay: (self.record.kind == JobKind::Replay).then(|| self.scope()),
+        }
+    }
+
+    fn scope(&self) -> ReplayScope {
+        let record = &self.record;
+        ReplayScope {
+            id: record.id,
+            started_ms: record.started_ms,
+            fills_own_queue: record.to == record.queue,
+            lists: record.lists.clone(),
         }
     }
 

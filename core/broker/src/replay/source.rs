@@ -1,7 +1,7 @@
 //! Answers a job's requests on the shard that owns the queue. It keeps nothing between two requests.
 
 use super::wire::{
-    CHUNK_BYTES, Count, HOLD_MS, ListRequest, Original, Request, Response, Selection,
+    CHUNK_BYTES, Count, HOLD_MS, ListRequest, Original, ReplayScope, Request, Response, Selection,
 };
 use super::{target, to_broker_ms, to_wall_ms};
 use bytes::Bytes;
@@ -25,6 +25,8 @@ const MAX_REQUESTS: usize = 64;
 const PAGE_BYTES: usize = 3 << 19;
 /// How far two conversions of one broker time may differ.
 const ROUNDING_MS: u64 = 2;
+/// How far the wall clocks of two nodes may differ.
+const CLOCK_ERROR_MS: u64 = 1_000;
 
 /// The requests that wait for the store, by their token.
 #[derive(Debug, Default)]
@@ -133,7 +135,7 @@ pub(crate) fn source_list(cx: &Context, list: &ListReport) -> SourceList {
             node: cx.storage.broker_id(),
             queue: list.queue,
         },
-        oldest_ms: list.history.oldest_ms.map(|at_ms| to_wall_ms(cx, at_ms)),
+        oldest_ms: list.history.oldest_ms,
         horizon_ms: cx.broker_ms() + ROUNDING_MS,
         count_from: Some(0),
     }
@@ -176,7 +178,7 @@ impl<'a> Matcher<'a> {
             cx,
             selection,
             selector: selector.transpose().ok()?,
-            own_mark: selection.replay.map(|id| id.to_string()),
+            own_mark: selection.replay.as_ref().map(|scope| scope.id.to_string()),
         })
     }
 
@@ -205,7 +207,7 @@ impl<'a> Matcher<'a> {
         let mut messages = Vec::new();
         let mut next = found.next;
         let mut bytes = 0;
-        for message in found.messages {
+        for mut message in found.messages {
             if bytes >= PAGE_BYTES {
                 next = Some(message.sequence);
                 break;
@@ -214,12 +216,32 @@ impl<'a> Matcher<'a> {
             if let Some(departure) = self.select(&message)
                 && departure.left_on == left_on
             {
+                self.mark_original(&mut message, found.queue, departure);
                 let message = export(message, departure);
                 bytes += variable_bytes(&message);
                 messages.push(message);
             }
         }
         Response::Page { messages, next }
+    }
+
+    /// Names a message in its own overlay, which its replayed copy inherits.
+    fn mark_original(&self, message: &mut RetainedMessage, queue: QueueId, departure: HandedOver) {
+        let Some(scope) = &self.selection.replay else {
+            return;
+        };
+
+        let original = Original {
+            list: ListId {
+                node: self.cx.storage.broker_id(),
+                queue,
+            },
+            left_ms: departure.left_ms,
+            retained_ms: message.left_ms,
+            is_same_queue: scope.fills_own_queue,
+        };
+        message.overlay.annotations =
+            Mark::ReplayOriginal.add_to_overlay(&message.overlay, &original.encode());
     }
 
     /// Returns where and when a message left, if it is selected.
@@ -273,14 +295,8 @@ impl<'a> Matcher<'a> {
         let Ok(original) = Original::decode(encoded.unwrap_or_default()) else {
             return false;
         };
-        let list = self
-            .selection
-            .lists
-            .iter()
-            .find(|list| list.id == original.list);
-        let is_retained = list
-            .and_then(|list| list.oldest_ms)
-            .is_some_and(|oldest_ms| oldest_ms <= original.left_ms.saturating_add(ROUNDING_MS));
+        let scope = self.selection.replay.as_ref();
+        let is_retained = scope.is_some_and(|scope| reaches_back_to(scope, &original));
 
         // The original has its own outcome, and lacks the mark that a selector may ask for.
         is_retained
@@ -288,6 +304,23 @@ impl<'a> Matcher<'a> {
             && self.selection.filter.outcomes.is_empty()
             && self.matches(message, None)
     }
+}
+
+/// Returns whether the lists of a replay are old enough to have an original.
+fn reaches_back_to(scope: &ReplayScope, original: &Original) -> bool {
+    let own_list = scope.lists.iter().find(|list| list.id == original.list);
+    if let Some(oldest_ms) = own_list.and_then(|list| list.oldest_ms) {
+        return oldest_ms <= original.retained_ms;
+    }
+
+    // A drain may have moved the original to any other list, so only the wall clocks can tell.
+    let age_ms = scope.started_ms.saturating_sub(original.left_ms);
+    let is_as_old = |list: &SourceList| {
+        list.oldest_ms.is_some_and(|oldest_ms| {
+            list.horizon_ms.saturating_sub(oldest_ms) + CLOCK_ERROR_MS >= age_ms
+        })
+    };
+    original.is_same_queue && scope.lists.iter().any(is_as_old)
 }
 
 fn export(message: RetainedMessage, departure: HandedOver) -> JobMessage {
@@ -315,10 +348,14 @@ fn export(message: RetainedMessage, departure: HandedOver) -> JobMessage {
 }
 
 /// Returns the size of the parts of a message that its producer or consumer can make large.
+///
+/// A file counts although it is sent later. A full disk spares all of a job's last page, so that
+/// page must not stand for much more than its own size.
 fn variable_bytes(message: &JobMessage) -> usize {
     let body = match &message.content {
         JobContent::Body(bytes) => bytes.len(),
-        JobContent::File { .. } | JobContent::Unreadable => 0,
+        JobContent::File { length, .. } => *length as usize,
+        JobContent::Unreadable => 0,
     };
     let letter = message.overlay.dead_letter.as_ref();
     let detail = letter.map_or(0, |letter| letter.detail.len());

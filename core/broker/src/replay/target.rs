@@ -1,7 +1,7 @@
 //! Stores a job's messages together with its progress, on the shard that owns the target.
 
 use super::to_broker_ms;
-use super::wire::{OriginMark, Original, Position};
+use super::wire::{OriginMark, Position};
 use packhorse_content::amqp091::Mark;
 use packhorse_content::replay;
 use packhorse_engine::command::Restoration;
@@ -305,12 +305,7 @@ impl Target<'_> {
             overlay.annotations = Mark::Restored.add_to_overlay(&overlay, &[]);
         }
 
-        let original = Original {
-            list: self.record.cursors[item.cursor].list,
-            left_ms: item.message.left_ms,
-        };
         overlay.annotations = replay::mark(&overlay, &self.mark);
-        overlay.annotations = Mark::ReplayOriginal.add_to_overlay(&overlay, &original.encode());
         if !self.is_same_queue() {
             overlay.dead_letter = None;
         }

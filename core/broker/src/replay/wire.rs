@@ -51,9 +51,17 @@ wire_struct! {
         pub(super) horizon_ms: u64,
         pub(super) filter: JobFilter,
         pub(super) is_undo_only: bool,
-        /// The id of a replay, which must not select its own copies.
-        pub(super) replay: Option<u64>,
-        /// All lists of that replay.
+        pub(super) replay: Option<ReplayScope>,
+    }
+}
+
+wire_struct! {
+    /// What a node must know of a replay to tell its originals from copies of them.
+    pub(super) struct ReplayScope {
+        pub(super) id: u64,
+        pub(super) started_ms: u64,
+        /// The copies go to the queue that the lists belong to.
+        pub(super) fills_own_queue: bool,
         pub(super) lists: Vec<SourceList>,
     }
 }
@@ -104,6 +112,11 @@ wire_struct! {
     pub(super) struct Original {
         pub(super) list: ListId,
         pub(super) left_ms: u64,
+        /// That time as the list has it, in its node's broker time. The offset to the wall clock
+        /// changes with each restart, so only this can be compared with [`SourceList::oldest_ms`].
+        pub(super) retained_ms: u64,
+        /// The copy was put into the original's own queue.
+        pub(super) is_same_queue: bool,
     }
 }
 
@@ -156,6 +169,7 @@ pub fn fuzz(data: &[u8]) {
     check::<Response>(data);
     check::<JobRecord>(data);
     check::<OriginMark>(data);
+    check::<Original>(data);
     check::<DeletedQueue>(data);
     check::<TransitRecord>(data);
 }

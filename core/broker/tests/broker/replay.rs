@@ -226,6 +226,23 @@ fn a_copy_is_replayed_only_if_its_original_is_not() {
 }
 
 #[test]
+fn a_copy_is_recognized_after_the_wall_clock_has_moved() {
+    for step_ms in [-60_000, 20, 60_000] {
+        each(|world| {
+            consume(world, (0..3).map(Msg::new));
+            complete(world, replay("q"));
+            assert_eq!(take(world, "q"), [0, 1, 2]);
+            world.pass(100);
+
+            world.now.wall_ms += step_ms;
+            world.restart();
+            complete(world, replay("q"));
+            assert_eq!(take(world, "q"), [0, 1, 2], "after a step of {step_ms} ms");
+        });
+    }
+}
+
+#[test]
 fn stomp_core_and_amqp091_show_the_mark_and_a_duplicate_id_drops_nothing() {
     each(|world| {
         declare(world, "q", RETAIN);

@@ -142,7 +142,7 @@ wire_struct! {
     /// A list that a job reads.
     pub struct SourceList {
         pub id: ListId,
-        /// When the oldest message of its history left.
+        /// When the oldest message of its history left, in the broker time of the list's node.
         pub oldest_ms: Option<u64>,
         /// When the job began, in the broker time of the list's node. What has left later stays out.
         pub horizon_ms: u64,

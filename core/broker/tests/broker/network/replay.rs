@@ -380,6 +380,21 @@ fn a_drain_waits_for_a_replay_and_takes_retained_messages_along() {
 }
 
 #[test]
+fn a_copy_is_recognized_after_a_drain_has_moved_its_original() {
+    one_cluster(|mesh| {
+        mesh.execute(A, declaration("q", RETAIN));
+        consume(mesh, C, 0..3);
+        mesh.pass(5_000);
+        begin(mesh, A, replay("q"));
+        assert_eq!(mesh.consume(A, "q", 500), fresh(0..3));
+
+        drain(mesh, C);
+        begin(mesh, A, replay_to("second"));
+        assert_eq!(mesh.consume(A, "second", 500), fresh(0..3));
+    });
+}
+
+#[test]
 fn a_replay_on_a_draining_node_keeps_its_order_in_a_small_target() {
     for is_canceled in [false, true] {
         one_cluster(|mesh| {
