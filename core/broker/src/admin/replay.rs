@@ -268,8 +268,11 @@ impl Executor<'_> {
             return Err(not_found(name.as_str()));
         }
         if order.request.to.is_none() {
-            let detail =
-                format!("queue \"{name}\" was deleted; restore it first, or name a target");
+            let advice = match latest {
+                Some(_) => "restore it first, or name a target",
+                None => "name another queue as the target",
+            };
+            let detail = format!("queue \"{name}\" was deleted; {advice}");
             return Err(missing("queue-not-found", detail));
         }
 

@@ -30,6 +30,15 @@ struct MissingRoutes {
     orphans: usize,
 }
 
+/// What is known about the owner of a deleted queue.
+#[derive(Clone, Copy)]
+struct FormerQueue<'a> {
+    name: &'a QueueName,
+    /// The name that permissions apply to.
+    address: &'a str,
+    creator: Option<&'a Account>,
+}
+
 impl Executor<'_> {
     /// Lists what a user can restore, in the order of [`ReplayReply::Restorable`].
     ///
@@ -44,7 +53,7 @@ impl Executor<'_> {
         for list in lists {
             let is_wanted = name.is_none_or(|name| *name == list.name)
                 && list.undo.messages > 0
-                && self.find(list.name.as_str()) == Ok(list.queue)
+                && (list.deleted_ms.is_some() || self.find(list.name.as_str()) == Ok(list.queue))
                 && self.admin.deleted.get(list.queue).is_none()
                 && self.need_on_list(user, Right::Manage, list).is_ok();
             if is_wanted {
@@ -155,10 +164,41 @@ impl Executor<'_> {
 
     fn restore_purged(&mut self, order: Order<'_>) -> Step {
         let queue = self.topology.directory().by_name(order.name.as_str());
-        let queue = queue.expect("its messages were just listed").clone();
+        let Some(queue) = queue.cloned() else {
+            return self.restore_purged_of_ended(order, None);
+        };
 
-        let lists = Vec::from_iter(order.lists.iter().filter(|list| list.queue == queue.id));
-        let job = self.new_job(&order, JobKind::Restore, queue.address(), &lists)?;
+        let has_purged = |list: &&ListReport| list.queue == queue.id && list.undo.messages > 0;
+        let Some(list) = order.lists.iter().find(has_purged) else {
+            return self.restore_purged_of_ended(order, Some(queue.id));
+        };
+
+        let job = self.new_job(&order, JobKind::Restore, queue.address(), &[list])?;
+        self.begin_job(order, job)
+    }
+
+    /// Restores what was purged from queues that a client or `auto_delete` has deleted since. They
+    /// have no undo record, so only their messages return.
+    fn restore_purged_of_ended(&mut self, order: Order<'_>, successor: Option<QueueId>) -> Step {
+        let name = &order.name;
+        let mut lists = self.admin.deleted.lists_of_removal(order.lists, name, 0);
+        lists.retain(|list| self.need_on_list(order.user, Right::Manage, list).is_ok());
+        let mut job = self.new_job(&order, JobKind::Restore, name.as_str(), &lists)?;
+
+        if !job.is_target_explicit {
+            if let Some(successor) = successor {
+                let former = FormerQueue {
+                    name,
+                    address: name.as_str(),
+                    creator: None,
+                };
+                self.check_successor(order.user, former, successor, job.is_target_explicit)?;
+            }
+            job.notes.push(
+                "the queue was deleted after the purge, so its settings and bindings are not restored"
+                    .into(),
+            );
+        }
         self.begin_job(order, job)
     }
 
@@ -284,7 +324,12 @@ impl Executor<'_> {
         let has_defined = self.admin.creators.contains(&order.id);
         job.has_created_queue = has_defined && self.admin.restorers.contains(&order.id);
         if !job.has_created_queue {
-            self.check_successor(order.user, undo, successor, job.is_target_explicit)?;
+            let former = FormerQueue {
+                name: &undo.name,
+                address: &undo.address,
+                creator: undo.creator.as_ref(),
+            };
+            self.check_successor(order.user, former, successor, job.is_target_explicit)?;
         }
 
         // A queue that a client has created on first use has no settings yet.
@@ -324,6 +369,9 @@ impl Executor<'_> {
             return self.propose_restore(order, change.put(*kind, name, record.encode()));
         }
 
+        if !takes_settings && let Some(note) = describe_lost_settings(old, &record) {
+            job.notes.push(note);
+        }
         if undo.is_paused {
             self.cx.outbox.send(
                 self.cx.outbox.owner(successor),
@@ -348,13 +396,13 @@ impl Executor<'_> {
     fn check_successor(
         &self,
         user: &Principal,
-        undo: &UndoRecord,
+        former: FormerQueue<'_>,
         successor: QueueId,
         is_explicit: bool,
     ) -> Result<(), Refusal> {
-        let name = &undo.name;
+        let name = former.name;
         let queue = self.topology.directory().by_id(successor);
-        let has_same_address = queue.is_some_and(|queue| queue.address() == undo.address);
+        let has_same_address = queue.is_some_and(|queue| queue.address() == former.address);
         if !has_same_address || self.topology.exchanges().is_exclusive(name.as_str()) {
             let detail = format!(
                 "the name \"{name}\" now belongs to an exclusive queue or to another topic; name another target"
@@ -367,7 +415,7 @@ impl Executor<'_> {
         };
         let is_own = self.cx.access.role(user) == Some(Role::Admin)
             && Account::of(user).as_ref() == Some(&owner);
-        if is_explicit || is_own || undo.creator.as_ref() == Some(&owner) {
+        if is_explicit || is_own || former.creator == Some(&owner) {
             return Ok(());
         }
 
@@ -430,4 +478,25 @@ impl Executor<'_> {
         let command = ReplayCommand::Restore(request).on(order.name.as_str());
         self.propose_for(order.id, order.user, command, change, CommandStep::Created)
     }
+}
+
+/// Names the settings of a deleted queue that the queue in its place does not have.
+fn describe_lost_settings(old: &Record, new: &Record) -> Option<String> {
+    let (old, _) = old.settings()?;
+    let (new, _) = new.settings().unwrap_or_default();
+
+    let mut lost = Vec::new();
+    for (setting, value) in old.iter() {
+        if new.get(setting.name) != Some(value) {
+            lost.push(format!("{}={value}", setting.name));
+        }
+    }
+    if lost.is_empty() {
+        return None;
+    }
+
+    Some(format!(
+        "the queue was declared again and keeps its new settings; the deleted one had {}, which `packhorse queue update` can set",
+        lost.join(", ")
+    ))
 }

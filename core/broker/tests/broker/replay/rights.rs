@@ -1,6 +1,6 @@
 //! Who may replay and restore, and who sees the messages of a deleted queue.
 
-use super::undo::{delete, purge, restorable, restore, restore_to};
+use super::undo::{delete, plain_delete, purge, restorable, restore, restore_to};
 use super::{RETAIN, complete, consume, jobs, replay, replay_to, request};
 use crate::address_settings::{declaration, declare};
 use crate::amqp091::client::Rabbit;
@@ -59,6 +59,22 @@ fn a_selector_needs_browse() {
             assert_eq!(run_as(world, "blind", command.clone().on("q")), "forbidden");
             assert_eq!(run_as(world, "reader", command.on("q")), "done");
         }
+    });
+}
+
+#[test]
+fn a_new_owner_of_the_name_gets_no_purged_message_of_an_ended_queue() {
+    each(|world| {
+        world.fill("q", 0..3);
+        world.ask(purge("q"));
+        world.ask(plain_delete("q"));
+        world.set_users(users(&[("ann", "admin"), ("new", "q=create,manage,send")]));
+        assert_eq!(run_as(world, "new", declaration("q", "")), "done");
+
+        assert_eq!(run_as(world, "new", restore("q")), "nothing-to-restore");
+        assert_eq!(run_as(world, "ann", restore("q")), "name-taken");
+        assert_eq!(world.queue("q").counters.depth, 0);
+        assert_eq!(run_as(world, "ann", restore_to("other")), "done");
     });
 }
 

@@ -103,6 +103,48 @@ fn a_purge_or_deletion_is_undone_once_and_in_order() {
 }
 
 #[test]
+fn a_restore_names_the_settings_that_a_new_declaration_has_replaced() {
+    each(|world| {
+        declare(world, "q", "max_messages=1000");
+        world.fill("q", 0..3);
+        world.ask(delete("q"));
+        Rabbit::connect(world).write(world, "queue q");
+        world.pass(100);
+
+        let detail = complete(world, restore("q")).detail.unwrap();
+        assert!(detail.contains("had max_messages=1000,"), "{detail}");
+        assert_eq!(take(world, "q"), [0, 1, 2]);
+    });
+}
+
+#[test]
+fn a_purge_is_undone_although_the_queue_has_ended_since() {
+    for has_successor in [false, true] {
+        each(|world| {
+            world.fill("q", 0..3);
+            world.ask(purge("q"));
+            world.fill("q", [3]);
+            world.ask(plain_delete("q"));
+            if has_successor {
+                world.fill("q", [4]);
+            }
+            world.pass(100);
+            world.restart();
+            assert_eq!(restorable(world)[0].messages, 3);
+
+            assert_eq!(complete(world, restore("q")).messages, 3);
+            assert_eq!(world.refused(restore("q")), "nothing-to-restore");
+            let expected: &[u64] = if has_successor {
+                &[4, 0, 1, 2]
+            } else {
+                &[0, 1, 2]
+            };
+            assert_eq!(take(world, "q"), expected);
+        });
+    }
+}
+
+#[test]
 fn deleted_messages_come_back_unless_they_were_erased() {
     each(|world| {
         world.fill("q", 1..=4);
