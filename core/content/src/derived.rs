@@ -7,7 +7,7 @@ use bytes::Bytes;
 use packhorse_amqp10::codec::{self, ValueWriter};
 use packhorse_amqp10::message::MessageView;
 use packhorse_model::{
-    BrokerId, ContentFormat, DeadLetter, EntryKey, Head, HeadFlags, Overlay, QueueName,
+    BrokerId, ContentFormat, DeadLetter, EntryKey, Head, HeadFlags, Overlay, QueueId, QueueName,
 };
 use packhorse_openwire::{MessageId, ProducerId};
 use packhorse_selector::Value;
@@ -56,6 +56,21 @@ pub fn generated_id<'a>(
         producer_sequence_id,
         ..MessageId::default()
     }
+}
+
+/// Returns the entry that the text of a [`generated_id`] names.
+pub fn generated_entry(id: &str) -> Option<EntryKey> {
+    let (_broker, rest) = id.strip_prefix("ID:packhorse-")?.split_once('-')?;
+    let mut parts = rest.split(':');
+    let queue = u64::from_str_radix(parts.next()?, 16).ok()?;
+    let _arrival = parts.next()?;
+    let high: u64 = parts.next()?.parse().ok()?;
+    let low: u64 = parts.next()?.parse().ok()?;
+
+    Some(EntryKey {
+        queue: QueueId(queue),
+        sequence: (high << SEQUENCE_BITS) | low,
+    })
 }
 
 /// Returns `JMSExpiration`, given the time that the content states or 0. `wall_offset_ms` turns

@@ -235,6 +235,7 @@ fn generated_ids_are_stable_distinct_and_short() {
         };
         let id = outgoing(&source, &[], &mut scratch).unwrap().message_id;
         assert!(id.producer_sequence_id < 1 << 31);
+        assert_eq!(crate::generated_entry(&id.to_string()), Some(source.entry));
         id.to_string()
     };
 

@@ -1,6 +1,7 @@
 //! Retained messages (`docs/guides/retention.md`), and the commands that the submodules share.
 
 pub(crate) mod erase;
+mod generated_ids;
 pub(crate) mod listing;
 pub(crate) mod replay;
 mod selection;

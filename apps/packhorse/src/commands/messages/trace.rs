@@ -59,7 +59,8 @@ impl Trace {
         if answer.body.copies.is_empty() {
             return Err(End::Refused(format!(
                 "found no message with the message id or correlation id {:?}; one that was sent in \
-                 a transaction appears only after the commit (see `packhorse tx list`)",
+                 a transaction appears only after the commit (see `packhorse tx list`); if a Core \
+                 consumer shows the property NATIVE_MESSAGE_ID, trace that",
                 self.id
             )));
         }

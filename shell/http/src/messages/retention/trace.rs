@@ -1,5 +1,6 @@
 //! Finds the waiting and retained messages of this node that have a message id or correlation id.
 
+use super::generated_ids::GeneratedId;
 use super::{ask, listing, reports, require_reports, timeline};
 use crate::api::{Answer, Shared};
 use crate::clients::Links;
@@ -69,6 +70,7 @@ pub(crate) async fn trace(State(app): Shared, request: ApiRequest) -> Answer<Tra
         handle,
         id,
         spellings: id_spellings(id),
+        generated: GeneratedId::parse(&app.node, id),
         copies: SortedMap::new(),
         unfinished: SortedSet::new(),
     };
@@ -82,6 +84,7 @@ struct Search<'a> {
     handle: QueueHandle,
     id: &'a str,
     spellings: Vec<Vec<u8>>,
+    generated: Option<GeneratedId<'a>>,
     copies: SortedMap<(QueueId, Sequence), TracedCopy>,
     /// The queues that were not searched to their end.
     unfinished: SortedSet<QueueId>,
@@ -155,7 +158,7 @@ impl Search<'_> {
             if messages.iter().any(|message| message.content.is_none()) {
                 self.unfinished.insert(queue.id);
             }
-            messages.retain(|message| self.matches(&queue.name, message));
+            messages.retain(|message| self.matches(queue, message));
 
             let holders = messages
                 .iter()
@@ -175,11 +178,15 @@ impl Search<'_> {
         Ok(())
     }
 
-    fn matches(&self, queue: &str, message: &MessageReport) -> bool {
+    fn matches(&self, queue: &RetentionReport, message: &MessageReport) -> bool {
+        if self.generated.is_some_and(|id| id.names(queue.id, message)) {
+            return true;
+        }
+
         let Some(content) = &message.content else {
             return false;
         };
-        if queue == SCHEDULER_QUEUE
+        if queue.name == SCHEDULER_QUEUE
             && let Some((head, sent)) = scheduled_message(content)
         {
             return self.has_id(&head, &sent, sent.len() as u64);
@@ -204,7 +211,7 @@ impl Search<'_> {
             return Ok(());
         }
 
-        let found = ask(
+        let mut found = ask(
             &self.handle,
             RetainedCommand::Find(queue.id, self.id.into()),
         )
@@ -212,6 +219,10 @@ impl Search<'_> {
         if found.is_truncated {
             self.unfinished.insert(queue.id);
         }
+        if let Some(id) = self.generated {
+            found.messages.extend(id.read(&self.handle, queue).await?);
+        }
+
         for retained in found.messages {
             let copy = timeline::copy(
                 queue,
@@ -274,6 +285,9 @@ pub(in crate::messages) async fn explain_retained(
         let mut found = None;
         if let Some(sequence) = subject.sequence {
             found = listing::read(queue, source, sequence).await?;
+        }
+        if let Some(id) = GeneratedId::parse(&queue.app.node, &subject.id) {
+            found = id.read(queue, source).await?;
         }
         if found.is_none() {
             let slice = ask(queue, RetainedCommand::Find(source.id, subject.id.clone())).await?;
