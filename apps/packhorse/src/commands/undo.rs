@@ -65,12 +65,15 @@ impl Undo {
             }
 
             // What was removed earlier, perhaps on purpose, must not come back with this.
+            let mut filter = String::new();
+            if earlier.iter().any(|old| old.deleted) {
+                filter += &format!(" --removal {}", removal.removal);
+            }
             if let Some(old) = earlier.iter().find(|old| !old.deleted) {
                 removal.messages = removal.messages.saturating_sub(old.messages);
-                print_offer(online, &removal, &since);
-            } else {
-                print_offer(online, &removal, "");
+                filter += &since;
             }
+            print_offer(online, &removal, &filter);
         }
         result
     }

@@ -10,6 +10,8 @@ use crate::users::{call, online, start_with_admin};
 use packhorse_test_support::{Log, until};
 use rustix::mount::{MountFlags, mount};
 use serde_json::Value;
+use std::io::{BufRead, BufReader, Write};
+use std::net::TcpStream;
 use tempfile::TempDir;
 
 fn start() -> (TempDir, Broker) {
@@ -297,6 +299,55 @@ fn the_printed_line_undoes_only_its_own_removal_and_the_trace_shows_both_steps()
         has(&timeline, outcome);
         has(&timeline, "restored");
     }
+}
+
+#[test]
+fn a_repeated_printed_line_undoes_no_earlier_deletion() {
+    for removal in ["queue purge q", "queue delete q --force"] {
+        let (_dir, broker) = start();
+        run(&broker, "send q poison");
+        run(&broker, "queue delete q --force");
+        run(&broker, "send q wanted");
+
+        let printed = run(&broker, removal);
+        let line = printed.lines().last().unwrap();
+        let line = line.strip_prefix("packhorse ").expect(&printed);
+        run(&broker, line);
+        has(&exits(1, &broker, line), "nothing to restore");
+        assert_eq!(bodies(&broker, "q"), "wanted");
+    }
+}
+
+#[test]
+fn a_trace_finds_the_id_that_the_broker_has_generated_for_a_consumer() {
+    let dir = tempfile::tempdir().unwrap();
+    let broker = Broker::start(dir.path(), &["--stomp", "127.0.0.1:0"]);
+    run(&broker, "queue create q --retain 1h");
+    run(&broker, "send q x");
+
+    let mut socket = TcpStream::connect(broker.facts["stomp"][0].as_str().unwrap()).unwrap();
+    let frames = "CONNECT\naccept-version:1.2\n\n\0\
+                  SUBSCRIBE\nid:0\ndestination:/queue/q\nack:client\n\n\0";
+    socket.write_all(frames.as_bytes()).unwrap();
+    let id = BufReader::new(&socket)
+        .lines()
+        .find_map(|line| {
+            Some(
+                line.unwrap()
+                    .strip_prefix("message-id:")?
+                    .replace("\\c", ":"),
+            )
+        })
+        .unwrap();
+    has(&id, "ID:packhorse-");
+    has(&run(&broker, &format!("message trace {id}")), "queue q");
+
+    drop(socket);
+    consume(&broker, "q", 1);
+    for command in ["message trace", "message explain q"] {
+        has(&run(&broker, &format!("{command} {id}")), "acknowledged");
+    }
+    exits(1, &broker, &format!("message trace {id}0"));
 }
 
 #[test]
