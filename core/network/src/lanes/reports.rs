@@ -51,8 +51,8 @@ pub(super) fn describe_conflict(conflict: Conflict) -> Stall {
         Conflict::SourceOlder => ("source-older", "source"),
         Conflict::TargetOlder => ("target-older", "destination"),
     };
-    let advice =
-        "run `packhorse cluster abandon-peer` to continue, which may deliver messages twice";
+    let advice = "to continue, run `packhorse cluster abandon-peer` for the restored broker on each \
+                  of its peers, which may deliver messages twice";
     Stall::new(
         code,
         format!("the data directory of the lane's {end} was restored from an older copy; {advice}"),
