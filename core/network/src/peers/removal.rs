@@ -21,6 +21,9 @@ use packhorse_lane::{wire_enum, wire_struct};
 use packhorse_model::{BrokerId, SortedMap, SortedSet};
 
 const SURVEY_INTERVAL_MS: u64 = 200;
+/// A leaving node disconnects once the log has its removal, and this node may read that entry later.
+/// For this long after its last answer, it does not count as lost.
+const DISCONNECT_GRACE_MS: u64 = 3_000;
 
 wire_struct! {
     struct RemovedNode {
@@ -40,6 +43,8 @@ wire_enum! {
 pub(super) struct Removal {
     /// The commands that wait for the answer of the node to be removed.
     asked: SortedSet<u64>,
+    /// When each node has last answered that it is leaving, in monotonic milliseconds.
+    leaving_ms: SortedMap<BrokerId, u64>,
     /// Set while this node is being removed.
     pub(super) departure: Option<Departure>,
 }
@@ -111,6 +116,8 @@ impl Removal {
             let has_left = is_complete(cx, id) || (id == own && is_forgotten);
             is_named(id, &node.name) && !has_left
         });
+        self.leaving_ms
+            .retain(|_, at_ms| cx.now.mono_ms() < *at_ms + DISCONNECT_GRACE_MS);
         let is_unreachable = |node| {
             cx.members
                 .others
@@ -118,14 +125,7 @@ impl Removal {
                 .is_some_and(|member| member.path.is_none())
         };
         match nodes[..] {
-            [] if is_leaving => {
-                cx.outbox.reply(
-                    id,
-                    Reply::Network(NetworkReply::Removal {
-                        obstacle: Some(UNANNOUNCED.into()),
-                    }),
-                );
-            }
+            [] if is_leaving => cx.outbox.reply(id, waiting(UNANNOUNCED.into())),
             [] if removed_nodes(cx).any(|(id, node)| is_named(id, &node.name)) => {
                 reply_when_replicated(cx, id, NetworkReply::Removal { obstacle: None });
             }
@@ -134,6 +134,9 @@ impl Removal {
                     "the cluster has no node {name:?}; `packhorse cluster status` lists the nodes"
                 );
                 return Err(missing("node-not-found", detail));
+            }
+            [node] if is_unreachable(node) && self.leaving_ms.contains_key(&node) => {
+                cx.outbox.reply(id, waiting(UNANSWERED.into()));
             }
             [node] if is_unreachable(node) => {
                 let detail = format!(
@@ -173,18 +176,22 @@ impl Removal {
             return reply_when_replicated(cx, id, NetworkReply::Removal { obstacle: None });
         }
 
-        let waiting = |obstacle| {
-            Reply::Network(NetworkReply::Removal {
-                obstacle: Some(obstacle),
-            })
-        };
         let reply = match Response::decode(payload) {
             Ok(Response::Refused(reason)) => Reply::Refused(conflict("node-needed", reason)),
-            Ok(Response::Leaving(obstacle)) => waiting(obstacle),
-            Err(_) => waiting("the node has not answered".into()),
+            Ok(Response::Leaving(obstacle)) => {
+                self.leaving_ms.insert(node, cx.now.mono_ms());
+                waiting(obstacle)
+            }
+            Err(_) => waiting(UNANSWERED.into()),
         };
         cx.outbox.reply(id, reply);
     }
+}
+
+fn waiting(obstacle: String) -> Reply {
+    Reply::Network(NetworkReply::Removal {
+        obstacle: Some(obstacle),
+    })
 }
 
 fn check_versions(cx: &Context) -> Result<(), Refusal> {
@@ -195,6 +202,7 @@ fn check_versions(cx: &Context) -> Result<(), Refusal> {
     Err(conflict("node-outdated", detail))
 }
 
+const UNANSWERED: &str = "the node has not answered";
 const UNANNOUNCED: &str =
     "the node is empty, and must keep running until the cluster has recorded its removal";
 const NO_SUCCESSOR: &str =

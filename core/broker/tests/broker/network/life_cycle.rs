@@ -69,6 +69,26 @@ fn a_copy_stays_closed_until_the_other_nodes_accept_it() {
 }
 
 #[test]
+fn a_leaving_node_that_disconnects_counts_as_lost_only_after_a_while() {
+    meshes(3, |mesh| {
+        join(mesh, &[A, B, C]);
+        let request = || NetworkCommand::RemoveNode("b".into());
+        mesh.ask(A, request()).unwrap();
+
+        mesh.isolated = vec![B];
+        mesh.cut(B);
+        mesh.pass(1_000);
+        assert!(matches!(
+            mesh.ask(A, request()),
+            Ok(NetworkReply::Removal { obstacle: Some(_) })
+        ));
+
+        mesh.pass(3_000);
+        assert_eq!(remove(mesh, A, "b"), Err("node-unreachable"));
+    });
+}
+
+#[test]
 fn a_removed_node_is_forgotten_also_by_one_that_was_down_and_does_not_return() {
     for at in [A, B] {
         meshes(5, |mesh| {
