@@ -703,6 +703,7 @@ fn the_document_describes_what_is_served() {
 
             let url = match method {
                 "delete" if path.ends_with("queues/{name}") => path.replace("{name}", "q1?force"),
+                "delete" if path.ends_with("holds/{id}") => path.replace("{id}", "7"),
                 "delete" => path.replace("{name}", "q1"),
                 _ => path
                     .replace("{name}", "a%2Fb%20%C3%BC")
@@ -772,7 +773,7 @@ fn the_document_describes_what_is_served() {
         }
     }
 
-    assert_eq!(asked, 48, "operations");
+    assert_eq!(asked, 50, "operations");
     let (_, body) = broker.ask("GET", "/nothing", "");
     let given: BTreeSet<String> = body.as_object().unwrap().keys().cloned().collect();
     assert_eq!(
