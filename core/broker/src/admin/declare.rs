@@ -154,7 +154,7 @@ impl Executor<'_> {
         let report = ReportAs::Created { new };
         if self.is_unacknowledged(queue) {
             let next = Due::mail(self.cx.shard(), CommandStep::Report(queue, report).of(id));
-            return self.continue_when_acknowledged(id, queue, next);
+            return self.continue_when_acknowledged(id, queue, new, next);
         }
         self.report_queue(id, queue, report)
     }

@@ -51,7 +51,8 @@ impl Executor<'_> {
     /// would undo the deletion that has followed.
     pub(super) fn check_first_creation(&mut self, id: u64, kind: QueueKind) -> Result<(), Refusal> {
         if self.admin.creators.remove(&id) {
-            return Err(deleted_meanwhile(kind));
+            let is_new = true;
+            return Err(deleted_meanwhile(kind, is_new));
         }
         Ok(())
     }
@@ -68,11 +69,13 @@ impl Executor<'_> {
     }
 
     /// Registry only: sends `next` once every current node knows a queue, or fails the command. A
-    /// provisional queue needs no log, so it never fails.
+    /// provisional queue needs no log, so it never fails. `is_new` says that the command has created
+    /// the queue.
     pub(super) fn continue_when_acknowledged(
         &mut self,
         id: u64,
         queue: QueueId,
+        is_new: bool,
         next: Due,
     ) -> Step {
         let (Some(key), Some(generation)) =
@@ -89,7 +92,7 @@ impl Executor<'_> {
                 let has_ended = record.is_none_or(|record| record.generation != generation);
                 let refusal = match decision {
                     Decision::Unavailable(why) => Error::from(why).into(),
-                    Decision::Rejected(_) if has_ended => deleted_meanwhile(queue.kind()),
+                    Decision::Rejected(_) if has_ended => deleted_meanwhile(queue.kind(), is_new),
                     _ => return next.send(&mut cx.outbox),
                 };
                 cx.outbox
@@ -121,9 +124,10 @@ impl Executor<'_> {
     }
 }
 
-fn deleted_meanwhile(kind: QueueKind) -> Refusal {
+fn deleted_meanwhile(kind: QueueKind, is_new: bool) -> Refusal {
+    let past = if is_new { "was created" } else { "existed" };
     let detail = format!(
-        "the {kind} was created, and another request has deleted it meanwhile; create it again if it is still needed"
+        "the {kind} {past}, and another request has deleted it meanwhile; create it again if it is still needed"
     );
     conflict("deleted-meanwhile", detail)
 }

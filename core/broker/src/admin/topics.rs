@@ -144,7 +144,7 @@ impl Executor<'_> {
             return match self.report_topic(&name, new)? {
                 Some(reply) if self.is_unacknowledged(topic) => {
                     let next = Due::mail(REGISTRY, CommandStep::Reply(reply).of(id));
-                    self.continue_when_acknowledged(id, topic, next)
+                    self.continue_when_acknowledged(id, topic, new, next)
                 }
                 reply => Ok(reply),
             };
@@ -356,7 +356,7 @@ impl Executor<'_> {
         let reply = Reply::Topics(TopicReply::Subscription(Box::new(report), new));
         let next = self.reply_via_owner(queue, id, reply);
         if self.is_unacknowledged(queue) {
-            return self.continue_when_acknowledged(id, queue, next);
+            return self.continue_when_acknowledged(id, queue, new, next);
         }
         self.cx.when_durable(next);
         Ok(None)

@@ -103,11 +103,15 @@ impl Definition {
             Kind::Token => node.request("POST", "users/ann/tokens", &json!({ "name": name })),
         };
 
+        let has_existed = body["detail"]
+            .as_str()
+            .is_some_and(|detail| detail.contains(" existed, "));
         let operation = match (status, self.kind) {
             (200, Kind::Binding | Kind::Permission) => Operation::Ensured(value),
             (200, _) => Operation::Saw(Some(value)),
             (201, _) => Operation::Created(value),
             (409, Kind::Token) => Operation::SawAny,
+            _ if body["code"] == "deleted-meanwhile" && has_existed => Operation::SawAny,
             _ if body["code"] == "deleted-meanwhile" => Operation::Created(value),
             _ if body["code"] == "queue-exists" => Operation::SawAny,
             _ => Operation::MayCreate(value),

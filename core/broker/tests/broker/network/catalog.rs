@@ -3,6 +3,7 @@
 use super::{A, B, C, fresh, send, unsubscribe_at};
 use crate::address_settings::{change, declaration, set_rules};
 use crate::amqp091::client::Rabbit;
+use crate::replay::undo::plain_delete;
 use crate::topics::{GLOBAL, NOTHING, PLAIN, Sub, TOPIC, URGENT, topic};
 use crate::world::{Mesh, Msg, meshes};
 use packhorse_broker::{
@@ -434,4 +435,36 @@ fn a_subscription_that_a_current_node_may_lack_is_refused_when_repeated() {
         assert!(mesh[A][c].links[second].ended.is_some());
         mesh[B].free_store();
     });
+}
+
+#[test]
+fn a_declaration_that_a_deletion_overtakes_claims_no_creation() {
+    let refusals = std::cell::Cell::new(0);
+    for delay_ms in (600..3_000).step_by(300) {
+        meshes(3, |mesh| {
+            join(mesh);
+            mesh.execute(A, declaration("q", ""));
+            mesh.log().stalled.insert(C);
+            mesh[C].command(0, plain_delete("q"));
+            mesh.pass(delay_ms);
+
+            // Once C is overdue, A's answer waits for a fence, which comes too late.
+            mesh.log().stalled.extend([A, B]);
+            mesh.pass(600);
+            let id = mesh[A].command(0, declaration("q", ""));
+            mesh.run();
+            mesh.log().stalled.remove(&C);
+            mesh.pass(50);
+
+            mesh.log().stalled.clear();
+            mesh.pass(5_000);
+            if let Some(Reply::Refused(refusal)) = mesh[A].reply(id)
+                && refusal.code == "deleted-meanwhile"
+            {
+                assert!(refusal.detail.contains("queue existed"), "{refusal:?}");
+                refusals.set(refusals.get() + 1);
+            }
+        });
+    }
+    assert!(refusals.get() > 0, "no deletion has overtaken the request");
 }
