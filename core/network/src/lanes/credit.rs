@@ -277,11 +277,15 @@ impl QueueLanes {
     /// If another node is the queue's home, all messages for the cluster go there, so only the
     /// home's credit counts.
     pub(super) fn relayed_credit(&self, downstream: &Pairing) -> u64 {
+        if !downstream.is_node() {
+            return self.credit_to(downstream);
+        }
+
         let home = self.pairings.iter().find(|pairing| {
             pairing.restrictions.flow == Flow::Pushed
                 && pairing.has_reported(|report| report.is_home)
         });
-        let Some(home) = home.filter(|_| downstream.is_node()) else {
+        let Some(home) = home else {
             return self.credit_to(downstream);
         };
 
