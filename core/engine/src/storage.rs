@@ -138,7 +138,7 @@ impl Storage {
     }
 
     /// Returns the number of this run of the broker, which increases with each start.
-    pub(crate) fn run(&self) -> u64 {
+    pub fn run(&self) -> u64 {
         self.run
     }
 

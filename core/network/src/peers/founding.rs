@@ -121,8 +121,25 @@ impl Peers {
     /// Takes the next steps towards one log for all nodes. Returns when a wait ends.
     pub(super) fn update_log(&mut self, cx: &mut Context) -> Option<u64> {
         let choice_deadline = self.choose_log(cx);
-        let hold_deadline = self.founding.former_cluster.update(cx);
+        let awaits_seeds = self.check_seeds(cx);
+        let hold_deadline = self.founding.former_cluster.update(cx, awaits_seeds);
         choice_deadline.into_iter().chain(hold_deadline).min()
+    }
+
+    /// Returns whether this node has founded a log on an empty disk, although its settings name other
+    /// nodes that may have an older one.
+    fn check_seeds(&mut self, cx: &mut Context) -> bool {
+        if !self.facts.has(facts::AWAITS_SEEDS) {
+            return false;
+        }
+
+        let cluster = cx.network.cluster.as_ref();
+        let has_other_seeds = cluster.is_some_and(|cluster| self.has_other_seeds(cluster));
+        if !has_other_seeds || has_other_members(cx) {
+            self.facts.remove(cx, facts::AWAITS_SEEDS);
+            return false;
+        }
+        self.founding.founded.is_some() || cx.catalog.state().log_id() != 0
     }
 
     fn choose_log(&mut self, cx: &mut Context) -> Option<u64> {
@@ -136,6 +153,9 @@ impl Peers {
         if self.founding.started_ms.is_none() {
             self.founding.started_ms = Some(cx.now.mono_ms());
             self.note_own_definitions(cx);
+            if cx.storage.run() == 1 && cluster.seeds.len() > 1 && !network.shares_database {
+                self.facts.insert(cx, facts::AWAITS_SEEDS);
+            }
         } else if self.facts.has(facts::NEW)
             && cx.log.phase() == LogPhase::Missing
             && !network.shares_database

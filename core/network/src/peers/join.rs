@@ -280,6 +280,10 @@ impl Peers {
             .all(|seed| states.contains(&self.seed_state(cluster, seed)))
     }
 
+    pub(super) fn has_other_seeds(&self, cluster: &Cluster) -> bool {
+        !self.all_seeds_are(cluster, &[SeedState::Own])
+    }
+
     pub(super) fn reaches_seeds(&self, cluster: &Cluster) -> bool {
         self.all_seeds_are(cluster, &[SeedState::Own, SeedState::Answered])
     }

@@ -149,6 +149,56 @@ fn a_founder_that_nobody_dials_routes_the_waiting_messages() {
     });
 }
 
+/// Publishes to an exchange at node A, and returns the confirm.
+fn publish(mesh: &mut Mesh) -> String {
+    let mut rabbit = Rabbit::connect(&mut mesh[A]);
+    rabbit.write(&mut mesh[A], "confirms; send amq.direct k x");
+    mesh.pass(12_000);
+    rabbit.exchange(&mut mesh[A], "")
+}
+
+/// Wipes the first node of a cluster whose nodes it all names, and keeps it from reaching them.
+fn wipe_behind_partition(mesh: &mut Mesh) {
+    form(mesh, &[A, B, C]);
+    Rabbit::connect(&mut mesh[B]).write(&mut mesh[B], "queue q; bind amq.direct q k");
+    join(mesh, A, &[A, B, C]);
+    mesh.pass(500);
+
+    mesh.isolated.push(A);
+    wipe(mesh, A);
+    mesh.pass(20_000);
+}
+
+#[test]
+fn a_wiped_first_node_routes_nothing_while_its_other_seeds_are_unreachable() {
+    meshes(3, |mesh| {
+        wipe_behind_partition(mesh);
+        assert_eq!(readiness(mesh, A), "ready");
+        assert!(mesh[A].alarms().contains(&"not-joined"));
+        assert_eq!(publish(mesh), "nack:1");
+
+        mesh.crash(A);
+        assert_eq!(publish(mesh), "nack:1");
+
+        mesh.isolated.clear();
+        mesh.pass(10_000);
+        assert_eq!(publish(mesh), "ack:1");
+        assert_eq!(mesh.depths("q").iter().sum::<u64>(), 1);
+        assert!(!mesh[A].alarms().contains(&"not-joined"));
+    });
+}
+
+#[test]
+fn a_first_node_routes_once_its_unreachable_seeds_are_removed_from_its_settings() {
+    meshes(3, |mesh| {
+        wipe_behind_partition(mesh);
+        join(mesh, A, &[A]);
+
+        assert_eq!(publish(mesh), "ack:1");
+        assert!(!mesh[A].alarms().contains(&"not-joined"));
+    });
+}
+
 #[test]
 fn a_wiped_node_whose_first_seed_is_another_never_founds_a_cluster() {
     meshes(3, |mesh| {
