@@ -42,7 +42,7 @@ pub use packhorse_engine::command::{
     BridgeReport, ClusterReport, HoldRequest, HoldStep, LaneFilter, LaneReport, LinkState,
     NetworkCommand, NetworkReply, PeerReport, Stall, Traffic,
 };
-pub use packhorse_engine::command::{CatalogConflict, CatalogReport, LogMember, LogReport};
+pub use packhorse_engine::command::{CatalogConflict, CatalogReport, Hazard, LogMember, LogReport};
 pub use packhorse_engine::command::{
     Cause, ConsumerReport, Diagnosis, Holder, MessageCommand, MessageReply, MessageReport,
     NewMessage, Rates, Removal, RoutedLetter, Scan, Slice,

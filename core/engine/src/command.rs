@@ -15,7 +15,7 @@ mod topics;
 mod transactions;
 mod users;
 
-pub use catalog::{CatalogConflict, CatalogReport, LogMember, LogReport};
+pub use catalog::{CatalogConflict, CatalogReport, Hazard, LogMember, LogReport};
 pub use clients::{
     Blocked, ClientCommand, ClientFilter, ClientId, ClientKind, ClientReport, ConnectionReport,
     LinkReport,

@@ -12,6 +12,7 @@ mod exchange_changes;
 mod exchanges;
 mod forwarding;
 mod generations;
+mod hazards;
 mod letter_queues;
 mod names;
 mod policies;
@@ -30,6 +31,7 @@ pub use dead_letter_routes::{
 pub use exchange_changes::{ExchangeEditor, check_equivalent, located, missing};
 pub use exchanges::{DelayedRoute, Search, exchange_address};
 pub use forwarding::{Expansion, Rule};
+pub use hazards::find_hazard;
 pub use names::{ServiceName, check_new_name, check_not_service};
 pub use records::Record;
 pub use route_changes::{Outcomes, RouteChange, check_current};

@@ -67,4 +67,17 @@ pub struct CatalogConflict {
     pub name: String,
     /// The names of the nodes, grouped by the version that they have.
     pub nodes: Vec<Vec<String>>,
+    /// How another version could remove messages of the nodes that give way to it.
+    pub hazard: Option<Hazard>,
+}
+
+packhorse_lane::wire_struct! {
+    /// A setting that can remove waiting messages when it comes into force.
+    #[non_exhaustive]
+    pub struct Hazard {
+        /// The setting with its value, for operators.
+        pub setting: String,
+        /// It is a limit, and harmless unless the queue drops its oldest messages already.
+        pub needs_drop_oldest: bool,
+    }
 }

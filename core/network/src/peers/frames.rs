@@ -3,6 +3,7 @@
 use super::handshake;
 use bytes::Bytes;
 use packhorse_catalog::{Key, LogId};
+use packhorse_engine::command::Hazard;
 use packhorse_engine::context::Context;
 use packhorse_engine::mail::SessionRef;
 use packhorse_lane::wire::{Control, Wire};
@@ -71,6 +72,10 @@ wire_struct! {
         pub(super) difference: String,
         /// An operator may choose a version, because that replaces no subscription or owner.
         pub(super) is_resolvable: bool,
+        /// How the cluster's version could remove the applicant's messages.
+        pub(super) hazard_to_applicant: Option<Hazard>,
+        /// How the applicant's version could remove the cluster's messages.
+        pub(super) hazard_to_cluster: Option<Hazard>,
     }
 }
 

@@ -78,6 +78,9 @@ pub(crate) enum Verb {
         /// Name or broker id of the node whose version is to be used
         #[arg(long, value_name = "NODE")]
         from: String,
+        /// Also choose a version that can remove waiting messages, such as a lower length limit
+        #[arg(long)]
+        force: bool,
         #[command(flatten)]
         online: Online,
     },
@@ -117,15 +120,21 @@ pub(crate) fn run(verb: &Verb) -> CommandResult {
         ),
 
         Verb::Catalog(online) => get(online, "/api/v1/cluster/catalog", print_catalog),
-        Verb::Resolve { name, from, online } => {
+        Verb::Resolve {
+            name,
+            from,
+            force,
+            online,
+        } => {
             let body = body(&ResolveArguments {
                 from: Some(from.clone()),
                 name: name.clone(),
             });
+            let query = if *force { "?force=true" } else { "" };
             request(
                 online,
                 Method::POST,
-                "/api/v1/cluster/resolve",
+                &format!("/api/v1/cluster/resolve{query}"),
                 &body,
                 print_catalog,
             )

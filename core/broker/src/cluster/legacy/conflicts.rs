@@ -5,10 +5,10 @@
 use super::{members, records};
 use packhorse_catalog::legacy::{OldCatalog, Rank};
 use packhorse_catalog::{Kind, hex, parse_hex};
-use packhorse_engine::command::{CatalogConflict, Refusal, missing};
+use packhorse_engine::command::{CatalogConflict, Hazard, Refusal, missing};
 use packhorse_engine::context::Context;
 use packhorse_engine::mail::{Body, LanesMail, SubscriptionKey};
-use packhorse_engine::topology::Record;
+use packhorse_engine::topology::{Record, find_hazard};
 use packhorse_lane::wire::{Definition, Wire};
 use packhorse_model::{BrokerId, Pattern, SortedMap, SortedSet};
 
@@ -32,7 +32,21 @@ fn describe(old: &OldCatalog, kind: Kind, record: &Definition) -> CatalogConflic
     conflict.kind = kind.name();
     conflict.name = record.name.clone();
     conflict.nodes = groups.into_values().collect();
+    conflict.hazard = hazard(kind, record);
     conflict
+}
+
+/// Compares all pairs of versions, because an operator may choose any of them for all nodes.
+fn hazard(kind: Kind, record: &Definition) -> Option<Hazard> {
+    let versions = || {
+        record
+            .values
+            .iter()
+            .filter_map(|(_, value)| value.as_deref())
+    };
+    versions()
+        .flat_map(|old| versions().filter_map(move |new| find_hazard(kind, old, new)))
+        .min_by_key(|hazard| hazard.needs_drop_oldest)
 }
 
 pub(super) fn list(old: &OldCatalog) -> Vec<CatalogConflict> {

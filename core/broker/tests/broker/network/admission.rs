@@ -197,6 +197,57 @@ fn a_new_node_does_not_carry_the_definitions_of_a_refused_broker_into_the_cluste
     });
 }
 
+/// Returns the other side's settings that could remove a node's messages.
+fn hazards(mesh: &mut Mesh, node: usize) -> Vec<String> {
+    let Ok(NetworkReply::Catalog(report)) = mesh.ask(node, NetworkCommand::Catalog) else {
+        panic!("no report");
+    };
+    let conflicts = report.conflicts.into_iter();
+    let mut hazards =
+        Vec::from_iter(conflicts.filter_map(|conflict| Some(conflict.hazard?.setting)));
+    hazards.sort();
+    hazards
+}
+
+#[test]
+fn each_side_learns_which_settings_of_the_other_could_remove_its_messages() {
+    for (strict, lenient) in [(A, C), (C, A)] {
+        clusters(|mesh| {
+            for (queue, strict_settings, lenient_settings) in [
+                ("short", LIMIT, "max_messages=9 full=drop-oldest"),
+                (
+                    "dropping",
+                    "max_bytes=9999 full=drop-oldest",
+                    "max_bytes=9999 full=block",
+                ),
+                ("keyed", "last_value_key=k", "max_deliveries=3"),
+                (
+                    "rejecting",
+                    "max_messages=1 full=reject",
+                    "max_deliveries=3",
+                ),
+            ] {
+                mesh.execute(strict, declaration(queue, strict_settings));
+                mesh.execute(lenient, declaration(queue, lenient_settings));
+            }
+            run(mesh, strict, "queue q +auto-delete");
+            run(mesh, lenient, "queue q");
+
+            join(mesh, C);
+            assert_eq!(hazards(mesh, strict), [""; 0]);
+            assert_eq!(
+                hazards(mesh, lenient),
+                [
+                    "auto-delete",
+                    "last_value_key = k",
+                    "max_bytes = 9999",
+                    "max_messages = 4"
+                ]
+            );
+        });
+    }
+}
+
 /// Returns the number of conflicts that are left.
 fn resolve(mesh: &mut Mesh, at: usize, from: &str) -> Result<usize, &'static str> {
     let command = NetworkCommand::ResolveConflicts {

@@ -6,7 +6,9 @@ use crate::peers::users;
 use bytes::Bytes;
 use packhorse_catalog::{Command, DeclaredQueue, Disposal, Exchange, Key, Kind};
 use packhorse_engine::context::Context;
-use packhorse_engine::topology::{Record, have_same_host_settings, merge_host_records};
+use packhorse_engine::topology::{
+    Record, find_hazard, have_same_host_settings, merge_host_records,
+};
 use packhorse_lane::wire::Wire;
 use packhorse_model::{PolicyPatch, SortedSet};
 
@@ -74,11 +76,7 @@ pub(super) fn compare(
             Some(found) if found.is_resolvable && preferred.contains(&offer.key) => true,
             Some(found) if found.is_resolvable && is_replacement && is_implicit => false,
             Some(found) => {
-                conflicts.push(Conflict {
-                    key: offer.key.clone(),
-                    difference: found.text.into(),
-                    is_resolvable: found.is_resolvable,
-                });
+                conflicts.push(conflict(offer, present, &found));
                 continue;
             }
         };
@@ -89,6 +87,18 @@ pub(super) fn compare(
         Ok(command)
     } else {
         Err(conflicts)
+    }
+}
+
+fn conflict(offer: &Offer, present: Option<&Bytes>, difference: &Difference) -> Conflict {
+    let offered = offer.value.as_deref().unwrap_or_default();
+    let present = present.map_or(&[][..], |value| value);
+    Conflict {
+        key: offer.key.clone(),
+        difference: difference.text.into(),
+        is_resolvable: difference.is_resolvable,
+        hazard_to_applicant: find_hazard(offer.key.kind, offered, present),
+        hazard_to_cluster: find_hazard(offer.key.kind, present, offered),
     }
 }
 

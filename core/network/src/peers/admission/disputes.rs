@@ -6,7 +6,9 @@
 use super::Admission;
 use crate::peers::frames::Conflict;
 use packhorse_catalog::Key;
-use packhorse_engine::command::{Alarm, CatalogConflict, Refusal, Stall, conflict, missing};
+use packhorse_engine::command::{
+    Alarm, CatalogConflict, Hazard, Refusal, Stall, conflict, missing,
+};
 use packhorse_engine::context::Context;
 use packhorse_engine::mail::parse_hex;
 use packhorse_model::{BrokerId, SortedMap, SortedSet};
@@ -43,6 +45,24 @@ impl Dispute {
         self.conflicts
             .iter()
             .filter(|conflict| !conflict.is_resolvable || !self.conceded.contains(&conflict.key))
+    }
+
+    /// Lists the unresolved conflicts, each with its `hazard` to this side.
+    fn list(&self, cx: &Context, hazard: fn(&Conflict) -> &Option<Hazard>) -> Vec<CatalogConflict> {
+        let describe = |conflict: &Conflict| {
+            let mut listed = CatalogConflict::default();
+            listed.kind = conflict.key.kind.name();
+            listed.name = conflict.key.name.clone();
+            listed.nodes = vec![
+                vec![cx.config.broker_name.clone()],
+                self.others.values().cloned().collect(),
+            ];
+            if conflict.is_resolvable {
+                listed.hazard.clone_from(hazard(conflict));
+            }
+            listed
+        };
+        self.unresolved().map(describe).collect()
     }
 
     pub(super) fn refusal(&self) -> Stall {
@@ -108,18 +128,12 @@ impl Admission {
             .values()
             .filter(|dispute| dispute.is_recent(cx));
         let mut list = Vec::new();
-        for dispute in refused.chain([&self.applicant.dispute]) {
-            for Conflict { key, .. } in dispute.unresolved() {
-                let mut listed = CatalogConflict::default();
-                listed.kind = key.kind.name();
-                listed.name = key.name.clone();
-                listed.nodes = vec![
-                    vec![cx.config.broker_name.clone()],
-                    dispute.others.values().cloned().collect(),
-                ];
-                list.push(listed);
-            }
+        for dispute in refused {
+            list.extend(dispute.list(cx, |conflict| &conflict.hazard_to_cluster));
         }
+
+        let own = &self.applicant.dispute;
+        list.extend(own.list(cx, |conflict| &conflict.hazard_to_applicant));
         list.truncate(super::MAX_CONFLICTS);
         list
     }

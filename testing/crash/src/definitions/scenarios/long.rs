@@ -129,7 +129,7 @@ fn a_broker_with_conflicts_stays_out_and_lists_them() {
     let cluster = &mut Site::on_journals().cluster;
     cluster.start();
     cluster.cli(A, "subscription create audit --topic news --selector x=1");
-    cluster.cli(A, "queue create orders --max-messages 4");
+    cluster.cli(A, "queue create orders --max-messages 4 --full drop-oldest");
 
     let mut alone = Node::new(&cluster.nodes[A].dir, "alone").started();
     alone.cli("subscription create audit --topic news");
@@ -149,7 +149,13 @@ fn a_broker_with_conflicts_stays_out_and_lists_them() {
         conflicts.contains("audit") && conflicts.contains("orders"),
         "{conflicts}"
     );
+
+    let resolve = "cluster resolve --from node-a";
+    let refusal = String::from_utf8(alone.try_cli(resolve).stderr).unwrap();
+    assert!(refusal.contains("max_messages = 4"), "{refusal}");
+
     alone.cli("receive orders --count 50 --timeout 1min");
+    assert!(!alone.cli(resolve).contains("orders"));
     alone.cli("receive topic://news --subscription audit --count 50 --timeout 1min");
 }
 
