@@ -101,7 +101,7 @@ pub struct Peers {
 impl Peers {
     /// Handles mail about peers.
     pub fn on_mail(&mut self, cx: &mut Context, mail: PeersMail) {
-        if !self.is_for_log(&mail) {
+        if !self.only_passes_through(&mail) {
             self.wake();
         }
 
@@ -164,12 +164,20 @@ impl Peers {
         }
     }
 
-    /// Returns whether mail only passes through to the log, as most does in an idle cluster.
-    fn is_for_log(&self, mail: &PeersMail) -> bool {
+    /// Returns whether mail only passes through to the cluster layer. That layer sends an event of its
+    /// own for whatever concerns the peers.
+    fn only_passes_through(&self, mail: &PeersMail) -> bool {
         let PeersMail::Control(session, Control::Cluster(frame)) = mail else {
             return false;
         };
-        matches!(**frame, ClusterFrame::Log(_))
+        let is_frequent = matches!(
+            **frame,
+            ClusterFrame::Log(_)
+                | ClusterFrame::Progress(_)
+                | ClusterFrame::Call(_)
+                | ClusterFrame::Response(_)
+        );
+        is_frequent
             && self
                 .connections
                 .get(session)
