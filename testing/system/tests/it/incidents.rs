@@ -1,14 +1,13 @@
 //! What an engineer on call does with trace, replay and undo.
 
+mod full_disk;
 mod interruptions;
 
 use crate::cluster_view::{cluster, has};
-use crate::common::{Broker, refused, serve};
-use crate::database::faults::Mount;
+use crate::common::{Broker, refused};
 use crate::manual::words;
 use crate::users::{call, online, start_with_admin};
-use packhorse_test_support::{Log, until};
-use rustix::mount::{MountFlags, mount};
+use packhorse_test_support::until;
 use serde_json::Value;
 use std::io::{BufRead, BufReader, Write};
 use std::net::TcpStream;
@@ -499,54 +498,4 @@ fn each_command_needs_its_rights_and_a_new_owner_sees_nothing_of_the_old() {
     for line in ["queue browse q", "queue browse q --retained"] {
         assert_eq!(ann(line).unwrap(), "no messages\n");
     }
-}
-
-#[test]
-#[ignore = "needs root"]
-fn a_disk_that_fills_with_retained_messages_blocks_no_producer() {
-    const ROUNDS: u64 = 40;
-    let dir = tempfile::tempdir().unwrap();
-    let disk = Mount(dir.path().into());
-    mount(
-        "tmpfs",
-        &disk.0,
-        "tmpfs",
-        MountFlags::empty(),
-        Some(c"size=64m"),
-    )
-    .unwrap();
-    let log = tempfile::NamedTempFile::new().unwrap();
-    let ready_file = dir.path().join("ready.json");
-    let mut command = serve(dir.path(), &["--ready-file", ready_file.to_str().unwrap()]);
-    let broker = Broker::spawn_logging(&mut command, &ready_file, Log::File(log.path().into()));
-
-    run(&broker, "queue create q --retain 24h");
-    run(&broker, "send waiting old");
-    let since_ms = || broker.queue("q")["retained_since_ms"].as_i64().unwrap();
-    let created_ms = since_ms();
-
-    // Each round has 4 MiB. A message of 2 MiB has its own file.
-    for round in 0..ROUNDS {
-        let (count, size) = if round % 4 == 0 {
-            (2, "2MiB")
-        } else {
-            (64, "64KiB")
-        };
-        run(
-            &broker,
-            &format!("send q --count {count} --size {size} --correlation-id round-{round}"),
-        );
-        broker.run(&["receive", "q", "--raw", "--count", &count.to_string()]);
-
-        let log = std::fs::read_to_string(&log).unwrap();
-        assert!(!log.contains("is full"), "round {round}: {log}");
-    }
-
-    assert!(since_ms() > created_ms + 10, "{}", broker.queue("q"));
-    exits(1, &broker, "message trace round-0");
-    has(
-        &run(&broker, &format!("message trace round-{}", ROUNDS - 1)),
-        "acknowledged",
-    );
-    assert_eq!(bodies(&broker, "waiting"), "old");
 }
