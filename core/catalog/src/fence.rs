@@ -23,7 +23,9 @@ pub(crate) fn is_fence(kind: Kind, name: &str) -> bool {
 }
 
 pub(crate) fn is_set(state: &State, node: BrokerId) -> bool {
-    state.get(Kind::Node, &name(node)).is_some()
+    // This runs in most turns, and there is seldom a fence.
+    let mut fences = state.list(Kind::Node, PREFIX);
+    fences.any(|(fence, _)| fence == name(node))
 }
 
 pub(crate) fn set(node: BrokerId) -> Command {

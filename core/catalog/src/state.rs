@@ -10,7 +10,7 @@ pub use snapshot::fuzz;
 
 use crate::{
     Command, Disposal, Holder, Key, Kind, LEGACY_GENERATION, Lease, LogId, Outcome, Proposal,
-    Record, hex, parse_hex,
+    Record,
 };
 use bytes::Bytes;
 use deletions::Deletions;
@@ -129,13 +129,13 @@ impl State {
 
     /// Returns the ids and names of the members.
     pub fn members(&self) -> impl Iterator<Item = (BrokerId, &str)> {
-        self.list(Kind::Node, "")
-            .filter_map(|(id, record)| Some((parse_hex(id)?, <&str>::decode(&record.value).ok()?)))
+        let members = self.records.members().iter();
+        members.filter_map(|(node, value)| Some((*node, <&str>::decode(value).ok()?)))
     }
 
     /// Returns whether a node is a member.
     pub fn is_member(&self, node: BrokerId) -> bool {
-        self.get(Kind::Node, &hex(node)).is_some()
+        self.records.members().contains_key(&node)
     }
 
     /// Returns what the log knows about a present or former member.

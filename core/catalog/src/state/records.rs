@@ -1,6 +1,7 @@
-//! The table of records, with the indexes that cascades need.
+//! The table of records, with the indexes that cascades and leases need.
 
-use crate::{ExchangeBinding, Key, Kind, Record};
+use crate::{ExchangeBinding, Key, Kind, Record, hex, parse_hex};
+use bytes::Bytes;
 use packhorse_lane::wire::Wire;
 use packhorse_model::{BrokerId, SortedMap, SortedSet};
 use std::ops::Bound;
@@ -27,6 +28,8 @@ pub(super) struct Records {
     by_kind: SortedMap<Kind, SortedMap<String, Record>>,
     binding_ends: SortedSet<BindingEnd>,
     claims: SortedSet<(BrokerId, Key)>,
+    /// The value of each member's record.
+    members: SortedMap<BrokerId, Bytes>,
 }
 
 impl Records {
@@ -53,6 +56,10 @@ impl Records {
                 .iter()
                 .map(move |(name, record)| (kind, name.as_str(), record))
         })
+    }
+
+    pub(super) fn members(&self) -> &SortedMap<BrokerId, Bytes> {
+        &self.members
     }
 
     /// Returns the bindings in which the queue or exchange `name` has this role.
@@ -98,6 +105,10 @@ impl Records {
         if let Some(holder) = record.holder {
             self.claims.insert((holder.node, key.clone()));
         }
+        if let Some(member) = member_of(key) {
+            self.members.insert(member, record.value.clone());
+        }
+
         self.by_kind
             .entry(key.kind)
             .or_default()
@@ -118,8 +129,19 @@ impl Records {
         if let Some(holder) = record.holder {
             self.claims.remove(&(holder.node, key.clone()));
         }
+        if let Some(member) = member_of(key) {
+            self.members.remove(&member);
+        }
         Some(record)
     }
+}
+
+/// Returns the node that a record makes a member. The other records of that kind are marks.
+fn member_of(key: &Key) -> Option<BrokerId> {
+    if key.kind != Kind::Node {
+        return None;
+    }
+    parse_hex(&key.name).filter(|node| hex(*node) == key.name)
 }
 
 /// Returns the index entries of a record, if it is a binding.
