@@ -79,10 +79,16 @@ impl Cluster {
     }
 
     pub(crate) fn on_mail(&mut self, cx: &mut Context, peers: &Peers, mail: ClusterMail) {
-        // Any mail can create work for `update`, except what only passes between two logs.
+        // Any mail can create work for `update`, except what only passes between two logs, or
+        // between a service and another node.
         let is_passing = matches!(
             mail,
-            ClusterMail::Log(LogEvent::Send { .. }) | ClusterMail::Frame(_, ClusterFrame::Log(_))
+            ClusterMail::Log(LogEvent::Send { .. })
+                | ClusterMail::Respond(..)
+                | ClusterMail::Frame(
+                    _,
+                    ClusterFrame::Log(_) | ClusterFrame::Call(_) | ClusterFrame::Response(_)
+                )
         );
         if !is_passing {
             self.due_ms = Some(0);
