@@ -19,6 +19,9 @@ const FORMAT: u32 = 2;
 pub(super) const HEADER_BYTES: usize = 36;
 /// Space that each file has beyond its first frame. It holds the entries between two compactions.
 const RESERVE_BYTES: u64 = 1 << 20;
+/// The reserve is written in pages. Linux would cache one large write as one folio, and then scan all
+/// of its blocks for each small append and flush.
+const PAGE_BYTES: usize = 4096;
 
 struct Header {
     magic: [u8; 8],
@@ -294,11 +297,13 @@ fn origin(file: &File) -> io::Result<u64> {
 /// Extends the file with zeros to [`RESERVE_BYTES`] beyond `used`, as far as the disk has space.
 fn reserve(file: &File, used: u64) -> io::Result<()> {
     let length = file.metadata()?.len();
-    let missing = (used + RESERVE_BYTES).saturating_sub(length);
-    match file.write_all_at(&vec![0; missing as usize], length) {
-        Err(error) if is_disk_full(&error) => Ok(()),
-        result => result,
+    for offset in (length..used + RESERVE_BYTES).step_by(PAGE_BYTES) {
+        match file.write_all_at(&[0; PAGE_BYTES], offset) {
+            Err(error) if is_disk_full(&error) => break,
+            result => result?,
+        }
     }
+    Ok(())
 }
 
 fn invalidate(file: &File) -> io::Result<()> {
