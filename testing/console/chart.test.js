@@ -5,7 +5,7 @@ import { join } from "node:path";
 import test from "node:test";
 import { fileURLToPath } from "node:url";
 import { parse, parseAllDocuments } from "yaml";
-import { certificate, privateHost, run, scratch, serve, until } from "./broker.js";
+import { Broker, certificate, privateHost, run, scratch, serve, until } from "./broker.js";
 import { ApiServer, Pod } from "./kubernetes.js";
 
 const CHART = fileURLToPath(new URL("../../packaging/helm/packhorse", import.meta.url));
@@ -98,6 +98,38 @@ async function checkRelease(t, api, namespace, values) {
   for (const pod of pods) assert.deepEqual(readdirSync(pod.server.dir), [], "nothing is written outside the volume");
 }
 
+/** Returns a token of the service account `app` in a namespace. */
+async function serviceAccountToken(api, namespace, audiences) {
+  await api.apply({ kind: "Namespace", metadata: { name: namespace } });
+  await api.apply({ kind: "ServiceAccount", metadata: { namespace, name: "app" } });
+
+  const { text } = await api.request("POST", `/api/v1/namespaces/${namespace}/serviceaccounts/app/token`, { spec: { audiences } });
+  return JSON.parse(text).status.token;
+}
+
+async function checkServiceAccountLogin(t, api) {
+  const dir = scratch();
+  const ownToken = await serviceAccountToken(api, "shop", []);
+  writeFileSync(join(dir, "token"), ownToken);
+  writeFileSync(join(dir, "packhorse.toml"), '[[group]]\nname = "shop"\n');
+  const settings = [
+    `oidc.issuer=${api.url}`,
+    `oidc.ca_file=${api.env.HELM_KUBECAFILE}`,
+    `oidc.discovery_token_file=${dir}/token`,
+    "oidc.audience=packhorse",
+    "oidc.group_claims=kubernetes.io.namespace",
+  ];
+  const broker = await Broker.start(t, { settings, flags: [`--config=${dir}/packhorse.toml`] });
+  const statusOf = async (token) => {
+    const headers = { authorization: `Bearer ${token}`, connection: "close" };
+    return (await fetch(`${broker.url}/api/v1/queues`, { headers })).status;
+  };
+
+  assert.equal(await statusOf(await serviceAccountToken(api, "shop", ["packhorse"])), 200, broker.server.log);
+  assert.equal(await statusOf(await serviceAccountToken(api, "other", ["packhorse"])), 401);
+  assert.equal(await statusOf(ownToken), 401);
+}
+
 test("the Helm chart", async (t) => {
   const api = await ApiServer.start(t);
   const schema = { openAPIV3Schema: { type: "object", "x-kubernetes-preserve-unknown-fields": true } };
@@ -109,6 +141,7 @@ test("the Helm chart", async (t) => {
     spec: { group: "monitoring.coreos.com", scope: "Namespaced", names, versions: [{ name: "v1", served: true, storage: true, schema }] },
   });
   for (const [name, values] of Object.entries(RELEASES)) await t.test(name, (t) => checkRelease(t, api, name, values));
+  await t.test("a service account logs in", (t) => checkServiceAccountLogin(t, api));
   for (const [value, error] of [["mode=ha", /needs postgres/], ["replicas=2", /got 2/], ["tls.enabled=true", /enabled/], ["mode=HA", /single/]]) {
     await assert.rejects(api.helm("template", CHART, "--set", value), ({ stderr }) => error.test(stderr));
   }

@@ -66,6 +66,16 @@ test("a token is a password and a bearer token, and a flawed one is refused ever
   assert.doesNotMatch(broker.server.log, /eyJ/);
 });
 
+test("another claim can name the audience, and aud then counts for nothing", async (t) => {
+  const issuer = await Issuer.start(t);
+  const broker = await start(t, [...issuer.settings, "oidc.audience_claim=client_id"]);
+
+  await expect(200, broker, "app", issuer.token({ aud: undefined, client_id: "packhorse" }));
+  for (const client of [undefined, "other", [], { packhorse: true }]) {
+    assert.equal(await statusOf(broker, issuer.token({ client_id: client })), 401);
+  }
+});
+
 test("keys rotate, and a connection lasts until its token expires or its group changes", async (t) => {
   const issuer = await Issuer.start(t);
   const broker = await start(t, issuer.settings);

@@ -23,7 +23,9 @@ const CLOCK_SKEW_S: u64 = 60;
 pub struct OidcOptions {
     pub issuer: String,
     pub tls: ClientOptions,
+    pub discovery_token: Arc<SecretSource>,
     pub audience: Vec<String>,
+    pub audience_claim: String,
     pub algorithms: Vec<String>,
     pub key_cache: Duration,
     pub name_claim: String,
@@ -32,6 +34,32 @@ pub struct OidcOptions {
     pub client_secret: SecretSource,
     pub scopes: Vec<String>,
     pub redirect_url: String,
+}
+
+/// Whom a token must be meant for.
+#[derive(Clone, Copy)]
+struct Audience<'a> {
+    claim: &'a str,
+    accepted: &'a [String],
+}
+
+impl Audience<'_> {
+    fn check(self, claims: &Value) -> Result<(), Error> {
+        let named = match claim(claims, self.claim) {
+            Value::Null => return Err(denied(format!("the token lacks the claim {}", self.claim))),
+            Value::Array(names) => names,
+            name => std::slice::from_ref(name),
+        };
+        if named
+            .iter()
+            .any(|name| self.accepted.iter().any(|accepted| name == accepted))
+        {
+            return Ok(());
+        }
+
+        let accepted = self.accepted.join(" or ");
+        Err(denied(format!("the token's audience is not {accepted}")))
+    }
 }
 
 /// An OpenID Connect provider.
@@ -65,8 +93,13 @@ impl Oidc {
         })
     }
 
-    /// Returns the claims of a token that the issuer has signed for one of `audience`.
-    fn claims(&self, token: &str, audience: &[String], arrived: Instant) -> Result<Value, Error> {
+    /// Returns the claims of a token that the issuer has signed for `audience`.
+    fn claims(
+        &self,
+        token: &str,
+        audience: Audience<'_>,
+        arrived: Instant,
+    ) -> Result<Value, Error> {
         let header = jsonwebtoken::decode_header(token)
             .map_err(|_| denied("the token is malformed or unsigned"))?;
         if !self.algorithms.contains(&header.alg) {
@@ -88,16 +121,20 @@ impl Oidc {
         let mut rules = Validation::new(header.alg);
         rules.leeway = CLOCK_SKEW_S;
         rules.validate_nbf = true;
-        rules.set_required_spec_claims(&["iss", "aud", "exp"]);
+        rules.set_required_spec_claims(&["iss", "exp"]);
         rules.set_issuer(&[&published.metadata.issuer]);
-        rules.set_audience(audience);
+        // The library knows only `aud`, so `Audience` does this check.
+        rules.validate_aud = false;
 
         for key in published.keys_for(&header) {
             match jsonwebtoken::decode(token, key, &rules).map_err(|error| error.into_kind()) {
-                Ok(token) => return Ok(token.claims),
+                Ok(token) => {
+                    audience.check(&token.claims)?;
+                    return Ok(token.claims);
+                }
                 // Another key may have signed the token.
                 Err(TokenError::InvalidSignature) => {}
-                Err(error) => return Err(denied(describe_token_error(error, audience))),
+                Err(error) => return Err(denied(describe_token_error(error))),
             }
         }
         Err(denied("no key of the issuer has signed the token"))
@@ -152,14 +189,11 @@ fn parse_algorithms(names: &[String]) -> Option<Vec<Algorithm>> {
         .collect()
 }
 
-fn describe_token_error(error: TokenError, audience: &[String]) -> String {
+fn describe_token_error(error: TokenError) -> String {
     match error {
         TokenError::ExpiredSignature => "the token has expired".into(),
         TokenError::ImmatureSignature => "the token is not valid yet".into(),
         TokenError::InvalidIssuer => "the token is not from oidc.issuer".into(),
-        TokenError::InvalidAudience => {
-            format!("the token's audience is not {}", audience.join(" or "))
-        }
         TokenError::MissingRequiredClaim(name) => format!("the token lacks the claim {name}"),
         _ => "the token is malformed".into(),
     }
@@ -175,11 +209,22 @@ fn groups_in_claim<'a>(claims: &'a Value, path: &str) -> Vec<&'a str> {
     }
 }
 
-/// Looks up a claim by its name, which may be a URL, or else by a path with dots.
+/// Looks up a claim by a path with dots. A name in it may have dots itself, as `kubernetes.io` and
+/// URLs do.
 fn claim<'a>(claims: &'a Value, path: &str) -> &'a Value {
-    claims
-        .get(path)
-        .unwrap_or_else(|| path.split('.').fold(claims, |object, name| &object[name]))
+    if let Some(value) = claims.get(path) {
+        return value;
+    }
+
+    for (dot, _) in path.match_indices('.') {
+        if let Some(object) = claims.get(&path[..dot]) {
+            let value = claim(object, &path[dot + 1..]);
+            if !value.is_null() {
+                return value;
+            }
+        }
+    }
+    &Value::Null
 }
 
 impl IdentityProvider for Oidc {
@@ -188,7 +233,11 @@ impl IdentityProvider for Oidc {
     }
 
     fn verify(&self, _user: &str, token: &str, arrived: Instant) -> Result<Identity, Error> {
-        let claims = self.claims(token.trim(), &self.options.audience, arrived)?;
+        let audience = Audience {
+            claim: &self.options.audience_claim,
+            accepted: &self.options.audience,
+        };
+        let claims = self.claims(token.trim(), audience, arrived)?;
         self.identity(&claims)
     }
 

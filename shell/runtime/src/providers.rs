@@ -20,7 +20,9 @@ pub(crate) fn configured(settings: &Effective) -> Result<Vec<Arc<dyn IdentityPro
         let options = OidcOptions {
             issuer: text("oidc.issuer"),
             tls: tls(text("oidc.ca_file")),
+            discovery_token: Arc::new(secret(settings, "oidc.discovery_token")?),
             audience: list("oidc.audience"),
+            audience_claim: text("oidc.audience_claim"),
             algorithms: list("oidc.algorithms"),
             key_cache: Duration::from_millis(settings.number("oidc.key_cache_ms")),
             name_claim: text("oidc.name_claim"),

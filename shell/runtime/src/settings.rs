@@ -107,12 +107,15 @@ pub const SETTINGS: &[Setting] = settings! {
     "auth.admin_password", Kind::Secret, text(""), "Password of the first administrator, who is added at startup if there is none; never shown";
     "auth.admin_password_file", Kind::Text, text(""), "File that holds that password, instead of auth.admin_password";
     "oidc.issuer", Kind::Text, text(""), "URL of an OpenID Connect provider whose tokens are accepted; empty for none";
-    "oidc.audience", Kind::List, Value::List(Vec::new()), "Values of the aud claim, one of which a token must have";
+    "oidc.audience", Kind::List, Value::List(Vec::new()), "Values of the audience claim, one of which a token must have";
+    "oidc.audience_claim", Kind::Text, text("aud"), "Claim that names the audience of an access token, such as client_id";
     "oidc.algorithms", Kind::List, Value::List(["RS256", "PS256", "ES256", "EdDSA"].map(String::from).into()), "Signature algorithms that a token may use";
     "oidc.name_claim", Kind::Text, text("sub"), "Claim that names the user; it must be unique, and not editable by users";
     "oidc.group_claims", Kind::List, Value::List(["groups"].map(String::from).into()), "Claims whose values are matched with [[group]] tables, such as scope or realm_access.roles";
     "oidc.key_cache_ms", Kind::Millis(0, DAY_MS), Value::Number(1000), "How long downloaded keys are used for new logins without asking the provider again";
     "oidc.ca_file", Kind::Text, text(""), "Authorities that sign the provider's certificate; empty for those of the system";
+    "oidc.discovery_token", Kind::Secret, text(""), "Bearer token for downloading the provider's metadata and keys; never shown";
+    "oidc.discovery_token_file", Kind::Text, text(""), "File that holds that token, instead of oidc.discovery_token; read for each download";
     "oidc.client_id", Kind::Text, text(""), "Client id of the console at the provider; empty turns its single sign-on off";
     "oidc.client_secret", Kind::Secret, text(""), "Secret of that client; empty for a public client; never shown";
     "oidc.client_secret_file", Kind::Text, text(""), "File that holds the secret, instead of oidc.client_secret; read for each login";

@@ -1,8 +1,8 @@
 //! The authorization code flow with PKCE. State, nonce and verifier derive from the browser's
 //! secret, so an unfinished login takes no memory here.
 
-use super::Oidc;
 use super::issuer::{Metadata, secure_url};
+use super::{Audience, Oidc};
 use crate::{denied, unavailable};
 use base64::Engine;
 use base64::engine::general_purpose::{STANDARD, URL_SAFE_NO_PAD};
@@ -93,9 +93,11 @@ impl CodeFlow {
         let id_token = tokens["id_token"]
             .as_str()
             .ok_or_else(|| denied("the provider returned no ID token"))?;
-        let claims = self
-            .oidc
-            .claims(id_token, std::slice::from_ref(client_id), Instant::now())?;
+        let audience = Audience {
+            claim: "aud",
+            accepted: std::slice::from_ref(client_id),
+        };
+        let claims = self.oidc.claims(id_token, audience, Instant::now())?;
 
         // `azp` names the client that the token was issued to.
         if claims["nonce"] != derive(secret, "nonce")

@@ -1,7 +1,7 @@
 //! Requests to the provider, and the metadata and keys that it publishes.
 
 use super::OidcOptions;
-use crate::{TIMEOUT, host, is_loopback, unavailable};
+use crate::{SecretSource, TIMEOUT, host, is_loopback, unavailable};
 use jsonwebtoken::{DecodingKey, Header};
 use packhorse_access::Error;
 use packhorse_tls::rustls::ClientConfig;
@@ -97,6 +97,7 @@ pub(super) struct Issuer {
     url: String,
     /// `None` if the issuer is reached by plain HTTP on loopback.
     tls: Option<Arc<ClientConfig>>,
+    discovery_token: Arc<SecretSource>,
     max_age: Duration,
     /// Held during a download, so that all who wait share its result.
     downloading: Mutex<()>,
@@ -142,6 +143,7 @@ impl Issuer {
         Ok(Issuer {
             url: url.into(),
             tls,
+            discovery_token: Arc::clone(&options.discovery_token),
             max_age: options.key_cache,
             downloading: Mutex::default(),
             cache: Mutex::default(),
@@ -202,8 +204,11 @@ impl Issuer {
 
     /// Fetches the discovery document, and then the key set that it names.
     fn download(&self) -> Result<Published, Error> {
+        let token = (self.discovery_token)().map_err(unavailable)?;
+        let authorization = (!token.is_empty()).then(|| format!("Bearer {token}"));
+
         let url = format!("{}{DISCOVERY_PATH}", self.url);
-        let document = self.request(&url, None, &[])?;
+        let document = self.request(&url, authorization.clone(), &[])?;
         let metadata = Metadata::deserialize(document)
             .map_err(|error| unavailable(format!("{url}: {error}")))?;
         if metadata.issuer.trim_end_matches('/') != self.url {
@@ -213,7 +218,8 @@ impl Issuer {
             )));
         }
 
-        let key_set = self.request(&metadata.jwks_uri, None, &[])?;
+        // Kubernetes names its keys by another host than itself, and requires the token there too.
+        let key_set = self.request(&metadata.jwks_uri, authorization, &[])?;
         // An error document with the status 200 must not count as the withdrawal of every key.
         let Some(listed) = key_set["keys"].as_array() else {
             return Err(unavailable(format!(
@@ -280,7 +286,7 @@ impl Issuer {
             .max_redirects(0)
             .http_status_as_error(false)
             .timeout_global(Some(TIMEOUT))
-            .accept("application/json")
+            .accept("application/json, application/jwk-set+json")
             .build();
         let Some(tls) = &self.tls else {
             return Ok(config.new_agent());
