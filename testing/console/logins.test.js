@@ -129,6 +129,17 @@ test("the directory checks passwords and gives groups, on every node", async (t)
   assert.doesNotMatch(broker.server.log, /-secret/);
 });
 
+test("a group of the directory matches as people type it", async (t) => {
+  const { urls, settings } = await startDirectory(t);
+  const broker = await start(t, [...settings, `ldap.url=${urls[0]}`]);
+
+  for (const [name, status] of [["ärzte", 200], ["CN=ÄRZTE, O=test", 200], ["arzte", 401]]) {
+    writeFileSync(broker.config, `[[group]]\nname = "${name}"\n`);
+    await broker.cli("config", "reload");
+    await expect(status, broker, "doctor", "doctor-secret", name);
+  }
+});
+
 test("the console logs in by authorization code with PKCE", async (t) => {
   const issuer = await Issuer.start(t);
   const broker = await start(t, [...issuer.settings, "oidc.client_id=console", `oidc.client_secret=${PASSWORD}`]);

@@ -80,9 +80,9 @@ export async function startDirectory(t) {
   const { cert, key } = await certificate(host);
   const person = (name) => `dn: uid=${name},o=test\nobjectClass: account\nobjectClass: simpleSecurityObject\nuid: ${name}\nuserPassword: ${name}-secret\n`;
   const group = (name, member) => `dn: cn=${name},o=test\nobjectClass: groupOfNames\ncn: ${name}\nmember: uid=${member},o=test\n`;
-  const people = ["app", "operator", "outsider", "broker"].map(person);
+  const people = ["app", "operator", "outsider", "broker", "doctor"].map(person);
   const [data, config] = [join(dir, "data.ldif"), join(dir, "slapd.conf")];
-  writeFileSync(data, ["dn: o=test\nobjectClass: organization\no: test\n", ...people, group("Shop", "app"), group("ops", "operator")].join("\n"));
+  writeFileSync(data, ["dn: o=test\nobjectClass: organization\no: test\n", ...people, group("Shop", "app"), group("ops", "operator"), group("Ärzte", "doctor")].join("\n"));
   const lines = [
     ...["core", "cosine"].map((schema) => `include /etc/ldap/schema/${schema}.schema`),
     ...["allow bind_anon_dn", `TLSCertificateFile ${cert}`, `TLSCertificateKeyFile ${key}`, "security tls=1"],

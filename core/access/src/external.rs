@@ -1,6 +1,7 @@
 //! Users who have no account here. An identity provider authenticates them, and their groups give
 //! them a role and rights.
 
+use crate::ldap_names::is_same_group;
 use crate::user::check_name;
 use crate::{Access, Error, ErrorKind, Principal, Role, User};
 use packhorse_model::NAME_LIMIT_BYTES;
@@ -67,10 +68,8 @@ impl Group {
             return false;
         }
 
-        // LDAP compares names without regard to case.
         let is_this_group = |name: &String| {
-            *name == self.name
-                || (provider == Provider::Ldap && name.eq_ignore_ascii_case(&self.name))
+            *name == self.name || (provider == Provider::Ldap && is_same_group(name, &self.name))
         };
         self.name == "*" || groups.iter().any(is_this_group)
     }

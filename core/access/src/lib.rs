@@ -11,6 +11,7 @@
 
 mod access;
 mod external;
+mod ldap_names;
 mod login;
 mod principal;
 mod rights;
