@@ -1,5 +1,7 @@
 //! The scheduling properties of ActiveMQ Classic, which have the same meaning in every protocol.
 
+mod classic_cron;
+
 use crate::openwire::{display, property_text};
 use crate::{Error, ErrorKind};
 use chrono::DateTime;
@@ -179,6 +181,22 @@ impl Schedule {
     pub(crate) fn head_delay_ms(&self) -> u64 {
         let minimum_ms = if self.repeats() { 1 } else { 0 };
         self.delay_ms.max(minimum_ms)
+    }
+
+    /// Gives `cron` the meaning that it has in ActiveMQ Classic. Fails if it is then never due.
+    pub fn with_classic_cron(mut self) -> Result<Schedule, Error> {
+        let Some(entry) = self.cron.take() else {
+            return Ok(self);
+        };
+
+        self.cron = classic_cron::translate(&entry);
+        if self.next_series_ms(0).is_none() {
+            let text = format!(
+                "{CRON} {entry:?} is never due: with queues.classic_cron, a step selects the multiples of its number"
+            );
+            return Err(Error::new(ErrorKind::Invalid, text));
+        }
+        Ok(self)
     }
 
     /// Returns the first time of `cron` after `after_ms`, in milliseconds since 1970.

@@ -34,6 +34,8 @@ pub struct Options {
     pub populates_user_id: bool,
     /// Whether STOMP's `/topic/KEY` names a routing key of the exchange `amq.topic`.
     pub stomp_rabbitmq_topics: bool,
+    /// Whether the cron entries of new schedules are read as ActiveMQ Classic reads them.
+    pub classic_cron: bool,
     /// Records spans for [`crate::command::Command::TakeSpans`].
     pub tracing: bool,
     /// Bridges and the cluster.
@@ -59,6 +61,7 @@ impl Default for Options {
             javax_exceptions: false,
             populates_user_id: false,
             stomp_rabbitmq_topics: false,
+            classic_cron: false,
             tracing: false,
             network: NetworkOptions::default(),
             expiry_queue: QueueName::new("Expiry").expect("the name is valid"),

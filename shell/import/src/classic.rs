@@ -58,6 +58,11 @@ fn broker_settings(broker: Element<'_>, out: &mut Output<'_>) {
         broker.expect(name, "true");
     }
 
+    if broker.has("schedulerSupport") {
+        out.section("queues")
+            .insert("classic_cron".into(), true.into());
+    }
+
     out.set("broker", "name", broker.get("brokerName"), text);
     out.set(
         "auth",

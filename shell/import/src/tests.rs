@@ -136,3 +136,10 @@ fn diverts_and_composites_become_forwarding_rules() {
         );
     }
 }
+
+#[test]
+fn a_classic_broker_with_a_scheduler_keeps_its_reading_of_cron_entries() {
+    let translation = run(r#"<beans><broker schedulerSupport="true"/></beans>"#).unwrap();
+    let configuration = translation.configuration.parse::<Table>().unwrap();
+    assert_eq!(configuration["queues"]["classic_cron"], true.into());
+}

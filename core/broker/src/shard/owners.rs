@@ -70,6 +70,7 @@ impl Owners {
             javax_exceptions: false,
             populates_user_id: false,
             stomp_rabbitmq_topics: false,
+            classic_cron: false,
             spans: None,
             crashed_queue: None,
             delivery_marker: Default::default(),

@@ -90,6 +90,27 @@ fn a_cron_entry_fires_until_it_is_removed() {
 }
 
 #[test]
+fn a_cron_entry_keeps_the_reading_with_which_it_was_sent() {
+    each(|world| {
+        let mut options = packhorse_broker::Options::default();
+        options.classic_cron = true;
+        world.set_options(&options);
+
+        // Classic reads this as the even minutes, and cron as every minute.
+        world.pass(120_000 - world.now.wall_ms.cast_unsigned() % 120_000 + 1_000);
+        let c = world.stomp("");
+        world.pipes[c.pipe]
+            .to_broker
+            .extend(b"SEND\ndestination:q\nAMQ_SCHEDULED_CRON:1-59,0/2 * * * *\n\nx\0");
+        world.run();
+
+        world.set_options(&packhorse_broker::Options::default());
+        world.pass(270_000);
+        drain(world, "q", "x, x");
+    });
+}
+
+#[test]
 fn schedules_and_single_delays_can_be_browsed_and_removed() {
     each(|world| {
         for (body, left) in [("x", "y"), ("y", "x, x, x, x, x")] {

@@ -87,7 +87,7 @@ impl Job {
         broker: &mut Broker<'_>,
         user: &Principal,
         to: &[Address],
-        schedule: Schedule,
+        mut schedule: Schedule,
         message: &Publish<'_>,
     ) -> Result<Job, Error> {
         let Some(content) = message
@@ -101,6 +101,10 @@ impl Job {
             );
             return Err(Error::new(ErrorKind::Invalid, text));
         };
+
+        if broker.cx.classic_cron {
+            schedule = schedule.with_classic_cron()?;
+        }
 
         let origin = Origin {
             user: StoredUser::of(user),
