@@ -1,8 +1,8 @@
 //! Compares the names of LDAP groups as a directory does.
 
 /// Returns whether two common names, or two distinguished names, mean the same group.
-pub(crate) fn is_same_group(one: &str, other: &str) -> bool {
-    if one.contains('=') {
+pub fn is_same_group(one: &str, other: &str) -> bool {
+    if one.contains('=') && other.contains('=') {
         let parts = split(one);
         parts.is_some() && parts == split(other)
     } else {

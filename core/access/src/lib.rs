@@ -20,6 +20,8 @@ mod users;
 
 pub use access::{Access, Permit, Resource};
 pub use external::{ExternalUser, Group, Identity, Provider};
+#[doc(hidden)]
+pub use ldap_names::is_same_group;
 pub use login::{Attempt, Channel, Policy, Proof, Verdict};
 pub use principal::{Principal, split_client};
 pub use rights::{Right, Rights, Role};

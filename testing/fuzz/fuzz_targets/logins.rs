@@ -1,6 +1,7 @@
-//! Fuzzes the parsers of SASL messages, SCRAM verifiers and address patterns. Each line is one message.
+//! Fuzzes the parsers of SASL messages, SCRAM verifiers, address patterns and LDAP names. Each line is one message.
 #![no_main]
 
+use packhorse_access::is_same_group;
 use packhorse_model::Pattern;
 use packhorse_sasl::scram::{MIN_ITERATIONS, Verifier};
 use packhorse_sasl::{Claim, Credentials, Mechanism, Negotiator};
@@ -32,4 +33,7 @@ libfuzzer_sys::fuzz_target!(|data: &[u8]| {
         assert!(pattern.matches(&text));
         pattern.matches(&String::from_utf8_lossy(second));
     }
+
+    let other = String::from_utf8_lossy(second);
+    assert_eq!(is_same_group(&text, &other), is_same_group(&other, &text));
 });
