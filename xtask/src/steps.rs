@@ -90,12 +90,6 @@ pub(crate) const STEPS: &[Step] = &[
         run: command_lines,
     },
     Step {
-        name: "crash-points",
-        what: "journal recovery after crashes",
-        quick: true,
-        run: harnesses::crash_points,
-    },
-    Step {
         name: "packages",
         what: "the tarball and the Debian package install",
         quick: false,
@@ -160,6 +154,13 @@ pub(crate) const STEPS: &[Step] = &[
         what: "the Helm chart installs and its pods work",
         quick: false,
         run: console::chart,
+    },
+    // A complete run begins this step early, at low priority.
+    Step {
+        name: "crash-points",
+        what: "journal recovery after crashes",
+        quick: true,
+        run: harnesses::crash_points,
     },
 ];
 
@@ -256,10 +257,11 @@ pub(crate) struct Context {
     passed_on: Vec<String>,
     built: OnceLock<Result<Built, String>>,
     installing: Option<JoinHandle<()>>,
+    crash_points: Option<JoinHandle<Vec<Result<command::Finished, String>>>>,
     /// Whether the harnesses run a short sample. A step that was named runs at its larger size.
     pub(crate) sample: bool,
-    /// Whether a later step needs all foreign clients.
-    pub(crate) needs_clients: bool,
+    /// Whether all steps run, so that the work of later ones can begin early.
+    pub(crate) is_complete: bool,
     /// Whether the tests that need tools or root run too. They fail if those are missing.
     pub(crate) include_ignored: bool,
     /// The packages whose tests run; `None` selects all.
@@ -281,8 +283,9 @@ impl Context {
             passed_on,
             built: OnceLock::new(),
             installing: None,
+            crash_points: None,
             sample: false,
-            needs_clients: false,
+            is_complete: false,
             include_ignored: true,
             packages: None,
             cargo_test_output: String::new(),
@@ -396,8 +399,9 @@ fn packages(context: &mut Context) -> Result<Outcome, String> {
 
 fn build_all(context: &mut Context) -> Result<Outcome, String> {
     context.built()?;
-    if context.needs_clients {
+    if context.is_complete {
         harnesses::install_clients(context)?;
+        context.crash_points = Some(harnesses::begin_crash_points(context)?);
     }
     Ok(Outcome::one())
 }

@@ -21,7 +21,7 @@ cargo xtask test [--quick] [STEP…] [-- ARGS…]
 
 Without STEP, runs every test and a short sample of each harness. A named step runs its harness at a larger size.
 
-  --quick   stop after crash-points
+  --quick   only the steps up to readme, and crash-points
   --list    list the steps
   ARGS      arguments for the program of a single named step, such as a test filter for `unit`
 
@@ -64,7 +64,7 @@ pub(crate) fn run(arguments: &[String]) -> Result<(), String> {
     let complete = plan.complete();
     let mut context = Context::new(root, metadata, plan.passed_on);
     context.sample = !plan.named;
-    context.needs_clients = complete;
+    context.is_complete = complete;
     if let Some(log) = cargo_test_log {
         let output = fs::read(&log).map_err(|error| format!("cannot read {log}: {error}"))?;
         context.cargo_test_output = String::from_utf8_lossy(&output).into_owned();

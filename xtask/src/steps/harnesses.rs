@@ -6,6 +6,7 @@ use crate::command::{self, Finished};
 use crate::{crash, interop, sim};
 use std::path::{Path, PathBuf};
 use std::process::Command;
+use std::thread::JoinHandle;
 use std::time::{SystemTime, UNIX_EPOCH};
 use std::{fs, io, thread};
 
@@ -19,13 +20,15 @@ fn program(context: &mut Context, name: &str) -> Result<PathBuf, String> {
 
 /// Runs a harness and prints the end of its output, which holds its table of results.
 fn run(context: &Context, harness: &mut Command, log: &str) -> Result<Finished, String> {
+    command::run(harness.current_dir(&context.root), &context.logs, log).inspect(print_table)
+}
+
+fn print_table(finished: &Finished) {
     const MAX_LINES: usize = 120;
-    let finished = command::run(harness.current_dir(&context.root), &context.logs, log)?;
     let lines: Vec<&str> = finished.output.lines().collect();
     for line in &lines[lines.len().saturating_sub(MAX_LINES)..] {
         println!("   {line}");
     }
-    Ok(finished)
 }
 
 /// Removes the output of an earlier run, so that it cannot stand in for this one.
@@ -43,24 +46,47 @@ fn remove_stale(path: &Path) -> Result<(), String> {
     }
 }
 
-pub(super) fn crash_points(context: &mut Context) -> Result<Outcome, String> {
-    let program = program(context, "crash_points")?;
-    let run_with = |arguments: &[&str], log: &str| {
-        let mut harness = Command::new(&program);
-        harness.args(arguments).args(&context.passed_on);
-        run(context, &mut harness, log).and_then(summary)
-    };
+/// The runs of a sample of crash points: their logs and arguments.
+const CRASH_POINTS: [(&str, &[&str]); 2] = [
+    ("crash-points", &["--seed", "1"]),
+    (
+        "crash-points-2",
+        &["--workload", "everything", "--seed", "2"],
+    ),
+];
 
+/// Starts the sample on the CPU time that other steps leave unused. It needs one core for minutes, and reads no clock.
+pub(super) fn begin_crash_points(
+    context: &mut Context,
+) -> Result<JoinHandle<Vec<Result<Finished, String>>>, String> {
+    let program = program(context, "crash_points")?;
+    let logs = context.logs.clone();
+    let run = move |(log, arguments)| {
+        command::run(command::low_priority(&program).args(arguments), &logs, log)
+    };
+    Ok(thread::spawn(move || CRASH_POINTS.map(run).into()))
+}
+
+pub(super) fn crash_points(context: &mut Context) -> Result<Outcome, String> {
     if !context.sample {
-        return run_with(&[], "crash-points");
+        let mut harness = Command::new(program(context, "crash_points")?);
+        return summary(run(
+            context,
+            harness.args(&context.passed_on),
+            "crash-points",
+        )?);
     }
-    joined(vec![
-        run_with(&["--seed", "1"], "crash-points"),
-        run_with(
-            &["--workload", "everything", "--seed", "2"],
-            "crash-points-2",
-        ),
-    ])
+
+    let sample = match context.crash_points.take() {
+        Some(begun) => begun,
+        None => begin_crash_points(context)?,
+    };
+    let runs = sample.join().expect("running a command does not panic");
+    joined(
+        runs.into_iter()
+            .map(|run| summary(run.inspect(print_table)?))
+            .collect(),
+    )
 }
 
 pub(super) fn client(context: &mut Context) -> Result<Outcome, String> {
