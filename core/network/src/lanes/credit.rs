@@ -9,7 +9,7 @@ use super::restrictions::{Flow, Intake};
 use packhorse_engine::queues::{POLL_WAIT_MS, capacity_for_peers};
 use packhorse_lane::Tag;
 use packhorse_lane::wire::{CATALOG_VERSION, LaneRefusal, Shortage};
-use packhorse_model::{QueueName, sort_by};
+use packhorse_model::{OnFull, QueueName, sort_by};
 use packhorse_queue::Queue;
 
 /// How often a waiting poll is looked at again, for its timeouts.
@@ -245,7 +245,24 @@ impl QueueLanes {
         } else {
             self.wanted_messages(env, pairing).saturating_sub(supplied)
         };
-        demand.max(self.fair_credit(env, pairing))
+        let wanted = demand.max(self.fair_credit(env, pairing));
+
+        // Each node's messages are within its limits, so fetching some must not push others out.
+        if let Some(queue) = env.queue()
+            && queue.on_full() == OnFull::DropOldest
+            && pairing.is_node()
+            && !is_pushed
+            && !pairing.restrictions.is_homed
+        {
+            // A limit on ready messages ignores those that consumers are waiting for.
+            let awaited = if queue.policy().limit_ready_only {
+                demand
+            } else {
+                0
+            };
+            return wanted.min(capacity_without_dropping(queue).max(awaited));
+        }
+        wanted
     }
 
     /// Returns how many messages the consumers here, or else those downstream, would take from
@@ -336,6 +353,21 @@ impl QueueLanes {
             None if self.activity.demand.consumers > 0 => vec![env.broker().into()],
             None => Vec::new(),
         }
+    }
+}
+
+/// Estimates how many more messages fit into a queue that drops its oldest.
+fn capacity_without_dropping(queue: &Queue) -> u64 {
+    let (held, held_bytes) = queue.occupancy();
+    let (free, free_bytes) = queue.free_capacity();
+    let by_count = free.unwrap_or(u64::MAX);
+
+    match (held_bytes.checked_div(held), free_bytes) {
+        (Some(mean_bytes), Some(free_bytes)) => by_count.min(free_bytes / mean_bytes.max(1)),
+        (Some(_), None) => by_count,
+        // The first message shows how large they are.
+        (None, Some(_)) => 1,
+        (None, None) => by_count.max(1),
     }
 }
 

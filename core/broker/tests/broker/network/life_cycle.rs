@@ -354,3 +354,34 @@ fn a_drain_waits_at_a_full_queue_that_drops_its_oldest() {
         assert!(mesh.cluster(B).drained);
     });
 }
+
+#[test]
+fn messages_that_a_consumer_fetches_from_another_node_push_none_out() {
+    for limit in ["max_messages=10", "max_messages=10 limit_ready_only=true"] {
+        for credit in [1, 100] {
+            meshes(2, |mesh| {
+                join(mesh, &[A, B]);
+                mesh.execute(A, declaration("q", &format!("{limit} full=drop-oldest")));
+                mesh[B].fill("q", 0..8);
+                mesh[A].fill("q", 8..16);
+
+                let c = mesh[A].client("slow");
+                let link = mesh[A][c].receiver("q", credit);
+                mesh.pass(2_000);
+                assert_eq!(
+                    mesh.depths("q").iter().sum::<u64>(),
+                    16,
+                    "{limit}, {credit}"
+                );
+
+                mesh[A][c].accept_all(link);
+                let rest = mesh.consume(A, "q", 3_000).len();
+                assert_eq!(
+                    mesh[A][c].numbers(link).len() + rest,
+                    16,
+                    "{limit}, {credit}"
+                );
+            });
+        }
+    }
+}
