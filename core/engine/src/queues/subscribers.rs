@@ -299,8 +299,12 @@ impl Consumers<'_> {
         let links = consumers.map(|(_, consumer)| (*consumer, subscribers.by_id[consumer].link));
 
         for (consumer, link) in Vec::from_iter(links) {
-            // As in a shutdown, no message is to blame, and no automatic deletion follows.
+            // As in a shutdown, no message is to blame, and no automatic deletion follows. But the
+            // queue's messages must still move to other nodes.
+            let was_stopped = self.watches.demand_mut(slot).stopped;
             self.unsubscribe(consumer, CloseReason::Shutdown);
+            self.watches.demand_mut(slot).stopped = was_stopped;
+
             self.cx.outbox.answer(link, Answer::Ended(error.clone()));
         }
     }

@@ -166,3 +166,19 @@ fn a_stomp_subscriber_of_an_exchange_learns_of_a_gap() {
         client.expect_error(&mut mesh[A], "", "lost contact with its cluster");
     });
 }
+
+#[test]
+fn the_owner_gets_the_messages_of_a_node_whose_consumer_had_to_give_way() {
+    cluster(|mesh| {
+        isolate(mesh, C);
+        mesh.pass(4_000);
+        let c = mesh[C].client("early");
+        mesh[C][c].receiver("q", 10);
+        let mut owner = Client::connect(mesh, B);
+        owner.expect(mesh, DECLARE, "0/0");
+
+        heal(mesh);
+        run(mesh, C, "send - q x", "");
+        owner.expect(mesh, "consume q", "x");
+    });
+}
