@@ -466,6 +466,7 @@ impl Reconciler<'_> {
 
     /// Gives a local queue the generation and the settings of its record.
     fn update(&mut self, queue: &QueueDefinition, key: &Key, record: Record) {
+        self.topology.adopt_creator(self.cx, queue.id, &record);
         self.topology.adopt(self.cx, queue.id, key);
         let wanted = record.settings();
         let actual = self.topology.record(self.cx, queue).settings();

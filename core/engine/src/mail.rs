@@ -178,8 +178,8 @@ pub enum TopologyMail {
         from: ShardId,
         user: Option<Arc<str>>,
     },
-    /// From the registry: a user is creating this queue.
-    Creator { id: QueueId, user: Arc<str> },
+    /// From the registry: who has created this queue.
+    Creator { id: QueueId, user: Option<Arc<str>> },
     /// From the registry: the queue cannot be created for this user.
     Refused {
         address: Address,

@@ -503,7 +503,7 @@ impl Topology {
                 }
             }
 
-            TopologyMail::Creator { id, user } => self.creators.insert(id, user),
+            TopologyMail::Creator { id, user } => self.creators.set(id, user),
             TopologyMail::Created(queue) => self.insert(cx, &queue),
             TopologyMail::Subscription(id, binding) => self.define_subscription(cx, id, binding),
             TopologyMail::Deleted(id) => self.remove(cx, id),

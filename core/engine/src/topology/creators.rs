@@ -1,7 +1,7 @@
 //! Which user created each queue. Every shard has its own copy, and the registry stores the
 //! changes.
 
-use super::Topology;
+use super::{Record, Topology};
 use crate::context::Context;
 use crate::error::{Error, ErrorKind};
 use crate::mail::{Body, Principal, REGISTRY, TopologyMail};
@@ -20,40 +20,53 @@ pub(super) struct Creators {
 impl Creators {
     /// Records the creator in the batch that creates the queue.
     pub(super) fn record(&mut self, cx: &mut Context, id: QueueId, user: Arc<str>) {
-        store(cx, id, Some(&user));
+        self.replace(cx, id, Some(user));
+    }
+
+    /// Registry only: stores a queue's creator, and tells all shards.
+    pub(super) fn replace(&mut self, cx: &mut Context, id: QueueId, user: Option<Arc<str>>) {
+        store(cx, id, user.as_deref());
         cx.outbox.send_to_others(|| {
             Body::Topology(TopologyMail::Creator {
                 id,
                 user: user.clone(),
             })
         });
-        self.insert(id, user);
+        self.set(id, user);
     }
 
     /// Restores a stored creator, and returns its queue.
     pub(super) fn recover(&mut self, meta: &Meta) -> Option<QueueId> {
         let queue = QueueId(u64::from_be_bytes(meta.key[..].try_into().ok()?));
         let user = str::from_utf8(meta.value.as_ref()?).ok()?;
-        self.insert(queue, user.into());
+        self.set(queue, Some(user.into()));
         Some(queue)
     }
 
-    pub(super) fn insert(&mut self, queue: QueueId, user: Arc<str>) {
-        *self.counts.entry(user.clone()).or_default() += 1;
-        self.by_queue.insert(queue, user);
+    /// Changes only this shard's copy.
+    pub(super) fn set(&mut self, queue: QueueId, user: Option<Arc<str>>) {
+        // Keep a count only for users who still have queues.
+        if let Some(old) = self.by_queue.remove(&queue)
+            && let Some(count @ 2..) = self.counts.remove(&old)
+        {
+            self.counts.insert(old, count - 1);
+        }
+
+        if let Some(user) = user {
+            *self.counts.entry(user.clone()).or_default() += 1;
+            self.by_queue.insert(queue, user);
+        }
     }
 
     pub(super) fn remove(&mut self, cx: &mut Context, queue: QueueId) {
-        let Some(user) = self.by_queue.remove(&queue) else {
+        if self.of(queue).is_none() {
             return;
-        };
+        }
+
         if cx.shard() == REGISTRY {
             store(cx, queue, None);
         }
-        // Keep an entry only for users who still have queues.
-        if let Some(count @ 2..) = self.counts.remove(&user) {
-            self.counts.insert(user, count - 1);
-        }
+        self.set(queue, None);
     }
 
     pub(super) fn of(&self, queue: QueueId) -> Option<&Arc<str>> {
@@ -66,6 +79,22 @@ impl Creators {
 }
 
 impl Topology {
+    /// Registry only: gives a queue the creator of its record. The user who has created a provisional
+    /// queue must not become the owner of another user's queue of that name.
+    pub fn adopt_creator(&mut self, cx: &mut Context, id: QueueId, record: &Record) {
+        // The records that a broker brings to its first cluster name no creator.
+        let is_from_log = cx.catalog.state().log_id() != 0 && !cx.catalog.has_local_changes();
+        let is_provisional = is_from_log && self.stored_generation(id).is_none();
+        if record.creator.is_none() && !is_provisional {
+            return;
+        }
+
+        let creator = record.creator.as_deref().map(Arc::from);
+        if self.creators.of(id) != creator.as_ref() {
+            self.creators.replace(cx, id, creator);
+        }
+    }
+
     /// Fails if `name` is an exclusive queue, unless `user` has declared it or is an administrator.
     pub fn check_exclusive_user(
         &self,

@@ -521,3 +521,43 @@ fn what_a_guest_has_defined_on_a_wiped_node_needs_the_consent_of_a_member() {
         });
     }
 }
+
+#[test]
+fn the_first_use_on_a_node_that_is_cut_off_makes_nobody_the_owner_of_anothers_queue() {
+    const RIGHTS: &str = "#=create,send,receive";
+    let present = users(&[("ann", "admin"), ("owner", RIGHTS), ("other", RIGHTS)]);
+    meshes(3, |mesh| {
+        for node in [A, B, C] {
+            start_with_users(mesh, node, present.clone());
+        }
+        settle_users(mesh, [A, B, C]);
+        for node in [A, B, C] {
+            mesh[node].set_users(present.clone());
+        }
+        let delete_as = |mesh: &mut Mesh, user| {
+            let mut client = Rabbit::connect_as(&mut mesh[C], user);
+            client.write(&mut mesh[C], "delete q");
+            mesh.pass(1_000);
+            client.exchange(&mut mesh[C], "")
+        };
+
+        let early = mesh[C].stomp("login:other passcode:other");
+        mesh.isolated.push(C);
+        mesh.cut(C);
+        mesh.pass(4_000);
+        Rabbit::connect_as(&mut mesh[B], "owner").write(&mut mesh[B], "queue q");
+        early.expect(&mut mesh[C], "SEND destination:q|x", "");
+        mesh.pass(1_000);
+        assert!(mesh[C].exists("q"));
+
+        mesh.isolated.clear();
+        mesh.pass(15_000);
+        assert_eq!(delete_as(mesh, "other"), "403");
+
+        mesh.crash(C);
+        mesh.pass(15_000);
+        assert_eq!(delete_as(mesh, "other"), "403");
+        delete_as(mesh, "owner");
+        assert!(!mesh[A].exists("q"));
+    });
+}
