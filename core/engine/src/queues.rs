@@ -1210,6 +1210,13 @@ impl QueueSet {
         }
     }
 
+    /// Undoes [`QueueSet::excuse_rollbacks`].
+    pub fn count_rollbacks(&mut self) {
+        for slot in self.driver.slots.occupied() {
+            self.driver.slots[slot].count_rollbacks();
+        }
+    }
+
     /// Makes each queue's next persistent delivery wait for a write to the store.
     pub fn require_new_marks(&mut self) {
         for slot in self.driver.slots.occupied() {

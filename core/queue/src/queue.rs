@@ -1134,6 +1134,13 @@ impl Queue {
         }
     }
 
+    /// Undoes [`Queue::excuse_rollbacks`], because the broker goes on after all.
+    pub fn count_rollbacks(&mut self) {
+        if self.transactions.excuses_rollbacks() {
+            self.transactions.count_rollbacks();
+        }
+    }
+
     /// Ends the marks of this run, so that the start after a graceful shutdown flags only entries
     /// whose delivery has no recorded outcome. Any later dispatch writes a new mark first.
     pub fn clear_marks(&mut self, turn: &mut Turn<'_>) {

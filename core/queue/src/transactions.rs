@@ -227,6 +227,14 @@ impl Transactions {
         self.is_stopping = true;
     }
 
+    pub(crate) fn excuses_rollbacks(&self) -> bool {
+        self.is_stopping
+    }
+
+    pub(crate) fn count_rollbacks(&mut self) {
+        self.is_stopping = false;
+    }
+
     pub(crate) fn open_work(&self, capacity: &Capacity, length: u64) -> OpenWork {
         let mut messages = 0;
         let mut bytes = 0;

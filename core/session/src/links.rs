@@ -352,6 +352,11 @@ impl<'a> Broker<'a> {
         }
     }
 
+    /// Returns whether this node sends all clients away, as when it is removed from its cluster.
+    pub fn is_closed_to_clients(&self) -> bool {
+        self.cx.closure.is_some()
+    }
+
     /// Returns the broker's identity, settings and time.
     #[inline]
     pub fn env(&self) -> Environment<'_> {

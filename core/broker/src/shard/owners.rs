@@ -169,6 +169,13 @@ impl Owners {
             Body::Definitions(mail) => self.reconciler().on_mail(*mail),
             Body::Closure(closure) => {
                 cx.closure = closure;
+                // No message is to blame when the node sends its clients away.
+                if closure.is_some() {
+                    queues.excuse_rollbacks();
+                } else {
+                    queues.count_rollbacks();
+                }
+
                 connections.for_each(|_, frontend| {
                     frontend.on_event(&mut self.broker(), Event::AccessChanged)
                 });

@@ -768,7 +768,7 @@ impl Consumers {
         shared: &mut Shared,
         reason: CloseReason,
     ) {
-        if reason != CloseReason::Shutdown {
+        if reason != CloseReason::Shutdown && !broker.is_closed_to_clients() {
             self.fail_quorum_deliveries(broker, shared);
         }
 

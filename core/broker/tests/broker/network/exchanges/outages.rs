@@ -345,3 +345,20 @@ fn requests_wait_for_a_paused_node_only_until_its_lease_has_run_out() {
         client.expect(mesh, "get q +no-ack", "z");
     });
 }
+
+#[test]
+fn the_removal_of_a_node_uses_no_delivery_attempt() {
+    cluster(|mesh| {
+        run(
+            mesh,
+            C,
+            "queue q x-queue-type=quorum x-delivery-limit=0; send - q x; consume q",
+            "x",
+        );
+
+        mesh.ask(A, packhorse_broker::NetworkCommand::RemoveNode("c".into()))
+            .unwrap();
+        mesh.pass(5_000);
+        run(mesh, A, "count q", "1/0");
+    });
+}
