@@ -179,6 +179,10 @@ impl Membership {
             if let Some(reported) = progress.received(session) {
                 member.log_id = reported.log_id;
                 member.has_lapsed = !reported.is_current;
+                member.is_silent = reported.is_current
+                    && cx.mode() == Mode::Log
+                    && cx.is_current()
+                    && !cx.log.may_be_current(direct.node, cx.now.mono_ms());
             }
         }
 

@@ -57,6 +57,8 @@ pub struct Member {
     pub log_id: u64,
     /// The node reports over that session that it is not current.
     pub has_lapsed: bool,
+    /// The node's lease has run out without such a report, so the session is probably dead.
+    pub is_silent: bool,
     /// The node has connected, and the two nodes do not have each other's definitions in force yet.
     pub is_synchronizing: bool,
     /// The node's entry in [`KnownNodes::advertised`].

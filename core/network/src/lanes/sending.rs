@@ -324,7 +324,7 @@ impl QueueLanes {
             .div_ceil((*total_credit).max(1))
             .min(credit);
         *total_credit -= credit;
-        if !self.pairings[at].is_same_generation() {
+        if !self.pairings[at].is_same_generation() || is_silent_consumer(env, &self.pairings[at]) {
             share = 0;
         }
 
@@ -570,4 +570,11 @@ fn delayed(env: &Env<'_>, pairing: &Pairing) -> u64 {
     } else {
         0
     }
+}
+
+/// Returns whether demand comes from a node that is paused or cut off. Its session ends only later,
+/// and what is sent until then would be held for as long as the node is away.
+fn is_silent_consumer(env: &Env<'_>, pairing: &Pairing) -> bool {
+    let member = env.cx.members.others.get(&pairing.session.peer());
+    !pairing.pushes() && member.is_some_and(|member| member.is_silent)
 }

@@ -362,3 +362,25 @@ fn the_removal_of_a_node_uses_no_delivery_attempt() {
         run(mesh, A, "count q", "1/0");
     });
 }
+
+#[test]
+fn no_message_goes_to_a_node_that_has_fallen_silent() {
+    for arguments in ["", "x-single-active-consumer=true"] {
+        cluster(|mesh| {
+            run(mesh, A, &format!("queue q {arguments}; send - q first"), "");
+            let mut active = Client::connect(mesh, C);
+            active.expect(mesh, "consume q +no-ack", "first");
+            let mut standby = Client::connect(mesh, B);
+            standby.expect(mesh, "consume q", "");
+            mesh.pass(3_000);
+
+            mesh.muted.push(C);
+            mesh.without_log.push(C);
+            mesh.pass(5_000);
+            run(mesh, A, "send - q x y z", "");
+            isolate(mesh, C);
+            mesh.pass(15_000);
+            assert_eq!(standby.read(mesh), "x y z", "{arguments}");
+        });
+    }
+}
