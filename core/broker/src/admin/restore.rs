@@ -323,6 +323,10 @@ impl Executor<'_> {
 
         let has_defined = self.admin.creators.contains(&order.id);
         job.has_created_queue = has_defined && self.admin.restorers.contains(&order.id);
+        let has_new_owner = !job.has_created_queue
+            && self
+                .new_owner(order.user, undo.creator.as_ref(), successor)
+                .is_some();
         if !job.has_created_queue {
             let former = FormerQueue {
                 name: &undo.name,
@@ -385,9 +389,13 @@ impl Executor<'_> {
                 "{orphans} bindings were not restored, because their exchange was deleted"
             ));
         }
-        self.admin
-            .deleted
-            .set_heir(self.cx, self.queues, undo, successor);
+
+        // A new owner gets the selected messages, and none of the others or of the history.
+        if !has_new_owner {
+            self.admin
+                .deleted
+                .set_heir(self.cx, self.queues, undo, successor);
+        }
         job.target = Some(successor);
         self.begin_job(order, job)
     }
@@ -410,12 +418,10 @@ impl Executor<'_> {
             return Err(conflict("name-taken", detail));
         }
 
-        let Some(owner) = self.topology.creator_account(self.cx, successor) else {
+        let Some(owner) = self.new_owner(user, former.creator, successor) else {
             return Ok(());
         };
-        let is_own = self.cx.access.role(user) == Some(Role::Admin)
-            && Account::of(user).as_ref() == Some(&owner);
-        if is_explicit || is_own || former.creator == Some(&owner) {
+        if is_explicit {
             return Ok(());
         }
 
@@ -424,6 +430,23 @@ impl Executor<'_> {
             owner.name
         );
         Err(conflict("name-taken", detail))
+    }
+
+    /// Returns the creator of a name's present queue, unless that is the `former` one, or the
+    /// administrator who restores.
+    fn new_owner(
+        &self,
+        user: &Principal,
+        former: Option<&Account>,
+        successor: QueueId,
+    ) -> Option<Account> {
+        let owner = self.topology.creator_account(self.cx, successor)?;
+        let is_own = self.cx.access.role(user) == Some(Role::Admin)
+            && Account::of(user).as_ref() == Some(&owner);
+        if is_own || former == Some(&owner) {
+            return None;
+        }
+        Some(owner)
     }
 
     fn missing_routes(&self, user: &Principal, undo: &UndoRecord) -> Result<MissingRoutes, Error> {

@@ -159,3 +159,30 @@ fn deleted_queues_end_with_their_virtual_host() {
         assert_eq!(world.refused(restore("vhost:a.q")), "nothing-to-restore");
     });
 }
+
+#[test]
+fn a_restore_into_a_new_owners_queue_gives_it_only_those_messages() {
+    const ALL: &str = "#=create,delete,manage,send,receive,browse";
+    each(|world| {
+        world.set_users(users(&[("old", ALL), ("new", ALL)]));
+        assert_eq!(run_as(world, "old", declaration("q", RETAIN)), "done");
+        Rabbit::connect_as(world, "old").expect(
+            world,
+            "send - q secret public; get q +no-ack",
+            "secret",
+        );
+        let browse = Command::from(RetainedCommand::Scan(
+            world.queue("q").id,
+            RetainedRange::default(),
+        ));
+        world.ask(delete("q"));
+
+        assert_eq!(run_as(world, "new", declaration("q", RETAIN)), "done");
+        assert_eq!(complete(world, restore_to("q")).messages, 1);
+
+        assert_eq!(run_as(world, "new", browse), "forbidden");
+        assert_eq!(run_as(world, "new", replay("q")), "done");
+        world.pass(50);
+        assert_eq!(world.queue("q").counters.depth, 1);
+    });
+}
