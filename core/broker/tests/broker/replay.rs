@@ -425,3 +425,43 @@ fn a_replay_continues_after_a_crash_at_any_step_without_a_second_copy() {
         );
     }
 }
+
+#[test]
+fn what_a_waiting_restore_holds_does_not_expire_at_a_restart() {
+    each(|world| {
+        declare(world, "q", "undo_ms=6000 max_messages=3");
+        world.fill("q", 0..3);
+        world.ask(undo::purge("q"));
+        world.fill("q", 3..6);
+        let id = begin(world, undo::restore("q")).id;
+        world.pass(20_000);
+
+        world.restart();
+        world.pass(60_000);
+        update(world, "q", "max_messages=6");
+        world.pass(1_000);
+        assert_eq!(progress(world, id).messages, 3);
+    });
+}
+
+#[test]
+fn the_size_limit_leaves_a_waiting_replay_its_messages() {
+    each(|world| {
+        declare(world, "q", &format!("{RETAIN} retain_bytes=2000"));
+        declare(world, "to", "max_messages=1");
+        send(world, (0..90).map(Msg::new));
+        take(world, "q");
+        send(world, (90..180).map(Msg::new));
+        take(world, "q");
+        world.pass(1_000);
+        let job = begin(world, replay_to("to"));
+        assert!((10..180).contains(&job.total), "{job:?}");
+
+        send(world, (0..job.total / 2).map(Msg::new));
+        take(world, "q");
+        world.pass(10_000);
+        update(world, "to", "max_messages=1000");
+        world.pass(1_000);
+        assert_eq!(progress(world, job.id).messages, job.total);
+    });
+}

@@ -40,6 +40,9 @@ use record::Remains;
 const ADOPTION_MS: u64 = 600_000;
 /// How long after a start a lack of space leaves time for an interrupted restore to resume.
 const RESUMPTION_MS: u64 = 3_000;
+/// How long after a start nothing expires. A job on another node must first reconnect, and may have
+/// to wait for a call to time out.
+const GRACE_MS: u64 = 20_000;
 
 /// Returns whether a list waits for this load, and not a queue.
 pub(super) fn is_for_list(load: &LoadEntries) -> bool {
@@ -383,6 +386,7 @@ impl Retention<'_> {
             let list = &mut self.lists.wake(self.cx, id).list;
             list.find_gaps();
             list.unread.until_ms = self.cx.broker_ms() + RESUMPTION_MS;
+            list.grace_ends_ms = self.cx.broker_ms() + GRACE_MS;
         }
     }
 }

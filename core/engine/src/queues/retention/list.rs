@@ -45,6 +45,8 @@ pub(super) struct List {
     pub(super) owed_bytes: [u64; 2],
     /// Until this time no message is trimmed for its age, because a replay or restore reads the list.
     pub(super) expiry_resumes_ms: u64,
+    /// The same after a start, until the interrupted jobs of all nodes can have resumed.
+    pub(super) grace_ends_ms: u64,
     pub(super) unread: Unread,
     directories: [Directory; 2],
     unstored: VecDeque<Unstored>,
@@ -70,6 +72,7 @@ impl List {
             written: Ticket::default(),
             owed_bytes: [0; 2],
             expiry_resumes_ms: 0,
+            grace_ends_ms: 0,
             unread: Unread::default(),
             directories: Default::default(),
             unstored: VecDeque::new(),

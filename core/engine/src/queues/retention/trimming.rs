@@ -12,6 +12,14 @@ use packhorse_store::{RecoveredEntry, Shortfall};
 /// that each read of a bucket removes many messages.
 const SLACK_DIVISOR: u64 = 64;
 const MAX_SLACK_MS: u64 = 60_000;
+/// A list that a job holds may exceed its size limit by this factor. Otherwise the consumers that free
+/// a replay's target would push out what it has yet to copy.
+const HELD_SIZE_FACTOR: u64 = 2;
+
+/// Returns until when a job may need the list's oldest messages.
+fn held_until_ms(list: &List) -> u64 {
+    list.expiry_resumes_ms.max(list.grace_ends_ms)
+}
 
 fn period_ms(list: &List, section: Section) -> u64 {
     match section {
@@ -43,13 +51,19 @@ fn spared_from(list: &List, section: Section, now_ms: u64) -> Option<Sequence> {
 pub(super) fn due_ms(list: &List, section: Section) -> Option<u64> {
     let contents = list.directory(section).report();
     let oldest_ms = contents.oldest_ms?;
-    if contents.bytes > max_bytes(list, section) || list.owed_bytes[section as usize] > 0 {
+    let max_bytes = max_bytes(list, section);
+    if contents.bytes > max_bytes.saturating_mul(HELD_SIZE_FACTOR)
+        || list.owed_bytes[section as usize] > 0
+    {
         return Some(0);
+    }
+    if contents.bytes > max_bytes {
+        return Some(held_until_ms(list));
     }
 
     let period_ms = period_ms(list, section);
     let slack_ms = (period_ms / SLACK_DIVISOR).min(MAX_SLACK_MS);
-    Some((oldest_ms + period_ms + slack_ms).max(list.expiry_resumes_ms))
+    Some((oldest_ms + period_ms + slack_ms).max(held_until_ms(list)))
 }
 
 /// Trims the oldest bucket of a section, or one that is outdated.
@@ -96,7 +110,12 @@ impl Trim {
     /// Returns how many of the entries, which are sorted by age, must go.
     fn count_due(&self, list: &mut List, entries: &[RecoveredEntry], now_ms: u64) -> usize {
         let period_ms = period_ms(list, self.section);
-        let max_bytes = max_bytes(list, self.section);
+        let held_until_ms = held_until_ms(list);
+        let mut max_bytes = max_bytes(list, self.section);
+        if now_ms < held_until_ms {
+            max_bytes = max_bytes.saturating_mul(HELD_SIZE_FACTOR);
+        }
+
         let directory = list.directory(self.section);
         let bytes = directory.report().bytes;
         let mut excess = if bytes > max_bytes {
@@ -121,7 +140,7 @@ impl Trim {
 
             let left_ms = entry.head.arrived_ms;
             let is_displaced = (excess > 0 || *owed > 0) && left_ms <= turn_ends_ms;
-            if !is_displaced && now_ms < (left_ms + period_ms).max(list.expiry_resumes_ms) {
+            if !is_displaced && now_ms < (left_ms + period_ms).max(held_until_ms) {
                 return count;
             }
 
