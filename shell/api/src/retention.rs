@@ -114,6 +114,8 @@ pub struct ReplayArguments {
     pub to: Option<String>,
     /// For a restore: which `removal` to undo. By default that of the existing queue's messages, or else the latest.
     pub removal: Option<String>,
+    /// For a replay: take the messages of the deleted queue of this name, and not of its successor. Needs `to`.
+    pub deleted: Option<bool>,
 }
 
 /// Which retained messages to erase.

@@ -67,7 +67,13 @@ pub(crate) enum QueueVerb {
     ///
     /// The queue must have had retention when they left it; see `queue update --retain`. A replay covers all nodes,
     /// waits while its target is full, and continues after a restart.
-    Replay(retained::Replay),
+    Replay {
+        #[command(flatten)]
+        replay: retained::Replay,
+        /// Take the messages of the deleted queue of this name, and not of its successor
+        #[arg(long, requires = "to")]
+        deleted: bool,
+    },
     /// Undo a purge, or the deletion of messages or of a queue with its settings and bindings, on all nodes
     #[command(alias = "undo", args = scope::flags())]
     Restore {
@@ -177,7 +183,7 @@ pub(crate) fn run_queue(verb: QueueVerb) -> CommandResult {
 
         QueueVerb::Move { bulk, to } => bulk.run("move", Some(to), None),
         QueueVerb::Retry { bulk, to } => bulk.run("retry", to, None),
-        QueueVerb::Replay(replay) => replay.run(),
+        QueueVerb::Replay { replay, deleted } => replay.run(deleted),
         QueueVerb::Restore { replay, removal } => replay.restore(removal),
         QueueVerb::Restorable(online) => undo::list(&online),
         QueueVerb::Erase(erase) => erase.run(),

@@ -210,6 +210,7 @@ impl Executor<'_> {
         };
         match command {
             ReplayCommand::Restore(_) => self.restore(order),
+            _ if request.is_from_deleted => self.replay_deleted(order),
             _ => self.replay(order),
         }
     }

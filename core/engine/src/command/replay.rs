@@ -70,6 +70,8 @@ pub struct ReplayRequest {
     pub is_dry_run: bool,
     /// The [`Restorable::removal`] to restore. `None` means the first that this node lists.
     pub removal: Option<u64>,
+    /// Replays the deleted queue of the name, even if another has the name now.
+    pub is_from_deleted: bool,
 }
 
 /// The reply to a [`ReplayCommand`].

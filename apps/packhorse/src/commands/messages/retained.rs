@@ -44,6 +44,7 @@ impl Selection {
 }
 
 #[derive(Args)]
+#[group(skip)]
 pub(crate) struct Replay {
     #[command(flatten)]
     selection: Selection,
@@ -53,9 +54,14 @@ pub(crate) struct Replay {
 }
 
 impl Replay {
-    pub(super) fn run(&self) -> CommandResult {
-        self.warn_of_gap();
-        self.selection.run("replay", &body(&self.arguments()))
+    pub(super) fn run(&self, is_from_deleted: bool) -> CommandResult {
+        let mut arguments = self.arguments();
+        if is_from_deleted {
+            arguments.deleted = Some(true);
+        } else {
+            self.warn_of_gap();
+        }
+        self.selection.run("replay", &body(&arguments))
     }
 
     pub(super) fn restore(&self, removal: Option<String>) -> CommandResult {
@@ -83,6 +89,7 @@ impl Replay {
             dry_run: Some(*dry_run),
             to: self.to.clone(),
             removal: None,
+            deleted: None,
         }
     }
 

@@ -186,3 +186,24 @@ fn a_restore_into_a_new_owners_queue_gives_it_only_those_messages() {
         assert_eq!(world.queue("q").counters.depth, 1);
     });
 }
+
+#[test]
+fn only_an_administrator_replays_a_queue_that_a_client_has_deleted_and_declared_again() {
+    let from_deleted = || {
+        super::replay_with(|request| {
+            request.is_from_deleted = true;
+            request.to = Some("q".into());
+        })
+    };
+    each(|world| {
+        world.ask(declaration("q", RETAIN));
+        Rabbit::connect(world).exchange(world, "send - q a b; get q +no-ack; delete q; queue q");
+        world.pass(100);
+        world.set_users(users(&[("ann", "admin"), ("new", "q=manage,send,browse")]));
+
+        assert_eq!(run_as(world, "new", from_deleted()), "queue-not-found");
+        assert_eq!(run_as(world, "ann", from_deleted()), "done");
+        world.pass(50);
+        assert_eq!(world.queue("q").counters.depth, 2);
+    });
+}

@@ -28,6 +28,7 @@ impl Arguments for ReplayArguments {
         ("dry_run", "true or false"),
         ("to", "the name of a queue"),
         ("removal", "a string"),
+        ("deleted", "true or false"),
     ];
 }
 
@@ -71,7 +72,12 @@ pub(crate) async fn replay(State(app): Shared, request: ApiRequest, body: Body) 
 ))]
 pub(crate) async fn restore(State(app): Shared, request: ApiRequest, body: Body) -> Started {
     let wait = Wait::parse(&request.query)?;
-    let command = ReplayCommand::Restore(parse(&request, body)?);
+    let restore = parse(&request, body)?;
+    if restore.is_from_deleted {
+        return Err(invalid("deleted is for a replay, not for a restore"));
+    }
+
+    let command = ReplayCommand::Restore(restore);
     Jobs::new(&app, &request.caller)
         .start(&request.name()?, command, wait)
         .await
@@ -98,6 +104,7 @@ fn parse(request: &ApiRequest, body: Body) -> Result<Box<ReplayRequest>, Problem
     replay.outcomes = selection.outcomes.into_iter().map(Into::into).collect();
     replay.selector = arguments.selector;
     replay.to = arguments.to;
+    replay.is_from_deleted = arguments.deleted == Some(true);
     replay.is_dry_run = arguments.dry_run == Some(true);
     if let Some(text) = arguments.removal {
         let unknown = |_| {
