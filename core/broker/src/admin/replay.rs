@@ -1,7 +1,7 @@
 //! Begins, lists and cancels replays, on the registry.
 
 use super::{Executor, Step, conflict, invalid, missing, not_found, stopping};
-use crate::replay::{Replayer, collect_lists, new_record, source_list, subject_of};
+use crate::replay::{Replayer, collect_lists, new_record, source_list, subject_of, to_wall_ms};
 use packhorse_access::{Right, Role};
 use packhorse_engine::command::{
     Command, MessageReply, Refusal, ReplayCommand, ReplayReply, ReplayRequest, Reply,
@@ -248,13 +248,21 @@ impl Executor<'_> {
     fn replay_deleted(&mut self, order: Order<'_>) -> Step {
         let Order { user, ref name, .. } = order;
         let deleted = &self.admin.deleted;
-        let latest = deleted
+        let mut latest = deleted
             .iter()
             .filter(|(id, queue)| {
                 queue.undo.name == *name && self.need_on_deleted(user, Right::Manage, *id).is_ok()
             })
             .map(|(_, queue)| &queue.undo)
             .max_by_key(|undo| undo.deleted_ms);
+
+        // A queue that a client has deleted has no undo record.
+        let ended = deleted.lists_of_removal(order.lists, name, 0).into_iter();
+        let ended_ms = ended
+            .filter(|list| self.need_on_list(user, Right::Manage, list).is_ok())
+            .filter_map(|list| Some(to_wall_ms(self.cx, list.deleted_ms?)))
+            .max();
+        latest.take_if(|undo| Some(undo.deleted_ms) < ended_ms);
 
         let removal = latest.map_or(0, |undo| undo.id);
         let address = latest.map_or(name.to_string(), |undo| undo.address.clone());

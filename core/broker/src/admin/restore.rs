@@ -152,7 +152,7 @@ impl Executor<'_> {
                 subscription.queue
             ),
             None => {
-                "what an operator purges or deletes is kept for undo_ms, unless that was permanent; a client's purge cannot be undone, but with retention `packhorse queue replay --outcome purged` sends it again"
+                "what an operator purges or deletes is kept for undo_ms, unless that was permanent or the disk ran low; a client's purge cannot be undone, but with retention `packhorse queue replay --outcome purged` sends it again"
                     .into()
             }
         };

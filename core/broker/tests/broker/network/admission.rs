@@ -541,7 +541,7 @@ fn the_first_use_on_a_node_that_is_cut_off_makes_nobody_the_owner_of_anothers_qu
             client.exchange(&mut mesh[C], "")
         };
 
-        let early = mesh[C].stomp("login:other passcode:other");
+        let early = mesh[C].stomp("login:other passcode:secret");
         mesh.isolated.push(C);
         mesh.cut(C);
         mesh.pass(4_000);
