@@ -352,6 +352,15 @@ impl<'a> Broker<'a> {
         }
     }
 
+    /// Returns whether this node or `node` has lost its lease, and a third could carry the log's
+    /// traffic between them.
+    pub fn may_need_relay_to(&self, node: BrokerId) -> bool {
+        let others = &self.cx.members.others;
+        let has_lapse =
+            !self.cx.is_current() || others.get(&node).is_some_and(|member| member.is_silent);
+        has_lapse && others.len() > 1 && !self.cx.network.shares_database
+    }
+
     /// Returns whether this node sends all clients away, as when it is removed from its cluster.
     pub fn is_closed_to_clients(&self) -> bool {
         self.cx.closure.is_some()

@@ -167,7 +167,9 @@ impl Connection {
 
         if remote.failure.is_none() {
             let result = match &mut remote.tunnel {
-                Some(tunnel) => tunnel.end_turn(&mut self.engine, broker).map(Some),
+                Some(tunnel) => tunnel
+                    .end_turn(&mut self.engine, broker, remote.login.member)
+                    .map(Some),
                 None => self.end_plain_turn(broker),
             };
             match result {

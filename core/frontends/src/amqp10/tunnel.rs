@@ -12,6 +12,7 @@ use packhorse_amqp10::engine::{
 use packhorse_engine::command::Stall;
 use packhorse_engine::mail::HEARTBEAT_MS;
 use packhorse_lane::wire::Frame;
+use packhorse_model::BrokerId;
 use packhorse_session::links::Broker;
 use std::collections::VecDeque;
 
@@ -27,6 +28,9 @@ const OVERHEAD_BYTES: usize = 128;
 /// flight, so only a peer that confirms messages without reading them can reach this.
 const MAX_UNSENT_BYTES_PER_SHARD: usize = 128 << 20;
 const SILENCE_MS: u64 = 10_000;
+/// Replaces [`SILENCE_MS`] if the silence may have cost a node its lease. The two nodes must connect
+/// through a third before its claims end too, and with them its exclusive and auto-delete queues.
+const LAPSED_SILENCE_MS: u64 = 4_000;
 
 pub(super) fn misused(misuse: Misuse) -> Stall {
     let text = format!("the connection cannot be set up: {misuse}");
@@ -191,14 +195,11 @@ impl Tunnel {
         &mut self,
         engine: &mut Connection,
         broker: &Broker<'_>,
+        node: Option<BrokerId>,
     ) -> Result<u64, Stall> {
         let now_ms = broker.env().mono_ms;
-        if now_ms >= self.heard_ms + SILENCE_MS {
-            return Err(lost(format!(
-                "the peer has been silent for {} s",
-                SILENCE_MS / 1000
-            )));
-        }
+        let silence_due_ms = self.check_silence(broker, node)?;
+
         let held_bytes = self.unsent_bytes + self.unsent.len() * OVERHEAD_BYTES;
         if held_bytes / usize::from(broker.env().config.shards) > MAX_UNSENT_BYTES_PER_SHARD {
             return Err(lost("the peer does not read"));
@@ -220,6 +221,22 @@ impl Tunnel {
             engine.grant(link, CREDIT).map_err(misused)?;
         }
         self.write(engine, broker);
-        Ok(self.heartbeat_ms.min(self.heard_ms + SILENCE_MS))
+        Ok(self.heartbeat_ms.min(silence_due_ms))
+    }
+
+    /// Fails if the peer has been silent for too long. Otherwise returns when to check again.
+    fn check_silence(&self, broker: &Broker<'_>, node: Option<BrokerId>) -> Result<u64, Stall> {
+        let silent_ms = broker.env().mono_ms.saturating_sub(self.heard_ms);
+        if silent_ms < LAPSED_SILENCE_MS {
+            return Ok(self.heard_ms + LAPSED_SILENCE_MS);
+        }
+
+        let needs_relay =
+            self.has_sent_ready && node.is_some_and(|node| broker.may_need_relay_to(node));
+        if needs_relay || silent_ms >= SILENCE_MS {
+            let seconds = silent_ms / 1000;
+            return Err(lost(format!("the peer has been silent for {seconds} s")));
+        }
+        Ok(self.heard_ms + SILENCE_MS)
     }
 }

@@ -384,3 +384,12 @@ fn no_message_goes_to_a_node_that_has_fallen_silent() {
         });
     }
 }
+
+#[test]
+fn a_silent_session_ends_before_the_claims_of_its_node() {
+    cluster(|mesh| {
+        mesh.muted.push(C);
+        mesh.pass(5_500);
+        assert!(mesh[A].logged("the peer has been silent"));
+    });
+}
