@@ -11,6 +11,7 @@ use crate::output::nodes::NodeColumn;
 use crate::output::table::Table;
 use clap::Args;
 use packhorse_api::retention::{Restorable, RestorableList};
+use packhorse_api::status::Status;
 use packhorse_http::values::format_time;
 
 const PATH: &str = "/api/v1/restorable";
@@ -85,6 +86,11 @@ fn print_offer(online: &Online, removal: &Restorable, filter: &str) {
     } else {
         count_is(removal.messages)
     };
+    if is_disk_low(online) {
+        errln!(
+            "packhorse: warning: the disk is low, so these messages may be dropped at any moment"
+        );
+    }
     errln!(
         "packhorse: {kept} kept until {}; to undo, run:",
         utc(removal.until_ms)
@@ -103,6 +109,13 @@ fn print_offer(online: &Online, removal: &Restorable, filter: &str) {
         format!(" {name}{flags}")
     };
     errln!("packhorse queue restore{}", escape(&arguments));
+}
+
+fn is_disk_low(online: &Online) -> bool {
+    try_get::<Status>(online, "/api/v1/status?cluster=false").is_some_and(|status| {
+        let mut alarms = status.alarms.iter().chain(&status.warnings);
+        alarms.any(|alarm| matches!(alarm.code.as_str(), "disk-full" | "disk-filling"))
+    })
 }
 
 /// Repeats `--url` without its credentials, so that the pasted command reaches the same broker.
