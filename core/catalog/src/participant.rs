@@ -313,14 +313,6 @@ impl Participant {
         self.requests.add_command(command, Some(now_ms))
     }
 
-    /// Says that a destructive command will follow. It leaves only after a proposal has applied, and
-    /// that one can be on its way while the caller asks the other nodes.
-    pub fn expect_destructive_command(&mut self) {
-        if self.proposer.can_begin() {
-            self.requests.begin_probe();
-        }
-    }
-
     /// Queues a command of the broker itself, which waits through any outage. If the log is
     /// replaced meanwhile, it may apply twice.
     pub fn register(&mut self, command: Command) -> RequestId {

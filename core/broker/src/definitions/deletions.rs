@@ -186,10 +186,6 @@ impl Coordinator<'_> {
             silent: Vec::new(),
             subscriptions: Vec::new(),
         };
-        if !task.is_automatic() {
-            self.cx.log.expect_destructive_command();
-        }
-
         self.deletions.last_token += 1;
         self.count(self.deletions.last_token, task);
     }

@@ -113,8 +113,6 @@ pub(super) struct Requests {
     last_id: RequestId,
     /// The log has answered this node since the requests up to this one were made.
     last_probed: RequestId,
-    /// A destructive command is being prepared, so its probe can begin.
-    wants_probe: bool,
     /// The commands that the log has yet to apply.
     queued: SortedMap<RequestId, Queued>,
     /// The queued commands that have no deadline.
@@ -201,15 +199,7 @@ impl Requests {
         !self.reads.is_empty() || self.queued.len() > self.registrations.len()
     }
 
-    pub(super) fn begin_probe(&mut self) {
-        self.wants_probe = true;
-    }
-
     pub(super) fn propose(&mut self, state: &State, node: BrokerId, draft: &mut Draft) {
-        if std::mem::take(&mut self.wants_probe) {
-            draft.add_probe();
-        }
-
         for (&id, queued) in self.queued.iter_mut() {
             // A node takes seconds to notice that the majority is gone, and then nobody can set a
             // fence. So a destructive command leaves only after the log has answered once more.
