@@ -227,7 +227,7 @@ impl Tunnel {
     /// Fails if the peer has been silent for too long. Otherwise returns when to check again.
     fn check_silence(&self, broker: &Broker<'_>, node: Option<BrokerId>) -> Result<u64, Stall> {
         let silent_ms = broker.env().mono_ms.saturating_sub(self.heard_ms);
-        if silent_ms < LAPSED_SILENCE_MS {
+        if node.is_some() && silent_ms < LAPSED_SILENCE_MS {
             return Ok(self.heard_ms + LAPSED_SILENCE_MS);
         }
 
