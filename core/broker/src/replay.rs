@@ -24,7 +24,7 @@ use handover::Drain;
 use jobs::Jobs;
 use packhorse_engine::context::Context;
 use packhorse_engine::mail::{
-    Caller, CommandStep, JobSubject, ListsFor, REGISTRY, ReplayMail, ServiceEvent,
+    Caller, CommandStep, JobRecord, JobSubject, ListsFor, REGISTRY, ReplayMail, ServiceEvent,
 };
 use packhorse_engine::queues::QueueSet;
 use packhorse_engine::retained::ListReport;
@@ -44,6 +44,8 @@ const CATALOG_CLEANUP: u64 = 3;
 /// A shard's part in the jobs. `jobs` and `drain` are empty on all shards but the registry.
 #[derive(Debug, Default)]
 pub(crate) struct Replays {
+    /// The store had an unfinished job at the start.
+    pub(crate) has_interrupted_job: bool,
     pub(crate) jobs: Jobs,
     pub(crate) drain: Drain,
     pub(crate) readers: Readers,
@@ -60,6 +62,11 @@ pub(crate) struct Replayer<'a> {
 
 impl Replayer<'_> {
     pub(crate) fn recover(&mut self, kind: MetaKind, meta: &Meta) {
+        if kind == MetaKind::ReplayJob {
+            let job = JobRecord::decode(meta.value.as_deref().unwrap_or_default());
+            self.state.has_interrupted_job |= job.is_ok_and(|job| job.end.is_none());
+        }
+
         match kind {
             MetaKind::DeletedQueue => self.deleted.recover(self.cx, self.queues, meta),
             _ if self.cx.shard() != REGISTRY => {}

@@ -173,11 +173,14 @@ fn finish_recovery(owners: &mut Owners, connections: &mut Connections) {
         queues,
         lanes,
         cluster,
+        admin,
         ..
     } = owners;
     cluster.legacy.finish_recovery(cx, topology);
     cluster.reset_mode(cx);
-    queues.retention(cx).finish_recovery();
+
+    let may_resume = admin.replays.has_interrupted_job || cx.network.cluster.is_some();
+    queues.retention(cx).finish_recovery(may_resume);
 
     lanes.configure_topics(cx, topology);
     topology.resolve_default_dead_letter_queue(cx);

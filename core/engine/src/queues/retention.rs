@@ -380,13 +380,16 @@ impl Retention<'_> {
         }
     }
 
-    /// Finds the messages that the previous run did not get to index.
-    pub fn finish_recovery(&mut self) {
+    /// Finds the messages that the previous run did not get to index. If a job `may_resume`, here or
+    /// on another node, nothing expires for a while.
+    pub fn finish_recovery(&mut self, may_resume: bool) {
         for id in Vec::from_iter(self.lists.ids()) {
             let list = &mut self.lists.wake(self.cx, id).list;
             list.find_gaps();
             list.unread.until_ms = self.cx.broker_ms() + RESUMPTION_MS;
-            list.grace_ends_ms = self.cx.broker_ms() + GRACE_MS;
+            if may_resume {
+                list.grace_ends_ms = self.cx.broker_ms() + GRACE_MS;
+            }
         }
     }
 }
