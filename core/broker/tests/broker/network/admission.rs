@@ -555,6 +555,8 @@ fn the_first_use_on_a_node_that_is_cut_off_makes_nobody_the_owner_of_anothers_qu
         assert_eq!(delete_as(mesh, "other"), "403");
 
         mesh.crash(C);
+        start_with_users(mesh, C, present.clone());
+        settle_users(mesh, [A, B, C]);
         mesh.pass(15_000);
         assert_eq!(delete_as(mesh, "other"), "403");
         delete_as(mesh, "owner");

@@ -359,6 +359,7 @@ fn the_removal_of_a_node_uses_no_delivery_attempt() {
         mesh.ask(A, packhorse_broker::NetworkCommand::RemoveNode("c".into()))
             .unwrap();
         mesh.pass(5_000);
+        mesh.crash(C);
         run(mesh, A, "count q", "1/0");
     });
 }
