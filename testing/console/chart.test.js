@@ -111,7 +111,7 @@ async function checkServiceAccountLogin(t, api) {
   const dir = scratch();
   const ownToken = await serviceAccountToken(api, "shop", []);
   writeFileSync(join(dir, "token"), ownToken);
-  writeFileSync(join(dir, "packhorse.toml"), '[[group]]\nname = "shop"\n');
+  writeFileSync(join(dir, "packhorse.toml"), '[[group]]\nname = "shop"\nrole = "viewer"\n');
   const settings = [
     `oidc.issuer=${api.url}`,
     `oidc.ca_file=${api.env.HELM_KUBECAFILE}`,

@@ -134,7 +134,7 @@ test("a group of the directory matches as people type it", async (t) => {
   const broker = await start(t, [...settings, `ldap.url=${urls[0]}`]);
 
   for (const [name, status] of [["ärzte", 200], ["CN=ÄRZTE, O=test", 200], ["arzte", 401]]) {
-    writeFileSync(broker.config, `[[group]]\nname = "${name}"\n`);
+    writeFileSync(broker.config, `[[group]]\nname = "${name}"\nrole = "viewer"\n`);
     await broker.cli("config", "reload");
     await expect(status, broker, "doctor", "doctor-secret", name);
   }
