@@ -1,0 +1,151 @@
+//! Rewrites PCRE's syntax for `fancy_regex`, which reads some of it differently.
+
+/// The letters that mean the same after a backslash in both dialects.
+const ESCAPES: &[u8] = b"AbBdDnrsStwWxzZ";
+/// What may follow `(?`.
+const GROUPS: [&str; 7] = [":", "=", "!", "<", "P<", "i)", "i:"];
+
+/// Returns an expression in ASCII that `fancy_regex` reads as PCRE reads `text`, or else the
+/// construct that is not supported.
+pub(crate) fn translate(text: &str) -> Result<String, String> {
+    let mut translator = Translator {
+        rest: text.as_bytes(),
+        output: String::new(),
+    };
+    translator.expression()?;
+    Ok(translator.output)
+}
+
+fn unsupported(construct: &str) -> Result<(), String> {
+    Err(format!("{construct} is not supported"))
+}
+
+struct Translator<'a> {
+    rest: &'a [u8],
+    output: String,
+}
+
+impl Translator<'_> {
+    fn next_byte(&mut self) -> Option<u8> {
+        self.rest.split_off_first().copied()
+    }
+
+    fn is_at(&self, text: &str) -> bool {
+        self.rest.starts_with(text.as_bytes())
+    }
+
+    /// Copies a byte. PCRE sees each byte of a UTF-8 character as a character of its own.
+    fn copy(&mut self, byte: u8) {
+        if byte.is_ascii() {
+            self.output.push(byte.into());
+        } else {
+            self.literal(byte);
+        }
+    }
+
+    fn literal(&mut self, byte: u8) {
+        self.output += &format!(r"\x{byte:02X}");
+    }
+
+    fn expression(&mut self) -> Result<(), String> {
+        while let Some(byte) = self.next_byte() {
+            match byte {
+                b'\\' => self.escape()?,
+                b'[' => self.class()?,
+                b'(' => self.group()?,
+                // The versions of PCRE disagree on whether this is a repetition.
+                b'{' if self.is_at(",") => unsupported("a repetition without a minimum")?,
+                _ => self.copy(byte),
+            }
+        }
+        Ok(())
+    }
+
+    /// Translates what follows a backslash.
+    fn escape(&mut self) -> Result<(), String> {
+        let byte = self.next_byte().ok_or("it must not end with a backslash")?;
+        if !byte.is_ascii_alphanumeric() {
+            self.literal(byte);
+            return Ok(());
+        }
+
+        let escape = format!(r"\{}", char::from(byte));
+        if !ESCAPES.contains(&byte) {
+            return unsupported(&escape);
+        }
+        if matches!(byte, b'b' | b'B' | b'x') && self.is_at("{") {
+            return unsupported(&format!("{escape} with braces"));
+        }
+
+        self.output += &escape;
+        Ok(())
+    }
+
+    /// Checks what follows an opening parenthesis.
+    fn group(&mut self) -> Result<(), String> {
+        if let Some(kind) = self.rest.strip_prefix(b"?")
+            && !GROUPS
+                .iter()
+                .any(|known| kind.starts_with(known.as_bytes()))
+        {
+            let start = kind.get(..1).unwrap_or_default().escape_ascii();
+            return unsupported(&format!("a group that begins with (?{start}"));
+        }
+
+        self.output.push('(');
+        Ok(())
+    }
+
+    /// Translates a class up to its closing bracket. PCRE has no nested classes and no operators
+    /// for sets.
+    fn class(&mut self) -> Result<(), String> {
+        self.output.push('[');
+        if self.is_at("^") {
+            self.next_byte();
+            self.output.push('^');
+        }
+        if self.is_at("]") {
+            self.next_byte();
+            self.literal(b']');
+        }
+
+        loop {
+            let byte = self.next_byte().ok_or("a class must end with ]")?;
+            match byte {
+                b']' => break,
+                b'\\' => self.escape()?,
+                b'[' if self.is_at(":") => self.named_class()?,
+                b'-' if self.is_at("-") => unsupported("-- in a class")?,
+                b'[' | b'&' | b'~' => self.literal(byte),
+                _ => self.copy(byte),
+            }
+        }
+
+        self.output.push(']');
+        Ok(())
+    }
+
+    /// Copies a class such as `[:digit:]`, after its opening bracket.
+    fn named_class(&mut self) -> Result<(), String> {
+        const NAMES: [&str; 10] = [
+            ":alnum:]",
+            ":alpha:]",
+            ":blank:]",
+            ":digit:]",
+            ":lower:]",
+            ":punct:]",
+            ":space:]",
+            ":upper:]",
+            ":word:]",
+            ":xdigit:]",
+        ];
+
+        let Some(name) = NAMES.into_iter().find(|name| self.is_at(name)) else {
+            return unsupported("this named class");
+        };
+        self.rest = &self.rest[name.len()..];
+        self.output.push('[');
+        self.output += name;
+        Ok(())
+    }
+}
