@@ -69,19 +69,28 @@ struct Upload {
     id: Option<DuplicateId>,
 }
 
-/// Returns whether a draining node's message would push another out of a queue that drops its
-/// oldest. Both were within their node's limits, so the drain must wait.
-fn displaces_for_drain(via: &Pairing, queue: &Queue, length: u64) -> bool {
-    // A node pushes new messages to their home at all times, and those do replace the oldest.
-    let is_leaving =
-        !via.restrictions.is_homed || via.remote.refusal == Some(LaneRefusal::Draining);
-    let is_drain = via.remote.evacuates && via.is_node() && is_leaving;
-    if !is_drain || queue.on_full() != OnFull::DropOldest {
+/// Returns whether another node's message would push one out of a queue that drops its oldest.
+/// Both were within their node's limits, so the transfer must wait.
+fn would_displace(via: &Pairing, queue: &Queue, length: u64) -> bool {
+    if queue.on_full() != OnFull::DropOldest || !via.is_node() {
         return false;
     }
 
+    // A node pushes new messages to their home at all times, and those do replace the oldest.
+    let is_draining = via.remote.evacuates && via.remote.refusal == Some(LaneRefusal::Draining);
+    if via.restrictions.is_homed && !is_draining {
+        return false;
+    }
+
+    let (mut messages, bytes) = queue.occupancy();
+    if queue.policy().limit_ready_only && !via.remote.evacuates {
+        // Such a limit ignores the messages that consumers hold or have credit for.
+        let stats = queue.stats();
+        let (_, credit) = queue.consumer_demand();
+        messages = (stats.ready + stats.staged).saturating_sub(credit);
+    }
+
     let limits = &queue.settings().limits;
-    let (messages, bytes) = queue.occupancy();
     let is_full = limits.max_messages.is_some_and(|max| messages >= max)
         || limits
             .max_bytes
@@ -404,7 +413,7 @@ impl Incoming {
             is_unlimited
                 || (capacity_for_peers(queue, length) > 0
                     && is_below_ceiling()
-                    && !via.is_some_and(|via| displaces_for_drain(via, queue, length)))
+                    && !via.is_some_and(|via| would_displace(via, queue, length)))
         });
         let is_allowed = via.is_some_and(|via| {
             via.restrictions.intake != Intake::Closed

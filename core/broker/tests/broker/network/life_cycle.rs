@@ -1,8 +1,8 @@
 //! Readiness, the removal of nodes, and the bridges that nodes share.
 
-use super::{A, B, C, fresh};
+use super::{A, B, C, fresh, send};
 use crate::address_settings::declaration;
-use crate::world::{Mesh, meshes};
+use crate::world::{Mesh, Msg, meshes};
 use packhorse_broker::{BridgeDirection, LinkState, NetworkCommand, NetworkReply, Reply};
 
 fn join(mesh: &mut Mesh, nodes: &[usize]) {
@@ -379,6 +379,45 @@ fn messages_that_a_consumer_fetches_from_another_node_push_none_out() {
                 assert_eq!(
                     mesh[A][c].numbers(link).len() + rest,
                     16,
+                    "{limit}, {credit}"
+                );
+            });
+        }
+    }
+}
+
+#[test]
+fn fetched_messages_that_are_larger_than_the_local_ones_push_none_out() {
+    for limit in ["max_bytes=40000", "max_bytes=40000 limit_ready_only=true"] {
+        for credit in [1, 20, 100] {
+            meshes(2, |mesh| {
+                join(mesh, &[A, B]);
+                mesh.execute(A, declaration("q", &format!("{limit} full=drop-oldest")));
+                send(
+                    mesh,
+                    B,
+                    "q",
+                    (0..3).map(|number| Msg::new(number).length(12_000)),
+                );
+                send(
+                    mesh,
+                    A,
+                    "q",
+                    (3..33).map(|number| Msg::new(number).length(500)),
+                );
+
+                let c = mesh[A].client("slow");
+                let link = mesh[A][c].receiver("q", credit);
+                mesh.pass(2_000);
+                assert_eq!(mesh.depths("DLQ"), [0, 0], "{limit}, {credit}");
+
+                mesh[A][c].accept_all(link);
+                let rest = mesh.consume(A, "q", 3_000).len();
+                mesh[A][c].accept_all(link);
+                mesh.pass(3_000);
+                assert_eq!(
+                    mesh[A][c].numbers(link).len() + rest,
+                    33,
                     "{limit}, {credit}"
                 );
             });
