@@ -69,6 +69,14 @@ pub enum Query {
     },
     /// Erases messages, and is answered when that is durable.
     Erase(Vec<Sequence>),
+    /// Corrects the outcome of messages that a bridge had delivered when their queue was deleted.
+    /// They can no longer be restored, so only a queue with retention keeps them. Answered as `Erase`.
+    MarkForwarded {
+        /// The messages.
+        sequences: Vec<Sequence>,
+        /// The bridge that has delivered them.
+        bridge: Actor,
+    },
 }
 
 /// Selects retained messages. The default selects all, without their contents.

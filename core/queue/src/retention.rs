@@ -3,6 +3,7 @@
 //! The queue only writes an [`Op::Retain`](packhorse_store::Op::Retain) before each removal, and
 //! reports it. Its owner counts, searches and trims the retained messages.
 
+mod fetched;
 mod origin;
 mod outcome;
 mod view;
@@ -191,7 +192,7 @@ impl Entries {
         let marked = if self.origins().is_empty() {
             None
         } else {
-            self.mark_origin(slot.sequence, own_overlay)
+            self.mark_origin(slot.sequence, origin::Kind::Relative, own_overlay)
         };
 
         Retain {
@@ -206,12 +207,17 @@ impl Entries {
 
     /// Returns an entry's overlay with its position in its first queue, if it came over a lane.
     #[inline(never)]
-    fn mark_origin(&self, sequence: Sequence, own: Option<&Overlay>) -> Option<Overlay> {
+    fn mark_origin(
+        &self,
+        sequence: Sequence,
+        kind: origin::Kind,
+        own: Option<&Overlay>,
+    ) -> Option<Overlay> {
         let (first_sequence, route) = self.origins().get(sequence)?;
         let offset = first_sequence.wrapping_sub(sequence);
 
         let mut overlay = own.cloned().unwrap_or_default();
-        overlay.annotations = origin::mark(&overlay.annotations, route, offset)?;
+        overlay.annotations = origin::mark(&overlay.annotations, kind, route, offset)?;
         Some(overlay)
     }
 

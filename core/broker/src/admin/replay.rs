@@ -296,7 +296,7 @@ impl Executor<'_> {
         self.begin_job(order, record)
     }
 
-    fn include_other_nodes(&self, record: &mut JobRecord, subject: &JobSubject) {
+    pub(super) fn include_other_nodes(&self, record: &mut JobRecord, subject: &JobSubject) {
         let nodes = self.cx.retaining_nodes().into_iter();
         record.unopened = nodes.map(|node| (node, subject.clone())).collect();
     }
@@ -352,7 +352,7 @@ impl Executor<'_> {
         Ok(record)
     }
 
-    fn check_lists_are_free(&self, record: &JobRecord) -> Result<(), Refusal> {
+    pub(super) fn check_lists_are_free(&self, record: &JobRecord) -> Result<(), Refusal> {
         let name = &record.queue;
         for list in &record.lists {
             if self.admin.replays.drain.is_handing_over(list.id.queue) {
@@ -361,11 +361,11 @@ impl Executor<'_> {
                 );
                 return Err(conflict("node-draining", detail));
             }
-            if record.kind == JobKind::Restore && self.admin.replays.jobs.is_restoring(list.id) {
-                let detail =
-                    format!("queue \"{name}\" is being restored; wait for that or cancel it");
-                return Err(conflict("restore-running", detail));
-            }
+        }
+
+        if record.kind == JobKind::Restore && self.admin.replays.jobs.is_restoring(record) {
+            let detail = format!("queue \"{name}\" is being restored; wait for that or cancel it");
+            return Err(conflict("restore-running", detail));
         }
         Ok(())
     }

@@ -1,7 +1,8 @@
 //! Undoes an operator's purge or deletion, on the registry.
 //!
 //! A deleted queue first gets its definitions back. That adds only what is missing, so each node of
-//! a cluster can repeat it. A job then moves this node's messages.
+//! a cluster can repeat it. A job then moves this node's messages, together with those that other nodes
+//! had fetched from it.
 
 use super::replay::Order;
 use super::{Executor, Step, conflict, invalid, missing};
@@ -12,8 +13,8 @@ use packhorse_catalog::{self as catalog, ExchangeBinding, Key, Kind};
 use packhorse_engine::command::{Refusal, ReplayCommand, Restorable};
 use packhorse_engine::error::Error;
 use packhorse_engine::mail::{
-    Account, CommandStep, DefinitionsMail, JobKind, JobRecord, Principal, REGISTRY, ReplayMail,
-    TargetMail, UndoRecord,
+    Account, CommandStep, DefinitionsMail, JobKind, JobRecord, JobSubject, Principal, REGISTRY,
+    ReplayMail, TargetMail, UndoRecord,
 };
 use packhorse_engine::retained::ListReport;
 use packhorse_engine::topology::{Record, check_current, command_in_host};
@@ -114,12 +115,11 @@ impl Executor<'_> {
         let name = &order.name;
         let restorable = self.list_restorable(order.user, Some(name), order.lists);
         let mut removals = restorable.iter().map(|item| item.removal);
-        let Some(removal) = removals.find(|removal| {
-            order
-                .request
-                .removal
-                .is_none_or(|wanted| wanted == *removal)
-        }) else {
+        let listed = match order.request.removal {
+            Some(wanted) => removals.find(|removal| *removal == wanted),
+            None => removals.next(),
+        };
+        let Some(removal) = listed.or_else(|| self.deletion_with_remote_part(&order)) else {
             let queue = self.topology.directory().by_name(name.as_str());
             self.need_on(
                 order.user,
@@ -140,6 +140,23 @@ impl Executor<'_> {
             Some(undo) => self.restore_deleted(order, &undo),
             None => self.restore_purged(order),
         }
+    }
+
+    /// Returns the deletion that an order names, if other nodes may still have messages that they
+    /// had fetched from this one.
+    fn deletion_with_remote_part(&self, order: &Order<'_>) -> Option<u64> {
+        let removal = order.request.removal?;
+        if self.cx.retaining_nodes().is_empty() {
+            return None;
+        }
+
+        let is_restorable = self.admin.deleted.iter().any(|(id, queue)| {
+            queue.undo.id == removal
+                && queue.undo.name == order.name
+                && !queue.undo.is_permanent
+                && self.need_on_deleted(order.user, Right::Manage, id).is_ok()
+        });
+        is_restorable.then_some(removal)
     }
 
     fn nothing_to_restore(&self, order: &Order<'_>) -> Refusal {
@@ -208,6 +225,13 @@ impl Executor<'_> {
             .deleted
             .lists_of_removal(order.lists, &order.name, undo.id);
         let mut job = self.new_job(&order, JobKind::Restore, &undo.address, &lists)?;
+        let subject = JobSubject::Deleted {
+            name: order.name.clone(),
+            removal: undo.id,
+        };
+        self.include_other_nodes(&mut job, &subject);
+        self.check_lists_are_free(&job)?;
+
         if undo.is_exclusive && !job.is_target_explicit {
             let detail = format!(
                 "queue \"{}\" was exclusive to a connection; name a target for its messages",
@@ -221,11 +245,10 @@ impl Executor<'_> {
 
         // A canceled restore goes on without the definitions, which may have been changed since.
         let successor = find_local(self.topology, &undo.key);
-        if successor.is_some()
-            && lists
-                .iter()
-                .any(|list| self.admin.deleted.heir_of(list.queue) == successor)
-        {
+        let has_heir = self.admin.deleted.iter().any(|(_, queue)| {
+            queue.undo.id == undo.id && queue.undo.name == undo.name && queue.heir == successor
+        });
+        if successor.is_some() && has_heir {
             job.target = successor;
             return self.begin_job(order, job);
         }

@@ -18,7 +18,7 @@ use packhorse_engine::context::Context;
 use packhorse_engine::error::Error;
 use packhorse_engine::mail::{
     FreeCapacity, JobContent, JobCursor, JobEnd, JobItem, JobKind, JobRecord, ListId, LocalBacklog,
-    Principal, ReplayMail, Service, StoreResult,
+    Principal, ReplayMail, Service, SourceList, StoreResult,
 };
 use packhorse_engine::storage::Client;
 use packhorse_lane::wire::Wire;
@@ -321,20 +321,16 @@ impl Job {
         }
 
         match (awaited, response.unwrap_or(Response::Busy)) {
-            (Awaiting::Lists, Response::Lists(lists)) => {
-                self.record.unopened.retain(|(node, _)| *node != from);
-                for mut list in lists { list.horizon_ms = list.horizon_ms.saturating_sub(self.asked_after_ms); self.record.lists.push(list); } self.next_hold_ms = 0;
-            }
-            (Awaiting::Lists, Response::HandingOver) => self.end(JobEnd::Failed(format!(
-                "node {} is moving its retained messages to other nodes; try again when it has drained",
-                node_name(cx, from)
-            ))),
-            (Awaiting::Lists, _) => {
-                self.silent.insert(from);
-            }
+            (Awaiting::Lists, Response::Lists(lists)) => self.on_lists(from, lists),
+            (Awaiting::Lists, Response::HandingOver) => self.on_handing_over(cx, from),
+            (Awaiting::Lists, _) => self.on_silence(cx, from),
 
-            (Awaiting::Count(list), Response::Counted { counts, next }) => self.on_counted(list, counts, next),
-            (Awaiting::Page(cursor), Response::Page { messages, next }) => self.feeds.add_page(cursor, messages, next),
+            (Awaiting::Count(list), Response::Counted { counts, next }) => {
+                self.on_counted(list, counts, next)
+            }
+            (Awaiting::Page(cursor), Response::Page { messages, next }) => {
+                self.feeds.add_page(cursor, messages, next)
+            }
             (Awaiting::Chunk, Response::Chunk(bytes)) => self.on_chunk(cx, bytes),
             (Awaiting::Capacity, Response::Capacity(free)) => self.on_home_capacity(cx, free),
             (Awaiting::Erasure(cursor), Response::Erased) => {
@@ -343,6 +339,41 @@ impl Job {
             }
             _ => self.await_node(cx, from),
         }
+    }
+
+    fn on_lists(&mut self, from: BrokerId, lists: Vec<SourceList>) {
+        self.record.unopened.retain(|(node, _)| *node != from);
+        for mut list in lists {
+            list.horizon_ms = list.horizon_ms.saturating_sub(self.asked_after_ms);
+            self.record.lists.push(list);
+        }
+        self.next_hold_ms = 0;
+    }
+
+    fn on_handing_over(&mut self, cx: &Context, from: BrokerId) {
+        // The node that takes the list restores all of it.
+        if self.record.kind == JobKind::Restore {
+            return self.on_lists(from, Vec::new());
+        }
+
+        self.end(JobEnd::Failed(format!(
+            "node {} is moving its retained messages to other nodes; try again when it has drained",
+            node_name(cx, from)
+        )));
+    }
+
+    /// A replay asks a silent node again later. A restore does not, because it can be repeated.
+    fn on_silence(&mut self, cx: &Context, from: BrokerId) {
+        if self.record.kind != JobKind::Restore {
+            self.silent.insert(from);
+            return;
+        }
+
+        self.on_lists(from, Vec::new());
+        self.record.notes.push(format!(
+            "node {} did not answer; repeat the restore when it is back",
+            node_name(cx, from)
+        ));
     }
 
     fn on_counted(&mut self, index: usize, counts: Vec<Count>, next: Option<Sequence>) {

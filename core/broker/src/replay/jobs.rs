@@ -7,7 +7,7 @@ use packhorse_engine::command::{
 };
 use packhorse_engine::context::Context;
 use packhorse_engine::mail::{
-    CommandStep, JobEnd, JobFilter, JobKind, JobRecord, ListId, ReplayMail, Service,
+    CommandStep, JobEnd, JobFilter, JobKind, JobRecord, ReplayMail, Service, SourceList,
 };
 use packhorse_lane::wire::Wire;
 use packhorse_model::{BrokerId, QueueId, QueueName, SortedMap, sort_by};
@@ -188,11 +188,18 @@ impl Jobs {
         self.running().filter_map(|record| record.target)
     }
 
-    /// Returns whether a running restore takes messages from a list.
-    pub(crate) fn is_restoring(&self, id: ListId) -> bool {
+    /// Returns whether a running restore may take the same messages as the new job `other`.
+    pub(crate) fn is_restoring(&self, other: &JobRecord) -> bool {
+        let overlaps = |record: &JobRecord| {
+            // A job does not know the lists of other nodes before it has asked for them.
+            let may_share_remote_list = !other.unopened.is_empty() && record.queue == other.queue;
+            let is_shared = |list: &SourceList| other.lists.iter().any(|own| own.id == list.id);
+            may_share_remote_list || record.lists.iter().any(is_shared)
+        };
+
         self.running()
             .filter(|record| record.kind == JobKind::Restore && record.target.is_some())
-            .any(|record| record.lists.iter().any(|list| list.id == id))
+            .any(overlaps)
     }
 
     /// Returns whether a running replay or restore would miss messages that left a node's lists.

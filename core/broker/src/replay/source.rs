@@ -1,9 +1,10 @@
 //! Answers a job's requests on the shard that owns the queue. It keeps nothing between two requests.
 
 use super::wire::{
-    CHUNK_BYTES, Count, HOLD_MS, ListRequest, Original, ReplayScope, Request, Response, Selection,
+    CHUNK_BYTES, Count, HOLD_MS, ListRequest, OriginMark, Original, ReplayScope, Request, Response,
+    Selection,
 };
-use super::{target, to_broker_ms, to_wall_ms};
+use super::{has_left, target, to_broker_ms, to_wall_ms};
 use bytes::Bytes;
 use packhorse_content::amqp091::Mark;
 use packhorse_content::replay::replay_of;
@@ -108,7 +109,7 @@ impl Readers {
         if cx.in_transit.is_asking(found.queue) {
             return cx.respond(caller, Response::Busy.encode());
         }
-        for withheld in cx.in_transit.withheld(found.queue) {
+        for withheld in cx.in_transit.withheld(found.queue, &cx.members) {
             found
                 .messages
                 .retain(|message| !withheld.contains(&message.sequence));
@@ -116,11 +117,10 @@ impl Readers {
 
         let response = match &request {
             ListRequest::Count(selection) => {
-                Matcher::new(cx, selection).map(|matcher| matcher.count(&found))
+                Matcher::new(cx, selection, caller.node).map(|matcher| matcher.count(&found))
             }
-            ListRequest::Read { selection, left_on } => {
-                Matcher::new(cx, selection).map(|matcher| matcher.page(found, *left_on))
-            }
+            ListRequest::Read { selection, left_on } => Matcher::new(cx, selection, caller.node)
+                .map(|matcher| matcher.page(found, *left_on)),
             ListRequest::Erase(_) => Some(Response::Erased),
             ListRequest::Chunk { .. } | ListRequest::Hold => unreachable!("these are no queries"),
         };
@@ -166,17 +166,20 @@ fn scan(cx: &Context, selection: &Selection) -> RetainedScan {
 struct Matcher<'a> {
     cx: &'a Context,
     selection: &'a Selection,
+    /// The node that runs the job.
+    reader: BrokerId,
     selector: Option<Selector>,
     own_mark: Option<String>,
 }
 
 impl<'a> Matcher<'a> {
     /// Returns `None` if the selector is invalid.
-    fn new(cx: &'a Context, selection: &'a Selection) -> Option<Matcher<'a>> {
+    fn new(cx: &'a Context, selection: &'a Selection, reader: BrokerId) -> Option<Matcher<'a>> {
         let selector = selection.filter.selector.as_deref().map(Selector::parse);
         Some(Matcher {
             cx,
             selection,
+            reader,
             selector: selector.transpose().ok()?,
             own_mark: selection.replay.as_ref().map(|scope| scope.id.to_string()),
         })
@@ -262,8 +265,17 @@ impl<'a> Matcher<'a> {
         let is_selected = self.is_in_period(departure.left_ms)
             && (outcomes.is_empty() || outcomes.iter().any(has_outcome))
             && self.matches(message, Some(&message.overlay))
-            && !self.is_redundant_copy(message);
+            && !self.is_redundant_copy(message)
+            && (!self.selection.is_undo_only || self.restoring_node(message) == self.reader);
         is_selected.then_some(departure)
+    }
+
+    /// Returns the only node whose restore takes a message.
+    fn restoring_node(&self, message: &RetainedMessage) -> BrokerId {
+        match OriginMark::of(&message.overlay) {
+            Some(OriginMark::Fetched { list, .. }) if !has_left(self.cx, list.node) => list.node,
+            _ => self.cx.storage.broker_id(),
+        }
     }
 
     fn is_in_period(&self, left_ms: u64) -> bool {

@@ -9,7 +9,7 @@ use packhorse_engine::mail::{
 };
 use packhorse_lane::wire::Wire;
 use packhorse_lane::{wire_enum, wire_struct};
-use packhorse_model::{BrokerId, QueueId, QueueName, Sequence};
+use packhorse_model::{BrokerId, Overlay, QueueId, QueueName, Sequence};
 
 /// The size of one read from a large message's file.
 pub(super) const CHUNK_BYTES: u32 = 512 << 10;
@@ -136,6 +136,14 @@ wire_enum! {
         1 => Relative { list: ListId, offset: u64 },
         /// A handover writes this, because it changes that sequence number.
         2 => Absolute(position: Position),
+        /// As `Relative`, for a message that was fetched from `list` before its queue was deleted.
+        3 => Fetched { list: ListId, offset: u64 },
+    }
+}
+
+impl OriginMark {
+    pub(super) fn of(overlay: &Overlay) -> Option<OriginMark> {
+        OriginMark::decode(Mark::Origin.read_overlay(overlay)?).ok()
     }
 }
 
@@ -143,16 +151,15 @@ impl Position {
     /// Returns the first position of a message that was read from `list`.
     pub(super) fn of(message: &JobMessage, list: ListId) -> Position {
         let sequence = message.sequence;
-        match Mark::Origin
-            .read_overlay(&message.overlay)
-            .map(OriginMark::decode)
-        {
-            Some(Ok(OriginMark::Relative { list, offset })) => Position {
-                list,
-                sequence: sequence.wrapping_add(offset),
-            },
-            Some(Ok(OriginMark::Absolute(position))) => position,
-            _ => Position { list, sequence },
+        match OriginMark::of(&message.overlay) {
+            Some(OriginMark::Relative { list, offset } | OriginMark::Fetched { list, offset }) => {
+                Position {
+                    list,
+                    sequence: sequence.wrapping_add(offset),
+                }
+            }
+            Some(OriginMark::Absolute(position)) => position,
+            None => Position { list, sequence },
         }
     }
 }
@@ -188,6 +195,7 @@ mod tests {
         let decode = |kind: u8| OriginMark::decode(&[&[kind], fields].concat());
 
         assert_eq!(decode(1), Ok(OriginMark::Relative { list, offset: 5 }));
+        assert_eq!(decode(3), Ok(OriginMark::Fetched { list, offset: 5 }));
         assert_eq!(
             decode(2),
             Ok(OriginMark::Absolute(Position { list, sequence: 5 }))

@@ -65,7 +65,7 @@ pub(crate) fn numbers(world: &mut World, queue: QueueId) -> Vec<u64> {
 }
 
 /// Describes each retained message by its number, outcome, reason, target and delivery count.
-fn outcomes(world: &mut World, queue: QueueId) -> Vec<String> {
+pub(crate) fn outcomes(world: &mut World, queue: QueueId) -> Vec<String> {
     let describe = |report: &RetainedReport| {
         let words = [
             Some(report.outcome),

@@ -1,8 +1,8 @@
-//! The messages that were on their way to another node when the cluster deleted their queue
+//! The messages that were on their way to another broker when their queue was deleted
 //! (`docs/decisions/0060-replay-and-undo.md`).
 //!
-//! Both nodes may have retained such a message. So no job takes this node's copy until the other
-//! node has said whether it has stored the message. If it has, this node's copy is erased.
+//! Both brokers may have such a message. So no job takes this broker's copy until the other has said
+//! whether it has stored the message. If it has, this copy is erased, or recorded as forwarded.
 
 use crate::mail::Members;
 use crate::storage::Storage;
@@ -54,16 +54,10 @@ pub struct InTransit(SortedMap<LaneId, Transfers>);
 impl InTransit {
     /// Remembers the moving messages of a queue whose deletion follows in this batch. Those from
     /// `first_letter` on become dead letters instead.
-    pub(crate) fn record(
-        &mut self,
-        storage: &mut Storage,
-        members: &Members,
-        queue: &Queue,
-        first_letter: Sequence,
-    ) {
+    pub(crate) fn record(&mut self, storage: &mut Storage, queue: &Queue, first_letter: Sequence) {
         for (lane, epoch, run) in queue.moving_runs() {
             let count = run.count.min(first_letter.saturating_sub(run.value));
-            if count > 0 && !lane.queue.is_transient() && members.others.contains_key(&lane.peer) {
+            if count > 0 && !lane.queue.is_transient() {
                 let record = &mut self.0.entry(lane).or_default().record;
                 record.epoch = epoch;
                 record.runs.push(TransferRun {
@@ -107,10 +101,18 @@ impl InTransit {
         self.of_queue(id).map(|(lane, _)| *lane).collect()
     }
 
-    /// Returns the retained messages of a deleted queue that no job may take.
-    pub fn withheld(&self, id: QueueId) -> impl Iterator<Item = Range<Sequence>> {
+    /// Returns the retained messages of a deleted queue that no job may take. A bridge may never
+    /// connect again, so its messages do not wait for an answer.
+    pub fn withheld(
+        &self,
+        id: QueueId,
+        members: &Members,
+    ) -> impl Iterator<Item = Range<Sequence>> {
         let runs = self
             .of_queue(id)
+            .filter(|(lane, transfers)| {
+                transfers.record.is_answered || members.others.contains_key(&lane.peer)
+            })
             .flat_map(|(_, transfers)| &transfers.record.runs);
         runs.map(TransferRun::sequences)
     }

@@ -93,10 +93,6 @@ impl Evictor<'_> {
             Disposal::Discard => lapse_marks::first_uncovered(self.cx, slots, slot),
         };
 
-        let cx = &mut *self.cx;
-        cx.in_transit
-            .record(&mut cx.storage, &cx.members, queue, first_letter);
-
         let has_letters = first_letter < queue.next_sequence() && has_messages(queue);
         // JMS lets a transaction commit although it has consumed from an ended subscription.
         let has_work = queue.in_doubt()
@@ -164,6 +160,8 @@ impl Evictor<'_> {
             id.kind(),
             queue.name()
         ));
+
+        cx.in_transit.record(&mut cx.storage, queue, first_letter);
 
         if id.kind() != QueueKind::Subscription {
             for txn in queue.transactions().filter(|txn| queue.is_open(*txn)) {

@@ -9,6 +9,7 @@
 
 mod chunk;
 mod directory;
+mod forwarded;
 mod index;
 mod io;
 mod list;
@@ -29,8 +30,10 @@ use crate::mail::Payload;
 use crate::retained::{Asker, Found, ListReport, Query, RetainedMessage};
 use crate::topology::{DeadLetterRoute, Topology};
 use packhorse_lane::wire::Wire;
-use packhorse_model::{EntryKey, Host, QueueId, QueueName, REROUTING_QUEUE, Sequence};
-use packhorse_queue::{DiscardReason, Input, Keep, OutcomeKind, Remover, RetainedOutcome, Section};
+use packhorse_model::{BrokerId, EntryKey, Host, QueueId, QueueName, REROUTING_QUEUE, Sequence};
+use packhorse_queue::{
+    DiscardReason, Gate, Input, Keep, OutcomeKind, Remover, RetainedOutcome, Section,
+};
 use packhorse_store::{
     Displaced, LoadEntries, Loaded, Meta, MetaKind, Recovered, Retain, Shortfall, Stored, Ticket,
 };
@@ -47,6 +50,13 @@ const GRACE_MS: u64 = 20_000;
 /// Returns whether a list waits for this load, and not a queue.
 pub(super) fn is_for_list(load: &LoadEntries) -> bool {
     load.queue.is_companion() || remains::is_slice(load)
+}
+
+/// Returns the other nodes that can take messages back at a restore. One that is down may stay down.
+fn reachable_nodes(cx: &Context) -> Vec<BrokerId> {
+    let mut nodes = cx.retaining_nodes();
+    nodes.retain(|node| cx.members.others[node].path.is_some());
+    nodes
 }
 
 /// Decodes `bytes` as each stored format of retention, for fuzzing. Panics if a value does not
@@ -239,8 +249,15 @@ impl Retention<'_> {
         };
 
         if section.is_some() {
+            let has_home = Gate::wants_home(queue) || Gate::of(queue).is_some();
+            let nodes = reachable_nodes(cx);
+            cx.in_transit.record(&mut cx.storage, queue, Sequence::MAX);
+
             driver.lend(cx, slot, |queue, turn, out| {
                 queue.reclaim_all(turn, out);
+                for node in nodes {
+                    queue.retention_mut().mark_fetched(node, has_home, turn);
+                }
                 queue
                     .retention_mut()
                     .mark_deleted(reason, remover, turn, out)

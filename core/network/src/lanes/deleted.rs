@@ -1,12 +1,12 @@
-//! Finds out which of a deleted queue's last messages have reached another node, and erases this
-//! node's retained copies of those.
+//! Finds out which of a deleted queue's last messages have reached another broker, and corrects
+//! this broker's retained copies of those.
 
 use super::Env;
 use super::outgoing::Outgoing;
-use packhorse_engine::retained::{Asker, Query};
+use packhorse_engine::retained::{Actor, Asker, Query};
 use packhorse_lane::Phase;
 use packhorse_lane::wire::{Response, ToSource};
-use packhorse_model::QueueName;
+use packhorse_model::{BrokerId, QueueName, Sequence};
 
 /// How often an erasure checks whether its defunct queue has ended.
 const DEFUNCT_INTERVAL_MS: u64 = 1_000;
@@ -53,9 +53,25 @@ pub(super) fn erase_duplicates(env: &mut Env<'_>, outgoing: &[Outgoing]) {
             // The queue may not have retained the messages yet.
             env.revisit_at(env.now_ms() + DEFUNCT_INTERVAL_MS);
         } else if let Some(sequences) = env.cx.in_transit.begin_erasure(id) {
+            let query = correction(env, id.peer, sequences);
             env.queues
                 .retention(env.cx)
-                .ask(env.id, Asker::Lane(id), Query::Erase(sequences));
+                .ask(env.id, Asker::Lane(id), query);
         }
+    }
+}
+
+/// Returns what becomes of the copies that `peer` has too. A transfer between nodes is no outcome.
+fn correction(env: &Env<'_>, peer: BrokerId, sequences: Vec<Sequence>) -> Query {
+    if env.cx.members.others.contains_key(&peer) {
+        return Query::Erase(sequences);
+    }
+
+    let outlets = &env.shared.outlets;
+    let session = outlets.newest_to(peer).and_then(|id| outlets.session(id));
+    let name = session.and_then(|session| session.terms.bridge.as_ref());
+    Query::MarkForwarded {
+        sequences,
+        bridge: Actor::bridge("", name.map_or("", |name| name.as_str())),
     }
 }

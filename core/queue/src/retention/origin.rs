@@ -5,9 +5,6 @@ use alloc::vec::Vec;
 use bytes::Bytes;
 
 const NAME: &[u8] = b"x-opt-packhorse-origin";
-/// The kind of mark that has the difference between the two sequence numbers. That is the same for
-/// consecutive messages, so they can still be retained by one operation.
-const RELATIVE: u8 = 1;
 /// A route begins with the ids of the first broker and queue.
 const IDS_BYTES: usize = 24;
 const VALUE_BYTES: usize = 1 + IDS_BYTES + size_of::<u64>();
@@ -18,8 +15,17 @@ const MAP32: u8 = 0xd1;
 const SYMBOL8: u8 = 0xa3;
 const BINARY8: u8 = 0xa0;
 
+/// The first byte of a mark. Both kinds have the difference between the two sequence numbers. That
+/// is the same for consecutive messages, so they can still be retained by one operation.
+#[derive(Clone, Copy)]
+pub(super) enum Kind {
+    Relative = 1,
+    /// The message was fetched from its first queue, and a restore takes it back to that node.
+    Fetched = 3,
+}
+
 /// Returns an overlay's `annotations` with the mark, or `None` if they or the route are invalid.
-pub(super) fn mark(annotations: &[u8], route: &[u8], offset: u64) -> Option<Bytes> {
+pub(super) fn mark(annotations: &[u8], kind: Kind, route: &[u8], offset: u64) -> Option<Bytes> {
     let (count, entries) = match annotations {
         [] => (0, annotations),
         [MAP8, _, count, entries @ ..] => (u32::from(*count), entries),
@@ -35,7 +41,7 @@ pub(super) fn mark(annotations: &[u8], route: &[u8], offset: u64) -> Option<Byte
         entries,
         &[SYMBOL8, NAME.len() as u8],
         NAME,
-        &[BINARY8, VALUE_BYTES as u8, RELATIVE],
+        &[BINARY8, VALUE_BYTES as u8, kind as u8],
         route.get(..IDS_BYTES)?,
         &offset.to_be_bytes(),
     ];
@@ -60,6 +66,7 @@ mod tests {
 
     #[test]
     fn the_mark_keeps_its_format_and_the_other_annotations() {
+        let mark = |annotations, route, offset| mark(annotations, Kind::Relative, route, offset);
         let alone = [b"\xd1\0\0\0\x3f\0\0\0\x02", ENTRY].concat();
         assert_eq!(mark(&[], ROUTE, 5).unwrap(), alone);
 

@@ -1,6 +1,6 @@
 //! The interface through which a queue's owner keeps its list of retained messages.
 
-use super::{Keep, Remover, RetentionChange, Section};
+use super::{Keep, Remover, RetentionChange, Section, fetched};
 use crate::discard::DiscardReason;
 use crate::entries::Entries;
 use crate::footprint::Lazy;
@@ -9,7 +9,7 @@ use crate::input::{Effect, Turn};
 use crate::relocate::Relocations;
 use crate::transactions::Transactions;
 use alloc::vec::Vec;
-use packhorse_model::{QueueName, Sequence};
+use packhorse_model::{BrokerId, QueueName, Sequence};
 use packhorse_store::{Meta, Op, Retain};
 
 /// Queries a queue's retention. See [`Queue::retention`](crate::Queue::retention).
@@ -73,6 +73,12 @@ impl RetentionMut<'_> {
     pub fn draw_sequence(&mut self, turn: &mut Turn<'_>) -> Sequence {
         let (sequence, _) = self.entries.base.draw(1, turn);
         sequence
+    }
+
+    /// Marks the entries that were fetched from `node`, so that a restore takes them back there.
+    /// [`RetentionMut::mark_deleted`] must follow in the same turn.
+    pub fn mark_fetched(&mut self, node: BrokerId, has_home: bool, turn: &mut Turn<'_>) {
+        fetched::mark(&mut self.entries.base, node, has_home, turn);
     }
 
     /// As [`Input::Delete`](crate::Input::Delete), but only marks the stored queue as deleted. The

@@ -1,7 +1,7 @@
 //! Undoes one and the same removal on all nodes. Left alone, each node might choose another.
 
 use super::answers::NodeAnswer;
-use super::calls::Call;
+use super::calls::{Call, Nodes};
 use super::{ClusterRequest, changes, segment, with_parameter};
 use crate::arguments::Arguments;
 use crate::problem::Problem;
@@ -44,8 +44,7 @@ pub(super) async fn run(
         })
         .max_by_key(|found| (!found.deleted, found.removed_ms));
     let Some(chosen) = chosen else {
-        // This node's handler says why: a right is missing, or there is nothing.
-        let here = local.await;
+        let here = explain_nothing(nodes, local, call, arguments).await;
         return Ok(
             match answers.iter().find(|answer| answer.is_unavailable()) {
                 Some(missing) if here.status == 404 => here.with_note(&missing.error()),
@@ -65,14 +64,13 @@ pub(super) async fn run(
     // The nodes take turns, because the first one defines a deleted queue again.
     let mut has_begun = false;
     for answer in answers.iter_mut().filter(|answer| answer.is_ok()) {
-        if !removals(answer)
-            .iter()
-            .any(|found| found.removal == chosen.removal)
-        {
-            *answer = NodeAnswer::refusal(
-                &answer.node,
-                Problem::not_found(NOTHING, "there is nothing to restore"),
-            );
+        // A node that lists nothing of a deletion may have lent all its messages to others.
+        let has_part = chosen.deleted
+            || removals(answer)
+                .iter()
+                .any(|found| found.removal == chosen.removal);
+        if !has_part {
+            *answer = nothing_on(&answer.node, "there is nothing to restore");
             continue;
         }
 
@@ -80,9 +78,40 @@ pub(super) async fn run(
         if !has_begun && matches!(answer.status, 400 | 403) {
             return Ok(answer.clone());
         }
-        has_begun = true;
+        has_begun |= answer.status != 404;
     }
     Ok(changes::combine(answers, &call))
+}
+
+/// Has this node say why no node lists the removal: a right is missing, or there is nothing.
+async fn explain_nothing(
+    nodes: &Nodes,
+    local: BoxFuture<'_, NodeAnswer>,
+    call: &Call,
+    mut arguments: ReplayArguments,
+) -> NodeAnswer {
+    let Some(removal) = arguments.removal.clone() else {
+        return local.await;
+    };
+
+    // A node accepts any deletion that it remembers, so it must not act.
+    arguments.dry_run = Some(true);
+    let dry_run = Call {
+        body: to_json(&arguments).to_string(),
+        ..call.clone()
+    };
+    let here = nodes.ask(&nodes.app.node.name, &dry_run).await;
+    if !here.is_ok() {
+        return here;
+    }
+
+    let detail =
+        format!("there is nothing to restore, because removal {removal} is undone already");
+    nothing_on(&here.node, &detail)
+}
+
+fn nothing_on(node: &str, detail: &str) -> NodeAnswer {
+    NodeAnswer::refusal(node, Problem::not_found(NOTHING, detail))
 }
 
 fn removals(answer: &NodeAnswer) -> Vec<Restorable> {

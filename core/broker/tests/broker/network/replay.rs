@@ -6,14 +6,17 @@ use super::homes::identified;
 use super::{A, B, C, fresh, run_in_cluster, send};
 use crate::address_settings::{change, declaration};
 use crate::amqp091::client::Rabbit;
+use crate::matching::tagged;
 use crate::replay::undo::{
     delete, plain_delete, purge, restorable, restore, through_rabbitmq_api, unsubscribe,
 };
 use crate::replay::{
-    LARGE_BYTES, RETAIN, job_of, progress, replay, replay_to, replay_with, subscription_queues,
+    LARGE_BYTES, RETAIN, job_of, progress, replay, replay_to, replay_with, request,
+    subscription_queues,
 };
+use crate::retention::outcomes;
 use crate::topics::{DURABLE, TOPIC};
-use crate::world::{Mesh, Msg, mesh};
+use crate::world::{Mesh, Msg, mesh, meshes};
 use packhorse_broker::{
     Command, NetworkCommand, ReplayCommand, ReplayReport, ReplayState, RoutingCommand,
 };
@@ -281,6 +284,165 @@ fn messages_in_transit_to_an_abandoned_node_are_restored() {
 
         restore_on(mesh, &[A]);
         assert_eq!(numbers(mesh, A, "q"), [1, 2, 3]);
+    });
+}
+
+/// Leaves the messages 0 to 3 unconfirmed on a bridge from a to b. Only the first two have arrived.
+fn interrupt_bridge(mesh: &mut Mesh, settings: &str) {
+    mesh.execute(A, declaration("q", settings));
+    mesh.bridge(A, B, |bridge| bridge.include = vec!["q".into()]);
+    mesh[A].fill("q", 100..101);
+    mesh.pass(1_000);
+
+    mesh.muted.push(B);
+    mesh[A].fill("q", 0..2);
+    mesh.pass(200);
+    mesh.muted.push(A);
+    mesh[A].fill("q", 2..4);
+    mesh.pass(200);
+    assert_eq!(mesh.depths("q"), [4, 3]);
+
+    mesh.isolated.push(B);
+    mesh.cut(B);
+    mesh.muted.clear();
+}
+
+#[test]
+fn a_message_that_a_bridge_had_delivered_at_a_deletion_counts_as_forwarded() {
+    for deletion in [delete("q"), plain_delete("q")] {
+        meshes(2, |mesh| {
+            interrupt_bridge(mesh, RETAIN);
+            let id = mesh[A].queue("q").id;
+            mesh.execute(A, deletion.clone());
+            mesh.crash(A);
+            heal(mesh);
+            mesh.crash(A);
+
+            let expected = [
+                "100 forwarded 0",
+                "0 forwarded 0",
+                "1 forwarded 0",
+                "2 queue-deleted 0",
+                "3 queue-deleted 0",
+            ];
+            assert_eq!(outcomes(&mut mesh[A], id), expected);
+        });
+    }
+}
+
+#[test]
+fn a_restore_repeats_what_a_bridge_had_delivered_only_if_its_target_cannot_be_asked() {
+    for settings in ["", RETAIN] {
+        for (is_connected, restored) in [(true, 2), (false, 4)] {
+            meshes(2, |mesh| {
+                interrupt_bridge(mesh, settings);
+                mesh.execute(A, delete("q"));
+                if is_connected {
+                    heal(mesh);
+                }
+
+                assert_eq!(begin(mesh, A, restore("q")).messages, restored);
+                assert_eq!(restorable(&mut mesh[A]), []);
+                heal(mesh);
+                assert_eq!(mesh.depths("q"), [0, 3 + restored]);
+            });
+        }
+    }
+}
+
+/// Sends `count` messages to a, and deletes the queue while a consumer on b holds the first four.
+/// Returns the command that undoes this deletion.
+fn delete_after_prefetch(mesh: &mut Mesh, settings: &str, count: u64) -> Command {
+    mesh.execute(A, declaration("q", settings));
+    mesh.pass(1_000);
+    mesh[A].fill("q", 0..count);
+
+    let c = mesh[B].client("worker");
+    let r = mesh[B][c].receiver("q", 4);
+    mesh.pass(1_000);
+    assert_eq!(mesh[B][c].numbers(r), [0, 1, 2, 3]);
+
+    mesh.execute(A, delete("q"));
+    mesh.pass(1_000);
+    let removal = restorable(&mut mesh[C])[0].removal;
+    ReplayCommand::Restore(request(|request| request.removal = Some(removal))).on("q")
+}
+
+#[test]
+fn messages_that_another_node_had_prefetched_are_restored_in_their_places() {
+    for settings in ["", "home=a", "home=c"] {
+        for turns in [[A, B, C], [B, C, A]] {
+            one_cluster(|mesh| {
+                let restore = delete_after_prefetch(mesh, settings, 10);
+                for node in turns {
+                    mesh.crash(node);
+                    heal(mesh);
+                    assert_eq!(begin(mesh, node, restore.clone()).state, ReplayState::Done);
+                }
+
+                let held = (0..4).map(|number| (number, 1));
+                let expected = Vec::from_iter(held.chain(fresh(4..10)));
+                assert_eq!(mesh.consume(C, "q", 1_000), expected, "{settings}");
+                assert_eq!(restorable(&mut mesh[B]), []);
+            });
+        }
+    }
+}
+
+#[test]
+fn a_replay_of_a_deleted_queue_begins_with_what_another_node_had_prefetched() {
+    clusters(|mesh| {
+        delete_after_prefetch(mesh, "", 10);
+        begin(mesh, C, replay_to("other"));
+        assert_eq!(mesh.consume(C, "other", 1_000), fresh(0..10));
+    });
+}
+
+#[test]
+fn a_prefetched_value_does_not_replace_a_later_one_at_a_restore() {
+    one_cluster(|mesh| {
+        mesh.execute(A, declaration("q", "last_value_key=x home=a"));
+        let c = mesh[B].client("worker");
+        let r = mesh[B][c].receiver("q", 1);
+        for number in 0..2 {
+            mesh.pass(1_000);
+            send(mesh, C, "q", [tagged(number, 7)]);
+        }
+        mesh.pass(1_000);
+        assert_eq!(mesh[B][c].numbers(r), [0]);
+
+        mesh.execute(A, delete("q"));
+        restore_on(mesh, &[A, B, C]);
+        assert_eq!(numbers(mesh, C, "q"), [1]);
+    });
+}
+
+#[test]
+fn a_repeated_restore_takes_prefetched_messages_from_a_node_that_was_down() {
+    one_cluster(|mesh| {
+        let restore = delete_after_prefetch(mesh, "", 4);
+        isolate(mesh, B);
+        let report = begin(mesh, A, restore.clone());
+        assert_eq!((report.state, report.messages), (ReplayState::Done, 0));
+        assert!(report.detail.unwrap().contains("node b did not answer"));
+
+        heal(mesh);
+        assert_eq!(begin(mesh, B, restore.clone()).messages, 0);
+        assert_eq!(begin(mesh, A, restore.clone()).messages, 4);
+        assert_eq!(begin(mesh, A, restore).messages, 0);
+        assert_eq!(numbers(mesh, C, "q"), [0, 1, 2, 3]);
+    });
+}
+
+#[test]
+fn messages_prefetched_from_an_abandoned_node_are_restored_where_they_are() {
+    one_cluster(|mesh| {
+        let restore = delete_after_prefetch(mesh, "", 10);
+        isolate(mesh, A);
+        mesh.execute(B, Command::Network(NetworkCommand::AbandonPeer("a".into())));
+
+        begin(mesh, B, restore);
+        assert_eq!(numbers(mesh, B, "q"), [0, 1, 2, 3]);
     });
 }
 

@@ -1,11 +1,12 @@
 //! Removes retained messages, one bucket at a time: by age, by size, for disk space, or on request.
 
 use super::directory::{bucket_of, disk_bytes};
+use super::forwarded::record_as_forwarded;
 use super::io::{Reply, Wait};
 use super::list::List;
 use crate::context::Context;
 use packhorse_model::{Sequence, SortedSet, sort_by_key};
-use packhorse_queue::Section;
+use packhorse_queue::{Actor, Section};
 use packhorse_store::{RecoveredEntry, Shortfall};
 
 /// Trimming waits for this fraction of the period, and goes this fraction below the size limit, so
@@ -151,16 +152,18 @@ impl Trim {
     }
 }
 
-/// Erases the messages that an operator has named.
+/// Erases the messages that a query has named.
 pub(super) struct Erase {
     sequences: SortedSet<Sequence>,
     /// The buckets to visit. The first one is being read.
     buckets: SortedSet<(Section, Sequence)>,
+    /// The bridge that has forwarded the messages. The history then keeps them with that outcome.
+    bridge: Option<Actor>,
     pub(super) erased: u64,
 }
 
 impl Erase {
-    pub(super) fn new(sequences: Vec<Sequence>) -> Erase {
+    pub(super) fn new(sequences: Vec<Sequence>, bridge: Option<Actor>) -> Erase {
         let buckets = sequences
             .iter()
             .flat_map(|sequence| Section::ALL.map(|section| (section, bucket_of(*sequence))))
@@ -168,6 +171,7 @@ impl Erase {
         Erase {
             buckets,
             sequences: sequences.into_iter().collect(),
+            bridge,
             erased: 0,
         }
     }
@@ -180,9 +184,21 @@ impl Erase {
     ) -> Option<Wait> {
         if let Reply::Entries(entries) = reply {
             let (section, bucket) = self.buckets.pop_first()?;
-            let (mut removed, kept): (Vec<_>, Vec<_>) = entries
+            let (mut removed, mut kept): (Vec<_>, Vec<_>) = entries
                 .into_iter()
                 .partition(|entry| self.sequences.contains(&entry.key.sequence));
+
+            if let Some(bridge) = &self.bridge
+                && list.record.retain_ms > 0
+            {
+                for entry in removed.extract_if(.., |entry| entry.head.persistent()) {
+                    record_as_forwarded(list, cx, section, &entry, bridge);
+                    if section == Section::History {
+                        kept.push(entry);
+                    }
+                }
+            }
+
             self.erased += removed.len() as u64;
             remove(list, cx, section, bucket, &mut removed, &kept);
         }

@@ -235,7 +235,10 @@ impl Worker {
             Query::Find { id, content_bytes } => {
                 Job::Lookup(asker, Box::new(Lookup::new(&self.list, &id, content_bytes)))
             }
-            Query::Erase(sequences) => Job::Erase(asker, Erase::new(sequences)),
+            Query::Erase(sequences) => Job::Erase(asker, Erase::new(sequences, None)),
+            Query::MarkForwarded { sequences, bridge } => {
+                Job::Erase(asker, Erase::new(sequences, Some(bridge)))
+            }
         })
     }
 
