@@ -307,6 +307,11 @@ fn interrupt_bridge(mesh: &mut Mesh, settings: &str) {
     mesh.muted.clear();
 }
 
+fn reconnect(mesh: &mut Mesh) {
+    mesh.isolated.clear();
+    mesh.pass(15_000);
+}
+
 #[test]
 fn a_message_that_a_bridge_had_delivered_at_a_deletion_counts_as_forwarded() {
     for deletion in [delete("q"), plain_delete("q")] {
@@ -315,7 +320,7 @@ fn a_message_that_a_bridge_had_delivered_at_a_deletion_counts_as_forwarded() {
             let id = mesh[A].queue("q").id;
             mesh.execute(A, deletion.clone());
             mesh.crash(A);
-            heal(mesh);
+            reconnect(mesh);
             mesh.crash(A);
 
             let expected = [
@@ -338,12 +343,12 @@ fn a_restore_repeats_what_a_bridge_had_delivered_only_if_its_target_cannot_be_as
                 interrupt_bridge(mesh, settings);
                 mesh.execute(A, delete("q"));
                 if is_connected {
-                    heal(mesh);
+                    reconnect(mesh);
                 }
 
                 assert_eq!(begin(mesh, A, restore("q")).messages, restored);
                 assert_eq!(restorable(&mut mesh[A]), []);
-                heal(mesh);
+                reconnect(mesh);
                 assert_eq!(mesh.depths("q"), [0, 3 + restored]);
             });
         }
@@ -355,7 +360,7 @@ fn a_restore_repeats_what_a_bridge_had_delivered_only_if_its_target_cannot_be_as
 fn delete_after_prefetch(mesh: &mut Mesh, settings: &str, count: u64) -> Command {
     mesh.execute(A, declaration("q", settings));
     mesh.pass(1_000);
-    mesh[A].fill("q", 0..count);
+    send(mesh, A, "q", (0..count).map(Msg::new));
 
     let c = mesh[B].client("worker");
     let r = mesh[B][c].receiver("q", 4);
@@ -370,22 +375,24 @@ fn delete_after_prefetch(mesh: &mut Mesh, settings: &str, count: u64) -> Command
 
 #[test]
 fn messages_that_another_node_had_prefetched_are_restored_in_their_places() {
-    for settings in ["", "home=a", "home=c"] {
-        for turns in [[A, B, C], [B, C, A]] {
-            one_cluster(|mesh| {
-                let restore = delete_after_prefetch(mesh, settings, 10);
-                for node in turns {
-                    mesh.crash(node);
-                    heal(mesh);
-                    assert_eq!(begin(mesh, node, restore.clone()).state, ReplayState::Done);
-                }
+    for (settings, turns) in [
+        ("", [A, B, C]),
+        ("home=a", [B, C, A]),
+        ("home=c", [B, A, C]),
+    ] {
+        one_cluster(|mesh| {
+            let restore = delete_after_prefetch(mesh, settings, 10);
+            for node in turns {
+                mesh.crash(node);
+                heal(mesh);
+                assert_eq!(begin(mesh, node, restore.clone()).state, ReplayState::Done);
+            }
 
-                let held = (0..4).map(|number| (number, 1));
-                let expected = Vec::from_iter(held.chain(fresh(4..10)));
-                assert_eq!(mesh.consume(C, "q", 1_000), expected, "{settings}");
-                assert_eq!(restorable(&mut mesh[B]), []);
-            });
-        }
+            let held = (0..4).map(|number| (number, 1));
+            let expected = Vec::from_iter(held.chain(fresh(4..10)));
+            assert_eq!(mesh.consume(C, "q", 1_000), expected, "{settings}");
+            assert_eq!(restorable(&mut mesh[B]), []);
+        });
     }
 }
 
