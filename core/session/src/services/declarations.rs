@@ -4,12 +4,14 @@
 //! about to be deleted. Messages and consumers can be on any node, so a task asks every node for
 //! its counts of them ([`QueueCounts`]).
 
+mod adoption;
 mod auto_delete;
 mod consumers;
 mod creation;
 mod exchanges;
 mod lock_wait;
 mod owners;
+mod quorum_warnings;
 mod records;
 mod removal;
 mod request;
@@ -41,6 +43,7 @@ use packhorse_lane::wire::Wire;
 use packhorse_model::{
     Address, QueueId, QueueKind, QueueName, ShardId, SortedMap, SortedSet, is_system_queue,
 };
+use quorum_warnings::QuorumWarnings;
 use request::Request;
 use round::Call;
 use std::collections::VecDeque;
@@ -70,6 +73,7 @@ pub(super) struct Declarations {
     changes: SortedMap<u64, Caller>,
     owners: Owners,
     admissions: Admissions,
+    quorum_warnings: QuorumWarnings,
     /// The runs of the nodes that had a lease at the log's last news.
     runs: Vec<Holder>,
     /// The ids of the tasks that delete an exclusive or auto-delete queue after its last use.
@@ -159,6 +163,7 @@ impl Declarations {
         let names: Vec<_> = declared.flat_map(|name| QueueName::new(name)).collect();
         for name in names {
             self.leases.renew(broker, &name);
+            self.quorum_warnings.check(broker, &name);
             self.add(broker, Task::of_broker(name, QueueAction::Release(None)));
         }
     }
@@ -299,6 +304,7 @@ impl Declarations {
     pub(super) fn on_redeclared(&mut self, broker: &mut Broker<'_>, name: &QueueName) {
         self.leases.renew(broker, name);
         self.consumed.on_redeclared(broker.cx, name);
+        self.quorum_warnings.check(broker, name);
 
         // A claim whose outcome was unknown can take effect after its connection has closed.
         if is_clustered(broker)

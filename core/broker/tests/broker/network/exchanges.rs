@@ -5,6 +5,7 @@ mod exclusive;
 mod exclusive_consumers;
 mod late;
 mod outages;
+mod quorum;
 mod races;
 mod virtual_hosts;
 
@@ -117,6 +118,17 @@ fn bindings_counts_and_dead_letters_span_the_nodes() {
             "send e a.1 old +mandatory; send e b new; consume q",
             "returned:old new",
         ),
+    ]);
+}
+
+#[test]
+fn a_queue_with_only_unacknowledged_messages_on_any_node_counts_as_empty() {
+    play(&[
+        (A, "queue q; send - q a b", ""),
+        (B, "qos 1; consume q", "a"),
+        (C, "delete q +if-empty", "406"),
+        (C, "purge q; delete q +if-empty", ""),
+        (A, "count q", "404"),
     ]);
 }
 

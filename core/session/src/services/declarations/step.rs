@@ -38,6 +38,8 @@ pub(super) enum Wait {
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub(super) enum Purpose {
     Create,
+    /// Gives a queue without a declaration its type.
+    Adopt,
     Touch,
     Delete,
     /// Deletes an exclusive queue whose owner is gone, to declare its name.

@@ -4,11 +4,11 @@
 //! it. So that client *touches* the queue's declaration, which gives it a new revision, and the
 //! deletion is conditional on the old one. Whichever command is first in the log wins.
 
-use super::is_clustered;
 use super::records::{self, authorize_route, compare};
 use super::request::Request;
 use super::round::Call;
 use super::step::{Purpose, Step, Wait, call, propose};
+use super::{adoption, is_clustered};
 use crate::links::Broker;
 use crate::services::leases::Leases;
 use packhorse_catalog::{Command, Kind, Mode};
@@ -31,6 +31,10 @@ impl Usage<'_> {
     ) -> Result<Step, Error> {
         let name = self.request.name.as_str();
         if let QueueAction::Declare(new, _) = &self.request.action {
+            if self.request.declared(broker).is_none() && adoption::is_plain_quorum(new) {
+                return adoption::begin(self.request, broker);
+            }
+
             compare(name, new, self.request.declared(broker).cloned())?;
             if is_clustered(broker)
                 && (self.proposed == Some(Purpose::Create) || self.request.is_server_named)
