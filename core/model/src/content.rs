@@ -90,17 +90,17 @@ impl Head {
         }
     }
 
-    /// Maps a priority between 0 and `max` to one of the ten levels. If `max` is above 9, the
-    /// priorities from 7 to `max` are spread over the levels 7 to 9.
+    /// Maps a priority between 0 and `max` to one between 0 and 10. If `max` is above 10, the
+    /// priorities from 8 to `max` are spread over 8 to 10.
     pub fn scale_priority(&mut self, max: u32) {
         let priority = u32::from(self.stated_priority().unwrap_or(0)).min(max);
-        let level = if priority > 7 && max > 9 {
-            7 + (priority - 7) * 2 / (max - 7)
+        let scaled = if priority > 8 && max > 10 {
+            8 + (priority - 8) * 2 / (max - 8)
         } else {
             priority
         };
 
-        self.priority = level as u8;
+        self.priority = scaled as u8;
         self.flags = self.flags.with(HeadFlags::PRIORITY_SAID);
     }
 

@@ -67,6 +67,9 @@ pub struct Policy {
     /// A queue that drops or rejects counts neither unacknowledged messages nor headers against its
     /// limits.
     pub limit_ready_only: bool,
+    /// A queue that rejects a message because it is full also dead-letters it. This implies
+    /// `limit_ready_only`.
+    pub dead_letter_rejected: bool,
     /// How long a persistent message is kept after it has left the queue; 0 for not at all.
     pub retain_ms: u64,
     /// Upper bound of the total size of those messages on one node.
@@ -99,6 +102,7 @@ impl Default for Policy {
             max_ttl_ms: 0,
             max_priority: 0,
             limit_ready_only: false,
+            dead_letter_rejected: false,
             retain_ms: 0,
             retain_bytes: None,
             undo_ms: 3_600_000,

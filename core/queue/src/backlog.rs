@@ -60,7 +60,8 @@ impl BacklogView<'_> {
         };
 
         // Neither delayed messages nor those that consumers will take at once join the backlog.
-        let soon_ready = usage.without(uncommitted + self.entries.counts().unflushed_delayed);
+        let accepted = self.entries.base.rejected().deduct_from(usage);
+        let soon_ready = accepted.without(uncommitted + self.entries.counts().unflushed_delayed);
         let backlog = soon_ready.without(self.demand_for_new_message());
         capacity.backlog_refuses(backlog, length)
     }

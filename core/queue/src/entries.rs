@@ -5,6 +5,7 @@ mod adding;
 mod durability;
 mod loads;
 mod settings;
+mod top_priority;
 mod transitions;
 
 use crate::counts::PackedCounts;
@@ -15,6 +16,7 @@ use crate::history::{Histories, History, NONE};
 use crate::input::{DeliveryKey, Turn};
 use crate::limits::{Capacity, Usage};
 use crate::list::{List, Place};
+use crate::rejected::RejectedEntries;
 use crate::retention::Retention;
 use crate::returns::ReturnOrder;
 use crate::settle::Past;
@@ -85,6 +87,9 @@ struct Rare {
     /// Origins of the live entries that arrived over a lane.
     origins: Runs<Bytes>,
     return_order: ReturnOrder,
+    /// No ready entry in memory with the top priority is older than this. `None` if there is none.
+    top_priority_floor: Option<Sequence>,
+    rejected: RejectedEntries,
     /// The reserved copies that have been neither released nor abandoned.
     undecided_copies: Usage,
     retention: Retention,
@@ -97,6 +102,8 @@ impl Empty for Rare {
         discards: Discards::NONE,
         origins: Runs::new(),
         return_order: ReturnOrder::EMPTY,
+        top_priority_floor: None,
+        rejected: RejectedEntries::EMPTY,
         retention: Retention::EMPTY,
         undecided_copies: Usage {
             messages: 0,
@@ -106,8 +113,8 @@ impl Empty for Rare {
 }
 
 impl Rare {
-    /// Returns whether the allocation can be freed. In an empty queue, `return_order` names only
-    /// entries that are gone, and so does not count.
+    /// Returns whether the allocation can be freed. In an empty queue, `return_order` and
+    /// `top_priority_floor` name only entries that are gone, and so do not count.
     fn is_unused(&self, is_queue_empty: bool) -> bool {
         let Rare {
             held,
@@ -115,6 +122,8 @@ impl Rare {
             discards,
             origins,
             return_order,
+            top_priority_floor,
+            rejected,
             undecided_copies,
             retention,
         } = self;
@@ -124,7 +133,9 @@ impl Rare {
             && damaged.is_empty()
             && discards.total() == 0
             && origins.is_empty()
+            && rejected.is_empty()
             && (is_queue_empty || return_order.is_empty())
+            && (is_queue_empty || top_priority_floor.is_none())
     }
 }
 
@@ -294,6 +305,15 @@ impl Entries {
         let first = order.first(self.reader());
         self.rare.return_order = order;
         first
+    }
+
+    #[inline]
+    pub(crate) fn rejected(&self) -> &RejectedEntries {
+        &self.rare.rejected
+    }
+
+    pub(crate) fn rejected_mut(&mut self) -> &mut RejectedEntries {
+        &mut self.rare.rejected
     }
 
     /// Returns the sequence number that the next entry gets.

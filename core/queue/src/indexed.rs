@@ -267,6 +267,7 @@ impl IndexedEntries {
 
         match change.to {
             State::Available => {
+                self.base.track_top_priority(level, sequence);
                 self.matching
                     .on_ready(&self.base, &self.consumers, level, sequence, flags);
                 if change.is_restricted {
@@ -295,6 +296,7 @@ impl IndexedEntries {
             sequence,
             ref packed,
         } = *slot;
+        self.base.track_top_priority(packed.level(), sequence);
         self.matching.on_ready(
             &self.base,
             &self.consumers,
@@ -361,6 +363,7 @@ impl IndexedEntries {
     /// relocation.
     pub(crate) fn recover_entry(&mut self, entry: RecoveredEntry) -> Slot {
         let slot @ Slot { sequence, packed } = self.base.recover(entry);
+        self.base.track_top_priority(packed.level(), sequence);
         self.matching.on_ready(
             &self.base,
             &self.consumers,

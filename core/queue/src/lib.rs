@@ -75,6 +75,7 @@ mod paging;
 mod pending;
 mod planted;
 mod queue;
+mod rejected;
 pub mod relocate;
 mod retention;
 mod returns;

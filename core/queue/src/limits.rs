@@ -335,6 +335,7 @@ impl Capacity {
             configured.max_messages = None;
         }
 
+        let keeps_rejected = policy.dead_letter_rejected && configured.on_full == OnFull::Reject;
         self.limits = Limits {
             messages: configured.max_messages.unwrap_or(u64::MAX),
             bytes: configured.max_bytes.unwrap_or(u64::MAX),
@@ -344,7 +345,7 @@ impl Capacity {
             } else {
                 configured.on_full
             },
-            is_ready_only: policy.limit_ready_only
+            is_ready_only: (policy.limit_ready_only || keeps_rejected)
                 && configured.on_full != OnFull::Block
                 && !dead_letters
                 && !fans_out,

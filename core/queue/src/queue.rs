@@ -28,6 +28,7 @@ use crate::matching::{Contents, MatchingStats, NoContents};
 use crate::operator::{Commands, MoveKind, Removals};
 use crate::options::{ConsumerOptions, Passive};
 use crate::paging::Window;
+use crate::rejected;
 use crate::relocate::{Cause, Relocations};
 use crate::retention::{Actor, Remover, RetentionMut, RetentionRef};
 use crate::round::Round;
@@ -44,8 +45,8 @@ use alloc::sync::Arc;
 use alloc::vec::Vec;
 use core::ops::Range;
 use packhorse_model::{
-    BrokerId, Content, Head, LaneId, OnFull, Origin, Overlay, Planted, Policy, QueueId, QueueName,
-    QueueSettings, Reason, Resident, Seed, Sequence, TxnId, planted,
+    BrokerId, Content, Head, LaneId, OnFull, Origin, Overlay, Planted, Policy, QueueId, QueueKind,
+    QueueName, QueueSettings, Reason, Resident, Seed, Sequence, TxnId, planted,
 };
 use packhorse_store::{
     Batch, HandoverRun, LoadEntries, LoadedEntries, Meta, Op, OriginRun, RecoveredLane,
@@ -343,6 +344,7 @@ impl Queue {
                 if self.transactions.awaits().is_some() {
                     self.parts(turn, out).parts_durable(up_to);
                 }
+                self.dead_letter_rejected(turn, out);
             }
 
             // Consumers.
@@ -414,11 +416,13 @@ impl Queue {
             }
             Input::Arrived { level, sequence } => {
                 self.entries
-                    .end_reservation(level, sequence, Event::Durable, turn)
+                    .end_reservation(level, sequence, Event::Durable, turn);
+                self.dead_letter_rejected(turn, out);
             }
             Input::Abandon { level, sequence } => {
                 self.entries
-                    .end_reservation(level, sequence, Event::Abandon, turn)
+                    .end_reservation(level, sequence, Event::Abandon, turn);
+                self.dead_letter_rejected(turn, out);
             }
             Input::Relocate { key, to, stored } => {
                 let cx = &mut Context::new(&mut self.entries, turn, out);
@@ -576,6 +580,27 @@ impl Queue {
             turn,
         };
         intake.on_durable(up_to, &self.suspects);
+    }
+
+    /// Makes the entry that was just added a dead letter, because the queue was full. No consumer
+    /// gets it. See [`Queue::can_dead_letter_rejected`].
+    pub fn reject_entry(
+        &mut self,
+        level: u8,
+        sequence: Sequence,
+        turn: &mut Turn<'_>,
+        out: &mut Vec<Effect>,
+    ) {
+        let cx = &mut Context::new(&mut self.entries, turn, out);
+        rejected::add(cx, &mut self.relocations, level, sequence);
+    }
+
+    #[inline]
+    fn dead_letter_rejected(&mut self, turn: &mut Turn<'_>, out: &mut Vec<Effect>) {
+        if !self.entries.base.rejected().is_empty() {
+            let cx = &mut Context::new(&mut self.entries, turn, out);
+            rejected::dead_letter_ready(cx, &mut self.relocations);
+        }
     }
 
     fn unsubscribe(&mut self, consumer: ConsumerId, leaving: Leaving) {
@@ -1274,6 +1299,17 @@ impl Queue {
     ) -> Option<Limit> {
         self.backlog_view()
             .refuses_publish(head, length, body_length, is_transacted)
+    }
+
+    /// Returns whether a message that exceeds a limit is to become a dead letter. It does not while
+    /// the dead-letter queue is full, because it would have to wait here, beyond all limits.
+    pub fn can_dead_letter_rejected(&self) -> bool {
+        let policy = self.entries.policy();
+        policy.dead_letter_rejected
+            && policy.delivery_delay_ms == 0
+            && self.id().kind() == QueueKind::Queue
+            && self.entries.base.capacity.rejects_by_backlog()
+            && !self.relocations.is_target_full()
     }
 
     /// Returns how many more messages of `mean_bytes` fit, including those that consumers would

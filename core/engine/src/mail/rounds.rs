@@ -233,6 +233,8 @@ pub(crate) enum CopyVerdict {
     Duplicate,
     Deleted,
     Refused(Box<Error>),
+    /// The queue refuses the message because it is full, but stores the copy as a dead letter.
+    DeadLettered(Box<Error>),
 }
 
 impl CopyVerdict {
@@ -241,6 +243,10 @@ impl CopyVerdict {
             self,
             CopyVerdict::Accepted | CopyVerdict::AcceptedAsExcess | CopyVerdict::AcceptedForHome
         )
+    }
+
+    pub(crate) fn is_dead_lettered(&self) -> bool {
+        matches!(self, CopyVerdict::DeadLettered(_))
     }
 
     /// Returns whether the confirm must wait for an answer of the queue itself.

@@ -29,7 +29,9 @@ impl Outcome {
         let mut delaying_targets = 0;
         for (queue, verdict) in verdicts {
             match verdict {
-                CopyVerdict::Refused(refusal) if error.is_none() => {
+                CopyVerdict::Refused(refusal) | CopyVerdict::DeadLettered(refusal)
+                    if error.is_none() =>
+                {
                     error = Some(Error::clone(refusal));
                 }
                 // A transient queue may end at any time, and takes its messages with it.

@@ -79,6 +79,7 @@ fn write_copies(cx: &mut Context, send: &RoutedSend, payload: &Payload<'_>, vote
         });
         if keeps_ids
             && head.persistent()
+            && vote.verdict.is_accepted()
             && let Some(id) = send.duplicate_id
         {
             batch.push(Op::DuplicateId { queue, id, at_ms });

@@ -99,6 +99,11 @@ impl Copier<'_> {
                 let mut copy = copy_for(target.queue);
                 store_copy(publisher, cx, slot, &mut copy, &mut body);
                 awaits_store |= copy.head.persistent();
+            } else if target.verdict.is_dead_lettered() {
+                let mut copy = copy_for(target.queue);
+                publisher.driver.slots[slot].apply_durability(&mut copy.head);
+                publisher.prepare(cx, slot, &mut copy);
+                publisher.store_rejected(cx, slot, &copy, &mut body);
             } else if matches!(target.verdict, CopyVerdict::Duplicate) {
                 awaits_store = true;
             }
@@ -143,7 +148,11 @@ fn check_copy(
         Err(rejection) => {
             let queue = &publisher.driver.slots[slot];
             rejection.record(cx, Some(queue.name()), copy);
-            CopyVerdict::Refused(Box::new(rejection.error))
+            if rejection.leaves_dead_letter(cx, queue, copy) {
+                CopyVerdict::DeadLettered(Box::new(rejection.error))
+            } else {
+                CopyVerdict::Refused(Box::new(rejection.error))
+            }
         }
     }
 }

@@ -4,7 +4,7 @@ use super::driver::Driver;
 use super::staged::fail_for_deletion;
 use crate::context::{Context, Notice};
 use crate::error::{Error, ErrorKind};
-use crate::mail::{Answer, Completion, HomeInput, Message, Pacing, Payload};
+use crate::mail::{AGENT, Answer, Completion, HomeInput, Message, Pacing, Payload, STORE_OUTBOX};
 use packhorse_content::view::{Delivery, Outgoing};
 use packhorse_model::{Head, QueueId, QueueKind, QueueName};
 use packhorse_queue::{Input, Limit, Queue};
@@ -83,6 +83,39 @@ impl Rejection {
         message: &Message<'_>,
     ) {
         cx.storage.discard(&message.payload);
+        self.answer(cx, driver, id, message);
+    }
+
+    /// Returns whether `queue` keeps the rejected message as a dead letter.
+    ///
+    /// A transaction fails as a whole instead. The broker's own producers retry, and each attempt
+    /// would leave another letter.
+    #[cold]
+    pub(super) fn leaves_dead_letter(
+        &self,
+        cx: &Context,
+        queue: &Queue,
+        message: &Message<'_>,
+    ) -> bool {
+        let Completion::Enqueue { from, .. } = message.completion else {
+            return false;
+        };
+
+        self.cause == Cause::Full
+            && queue.can_dead_letter_rejected()
+            && ![AGENT, STORE_OUTBOX].contains(&from.connection)
+            && cx.storage.has_space_for(&message.head, &message.payload)
+    }
+
+    /// As [`Rejection::send`], but the caller keeps the message's body.
+    #[cold]
+    pub(super) fn answer(
+        self,
+        cx: &mut Context,
+        driver: &mut Driver,
+        id: QueueId,
+        message: &Message<'_>,
+    ) {
         self.record(cx, driver.slots.get(id).map(Queue::name), message);
 
         let Rejection { error, cause } = self;

@@ -3,6 +3,7 @@
 
 use super::auto_delete::AutoDelete;
 use super::backpressure::Backpressure;
+use super::copies::enqueue_copy;
 use super::driver::Driver;
 use super::duplicates::IdBudget;
 use super::limits::{Rejection, check_limits, header_bytes};
@@ -134,7 +135,6 @@ impl Publisher<'_> {
     #[inline]
     fn admit(&mut self, cx: &mut Context, slot: usize, message: Message<'_>) {
         let queue = &self.driver.slots[slot];
-        let id = queue.id();
         if queue.limited()
             && queue.on_full() == OnFull::Block
             && queue.never_fits(message.payload.length())
@@ -145,16 +145,54 @@ impl Publisher<'_> {
                 .reject_at_ceiling(cx, self.driver, slot, &message);
         }
         if let Err(rejection) = check_limits(cx, queue, &message) {
-            return rejection.send(cx, self.driver, id, &message);
+            return self.reject(cx, slot, rejection, message);
         }
 
         self.accept(cx, slot, message);
     }
 
+    /// Refuses a message that exceeds a limit, and dead-letters it if its queue does that.
+    #[cold]
+    fn reject(
+        &mut self,
+        cx: &mut Context,
+        slot: usize,
+        rejection: Rejection,
+        mut message: Message<'_>,
+    ) {
+        let queue = &self.driver.slots[slot];
+        let id = queue.id();
+        if !rejection.leaves_dead_letter(cx, queue, &message) {
+            return rejection.send(cx, self.driver, id, &message);
+        }
+
+        rejection.answer(cx, self.driver, id, &message);
+        self.prepare(cx, slot, &mut message);
+        self.store_rejected(cx, slot, &message, &mut SharedBody::default());
+    }
+
+    /// Stores a rejected message as a dead letter. Its identity is not recorded, so that the
+    /// producer can send it again.
+    #[cold]
+    pub(super) fn store_rejected(
+        &mut self,
+        cx: &mut Context,
+        slot: usize,
+        message: &Message<'_>,
+        body: &mut SharedBody,
+    ) {
+        let head = message.head;
+        let sequence = self.driver.slots[slot].next_sequence();
+        enqueue_copy(cx, self.driver, slot, head, &message.payload, body, None);
+
+        self.driver.lend(cx, slot, |queue, turn, out| {
+            queue.reject_entry(head.level(), sequence, turn, out)
+        });
+    }
+
     #[inline(never)]
     fn admit_without_credit(&mut self, cx: &mut Context, slot: usize, mut message: Message<'_>) {
         let queue = &self.driver.slots[slot];
-        let id = queue.id();
         if is_oversized(queue, &message) {
             return self
                 .backpressure
@@ -164,7 +202,7 @@ impl Publisher<'_> {
 
         let is_excess = blocks(queue);
         if let Err(rejection) = self.check_without_credit(cx, slot, &message, is_excess) {
-            return rejection.send(cx, self.driver, id, &message);
+            return self.reject(cx, slot, rejection, message);
         }
 
         if is_excess {

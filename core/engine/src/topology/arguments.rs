@@ -8,14 +8,20 @@ use packhorse_model::{MAX_DURATION_MS, PolicyPatch, QueueName, REROUTING_QUEUE, 
 use packhorse_queue::ConsumerOptions;
 use std::ops::RangeInclusive;
 
-/// Prefixes of the arguments that RabbitMQ or its plugins support, and Packhorse does not.
-const UNSUPPORTED: [&str; 6] = [
-    "x-stream-",
+/// The arguments of a queue on which RabbitMQ or its plugins act, and Packhorse does not.
+const UNSUPPORTED_FOR_QUEUES: &[&str] = &[
     "x-max-age",
+    "x-stream-max-segment-size-bytes",
+    "x-stream-filter-size-bytes",
     "x-initial-cluster-size",
-    "x-credit",
     "x-message-deduplication",
-    "x-cache-",
+];
+/// The same for a consumer.
+const UNSUPPORTED_FOR_CONSUMERS: &[&str] = &[
+    "x-stream-offset",
+    "x-stream-filter",
+    "x-stream-match-unfiltered",
+    "x-credit",
 ];
 
 /// The argument that limits how long a delivery may stay unacknowledged.
@@ -79,13 +85,10 @@ impl<'a> Argument<'a> {
         ))
     }
 
-    /// Ignores an argument that Packhorse does not know. Fails instead if RabbitMQ supports it,
+    /// Ignores an argument that Packhorse does not know. Fails instead if it is `unsupported`,
     /// because the client would rely on an effect that is missing.
-    fn ignore(self) -> Result<(), Error> {
-        if UNSUPPORTED
-            .iter()
-            .any(|prefix| self.name.starts_with(prefix))
-        {
+    fn ignore(self, unsupported: &[&str]) -> Result<(), Error> {
+        if unsupported.contains(&self.name) && self.value != Value::Bool(false) {
             return self.invalid("it is not supported");
         }
         Ok(())
@@ -192,7 +195,13 @@ fn apply_argument(
         | (DEAD_LETTER_STRATEGY, Some("at-least-once")) => {}
         ("x-queue-type", _) => argument.invalid("must be classic or quorum")?,
         ("x-overflow", Some("reject-publish")) => set("full", &"reject")?,
-        ("x-overflow", _) => argument.invalid("must be drop-head or reject-publish")?,
+        ("x-overflow", Some("reject-publish-dlx")) => {
+            set("full", &"reject")?;
+            set("dead_letter_rejected", &true)?;
+        }
+        ("x-overflow", _) => {
+            argument.invalid("must be drop-head, reject-publish or reject-publish-dlx")?
+        }
         ("x-message-ttl", _) if value.as_integer() == Some(0) => {
             set("max_ttl_ms", &Incoming::IMMEDIATE_MS)?
         }
@@ -224,7 +233,7 @@ fn apply_argument(
         }
         ("x-dead-letter-routing-key", _) => argument.invalid("needs x-dead-letter-exchange")?,
         _ => {
-            argument.ignore()?;
+            argument.ignore(UNSUPPORTED_FOR_QUEUES)?;
             return Ok(false);
         }
     }
@@ -241,7 +250,7 @@ pub fn exchange(kind: &str, table: Table<'_>) -> Result<Exchange, Error> {
         match argument.name {
             "alternate-exchange" => alternate = Some(argument.text()?.into()),
             "x-delayed-type" if delays => kind = argument.text()?,
-            _ => argument.ignore()?,
+            _ => {}
         }
     }
 
@@ -277,7 +286,7 @@ pub fn consumer_options(
             CONSUMER_TIMEOUT => {
                 timeout_ms = Some(argument.number(1..=MAX_DURATION_MS.cast_signed())? as u64)
             }
-            _ => argument.ignore()?,
+            _ => argument.ignore(UNSUPPORTED_FOR_CONSUMERS)?,
         }
     }
     Ok((options, timeout_ms))

@@ -130,6 +130,8 @@ impl PolicySetting {
             "Highest priority, and messages without one have the lowest; 0 for the JMS scale";
         "limit_ready_only", Flag, limit_ready_only, parse, show,
             "Drop or reject by the ready messages and their bodies alone, as RabbitMQ does";
+        "dead_letter_rejected", Flag, dead_letter_rejected, parse, show,
+            "Also dead-letter the messages that a full queue rejects";
         "retain_ms", Millis, retain_ms, millis, show,
             "How long to keep persistent messages that have left, for trace and replay; 0 for none";
         "retain_bytes", Bytes, retain_bytes, optional(parse), show_optional,

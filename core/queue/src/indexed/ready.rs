@@ -16,16 +16,22 @@ const HIGH_LEVEL: u8 = 9;
 const PRIORITY_CYCLE: u64 = 3;
 
 impl IndexedEntries {
-    /// Returns the level and place of the entry that a quorum queue delivers out of priority order.
-    /// Returned entries come first, and then a normal priority gets every third delivery.
+    /// Returns the level and place of the entry that is delivered out of the levels' order.
+    ///
+    /// In a quorum queue, returned entries come first, and then a normal priority gets every third
+    /// delivery. In a queue with more priorities than levels, the top priority comes first.
     #[inline]
     pub(crate) fn preferred_entry(&mut self) -> Option<(u8, Place)> {
-        if self.base.policy().queue_type != Some(QueueType::Quorum) {
-            return None;
+        let policy = self.base.policy();
+        if policy.queue_type == Some(QueueType::Quorum) {
+            self.base
+                .first_returned()
+                .or_else(|| self.due_normal_priority())
+        } else if policy.max_priority > u32::from(HIGH_LEVEL) {
+            self.base.first_of_top_priority()
+        } else {
+            None
         }
-        self.base
-            .first_returned()
-            .or_else(|| self.due_normal_priority())
     }
 
     /// Returns the oldest entry of normal priority, if this delivery is that priority's turn and

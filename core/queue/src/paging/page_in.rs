@@ -225,6 +225,8 @@ impl Paging<'_> {
             return;
         }
 
+        self.entries.track_top_priority(page.level, sequence);
+
         // The entry is ready. Cursors may have skipped it while it counted as delayed.
         self.matching
             .on_paged_in(self.entries, self.consumers, head.flags);

@@ -301,6 +301,23 @@ fn an_applications_own_arguments_are_ignored() {
 }
 
 #[test]
+fn only_the_arguments_on_which_rabbitmq_acts_are_refused() {
+    each(|world| {
+        let mut c = Rabbit::connect(world);
+        let own = "x-cache-key=a x-credit-limit=1 x-stream-name=a x-max-agents=1";
+        c.expect(world, &format!("queue q {own}; consume q {own}"), "");
+        c.expect(world, &format!("exchange e topic {own} x-max-age=1D"), "");
+        c.expect(
+            world,
+            "cancel q; queue q x-message-deduplication=true",
+            "406",
+        );
+        c.expect(world, "queue log x-max-age=1D", "406");
+        c.expect(world, "consume q x-stream-offset=first", "406");
+    });
+}
+
+#[test]
 fn a_full_priority_queue_drops_the_message_that_it_would_deliver_next() {
     // In the quorum queue, two drops make it the turn of the normal priority.
     for (arguments, kept) in [("x-max-priority=9", "d a"), ("x-queue-type=quorum", "a d")] {

@@ -76,6 +76,10 @@ impl Intake<'_, '_> {
         let Some(slot) = slot else {
             return self.vote(copy, verdict, None);
         };
+        if verdict.is_dead_lettered() {
+            self.publisher.prepare(self.cx, slot, &mut message);
+            return self.reserve_position(slot, copy, message.head, verdict, None);
+        }
         if !verdict.is_accepted() {
             if verdict.delays_confirm() {
                 self.await_release(copy, verdict.clone(), None);
@@ -162,6 +166,12 @@ impl Intake<'_, '_> {
         let key = self.add_entry(slot, copy, input);
         let sequence = key.sequence;
         let level = head.level();
+        if verdict.is_dead_lettered() {
+            let driver = &mut *self.publisher.driver;
+            driver.lend(self.cx, slot, |queue, turn, out| {
+                queue.reject_entry(level, sequence, turn, out)
+            });
+        }
         self.await_release(
             copy,
             verdict.clone(),
@@ -270,6 +280,7 @@ pub(super) fn release(
             continue;
         };
         if reservation.entry.is_some()
+            && reservation.verdict.is_accepted()
             && let Some(id) = send.duplicate_id
         {
             publisher.reservations.release_id(cx, reservation.queue, id);

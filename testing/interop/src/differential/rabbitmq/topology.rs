@@ -306,7 +306,7 @@ fn draw_classic_options(rng: &mut Rng, queue: &mut Queue) {
         queue.declaration["exclusive"] = true.into();
     }
     if chance(rng, 25) {
-        queue.set("x-max-priority", pick(rng, &[1, 3, 5, 9]));
+        queue.set("x-max-priority", pick(rng, &[1, 3, 5, 10]));
     }
 }
 

@@ -1,0 +1,71 @@
+//! Queues with more priorities than the stores have levels.
+
+use super::client::Rabbit;
+use crate::world::{World, each, in_one, paged};
+
+/// Sends a message for each priority, whose body is `p` and that number.
+fn send(client: &mut Rabbit, world: &mut World, priorities: &[u8]) {
+    for priority in priorities {
+        let command = format!("send - q p{priority} priority={priority}");
+        client.expect(world, &command, "");
+    }
+}
+
+#[test]
+fn a_queue_with_the_maximum_10_orders_all_its_priorities() {
+    for arguments in ["", "x-single-active-consumer=true"] {
+        each(|world| {
+            let mut client = Rabbit::connect(world);
+            let declaration = format!("queue q x-max-priority=10 {arguments}");
+            client.expect(world, &declaration, "");
+            send(
+                &mut client,
+                world,
+                &[0, 1, 2, 3, 4, 5, 6, 7, 8, 9, 10, 9, 11],
+            );
+            client.drain(world, "q", "p10 p11 p9 p9 p8 p7 p6 p5 p4 p3 p2 p1 p0");
+        });
+    }
+}
+
+#[test]
+fn the_top_priority_overtakes_after_a_restart() {
+    in_one(
+        |_| {},
+        |world| {
+            let mut client = Rabbit::connect(world);
+            client.expect(world, "queue q x-max-priority=10", "");
+            send(&mut client, world, &[8, 9, 10]);
+
+            world.restart();
+            Rabbit::connect(world).drain(world, "q", "p10 p9 p8");
+        },
+    );
+}
+
+#[test]
+fn a_maximum_above_10_keeps_the_low_priorities_and_the_highest_apart() {
+    each(|world| {
+        let mut client = Rabbit::connect(world);
+        client.expect(world, "queue q x-max-priority=255", "");
+        send(&mut client, world, &[6, 7, 8, 200, 255]);
+        client.drain(world, "q", "p255 p200 p8 p7 p6");
+    });
+}
+
+#[test]
+fn a_paged_backlog_of_the_top_priority_keeps_its_order() {
+    paged(
+        |_| {},
+        |world| {
+            let mut client = Rabbit::connect(world);
+            client.expect(world, "queue q x-max-priority=10", "");
+            let bodies = Vec::from_iter((0..300).map(|number| format!("m{number}"))).join(" ");
+            client.expect(world, &format!("send - q {bodies} priority=10"), "");
+
+            world.pass(1_000);
+            assert!(world.resident_entries() < 300);
+            client.drain(world, "q", &bodies);
+        },
+    );
+}

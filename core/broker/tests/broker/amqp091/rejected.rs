@@ -1,0 +1,99 @@
+//! `x-overflow=reject-publish-dlx`: a full queue rejects a message and dead-letters it.
+
+use super::client::Rabbit;
+use crate::world::{World, each};
+use packhorse_amqp091::Table;
+
+const OVERFLOW: &str =
+    "x-overflow=reject-publish-dlx x-dead-letter-exchange= x-dead-letter-routing-key=dead";
+
+/// Declares the queue `q` with a limit, and the queue `dead` for its letters.
+fn declare(world: &mut World, limit: &str) -> Rabbit {
+    let mut client = Rabbit::connect(world);
+    let commands = format!("queue dead; queue q {limit} {OVERFLOW}; confirms");
+    client.expect(world, &commands, "");
+    client
+}
+
+#[test]
+fn a_rejected_message_is_nacked_and_dead_lettered() {
+    for mode in [1, 2] {
+        each(|world| {
+            let mut client = declare(world, "x-max-length=1");
+            client.expect(world, &format!("send - q a mode={mode}"), "ack:1");
+            client.expect(
+                world,
+                &format!("send - q b 1500000 c mode={mode}"),
+                "nack:2 nack:3 nack:4",
+            );
+
+            client.drain(world, "dead", "b 1500000 c");
+            let reason = Table(&client.headers).get("x-first-death-reason");
+            assert_eq!(reason, Some("maxlen".into()));
+            client.drain(world, "q", "a");
+        });
+    }
+}
+
+#[test]
+fn the_other_queues_of_an_exchange_keep_their_copies() {
+    each(|world| {
+        let mut client = declare(world, "x-max-length=0");
+        for queue in ["one", "two"] {
+            let commands = format!("queue {queue}; bind amq.fanout {queue} -");
+            client.expect(world, &commands, "");
+        }
+        client.expect(world, "bind amq.fanout q -; send amq.fanout - a", "nack:1");
+        client.expect(world, "send amq.fanout - 1500000", "nack:2");
+
+        world.restart();
+        let mut client = Rabbit::connect(world);
+        for queue in ["one", "two", "dead"] {
+            client.drain(world, queue, "a 1500000");
+        }
+        client.expect(world, "count q", "0/0");
+    });
+}
+
+#[test]
+fn a_rejected_message_can_be_sent_again_with_its_duplicate_id() {
+    for route in ["- q", "amq.fanout -"] {
+        each(|world| {
+            let mut client = declare(world, "x-max-length=1");
+            let bindings = "queue other; bind amq.fanout other -; bind amq.fanout q -";
+            client.expect(world, &format!("{bindings}; send - q a"), "ack:1");
+            let send = format!("send {route} b _AMQ_DUPL_ID=b");
+            client.expect(world, &send, "nack:2");
+
+            world.restart();
+            let mut client = Rabbit::connect(world);
+            client.drain(world, "q", "a");
+            client.expect(world, &send, "");
+            client.drain(world, "q", "b");
+        });
+    }
+}
+
+#[test]
+fn a_rejected_message_takes_no_capacity_while_it_is_flushed() {
+    each(|world| {
+        let mut client = declare(world, "x-max-length-bytes=10");
+        world.hold_store();
+        client.expect(world, "send - q 50 a", "nack:1");
+        world.free_store();
+
+        client.expect(world, "", "ack:2");
+        client.drain(world, "q", "a");
+        client.drain(world, "dead", &"x".repeat(50));
+    });
+}
+
+#[test]
+fn other_protocols_get_an_error_and_leave_a_dead_letter() {
+    each(|world| {
+        let mut client = declare(world, "x-max-length=0");
+        let stomp = world.stomp("");
+        stomp.expect_refusal(world, "SEND destination:q receipt:r", "is full");
+        client.expect(world, "count q; count dead", "0/0 1/0");
+    });
+}
