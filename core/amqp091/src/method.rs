@@ -88,6 +88,8 @@ methods! {
     10 51 CloseOk;
     10 60 Blocked { reason: &'a str };
     10 61 Unblocked;
+    10 70 UpdateSecret { secret: &'a [u8], reason: &'a str };
+    10 71 UpdateSecretOk;
 
     // channel
     20 10 ChannelOpen (&str);

@@ -176,6 +176,15 @@ impl Connection {
                 }
             }
 
+            (Phase::Open, 0, Frame::Method(Method::UpdateSecret { secret, .. })) => {
+                self.login.update_secret(broker, shared, secret)?;
+                for channel in self.channels.values_mut() {
+                    if let Some(relay) = &mut channel.publisher.relay {
+                        relay.set_user(&shared.session.peer.user);
+                    }
+                }
+            }
+
             (Phase::Open, 1.., Frame::Method(Method::ChannelOpen)) => {
                 let limit = self.login.max_channel;
                 if id > limit {

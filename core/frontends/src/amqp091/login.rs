@@ -1,4 +1,4 @@
-//! The handshake: mechanisms, credentials, limits and the virtual host.
+//! The handshake: mechanisms, credentials, limits and the virtual host. Also the renewal of a token.
 
 use super::shared::{MAX_FRAME_BYTES, Shared, Wait};
 use super::{ACCESS_REFUSED, COMMAND_INVALID, CONNECTION_FORCED, NOT_ALLOWED, Stop, refuse};
@@ -34,6 +34,10 @@ enum Stage {
     Proposed,
     /// The client has sent `connection.tune-ok`.
     Tuned,
+    /// The connection is open.
+    Open,
+    /// The secret of the running `connection.update-secret` is valid.
+    Renewed,
 }
 
 #[derive(Default)]
@@ -158,6 +162,7 @@ impl Login {
                 };
                 shared.session.start_heartbeats(broker, intervals);
                 shared.write(0, Method::OpenOk);
+                self.stage = Stage::Open;
                 return Ok(true);
             }
             _ => {
@@ -168,6 +173,48 @@ impl Login {
             }
         }
         Ok(false)
+    }
+
+    /// Runs `connection.update-secret`. If the check has to wait, the frame runs again as `Renewed`.
+    pub(super) fn update_secret(
+        &mut self,
+        broker: &mut Broker<'_>,
+        shared: &mut Shared,
+        secret: &[u8],
+    ) -> Result<(), Stop> {
+        if self.stage == Stage::Open {
+            let token = str::from_utf8(secret).unwrap_or_default();
+            let step = shared.session.renew_login(broker, token);
+            self.advance_renewal(broker, shared, step)?;
+        }
+
+        self.stage = Stage::Open;
+        shared.write(0, Method::UpdateSecretOk);
+        Ok(())
+    }
+
+    fn advance_renewal(
+        &mut self,
+        broker: &mut Broker<'_>,
+        shared: &mut Shared,
+        step: Result<LoginStep, Error>,
+    ) -> Result<(), Stop> {
+        match step {
+            Ok(LoginStep::Accepted(..)) => {
+                self.stage = Stage::Renewed;
+                Ok(())
+            }
+            Ok(_) => shared.retry_after(Wait::Login),
+            Err(error) => {
+                let peer = &shared.session.peer;
+                let text = format!("new secret from {} refused: {}", peer.address, error.text);
+                broker.log(Level::Warn, peer.origin.connection, text);
+                refuse(
+                    NOT_ALLOWED,
+                    "New secret was refused; the broker's log has the reason",
+                )
+            }
+        }
     }
 
     fn read_client_properties(&mut self, shared: &mut Shared, properties: Table<'_>) {
@@ -195,6 +242,10 @@ impl Login {
         shared: &mut Shared,
         step: Result<LoginStep, Error>,
     ) -> Result<(), Stop> {
+        if self.stage == Stage::Open {
+            return self.advance_renewal(broker, shared, step);
+        }
+
         match step {
             Ok(LoginStep::Accepted(..)) => self.stage = Stage::Accepted,
             Ok(_) => return shared.retry_after(Wait::Login),

@@ -1,7 +1,7 @@
 //! Permissions and per-user limits. A link is checked when it opens, and again whenever the users
 //! change.
 
-use super::{Addresses, Broker, Event, TxnWork, XaMode};
+use super::{Addresses, Broker, Event, Producer, TxnWork, XaMode};
 use packhorse_access::{Access, Permit, Resource, Right};
 use packhorse_engine::error::{Error, ErrorKind};
 use packhorse_engine::mail::{Answer, LinkRef, Principal};
@@ -49,6 +49,13 @@ pub fn check_no_virtual_host(broker: &Broker<'_>, host: Option<&str>) -> Result<
         "only AMQP 0-9-1 can enter a virtual host; connect to /, and use names such as \"{prefix}orders\""
     );
     Err(Error::new(ErrorKind::NotImplemented, text))
+}
+
+impl Producer {
+    /// Makes the rights of a renewed login apply to the producer's further messages.
+    pub fn set_user(&mut self, user: &Principal) {
+        self.user = user.clone();
+    }
 }
 
 impl Addresses<'_> {
@@ -132,6 +139,37 @@ impl Broker<'_> {
         };
         self.links.grants.insert(link, grant);
         Ok(())
+    }
+
+    /// Gives the links of the connection `origin` the rights of its renewed login, and ends those
+    /// that have lost their right.
+    pub(crate) fn reauthorize_links(&mut self, origin: LinkRef, user: &Principal) {
+        let first = LinkRef {
+            link: 0,
+            generation: 0,
+            ..origin
+        };
+        let last = LinkRef {
+            link: u32::MAX,
+            generation: u32::MAX,
+            ..origin
+        };
+        let links = Vec::from_iter(self.links.grants.range(first..=last).map(|(link, _)| *link));
+
+        for link in links {
+            let grant = self
+                .links
+                .grants
+                .get_mut(&link)
+                .expect("it was just listed");
+            grant.user = user.clone();
+            let right = grant.right;
+            if let Some(queue) = grant.queue.clone()
+                && let Err(error) = self.addresses().authorize(user, right, &queue)
+            {
+                self.cx.outbox.answer(link, Answer::Ended(error));
+            }
+        }
     }
 
     /// Replaces the users, and ends the links and transactions that depend on a revoked right.

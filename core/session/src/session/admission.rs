@@ -4,7 +4,7 @@
 use super::login::refusal;
 use super::{LoginStep, Notice, PeerLogin, Session, clip, earliest};
 use crate::links::{Broker, XaMode};
-use packhorse_access::Verdict;
+use packhorse_access::{Provider, Verdict};
 use packhorse_engine::error::{Error, ErrorKind};
 use packhorse_engine::mail::{ClientIdEvent, Exclusivity, Principal};
 use packhorse_model::ClientSession;
@@ -58,6 +58,8 @@ enum Wait {
     Handshake,
     /// The shell is checking a password, so the handshake's deadline is suspended.
     Verdict,
+    /// The shell is checking the token that is to replace that of the login.
+    Renewal,
     ClientId,
 }
 
@@ -196,12 +198,67 @@ impl Session {
         broker: &mut Broker<'_>,
         verdict: Verdict,
     ) -> Option<Notice> {
-        if self.admission.wait != Wait::Verdict {
+        if !matches!(self.admission.wait, Wait::Verdict | Wait::Renewal) {
             return None;
         }
 
         let step = self.login.finish_login(broker, verdict);
-        Some(Notice::Login(self.advance_login(step)))
+        Some(Notice::Login(if self.admission.wait == Wait::Renewal {
+            self.advance_renewal(broker, step)
+        } else {
+            self.advance_login(step)
+        }))
+    }
+
+    /// Replaces the token of an admitted connection by another one of the same user, whose expiry
+    /// and rights then apply. If that is pending, [`Notice::Login`] follows.
+    ///
+    /// A login that never expires stays as it is, as in RabbitMQ. After `Accepted`, the front end
+    /// must call [`crate::links::Producer::set_user`] for its producers.
+    pub fn renew_login(
+        &mut self,
+        broker: &mut Broker<'_>,
+        token: &str,
+    ) -> Result<LoginStep, Error> {
+        if self.peer.user.expires_ms().is_none() {
+            return Ok(LoginStep::Accepted(self.peer.user.clone(), None));
+        }
+        if broker.access().provider_for("", token) != Some(Provider::Oidc) {
+            return Err(refusal("the new secret is not a token"));
+        }
+
+        let step = self.login.authenticate_password(broker, None, Some(token));
+        self.advance_renewal(broker, step)
+    }
+
+    fn advance_renewal(
+        &mut self,
+        broker: &mut Broker<'_>,
+        step: Result<LoginStep, Error>,
+    ) -> Result<LoginStep, Error> {
+        self.admission.wait = Wait::Nothing;
+        let step = step?;
+        let LoginStep::Accepted(user, _) = &step else {
+            self.admission.wait = Wait::Renewal;
+            return Ok(step);
+        };
+
+        if *user != self.peer.user {
+            let text = format!(
+                "the new token is for {:?}, but the connection belongs to {:?}",
+                user.name(),
+                self.peer.user.name()
+            );
+            return Err(refusal(text));
+        }
+        broker
+            .access()
+            .authorize_host(user, &self.peer.host_prefix)?;
+
+        self.peer.user = user.clone();
+        self.admit(broker, XaMode::Explicit)?;
+        broker.reauthorize_links(self.peer.origin, user);
+        Ok(step)
     }
 
     fn advance_login(&mut self, step: Result<LoginStep, Error>) -> Result<LoginStep, Error> {

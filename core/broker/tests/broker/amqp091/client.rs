@@ -30,6 +30,17 @@ impl Rabbit {
         virtual_host: &str,
         expected: &str,
     ) -> Rabbit {
+        Rabbit::log_in(world, user, "secret", virtual_host, expected)
+    }
+
+    #[track_caller]
+    pub(crate) fn log_in(
+        world: &mut World,
+        user: &str,
+        password: &str,
+        virtual_host: &str,
+        expected: &str,
+    ) -> Rabbit {
         let pipe = world.pipe(world.next_shard(), true);
         let mut client = Rabbit {
             pipe,
@@ -39,7 +50,7 @@ impl Rabbit {
         };
 
         let out = &mut world.pipes[pipe].to_broker;
-        let response = format!("\0{user}\0secret");
+        let response = format!("\0{user}\0{password}");
         let capabilities = Table::encode([("consumer_cancel_notify", Value::Bool(true))]);
         let properties = Table::encode([("capabilities", Value::Table(Table(&capabilities)))]);
 
@@ -120,6 +131,7 @@ impl Rabbit {
                 Frame::Method(Method::Return { .. }) => " returned:".into(),
                 Frame::Method(Method::Ack { tag, .. }) => format!(" ack:{tag}"),
                 Frame::Method(Method::Nack { tag, .. }) => format!(" nack:{tag}"),
+                Frame::Method(Method::UpdateSecretOk) => " updated".into(),
                 Frame::Method(Method::GetEmpty) => " empty".into(),
                 Frame::Method(Method::Cancel { .. }) => " cancelled".into(),
                 Frame::Method(Method::QueueDeclareOk {
@@ -272,6 +284,14 @@ fn encode(command: &str, out: &mut Vec<u8>) {
             tag: tag.parse().unwrap(),
             requeue: has("requeue"),
         },
+        ["update-secret", secret] => {
+            let method = Method::UpdateSecret {
+                secret: secret.as_bytes(),
+                reason: "",
+            };
+            Frame::Method(method).encode(0, out);
+            return;
+        }
         ["confirms"] => Method::ConfirmSelect { no_wait },
         ["transacted"] => Method::TxSelect,
         ["commit"] => Method::TxCommit,

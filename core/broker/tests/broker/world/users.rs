@@ -1,9 +1,20 @@
 //! The shell's part in logins. The stored "hash" of a password is the password itself.
 
 use super::{C, Client, Feed, P, World};
-use packhorse_access::{Policy, Proof, Users, Verdict};
+use packhorse_access::{Identity, Policy, Proof, Provider, Users, Verdict};
 use packhorse_broker::{LoginCheck, Mail, Protocol, Security};
 use std::sync::Arc;
+
+/// Reads a token of the form `HEADER.NAME/GROUP/EXPIRY_MS.valid`.
+fn identity_in(token: &str) -> Option<Identity> {
+    let (_, claims) = token.strip_suffix(".valid")?.split_once('.')?;
+    let mut claims = claims.split('/');
+    Some(Identity {
+        name: claims.next()?.into(),
+        groups: vec![claims.next()?.into()],
+        expires_ms: claims.next()?.parse().ok(),
+    })
+}
 
 impl World {
     /// Configures users until the next restart.
@@ -27,6 +38,15 @@ impl World {
             return;
         };
         let verdict = match &attempt.proof {
+            Proof::Password(token) if attempt.provider == Some(Provider::Oidc) => {
+                match identity_in(token) {
+                    Some(identity) => {
+                        attempt.identity.set(Ok(identity)).unwrap();
+                        Verdict::Right
+                    }
+                    None => Verdict::Wrong,
+                }
+            }
             Proof::Password(password) if *password == attempt.hash.argon2id => Verdict::Right,
             Proof::Checked(true) => Verdict::Right,
             _ => Verdict::Wrong,

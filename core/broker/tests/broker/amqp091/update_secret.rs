@@ -1,0 +1,93 @@
+//! `connection.update-secret`, which replaces the token of an open connection.
+
+use super::client::Rabbit;
+use crate::permissions::users;
+use crate::world::{World, each};
+use packhorse_access::{Group, Policy, Provider};
+
+/// Admits tokens, whose groups `a` and `b` have all rights on the queue of their name.
+fn set_up(world: &mut World) {
+    let groups = ["a", "b"].map(|name| {
+        let mut group = Group::default();
+        group.name = name.into();
+        let rights = "all".parse().unwrap();
+        group.grants.grant(name.parse().unwrap(), rights).unwrap();
+        group
+    });
+
+    let mut policy = Policy::default();
+    policy.providers = vec![Provider::Oidc];
+    policy.groups = groups.into();
+    world.set_access(Some(users(&[("root", "admin")])), policy);
+}
+
+fn token(world: &World, user: &str, group: &str, life_ms: i64) -> String {
+    let expires_ms = world.now.wall_ms + life_ms;
+    format!("eyJhbGciOiJSUzI1NiJ9.{user}/{group}/{expires_ms}.valid")
+}
+
+fn connect(world: &mut World) -> Rabbit {
+    let token = token(world, "app", "a", 1_000);
+    Rabbit::log_in(world, "", &token, "/", "")
+}
+
+#[test]
+fn a_connection_lasts_until_its_latest_token_expires() {
+    each(|world| {
+        set_up(world);
+        let mut client = connect(world);
+        client.expect(world, "queue a; consume a +no-ack", "");
+
+        let renewed = token(world, "app", "a", 5_000);
+        let commands = format!("update-secret {renewed}; send - a x");
+        client.expect(world, &commands, "updated x");
+        world.pass(4_000);
+        client.expect(world, "send - a y", "y");
+
+        world.pass(1_200);
+        client.expect(world, "", "320");
+    });
+}
+
+#[test]
+fn the_rights_of_the_new_token_replace_the_old_ones() {
+    each(|world| {
+        set_up(world);
+        let mut client = connect(world);
+        client.expect(world, "queue a; consume a +no-ack; send - a x", "x");
+
+        let renewed = token(world, "app", "b", 5_000);
+        client.expect(world, &format!("update-secret {renewed}"), "updated 403");
+        client.expect(world, "queue b; send - b y; get b", "y");
+        client.expect(world, "send - a z", "403");
+    });
+}
+
+#[test]
+fn a_secret_that_is_no_valid_token_of_the_same_user_closes_the_connection() {
+    each(|world| {
+        set_up(world);
+        for secret in [
+            token(world, "other", "a", 5_000),
+            token(world, "app", "unknown", 5_000),
+            token(world, "app", "a", -1),
+            token(world, "app", "a", 5_000).replace("valid", "forged"),
+            "secret".into(),
+        ] {
+            connect(world).expect(world, &format!("update-secret {secret}"), "530");
+        }
+    });
+}
+
+#[test]
+fn a_login_with_a_password_stays_as_it_is() {
+    each(|world| {
+        set_up(world);
+        let mut client = Rabbit::connect_as(world, "root");
+        let token = token(world, "app", "a", 1_000);
+        client.expect(world, &format!("update-secret {token}"), "updated");
+
+        world.pass(2_000);
+        client.expect(world, "queue other; count other", "0/0");
+    });
+}
