@@ -72,7 +72,7 @@ pub use packhorse_engine::io::{
     BranchScan, Effect, Endpoint, Forward, ForwardedRequest, Input, Level, LoginCheck, Lost, Mail,
     Protocol, Security, TxnOwner,
 };
-pub use packhorse_engine::options::Options;
+pub use packhorse_engine::options::{AddressPrefixes, Options};
 pub use packhorse_engine::options::{
     Bridge, BridgeDirection, BridgeMode, BridgeProtocol, Cluster, DialTls, FailoverServer,
     HostPort, LaneOptions, NetworkOptions, RestoreOptions, Secret, Window,

@@ -8,6 +8,7 @@ pub(crate) use body::{put_amqp10, put_map_value, put_stream_item, stream_item_to
 pub use incoming::{Incoming, temporary_name};
 pub(crate) use incoming::{body_too_large, incomplete_zlib};
 pub use outgoing::Outgoing;
+pub use packhorse_artemis::SubscriptionName;
 
 use packhorse_artemis::kind;
 
@@ -29,12 +30,23 @@ const KINDS: [u8; 6] = [
 ];
 /// The index is the value of `x-opt-jms-reply-to`.
 const PREFIXES: [&str; 4] = ["queue://", "topic://", "temp-queue://", "temp-topic://"];
+/// The prefixes of a temporary queue and of a temporary topic in Artemis 1.
+const LEGACY_TEMPORARIES: [&str; 2] = ["jms.tempqueue.", "jms.temptopic."];
 
 /// Holds the parts of a converted message that are not in the original.
 #[derive(Debug, Default)]
 pub struct Buffers {
     texts: [Vec<u8>; 7],
     properties: Vec<u8>,
+}
+
+/// Returns whether the JMS client has generated a name for a temporary destination. With
+/// `enable1xPrefixes`, it puts a prefix before the UUID.
+pub fn is_generated_name(name: &str) -> bool {
+    let uuid = LEGACY_TEMPORARIES
+        .iter()
+        .find_map(|prefix| name.strip_prefix(prefix));
+    parse_uuid(uuid.unwrap_or(name)).is_some()
 }
 
 /// Reads a UUID in its canonical form.

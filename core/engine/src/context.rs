@@ -84,6 +84,8 @@ pub struct Context {
     pub stomp_rabbitmq_topics: bool,
     /// See [`crate::options::Options::classic_cron`].
     pub classic_cron: bool,
+    /// See [`crate::options::Options::prefixes`].
+    pub prefixes: crate::options::AddressPrefixes,
     /// Spans that await export. `None` without tracing.
     pub spans: Option<tracer::Tracer>,
     /// See [`crate::options::Options::crashed_queue`].

@@ -2,6 +2,7 @@
 //! settings go here.
 
 mod network;
+mod prefixes;
 
 pub use network::{
     Bridge, BridgeDirection, BridgeMode, BridgeProtocol, Cluster, DialTls, FailoverServer,
@@ -9,6 +10,7 @@ pub use network::{
 };
 
 pub use packhorse_queue::Window;
+pub use prefixes::{AddressPrefixes, Unprefixed};
 
 use crate::config::{ConfigError, check_range};
 use packhorse_model::{AddressRule, QueueId, QueueName};
@@ -36,6 +38,8 @@ pub struct Options {
     pub stomp_rabbitmq_topics: bool,
     /// Whether the cron entries of new schedules are read as ActiveMQ Classic reads them.
     pub classic_cron: bool,
+    /// The prefixes that are removed from the addresses of clients.
+    pub prefixes: AddressPrefixes,
     /// Records spans for [`crate::command::Command::TakeSpans`].
     pub tracing: bool,
     /// Bridges and the cluster.
@@ -62,6 +66,7 @@ impl Default for Options {
             populates_user_id: false,
             stomp_rabbitmq_topics: false,
             classic_cron: false,
+            prefixes: AddressPrefixes::default(),
             tracing: false,
             network: NetworkOptions::default(),
             expiry_queue: QueueName::new("Expiry").expect("the name is valid"),

@@ -30,7 +30,7 @@ pub use dead_letter_routes::{
 };
 pub use exchange_changes::{ExchangeEditor, check_equivalent, located, missing};
 pub use exchanges::{DelayedRoute, Search, exchange_address};
-pub use forwarding::{Expansion, Rule};
+pub use forwarding::{AnycastQueue, Expansion, Forwarded, Rule};
 pub use hazards::find_hazard;
 pub use names::{ServiceName, check_new_name, check_not_service};
 pub use records::Record;

@@ -21,6 +21,7 @@ mod pacing;
 mod peer;
 mod presence;
 mod producer;
+mod qualified;
 mod received_letters;
 pub(crate) mod relay;
 mod reports;

@@ -4,6 +4,7 @@
 //! reports to the registry.
 
 mod advisories;
+mod anycast_queues;
 mod dead_letters;
 mod declarations;
 mod delayed;
@@ -112,6 +113,7 @@ impl Agent {
             AgentMail::Declare(link, user, request) => {
                 self.declarations.on_request(broker, link, user, request)
             }
+            AgentMail::CreateAnycastQueue(request) => anycast_queues::create(broker, request),
             AgentMail::Manage(id, intent, name, action) => self
                 .declarations
                 .on_command(broker, id, intent, name, action),

@@ -222,6 +222,8 @@ pub(crate) fn broker_options(effective: &Effective) -> Options {
     options.overflow_bytes = effective.number("limits.overflow_bytes");
     options.javax_exceptions = effective.flag("openwire.javax_exceptions");
     options.populates_user_id = effective.flag("auth.populate_user_id");
+    options.prefixes.anycast = effective.list("queues.anycast_prefixes").to_vec();
+    options.prefixes.multicast = effective.list("queues.multicast_prefixes").to_vec();
     options.classic_cron = effective.flag("queues.classic_cron");
     options.stomp_rabbitmq_topics = effective.flag("stomp.rabbitmq_topics");
     options.tracing = crate::monitoring::is_tracing(effective);

@@ -71,6 +71,7 @@ impl Owners {
             populates_user_id: false,
             stomp_rabbitmq_topics: false,
             classic_cron: false,
+            prefixes: Default::default(),
             spans: None,
             crashed_queue: None,
             delivery_marker: Default::default(),

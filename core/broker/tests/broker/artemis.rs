@@ -4,6 +4,7 @@ pub(crate) mod client;
 mod message;
 
 mod acknowledgements;
+mod anycast;
 mod branches;
 mod connections;
 mod consuming;
@@ -12,6 +13,7 @@ mod failover;
 mod messages;
 mod permissions;
 mod producing;
+mod qualified;
 mod queues;
 mod refusals;
 mod refused_credit;

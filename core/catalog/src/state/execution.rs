@@ -231,6 +231,7 @@ impl Execution<'_> {
                 pending.push(Key::new(Kind::DeclaredQueue, name));
                 pending.push(Key::new(Kind::Home, name));
                 pending.extend(records.bindings(End::TargetQueue, name));
+                pending.extend(self.anycast_rule(name));
             }
             // The claim on a declaration stands for the whole exclusive queue.
             Kind::DeclaredQueue if old.is_some_and(|record| record.holder.is_some()) => {
@@ -256,6 +257,17 @@ impl Execution<'_> {
             }
             _ => {}
         }
+    }
+
+    /// Returns the forwarding rule that puts a queue on an address. It has the queue's name, and the
+    /// target `ADDRESS::QUEUE`.
+    fn anycast_rule(&self, queue: &str) -> Option<Key> {
+        let mut value = &self.state.get(Kind::Forward, queue)?.value[..];
+        let (source, targets) = <(&str, Vec<&str>)>::get(&mut value).ok()?;
+        let address = source.strip_prefix("queue://")?;
+
+        let is_anycast = targets == [format!("{address}::{queue}")];
+        is_anycast.then(|| Key::new(Kind::Forward, queue))
     }
 
     /// Returns the auto-delete exchange whose last binding this was.

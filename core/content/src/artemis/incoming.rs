@@ -1,7 +1,7 @@
 //! From a Core message to stored content.
 
 use super::body::{self, put_amqp10};
-use super::{Buffers, KINDS, MESSAGE_TYPE, PREFIXES, RAW_KIND};
+use super::{Buffers, KINDS, LEGACY_TEMPORARIES, MESSAGE_TYPE, PREFIXES, RAW_KIND};
 use crate::amqp10::{self, JAVA_OBJECT, OCTET_STREAM};
 use crate::stream::{CHUNK_BYTES, CoreBody, CoreLimits, Importer};
 use crate::view::{Arrival, Target, correlation_id};
@@ -29,6 +29,8 @@ pub struct Incoming<'a> {
     pub header: &'a Header<'a>,
     /// The destination, under the broker's name for it.
     pub to: Target<'a>,
+    /// Returns whether a temporary queue has the same name for all clients.
+    pub is_named_temporary: &'a dyn Fn(&str) -> bool,
     /// The broker that has the connection.
     pub home: BrokerId,
     /// The limits on its size.
@@ -333,12 +335,17 @@ impl Incoming<'_> {
             .iter()
             .enumerate()
             .find_map(|(code, prefix)| Some((code, text.strip_prefix(prefix)?)));
-        let (code, mut name) = prefixed.unwrap_or((0, text));
+        let legacy = || {
+            let is_used = |prefix: &&str| text.starts_with(prefix);
+            let index = LEGACY_TEMPORARIES.iter().position(is_used)?;
+            Some((2 + index, text))
+        };
+        let (code, mut name) = prefixed.or_else(legacy).unwrap_or((0, text));
 
         // The code is an index into `PREFIXES`.
         let is_topic = code % 2 == 1;
         let is_temporary = code >= 2;
-        if is_temporary && Temporary::parse(name).is_none() {
+        if is_temporary && Temporary::parse(name).is_none() && !(self.is_named_temporary)(name) {
             name = temporary
                 .insert(temporary_name(name, is_topic, self.home))
                 .as_str();

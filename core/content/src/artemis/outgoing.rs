@@ -89,8 +89,11 @@ impl Outgoing<'_> {
         }
         let uuid = fields.message_id.map(|id| convert_message_id(id, &mut map));
 
-        // A wildcard subscriber learns the message's own topic.
-        let is_pattern = self.source.is_topic && self.source.name.contains(['*', '#', '>']);
+        // The consumer of a wildcard subscription or queue learns the message's own address.
+        let Target { name, is_topic } = self.source;
+        let is_wildcard = |segment| matches!(segment, "*" | "#");
+        let is_pattern =
+            name.contains(['*', '#', '>']) && (is_topic || name.split('.').any(is_wildcard));
         let topic = if is_pattern {
             derived::annotated_topic(overlay).or_else(|| amqp10::destination(view))
         } else {

@@ -1,7 +1,7 @@
 //! Messages for the agent, which runs schedules, answers requests and distributes advisories on the
 //! registry.
 
-use super::{Body, Caller, Declaration, LinkRef, Principal, QueueCounts};
+use super::{Body, Caller, Declaration, LinkRef, Principal, QueueCounts, Receipt};
 use crate::command::Reply;
 use bytes::Bytes;
 use packhorse_lane::{wire_enum, wire_struct};
@@ -10,6 +10,19 @@ use packhorse_model::{
 };
 use packhorse_queue::ConsumerId;
 use std::sync::Arc;
+
+/// A client's request for a queue on an address. One answer follows.
+#[derive(Clone, Debug)]
+pub struct NewAnycastQueue {
+    pub receipt: Receipt,
+    pub user: Principal,
+    /// The address, which may have wildcards.
+    pub address: QueueName,
+    pub queue: QueueName,
+    pub selector: Option<String>,
+    /// The queue's rule is in force, and only the queue is left to create.
+    pub has_rule: bool,
+}
 
 /// The connection that the agent's links belong to.
 pub const AGENT: ConnectionId = ConnectionId(u64::MAX - 3);
@@ -25,6 +38,7 @@ pub enum AgentMail {
     Recovered,
     Subscribed(LinkRef, QueueId, ConsumerId),
     Declare(LinkRef, Principal, Declaration),
+    CreateAnycastQueue(Box<NewAnycastQueue>),
     /// An operator's request about a queue. The fields begin with the command's id and its user.
     Manage(u64, super::RemovalIntent, QueueName, super::QueueAction),
     /// An operator's request to publish: the command's id, the user, the address and the message.

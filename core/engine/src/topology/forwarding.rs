@@ -1,5 +1,11 @@
 //! Forwarding rules, and the addresses that they give a message to.
 
+mod anycast;
+mod expansion;
+
+pub use anycast::AnycastQueue;
+pub use expansion::{Expansion, Forwarded};
+
 use super::check_new_name;
 use crate::command::ForwardingRule;
 use crate::mail::MAX_MEMBERS;
@@ -7,6 +13,7 @@ use packhorse_lane::wire::Wire;
 use packhorse_model::{Address, Pattern, QueueName, SortedMap, SortedSet, is_system_queue};
 use packhorse_routing::Bindings;
 use packhorse_selector::Selector;
+use std::cell::Cell;
 
 const MAX_RULES: usize = 10_000;
 
@@ -18,6 +25,10 @@ pub struct Rule {
     to: Vec<Address>,
     selector: Option<Selector>,
     redirects: bool,
+    /// The rule puts its only target on the source, as one of the queues that share its messages.
+    is_anycast: bool,
+    /// When this shard last chose the rule's queue among several. See [`Rules::last_turn`].
+    last_turn: Cell<u64>,
 }
 
 fn parse_address(field: &str, text: &str) -> Result<(Address, Option<Pattern>), String> {
@@ -64,21 +75,48 @@ impl Rule {
             .transpose()
             .map_err(|why| format!("selector: {why}"))?;
 
+        let anycast_queue = anycast::named_queue(&from, to);
+        let to = match anycast_queue {
+            Some(queue) if queue != name => {
+                return Err(format!(
+                    "name: a rule that puts a queue on an address must have that queue's name, {queue:?}"
+                ));
+            }
+            Some(queue) => vec![parse_address("to", &format!("queue://{queue}"))?.0],
+            None => to.iter().map(target).collect::<Result<_, _>>()?,
+        };
+
+        // The queues of a wildcard address get copies, and those of any other the message itself.
+        let is_anycast = anycast_queue.is_some();
+        let redirects = if is_anycast {
+            wildcards.is_none()
+        } else {
+            *redirect
+        };
+
         Ok(Rule {
             from,
             wildcards,
-            to: to.iter().map(target).collect::<Result<_, _>>()?,
+            to,
             selector,
-            redirects: *redirect,
+            redirects,
+            is_anycast,
+            last_turn: Cell::new(0),
         })
     }
 
     /// Returns the rule as operators see it.
     pub fn definition(&self, name: &str) -> ForwardingRule {
+        let to = if self.is_anycast {
+            vec![format!("{}::{}", self.from.name(), self.to[0].name())]
+        } else {
+            self.to.iter().map(Address::qualified).collect()
+        };
+
         ForwardingRule {
             name: name.into(),
             from: self.from.qualified(),
-            to: self.to.iter().map(Address::qualified).collect(),
+            to,
             selector: self
                 .selector
                 .as_ref()
@@ -109,6 +147,11 @@ impl Rule {
             redirect,
         })
         .ok()
+    }
+
+    /// Returns the targets to which further rules apply.
+    fn onward(&self) -> &[Address] {
+        if self.is_anycast { &[] } else { &self.to }
     }
 
     fn key(&self, name: &str) -> RuleKey {
@@ -191,6 +234,8 @@ pub struct Rules {
     from_queues: Bindings<RuleKey>,
     from_topics: Bindings<RuleKey>,
     version: u64,
+    /// Counts the messages for which this shard has chosen among several anycast queues.
+    last_turn: Cell<u64>,
 }
 
 /// Names a rule in an index. The rules of an address apply in the order of their keys.
@@ -273,7 +318,7 @@ impl Rules {
     /// to.
     fn check_no_loop(&self, name: &str, rule: &Rule) -> Result<(), String> {
         // The addresses still to visit, each with the name of the rule that leads there.
-        let mut open = Vec::from_iter(rule.to.iter().map(|to| (to, name)));
+        let mut open = Vec::from_iter(rule.onward().iter().map(|to| (to, name)));
         let mut seen = SortedSet::new();
         while let Some((address, by)) = open.pop() {
             if rule.applies_to(address) {
@@ -285,7 +330,7 @@ impl Rules {
             if seen.insert(address) {
                 for (other_name, other) in self.of(address) {
                     if other_name != name {
-                        open.extend(other.to.iter().map(|to| (to, other_name.as_str())));
+                        open.extend(other.onward().iter().map(|to| (to, other_name.as_str())));
                     }
                 }
             }
@@ -300,7 +345,7 @@ impl Rules {
             Leave(&'a Address),
         }
 
-        let targets = self.by_name.values().flat_map(|rule| &rule.to);
+        let targets = self.by_name.values().flat_map(Rule::onward);
         let mut steps = Vec::from_iter(targets.map(Step::Enter));
         let mut entered = SortedSet::new();
         let mut finished = SortedSet::new();
@@ -314,7 +359,7 @@ impl Rules {
                     }
                     steps.push(Step::Leave(address));
                     for (_, rule) in self.of(address) {
-                        steps.extend(rule.to.iter().map(Step::Enter));
+                        steps.extend(rule.onward().iter().map(Step::Enter));
                     }
                 }
                 Step::Leave(address) => {
@@ -324,63 +369,6 @@ impl Rules {
         }
         false
     }
-
-    /// Applies the rules to a message that is sent to `sources`. Returns the distinct addresses
-    /// that store the message; there is always at least one.
-    ///
-    /// `matches` evaluates a rule's selector. If it returns `None` for "unknown", the result
-    /// includes the addresses for both outcomes.
-    pub fn expand<'a>(
-        &self,
-        sources: &[Address],
-        matches: impl Fn(&Selector) -> Option<bool>,
-        expansion: &'a mut Expansion,
-    ) -> &'a [Address] {
-        let Expansion {
-            open,
-            seen,
-            keepers,
-        } = expansion;
-        seen.clear();
-        keepers.clear();
-        open.extend_from_slice(sources);
-
-        while let Some(address) = open.pop() {
-            let Err(index) = seen.binary_search(&address) else {
-                continue;
-            };
-
-            let mut is_redirected = false;
-            for (_, rule) in self.of(&address) {
-                let result = rule.selector.as_ref().map_or(Some(true), &matches);
-                if result != Some(false) {
-                    open.extend_from_slice(&rule.to);
-                }
-                is_redirected |= rule.redirects && result == Some(true);
-            }
-            if !is_redirected {
-                keepers.push(address.clone());
-            }
-            seen.insert(index, address);
-        }
-
-        // The result is empty only if redirects form a loop, which can happen when two nodes each
-        // define a part of it at the same time. The message then stays at its first address.
-        if keepers.is_empty() {
-            keepers.push(sources[0].clone());
-        }
-        keepers
-    }
-}
-
-/// Reusable memory for applying the forwarding rules to a message.
-#[derive(Debug, Default)]
-pub struct Expansion {
-    /// The addresses whose rules have yet to be applied.
-    open: Vec<Address>,
-    /// The addresses whose rules have been applied, sorted.
-    seen: Vec<Address>,
-    keepers: Vec<Address>,
 }
 
 #[cfg(test)]
@@ -470,6 +458,14 @@ mod tests {
 
         let refusal = "there can be at most 10000 forwarding rules".into();
         assert_eq!(check_all(&chain), Err((MAX_RULES, refusal)));
+    }
+
+    #[test]
+    fn the_stored_form_of_an_anycast_rule_is_stable() {
+        let stored = b"\0\0\0\x09queue://a\0\0\0\x01\0\0\0\x04a::q\0\x01";
+        let rule = Rule::decode("q", stored).unwrap();
+        assert!(rule.is_anycast);
+        assert_eq!(rule.encode(), stored);
     }
 
     #[test]

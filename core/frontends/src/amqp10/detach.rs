@@ -81,17 +81,18 @@ impl Connection {
         let consumed = self
             .links
             .outbound(token)
-            .map(|(_, outbound)| outbound.pump.consumer.state().queue);
+            .map(|(_, outbound)| outbound.pump.consumer.state());
 
         if !answered {
             self.await_settlements(broker, token);
         }
         self.close_link(broker, token, reason);
         //= amqp10 2.6.6
-        if let Some(queue) = consumed
+        if let Some(consumer) = consumed
             && closed
+            && !consumer.subscription_outlives_link
         {
-            self.end_subscription(broker, token, queue);
+            self.end_subscription(broker, token, consumer.queue);
         }
 
         if answered {

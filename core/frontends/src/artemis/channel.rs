@@ -81,6 +81,7 @@ fn declaration(
         name: queue.name.to_string(),
         filter: filter_of(queue.filter),
         is_anycast: routing == ANYCAST,
+        is_multicast: routing == MULTICAST,
         is_durable: queue.durable,
         is_temporary: false,
         is_auto_created: false,
@@ -421,8 +422,11 @@ impl Channel {
                 new.is_durable &= !temporary;
 
                 // A JMS producer queries its queue, and creates it if it is missing. Refuse that
-                // for a temporary queue, because nobody would read the recreated one.
+                // for a temporary queue, because nobody would read the recreated one. The resource
+                // adapter does the same to join a subscription, which has another name than its
+                // address.
                 if temporary
+                    && new.name == new.address
                     && shared.is_jms
                     && self.queried == Some(DuplicateId::of(new.name.as_bytes()))
                 {

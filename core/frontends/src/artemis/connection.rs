@@ -120,7 +120,10 @@ impl Connection {
         let mut rest = &input[used..];
         while self.phase == Phase::Open && self.shared.wait.is_none() {
             match self.run_next(broker, &mut rest) {
-                Ok(true) => self.shared.drop_opened(broker),
+                Ok(true) => {
+                    self.shared.is_declared = false;
+                    self.shared.drop_opened(broker);
+                }
                 Ok(false) => break,
                 Err(error) => self.fail(
                     broker,
@@ -401,7 +404,7 @@ impl Connection {
         for channel in self.channels.values_mut() {
             channel.shut(broker, &mut self.shared, &mut self.names, reason);
         }
-        self.names.close_all(broker, &mut self.shared);
+        self.names.close_all(broker, &mut self.shared, reason);
         self.shared.session.log_out(broker);
     }
 }
@@ -491,6 +494,11 @@ impl Frontend for Connection {
                         .transactor(broker, shared, names)
                         .on_response(asker.tag, response);
                 }
+            }
+            Event::Declared(result) if shared.wait == Some(Wait::Declaration) => {
+                shared.is_declared = result.is_ok();
+                shared.failure = result.err().map(Stop::from);
+                shared.wait = None;
             }
             Event::ProducerOpened { producer, .. } => {
                 shared.opened = Some(Link::Producer(producer));

@@ -56,6 +56,7 @@ impl Consumers {
 
         let source = names.require(broker, shared, &new.queue.to_string())?;
         let Some(Link::Consumer(pump)) = shared.opened.take() else {
+            source.check_wildcards(broker)?;
             let link = shared.next_link(channel)?;
             let address = names.address_of(broker, shared, &source);
             let spec = source.consumer_spec(&filter_of(new.filter), new.browses, new.priority)?;

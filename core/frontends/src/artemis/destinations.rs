@@ -3,20 +3,24 @@
 //! An anycast queue is a queue, a multicast address is a topic, and a multicast queue is a shared
 //! subscription.
 
+use super::anycast::{self, has_wildcards, is_wildcard_queue, lacks_own_queue};
+use super::named_temporaries::NamedTemporaries;
 use super::replies::{Replies, Reply};
 use super::shared::{Shared, Wait};
 use super::{INVALID_FILTER, QUEUE_EXISTS, SUBSCRIPTION_DIFFERS, Stop, refuse};
 use packhorse_artemis::{
     ANYCAST, AddressInfo, Filter, MULTICAST, Packet, QueueInfo, SubscriptionName, Text,
 };
-use packhorse_content::artemis::{parse_uuid, temporary_name};
+use packhorse_content::artemis::{is_generated_name, parse_uuid, temporary_name};
 use packhorse_engine::error::{Error, ErrorKind};
 use packhorse_engine::mail::{ClientKey, CloseReason, Principal, Subscription, SubscriptionKey};
+use packhorse_engine::options::Unprefixed;
 use packhorse_model::{Outcome, QueueName, SortedMap, Temporary};
 use packhorse_queue::ConsumerOptions;
 use packhorse_selector::Selector;
 use packhorse_session::links::{Broker, ConsumerSpec, Existing, LinkSpec, TopicSpec};
 use packhorse_session::session::{Link, clip};
+use std::sync::Arc;
 
 /// The JMS client creates a temporary topic as a queue with this filter.
 const NO_MESSAGES: &str = "_AMQX=-1";
@@ -30,7 +34,7 @@ const UUID_BYTES: usize = 36;
 #[derive(Clone)]
 pub(super) struct Source {
     pub(super) name: String,
-    /// The queue or topic, under the client's name for it.
+    /// The address of a queue or the topic of a subscription, under the client's name for it.
     pub(super) address: String,
     pub(super) subscription: Option<SubscriptionKey>,
     filter: Filter,
@@ -48,7 +52,9 @@ pub(super) struct Declaration {
     pub(super) filter: Filter,
     /// The filter's text, if [`Filter::is_ambiguous`].
     pub(super) spelling: Option<String>,
+    /// The request states a routing type if one of these two is set.
     pub(super) is_anycast: bool,
+    pub(super) is_multicast: bool,
     pub(super) is_durable: bool,
     pub(super) is_temporary: bool,
     pub(super) is_auto_created: bool,
@@ -92,10 +98,13 @@ struct Transient {
 pub(super) struct Destinations {
     temporaries: SortedMap<String, OwnTemporary>,
     aliases: SortedMap<QueueName, String>,
+    named: NamedTemporaries,
     /// The connection's non-durable subscriptions.
     transients: SortedMap<String, Transient>,
     /// How many consumers the connection has of each queue.
     consumers: SortedMap<String, i32>,
+    /// The address that the client has asked about last, if it has a prefix such as `jms.topic.`.
+    prefixed_address: Option<String>,
     retries: u32,
 }
 
@@ -141,46 +150,29 @@ fn check_address(address: &str) -> Result<(), Stop> {
     refuse(ErrorKind::NotImplemented, text)
 }
 
-/// Refuses a wildcard queue, to which Artemis would copy the messages of all matching queues.
-fn check_queue_name(name: &str) -> Result<(), Stop> {
-    // The queue of a virtual topic does get the messages of all matching topics.
-    if !has_wildcards(name) || name.contains(".VirtualTopic.") {
-        return Ok(());
-    }
-    let text = format!(
-        "the wildcard queue \"{}\" is not supported over Core; name each queue, or use a topic",
-        clip(name)
-    );
-    refuse(ErrorKind::NotImplemented, text)
+/// Returns an address or a name without any prefix such as `jms.queue.`.
+fn unprefixed<'a>(broker: &Broker<'_>, text: &'a str) -> &'a str {
+    let stripped = broker.addresses().strip_prefix(text);
+    stripped.map_or(text, |stripped| stripped.name)
 }
 
-/// Creates the ordinary queue that an anycast queue stands for.
-fn create_anycast_queue(
-    broker: &mut Broker<'_>,
-    shared: &Shared,
-    replies: &Replies,
-    new: &Declaration,
-) -> Result<Reply, Stop> {
-    check_queue_name(&new.address)?;
-
-    let has_filter = new.filter != Filter::default();
-    let is_own_address = new.name == new.address;
-    if has_filter || new.is_temporary || (!is_own_address && !new.is_auto_created) {
-        return refuse(
-            ErrorKind::NotImplemented,
-            "an anycast queue must have the name of its address, and no filter",
-        );
+/// Returns the selector of a filter, unless it is blank.
+pub(super) fn parse_selector(filter: &Filter) -> Result<Option<Arc<Selector>>, Stop> {
+    let invalid = |text| Stop::Failed(INVALID_FILTER, Error::new(ErrorKind::Invalid, text));
+    if let Some(word) = filter.unsupported() {
+        return Err(invalid(format!("{word} is not supported in a filter")));
+    }
+    if let Some(header) = filter.impossible_null_test() {
+        return Err(invalid(format!(
+            "{header} IS NULL is not supported in a filter, because that header always has a value"
+        )));
+    }
+    if filter.selector.trim().is_empty() {
+        return Ok(None);
     }
 
-    let address = format!("queue://{}", new.name);
-    broker.create_destination(replies.receipt(), &shared.session.peer.user, &address)?;
-    Ok(Reply::After(1))
-}
-
-fn has_wildcards(address: &str) -> bool {
-    address
-        .split('.')
-        .any(|segment| matches!(segment, "*" | "#"))
+    let selector = Selector::parse(&filter.selector).map_err(|error| invalid(error.to_string()))?;
+    Ok(Some(selector.into()))
 }
 
 impl Source {
@@ -188,6 +180,32 @@ impl Source {
     #[inline]
     pub(super) fn is_subscription(&self) -> bool {
         self.subscription.is_some()
+    }
+
+    /// Completes a queue with the address and the filter of its anycast rule, if it has one.
+    fn on_its_address(mut self, broker: &Broker<'_>) -> Source {
+        if let Some(queue) = broker.addresses().anycast_queue(&self.name) {
+            self.address = queue.address.to_string();
+            self.filter.selector = queue.selector.map_or("", Selector::text).into();
+        }
+        self
+    }
+
+    /// Refuses a queue with wildcards in its name that another protocol has created. Its consumer
+    /// would wait in vain for the messages of the matching queues.
+    pub(super) fn check_wildcards(&self, broker: &Broker<'_>) -> Result<(), Stop> {
+        if self.is_subscription()
+            || !is_wildcard_queue(&self.name)
+            || broker.addresses().anycast_queue(&self.name).is_some()
+        {
+            return Ok(());
+        }
+
+        let text = format!(
+            "the queue \"{}\" was not created as a wildcard queue; delete it first",
+            clip(&self.name)
+        );
+        refuse(ErrorKind::Locked, text)
     }
 
     fn is_durable_subscription(&self) -> bool {
@@ -274,37 +292,24 @@ impl Source {
         browses: bool,
         priority: i32,
     ) -> Result<LinkSpec, Stop> {
-        if !self.is_subscription() {
-            check_queue_name(&self.name)?;
-        }
-
-        let filter = match &self.subscription {
-            Some(key) if *filter != Filter::default() && *filter != self.filter => {
-                let text = format!("a consumer of {key} cannot have a filter of its own");
+        // A subscription's filter decides what is stored, and a consumer's own chooses among that.
+        let mut consumer_selector = None;
+        let mut filter = filter;
+        if let Some(key) = &self.subscription {
+            if filter.no_local.is_some() && filter.no_local != self.filter.no_local {
+                let text = format!("a consumer of {key} cannot add no-local to it");
                 return refuse(ErrorKind::NotImplemented, text);
             }
-            Some(_) => &self.filter,
-            None => filter,
-        };
-
-        let invalid = |text| Stop::Failed(INVALID_FILTER, Error::new(ErrorKind::Invalid, text));
-        if let Some(word) = filter.unsupported() {
-            return Err(invalid(format!("{word} is not supported in a filter")));
-        }
-        if let Some(header) = filter.impossible_null_test() {
-            return Err(invalid(format!(
-                "{header} IS NULL is not supported in a filter, because that header always has a value"
-            )));
+            if *filter != self.filter {
+                consumer_selector = parse_selector(filter)?;
+            }
+            filter = &self.filter;
         }
 
         let mut options = ConsumerOptions::default();
         options.priority = priority;
         options.skips_acquired = browses;
-        if !filter.selector.trim().is_empty() {
-            let selector =
-                Selector::parse(&filter.selector).map_err(|error| invalid(error.to_string()))?;
-            options.selector = Some(selector.into());
-        }
+        options.selector = parse_selector(filter)?;
 
         let no_local = filter.no_local.as_deref().map(ClientKey::of);
         Ok(LinkSpec::Consumer(ConsumerSpec {
@@ -321,6 +326,7 @@ impl Source {
                 // To change a durable subscription, a client deletes it first.
                 keeps_existing: self.is_durable_subscription(),
                 core_filter: self.spelling.clone(),
+                consumer_selector,
                 ..TopicSpec::default()
             }),
             default_outcome: Outcome::Acknowledge,
@@ -329,6 +335,11 @@ impl Source {
 }
 
 impl Destinations {
+    #[inline]
+    pub(super) fn is_named_temporary(&self, name: &str) -> bool {
+        self.named.contains(name)
+    }
+
     /// Returns the client's name for the temporary destination that the broker calls `name`. This
     /// is the reverse of [`Destinations::temporary`].
     pub(super) fn client_name<'a>(
@@ -389,29 +400,34 @@ impl Destinations {
         is_topic: Option<bool>,
         out: &mut String,
     ) -> Result<bool, Stop> {
+        let (address, is_topic) = match broker.addresses().strip_prefix(address) {
+            Some(unprefixed) => (unprefixed.name, Some(unprefixed.is_topic)),
+            None => (address, is_topic),
+        };
         check_address(address)?;
+
         let mut temporary = self.temporary(broker, shared, address);
         let (name, is_topic) = match (address.split_once("::"), is_topic) {
             // `ADDRESS::QUEUE` names one queue of the address.
+            (Some((on, queue)), _) if anycast::is_on_address(broker, queue, on) => (address, false),
             (Some((_, queue)), _)
                 if is_topic != Some(true) && look_up(broker, shared, queue).is_queue =>
             {
                 (queue, false)
             }
+            // The link layer finds the subscription, or refuses the message.
+            (Some((topic, _)), _) if look_up(broker, shared, topic).is_topic => (address, true),
             (Some(_), _) => {
-                let text = format!(
-                    "\"{}\" names no queue, and sending to a single subscription is not supported",
-                    clip(address)
-                );
+                let text = format!("\"{}\" names no queue and no subscription", clip(address));
                 return refuse(ErrorKind::NotFound, text);
             }
-            (None, Some(is_topic)) if parse_uuid(address).is_none() => (address, is_topic),
+            (None, Some(is_topic)) if !is_generated_name(address) => (address, is_topic),
             // The message has no routing type, or its address may be that of a temporary.
             (None, _) => {
                 let existing = look_up(broker, shared, address);
                 let is_topic = is_topic.unwrap_or(existing.is_topic && !existing.is_queue);
                 // A message for a temporary destination that has ended must not create a queue.
-                if !existing.is_queue && !existing.is_topic && parse_uuid(address).is_some() {
+                if !existing.is_queue && !existing.is_topic && is_generated_name(address) {
                     temporary.get_or_insert_with(|| TemporaryName::of(broker, address, is_topic));
                 }
                 (address, is_topic)
@@ -434,13 +450,17 @@ impl Destinations {
         shared: &Shared,
         source: &Source,
     ) -> String {
-        let temporary = self.temporary(broker, shared, &source.address);
-        let name = match &temporary {
-            Some(temporary) => temporary.name.as_str(),
-            None => source.address.as_str(),
-        };
         let is_topic = source.is_subscription();
-        [prefix(is_topic), name].concat()
+        let name = if is_topic {
+            &source.address
+        } else {
+            &source.name
+        };
+
+        match self.temporary(broker, shared, name) {
+            Some(temporary) => [prefix(is_topic), temporary.name.as_str()].concat(),
+            None => [prefix(is_topic), name].concat(),
+        }
     }
 
     /// Looks up `QUEUE` or `ADDRESS::QUEUE`.
@@ -450,13 +470,15 @@ impl Destinations {
         shared: &Shared,
         text: &str,
     ) -> Result<Option<Source>, Stop> {
+        let text = unprefixed(broker, text);
         let (address, name) = match text.split_once("::") {
             Some((address, name)) => (Some(address), name),
             None => (None, text),
         };
         let durable = true;
         let key = key_of(name, durable);
-        let is_temporary = self.temporary(broker, shared, name).is_some();
+        let is_temporary =
+            self.named.contains(name) || self.temporary(broker, shared, name).is_some();
         let existing = broker.find_existing(&shared.session.peer.user, name, Some(&key));
         let queue = Source {
             name: name.into(),
@@ -470,7 +492,8 @@ impl Destinations {
 
         let found = match self.transients.get(name) {
             Some(transient) => Some(transient.source.clone()),
-            None if is_temporary || existing.is_queue => return Ok(Some(queue)),
+            None if is_temporary => return Ok(Some(queue)),
+            None if existing.is_queue => return Ok(Some(queue.on_its_address(broker))),
             None => existing.subscription.transpose()?.map(|found| {
                 let binding = found.binding;
                 let selector = binding.selector.as_deref().map(Selector::written_text);
@@ -549,54 +572,67 @@ impl Destinations {
             };
             info.auto_created = info.durable && subscription.is_none() && auto_create;
             info.consumers = self.consumers.get(&name).copied().unwrap_or(0);
-            info.address = Some(Text::new(&address, address_buffer));
+
+            // The JMS client replaces a subscription whose topic is not spelled as its own.
+            let address = match &self.prefixed_address {
+                Some(prefixed) if unprefixed(broker, prefixed) == address => prefixed,
+                _ => &address,
+            };
+            info.address = Some(Text::new(address, address_buffer));
             info.name = Some(Text::new(&name, name_buffer));
         }
 
         Ok(replies.give(shared, &Packet::QueueInfo { info }))
     }
 
-    /// Answers a query about an address. Its list of queues has the one that `text` names, and this
-    /// connection's non-durable subscriptions.
+    /// Answers a query about an address. Its list of queues has the anycast queues, the one that
+    /// `written` names, and this connection's non-durable subscriptions.
     pub(super) fn describe_address(
-        &self,
+        &mut self,
         broker: &Broker<'_>,
         shared: &mut Shared,
         replies: &mut Replies,
-        text: &str,
+        written: &str,
     ) -> Result<Reply, Stop> {
+        let text = unprefixed(broker, written);
         let address = text.split_once("::").map_or(text, |(address, _)| address);
         check_address(address)?;
+        self.prefixed_address = (text != written).then(|| written.into());
+
         let Existing {
             is_topic,
             is_queue,
             auto_creates: auto_create,
             ..
         } = look_up(broker, shared, address);
-        let names_queue = address != text;
-        let has_queue =
-            is_queue || names_queue || self.temporary(broker, shared, address).is_some();
-        let named = if has_queue {
-            self.find(broker, shared, text)?
-        } else {
-            None
-        };
+        let mut names = Vec::new();
+        if is_queue {
+            names = broker.addresses().anycast_queues(address);
+            names.retain(|name| name != address);
+        }
 
-        let transients = self
-            .transients
-            .values()
-            .map(|transient| &transient.source)
-            .filter(|source| source.address == text);
+        if address != text {
+            names.extend(self.find(broker, shared, text)?.map(|source| source.name));
+        } else if (is_queue && !lacks_own_queue(broker, address))
+            || self.temporary(broker, shared, address).is_some()
+        {
+            // The JMS client looks for the name in its own spelling.
+            names.push(written.into());
+        }
+        for Transient { source, .. } in self.transients.values() {
+            if source.address == text {
+                names.push(source.name.clone());
+            }
+        }
+        names.sort_unstable();
+        names.dedup();
+
         // Each name needs a buffer for its wire form.
-        let mut names = Vec::from_iter(
-            named
-                .iter()
-                .chain(transients)
-                .map(|source| (&source.name, Vec::new())),
-        );
+        let mut buffers = vec![Vec::new(); names.len()];
         let queues = Vec::from_iter(
             names
-                .iter_mut()
+                .iter()
+                .zip(&mut buffers)
                 .map(|(name, buffer)| Text::new(name, buffer)),
         );
 
@@ -620,6 +656,11 @@ impl Destinations {
         replies: &Replies,
         mut new: Declaration,
     ) -> Result<Reply, Stop> {
+        if let Some(Unprefixed { name, is_topic }) = broker.addresses().strip_prefix(&new.address) {
+            new.address = name.into();
+            new.is_anycast = !is_topic;
+        }
+        new.name = unprefixed(broker, &new.name).into();
         if let Some((address, name)) = new.address.split_once("::").or(new.name.split_once("::")) {
             let name = name.to_owned();
             new.address = address.to_owned();
@@ -638,34 +679,50 @@ impl Destinations {
         }
 
         let is_own_address = new.name == new.address;
+        let is_temporary_topic = new.filter.selector == NO_MESSAGES;
+        let is_temporary_queue =
+            new.is_temporary && is_own_address && new.filter == Filter::default();
+        let is_public = is_temporary_queue && self.is_public_name(broker, shared, &new.name);
+        let is_named_queue = is_public && !new.is_multicast;
+        // After a reconnect, the existing queue is that of the old connection.
+        if is_named_queue && (new.is_restored || shared.is_declared) {
+            self.named.create(broker, shared, &new.name)?;
+            return Ok(Reply::DONE);
+        }
+
         let is_topic = look_up(broker, shared, &new.address).is_topic;
         // The JMS client takes `TOPIC::QUEUE` for an anycast queue.
-        let is_queue = new.is_anycast && (is_own_address || !is_topic);
+        let is_queue = new.is_anycast && (is_own_address || !is_topic || !new.is_auto_created);
+        let adds_own_queue = is_queue && is_own_address && lacks_own_queue(broker, &new.address);
         if !shared.has_opened_link()
+            && !adds_own_queue
             && let Some(existing) = self.find(broker, shared, &new.name)?
         {
             if new.is_restored {
                 return Ok(Reply::DONE);
             }
-            existing.check_redeclaration(shared, &new, is_queue)?;
+            existing.check_redeclaration(shared, &new, is_queue || is_named_queue)?;
         }
 
-        let has_filter = new.filter != Filter::default();
-        let is_temporary_topic = new.filter.selector == NO_MESSAGES;
-        if new.is_temporary && is_own_address && (is_temporary_topic || !has_filter) {
+        if is_named_queue {
+            self.named.create(broker, shared, &new.name)?;
+            return Ok(Reply::DONE);
+        }
+        if (is_temporary_queue && !is_public)
+            || (new.is_temporary && is_own_address && is_temporary_topic)
+        {
             self.open_temporary(broker, shared, replies, &new.name, is_temporary_topic)?;
             return Ok(Reply::DONE);
         }
-
         if is_queue {
-            return create_anycast_queue(broker, shared, replies, &new);
+            return anycast::create_queue(broker, shared, replies, &new);
         }
 
         // After a reconnect, the client recreates a subscription but not the temporary topic that
         // it belongs to. So the broker recreates the topic here.
         if new.is_restored
             && !is_topic
-            && parse_uuid(&new.address).is_some()
+            && is_generated_name(&new.address)
             && !self.temporaries.contains_key(&new.address)
         {
             let as_topic = true;
@@ -678,6 +735,25 @@ impl Destinations {
         new.is_durable |=
             outlives_connection && self.temporary(broker, shared, &new.address).is_none();
         self.subscribe(broker, shared, replies, new)
+    }
+
+    /// Returns whether all clients are to reach a new temporary queue under its creator's name for
+    /// it. Otherwise they need a reply address.
+    fn is_public_name(&self, broker: &mut Broker<'_>, shared: &mut Shared, name: &str) -> bool {
+        if ends_with_uuid(name) || name.contains(':') || self.temporaries.contains_key(name) {
+            return false;
+        }
+        if broker.may_own(&shared.session.peer.user, name) {
+            return true;
+        }
+
+        let text = format!(
+            "other connections cannot send to the temporary queue \"{}\" by that name, because its \
+             creator lacks the rights create and receive on it",
+            clip(name)
+        );
+        shared.warn(broker, &Error::new(ErrorKind::Unauthorized, text));
+        false
     }
 
     /// Makes the running packet try again later. Returns false if the connection has waited long
@@ -881,6 +957,10 @@ impl Destinations {
                 shared.end_link(broker, own.owner, CloseReason::Clean);
                 Ok(replies.when_durable(broker))
             }
+            None if self.named.contains(&name) => {
+                self.named.delete(broker, shared, &name)?;
+                Ok(Reply::DONE)
+            }
             None if shared.is_jms || is_temporary => refuse(
                 ErrorKind::NotFound,
                 format!(
@@ -914,9 +994,15 @@ impl Destinations {
         }
     }
 
-    pub(super) fn close_all(&mut self, broker: &mut Broker<'_>, shared: &mut Shared) {
+    pub(super) fn close_all(
+        &mut self,
+        broker: &mut Broker<'_>,
+        shared: &mut Shared,
+        reason: CloseReason,
+    ) {
         let Destinations {
             temporaries,
+            named,
             transients,
             ..
         } = std::mem::take(self);
@@ -925,6 +1011,11 @@ impl Destinations {
             .filter_map(|transient| transient.anchor);
         for link in anchors.chain(temporaries.into_values().map(|own| own.owner)) {
             shared.end_link(broker, link, CloseReason::Clean);
+        }
+
+        // After a shutdown, the next start deletes the queues.
+        if reason != CloseReason::Shutdown {
+            named.release(broker, shared);
         }
     }
 }

@@ -5,6 +5,7 @@
 //! the start. The wait for durability or for a full queue only delays a response or a grant of
 //! credit, and does not hold back the input.
 
+mod anycast;
 mod channel;
 mod connection;
 mod consumers;
@@ -12,6 +13,7 @@ mod destinations;
 mod failover;
 mod inspect;
 mod login;
+mod named_temporaries;
 mod replies;
 mod sender;
 mod shared;

@@ -255,6 +255,7 @@ impl Sender {
             header,
             to,
             user,
+            is_named_temporary: &|name| names.is_named_temporary(name),
             home: env.id,
             limits,
             broker_ms: env.broker_ms,

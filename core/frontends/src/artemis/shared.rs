@@ -17,6 +17,8 @@ pub(super) enum Wait {
     Login,
     ClientId,
     Open(LinkRef),
+    /// A named temporary queue is being created or deleted.
+    Declaration,
     /// A message has not reached its queue.
     Backlog,
     Transaction,
@@ -34,6 +36,8 @@ pub(crate) struct Shared {
     pub(super) wait: Option<Wait>,
     /// The link that the waiting packet has requested. The packet takes it when it runs again.
     pub(super) opened: Option<Link>,
+    /// The waiting packet's [`Wait::Declaration`] has succeeded.
+    pub(super) is_declared: bool,
     /// The error with which the waiting packet's request has failed.
     pub(super) failure: Option<Stop>,
     /// The client continues after a lost connection.
@@ -78,6 +82,7 @@ impl Shared {
             output,
             wait: None,
             opened: None,
+            is_declared: false,
             failure: None,
             has_reconnected: false,
             is_jms: false,

@@ -47,6 +47,8 @@ pub struct ConsumerState {
     /// The consumer has received at least one message, and is not a browser.
     pub has_consumed: bool,
     pub is_halted: bool,
+    /// See [`super::TopicSpec::outlives_link`].
+    pub subscription_outlives_link: bool,
     /// The delivery limit last granted to the queue, if the queue has not reached it. An
     /// `Answer::Drained` with this limit means that the queue ran out of messages.
     pub unused_limit: Option<u64>,
@@ -133,6 +135,7 @@ impl Consumer {
             has_unsettled: !subscription.browses && self.unsettled.len() > 0,
             has_consumed: !subscription.browses && self.received > 0,
             is_halted: self.halted,
+            subscription_outlives_link: self.spec.topic.outlives_link,
             unused_limit: (self.received < self.granted).then_some(self.granted),
         }
     }

@@ -7,8 +7,8 @@ use super::{BARE_IS_QUEUE, Broker};
 use packhorse_access::Right;
 use packhorse_engine::error::Error;
 use packhorse_engine::mail::{
-    AdminMail, AgentMail, Answer, Body, Declaration, LinkRef, LinksMail, Principal, REGISTRY,
-    Receipt, SubscriptionKey, TopicsMail,
+    AdminMail, AgentMail, Answer, Body, Declaration, LinkRef, LinksMail, NewAnycastQueue,
+    Principal, REGISTRY, Receipt, SubscriptionKey, TopicsMail,
 };
 use packhorse_engine::storage::Due;
 use packhorse_engine::topology::Waiter;
@@ -108,6 +108,19 @@ impl Broker<'_> {
             }
         }
         Ok(())
+    }
+
+    /// Creates a queue on an address. One answer follows.
+    pub fn create_anycast_queue(&mut self, request: NewAnycastQueue) {
+        let mail = AgentMail::CreateAnycastQueue(Box::new(request));
+        self.cx.outbox.send(REGISTRY, mail.into());
+    }
+
+    /// Returns whether a user has the rights to create a queue of this name, and to receive from it.
+    pub fn may_own(&self, user: &Principal, name: &str) -> bool {
+        [Right::Create, Right::Receive]
+            .into_iter()
+            .all(|right| self.cx.authorize(user, right, name).is_ok())
     }
 
     /// Deletes a destination with its messages, unless it has consumers or work in doubt. On `Ok`,

@@ -121,7 +121,7 @@ impl Broker<'_> {
         }
 
         Existing {
-            is_queue: directory.by_name(name).is_some(),
+            is_queue: directory.by_name(name).is_some() || addresses.has_anycast_queues(name),
             is_topic: directory.topic(name).is_some(),
             auto_creates: self
                 .topology

@@ -4,6 +4,7 @@
 //! Each step may involve another shard. An open ends with `ProducerOpened`, `ConsumerOpened` or
 //! `Answer::Ended`.
 
+use super::qualified::NamedSubscription;
 use super::relay::Addressee;
 use super::{
     AddressOptions, Addresses, Broker, Consumer, Event, Producer, TemporaryService, TopicSpec,
@@ -92,6 +93,10 @@ pub(super) struct Opening {
     address: Option<Address>,
     /// What a producer addresses in place of a queue or topic.
     exchange: Option<Addressee>,
+    /// The only subscription of the topic `address` that a producer sends to.
+    subscription: Option<QueueId>,
+    /// The link has named its queue as `ADDRESS::QUEUE`.
+    is_qualified: bool,
     spec: LinkSpec,
     name: Arc<LinkName>,
     peer: Arc<str>,
@@ -105,12 +110,58 @@ fn is_service(address: &Address) -> bool {
 
 impl Addresses<'_> {
     pub(crate) fn parse_address(&self, text: &str, bare_is_topic: bool) -> Result<Address, Error> {
+        let (text, bare_is_topic) = match self.strip_prefix(text) {
+            Some(unprefixed) => (unprefixed.name, unprefixed.is_topic),
+            None => (text, bare_is_topic),
+        };
+        if let Some(queue) = self.qualified_queue(text) {
+            return Ok(queue);
+        }
+
         let address = self.topology.link_address(text, bare_is_topic)?;
         Ok(self.temporary_address(address.name()).unwrap_or(address))
     }
 
+    /// Returns the queue or topic that a link attaches to.
+    fn link_address(
+        &self,
+        text: &str,
+        bare_is_topic: bool,
+        named: Option<&NamedSubscription>,
+        role: LinkRole,
+    ) -> Result<Address, Error> {
+        if let Some(named) = named {
+            return Ok(Address::Topic(named.topic.clone()));
+        }
+
+        let address = self.parse_address(text, bare_is_topic)?;
+        if role == LinkRole::Consumer
+            && let Address::Queue(name) = &address
+            && let Some(queue) = self.topology.forwarding().stand_in(name)
+            && !self.topology.exchanges().is_exclusive(name.as_str())
+        {
+            return Ok(Address::Queue(queue));
+        }
+        Ok(address)
+    }
+
     /// Checks that `user` may create the missing destination by using it.
     pub(super) fn check_auto_create(
+        &self,
+        user: &Principal,
+        address: &Address,
+    ) -> Result<(), Error> {
+        // An address with anycast queues exists, even without a queue of its own name.
+        if let Address::Queue(name) = address
+            && self.topology.forwarding().stand_in(name).is_some()
+        {
+            return Ok(());
+        }
+        self.check_new_destination(user, address)
+    }
+
+    /// Checks the name, the settings and the right for creating a destination on first use.
+    pub(crate) fn check_new_destination(
         &self,
         user: &Principal,
         address: &Address,
@@ -212,14 +263,27 @@ impl Broker<'_> {
         } else {
             LinkRole::Consumer
         };
+        let addresses = self.addresses();
+        let is_qualified = address.is_some_and(|text| addresses.is_qualified(text));
+        let named = address.and_then(|text| addresses.named_subscription(text, bare_is_topic));
         let address = address
-            .map(|address| self.addresses().parse_address(address, bare_is_topic))
+            .map(|text| addresses.link_address(text, bare_is_topic, named.as_ref(), role))
             .transpose()?;
 
         // Check before claiming the name. The claim closes an older link of that name, which a link
         // that cannot open must not do.
         if let Some(address) = &address {
             self.check_link_address(link, user, address, role, spec.right())?;
+        }
+
+        let mut subscription = None;
+        if let Some(named) = &named {
+            match &mut spec {
+                LinkSpec::Consumer(spec) => self.join_by_name(named, spec)?,
+                LinkSpec::Producer(_) => {
+                    subscription = Some(self.addresses().route_to_subscription(named)?.queue);
+                }
+            }
         }
 
         let name = Arc::new(LinkName {
@@ -232,6 +296,8 @@ impl Broker<'_> {
             user: user.clone(),
             address,
             exchange,
+            subscription,
+            is_qualified,
             spec,
             name,
             peer,
@@ -325,6 +391,7 @@ impl Broker<'_> {
             user,
             mut address,
             exchange,
+            is_qualified,
             spec: LinkSpec::Producer(spec),
             name,
             ..
@@ -354,6 +421,7 @@ impl Broker<'_> {
             route,
             spec,
         ));
+        producer.is_qualified = is_qualified;
         if let Some(relay) = &mut producer.relay {
             relay.fixed = service.map(Addressee::Service).or(exchange);
         }
@@ -458,6 +526,7 @@ impl Broker<'_> {
         let Opening {
             user,
             address,
+            subscription,
             spec,
             ..
         } = &self.links.opening[&link];
@@ -481,7 +550,14 @@ impl Broker<'_> {
             return Ok(());
         }
 
-        let Some(route) = self.topology.resolve(address)? else {
+        let route = match *subscription {
+            Some(queue) => {
+                let route = self.topology.route(queue);
+                Some(route.ok_or_else(Error::deleted_while_opening)?)
+            }
+            None => self.topology.resolve(address)?,
+        };
+        let Some(route) = route else {
             self.addresses().check_auto_create(user, address)?;
             if !spec.is_producer() && address.name().is_temporary() {
                 return Err(Error::temporary_missing(address.name()));

@@ -164,6 +164,8 @@ pub struct Producer {
     pub(crate) user: Principal,
     client: ClientKey,
     pub(crate) route: Route,
+    /// The link's address is [`Addressee::Qualified`].
+    pub(super) is_qualified: bool,
     pub(crate) relay: Option<Box<Relay>>,
     pub(super) credit: CreditPolicy,
     /// What a duplicate does in one of the client's own transactions. All other duplicates are
@@ -193,6 +195,7 @@ impl Producer {
         Producer {
             link,
             route,
+            is_qualified: false,
             relay: (route.queue == Route::NONE.queue).then(Box::default),
             credit: CreditPolicy::new(spec.bridges),
             transacted_duplicates: OnDuplicate::Skip,
@@ -354,7 +357,9 @@ impl Broker<'_> {
         let relay = from.relay.as_mut().expect("the producer is a relay");
         let addressee = relay.look_up(&self.addresses(), &from.user, to, bare_is_topic)?;
         from.route.default_durable = match &addressee {
-            Addressee::One(Recipient::Found(route)) => route.default_durable,
+            Addressee::One(Recipient::Found(route)) | Addressee::Qualified(route) => {
+                route.default_durable
+            }
             Addressee::One(Recipient::Missing(Address::Queue(name) | Address::Topic(name))) => {
                 self.topology
                     .address_policy(&self.cx.config, name.as_str())
@@ -399,7 +404,7 @@ impl Broker<'_> {
         from.credit.observe(message.payload.length());
 
         let to = match &mut from.relay {
-            None => Addressee::One(Recipient::Found(from.route)),
+            None => Addressee::of_route(from.route, from.is_qualified),
             Some(relay) => relay
                 .next
                 .take()

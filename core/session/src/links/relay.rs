@@ -39,6 +39,8 @@ impl Recipient {
 #[derive(Clone, Debug)]
 pub(crate) enum Addressee {
     One(Recipient),
+    /// One of the anycast queues of an address, named as `ADDRESS::QUEUE`. No rule applies to it.
+    Qualified(Route),
     /// The members of a composite destination.
     Several(Vec<Address>),
     /// An address with a [`ServiceName`].
@@ -49,6 +51,17 @@ pub(crate) enum Addressee {
     Routed(Vec<Route>),
     /// The message has reached a delayed exchange.
     Delayed(Arc<Delayed>),
+}
+
+impl Addressee {
+    #[inline]
+    pub(super) fn of_route(route: Route, is_qualified: bool) -> Addressee {
+        if is_qualified {
+            Addressee::Qualified(route)
+        } else {
+            Addressee::One(Recipient::Found(route))
+        }
+    }
 }
 
 /// What the exchanges have decided about a message that one of them delays.
@@ -82,6 +95,7 @@ struct LatestAddress {
     text: String,
     bare_is_topic: bool,
     queue: Option<(QueueId, QueueName)>,
+    is_qualified: bool,
 }
 
 impl Relay {
@@ -101,15 +115,22 @@ impl Relay {
             && let Some(route) = addresses.topology.route(*queue)
         {
             addresses.authorize(user, Right::Send, name)?;
-            return Ok(Addressee::One(Recipient::Found(route)));
+            return Ok(Addressee::of_route(route, latest.is_qualified));
         }
 
         let found = addresses.find_addressee(user, to, bare_is_topic)?;
-        if let Addressee::One(Recipient::Found(Route { queue, .. })) = found {
+        if let Addressee::One(Recipient::Found(route)) | Addressee::Qualified(route) = found {
+            let queue = route.queue;
+            latest.is_qualified = matches!(found, Addressee::Qualified(_));
             latest.queue = match addresses.topology.directory().by_id(queue) {
                 // Do not cache a temporary destination, because it can move to another node.
                 Some(defined) if !defined.name.is_temporary() => {
-                    Some((queue, defined.name.clone()))
+                    // The rights on a subscription are those on its topic.
+                    let name = match addresses.topology.subscriptions().by_id(queue) {
+                        Some(binding) => binding.topic.as_name(),
+                        None => &defined.name,
+                    };
+                    Some((queue, name.clone()))
                 }
                 _ => None,
             };
@@ -129,6 +150,7 @@ impl Addresses<'_> {
     ) -> Result<Recipient, Error> {
         match self.find_addressee(user, to, bare_is_topic)? {
             Addressee::One(recipient) => Ok(recipient),
+            Addressee::Qualified(route) => Ok(Recipient::Found(route)),
             _ => Err(Error::new(
                 ErrorKind::Invalid,
                 format!("\"{to:.255}\" must name a queue or a topic here"),
@@ -152,6 +174,12 @@ impl Addresses<'_> {
         if !options.is_empty() {
             AddressOptions::from_query(options)?;
         }
+        if let Some(named) = self.named_subscription(to, bare_is_topic) {
+            self.authorize(user, Right::Send, &named.topic)?;
+            let route = self.route_to_subscription(&named)?;
+            return Ok(Addressee::One(Recipient::Found(route)));
+        }
+
         let address = self.parse_address(to, bare_is_topic)?;
         if ServiceName::parse(address.name().as_str()).is_some() {
             self.authorize(user, Right::Send, address.name())?;
@@ -161,7 +189,7 @@ impl Addresses<'_> {
         check_not_service(address.name().as_str())?;
         self.authorize(user, Right::Send, address.name())?;
         match self.topology.resolve(&address)? {
-            Some(route) => Ok(Addressee::One(Recipient::Found(route))),
+            Some(route) => Ok(Addressee::of_route(route, self.is_qualified(to))),
             None => {
                 self.check_auto_create(user, &address)?;
                 Ok(Addressee::One(Recipient::Missing(address)))

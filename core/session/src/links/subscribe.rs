@@ -6,6 +6,8 @@ use packhorse_engine::mail::{
     Binding, ClientKey, Definer, Join, LinkRef, Origin, Principal, SubscriptionKey, TopicsMail,
 };
 use packhorse_model::{Address, Pattern, QueueName};
+use packhorse_selector::Selector;
+use std::sync::Arc;
 
 /// The subscription that a consumer of a topic asks for. The default is one of its own, which ends
 /// with the link.
@@ -27,6 +29,11 @@ pub struct TopicSpec {
     pub is_retroactive: bool,
     /// See [`Join::preceding`].
     pub preceding: Vec<Pattern>,
+    /// The consumer takes only those of the subscription's messages that match this selector.
+    pub consumer_selector: Option<Arc<Selector>>,
+    /// The consumer has named the subscription in its address. Closing its link is then no request
+    /// to unsubscribe.
+    pub outlives_link: bool,
 }
 
 impl ConsumerSpec {
@@ -49,6 +56,7 @@ impl ConsumerSpec {
                 core_filter: spec.core_filter.clone(),
             },
         };
+        options.selector = spec.consumer_selector.clone();
 
         TopicsMail::Join(Box::new(Join {
             from,
@@ -84,6 +92,9 @@ impl Addresses<'_> {
     /// Returns whether an address names a topic.
     pub fn means_topic(&self, address: &str, bare_is_topic: bool) -> bool {
         let (name, _options) = self.split_address(address, bare_is_topic);
+        if self.named_subscription(name, bare_is_topic).is_some() {
+            return bare_is_topic;
+        }
         matches!(
             self.parse_address(name, bare_is_topic),
             Ok(Address::Topic(_))

@@ -15,7 +15,7 @@ use packhorse_content::view::Outgoing;
 use packhorse_engine::command::RoutedLetter;
 use packhorse_engine::error::{Error, ErrorKind};
 use packhorse_engine::topology::arguments::DEAD_LETTER_STRATEGY;
-use packhorse_engine::topology::{DeadLetterMark, DeadLetterRoute, Expansion, Search};
+use packhorse_engine::topology::{DeadLetterMark, DeadLetterRoute, Search};
 use packhorse_lane::wire::Wire;
 use packhorse_model::{
     Address, FullName, Head, HeadFlags, Host, Overlay, PRIVATE_DEAD_LETTER_QUEUE, QueueName, Reason,
@@ -321,11 +321,7 @@ fn list_recipients(broker: &Broker<'_>, producer: &Producer) -> Vec<u8> {
         return Vec::new();
     }
 
-    let mut expansion = Expansion::default();
-    let recipients = broker
-        .topology
-        .forwarding()
-        .expand(&sources, |_| None, &mut expansion);
+    let recipients = broker.topology.forwarding().possible_targets(&sources);
     if recipients.len() > MAX_RECIPIENTS {
         return Vec::new();
     }

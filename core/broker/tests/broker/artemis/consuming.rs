@@ -408,7 +408,7 @@ fn subscriptions_and_dead_letters_are_selected_by_the_internal_names_of_artemis(
             core.roll_back(world).ok();
             for (filter, expected) in [
                 ("_AMQ_ORIG_ADDRESS = 't'", "1"),
-                ("_AMQ_ORIG_QUEUE = 'q'", "3"),
+                ("_AMQ_ORIG_ADDRESS = 'q' AND _AMQ_ORIG_QUEUE = 'q'", "3"),
             ] {
                 let spec = ConsumerSpec {
                     queue: "DLQ",
@@ -419,18 +419,4 @@ fn subscriptions_and_dead_letters_are_selected_by_the_internal_names_of_artemis(
             }
         },
     );
-}
-
-#[test]
-fn a_wildcard_queue_is_refused() {
-    each(|world| {
-        let mut core = Core::connect(world);
-        for name in ["a.#", "*.b"] {
-            let response = core.create_queue(world, QueueSpec::anycast(name));
-            assert!(format!("{response:?}").contains("wildcard queue"));
-            assert!(!world.exists(name));
-        }
-        core.create_queue(world, QueueSpec::subscription("a.#", "s"))
-            .ok();
-    });
 }

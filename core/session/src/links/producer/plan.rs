@@ -1,7 +1,7 @@
 //! Resolves what a sender has addressed into the queues and topics that store its message.
 
 use super::copies::{Copies, MissingTarget};
-use super::routed::delay_queue;
+use super::routed::{check_unroutable, delay_queue};
 use super::rule_cache::RuleCache;
 use super::{Plan, Producer, Publish};
 use crate::links::Broker;
@@ -11,11 +11,12 @@ use packhorse_content::MessageFields;
 use packhorse_content::schedule::Schedule;
 use packhorse_engine::error::{Error, ErrorKind};
 use packhorse_engine::mail::{OnRefusal, Pacing, Payload, STORE_OUTBOX};
-use packhorse_engine::topology::{Expansion, Route};
+use packhorse_engine::topology::{Expansion, Forwarded, Route};
 use packhorse_model::{
-    Address, DuplicateId, Identity, LargeId, QueueId, QueueKind, is_system_queue,
+    Address, DuplicateId, Identity, LargeId, QueueId, QueueKind, holds_private_letters,
+    is_system_queue,
 };
-use std::cell::{Cell, LazyCell};
+use std::cell::LazyCell;
 use std::collections::VecDeque;
 use std::slice;
 
@@ -58,6 +59,7 @@ impl Broker<'_> {
     pub(crate) fn addresses_of(&self, to: &Addressee) -> Vec<Address> {
         match to {
             Addressee::One(to) => Vec::from_iter(self.address_of(to)),
+            Addressee::Qualified(route) => Vec::from_iter(self.topology.address_of(route.queue)),
             Addressee::Several(addresses) => addresses.clone(),
             Addressee::Service(_) => Vec::new(),
             Addressee::Routed(routes) => routes
@@ -74,10 +76,7 @@ impl Broker<'_> {
         if sources.is_empty() {
             return 1;
         }
-        let rules = self.topology.forwarding();
-        rules
-            .expand(sources, |_| None, &mut Expansion::default())
-            .len()
+        self.topology.forwarding().possible_targets(sources).len()
     }
 }
 
@@ -105,12 +104,16 @@ impl Planner<'_, '_, '_> {
                 Some(copies) => copies,
                 None => return Ok(self.plan_single(recipient)),
             },
+            Addressee::Qualified(route) => return Ok(self.plan_single(Recipient::Found(route))),
             Addressee::Routed(routes) if !self.is_any_forwarded(&routes) => {
                 Copies::new(routes, self.on_refusal_behind_exchange())
             }
             Addressee::Several(addresses) => self.apply_rules(&addresses, None)?,
             to => self.apply_rules(&self.broker.addresses_of(&to), None)?,
         };
+        if copies.routes.is_empty() && copies.missing.is_empty() {
+            return Ok(Plan::Served(Ok(())));
+        }
         self.finish(copies)
     }
 
@@ -124,6 +127,9 @@ impl Planner<'_, '_, '_> {
             Recipient::Found(route) => Some(route.queue),
             _ => None,
         };
+        if queue.is_some_and(|queue| queue.kind() == QueueKind::Subscription) {
+            return Ok(None);
+        }
 
         if let Some(queue) = queue
             && let Some(routes) = self.cached_routes(queue)
@@ -233,38 +239,47 @@ impl Planner<'_, '_, '_> {
         sources: &[Address],
         cache_key: Option<QueueId>,
     ) -> Result<Copies, Error> {
-        let has_selectors = Cell::new(false);
         let mut expansion = std::mem::take(&mut self.broker.links.plan_buffers.expansion);
-        let targets = {
-            let message = &*self.message;
-            let start = self.producer.fields_of(message);
-            let fields = LazyCell::new(|| {
-                MessageFields::new(&message.head, start, message.payload.length())
-            });
-            let rules = self.broker.topology.forwarding();
-            rules.expand(
-                sources,
-                |selector| {
-                    has_selectors.set(true);
-                    Some(selector.matches(&*fields))
-                },
-                &mut expansion,
-            )
-        };
+        self.expand(sources, &mut expansion);
+        if expansion.targets().is_empty() {
+            check_unroutable(self.broker)?;
+            let address = sources[0].name().as_str();
+            self.broker
+                .cx
+                .record_unrouted(address, "no queue's filter matches at the address");
+        }
 
-        let copies = self.find_targets(sources, targets)?;
+        let copies = self.find_targets(sources, expansion.targets())?;
 
         let buffers = &mut self.broker.links.plan_buffers;
-        buffers.expansion = expansion;
         if let Some(source) = cache_key
-            && !has_selectors.get()
+            && !expansion.depends_on_message()
             && copies.missing.is_empty()
         {
             buffers
                 .rule_cache
                 .set(self.broker.topology, source, &copies.routes);
         }
+        buffers.expansion = expansion;
         Ok(copies)
+    }
+
+    fn expand(&self, sources: &[Address], expansion: &mut Expansion) {
+        let topology = &*self.broker.topology;
+        let message = &*self.message;
+        let start = self.producer.fields_of(message);
+        let fields =
+            LazyCell::new(|| MessageFields::new(&message.head, start, message.payload.length()));
+
+        let forwarded = Forwarded {
+            matches: &|selector| selector.matches(&*fields),
+            identity: message.identity,
+            is_private: &|address| {
+                let name = address.name().as_str();
+                topology.exchanges().is_exclusive(name) || holds_private_letters(name)
+            },
+        };
+        topology.forwarding().expand(sources, forwarded, expansion);
     }
 
     /// Looks up the targets of a message that all of them store, or none. `sources` are the

@@ -66,7 +66,7 @@ fn take_routes(routes: &mut Vec<Route>) -> Addressee {
 }
 
 /// Fails if the cluster may have a queue or a binding for a message that has no route here.
-fn check_unroutable(broker: &Broker<'_>) -> Result<(), Error> {
+pub(super) fn check_unroutable(broker: &Broker<'_>) -> Result<(), Error> {
     if broker.cx.network.cluster.is_none() {
         return Ok(());
     }

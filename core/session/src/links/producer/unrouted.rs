@@ -17,7 +17,6 @@ use packhorse_content::table::Table;
 use packhorse_engine::error::{Error, ErrorKind};
 use packhorse_engine::mail::{Body, LinksMail, ProducerSignal, Receipt};
 use packhorse_engine::storage::Due;
-use packhorse_engine::topology::Expansion;
 use packhorse_engine::topology::Topology;
 use packhorse_model::{Address, Host, Planted, QueueKind, Temporary, planted};
 
@@ -110,14 +109,10 @@ impl Broker<'_> {
         }
 
         let sources = self.addresses_of(to);
-        let mut expansion = Expansion::default();
-        let targets = self
-            .topology
-            .forwarding()
-            .expand(&sources, |_| None, &mut expansion);
+        let targets = self.topology.forwarding().possible_targets(&sources);
         match sources
             .iter()
-            .chain(targets)
+            .chain(&targets)
             .find(|address| is_shared_topic(address))
         {
             Some(topic) => Err(stale_subscriptions(topic)),

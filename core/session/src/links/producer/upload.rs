@@ -2,7 +2,7 @@
 
 use super::Producer;
 use super::routed::mark_start;
-use crate::links::relay::{Addressee, Delayed, Recipient};
+use crate::links::relay::{Addressee, Delayed};
 use crate::links::{Broker, TxnWork};
 use bytes::Bytes;
 use packhorse_content::fields_length;
@@ -51,7 +51,7 @@ impl Producer {
         Sending {
             link: self.link,
             user: self.user.clone(),
-            to: to.unwrap_or(Addressee::One(Recipient::Found(self.route))),
+            to: to.unwrap_or(Addressee::of_route(self.route, self.is_qualified)),
             files,
         }
     }

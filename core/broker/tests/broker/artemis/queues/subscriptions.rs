@@ -73,6 +73,30 @@ fn redeploying_a_bean_keeps_its_backlog() {
     });
 }
 
+/// Each session of the resource adapter has its own connection. All but the first ask for the
+/// temporary queue before they create it.
+#[test]
+fn the_sessions_of_a_non_durable_bean_get_each_message_once() {
+    each(|world| {
+        let spec = QueueSpec::subscription("t", "0a1b2c3d-0000-4000-8000-000000000001").temporary();
+        let mut sessions = [deploy(world, spec), deploy(world, spec)];
+        publish(world, 1..=4);
+
+        let mut numbers = Vec::new();
+        for session in &mut sessions {
+            session.read(world);
+            numbers.extend(session.deliveries.iter().map(|one| one.message.number()));
+        }
+        numbers.sort_unstable();
+        assert_eq!(numbers, [1, 2, 3, 4]);
+
+        for session in sessions {
+            leave(world, session);
+        }
+        assert_eq!(crate::topics::topic(world).subscriptions, 0);
+    });
+}
+
 #[test]
 fn a_selector_from_another_protocol_is_described_in_the_spelling_of_the_client_that_asks() {
     each(|world| {

@@ -1,0 +1,96 @@
+//! Creates anycast queues. One that has another address than its name, a filter or wildcards also
+//! gets an anycast rule (`docs/guides/forwarding.md`).
+
+use super::destinations::{Declaration, parse_selector};
+use super::replies::{Replies, Reply};
+use super::shared::Shared;
+use super::{Stop, refuse};
+use packhorse_artemis::Filter;
+use packhorse_engine::error::{Error, ErrorKind};
+use packhorse_engine::mail::NewAnycastQueue;
+use packhorse_model::QueueName;
+use packhorse_session::links::Broker;
+use packhorse_session::session::clip;
+
+pub(super) fn has_wildcards(address: &str) -> bool {
+    address
+        .split('.')
+        .any(|segment| matches!(segment, "*" | "#"))
+}
+
+/// Returns whether a queue is meant to get the messages of all queues that match its name. The
+/// wildcards of a virtual topic's queue select topics instead.
+pub(super) fn is_wildcard_queue(name: &str) -> bool {
+    has_wildcards(name) && !name.contains(".VirtualTopic.")
+}
+
+/// Returns whether an anycast rule has put `queue` on `address`.
+pub(super) fn is_on_address(broker: &Broker<'_>, queue: &str, address: &str) -> bool {
+    let found = broker.addresses().anycast_queue(queue);
+    found.is_some_and(|found| found.address.as_str() == address)
+}
+
+/// Returns whether an address has anycast queues, and none of them has the address's name.
+pub(super) fn lacks_own_queue(broker: &Broker<'_>, address: &str) -> bool {
+    let addresses = broker.addresses();
+    addresses.anycast_queue(address).is_none() && !addresses.anycast_queues(address).is_empty()
+}
+
+pub(super) fn create_queue(
+    broker: &mut Broker<'_>,
+    shared: &mut Shared,
+    replies: &Replies,
+    new: &Declaration,
+) -> Result<Reply, Stop> {
+    if new.is_temporary {
+        return refuse(
+            ErrorKind::NotImplemented,
+            "a temporary anycast queue must have the name of its address, and no filter",
+        );
+    }
+    if new.filter.no_local.is_some() {
+        return refuse(
+            ErrorKind::NotImplemented,
+            "the filter of an anycast queue cannot leave out a connection's messages",
+        );
+    }
+
+    let user = shared.session.peer.user.clone();
+    if !needs_rule(broker, shared, new) {
+        broker.create_destination(replies.receipt(), &user, &format!("queue://{}", new.name))?;
+        return Ok(Reply::After(1));
+    }
+
+    let selector = parse_selector(&new.filter)?;
+    broker.create_anycast_queue(NewAnycastQueue {
+        receipt: replies.receipt(),
+        user,
+        address: QueueName::new(&new.address).map_err(Error::from)?,
+        queue: QueueName::new(&new.name).map_err(Error::from)?,
+        selector: selector.map(|selector| selector.text().into()),
+        has_rule: false,
+    });
+    Ok(Reply::After(1))
+}
+
+fn needs_rule(broker: &mut Broker<'_>, shared: &mut Shared, new: &Declaration) -> bool {
+    if new.filter != Filter::default() || is_wildcard_queue(&new.address) {
+        return true;
+    }
+    if new.name == new.address {
+        return lacks_own_queue(broker, &new.address);
+    }
+    if !new.is_auto_created || broker.may_own(&shared.session.peer.user, &new.address) {
+        return true;
+    }
+
+    // A JMS application that always writes `ADDRESS::QUEUE` needs no right on the address.
+    let text = format!(
+        "queue \"{}\" gets no messages that are sent to \"{}\", because its creator lacks the rights \
+         create and receive there",
+        clip(&new.name),
+        clip(&new.address)
+    );
+    shared.warn(broker, &Error::new(ErrorKind::Unauthorized, text));
+    false
+}
