@@ -8,6 +8,7 @@ use crate::source::{Element, Url};
 use toml::{Table, Value};
 
 const RECOVERY: &str = "subscriptionRecoveryPolicy";
+const REJECTS: &str = "sendFailIfNoSpace";
 const DEAD_LETTERS: &str = "ActiveMQ.DLQ";
 /// The default of `inactiveTimeoutBeforeGC`.
 const INACTIVE_TIMEOUT_MS: i64 = 60_000;
@@ -54,7 +55,12 @@ fn classic_defaults(out: &mut Output<'_>) {
 fn broker_settings(broker: Element<'_>, out: &mut Output<'_>) {
     // Reading the id keeps it out of the omissions.
     broker.get("id");
-    for name in ["persistent", "schedulerSupport", "useVirtualTopics"] {
+    for name in [
+        "persistent",
+        "schedulerSupport",
+        "advisorySupport",
+        "useVirtualTopics",
+    ] {
         broker.expect(name, "true");
     }
 
@@ -89,6 +95,9 @@ fn destinations(broker: Element<'_>, out: &mut Output<'_>) {
 
 /// Translates the redelivery and timestamp plugins into address rules.
 fn plugins(broker: Element<'_>, out: &mut Output<'_>) {
+    // Statistics are always on. Reading the plugin keeps it out of the omissions.
+    broker.all("plugins/statisticsBrokerPlugin");
+
     for map in broker.all("plugins/redeliveryPlugin/redeliveryPolicyMap/redeliveryPolicyMap") {
         // Without a policy, a message that the client gives up is dead-lettered at once.
         let mut for_topics = table([
@@ -190,6 +199,8 @@ fn policies(broker: Element<'_>, out: &mut Output<'_>) {
         .all("destinationPolicy/policyMap/policyEntries/policyEntry")
         .iter()
         .any(|entry| entry.has("topic"));
+    let usage = broker.all("systemUsage/systemUsage");
+    let rejects_when_full = usage.iter().any(|one| one.is(REJECTS, "true"));
     let maps = broker.all("destinationPolicy/policyMap");
     let all = Vec::from_iter(
         maps.into_iter()
@@ -199,6 +210,7 @@ fn policies(broker: Element<'_>, out: &mut Output<'_>) {
     // Classic applies only the most specific entry, while these patterns inherit from each other.
     let name = Value::from(DEAD_LETTERS);
     let no = Value::from(false);
+    let unlimited = Value::from("none");
     let defaults = [
         ("dead_letter", &name),
         ("expiry", &name),
@@ -206,6 +218,7 @@ fn policies(broker: Element<'_>, out: &mut Output<'_>) {
         ("exclusive", &no),
         ("auto_delete", &no),
         ("prioritized", &no),
+        ("max_bytes", &unlimited),
     ];
 
     for entry in &all {
@@ -218,6 +231,7 @@ fn policies(broker: Element<'_>, out: &mut Output<'_>) {
             }
         }
         policy(entry, purge_period_ms, out);
+        memory_limit(entry, rejects_when_full, out);
 
         // An address rule also matches topics. An entry that is meant only for queues must not make
         // them discard expired messages.
@@ -231,6 +245,18 @@ fn policies(broker: Element<'_>, out: &mut Output<'_>) {
                 .entry(entry.pattern.clone())
                 .or_default()
                 .insert("discard_expired".into(), false.into());
+        }
+
+        // Nor must the limit of a queue apply to topics.
+        let limit = out
+            .rules
+            .get(&entry.pattern)
+            .and_then(|rule| rule.get("max_bytes"));
+        if limit.is_some_and(Value::is_integer) {
+            out.topic_rules
+                .entry(entry.pattern.clone())
+                .or_default()
+                .insert("max_bytes".into(), unlimited.clone());
         }
     }
 
@@ -308,6 +334,31 @@ fn policy(entry: &Entry<'_>, purge_period_ms: Option<i64>, out: &mut Output<'_>)
             out,
         );
     }
+}
+
+/// Translates `memoryLimit`. It limits a queue only if that keeps all its messages in memory.
+fn memory_limit(entry: &Entry<'_>, rejects_when_full: bool, out: &mut Output<'_>) {
+    let element = entry.element;
+    let has_flow_control = !element.is("producerFlowControl", "false");
+    let Some(limit) = element.get("memoryLimit") else {
+        return;
+    };
+
+    if !has_flow_control || element.all("pendingQueuePolicy/vmQueueCursor").is_empty() {
+        return limit.omit(
+            "Classic keeps further messages on disk, as every queue does here; to hold producers back at the size of the whole queue, set max_bytes",
+        );
+    }
+
+    // Classic reads 0 as no limit.
+    let convert: Convert = |text| match size(text)? {
+        Value::Integer(0) => Ok("none".into()),
+        bytes => Ok(bytes),
+    };
+    out.rule(&entry.pattern, "max_bytes", element, "memoryLimit", convert);
+
+    let full = if rejects_when_full { "reject" } else { "block" };
+    out.put_rule(&entry.pattern, "full", full);
 }
 
 /// Returns the shortest time after which Classic deletes an unused destination, if it ever does.

@@ -1,21 +1,20 @@
-//! The diverts of Artemis and the composite destinations of Classic.
+//! Forwarding rules, and the composite destinations of Classic.
 
 use crate::output::{Output, table};
 use crate::source::Element;
-use packhorse_artemis::Filter;
 use packhorse_model::Address;
 use packhorse_selector::Selector;
 
-struct Rule {
-    name: String,
-    from: String,
-    to: Vec<String>,
-    selector: Option<String>,
-    redirect: bool,
+pub(crate) struct Rule {
+    pub(crate) name: String,
+    pub(crate) from: String,
+    pub(crate) to: Vec<String>,
+    pub(crate) selector: Option<String>,
+    pub(crate) redirect: bool,
 }
 
 /// Adds a forwarding rule, or lists its element as omitted if the rule is invalid.
-fn define(element: Element<'_>, rule: Rule, out: &mut Output<'_>) {
+pub(crate) fn define(element: Element<'_>, rule: Rule, out: &mut Output<'_>) {
     let Rule {
         name,
         from,
@@ -48,50 +47,6 @@ fn define(element: Element<'_>, rule: Rule, out: &mut Output<'_>) {
         fields.insert("selector".into(), selector.into());
     }
     out.define("forward", &name, fields);
-}
-
-/// Translates a divert, and returns `None` if a part of it is unusable. The addresses must have
-/// been translated, because a name is a topic only if the file defines it as one.
-pub(crate) fn divert(divert: Element<'_>, out: &mut Output<'_>) -> Option<()> {
-    let name = divert.require("name")?.text;
-    let from = divert.require("address")?;
-    let to = divert.require("forwarding-address")?;
-    let routing = divert
-        .get("routing-type")
-        .map(|item| item.text)
-        .unwrap_or_default();
-    let qualify = |name: &str, routing: &str| {
-        let is_topic = routing == "MULTICAST" || routing != "ANYCAST" && out.defines("topic", name);
-        format!("{}://{name}", if is_topic { "topic" } else { "queue" })
-    };
-
-    let filter = match divert.all("filter").pop() {
-        Some(filter) => Some(Filter::parse(&filter.require("string")?.text)),
-        None => None,
-    };
-    if filter
-        .as_ref()
-        .is_some_and(|filter| filter.unsupported().is_some() || filter.no_local.is_some())
-    {
-        divert.omit("its filter is not a JMS selector");
-        return None;
-    }
-
-    let from = qualify(&from.text, "");
-    let to = to
-        .text
-        .split(',')
-        .map(|name| qualify(name.trim(), &routing))
-        .collect();
-    let rule = Rule {
-        name,
-        from,
-        to,
-        selector: filter.map(|filter| filter.selector),
-        redirect: divert.is("exclusive", "true"),
-    };
-    define(divert, rule, out);
-    Some(())
 }
 
 /// A destination that a composite forwards to.

@@ -189,10 +189,7 @@ impl<'a> Output<'a> {
             .insert(key.into(), value.into());
     }
 
-    /// Translates the attribute or child `name` into an address setting.
-    ///
-    /// A limit with an unusable value is lifted, because the default or a more general pattern may
-    /// be stricter.
+    /// Adds the result of [`Output::rule_value`] to the table of `pattern`.
     pub(crate) fn rule(
         &mut self,
         pattern: &str,
@@ -201,12 +198,27 @@ impl<'a> Output<'a> {
         name: &'static str,
         convert: Convert,
     ) {
-        if let Some((_, value)) = self.setting(pattern, key, element.get(name), convert) {
+        if let Some(value) = self.rule_value(pattern, key, element, name, convert) {
             self.put_rule(pattern, key, value);
-        } else if element.has(name)
-            && let Some(value) = lifted(key)
-        {
-            self.put_rule(pattern, key, value);
+        }
+    }
+
+    /// Translates the attribute or child `name` into the value of an address setting.
+    ///
+    /// A limit with an unusable value is lifted, because the default or a more general pattern may
+    /// be stricter.
+    pub(crate) fn rule_value(
+        &self,
+        pattern: &str,
+        key: &str,
+        element: Element<'_>,
+        name: &'static str,
+        convert: Convert,
+    ) -> Option<Value> {
+        match self.setting(pattern, key, element.get(name), convert) {
+            Some((_, value)) => Some(value),
+            None if element.has(name) => lifted(key),
+            None => None,
         }
     }
 

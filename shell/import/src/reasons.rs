@@ -62,6 +62,7 @@ const REASONS: &[(&str, &str)] = &[
         "set retroactive_messages, which counts messages; consumers must ask for them",
     ),
     ("schedulersupport", "delivery delays always work"),
+    ("advisorysupport", "advisories are always on"),
     (
         "plugin bean interceptor hooks transformer",
         "Java code cannot run in this broker",

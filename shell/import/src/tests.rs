@@ -1,5 +1,7 @@
 //! Tests of the translation.
 
+mod artemis;
+
 use super::*;
 use toml::{Table, toml};
 
@@ -121,6 +123,7 @@ fn entities_and_other_documents_are_refused() {
 #[test]
 fn diverts_and_composites_become_forwarding_rules() {
     let divert = r#"<core><diverts><divert name="d"><address>a</address><forwarding-address>b</forwarding-address>
+        <routing-type>PASS</routing-type>
         <filter string="x = 1"/><exclusive>true</exclusive></divert></diverts></core>"#;
     let composite = r#"<broker><destinationInterceptors><virtualDestinationInterceptor><virtualDestinations>
         <compositeQueue name="a"><forwardTo><filteredDestination selector="x = 1" queue="b"/></forwardTo></compositeQueue>
@@ -135,6 +138,29 @@ fn diverts_and_composites_become_forwarding_rules() {
             toml! { from = "queue://a" to = ["queue://b"] selector = "x = 1" redirect = true }
         );
     }
+}
+
+#[test]
+fn a_classic_memory_limit_limits_only_a_queue_that_stays_in_memory() {
+    let translation = run(r#"<broker><destinationPolicy><policyMap><policyEntries>
+        <policyEntry queue="a.>" memoryLimit="1kb"><pendingQueuePolicy><vmQueueCursor/></pendingQueuePolicy></policyEntry>
+        <policyEntry queue="a.b" producerFlowControl="true" memoryLimit="1kb"/>
+        </policyEntries></policyMap></destinationPolicy><plugins><statisticsBrokerPlugin/></plugins></broker>"#)
+    .unwrap();
+
+    let expected = toml! {
+        address = [
+            { "match" = "#", prioritized = false },
+            { "match" = "a.#", max_bytes = 1024, full = "block" },
+            { "match" = "a.b", max_bytes = "none" },
+            { "match" = "a.#", topics_only = true, max_bytes = "none" }
+        ]
+    };
+    let configuration = translation.configuration.parse::<Table>().unwrap();
+    assert_eq!(configuration["address"], expected["address"]);
+
+    assert_eq!(omitted(&translation), [(3, "<policyEntry> memoryLimit")]);
+    assert!(translation.omissions[0].reason.contains("set max_bytes"));
 }
 
 #[test]

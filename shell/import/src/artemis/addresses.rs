@@ -1,0 +1,173 @@
+//! Translates `<addresses>` into queues, topics, subscriptions and anycast rules.
+
+use super::layout::Layout;
+use super::overlaps::has_wildcards;
+use super::settings::{LAST_VALUE_KEY, size_limit};
+use crate::output::{Output, flag, table, text};
+use crate::source::{Element, Item};
+use packhorse_artemis::{Filter, SubscriptionName};
+use packhorse_model::QueueName;
+use packhorse_selector::Selector;
+use toml::Table;
+
+pub(super) fn translate(core: Element<'_>, layout: &Layout, out: &mut Output<'_>) {
+    for address in core.all("addresses/address") {
+        let Some(name) = address.require("name") else {
+            continue;
+        };
+
+        for queue in address.all("anycast/queue") {
+            anycast_queue(queue, &name, layout, out);
+        }
+        for queue in address.all("multicast/queue") {
+            subscription(queue, &name, out);
+        }
+        if !address.all("multicast").is_empty() && !has_wildcards(&name.text) {
+            out.destination("topic", &name, Table::new());
+        }
+    }
+}
+
+/// The `<filter>` of a queue or a divert is unusable, and its parent has been reported.
+pub(super) struct Unusable;
+
+/// Returns the `<filter>` of a queue or a divert as a JMS selector, if there is one.
+pub(super) fn selector(parent: Element<'_>) -> Result<Option<String>, Unusable> {
+    let Some(element) = parent.all("filter").pop() else {
+        return Ok(None);
+    };
+
+    if let Some(item) = element.get("string") {
+        let filter = Filter::parse(&item.text);
+        if item.text.is_empty() {
+            return Ok(None);
+        }
+        if filter.unsupported().is_none()
+            && filter.no_local.is_none()
+            && Selector::parse(&filter.selector).is_ok()
+        {
+            return Ok(Some(filter.selector));
+        }
+    }
+
+    parent.omit("its filter is not a JMS selector");
+    Err(Unusable)
+}
+
+/// Translates the attributes of a `<queue>` into the settings of a queue or subscription.
+fn queue_settings(queue: Element<'_>, out: &Output<'_>) -> Table {
+    for (setting, usual) in [
+        ("durable", "true"),
+        ("enabled", "true"),
+        ("max-consumers", "-1"),
+        ("purge-on-no-consumers", "false"),
+    ] {
+        queue.expect(setting, usual);
+    }
+
+    let mut fields = Table::new();
+    let has_default_key = |rule: &Table| rule.get("last_value_key") == Some(&LAST_VALUE_KEY.into());
+    if queue.is("last-value", "true") {
+        fields.insert("last_value_key".into(), LAST_VALUE_KEY.into());
+    } else if queue.has("last-value") && out.rules.values().any(has_default_key) {
+        fields.insert("last_value_key".into(), "".into());
+    }
+    fields.extend(out.setting("#", "last_value_key", queue.get("last-value-key"), text));
+    fields.extend(out.setting("#", "exclusive", queue.get("exclusive"), flag));
+
+    let ring_size = queue.get("ring-size").filter(|item| item.text != "-1");
+    if let Some(limit) = out.setting("#", "max_messages", ring_size, size_limit) {
+        fields.extend([
+            limit,
+            ("full".into(), "drop-oldest".into()),
+            ("limit_ready_only".into(), true.into()),
+        ]);
+
+        // At the byte limit of an address, Artemis blocks or rejects. The ring would drop instead.
+        if out
+            .rules
+            .values()
+            .any(|rule| rule.get("max_bytes").is_some_and(toml::Value::is_integer))
+        {
+            fields.insert("max_bytes".into(), "none".into());
+        }
+    }
+    fields
+}
+
+/// Defines a queue. Unless it is the only one of its address and has that name and no filter, an
+/// anycast rule puts it on the address.
+fn anycast_queue(queue: Element<'_>, address: &Item<'_>, layout: &Layout, out: &mut Output<'_>) {
+    let Some(name) = queue.require("name") else {
+        return;
+    };
+    let mut fields = queue_settings(queue, out);
+    let is_wildcard = address
+        .text
+        .split('.')
+        .any(|segment| matches!(segment, "*" | "#"));
+    if layout.is_plain(&address.text) && !is_wildcard {
+        return out.destination("queue", &name, fields);
+    }
+
+    let Ok(selector) = selector(queue) else {
+        return;
+    };
+    for item in [address, &name] {
+        if let Err(why) = QueueName::new(&item.text) {
+            return queue.omit(why.to_string());
+        }
+        if item.text.contains(['?', '>']) || item.text.contains("::") {
+            return queue.omit("its name and its address cannot contain ?, > or ::");
+        }
+    }
+    if name.text != address.text && layout.address(&name.text).is_some_and(|a| a.is_anycast) {
+        name.omit(
+            "an anycast address has the same name, and messages to that can reach this queue",
+        );
+    }
+
+    fields.insert("name".into(), name.text.clone().into());
+    out.define("queue", &name.text, fields);
+
+    // Producers attach to a queue with the address's name, although it may get no messages.
+    if !is_wildcard && !out.defines("queue", &address.text) {
+        let fields = table([("name", address.text.clone().into())]);
+        out.define("queue", &address.text, fields);
+    }
+
+    let target = format!("{}::{}", address.text, name.text);
+    let mut rule = table([
+        ("name", name.text.clone().into()),
+        ("from", format!("queue://{}", address.text).into()),
+        ("to", vec![target].into()),
+    ]);
+    if let Some(selector) = selector {
+        rule.insert("selector".into(), selector.into());
+    }
+    out.define("forward", &name.text, rule);
+}
+
+/// Defines a multicast queue as a subscription.
+fn subscription(queue: Element<'_>, address: &Item<'_>, out: &mut Output<'_>) {
+    let Some(name) = queue.require("name") else {
+        return;
+    };
+    let mut fields = queue_settings(queue, out);
+    let Ok(selector) = selector(queue) else {
+        return;
+    };
+
+    let subscription = SubscriptionName::parse(&name.text, true);
+    fields.extend(table([
+        ("name", subscription.name.into()),
+        ("topic", address.text.clone().into()),
+    ]));
+    if let Some(id) = subscription.client_id {
+        fields.insert("client_id".into(), id.into());
+    }
+    if let Some(selector) = selector {
+        fields.insert("selector".into(), selector.into());
+    }
+    out.define("subscription", &name.text, fields);
+}

@@ -1,0 +1,107 @@
+//! Which routing types and queues the addresses of the file have.
+//!
+//! An address of Artemis can be a queue, a topic or both. Settings and diverts only name it.
+
+use crate::source::{Element, Item};
+use std::collections::BTreeMap;
+
+#[derive(Default)]
+pub(super) struct Address {
+    pub(super) is_anycast: bool,
+    pub(super) is_multicast: bool,
+    anycast_queues: Vec<AnycastQueue>,
+}
+
+struct AnycastQueue {
+    name: String,
+    has_filter: bool,
+}
+
+pub(super) struct Layout {
+    addresses: BTreeMap<String, Address>,
+}
+
+impl Layout {
+    pub(super) fn read(core: Element<'_>) -> Layout {
+        let mut addresses = BTreeMap::<String, Address>::new();
+        for element in core.all("addresses/address") {
+            let Some(name) = element.get("name") else {
+                continue;
+            };
+
+            let address = addresses.entry(name.text).or_default();
+            address.is_anycast |= element.has("anycast");
+            address.is_multicast |= element.has("multicast");
+            for queue in element.all("anycast/queue") {
+                if let Some(name) = queue.get("name") {
+                    address.anycast_queues.push(AnycastQueue {
+                        name: name.text,
+                        has_filter: queue.has("filter"),
+                    });
+                }
+            }
+        }
+
+        addresses.retain(|_, address| address.is_anycast || address.is_multicast);
+        Layout { addresses }
+    }
+
+    pub(super) fn address(&self, name: &str) -> Option<&Address> {
+        self.addresses.get(name)
+    }
+
+    /// Returns whether an ordinary queue is all that the anycast side of an address needs.
+    pub(super) fn is_plain(&self, address: &str) -> bool {
+        match self.anycast_queues(address) {
+            [] => true,
+            [only] => only.name == address && !only.has_filter,
+            _ => false,
+        }
+    }
+
+    fn anycast_queues(&self, address: &str) -> &[AnycastQueue] {
+        self.address(address)
+            .map_or(&[], |address| &address.anycast_queues)
+    }
+
+    /// Returns the address and the name of each anycast queue for which the two differ.
+    pub(super) fn renamed_queues(&self) -> impl Iterator<Item = (&str, &str)> {
+        let all = self.addresses.iter().flat_map(|(name, address)| {
+            let queues = address.anycast_queues.iter();
+            queues.map(move |queue| (name.as_str(), queue.name.as_str()))
+        });
+        all.filter(|(address, queue)| address != queue)
+    }
+
+    /// Returns the queue if `text` is `ADDRESS::QUEUE` for an anycast queue of the file.
+    pub(super) fn qualified_queue<'t>(&self, text: &'t str) -> Option<&'t str> {
+        let (address, name) = text.split_once("::")?;
+        let mut queues = self.anycast_queues(address).iter();
+        queues.any(|queue| queue.name == name).then_some(name)
+    }
+
+    /// Returns the queue or topic for a dead-letter or expiry address, and reports what changes.
+    pub(super) fn letter_target(&self, item: &Item<'_>) -> String {
+        if let Some(queue) = self.qualified_queue(&item.text) {
+            return queue.into();
+        }
+        let Some(address) = self.address(&item.text) else {
+            return item.text.clone();
+        };
+
+        let queues = &address.anycast_queues;
+        let unfiltered = queues.iter().find(|queue| !queue.has_filter);
+        let Some(queue) = unfiltered.or(queues.first()) else {
+            let scheme = if address.is_multicast { "topic://" } else { "" };
+            return format!("{scheme}{}", item.text);
+        };
+
+        if queues.len() > 1 || queue.has_filter || address.is_multicast {
+            item.omit(format!(
+                "all these messages go to the queue {:?}, whatever filters and other queues its address has",
+                queue.name
+            ));
+        }
+        queue.name.clone()
+    }
+}
