@@ -152,6 +152,18 @@ impl Access {
         Some(account.map_or(Role::User, |user| user.role))
     }
 
+    /// Returns whether the principal's account has this [tag](User::tags).
+    pub fn has_tag(&self, principal: &Principal, tag: &str) -> bool {
+        let account = self.account(principal).ok().flatten();
+        account.is_some_and(|user| user.tags.iter().any(|own| own == tag))
+    }
+
+    /// Returns whether a check of the principal's rights may run a regular expression.
+    pub fn has_regex_permissions(&self, principal: &Principal) -> bool {
+        let account = self.account(principal).ok().flatten();
+        account.is_some_and(|user| !user.regex_permissions.is_empty())
+    }
+
     /// Returns the principal's rights on an address. Beside configured users, a guest has the
     /// default permissions.
     pub fn rights(&self, principal: &Principal, address: &str) -> Rights {
@@ -175,9 +187,17 @@ impl Access {
         right: Right,
         address: &str,
     ) -> Result<(), Error> {
-        if self.rights(principal, address).contains(right) {
+        let has_right = match self.effective_account(principal) {
+            Ok(Some(user)) => user.has_right(right, address),
+            _ => self.rights(principal, address).contains(right),
+        };
+        if has_right {
             return Ok(());
         }
+
+        let account = self.effective_account(principal)?;
+        let failed_match =
+            account.and_then(|user| user.regex_permissions.describe_failure(address, right));
 
         let name = principal.name();
         let right = right.name();
@@ -185,9 +205,10 @@ impl Access {
             "an administrator can run: packhorse permission grant {}",
             shell_word(name)
         );
-        let advice = match self.effective_account(principal)? {
+        let advice = match account {
             None => "log in as a user who has it".into(),
             Some(user) if user.role == Role::Viewer => "the role viewer is read-only".into(),
+            Some(_) if let Some(failure) = failed_match => failure,
             Some(_) if matches!(principal, Principal::External(_)) => {
                 "an administrator can add it to a [[group]]".into()
             }
@@ -237,10 +258,10 @@ impl Access {
         Ok(())
     }
 
-    /// Returns whether the role or a pattern that matches `name` gives the right.
+    /// Returns whether the role or a permission that matches `name` gives the right.
     fn is_granted(&self, principal: &Principal, right: Right, name: &str) -> bool {
         match self.effective_account(principal) {
-            Ok(Some(user)) => user.granted_rights(name).contains(right),
+            Ok(Some(user)) => user.is_granted(right, name),
             _ => self.rights(principal, name).contains(right),
         }
     }
@@ -252,7 +273,12 @@ impl Access {
             .into_iter()
             .flat_map(|user| user.permissions.iter().flatten());
         let is_in_host = |pattern: &Pattern| FullName::parse(pattern.as_str()).is_in(prefix);
+        let has_regex = |user: &User| {
+            let mut in_host = user.regex_permissions.in_host(Host::of(prefix));
+            in_host.next().is_some()
+        };
         if !self.rights(principal, prefix).is_empty()
+            || account.is_some_and(has_regex)
             || permissions.any(|(pattern, _)| is_in_host(pattern))
         {
             return Ok(());

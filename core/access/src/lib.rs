@@ -14,6 +14,7 @@ mod external;
 mod ldap_names;
 mod login;
 mod principal;
+mod regex_permissions;
 mod rights;
 mod user;
 mod users;
@@ -23,7 +24,9 @@ pub use external::{ExternalUser, Group, Identity, Provider};
 #[doc(hidden)]
 pub use ldap_names::is_same_group;
 pub use login::{Attempt, Channel, Policy, Proof, Verdict};
+pub use packhorse_regex::{Regex, RegexError};
 pub use principal::{Principal, split_client};
+pub use regex_permissions::{RegexPermission, RegexPermissions};
 pub use rights::{Right, Rights, Role};
 pub use user::{Limits, PasswordHash, Token, User};
 pub use users::Users;
@@ -57,6 +60,12 @@ pub struct Error {
     pub kind: ErrorKind,
     /// What was refused, and what to do.
     pub text: String,
+}
+
+impl From<RegexError> for Error {
+    fn from(error: RegexError) -> Error {
+        ErrorKind::Invalid.error(error.to_string())
+    }
 }
 
 impl ErrorKind {

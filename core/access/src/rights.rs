@@ -104,6 +104,9 @@ impl Right {
 pub struct Rights(u8);
 
 impl Rights {
+    /// Every right, including those that `all` leaves out.
+    pub(crate) const EVERY: Rights = Rights(u8::MAX);
+
     /// Returns the set of these rights.
     pub fn of(rights: &[Right]) -> Rights {
         Rights(rights.iter().fold(0, |set, right| set | right.bit()))
@@ -129,6 +132,16 @@ impl Rights {
 
     pub(crate) fn with(self, other: Rights) -> Rights {
         Rights(self.0 | other.0)
+    }
+
+    /// Returns what a revocation of these rights removes. `send` allows all that `route` does, so
+    /// revoking it leaves neither.
+    pub(crate) fn revoked(self) -> Rights {
+        if self.contains(Right::Send) {
+            self.with(Rights::of(&[Right::Route]))
+        } else {
+            self
+        }
     }
 
     pub(crate) fn without(self, other: Rights) -> Rights {

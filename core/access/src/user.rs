@@ -1,6 +1,6 @@
 //! One user: credentials, permissions and limits.
 
-use crate::{Error, ErrorKind, Right, Rights, Role};
+use crate::{Error, ErrorKind, Regex, RegexPermissions, Right, Rights, Role};
 use packhorse_model::{FullName, Host, NAME_LIMIT_BYTES, Pattern, holds_private_letters};
 use packhorse_sasl::scram::{self, Key, Verifier};
 use std::collections::BTreeMap;
@@ -12,6 +12,7 @@ const DEFAULT_RIGHTS: &[Right] = &[Right::Send, Right::Receive, Right::Browse, R
 const DEFAULT_EXCHANGE: &str = "amq.default";
 /// Users can create their own tokens, so the number needs a limit.
 const MAX_TOKENS: usize = 100;
+const MAX_TAGS: usize = 16;
 
 /// What is stored instead of a password.
 #[derive(Clone, PartialEq, Eq)]
@@ -95,6 +96,9 @@ pub struct User {
     pub password: Option<PasswordHash>,
     /// The permissions for [`Role::User`]. `None` stands for the default ones.
     pub permissions: Option<BTreeMap<Pattern, Rights>>,
+    /// These add to `permissions`, and count only if those are not the default ones.
+    pub(crate) regex_permissions: RegexPermissions,
+    pub(crate) tags: Vec<String>,
     /// The limits.
     pub limits: Limits,
     /// Bearer tokens by name.
@@ -118,11 +122,45 @@ impl User {
     /// `send` that is granted for exactly `amq.default` applies to every queue of that virtual
     /// host.
     pub fn rights(&self, address: &str) -> Rights {
-        let granted = self.granted_rights(address);
+        let by_pattern = self.rights_by_pattern(address);
+        let by_regex = self.rights_by_regex(address, Rights::EVERY.without(by_pattern));
+
+        let granted = by_pattern.with(by_regex);
         if !granted.contains(Right::Send) && self.sends_by_default_exchange(address) {
             return granted.with(Rights::of(&[Right::Send]));
         }
         granted
+    }
+
+    /// Returns whether [`User::rights`] has `right`. This runs as few regular expressions as
+    /// possible.
+    pub(crate) fn has_right(&self, right: Right, address: &str) -> bool {
+        self.rights_by_pattern(address).contains(right)
+            || (right == Right::Send && self.sends_by_default_exchange(address))
+            || self.has_right_by_regex(right, address)
+    }
+
+    /// Returns whether the role, a pattern or a regular expression gives `right` on the address
+    /// itself.
+    pub(crate) fn is_granted(&self, right: Right, address: &str) -> bool {
+        self.rights_by_pattern(address).contains(right) || self.has_right_by_regex(right, address)
+    }
+
+    fn has_right_by_regex(&self, right: Right, address: &str) -> bool {
+        self.rights_by_regex(address, Rights::of(&[right]))
+            .contains(right)
+    }
+
+    /// Returns those of the `wanted` rights that a regular expression gives.
+    fn rights_by_regex(&self, address: &str, wanted: Rights) -> Rights {
+        if self.regex_permissions.is_empty()
+            || !self.has_own_permissions()
+            || packhorse_model::is_system_queue(address)
+            || holds_private_letters(address)
+        {
+            return Rights::default();
+        }
+        self.regex_permissions.rights(address, wanted)
     }
 
     /// Returns whether `send` on the default exchange of the address's virtual host lets the user
@@ -143,7 +181,7 @@ impl User {
     }
 
     /// Returns the rights that the role and the matching patterns give.
-    pub(crate) fn granted_rights(&self, address: &str) -> Rights {
+    fn rights_by_pattern(&self, address: &str) -> Rights {
         if self.role != Role::Admin && holds_private_letters(address) {
             return self.rights_by_exact_name(address);
         }
@@ -188,6 +226,17 @@ impl User {
         self.role == Role::User && self.permissions.is_none()
     }
 
+    /// Returns whether the user's rights are those that were granted to it.
+    pub fn has_own_permissions(&self) -> bool {
+        self.role == Role::User && self.permissions.is_some()
+    }
+
+    /// Returns the permissions by regular expression. They are in force if the user
+    /// [has its own permissions](User::has_own_permissions).
+    pub fn regex_permissions(&self) -> &RegexPermissions {
+        &self.regex_permissions
+    }
+
     /// Adds rights. The first grant replaces the default permissions, which would otherwise make it
     /// meaningless.
     pub fn grant(&mut self, pattern: Pattern, rights: Rights) -> Result<(), Error> {
@@ -204,13 +253,7 @@ impl User {
     pub fn revoke(&mut self, pattern: &Pattern, rights: Rights) -> Result<(), Error> {
         self.check_takes_permissions()?;
 
-        // `send` allows all that `route` does, so revoking it leaves neither.
-        let revoked = if rights.contains(Right::Send) {
-            rights.with(Rights::of(&[Right::Route]))
-        } else {
-            rights
-        };
-
+        let revoked = rights.revoked();
         let mut permissions = self.effective_permissions();
         let changes_anything = |granted: &&mut Rights| granted.without(revoked) != **granted;
         let Some(granted) = permissions.get_mut(pattern).filter(changes_anything) else {
@@ -223,6 +266,75 @@ impl User {
         *granted = granted.without(revoked);
         permissions.retain(|_, rights| !rights.is_empty());
         self.permissions = Some(permissions);
+        Ok(())
+    }
+
+    /// As [`User::grant`], for the names in `host` that match a regular expression.
+    pub fn grant_regex(
+        &mut self,
+        host: Host<'_>,
+        regex: Regex,
+        rights: Rights,
+    ) -> Result<(), Error> {
+        self.check_takes_permissions()?;
+
+        self.regex_permissions.grant(host, regex, rights)?;
+        self.permissions.get_or_insert_default();
+        Ok(())
+    }
+
+    /// As [`User::revoke`], for rights that were granted under exactly this regular expression.
+    pub fn revoke_regex(
+        &mut self,
+        host: Host<'_>,
+        regex: &Regex,
+        rights: Rights,
+    ) -> Result<(), Error> {
+        self.check_takes_permissions()?;
+
+        if self.regex_permissions.revoke(host, regex, rights.revoked()) {
+            return Ok(());
+        }
+        Err(ErrorKind::NotFound.error(format!(
+            "none of {rights} is granted under the regular expression \"{:.100}\" in the virtual \
+             host {:?}; use one that `packhorse permission list` shows",
+            regex.as_str(),
+            host.name()
+        )))
+    }
+
+    /// Removes all permissions, including the default ones.
+    pub fn clear_permissions(&mut self) {
+        self.permissions = Some(BTreeMap::new());
+        self.regex_permissions = RegexPermissions::default();
+    }
+
+    /// Removes what was granted in one virtual host. Default permissions stay.
+    pub fn clear_permissions_in(&mut self, host: Host<'_>) {
+        if let Some(permissions) = &mut self.permissions {
+            permissions.retain(|pattern, _| Host::of(pattern.as_str()) != host);
+        }
+        self.regex_permissions.clear_host(host);
+    }
+
+    /// Returns the user's tags, which are labels as in RabbitMQ.
+    pub fn tags(&self) -> &[String] {
+        &self.tags
+    }
+
+    /// Replaces the tags.
+    pub fn set_tags(&mut self, tags: Vec<String>) -> Result<(), Error> {
+        if tags.len() > MAX_TAGS {
+            return Err(ErrorKind::Invalid.error(format!(
+                "a user can have at most {MAX_TAGS} tags, got {}",
+                tags.len()
+            )));
+        }
+        for tag in &tags {
+            check_name("tag", tag)?;
+        }
+
+        self.tags = tags;
         Ok(())
     }
 
@@ -254,7 +366,7 @@ impl User {
     }
 }
 
-/// Checks that every mechanism can carry the name of a user or token, as `kind` says.
+/// Checks that every mechanism can carry the name of a user, token or tag, as `kind` says.
 ///
 /// The error omits the name, which may be `NAME:PASSWORD`.
 pub(crate) fn check_name(kind: &str, name: &str) -> Result<(), Error> {

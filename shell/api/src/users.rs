@@ -12,6 +12,12 @@ pub struct User {
     pub has_password: bool,
     /// The permissions in force, including those of the role.
     pub permissions: Vec<Permission>,
+    /// The permissions by regular expression that are in force; omitted if there are none.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub regex_permissions: Vec<RegexPermission>,
+    /// Labels, as in RabbitMQ; omitted if there are none.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub tags: Vec<String>,
     /// Whether these are the default permissions, which the first grant replaces.
     pub default_permissions: bool,
     pub max_connections: Option<u32>,
@@ -52,6 +58,41 @@ pub struct Permission {
     pub rights: Vec<String>,
 }
 
+/// Rights on the names in one virtual host that match a regular expression.
+#[derive(Clone, Deserialize, Serialize)]
+#[cfg_attr(feature = "schema", derive(utoipa::ToSchema))]
+#[serde(deny_unknown_fields)]
+pub struct RegexPermission {
+    /// `/` if omitted.
+    #[serde(default = "default_vhost")]
+    pub vhost: String,
+    /// It matches anywhere in a name, unless it is anchored by `^` or `$`.
+    pub regex: String,
+    /// Any of `send`, `receive`, `browse`, `create`, `delete`, `manage` and `route`.
+    pub rights: Vec<String>,
+}
+
+/// Splits a comma-separated list of tags.
+pub fn split_tags(text: &str) -> Vec<String> {
+    let tags = text.split(',').map(str::trim);
+    tags.filter(|tag| !tag.is_empty())
+        .map(String::from)
+        .collect()
+}
+
+fn default_vhost() -> String {
+    "/".into()
+}
+
+/// All permissions of a user in one virtual host.
+#[derive(Clone, Default, Deserialize, Serialize)]
+#[cfg_attr(feature = "schema", derive(utoipa::ToSchema))]
+#[serde(default, deny_unknown_fields)]
+pub struct HostPermissions {
+    pub permissions: Vec<Permission>,
+    pub regex_permissions: Vec<RegexPermission>,
+}
+
 /// Tells a null field from an omitted one.
 fn nullable<'de, T: Deserialize<'de>, D: Deserializer<'de>>(
     field: D,
@@ -67,12 +108,22 @@ pub struct UserArguments {
     #[serde(deserialize_with = "nullable", skip_serializing_if = "Option::is_none")]
     #[cfg_attr(feature = "schema", schema(value_type = Option<String>, format = Password))]
     pub password: Option<Option<String>>,
+    /// In place of a password: `$rabbitmq$`, followed by RabbitMQ's SHA-256 or SHA-512 hash.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    #[cfg_attr(feature = "schema", schema(format = Password))]
+    pub password_hash: Option<String>,
     /// `admin`, `viewer` or `user`.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub role: Option<String>,
     /// Replaces all permissions. Without this, a new user may send, receive, browse and create on every address.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub permissions: Option<Vec<Permission>>,
+    /// Also replaces all permissions. Give both lists to keep some of each kind.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub regex_permissions: Option<Vec<RegexPermission>>,
+    /// Replaces all tags.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub tags: Option<Vec<String>>,
     #[serde(deserialize_with = "nullable", skip_serializing_if = "Option::is_none")]
     #[cfg_attr(feature = "schema", schema(value_type = Option<u32>))]
     pub max_connections: Option<Option<u32>>,
@@ -103,11 +154,24 @@ pub struct UserPermission {
     pub rights: Vec<String>,
 }
 
+/// One permission by regular expression of one user.
+#[derive(Deserialize, Serialize)]
+#[cfg_attr(feature = "schema", derive(utoipa::ToSchema))]
+pub struct UserRegexPermission {
+    pub user: String,
+    pub vhost: String,
+    pub regex: String,
+    pub rights: Vec<String>,
+}
+
 /// The permissions in force for one page of users.
 #[derive(Deserialize, Serialize)]
 #[cfg_attr(feature = "schema", derive(utoipa::ToSchema))]
 pub struct PermissionPage {
     pub permissions: Vec<UserPermission>,
+    /// Omitted if there are none.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub regex_permissions: Vec<UserRegexPermission>,
     /// The `after` value for the next page; null on the last page.
     pub next: Option<String>,
 }

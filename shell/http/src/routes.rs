@@ -233,5 +233,6 @@ routes! {
         GET "/permissions/{user}" Owner => permissions::get_permissions;
         PUT "/permissions/{user}/{pattern}" Admin => permissions::grant;
         DELETE "/permissions/{user}/{pattern}" Admin => permissions::revoke;
+        PUT "/permissions/{user}/vhosts/{vhost}" Admin => permissions::replace_permissions;
     }
 }

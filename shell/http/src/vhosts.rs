@@ -164,9 +164,7 @@ pub(crate) async fn delete_vhost(State(app): Shared, request: ApiRequest) -> Sta
 fn revoke_permissions(users: &mut Users, prefix: &str) -> Result<(), packhorse_access::Error> {
     let names: Vec<_> = users.iter().map(|(name, _)| name.to_owned()).collect();
     for name in names {
-        if let Some(permissions) = &mut users.get_mut(&name)?.permissions {
-            permissions.retain(|pattern, _| !FullName::parse(pattern.as_str()).is_in(prefix));
-        }
+        users.get_mut(&name)?.clear_permissions_in(Host::of(prefix));
     }
     Ok(())
 }

@@ -1,6 +1,8 @@
 //! Translates RabbitMQ's `definitions.json`.
 
+pub mod permissions;
 mod policies;
+pub mod single_host;
 mod users;
 
 use crate::{Check, source};
@@ -19,6 +21,9 @@ const TRANSLATED: [&str; 8] = [
     "exchanges",
     "bindings",
 ];
+
+/// Stands for a password hash in what Packhorse shows and exports in RabbitMQ's format.
+pub const HIDDEN_HASH: &str = "(hidden)";
 
 /// The result of [`translate`].
 #[derive(Debug, Default)]
@@ -48,7 +53,7 @@ fn object(value: &Value) -> Map<String, Value> {
     value.as_object().cloned().unwrap_or_default()
 }
 
-/// Returns the virtual host of an item. The export of a single host does not name it.
+/// Returns the virtual host of an item. An item without one is in `/`.
 fn host(item: &Value) -> &str {
     item["vhost"].as_str().unwrap_or("/")
 }
@@ -71,7 +76,19 @@ pub fn is_json(file: &[u8]) -> bool {
 /// # Errors
 /// The file is not JSON, or has none of RabbitMQ's lists.
 pub fn translate(file: &[u8], check: Check<'_>) -> Result<Translation, String> {
-    let root: Value = serde_json::from_str(&source::decode(file)?)
+    translate_into(file, None, check)
+}
+
+/// As [`translate`]. The export of a single virtual host goes into `vhost`, if that is given.
+///
+/// # Errors
+/// As [`translate`], or there is a `vhost` and the file is about several.
+pub fn translate_into(
+    file: &[u8],
+    vhost: Option<&str>,
+    check: Check<'_>,
+) -> Result<Translation, String> {
+    let mut root: Value = serde_json::from_str(&source::decode(file)?)
         .map_err(|error| format!("invalid JSON: {error}"))?;
     if let Some(key) = TRANSLATED
         .iter()
@@ -85,11 +102,18 @@ pub fn translate(file: &[u8], check: Check<'_>) -> Result<Translation, String> {
         ));
     }
 
+    single_host::expand(&mut root, vhost)?;
+
     let mut translator = Translator {
         check,
         result: Translation::default(),
         defined: BTreeSet::new(),
     };
+    if single_host::is_unnamed(&root) {
+        let why = "it names no virtual host, so it goes into \"/\"; choose another with --vhost";
+        translator.omit("the file", why);
+    }
+
     translator.hosts(&root);
     let policies = Policies::read(&mut translator, &root);
     for queue in list(&root["queues"]) {
@@ -99,13 +123,11 @@ pub fn translate(file: &[u8], check: Check<'_>) -> Result<Translation, String> {
         translator.exchange(exchange);
     }
 
-    // Bindings and permissions refer to the queues and exchanges above.
+    // Bindings refer to the queues and exchanges above.
     for binding in list(&root["bindings"]) {
         translator.binding(binding);
     }
-    for user in list(&root["users"]) {
-        users::translate(&mut translator, &root, user);
-    }
+    users::translate_all(&mut translator, &root);
 
     translator.omit_untranslated(&root);
     Ok(translator.result)

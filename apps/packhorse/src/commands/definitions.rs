@@ -30,6 +30,9 @@ pub(crate) enum Verb {
         /// TOML file, RabbitMQ's definitions.json, or - for standard input
         #[arg(default_value = "-")]
         file: PathBuf,
+        /// The virtual host for RabbitMQ's export of a single host; by default the one that the file names
+        #[arg(long, value_name = "NAME")]
+        vhost: Option<String>,
         /// Only show what would change
         #[arg(long)]
         dry_run: bool,
@@ -46,9 +49,10 @@ pub(crate) fn run(verb: &Verb) -> CommandResult {
         } => export(destination, online),
         Verb::Import {
             file,
+            vhost,
             dry_run,
             online,
-        } => import(file, *dry_run, online),
+        } => import(file, vhost.as_deref(), *dry_run, online),
     }
 }
 
@@ -62,13 +66,14 @@ fn export(destination: &Destination, online: &Online) -> CommandResult {
 }
 
 /// Reads a file of definitions as TOML. RabbitMQ's JSON is translated first.
-fn read_document(file: &Path) -> Result<String, End> {
+fn read_document(file: &Path, vhost: Option<&str>) -> Result<String, End> {
     let document = input::read_text(file, input::Limit::DEFINITIONS)?;
     if !packhorse_import::rabbitmq::is_json(document.as_bytes()) {
+        crate::commands::import::check_no_vhost(file, vhost)?;
         return Ok(document);
     }
 
-    let translation = crate::commands::import::from_rabbitmq(file, document.as_bytes())?;
+    let translation = crate::commands::import::from_rabbitmq(file, document.as_bytes(), vhost)?;
     for omission in &translation.omissions {
         errln!("packhorse: warning: {}", escape(omission));
     }
@@ -76,8 +81,8 @@ fn read_document(file: &Path) -> Result<String, End> {
     Ok(translation.definitions)
 }
 
-fn import(file: &Path, dry_run: bool, online: &Online) -> CommandResult {
-    let document = read_document(file)?;
+fn import(file: &Path, vhost: Option<&str>, dry_run: bool, online: &Online) -> CommandResult {
+    let document = read_document(file, vhost)?;
     let reply = operation::begin(
         online,
         Method::POST,

@@ -21,6 +21,9 @@ pub(crate) struct Import {
     /// The value of a placeholder in the file; may be repeated
     #[arg(long, short = 'D', value_name = "NAME=VALUE", value_parser = assignment)]
     define: Vec<(String, String)>,
+    /// The virtual host for RabbitMQ's export of a single host; by default the one that the file names
+    #[arg(long, value_name = "NAME")]
+    vhost: Option<String>,
     /// Replace existing files
     #[arg(long)]
     force: bool,
@@ -38,9 +41,21 @@ fn refused(file: &Path, why: &str) -> End {
     End::Refused(format!("{}: {}", file.display(), escape(why)))
 }
 
-pub(crate) fn from_rabbitmq(file: &Path, content: &[u8]) -> Result<rabbitmq::Translation, End> {
-    rabbitmq::translate(content, &packhorse_http::check_definitions)
+pub(crate) fn from_rabbitmq(
+    file: &Path,
+    content: &[u8],
+    vhost: Option<&str>,
+) -> Result<rabbitmq::Translation, End> {
+    rabbitmq::translate_into(content, vhost, &packhorse_http::check_definitions)
         .map_err(|why| refused(file, &why))
+}
+
+/// Fails if a virtual host is given for a file that is not RabbitMQ's.
+pub(crate) fn check_no_vhost(file: &Path, vhost: Option<&str>) -> CommandResult {
+    match vhost {
+        Some(_) => Err(refused(file, "--vhost needs RabbitMQ's definitions.json")),
+        None => Ok(()),
+    }
 }
 
 impl Import {
@@ -89,6 +104,7 @@ pub(crate) fn run(import: &Import) -> CommandResult {
     if rabbitmq::is_json(&content) {
         import_rabbitmq(import, &content)
     } else {
+        check_no_vhost(&import.file, import.vhost.as_deref())?;
         import_activemq(import, &content)
     }
 }
@@ -97,7 +113,7 @@ fn import_rabbitmq(import: &Import, content: &[u8]) -> CommandResult {
     let rabbitmq::Translation {
         definitions,
         omissions,
-    } = from_rabbitmq(&import.file, content)?;
+    } = from_rabbitmq(&import.file, content, import.vhost.as_deref())?;
     // Only the owner may read the file, because it can hold password hashes.
     let [path] = import.write([("definitions.toml", &definitions)], 0o600)?;
 

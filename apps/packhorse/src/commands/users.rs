@@ -101,6 +101,9 @@ pub(crate) struct UserSettings {
     /// Allow nothing until `packhorse permission grant`
     #[arg(long, conflicts_with = "allow")]
     no_permissions: bool,
+    /// Replace the comma-separated tags; monitoring lets a user read the status and the lists of clients
+    #[arg(long, value_name = "TAGS")]
+    tags: Option<String>,
     /// Maximum AMQP, OpenWire and STOMP connections, or none for no limit
     #[arg(long, value_name = "N", value_parser = parse_limit)]
     max_connections: Option<Limit>,
@@ -157,6 +160,7 @@ impl UserSettings {
             role,
             ref allow,
             no_permissions,
+            ref tags,
             max_connections,
             max_links,
             max_queues,
@@ -167,9 +171,11 @@ impl UserSettings {
             password,
             role,
             permissions,
+            tags: tags.as_deref().map(api::split_tags),
             max_connections,
             max_links,
             max_queues,
+            ..UserArguments::default()
         })
     }
 }
@@ -335,7 +341,7 @@ fn describe(done: &str, user: &api::User) {
         "`packhorse permission grant {} PATTERN RIGHTS`",
         shell_word(&name)
     );
-    let permissions: Vec<_> = user
+    let mut permissions: Vec<_> = user
         .permissions
         .iter()
         .map(|permission| {
@@ -347,6 +353,10 @@ fn describe(done: &str, user: &api::User) {
             .into_owned()
         })
         .collect();
+    for permission in &user.regex_permissions {
+        let names = permission::regex_text(&permission.vhost, &permission.regex);
+        permissions.push(escape(&format!("{} on {names}", permission.rights.join(","))).into());
+    }
 
     if permissions.is_empty() {
         outln!("user {name} {done} with no permissions; add some with {grant}");

@@ -54,5 +54,10 @@ pub(crate) async fn check_console(app: &App) -> Result<(), Problem> {
 }
 
 fn may_change_users(method: &Method, route: &str) -> bool {
-    !method.is_safe() && (route.starts_with("/api/v1/users") || route == "/api/v1/definitions")
+    let starts = [
+        "/api/v1/users",
+        "/api/v1/permissions",
+        "/api/v1/definitions",
+    ];
+    !method.is_safe() && starts.iter().any(|start| route.starts_with(start))
 }

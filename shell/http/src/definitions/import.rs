@@ -90,6 +90,9 @@ pub(super) fn plan(
 ) -> Result<(Vec<Change>, Imported), Problem> {
     check_rules(&wanted, &current)?;
     check_references(&wanted, &current)?;
+    if access.is_open() {
+        check_has_admin(&wanted)?;
+    }
 
     let current: SortedMap<_, _> = current
         .into_iter()
@@ -97,12 +100,6 @@ pub(super) fn plan(
         .collect();
     let mut changes = Vec::new();
     let mut summary = Imported::default();
-    if access.is_open() && has_users_but_no_admin(&wanted) {
-        let remedy = "add one with `packhorse user add NAME --role admin --data DIR`";
-        summary.warnings.push(format!(
-            "the users make a login necessary, and none is an administrator; {remedy}"
-        ));
-    }
 
     for (line, mut definition) in wanted {
         let identity = definition.identity();
@@ -143,17 +140,26 @@ pub(super) fn plan(
     Ok((changes, summary))
 }
 
-fn has_users_but_no_admin(wanted: &[(usize, Definition)]) -> bool {
+/// Fails if the document has users, but no administrator who can log in. As the first users of a
+/// broker, they would lock its operator out.
+fn check_has_admin(wanted: &[(usize, Definition)]) -> Result<(), Problem> {
     let mut has_users = false;
     for (_, definition) in wanted {
         if let Definition::User(_, user) = definition {
-            if user.role == Role::Admin {
-                return false;
+            if user.role == Role::Admin && user.password.is_some() {
+                return Ok(());
             }
             has_users = true;
         }
     }
-    has_users
+
+    if has_users {
+        let detail = "the users would make a login necessary, and none is an administrator with a \
+                      password; first run `packhorse user add NAME --role admin`, and import as \
+                      that user; nothing was imported";
+        return Err(Problem::conflict("no-administrator", detail));
+    }
+    Ok(())
 }
 
 /// Completes a definition with what a document need not repeat, so that it can be compared with the

@@ -185,22 +185,11 @@ impl Table {
     }
 
     fn user(mut self) -> Result<Definition, Mistake> {
-        let read = |text: &str| {
-            packhorse_auth::import_hash(text)
-                .ok_or("must be as `packhorse import` writes it".into())
-        };
-        let hash = if self.fields.contains_key("password_hash") {
-            Some(self.take("password_hash", read)?)
-        } else {
-            None
-        };
-
         let (name, given) = self.split::<UserArguments>("name")?;
         let mut scratch = packhorse_access::Users::new([0; 32]);
         let user = scratch
             .add(&name, packhorse_auth::new_user_id())
             .map_err(|error| self.locate(error.text))?;
-        user.password = hash;
         crate::users::shapes::apply(given, user).map_err(|error| self.locate(error.text))?;
         Ok(Definition::User(name, user.clone().into()))
     }

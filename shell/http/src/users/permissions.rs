@@ -3,15 +3,19 @@
 use super::{edit_user, find, names, page, shapes};
 use crate::api::Answer;
 use crate::arguments::{Arguments, Body};
+use crate::problem::Problem;
 use crate::request::ApiRequest;
 use axum::Json;
-use packhorse_access::Rights;
+use packhorse_access::{Regex, Rights};
 use packhorse_api::users::{
-    ChangedUser, GrantArguments, Permission, PermissionPage, UserPage, UserPermission,
+    ChangedUser, GrantArguments, HostPermissions, Permission, PermissionPage, UserPage,
+    UserPermission, UserRegexPermission,
 };
+use packhorse_model::{Host, Pattern, host_prefix};
 
 fn by_user(page: UserPage) -> PermissionPage {
     let mut permissions = Vec::new();
+    let mut regex_permissions = Vec::new();
     for user in page.users {
         for Permission { pattern, rights } in user.permissions {
             permissions.push(UserPermission {
@@ -20,11 +24,57 @@ fn by_user(page: UserPage) -> PermissionPage {
                 rights,
             });
         }
+
+        for permission in user.regex_permissions {
+            regex_permissions.push(UserRegexPermission {
+                user: user.name.clone(),
+                vhost: permission.vhost,
+                regex: permission.regex,
+                rights: permission.rights,
+            });
+        }
     }
 
     PermissionPage {
         permissions,
+        regex_permissions,
         next: page.next,
+    }
+}
+
+/// The names that a grant or a revocation is about.
+#[derive(Clone)]
+enum Scope {
+    Patterns(Vec<Pattern>),
+    Regex { prefix: String, regex: Regex },
+}
+
+impl Scope {
+    /// Reads `text` as the parameters `regex` and `vhost` say.
+    fn read(request: &ApiRequest, text: &str) -> Result<Scope, Problem> {
+        let vhost = request.query.get("vhost");
+        if request.query.flag("regex")? {
+            return Ok(Scope::Regex {
+                prefix: host_prefix(vhost.map_or("/", String::as_str)),
+                regex: Regex::new(text).map_err(packhorse_access::Error::from)?,
+            });
+        }
+
+        if vhost.is_some() {
+            let detail = "vhost needs regex=true; a pattern names its host, as in vhost:shop.#";
+            return Err(Problem::bad("invalid-parameter", detail));
+        }
+        Ok(Scope::Patterns(shapes::patterns(text)?))
+    }
+
+    /// Describes a change for the audit line, whose path has the pattern or the expression.
+    fn describe(&self, verb: &str, rights: Rights) -> String {
+        match self {
+            Scope::Patterns(_) => format!("{verb} {rights}"),
+            Scope::Regex { prefix, .. } => {
+                format!("{verb} {rights} by regex in {}", Host::of(prefix).name())
+            }
+        }
     }
 }
 
@@ -65,20 +115,26 @@ pub(crate) async fn get_permissions(request: ApiRequest) -> Answer<PermissionPag
     put, path = "/api/v1/permissions/{user}/{pattern}",
     params(
         ("user" = String, Path, description = "User name"),
-        ("pattern" = String, Path, description = "Address pattern, percent-encoded"),
+        ("pattern" = String, Path, description = "Address pattern or regular expression, percent-encoded"),
+        ("regex" = Option<bool>, Query, description = "Read the pattern as a regular expression"),
+        ("vhost" = Option<String>, Query, description = "The virtual host of a regular expression; `/` by default"),
     ),
     request_body = GrantArguments,
     responses((status = 200, body = ChangedUser, description = "The change is durable"))
 ))]
 pub(crate) async fn grant(request: ApiRequest, body: Body) -> Answer<ChangedUser> {
-    let [name, pattern] = names(&request, &[])?;
+    let [name, pattern] = names(&request, &["regex", "vhost"])?;
     let rights: Rights = GrantArguments::parse(body)?.rights.join(",").parse()?;
-    request.caller.record_change(format!("grant {rights}"));
-    edit_user(request.caller, name, move |user| {
-        for pattern in shapes::patterns(&pattern)? {
-            user.grant(pattern, rights)?;
-        }
-        Ok(())
+    let scope = Scope::read(&request, &pattern)?;
+    request
+        .caller
+        .record_change(scope.describe("grant", rights));
+
+    edit_user(request.caller, name, move |user| match scope {
+        Scope::Patterns(patterns) => patterns
+            .into_iter()
+            .try_for_each(|pattern| user.grant(pattern, rights)),
+        Scope::Regex { prefix, regex } => user.grant_regex(Host::of(&prefix), regex, rights),
     })
     .await
 }
@@ -92,23 +148,53 @@ pub(crate) async fn grant(request: ApiRequest, body: Body) -> Answer<ChangedUser
         ("user" = String, Path, description = "User name"),
         ("pattern" = String, Path, description = "The pattern of the grant, percent-encoded"),
         ("rights" = Option<String>, Query, description = "Comma-separated rights; all by default"),
+        ("regex" = Option<bool>, Query, description = "Read the pattern as a regular expression"),
+        ("vhost" = Option<String>, Query, description = "The virtual host of a regular expression; `/` by default"),
     ),
     responses((status = 200, body = ChangedUser, description = "The change is durable"))
 ))]
 pub(crate) async fn revoke(request: ApiRequest) -> Answer<ChangedUser> {
-    let [name, pattern] = names(&request, &["rights"])?;
+    let [name, pattern] = names(&request, &["rights", "regex", "vhost"])?;
     let rights: Rights = request
         .query
         .get("rights")
         .map_or("all", String::as_str)
         .parse()?;
-    request.caller.record_change(format!("revoke {rights}"));
+    let scope = Scope::read(&request, &pattern)?;
+    request
+        .caller
+        .record_change(scope.describe("revoke", rights));
+
+    edit_user(request.caller, name, move |user| match scope {
+        Scope::Patterns(patterns) => patterns
+            .iter()
+            .try_for_each(|pattern| user.revoke(pattern, rights)),
+        Scope::Regex { prefix, regex } => user.revoke_regex(Host::of(&prefix), &regex, rights),
+    })
+    .await
+}
+
+/// Replace the permissions of a user in one virtual host
+///
+/// Those in other hosts stay, also if they are the default permissions. They are in force while the role is `user`.
+#[cfg_attr(test, utoipa::path(
+    put, path = "/api/v1/permissions/{user}/vhosts/{vhost}",
+    params(
+        ("user" = String, Path, description = "User name"),
+        ("vhost" = String, Path, description = "Name of the virtual host, percent-encoded"),
+    ),
+    request_body = HostPermissions,
+    responses((status = 200, body = ChangedUser, description = "The change is durable"))
+))]
+pub(crate) async fn replace_permissions(request: ApiRequest, body: Body) -> Answer<ChangedUser> {
+    let [name, vhost] = names(&request, &[])?;
+    let given = HostPermissions::parse(body)?;
+    request
+        .caller
+        .record_change(packhorse_api::to_json(&given).to_string());
 
     edit_user(request.caller, name, move |user| {
-        for pattern in shapes::patterns(&pattern)? {
-            user.revoke(&pattern, rights)?;
-        }
-        Ok(())
+        shapes::replace_in_host(&vhost, &given, user)
     })
     .await
 }

@@ -1,11 +1,12 @@
 //! Converts users between the API's types and the stored ones.
 
 use crate::arguments::Arguments;
-use packhorse_access::{Error, ErrorKind};
-use packhorse_api::users::{PasswordArguments, Permission, Token, User, UserArguments};
-use packhorse_auth::hash_password;
-use packhorse_model::Pattern;
-use std::collections::BTreeMap;
+use packhorse_access::{Error, ErrorKind, Regex, Role};
+use packhorse_api::users::{
+    HostPermissions, PasswordArguments, Permission, RegexPermission, Token, User, UserArguments,
+};
+use packhorse_auth::{hash_password, import_hash};
+use packhorse_model::{Host, Pattern, host_prefix};
 
 pub(super) fn report(name: &str, user: &packhorse_access::User) -> User {
     let permissions = user.effective_permissions().into_iter();
@@ -19,6 +20,8 @@ pub(super) fn report(name: &str, user: &packhorse_access::User) -> User {
                 rights: rights.names(),
             })
             .collect(),
+        regex_permissions: regex_permissions(user),
+        tags: user.tags().to_vec(),
         default_permissions: user.has_default_permissions(),
         max_connections: user.limits.connections,
         max_links: user.limits.links,
@@ -34,22 +37,48 @@ pub(super) fn report(name: &str, user: &packhorse_access::User) -> User {
     }
 }
 
+fn regex_permissions(user: &packhorse_access::User) -> Vec<RegexPermission> {
+    if !user.has_own_permissions() {
+        return Vec::new();
+    }
+
+    let show = |permission: packhorse_access::RegexPermission<'_>| RegexPermission {
+        vhost: permission.host.name().into(),
+        regex: permission.regex.to_string(),
+        rights: permission.rights.names(),
+    };
+    user.regex_permissions().iter().map(show).collect()
+}
+
 pub(super) fn patterns(text: &str) -> Result<Vec<Pattern>, Error> {
     Pattern::parse_list(text).map_err(|error| ErrorKind::Invalid.error(error.to_string()))
 }
 
+const PERMISSIONS: (&str, &str) = (
+    "permissions",
+    "a list of objects with a pattern and a list of rights",
+);
+const REGEX_PERMISSIONS: (&str, &str) = (
+    "regex_permissions",
+    "a list of objects with a regex, a list of rights and an optional vhost",
+);
+
+impl Arguments for HostPermissions {
+    const RULES: &[(&str, &str)] = &[PERMISSIONS, REGEX_PERMISSIONS];
+}
+
 impl Arguments for UserArguments {
-    const SECRET: &[&str] = &["password"];
+    const SECRET: &[&str] = &["password", "password_hash"];
     const RULES: &[(&str, &str)] = &[
         ("password", "a string or null"),
         ("role", "admin, viewer or user"),
-        (
-            "permissions",
-            "a list of objects with a pattern and a list of rights",
-        ),
+        PERMISSIONS,
         ("max_connections", "a whole number or null"),
         ("max_links", "a whole number or null"),
         ("max_queues", "a whole number or null"),
+        REGEX_PERMISSIONS,
+        ("tags", "a list of strings"),
+        ("password_hash", "a string"),
     ];
 }
 
@@ -61,6 +90,7 @@ pub(super) fn describe(arguments: &UserArguments) -> String {
         .map(|password| password.as_ref().map(|_| "(hidden)".into()));
     serde_json::to_string(&UserArguments {
         password,
+        password_hash: arguments.password_hash.as_ref().map(|_| "(hidden)".into()),
         ..arguments.clone()
     })
     .expect("all keys are strings")
@@ -73,22 +103,78 @@ pub(crate) fn apply(
     if let Some(role) = arguments.role {
         user.role = role.parse()?;
     }
-    if let Some(permissions) = arguments.permissions {
-        user.permissions = Some(BTreeMap::new());
-        for permission in permissions {
-            let rights = permission.rights.join(",").parse()?;
-            for pattern in patterns(&permission.pattern)? {
-                user.grant(pattern, rights)?;
-            }
-        }
+    if arguments.permissions.is_some() || arguments.regex_permissions.is_some() {
+        let given = HostPermissions {
+            permissions: arguments.permissions.unwrap_or_default(),
+            regex_permissions: arguments.regex_permissions.unwrap_or_default(),
+        };
+        user.clear_permissions();
+        grant_all(&given, user)?;
     }
 
     user.limits.connections = arguments.max_connections.unwrap_or(user.limits.connections);
     user.limits.links = arguments.max_links.unwrap_or(user.limits.links);
     user.limits.queues = arguments.max_queues.unwrap_or(user.limits.queues);
+    if let Some(tags) = arguments.tags {
+        user.set_tags(tags)?;
+    }
+
+    if let Some(text) = arguments.password_hash {
+        let rule =
+            "password_hash must be $rabbitmq$ and a salted SHA-256 or SHA-512 hash in base64";
+        user.password = Some(import_hash(&text).ok_or_else(|| ErrorKind::Invalid.error(rule))?);
+    }
     if let Some(password) = arguments.password {
         user.password = password.as_deref().map(hash_password).transpose()?;
     }
+    Ok(())
+}
+
+fn grant_all(given: &HostPermissions, user: &mut packhorse_access::User) -> Result<(), Error> {
+    for permission in &given.permissions {
+        let rights = permission.rights.join(",").parse()?;
+        for pattern in patterns(&permission.pattern)? {
+            user.grant(pattern, rights)?;
+        }
+    }
+
+    for permission in &given.regex_permissions {
+        let prefix = host_prefix(&permission.vhost);
+        let regex = Regex::new(&permission.regex)?;
+        let rights = permission.rights.join(",").parse()?;
+        user.grant_regex(Host::of(&prefix), regex, rights)?;
+    }
+    Ok(())
+}
+
+/// Replaces a user's permissions in one virtual host, and keeps those in the others. A user with
+/// another role than `user` gets them for the case of a demotion.
+pub(super) fn replace_in_host(
+    vhost: &str,
+    given: &HostPermissions,
+    user: &mut packhorse_access::User,
+) -> Result<(), Error> {
+    let prefix = host_prefix(vhost);
+    let host = Host::of(&prefix);
+
+    let mut is_in_host = given.regex_permissions.iter().all(|one| one.vhost == vhost);
+    for permission in &given.permissions {
+        let listed = patterns(&permission.pattern)?;
+        is_in_host &= listed.iter().all(|one| Host::of(one.as_str()) == host);
+    }
+    if !is_in_host {
+        let rule = format!("every permission must be in the virtual host {vhost:?}");
+        return Err(ErrorKind::Invalid.error(rule));
+    }
+
+    let mut changed = user.clone();
+    changed.role = Role::User;
+    changed.permissions = Some(changed.effective_permissions());
+    changed.clear_permissions_in(host);
+    grant_all(given, &mut changed)?;
+
+    changed.role = user.role;
+    *user = changed;
     Ok(())
 }
 

@@ -1,11 +1,10 @@
-//! Users and their permissions. A regular expression that no pattern can express grants less, never
-//! more.
+//! Users with their tags, limits and permissions. What cannot be expressed grants less, never more.
 
+use super::permissions::{FIELDS, Grants, excluding};
 use super::{Translator, host, list, text};
-use packhorse_model::{FullName, Pattern, host_prefix};
-use regex_lite::Regex;
+use packhorse_regex::Regex;
 use serde_json::{Value, json};
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 pub(super) const PREDEFINED: [&str; 5] = [
     "amq.direct",
@@ -14,27 +13,34 @@ pub(super) const PREDEFINED: [&str; 5] = [
     "amq.headers",
     "amq.match",
 ];
-/// The name by which a permission refers to the default exchange.
-const DEFAULT_EXCHANGE: &str = "amq.default";
-const FIELDS: [&str; 3] = ["configure", "write", "read"];
+const ADMINISTRATOR: &str = "administrator";
 
-pub(super) fn translate(translator: &mut Translator<'_>, root: &Value, user: &Value) {
+pub(super) fn translate_all(translator: &mut Translator<'_>, root: &Value) {
+    let mut names = BTreeSet::new();
+    for user in list(&root["users"]) {
+        names.insert(text(&user["name"]));
+        translate(translator, root, user);
+    }
+
+    for key in ["permissions", "topic_permissions"] {
+        for permission in list(&root[key]) {
+            let user = text(&permission["user"]);
+            if !names.contains(user) {
+                let what = format!("{key} of user {user:?} in vhost {:?}", host(permission));
+                translator.omit(&what, "the user is not in the file");
+            }
+        }
+    }
+}
+
+fn translate(translator: &mut Translator<'_>, root: &Value, user: &Value) {
     let name = text(&user["name"]);
     let what = format!("user {name:?}");
     if name == "guest" {
-        return translator
-            .omit(&what, "RabbitMQ admits it only on loopback; `packhorse user add guest` admits it from anywhere");
+        let why = "RabbitMQ admits it only on loopback; `packhorse user add guest` admits it from \
+                   anywhere";
+        return translator.omit(&what, why);
     }
-
-    // The tags are either a list or one comma-separated string.
-    let mut tags = Vec::from_iter(
-        list(&user["tags"])
-            .iter()
-            .map(text)
-            .chain(text(&user["tags"]).split(','))
-            .map(str::trim),
-    );
-    tags.retain(|tag| !matches!(*tag, "" | "management"));
 
     let mut fields = json!({
         "name": name,
@@ -46,188 +52,102 @@ pub(super) fn translate(translator: &mut Translator<'_>, root: &Value, user: &Va
         _ if text(&user["hashing_algorithm"]).ends_with("md5") => {
             translator.omit(&what, "its MD5 hash is left out; set a password")
         }
+        super::HIDDEN_HASH => translator.omit(&what, "the file lacks its hash; set a password"),
         hash => fields["password_hash"] = format!("$rabbitmq${hash}").into(),
     }
     if user["limits"]["max-channels"].is_u64() {
         translator.omit(&what, "max-channels is left out; see max_links");
     }
 
-    // A later permission replaces an earlier one for the same host.
-    let own = list(&root["permissions"])
-        .iter()
-        .filter(|permission| permission["user"] == name);
-    let by_host = BTreeMap::from_iter(own.map(|permission| (host(permission), permission)));
+    let tags = tags(user);
+    if tags.iter().any(|tag| *tag != ADMINISTRATOR) {
+        fields["tags"] = json!(tags);
+    }
+    if tags.contains(&"impersonator") {
+        let why = "the tag impersonator has no effect, so user_id must be the sender's name";
+        translator.omit(&what, why);
+    }
 
-    if tags.contains(&"administrator") {
+    if tags.contains(&ADMINISTRATOR) {
         fields["role"] = "admin".into();
         translator.omit(
             &what,
             "as an administrator, it has every right in every vhost, whatever its permissions were",
         );
     } else {
-        for tag in &tags {
-            translator.omit(
-                &what,
-                &format!("the tag {tag} is left out; the roles are user, viewer and admin"),
-            );
+        let grants = all_grants(translator, root, name);
+        fields["permissions"] = grants.patterns.into();
+        if !grants.regexes.is_empty() {
+            fields["regex_permissions"] = grants.regexes.into();
         }
-        fields["permissions"] = by_host
-            .values()
-            .flat_map(|permission| grants(translator, root, permission))
-            .collect();
     }
     translator.define("user", name.into(), &what, &fields);
 }
 
-/// Translates a user's permission in one virtual host into grants. Each of its three regular
-/// expressions becomes an equivalent pattern, or else the matching names in this file.
-fn grants(translator: &mut Translator<'_>, root: &Value, permission: &Value) -> Vec<Value> {
-    let prefix = host_prefix(host(permission));
-    let mut grants = Vec::new();
-    let topics = list(&root["topic_permissions"])
+/// Returns the tags of a user, which are either a list or one comma-separated string.
+fn tags(user: &Value) -> Vec<&str> {
+    let listed = list(&user["tags"]).iter().map(text);
+    listed
+        .chain(text(&user["tags"]).split(','))
+        .map(str::trim)
+        .filter(|tag| !tag.is_empty())
+        .collect()
+}
+
+fn all_grants(translator: &mut Translator<'_>, root: &Value, user: &str) -> Grants {
+    // A later permission replaces an earlier one for the same host.
+    let by_host: BTreeMap<_, _> = list(&root["permissions"])
         .iter()
-        .filter(|topic| topic["user"] == permission["user"] && host(topic) == host(permission));
+        .filter(|permission| permission["user"] == user)
+        .map(|permission| (host(permission), permission))
+        .collect();
 
-    for field in FIELDS
-        .into_iter()
-        .filter(|field| !matches!(text(&permission[field]), "" | "^$"))
-    {
-        let what = format!(
-            "permission {field} of user {:?} in vhost {:?}",
-            text(&permission["user"]),
-            host(permission)
-        );
+    let mut all = Grants::default();
+    for permission in by_host.values() {
+        let in_host = grants_in_host(translator, root, permission);
+        all.patterns.extend(in_host.patterns);
+        all.regexes.extend(in_host.regexes);
+    }
+    all
+}
 
-        // Leave out the exchanges on which a topic permission allows only some routing keys.
-        let is_limited = |topic: &&Value| {
-            topic[field]
-                .as_str()
-                .is_some_and(|keys| exact_pattern(keys).as_deref() != Some("#"))
-        };
-        let withheld = Vec::from_iter(
-            topics
-                .clone()
-                .filter(is_limited)
-                .map(|topic| text(&topic["exchange"])),
-        );
-        for name in &withheld {
-            let why = format!(
-                "exchange {name:?} is left out, because rights cannot depend on routing keys"
-            );
+fn grants_in_host(translator: &mut Translator<'_>, root: &Value, permission: &Value) -> Grants {
+    let user = text(&permission["user"]);
+    let vhost = host(permission);
+
+    let mut grants = Grants::default();
+    for field in FIELDS {
+        let what = format!("permission {field} of user {user:?} in vhost {vhost:?}");
+        let mut expression = text(&permission[field]).to_owned();
+
+        // The expression is checked alone first, so that it cannot close a group of the exclusion.
+        let withheld = limited_exchanges(root, permission, field);
+        if !withheld.is_empty() && !expression.is_empty() && Regex::new(&expression).is_ok() {
+            for name in &withheld {
+                let why = format!(
+                    "exchange {name:?} is left out, because rights cannot depend on routing keys"
+                );
+                translator.omit(&what, &why);
+            }
+            expression = excluding(&withheld, &expression);
+        }
+
+        if let Err(why) = grants.add(vhost, field, &expression) {
             translator.omit(&what, &why);
         }
-
-        let expression = text(&permission[field]);
-        let regex = match Regex::new(expression) {
-            Ok(regex) => regex,
-            Err(error) => {
-                translator.omit(&what, &error.to_string());
-                continue;
-            }
-        };
-
-        let mut names = match exact_pattern(expression) {
-            Some(pattern) if withheld.is_empty() => vec![pattern],
-            _ => {
-                translator.omit(
-                    &what,
-                    &format!("{expression:?} is granted only for the names in this file"),
-                );
-                let mut names = defined_names(translator, &prefix);
-                names.retain(|name| regex.is_match(name) && !withheld.contains(&name.as_str()));
-                names
-            }
-        };
-
-        // Only `write` on the default exchange lets a client send to a queue by its name, and then
-        // to every queue.
-        let sends_to_queues = field == "write" && regex.is_match(DEFAULT_EXCHANGE);
-        if sends_to_queues
-            && !names
-                .iter()
-                .any(|name| name == "#" || name == DEFAULT_EXCHANGE)
-        {
-            names.push(DEFAULT_EXCHANGE.into());
-        }
-
-        let rights: &[&str] = match field {
-            "configure" => &["create", "delete"],
-            "read" => &["receive", "browse"],
-            _ if sends_to_queues => &["send"],
-            _ => &["route"],
-        };
-        let patterns = names
-            .iter()
-            .flat_map(|name| Pattern::new(&format!("{prefix}{name}")));
-        grants.extend(
-            patterns.map(|pattern| json!({ "pattern": pattern.spelling(), "rights": rights })),
-        );
     }
+
+    grants.admit_to(vhost);
     grants
 }
 
-/// Returns the names of the queues and exchanges in the host with this prefix, except those that
-/// read as wildcards.
-fn defined_names(translator: &Translator<'_>, prefix: &str) -> Vec<String> {
-    let mut names = Vec::from(PREDEFINED.map(String::from));
-    for (kind, full_name) in &translator.defined {
-        let name = FullName::parse(full_name);
-        if matches!(*kind, "queue" | "exchange")
-            && name.is_in(prefix)
-            && !name.local().contains(['*', '#'])
-        {
-            names.push(name.local().into());
-        }
-    }
-    names
-}
-
-/// Converts a regular expression into a pattern that matches the same names. Three forms are known:
-/// `.*` becomes `#`, `^a\.b$` becomes `a.b`, and `^a\..*` becomes `a.*.#`.
-fn exact_pattern(expression: &str) -> Option<String> {
-    let open = [".*$", ".*", ".+$", ".+"]
+/// Returns the exchanges on which a topic permission allows only some routing keys for `field`.
+fn limited_exchanges<'a>(root: &'a Value, permission: &Value, field: &str) -> Vec<&'a str> {
+    let is_limited = |keys: &str| !matches!(keys, ".*" | "^.*" | ".*$" | "^.*$");
+    list(&root["topic_permissions"])
         .iter()
-        .find_map(|end| expression.strip_suffix(end));
-    if let Some("" | "^") = open {
-        return Some("#".into());
-    }
-
-    let rest = open.unwrap_or(expression).strip_prefix('^')?;
-    let (name, tail) = match rest.strip_suffix(r"\.") {
-        Some(prefix) => (prefix, ".*.#"),
-        None => (rest.strip_suffix('$')?, ""),
-    };
-
-    let is_literal = name.split(r"\.").all(|part| {
-        !part.is_empty()
-            && part
-                .chars()
-                .all(|c| c.is_alphanumeric() || "_-".contains(c))
-    });
-    is_literal.then(|| name.replace('\\', "") + tail)
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn an_exact_pattern_matches_the_same_names() {
-        for expression in [".*", "^.*$", r"^a\..*", r"^a\.b\.", r"^a\.b$"] {
-            let pattern = Pattern::new(&exact_pattern(expression).unwrap()).unwrap();
-            let regex = Regex::new(expression).unwrap();
-            for name in ["a", "ab", "a.b", "a.b.c", "b.a.b"] {
-                assert_eq!(
-                    pattern.matches(name),
-                    regex.is_match(name),
-                    "{expression} {name}"
-                );
-            }
-        }
-        assert!(
-            ["^a.*", r"a\..*", "^a.b$", "^(a|b)$", r"^a\.*", ""]
-                .iter()
-                .all(|expression| exact_pattern(expression).is_none())
-        );
-    }
+        .filter(|topic| topic["user"] == permission["user"] && host(topic) == host(permission))
+        .filter(|topic| topic[field].as_str().is_some_and(is_limited))
+        .map(|topic| text(&topic["exchange"]))
+        .collect()
 }

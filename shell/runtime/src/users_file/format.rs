@@ -2,8 +2,8 @@
 
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
-use packhorse_access::{PasswordHash, Token, User, Users};
-use packhorse_model::Pattern;
+use packhorse_access::{PasswordHash, Regex, Token, User, Users};
+use packhorse_model::{Host, Pattern, host_prefix};
 use packhorse_sasl::scram::{Key, Verifier};
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
@@ -30,10 +30,18 @@ struct UserEntry {
     max_connections: Option<u32>,
     max_links: Option<u32>,
     max_queues: Option<u32>,
-    permissions: Option<BTreeMap<String, Vec<String>>>,
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    tags: Vec<String>,
+    permissions: Option<RightsByText>,
+    /// By the name of the virtual host.
+    #[serde(skip_serializing_if = "BTreeMap::is_empty")]
+    regex_permissions: BTreeMap<String, RightsByText>,
     #[serde(skip_serializing_if = "BTreeMap::is_empty")]
     tokens: BTreeMap<String, TokenEntry>,
 }
+
+/// The names of the rights for each pattern or regular expression.
+type RightsByText = BTreeMap<String, Vec<String>>;
 
 #[derive(Deserialize, Serialize)]
 #[serde(deny_unknown_fields)]
@@ -99,8 +107,19 @@ impl From<&User> for UserEntry {
             digest: STANDARD.encode(token.digest),
             expires_ms: token.expires_ms,
         };
+
+        let mut regex_permissions = BTreeMap::<String, RightsByText>::new();
+        for permission in user.regex_permissions().iter() {
+            regex_permissions
+                .entry(permission.host.name().into())
+                .or_default()
+                .insert(permission.regex.to_string(), permission.rights.names());
+        }
+
         UserEntry {
             id: user.id,
+            tags: user.tags().to_vec(),
+            regex_permissions,
             role: Some(user.role.to_string()),
             argon2id: user.password.as_ref().map(|hash| hash.argon2id.clone()),
             scram: user.password.as_ref().map(|hash| hash.scram.encode()),
@@ -153,6 +172,20 @@ impl UserEntry {
                 user.grant(pattern, rights.join(",").parse()?)?;
             }
         }
+
+        for (host, permissions) in self.regex_permissions {
+            // Even an empty table ends the default permissions.
+            user.permissions.get_or_insert_default();
+
+            let prefix = host_prefix(&host);
+            for (expression, rights) in permissions {
+                let regex = Regex::new(&expression)?;
+                if !rights.is_empty() {
+                    user.grant_regex(Host::of(&prefix), regex, rights.join(",").parse()?)?;
+                }
+            }
+        }
+        user.set_tags(self.tags)?;
 
         // The role comes after the grants, which a promoted user keeps for the case of a demotion.
         if let Some(role) = self.role {
@@ -213,6 +246,10 @@ mod tests {
                 "user \"new\": argon2id and scram",
             ),
             ("[users]\nnew = 'hunter2'", "line "),
+            (
+                "[users.new.regex_permissions.shop]\n'(' = ['send']",
+                "invalid regular expression",
+            ),
             ("[users.new.permissions]\nq = ['write']", "got \"write\""),
         ] {
             let error = decode(&format!("{FIXTURE}{entry}")).unwrap_err();

@@ -9,6 +9,7 @@ mod inputs;
 mod messages;
 mod providers;
 mod rabbitmq;
+mod regex_permissions;
 mod targets;
 mod transfer;
 mod translation;

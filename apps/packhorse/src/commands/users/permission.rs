@@ -1,12 +1,13 @@
 //! `packhorse permission`.
 
 use super::{Subject, Target, check_patterns, describe};
-use crate::CommandResult;
 use crate::client::http::{Answer, Method, body, get};
 use crate::client::paging::get_pages;
 use crate::client::url::{encode, query};
-use clap::Subcommand;
-use packhorse_access::Rights;
+use crate::output::escape;
+use crate::{CommandResult, End};
+use clap::{Args, Subcommand};
+use packhorse_access::{Regex, Rights};
 use packhorse_api::users::{GrantArguments, PermissionPage, User};
 
 /// The permission commands.
@@ -18,8 +19,9 @@ pub(crate) enum Permission {
         #[command(flatten)]
         subject: Subject,
         /// Comma-separated names, addresses or patterns: . separates segments, * matches one segment and # any number
-        #[arg(value_parser = check_patterns)]
         pattern: String,
+        #[command(flatten)]
+        syntax: Syntax,
         /// Any of send, receive, browse, create, delete, manage and route, or all
         #[arg(required = true)]
         rights: Vec<Rights>,
@@ -30,8 +32,9 @@ pub(crate) enum Permission {
         #[command(flatten)]
         subject: Subject,
         /// The pattern as `permission list` shows it
-        #[arg(value_parser = check_patterns)]
         pattern: String,
+        #[command(flatten)]
+        syntax: Syntax,
         /// The rights to revoke
         #[arg(default_value = "all")]
         rights: Vec<Rights>,
@@ -46,6 +49,43 @@ pub(crate) enum Permission {
     },
 }
 
+/// How to read the pattern.
+#[derive(Args)]
+pub(crate) struct Syntax {
+    /// Read PATTERN as a regular expression, which matches anywhere in a name unless it has ^ or $
+    #[arg(long)]
+    regex: bool,
+    /// The virtual host in which the regular expression applies, if it is not /
+    #[arg(long, value_name = "NAME", requires = "regex")]
+    vhost: Option<String>,
+}
+
+impl Syntax {
+    /// Checks a pattern, and returns the path for a change of its rights.
+    fn path(&self, subject: &Subject, pattern: &str, rights: Option<&str>) -> Result<String, End> {
+        let mistake = if self.regex {
+            Regex::new(pattern).err().map(|error| error.to_string())
+        } else {
+            check_patterns(pattern).err().map(|error| error.to_string())
+        };
+        if let Some(mistake) = mistake {
+            return Err(End::Usage(escape(&mistake).into()));
+        }
+
+        let parameters = query(&[
+            ("rights", rights),
+            ("regex", self.regex.then_some("true")),
+            ("vhost", self.vhost.as_deref()),
+        ]);
+        Ok(subject.path("permissions", &format!("/{}{parameters}", encode(pattern))))
+    }
+}
+
+/// Returns how a regular expression is shown among patterns.
+pub(super) fn regex_text(vhost: &str, regex: &str) -> String {
+    format!("{regex} (regex in {vhost})")
+}
+
 pub(crate) fn run(verb: &Permission) -> CommandResult {
     let names = |rights: &[Rights]| {
         rights
@@ -54,19 +94,17 @@ pub(crate) fn run(verb: &Permission) -> CommandResult {
             .flat_map(Rights::names)
             .collect::<Vec<_>>()
     };
-    let path = |subject: &Subject, pattern: &str| {
-        subject.path("permissions", &format!("/{}", encode(pattern)))
-    };
     let show = |user: &User| describe("updated", user);
 
     match verb {
         Permission::Grant {
             subject,
             pattern,
+            syntax,
             rights,
         } => subject.request(
             Method::PUT,
-            &path(subject, pattern),
+            &syntax.path(subject, pattern, None)?,
             &body(&GrantArguments {
                 rights: names(rights),
             }),
@@ -75,10 +113,10 @@ pub(crate) fn run(verb: &Permission) -> CommandResult {
         Permission::Revoke {
             subject,
             pattern,
+            syntax,
             rights,
         } => {
-            let path =
-                path(subject, pattern) + &query(&[("rights", Some(&names(rights).join(",")))]);
+            let path = syntax.path(subject, pattern, Some(&names(rights).join(",")))?;
             subject.request(Method::DELETE, &path, "", show)
         }
         Permission::List { name, target } => {
@@ -88,6 +126,13 @@ pub(crate) fn run(verb: &Permission) -> CommandResult {
                         table.row(cells![
                             permission.user,
                             permission.pattern,
+                            permission.rights.join(",")
+                        ]);
+                    }
+                    for permission in &page.regex_permissions {
+                        table.row(cells![
+                            permission.user,
+                            regex_text(&permission.vhost, &permission.regex),
                             permission.rights.join(",")
                         ]);
                     }

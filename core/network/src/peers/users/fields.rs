@@ -1,15 +1,17 @@
 //! A user as named fields, each of which can change independently of the others.
 
 use bytes::Bytes;
-use packhorse_access::{PasswordHash, Token, User};
+use packhorse_access::{PasswordHash, Regex, Token, User};
 use packhorse_lane::wire::Wire;
-use packhorse_model::{Pattern, SortedMap};
+use packhorse_model::{Host, Pattern, SortedMap};
 use packhorse_sasl::scram::Verifier;
 
 pub(super) type Fields = SortedMap<String, Bytes>;
 
 pub(super) const ID: &str = "id";
 const PASSWORD: &str = "password";
+const REGEX: &str = "regex";
+const TAGS: &str = "tags";
 
 /// Encodes a user as fields. Each right and each token is a field of its own.
 pub(super) fn split(user: &User) -> Fields {
@@ -48,6 +50,19 @@ pub(super) fn split(user: &User) -> Fields {
         }
     }
 
+    // The prefix of a host has no line break.
+    for permission in user.regex_permissions().iter() {
+        let prefix = permission.host.prefix();
+        for right in permission.rights.names() {
+            let name = format!("{REGEX}:{right}:{prefix}\n{}", permission.regex);
+            set(&name, Some(Vec::new()));
+        }
+    }
+
+    if !user.tags().is_empty() {
+        set(TAGS, Some(user.tags().to_vec().encode()));
+    }
+
     for (name, token) in &user.tokens {
         set(
             &format!("token:{name}"),
@@ -75,6 +90,15 @@ pub(super) fn join(fields: &Fields) -> Option<User> {
             ("max_connections", _) => user.limits.connections = Some(Wire::decode(value).ok()?),
             ("max_links", _) => user.limits.links = Some(Wire::decode(value).ok()?),
             ("max_queues", _) => user.limits.queues = Some(Wire::decode(value).ok()?),
+            (TAGS, _) => user.set_tags(Wire::decode(value).ok()?).ok()?,
+            (REGEX, grant) => {
+                let (right, scope) = grant.split_once(':')?;
+                let (prefix, expression) = scope.split_once('\n')?;
+                if let Ok(right) = right.parse() {
+                    // Concurrent additions can exceed the limit, as they can that on tokens.
+                    let _ = user.grant_regex(Host::of(prefix), Regex::stored(expression), right);
+                }
+            }
             ("token", name) => {
                 let (digest, expires_ms): (_, Option<u64>) = Wire::decode(value).ok()?;
                 // Concurrent additions can exceed the limit on tokens. Every node then leaves out
@@ -96,6 +120,7 @@ pub(super) fn join(fields: &Fields) -> Option<User> {
     }
 
     let has_default_rights = fields.contains_key("default")
+        && user.regex_permissions().is_empty()
         && user.permissions == Some(User::default().effective_permissions());
     if has_default_rights {
         user.permissions = None;

@@ -48,6 +48,8 @@ fn with_access(
     }
 
     let is_new = user.is_none();
+    // The grid has only patterns, and must not take the regular expressions away.
+    let regex_permissions = user.as_ref().map(|user| user.regex_permissions.clone());
     let stored = user
         .filter(|user| user.role == "user")
         .map(|user| Grid::new(user.permissions));
@@ -59,6 +61,7 @@ fn with_access(
     if form.get(field!(UserArguments.role)) == "user" && typed != stored && !is_default {
         action.body = Draft::of(&UserArguments {
             permissions: typed.as_ref().map(Grid::permissions),
+            regex_permissions: typed.as_ref().and(regex_permissions),
             ..UserArguments::default()
         });
     }
