@@ -7,6 +7,7 @@ use crate::cluster_view::{cluster, has};
 use crate::common::{Broker, refused};
 use crate::manual::words;
 use crate::users::{call, online, start_with_admin};
+use packhorse_client::{AckMode, ConnectOptions, ConsumerOptions};
 use packhorse_test_support::until;
 use serde_json::Value;
 use std::io::{BufRead, BufReader, Write};
@@ -250,6 +251,33 @@ fn the_three_incidents_are_solved_from_another_node_and_a_lost_node_is_named() {
     has(&exits(1, &b, "queue replay orders --dry-run"), "node a");
     has(&exits(1, &b, "queue replay orders"), "do not repeat it");
     has(&exits(1, &b, "queue erase invoices --all"), "node a");
+}
+
+#[tokio::test]
+async fn a_restore_keeps_the_order_of_messages_that_another_node_had_fetched() {
+    let (_dir, [a, b]) = cluster();
+    run(&b, "queue create q");
+    for body in ["one", "two", "three"] {
+        run(&a, &format!("send q {body}"));
+    }
+
+    let options = ConnectOptions::new(format!("amqp://{}", b.amqp())).unwrap();
+    let connection = options.connect().await.unwrap();
+    let session = connection.session_with(AckMode::Individual).await.unwrap();
+    let one_at_a_time = ConsumerOptions::new().prefetch(0);
+    let consumer = session.consumer_with("q", one_at_a_time).await.unwrap();
+    let _held = consumer.receive().await.unwrap();
+
+    run(&b, "queue delete q --force");
+    let removal = json(&b, "queue restorable")["removals"][0]["removal"].clone();
+    let line = format!("queue restore q --removal {}", removal.as_str().unwrap());
+    has(&run(&b, &line), "3 messages");
+    assert_eq!(bodies(&b, "q --node a"), "one two three");
+
+    // A repeated command brings back no queue that was deleted since.
+    run(&b, "queue delete q --force --permanent");
+    has(&exits(1, &b, &line), "nothing to restore");
+    exits(1, &a, "queue show q");
 }
 
 #[test]
