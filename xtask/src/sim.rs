@@ -85,6 +85,8 @@ pub(crate) fn run(arguments: &[String]) -> Result<(), String> {
     sim.args(&rest).current_dir(&root);
     let kind = if rest.iter().any(|word| word == "--cluster") {
         "simulated cluster behind a balancer"
+    } else if rest.iter().any(|word| word == "--retention") {
+        "simulation with retention"
     } else {
         "simulation"
     };
