@@ -314,10 +314,7 @@ impl Job {
         let awaited = std::mem::replace(&mut self.awaiting, Awaiting::Nothing);
         if response.is_none() && has_left(cx, from) {
             response = Some(empty_response(awaited));
-            let note = "a node has left the cluster with its retained messages".to_owned();
-            if !self.record.notes.contains(&note) {
-                self.record.notes.push(note);
-            }
+            self.note_once("a node has left the cluster with its retained messages");
         }
 
         match (awaited, response.unwrap_or(Response::Busy)) {
@@ -338,6 +335,12 @@ impl Job {
                 self.must_store = self.record.end.is_some();
             }
             _ => self.await_node(cx, from),
+        }
+    }
+
+    fn note_once(&mut self, note: &str) {
+        if self.record.notes.iter().all(|earlier| earlier != note) {
+            self.record.notes.push(note.into());
         }
     }
 
@@ -377,6 +380,12 @@ impl Job {
     }
 
     fn on_counted(&mut self, index: usize, counts: Vec<Count>, next: Option<Sequence>) {
+        if counts.iter().any(|count| count.is_in_doubt) {
+            self.note_once(
+                "some messages were crossing a bridge at the deletion, and its target does not answer; it may get them twice",
+            );
+        }
+
         let JobRecord {
             lists,
             cursors,
@@ -391,6 +400,7 @@ impl Job {
             first,
             last,
             messages,
+            ..
         } in counts
         {
             *total = total.saturating_add(messages);
@@ -549,7 +559,12 @@ impl Job {
     }
 
     fn await_node(&mut self, cx: &mut Context, node: BrokerId) {
-        self.pause(cx, format!("waiting for node {}", node_name(cx, node)));
+        let why = if node == cx.storage.broker_id() {
+            "waiting for other jobs, or for a peer to say which messages it has received".into()
+        } else {
+            format!("waiting for node {}", node_name(cx, node))
+        };
+        self.pause(cx, why);
     }
 
     fn pause(&mut self, cx: &mut Context, why: String) {

@@ -194,9 +194,11 @@ impl<'a> Matcher<'a> {
                     first: message.sequence,
                     last: message.sequence,
                     messages: 0,
+                    is_in_doubt: false,
                 });
                 count.last = message.sequence;
                 count.messages += 1;
+                count.is_in_doubt |= self.cx.in_transit.contains(found.queue, message.sequence);
             }
         }
 

@@ -92,6 +92,8 @@ wire_struct! {
         pub(super) first: Sequence,
         pub(super) last: Sequence,
         pub(super) messages: u64,
+        /// Some were crossing a bridge at their queue's deletion, and its target has not answered.
+        pub(super) is_in_doubt: bool,
     }
 }
 

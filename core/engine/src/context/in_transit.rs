@@ -117,6 +117,13 @@ impl InTransit {
         runs.map(TransferRun::sequences)
     }
 
+    /// Returns whether another broker may have this retained message of a deleted queue too.
+    pub fn contains(&self, id: QueueId, sequence: Sequence) -> bool {
+        self.of_queue(id)
+            .flat_map(|(_, transfers)| &transfers.record.runs)
+            .any(|run| run.sequences().contains(&sequence))
+    }
+
     /// Returns whether an answer is about to come, so that a job should wait for it.
     pub fn is_asking(&self, id: QueueId) -> bool {
         self.of_queue(id).any(|(_, transfers)| transfers.is_asking)

@@ -346,7 +346,10 @@ fn a_restore_repeats_what_a_bridge_had_delivered_only_if_its_target_cannot_be_as
                     reconnect(mesh);
                 }
 
-                assert_eq!(begin(mesh, A, restore("q")).messages, restored);
+                let report = begin(mesh, A, restore("q"));
+                assert_eq!(report.messages, restored);
+                let warning = report.detail.unwrap_or_default();
+                assert_eq!(warning.contains("may get them twice"), !is_connected);
                 assert_eq!(restorable(&mut mesh[A]), []);
                 reconnect(mesh);
                 assert_eq!(mesh.depths("q"), [0, 3 + restored]);
