@@ -133,6 +133,52 @@ pub fn every_removal_is_atomic_with_its_copy<S: StoreUnderTest>(make: Make<'_, S
     }
 }
 
+/// A copy keeps its body when it gets another outcome, in its companion or in another one.
+pub fn a_retained_copy_moves_to_another_companion<S: StoreUnderTest>(make: Make<'_, S>) {
+    let mut store = with_queues(make, 1);
+    let undo = A.companion(Companion::Undo);
+    Build::default()
+        .enqueue(A, 0, b"zero")
+        .enqueue(A, 1, b"one")
+        .op(retain(0, 2))
+        .op(Op::QueueDelete { id: A })
+        .submit(&mut store, 0);
+    store.settle();
+
+    let key = |queue, sequence| EntryKey { queue, sequence };
+    Build::default()
+        .op(Op::Redeliver {
+            entry: key(history(), 0),
+            deliveries: 3,
+            attempts: 0,
+            overlay: Some(overlay("corrected")),
+        })
+        .op(Retain::create(undo))
+        .op(Op::Relocate {
+            from: key(history(), 1),
+            to: key(undo, 1),
+            head: Retain::stored_head(head(4), LEFT_MS),
+            deliveries: 3,
+            attempts: 0,
+            overlay: overlay("corrected"),
+        })
+        .submit(&mut store, 0);
+    store.settle();
+
+    let mut store = store.crash(1, 0);
+    recover(&mut store, 1);
+    for (queue, sequence, body) in [(history(), 0, "zero"), (undo, 1, "one")] {
+        assert_eq!(
+            bodies(&mut store, 1, queue, Retain::LEVEL),
+            [(sequence, body.as_bytes().to_vec())]
+        );
+        assert_eq!(
+            entries(&mut store, queue)[0].overlay,
+            Some(overlay("corrected"))
+        );
+    }
+}
+
 /// The file of a large message lasts until its copy is removed.
 pub fn a_retained_copy_keeps_its_file<S: StoreUnderTest>(make: Make<'_, S>) {
     let mut store = with_queues(make, 1);
